@@ -39,7 +39,7 @@ use super::Shared;
 use super::database::{Database, NotOpened};
 use super::engine::{self, Engine};
 use super::error::StoreError;
-use super::hints;
+use super::hints::{self, Hints};
 use super::queue::{self, Batch, Change, Write};
 use super::stall::{self, NoRoom};
 
@@ -219,7 +219,7 @@ fn write(database: &Database, batch: &Batch) -> Result<(), WriteError> {
         return Ok(());
     }
     for (_, write) in &batch.writes {
-        if let Change::FilesGone { files } = &write.change {
+        if let Change::FilesGone { files, .. } = &write.change {
             database.remove(files)?;
         }
     }
@@ -289,6 +289,10 @@ fn settle(shared: &Shared, seq: WriteSeq, write: &Write) {
         Change::HintGone { target, seq } => shared.hints.forget(*target, *seq),
         Change::Node { reserved, .. } => shared.node.reserved(*reserved),
         Change::Anew { parts, since } => shared.begun_anew(parts, since),
+        Change::FilesGone { last_hint: Some(last), .. } => {
+            let there = shared.database.open().ok().and_then(|engine| Hints::load(&engine).ok().flatten());
+            there.into_iter().for_each(|there| shared.hints.recount(*last, &there));
+        }
         Change::Hint { .. }
         | Change::Peer { .. }
         | Change::Layout { .. }

@@ -226,8 +226,9 @@ impl Store {
         self.remove_files(files)
     }
 
-    /// Looks for damage that would show at the next start only. Writes what the node knows of itself to other files if
-    /// it lies in a damaged one; that is gone once the commit has resolved. Not for threads that run async tasks.
+    /// Looks for damage that would show at the next start only. Damaged files of what the node knows of itself are gone
+    /// once the commit has resolved, and all that they held is in others. Those of hints are gone with their hints: whom
+    /// these were for gets the writes by comparing. Not for threads that run async tasks.
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: a damaged file is still there.
@@ -235,17 +236,25 @@ impl Store {
         if let Err(error) = self.shared.database.rehearse_start() {
             tracing::warn!(%error, "it could not be tried whether all table files would open at the next start");
         }
-        let files = self.shared.database.damages.files.lock();
-        let own = files.iter().filter(|(_, damage)| damage.is_own).map(|(file, _)| file.clone()).collect();
-        drop(files);
-        self.remove_files(own)
+        let (own, of_hints): (Vec<_>, Vec<_>) = {
+            let files = self.shared.database.damages.files.lock();
+            let others = files.iter().filter(|(_, damage)| !damage.is_of_records);
+            others.map(|(file, damage)| (file.clone(), damage.is_own)).partition(|(_, is_own)| *is_own)
+        };
+        let names = |files: Vec<(String, bool)>| files.into_iter().map(|(file, _)| file).collect::<Vec<_>>();
+        let own = self.remove_files(names(own))?;
+        if of_hints.is_empty() {
+            return Ok(own);
+        }
+        // It resolves after the other one.
+        self.queued(self.shared.hints.remove(names(of_hints), &self.shared.queue))
     }
 
     fn remove_files(&self, files: Vec<String>) -> Result<Commit, StoreError> {
         if files.is_empty() {
             return Ok(Commit::durable());
         }
-        let queued = self.shared.queue.push(Change::FilesGone { files }, Durability::Synced);
+        let queued = self.shared.queue.push(Change::FilesGone { files, last_hint: None }, Durability::Synced);
         self.queued(queued.map(|(_, commit)| commit))
     }
 }

@@ -44,6 +44,7 @@ use rocksdb::LiveFile;
 use super::damage::{Damages, StoredPart};
 use super::engine::{self, Engine, Own};
 use super::error::StoreError;
+use super::hints::Hints;
 use super::lost;
 use super::manifest;
 use super::options::StoreOptions;
@@ -198,8 +199,10 @@ impl Database {
     /// It could not be tried. Nothing is known to be damaged.
     pub(super) fn rehearse_start(&self) -> Result<(), NotOpened> {
         let (Some(path), Ok(engine)) = (&self.path, self.open()) else { return Ok(()) };
-        if let Err(error) = engine.own() {
-            self.failed(&engine, error);
+        for read in [engine.own().map(drop), Hints::load(&engine).map(drop)] {
+            if let Err(error) = read {
+                self.failed(&engine, error);
+            }
         }
         let copy = copy_of(path);
         remove_directory(&copy)?;
@@ -218,10 +221,7 @@ impl Database {
             let name = engine::damaged_table(&error);
             let is_damaged = |file: &LiveFile| name.as_deref() == Some(engine::file_name(file));
             let Some(file) = files.into_iter().find(is_damaged) else { return Err(error.into()) };
-            // The next start does without hints that it cannot read.
-            if !engine::is_of_hints(&file) {
-                self.note_damage(engine, engine::file_name(&file), &error);
-            }
+            self.note_damage(engine, engine::file_name(&file), &error);
             manifest::remove(copy, &[file])?;
         }
         Ok(())

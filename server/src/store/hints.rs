@@ -25,7 +25,7 @@ use super::engine::{self, Engine, file_name, is_of_hints};
 use super::error::StoreError;
 use super::manifest;
 use super::options::StoreOptions;
-use super::queue::{Change, Durability, Queue};
+use super::queue::{Change, Commit, Durability, Queue};
 
 const ENTRY_KEY_BYTES: usize = 16;
 
@@ -105,6 +105,24 @@ impl Hints {
         let (written, _commit) = queue.push(Change::Hint { target, seq, value }, Durability::Buffered)?;
         index.insert(target, seq, length);
         Ok(written)
+    }
+
+    /// Queues the removal of damaged table files of hints.
+    pub(super) fn remove(&self, files: Vec<String>, queue: &Queue) -> Result<Commit, StoreError> {
+        let index = self.0.lock();
+        let change = Change::FilesGone { files, last_hint: Some(index.last_seq) };
+        Ok(queue.push(change, Durability::Synced)?.1)
+    }
+
+    /// Of the hints up to `last`, counts only those that are still `there`.
+    pub(super) fn recount(&self, last: u64, there: &Self) {
+        let (there, mut index) = (there.0.lock(), self.0.lock());
+        for (target, held) in &mut index.targets {
+            let left = there.targets.get(target);
+            held.lengths.retain(|seq, _| *seq > last || left.is_some_and(|left| left.lengths.contains_key(seq)));
+            held.bytes = held.lengths.values().copied().map(u64::from).sum();
+        }
+        index.targets.retain(|_, held| !held.lengths.is_empty());
     }
 
     /// Counts a hint no more.

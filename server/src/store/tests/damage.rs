@@ -391,6 +391,28 @@ fn a_damaged_table_file_of_hints_is_removed_by_the_next_start() {
     }
 }
 
+/// It once kept all further hints from being delivered until a restart.
+#[test]
+fn a_damaged_table_file_of_hints_goes_while_the_store_runs_and_later_hints_stay() {
+    const TARGET: NodeId = NodeId(5);
+    let place = Place::new();
+    let store = place.init();
+    let put = |store: &Store, seed| store.put_hint(TARGET, noise(seed, 10_000).into()).expect("the store takes writes");
+    let last = (0..50).map(|seed| put(&store, seed)).last().expect("a hint");
+    last.wait().expect("the disk has space");
+    stop(store);
+    let (store, _) = place.reopen();
+    let table = place.files("sst").into_iter().max_by_key(|table| fs::metadata(table).expect("readable").len());
+    flip(&table.expect("tables were written"), 200_000);
+    assert!(store.hints(TARGET, 0, 100).is_err() && store.damaged_files().len() == 1);
+    put(&store, 100).wait().expect("the disk has space");
+    let gone = store.prepare_next_start().expect("the store takes writes");
+    put(&store, 101).wait().expect("the disk has space");
+    gone.wait().expect("the disk has space");
+    assert_eq!(store.damaged_files(), Vec::<String>::new());
+    assert_eq!((store.hint_stats(TARGET).count, store.hints(TARGET, 0, 100).expect("readable").len()), (2, 2));
+}
+
 /// A scrub once went by what memory held.
 #[test]
 fn damage_to_a_block_that_memory_holds_is_found_once_it_forgets_that() {
