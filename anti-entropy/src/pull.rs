@@ -178,7 +178,6 @@ impl Listed {
     }
 
     /// How to ask for what the other replica has of the key. The state of a chain contains versions, so it comes first.
-    /// If something is still missing then, ask as for a key without a chain.
     #[must_use]
     pub fn request(&self, epoch: RingEpoch) -> ReplicaRequest {
         if self.has_chain {
@@ -187,33 +186,45 @@ impl Listed {
             ReplicaRequest::Read { strict: None }
         }
     }
-}
 
-/// What this replica is to be asked so that it takes what another one has answered; nothing if there is nothing to
-/// take.
-#[must_use]
-pub fn taking(reply: ReplicaReply, epoch: RingEpoch, options: Options) -> Option<ReplicaRequest> {
-    match reply {
-        ReplicaReply::State { siblings } => Some(ReplicaRequest::Replicate { strict: None, delta: siblings }),
-        ReplicaReply::Chain(reply) => match *reply {
-            ChainReply::View(view)
-                if !view.accepted.is_zero()
-                    && (view.accepted == view.decided || options.has(Defect::UndecidedCopied)) =>
-            {
-                let request = ChainRequest::Learn { ballot: view.accepted, state: Some(view.state?) };
-                Some(ReplicaRequest::Chain { epoch, request })
-            }
-            _ => None,
-        },
-        ReplicaReply::Stored | ReplicaReply::Refused(_) => None,
+    /// What to ask for after that, if the key still differs: the versions that its chain has not seen.
+    #[must_use]
+    pub fn rest(self) -> Option<Self> {
+        self.has_chain.then_some(Self { has_chain: false, ..self })
     }
 }
 
-/// Whether there is nothing to take of an undecided state because this replica has accepted as much at `ours`, or more.
+/// What to do with another replica's answer about a key.
+#[derive(Debug)]
+pub enum Taking {
+    /// This replica takes it by this request.
+    Apply(ReplicaRequest),
+    /// It is undecided, and this replica has accepted as much or more.
+    Nothing,
+    /// It cannot be taken now, and this replica may lack it.
+    LeftOut,
+}
+
+/// What a replica that has accepted a state at `ours` does with another one's answer to [`Listed::request`].
 #[must_use]
-pub fn is_overtaken(reply: &ReplicaReply, ours: Ballot) -> bool {
-    let accepted = |reply: &ChainReply| if let ChainReply::View(view) = reply { Some(view.accepted) } else { None };
-    matches!(reply, ReplicaReply::Chain(reply) if accepted(reply).is_some_and(|theirs| theirs <= ours))
+pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Options) -> Taking {
+    let reply = match reply {
+        ReplicaReply::State { siblings } => {
+            return Taking::Apply(ReplicaRequest::Replicate { strict: None, delta: siblings });
+        }
+        ReplicaReply::Chain(reply) => reply,
+        ReplicaReply::Stored | ReplicaReply::Refused(_) => return Taking::LeftOut,
+    };
+    let ChainReply::View(view) = *reply else { return Taking::LeftOut };
+    let is_chosen = view.accepted == view.decided || options.has(Defect::UndecidedCopied);
+    if is_chosen && !view.accepted.is_zero() && view.state.is_some() {
+        let request = ChainRequest::Learn { ballot: view.accepted, state: view.state };
+        Taking::Apply(ReplicaRequest::Chain { epoch, request })
+    } else if view.accepted <= ours || options.has(Defect::UndecidedNotTaken) {
+        Taking::Nothing
+    } else {
+        Taking::LeftOut
+    }
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@
 //! - [`clock`]: what time of day it is;
 //! - [`silence`]: whether a peer still lives;
 //! - [`contact`]: whether this node was away, and may lack what others have acknowledged;
+//! - [`comparison`]: what a node takes from a peer, and when it has taken everything;
 //! - [`purged`]: deleted keys whose records are gone;
 //! - [`layout`]: who is home to what, and which buckets there are;
 //! - [`moves`]: when a partition that moves may go on to its new homes;
@@ -22,6 +23,7 @@
 //! - [`host`]: what a replica asks of whoever runs it.
 
 pub mod clock;
+pub mod comparison;
 pub mod contact;
 pub mod coordinator;
 pub mod driver;

@@ -1,23 +1,22 @@
-//! Comparing with peers what this node holds, and taking what it lacks: the driver of `quorate_anti_entropy::pull`.
+//! Comparing with peers what this node holds, and taking what it lacks: the driver of [`quorate_node::comparison`].
 //!
 //! *Upon start*: count what there is, a partition at a time. *From then on*: compare with one peer after the other, all of
 //! them once in `peer.compare_every`, and remove the records of deleted keys. All of it rests several times as long as it
 //! works, so that others hardly notice.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_anti_entropy::pull::{is_overtaken, taking};
-use quorate_anti_entropy::{Ask, Leaves, Listed, Part, Pull, Trees};
-use quorate_node::layout::{Group, Layout, Placed};
-use quorate_node::moves::{role, takes};
+use quorate_anti_entropy::{Ask, Leaves, Listed, Part, Trees};
+use quorate_node::comparison::{Compared, Comparison, Fetched, Scope, offered};
+use quorate_node::layout::Placed;
+use quorate_node::moves::role;
 use quorate_node::purged::PartId;
 use quorate_node::{Purged, StorageKey};
 use quorate_protocol::BucketId;
-use quorate_protocol::bucket::BucketProperties;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::record::Role;
@@ -198,18 +197,11 @@ async fn drop_strange(node: &Arc<Node>) {
     }
 }
 
-/// What one node is to take of another one.
-fn to_take(layout: &Layout, by: NodeId, from: NodeId) -> BTreeSet<Group> {
-    layout.iter().filter(|(_, placed)| takes(placed, by, from)).map(|(group, _)| group).collect()
-}
-
-/// The partitions of a bucket among some groups.
-fn partitions(layout: &Layout, bucket: &BucketProperties, groups: &BTreeSet<Group>) -> Vec<PartitionId> {
-    groups
-        .iter()
-        .filter(|group| layout.group(bucket, group.partition) == **group)
-        .map(|group| group.partition)
-        .collect()
+/// What one node is to take from another one, by the layout in force.
+fn scope(node: &Node, by: NodeId, from: NodeId) -> Scope {
+    let map = node.placement.map();
+    let buckets = map.buckets.values().map(|bucket| (bucket.id, map.layout.group(bucket, PartitionId(0)).buckets));
+    Scope::new(Arc::clone(&map.layout), buckets.collect(), by, from)
 }
 
 /// The sums that a peer asks for; none while others do not trust what this node holds.
@@ -217,14 +209,8 @@ pub(crate) fn sums(node: &Node, peer: NodeId, parts: &[Part]) -> Vec<Option<u64>
     if node.refusal().is_some() {
         return Vec::new();
     }
-    let layout = node.placement.layout();
-    let groups = to_take(&layout, peer, node.me());
-    let sum = |part: &Part| {
-        let bucket = if let Part::Bucket(bucket) = part { node.placement.bucket(*bucket) } else { None };
-        let partitions = bucket.map_or_else(Vec::new, |bucket| partitions(&layout, &bucket, &groups));
-        node.store.with_trees(|trees| trees.sum(*part, &partitions))
-    };
-    parts.iter().map(sum).collect()
+    let scope = scope(node, peer, node.me());
+    parts.iter().map(|part| node.store.with_trees(|trees| scope.sum(*part, trees))).collect()
 }
 
 /// The keys that a peer asks for.
@@ -235,17 +221,14 @@ pub(crate) async fn list(node: &Arc<Node>, request: LeavesRequest) -> Result<Lea
     }
     let Leaves { bucket, partition, .. } = request.leaves;
     let bucket = node.placement.bucket(bucket).ok_or(Refusal::UnknownBucket)?;
-    // The chain goes on with those that are home now.
-    let is_home =
-        node.placement.place_partition(&bucket, partition).is_some_and(|place| place.record.role == Role::Home);
+    let role = node.placement.place_partition(&bucket, partition).map_or(Role::Stranger, |place| place.record.role);
     // Only what is durable is listed, and the sums have counted all of it.
     node.store.settled().await.map_err(|error| error.refusal())?;
     let node = Arc::clone(node);
     let list = move || node.store.list_leaves(&request.leaves, request.after.as_deref(), PAGE);
     match tokio::task::spawn_blocking(list).await {
         Ok(Ok(page)) => {
-            let listed = |key: Listed| Listed { has_chain: key.has_chain && is_home, ..key };
-            Ok(LeavesPage { keys: page.entries.into_iter().map(listed).collect(), more: page.more })
+            Ok(LeavesPage { keys: page.entries.into_iter().map(|key| offered(key, role)).collect(), more: page.more })
         }
         Ok(Err(error)) => Err(error.refusal()),
         Err(_stopped) => Err(Refusal::StoreFailed),
@@ -275,47 +258,33 @@ async fn pull(node: &Arc<Node>, peer: &Peer) -> Result<bool, PullError> {
     let pong = peer_calls.ping(context(DEADLINE), peer.word(node)).await?;
     layout::hear(node, peer.node, &pong.word).await;
     let epoch = node.placement.acts_by().min(pong.word.epoch);
-    let (layout, buckets) = {
-        let map = node.placement.map();
-        (Arc::clone(&map.layout), map.buckets.values().cloned().collect::<Vec<_>>())
-    };
-    let groups = to_take(&layout, node.me(), peer.node);
-    if groups.iter().any(|group| layout.of(*group).has_newcomers()) {
+    let (mut comparison, mut ask) = Comparison::begin(scope(node, node.me(), peer.node), node.options);
+    if comparison.needs_purged() {
         hear_purged(node, peer_calls).await?;
     }
-    let mut pull = Pull::new(buckets.iter().map(|bucket| (bucket.id, partitions(&layout, bucket, &groups))).collect());
-    let mut ask = pull.start();
     loop {
         ask = match ask {
             Ask::Sums(parts) => {
                 let theirs = peer_calls.sums(context(DEADLINE), Parts(parts)).await?;
-                node.store.with_trees(|trees| pull.compare(&theirs, trees))
+                node.store.with_trees(|trees| comparison.after_sums(&theirs, trees))
             }
             Ask::Keys(leaves) => {
-                let (bucket, partition) = (leaves.bucket, leaves.partition);
-                if !take_leaves(node, peer, peer_calls, leaves).await? {
-                    pull.leave_out(bucket, partition);
-                }
-                pull.go_on()
+                take_leaves(node, (peer, peer_calls), &mut comparison, leaves).await?;
+                comparison.after_keys()
             }
             Ask::Nothing => break,
         }
     }
-    let is_taken = |group: &Group| {
-        let mut of_group = buckets.iter().filter(|bucket| layout.group(bucket, group.partition) == *group);
-        !layout.of(*group).is_settled() && of_group.all(|bucket| !pull.has_left_out_of(bucket.id, group.partition))
-    };
-    let taken: Vec<Group> = groups.into_iter().filter(is_taken).collect();
+    let Compared { is_whole, taken, to_clean } = comparison.end();
     if !taken.is_empty() {
         let durable = async || node.store.settled().await.map_err(|error| PullError::RefusedHere(error.refusal()));
         // What was the same here already may not be durable yet.
         durable().await?;
-        let begun = taken.iter().filter(|group| layout.of(**group).has_newcomers());
-        drop_purged(node, begun.flat_map(|group| node.placement.parts_of(*group)).collect()).await?;
+        drop_purged(node, to_clean.into_iter().flat_map(|group| node.placement.parts_of(group)).collect()).await?;
         durable().await?;
         layout::tell_taken(node, Taken { from: peer.node, groups: taken, epoch }).await;
     }
-    Ok(!pull.has_left_out())
+    Ok(is_whole)
 }
 
 /// Hears which deleted keys a peer remembers, before any record of it is taken: what was deleted there is not to come
@@ -343,21 +312,21 @@ async fn drop_purged(node: &Arc<Node>, parts: Vec<StoredPart>) -> Result<(), Pul
     }
 }
 
-/// Takes what differs in some leaves. False if something was left out.
+/// Takes what differs in some leaves.
 async fn take_leaves(
     node: &Arc<Node>,
-    peer: &Peer,
-    peer_calls: &PeerClient,
+    (peer, peer_calls): (&Peer, &PeerClient),
+    comparison: &mut Comparison,
     leaves: Leaves,
-) -> Result<bool, PullError> {
-    let (mut after, mut is_whole): (Option<Bytes>, bool) = (None, true);
+) -> Result<(), PullError> {
+    let mut after: Option<Bytes> = None;
     loop {
         let request = LeavesRequest { leaves: leaves.clone(), after };
         let page = peer_calls.leaves(context(DEADLINE), request).await?.map_err(PullError::Refused)?;
         after = page.keys.last().map(|last| last.key.clone());
-        is_whole &= take(node, (peer, peer_calls), (leaves.bucket, leaves.partition), page.keys).await?;
+        take(node, (peer, peer_calls), comparison, (leaves.bucket, leaves.partition), page.keys).await?;
         if !page.more {
-            return Ok(is_whole);
+            return Ok(());
         }
     }
 }
@@ -376,18 +345,18 @@ fn count_taken(node: &Node, peer: &Peer, bytes: u64) {
     peer.pulled.1.fetch_add(bytes, Ordering::Relaxed);
 }
 
-/// Takes the records of those keys that this node has otherwise. False if there was nothing to take of one.
+/// Takes the records of those keys that this node has otherwise.
 async fn take(
     node: &Arc<Node>,
     (peer, peer_calls): (&Peer, &PeerClient),
-    (bucket, partition): (BucketId, PartitionId),
+    comparison: &mut Comparison,
+    (bucket, partition): StoredPart,
     keys: Vec<Listed>,
-) -> Result<bool, PullError> {
-    let mut is_whole = true;
-    let epoch = node.placement.epoch();
+) -> Result<(), PullError> {
     let properties = node.placement.bucket(bucket).ok_or(PullError::RefusedHere(Refusal::UnknownBucket))?;
-    let since = || node.placement.place_partition(&properties, partition).map(|place| place.record.since);
-    let began_since = since();
+    let placed =
+        || node.placement.place_partition(&properties, partition).ok_or(PullError::RefusedHere(Refusal::Stranger));
+    let asked = placed()?.record;
     let differs = |listed: &Listed| {
         let key = StorageKey::new(partition, bucket, &listed.key);
         node.store.print(&key).is_ok_and(|print| print != listed.print)
@@ -412,16 +381,12 @@ async fn take(
             bucket,
             key: listed.key.clone(),
             micros_left: u64::try_from(DEADLINE.as_micros()).unwrap_or(u64::MAX),
-            request: listed.request(epoch),
+            request: listed.request(asked.epoch),
         };
         let calls = Calls(batch.iter().map(call).collect());
-        let replies = peer_calls.replica(context(DEADLINE), calls, layout::word(node, epoch)).await?.replies;
+        let replies = peer_calls.replica(context(DEADLINE), calls, layout::word(node, asked.epoch)).await?.replies;
         if replies.iter().all(|reply| *reply == ReplicaReply::Refused(Refusal::Overloaded)) {
             return Err(PullError::Refused(Refusal::Overloaded));
-        }
-        if since() != began_since {
-            // This node may have left meanwhile and come back, with nothing.
-            return Ok(false);
         }
         let mut last = None;
         for (place, (listed, reply)) in batch.into_iter().zip(replies).enumerate() {
@@ -433,25 +398,26 @@ async fn take(
             }
             let key = StorageKey::new(partition, bucket, &listed.key);
             let ours = node.store.accepted(&key).map_err(|error| PullError::RefusedHere(error.refusal()))?;
-            let is_overtaken = is_overtaken(&reply, ours.map_or(Ballot::ZERO, |accepted| accepted.ballot));
-            if let Some(request) = taking(reply, epoch, node.options) {
+            let accepted = ours.map_or(Ballot::ZERO, |accepted| accepted.ballot);
+            let fetched = Fetched { reply, accepted, asked, now: placed()?.record };
+            if fetched.has_moved() {
+                // The rest would be left out too.
+                left.clear();
+            }
+            if let Some(request) = comparison.take(&key, fetched) {
                 let served = replica::apply(node, bucket, &listed.key, &request, true);
                 if let ReplicaReply::Refused(refusal) = served.reply {
                     return Err(PullError::RefusedHere(refusal));
                 }
                 // Nothing waits for the disk if what the peer has is older.
                 last = last.max(served.after.inspect(|_| count_taken(node, peer, listed.bytes)));
-            } else {
-                is_whole &= is_overtaken;
             }
-            if listed.has_chain {
-                left.push_back(Listed { has_chain: false, ..listed });
-            }
+            left.extend(listed.rest());
         }
         if let Some(seq) = last {
             node.store.after(seq).await.map_err(|error| PullError::RefusedHere(error.refusal()))?;
         }
         sleep(begun.elapsed() * REST).await;
     }
-    Ok(is_whole)
+    Ok(())
 }

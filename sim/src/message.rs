@@ -212,6 +212,8 @@ pub(crate) enum Payload {
     Compare {
         round: Round,
         ask: Ask,
+        /// The answer is to bring what the peer remembers of purged keys.
+        wants_purged: bool,
     },
     /// `purged`: what the sender remembers of deleted keys, for whoever is new to one of its partitions.
     Sums {

@@ -439,7 +439,9 @@ impl Node {
                 self.change_words(env, |words| words.heard(from, false));
             }
             Payload::NotYou { .. } => {}
-            Payload::Compare { round, ask } => self.compared(env, message.from, round, &ask),
+            Payload::Compare { round, ask, wants_purged } => {
+                self.compared(env, message.from, round, &ask, wants_purged)
+            }
             Payload::Sums { round, sums, purged } => self.heard_sums(env, (message.from, round), &sums, purged),
             Payload::Keys { round, keys } => self.heard_keys(env, (message.from, round), keys),
             Payload::Taken { groups, from, epoch } => {

@@ -193,11 +193,6 @@ impl Options {
     pub(crate) fn is_linearizable(&self, key: Key) -> bool {
         self.keys.get(usize::from(key.0)).is_none_or(|key| key.workload.is_linearizable())
     }
-
-    /// True when the run has this planted defect.
-    pub(crate) fn has(&self, defect: Defect) -> bool {
-        self.core.has(defect)
-    }
 }
 
 fn awkward(seed: u64, random: &mut Random) -> Awkward {

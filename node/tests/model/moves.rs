@@ -7,8 +7,9 @@
 //! know it from then on.
 
 use quorate_anti_entropy::Listed;
-use quorate_anti_entropy::pull::{is_overtaken, taking};
+use quorate_anti_entropy::pull::{Taking, taking};
 use quorate_node::Moves;
+use quorate_node::comparison::offered;
 use quorate_node::layout::{Group, Layout, Placed};
 use quorate_node::moves::{begins_anew, role, takes};
 use quorate_protocol::eventual::route::{Route, route};
@@ -17,7 +18,7 @@ use quorate_protocol::machine::{Moved, Outbox};
 use quorate_protocol::quorum::WriteQuorum;
 use quorate_protocol::record::Role;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Defect, KeyRecord, Level};
+use quorate_protocol::{KeyRecord, Level};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
 
 use crate::coordinator::Move;
@@ -187,18 +188,15 @@ impl Move<'_> {
         let newest = self.world.layouts.len() - 1;
         self.learn(by, newest);
         self.learn(from, newest);
-        let (epoch, options) = (self.world.layout(by).epoch(), self.scenario.options());
-        let theirs = Listed::new(b"k", &self.world.records[from]);
-        let is_home = role(self.world.placed(from), node(from)) == Role::Home;
+        let epoch = self.world.layout(by).epoch();
+        let theirs = offered(Listed::new(b"k", &self.world.records[from]), role(self.world.placed(from), node(from)));
         let mut is_whole = true;
         if theirs.print != Listed::new(b"k", &self.world.records[by]).print {
-            let of_chain = theirs.has_chain && is_home;
-            for has_chain in [true, false].into_iter().filter(|has_chain| of_chain || !has_chain) {
-                let request = Listed { has_chain, ..theirs.clone() }.request(epoch);
-                is_whole &= self.take_answer(by, from, &request, epoch);
+            for listed in [theirs.clone()].into_iter().chain(theirs.rest()) {
+                is_whole &= self.take_answer(by, from, &listed.request(epoch), epoch);
             }
         }
-        if is_whole || options.has(Defect::UndecidedNotTaken) {
+        if is_whole {
             self.world.moves = Shared::new(self.world.moves_after((node(by), node(from))));
         }
     }
@@ -207,8 +205,11 @@ impl Move<'_> {
     fn take_answer(&mut self, by: usize, from: usize, request: &ReplicaRequest, epoch: RingEpoch) -> bool {
         let mut notes = quorate_protocol::notes::Notes::default();
         let (reply, _) = self.world.served(self.scenario, from, request, &mut notes);
-        let is_overtaken = is_overtaken(&reply, self.world.records[by].chain.accepted_at());
-        let Some(request) = taking(reply, epoch, self.scenario.options()) else { return is_overtaken };
+        let request = match taking(reply, self.world.records[by].chain.accepted_at(), epoch, self.scenario.options()) {
+            Taking::Apply(request) => request,
+            Taking::Nothing => return true,
+            Taking::LeftOut => return false,
+        };
         let (reply, record) = self.world.served(self.scenario, by, &request, &mut notes);
         if record != *self.world.records[by] {
             self.world.changed(self.scenario, by, record);

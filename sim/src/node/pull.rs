@@ -1,18 +1,17 @@
-//! Comparing with peers what this node holds, and taking what it lacks: the driver of `quorate_anti_entropy::pull`.
+//! Comparing with peers what this node holds, and taking what it lacks: the driver of `quorate_node::comparison`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use quorate_anti_entropy::pull::{is_overtaken, taking};
-use quorate_anti_entropy::tree::{Part, ToGo, leaf, print};
-use quorate_anti_entropy::{Ask, Leaves, Listed, Pull, Trees};
-use quorate_node::layout::Group;
-use quorate_node::moves::takes;
+use quorate_anti_entropy::tree::{ToGo, leaf, print};
+use quorate_anti_entropy::{Ask, Leaves, Listed, Trees};
+use quorate_node::comparison::{Compared, Comparison, Fetched, Scope, offered};
 use quorate_node::{Purged, register};
+use quorate_protocol::Tick;
 use quorate_protocol::notes::Mark;
-use quorate_protocol::record::Role;
+use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::ReplicaReply;
-use quorate_protocol::{BucketId, Defect, Tick};
-use quorate_ring::{NodeId, PartitionId, RingEpoch};
+use quorate_ring::{NodeId, RingEpoch};
 
 use super::layout::Taken;
 use super::{Action, Env, Node, Waiter};
@@ -30,17 +29,11 @@ pub(super) struct Pulling {
     began: Tick,
     /// The layout that both went by when it began.
     epoch: RingEpoch,
-    groups: Vec<Group>,
-    pull: Pull,
-    /// Keys whose records were asked for.
-    asked: BTreeMap<Key, Listed>,
+    comparison: Comparison,
+    /// Keys whose records were asked for, with their partitions at that time.
+    asked: BTreeMap<Key, (Listed, PartitionRecord)>,
     /// Nothing more is to be compared.
     is_compared: bool,
-}
-
-/// The partitions of a bucket that these keys are in.
-fn partitions(keys: &[Key], bucket: BucketId) -> Vec<PartitionId> {
-    keys.iter().filter(|key| key.stored().bucket() == bucket).map(|key| key.partition()).collect()
 }
 
 impl Node {
@@ -73,7 +66,7 @@ impl Node {
         if !self.compares || self.refusal().is_some() {
             return;
         }
-        let is_at_work = |pulling: &Pulling| !pulling.is_over() && env.now < pulling.began.after(PULL_MICROS);
+        let is_at_work = |pulling: &Pulling| env.now < pulling.began.after(PULL_MICROS);
         let is_free = |peer: &NodeId| !self.process.pulls.get(peer).is_some_and(is_at_work);
         let up: Vec<NodeId> =
             self.process.peers.keys().copied().filter(|peer| self.is_up(*peer) && is_free(peer)).collect();
@@ -86,77 +79,64 @@ impl Node {
     pub(crate) fn compare_with(&mut self, env: &mut Env<'_>, peer: NodeId) {
         self.process.rounds += 1;
         let round = Round { boot: self.identity().boot, number: self.process.rounds, question: 0 };
-        let keys = self.to_take(env, self.id, peer);
-        let shared = [BUCKET, register::BUCKET].map(|bucket| (bucket, partitions(&keys, bucket)));
-        let pulling = Pulling {
-            round,
-            began: env.now,
-            epoch: self.epoch(),
-            pull: Pull::new(shared.into_iter().filter(|(_, partitions)| !partitions.is_empty()).collect()),
-            groups: keys.into_iter().map(Key::group).collect(),
-            asked: BTreeMap::new(),
-            is_compared: false,
-        };
+        let (comparison, ask) = Comparison::begin(self.scope(self.id, peer), env.options.core);
+        let (began, epoch) = (env.now, self.epoch());
+        let pulling = Pulling { round, began, epoch, comparison, asked: BTreeMap::new(), is_compared: false };
         self.process.pulls.insert(peer, pulling);
-        self.go_on(env, peer, |pulling, _| pulling.pull.start());
+        self.go_on(env, peer, |_, _| ask);
     }
 
-    /// The keys of which a node is to take what another one holds.
-    fn to_take(&self, env: &Env<'_>, by: NodeId, from: NodeId) -> Vec<Key> {
-        Key::all(env.options).filter(|key| takes(self.placed(*key), by, from)).collect()
+    /// What one node is to take from another one.
+    fn scope(&self, by: NodeId, from: NodeId) -> Scope {
+        let buckets = vec![(BUCKET, Key(0).group().buckets), (register::BUCKET, Key::REGISTER.group().buckets)];
+        Scope::new(Arc::clone(self.layout()), buckets, by, from)
     }
 
     /// Asks a peer what there is to ask next. When there is nothing more, all that it holds is here.
-    fn go_on(&mut self, env: &mut Env<'_>, peer: NodeId, next: impl FnOnce(&mut Pulling, &Trees) -> Ask) {
+    fn go_on(&mut self, env: &mut Env<'_>, peer: NodeId, next: impl FnOnce(&mut Comparison, &Trees) -> Ask) {
         let (trees, pulls) = (&self.process.trees, &mut self.process.pulls);
         let Some(pulling) = pulls.get_mut(&peer) else { return };
         pulling.round.question += 1;
-        let (ask, round) = (next(pulling, trees), pulling.round);
+        let (ask, round) = (next(&mut pulling.comparison, trees), pulling.round);
         if ask != Ask::Nothing {
-            return self.send(env, Address::Node(peer), Payload::Compare { round, ask });
+            let wants_purged = round.question == 1 && pulling.comparison.needs_purged();
+            return self.send(env, Address::Node(peer), Payload::Compare { round, ask, wants_purged });
         }
         pulling.is_compared = true;
         self.end_pull(env, peer);
     }
 
-    /// If all that a peer holds is here, those want to know who wait for a partition to change hands.
+    /// Ends a comparison if it waits for nothing more.
     fn end_pull(&mut self, env: &mut Env<'_>, peer: NodeId) {
-        let Some(pulling) = self.process.pulls.get(&peer).filter(|pulling| pulling.is_over()) else { return };
-        let changes_hands = |group: &Group| !self.layout().of(*group).is_settled();
-        let groups: Vec<_> = pulling.groups.iter().copied().filter(changes_hands).collect();
-        let is_whole = !pulling.pull.has_left_out() || env.options.has(Defect::UndecidedNotTaken);
-        let (began, epoch) = (pulling.began, pulling.epoch);
+        if !self.process.pulls.get(&peer).is_some_and(|pulling| pulling.is_compared && pulling.asked.is_empty()) {
+            return;
+        }
+        let Some(Pulling { began, epoch, comparison, .. }) = self.process.pulls.remove(&peer) else { return };
+        let (Compared { is_whole, taken, to_clean }, options) = (comparison.end(), env.options.core);
+        for key in Key::all(env.options).filter(|key| to_clean.contains(&key.group())) {
+            if self.with_records(env, |records, ground| records.drop_purged(ground, &key.stored(), options)).is_err() {
+                return;
+            }
+        }
         if is_whole && let Some(peer) = self.process.peers.get_mut(&peer) {
             peer.contact.compared(began);
         }
-        if is_whole && !groups.is_empty() {
-            for key in Key::all(env.options).filter(|key| groups.contains(&key.group())) {
-                let options = env.options.core;
-                let dropped =
-                    self.with_records(env, |records, ground| records.drop_purged(ground, &key.stored(), options));
-                dropped.expect("a simulated disk can be read");
-            }
-            let taken = Taken { from: peer, groups, epoch };
-            self.when_durable(env, self.disk.queue().last(), Waiter::Taken(taken));
+        if !taken.is_empty() {
+            self.when_durable(env, self.disk.queue().last(), Waiter::Taken(Taken { from: peer, groups: taken, epoch }));
         }
     }
 
     /// A peer compares.
-    pub(super) fn compared(&mut self, env: &mut Env<'_>, from: Address, round: Round, ask: &Ask) {
+    pub(super) fn compared(&mut self, env: &mut Env<'_>, from: Address, round: Round, ask: &Ask, wants_purged: bool) {
         let Address::Node(peer) = from else { return };
         if self.refusal().is_some() {
             return;
         }
         match ask {
             Ask::Sums(parts) => {
-                let keys = self.to_take(env, peer, self.id);
-                let shared = |part: &Part| match part {
-                    Part::Bucket(bucket) => partitions(&keys, *bucket),
-                    Part::Partition { .. } => Vec::new(),
-                };
-                let sums = parts.iter().map(|part| self.process.trees.sum(*part, &shared(part))).collect();
-                let has_newcomers = |key: &Key| self.placed(*key).has_newcomers();
-                let purged = keys.iter().any(has_newcomers).then(|| Box::new(self.disk.durable().purged.clone()));
+                let scope = self.scope(peer, self.id);
+                let sums = parts.iter().map(|part| scope.sum(*part, &self.process.trees)).collect();
+                let purged = wants_purged.then(|| Box::new(self.disk.current().purged.clone()));
                 self.send(env, from, Payload::Sums { round, sums, purged });
             }
             Ask::Keys(leaves) => {
@@ -177,9 +157,7 @@ impl Node {
     }
 
     fn listed(&mut self, env: &mut Env<'_>, key: Key) -> Listed {
-        let listed = Listed::new(key.stored().key(), &self.latest(env, key));
-        // The chain goes on with those that are home now.
-        Listed { has_chain: listed.has_chain && self.role(key) == Role::Home, ..listed }
+        offered(Listed::new(key.stored().key(), &self.latest(env, key)), self.role(key))
     }
 
     /// Whether an answer is to the last question that a peer was asked.
@@ -202,7 +180,7 @@ impl Node {
             // Before any record: what was deleted there is not to come back here.
             self.write(env, Change::PurgedElsewhere(purged), None);
         }
-        self.go_on(env, peer, |pulling, trees| pulling.pull.compare(sums, trees));
+        self.go_on(env, peer, |comparison, trees| comparison.after_sums(sums, trees));
     }
 
     pub(super) fn heard_keys(&mut self, env: &mut Env<'_>, (from, round): (Address, Round), keys: Vec<Listed>) {
@@ -213,7 +191,7 @@ impl Node {
         for listed in keys {
             self.fetch(env, peer, listed);
         }
-        self.go_on(env, peer, |pulling, _| pulling.pull.go_on());
+        self.go_on(env, peer, |comparison, _| comparison.after_keys());
     }
 
     /// Asks for the record of a key, unless this node holds the same.
@@ -222,39 +200,30 @@ impl Node {
         if self.listed(env, key).print == listed.print {
             return;
         }
-        let (deadline, epoch) = (env.now.after(PULL_MICROS), self.epoch());
+        let (deadline, partition) = (env.now.after(PULL_MICROS), self.partition(env, key));
         let Some(Pulling { asked, round, .. }) = self.process.pulls.get_mut(&peer) else { return };
         let ticket = Ticket::Pull { boot: round.boot, number: round.number, key };
-        let request = listed.request(epoch);
-        asked.insert(key, listed);
+        let request = listed.request(partition.epoch);
+        asked.insert(key, (listed, partition));
         self.send(env, Address::Node(peer), Payload::Replica { ticket, key, deadline, request });
     }
 
     /// A peer has shown what it holds of a key.
     pub(super) fn pulled(&mut self, env: &mut Env<'_>, peer: NodeId, (number, key): (u64, Key), reply: ReplicaReply) {
+        let (accepted, now) = (self.latest(env, key).chain.accepted_at(), self.partition(env, key));
         let pulling = self.process.pulls.get_mut(&peer).filter(|pulling| pulling.round.number == number);
-        let Some(listed) = pulling.and_then(|pulling| pulling.asked.remove(&key)) else { return };
-        let ours = self.latest(env, key).chain.accepted_at();
-        let is_overtaken = is_overtaken(&reply, ours);
-        let is_taken = match taking(reply, self.epoch(), env.options.core) {
-            Some(request) => {
-                env.actions.push(Action::Mark(Mark::Pulled));
-                !matches!(self.serve(env, key, &request, false).reply, ReplicaReply::Refused(_))
+        let Some(pulling) = pulling else { return };
+        let Some((listed, asked)) = pulling.asked.remove(&key) else { return };
+        if let Some(request) = pulling.comparison.take(&key.stored(), Fetched { reply, accepted, asked, now }) {
+            env.actions.push(Action::Mark(Mark::Pulled));
+            if let ReplicaReply::Refused(_) = self.serve(env, key, &request, true).reply {
+                self.process.pulls.remove(&peer);
+                return;
             }
-            None => is_overtaken,
-        };
-        if !is_taken && let Some(pulling) = self.process.pulls.get_mut(&peer) {
-            pulling.pull.leave_out(BUCKET, key.partition());
         }
-        if listed.has_chain {
-            self.fetch(env, peer, Listed { has_chain: false, ..listed });
+        if let Some(rest) = listed.rest() {
+            self.fetch(env, peer, rest);
         }
         self.end_pull(env, peer);
-    }
-}
-
-impl Pulling {
-    fn is_over(&self) -> bool {
-        self.is_compared && self.asked.is_empty()
     }
 }
