@@ -6,7 +6,7 @@
 //! would not see the write.
 //!
 //! **Rules.**
-//! - *Upon accepting a state*: note the key. *Upon learning that it is chosen*: forget it.
+//! - *Upon accepting a state*: note the key. *Upon learning that it is chosen, or dropping its record*: forget it.
 //! - *Upon a key that has been noted for [`AFTER`]*, and a while longer for each place on the preference list, so that
 //!   not all its replicas do it at once: read it linearizably, which finishes it. *If it is noted after as long again*:
 //!   once more.
@@ -17,7 +17,8 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::chain::volatile::Volatile;
-use quorate_protocol::{KeyRecord, Tick};
+use quorate_protocol::{BucketId, KeyRecord, Tick};
+use quorate_ring::{NodeId, PartitionId, PreferenceList};
 
 use crate::key::StorageKey;
 
@@ -32,6 +33,12 @@ pub const FINISH_MICROS: u64 = 2_000_000;
 
 /// Most keys that are remembered: a few megabytes. Beyond it they are found by looking through all records.
 const KEYS_MAX: usize = 65_536;
+
+/// A node's place among those that finish a key. A former home comes after all present ones.
+#[must_use]
+pub fn rank(homes: &PreferenceList, me: NodeId) -> usize {
+    homes.iter().position(|home| home == me).unwrap_or(homes.len())
+}
 
 /// Keys with an accepted state that is not known to be chosen.
 #[derive(Debug, Default)]
@@ -60,8 +67,12 @@ impl Undecided {
         }
     }
 
-    /// The keys that are to be finished now. `rank` is this node's place on a key's preference list; a key without one
-    /// waits.
+    /// Forgets the keys of parts whose records were dropped. Nobody would tell this node that they are decided.
+    pub fn dropped(&mut self, parts: &[(BucketId, PartitionId)]) {
+        self.since.retain(|key, _| !parts.contains(&(key.bucket(), key.partition())));
+    }
+
+    /// The keys that are to be finished now, by this node's [`rank`] for each. A key without one waits.
     pub fn due(&mut self, now: Tick, rank: impl Fn(&StorageKey) -> Option<usize>) -> Vec<StorageKey> {
         let is_due = |key: &StorageKey, since: Tick| {
             let waited = now.since(since);
@@ -95,10 +106,17 @@ impl Undecided {
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::BucketId;
-    use quorate_ring::PartitionId;
-
     use super::*;
+
+    /// A server that had dropped a partition went on reading its undecided keys every few seconds, until it restarted.
+    #[test]
+    fn a_key_whose_record_was_dropped_is_not_due() {
+        let keys = [0, 1].map(|partition| StorageKey::new(PartitionId(partition), BucketId(0), b"k"));
+        let mut undecided = Undecided::default();
+        keys.iter().for_each(|key| undecided.note(key, true, Tick(0)));
+        undecided.dropped(&[(BucketId(0), PartitionId(0))]);
+        assert_eq!(undecided.due(Tick(AFTER), |_| Some(0)), keys[1..]);
+    }
 
     #[test]
     fn a_key_is_due_later_on_each_further_replica_and_again_if_it_stays_undecided() {

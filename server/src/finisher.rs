@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream;
-use quorate_node::undecided::FINISH_MICROS;
+use quorate_node::undecided::{self, FINISH_MICROS};
 use quorate_node::{Request, StorageKey};
 use quorate_protocol::Tick;
 use quorate_protocol::bucket::BucketProperties;
@@ -58,7 +58,7 @@ async fn rests(node: &Node, rest: Duration) -> bool {
 /// This node's place on a key's preference list.
 fn rank(node: &Node, key: &StorageKey) -> Option<usize> {
     let homes = node.placement.place(&*node.placement.bucket(key.bucket())?, key.key()).homes;
-    Some(homes.iter().position(|home| home == node.me()).unwrap_or(homes.len()))
+    Some(undecided::rank(&homes, node.me()))
 }
 
 async fn finish(node: &Arc<Node>, key: StorageKey) {

@@ -201,6 +201,7 @@ async fn store(node: &Node, layout: &Layout, back: &[StoredPart]) -> Result<(), 
 pub(crate) async fn drop_parts(node: &Node, parts: &[StoredPart]) -> Result<(), StoreError> {
     if !parts.is_empty() {
         node.store.begin_anew(parts)?.await?;
+        node.undecided.lock().dropped(parts);
         node.store.remove_damaged(&node.placement.parts())?.await?;
     }
     Ok(())

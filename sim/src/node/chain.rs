@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_node::undecided::FINISH_MICROS;
+use quorate_node::undecided::{self, FINISH_MICROS};
 use quorate_node::{Request, StorageKey};
 use quorate_protocol::OpId;
 use quorate_protocol::chain::message::{ChainReply, ChainRequest};
@@ -32,7 +32,7 @@ impl Node {
             return;
         }
         let (layout, me) = (Arc::clone(self.layout()), self.id);
-        let rank = |key: &StorageKey| layout.of(Key::of(key).group()).homes.iter().position(|node| node == me);
+        let rank = |key: &StorageKey| Some(undecided::rank(&layout.of(Key::of(key).group()).homes, me));
         let due = self.process.undecided.due(env.now, rank);
         for key in due {
             let request = Request::look(Key::of(&key), env.now.after(FINISH_MICROS));

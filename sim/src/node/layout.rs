@@ -95,7 +95,7 @@ impl Node {
                 records.change(ground, &stored, Keeping::OnDisk, options, |record, _| *record = KeyRecord::default())
             });
             if dropped.is_ok() {
-                self.process.undecided.note(&stored, false, env.now);
+                self.process.undecided.dropped(&[(stored.bucket(), stored.partition())]);
             }
             dropped.is_ok()
         });
