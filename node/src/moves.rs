@@ -31,6 +31,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::layout::{Buckets, Group, Layout, Membership, Placed, Site};
+use crate::purged::Purged;
+use quorate_anti_entropy::Hint;
 use quorate_protocol::Options;
 use quorate_protocol::defect::Defect;
 use quorate_protocol::record::Role;
@@ -77,10 +79,12 @@ pub fn may_purge(placed: &Placed, node: NodeId) -> bool {
 
 /// For whom to keep a hint instead, if its target is no home of its key any more. One that may be the only copy of its
 /// write is for all present homes. The write of any other is with some home replica, and so with the present ones.
+/// Nobody gets one of a key that was purged. The hint stays until all heirs have it.
 #[must_use]
-pub fn heirs(placed: &Placed, target: NodeId, is_only_copy: bool) -> Option<Vec<NodeId>> {
+pub fn heirs(placed: &Placed, target: NodeId, hint: &Hint, purged: &Purged) -> Option<Vec<NodeId>> {
+    let is_needed = hint.only_copy && purged.left_of(&hint.delta).is_none();
     let is_for_nobody = !placed.homes.contains(target);
-    is_for_nobody.then(|| placed.homes.iter().filter(|_| is_only_copy).collect())
+    is_for_nobody.then(|| placed.homes.iter().filter(|_| is_needed).collect())
 }
 
 /// Most groups of the same buckets that change hands at a time. Until its move is over, a group's operations need a
@@ -298,7 +302,11 @@ mod tests {
         assert!(begins_anew(placed, moving.of(MOVED), NodeId(5)) && !begins_anew(placed, moving.of(MOVED), NodeId(2)));
         assert!(!may_purge(placed, NodeId(2)), "n1 has not left");
         assert!(takes(2, 4) && takes(4, 1) && !takes(1, 2) && !takes(4, 5) && !takes(4, 4));
-        let heirs = |target, is_only_copy| heirs(placed, NodeId(target), is_only_copy);
+        let heirs = |target, only_copy| {
+            let (bucket, delta) = (quorate_protocol::BucketId(0), quorate_protocol::Siblings::empty());
+            let hint = Hint { bucket, key: "k".into(), delta, epoch: layout.epoch(), kept_ms: 0, only_copy };
+            heirs(placed, NodeId(target), &hint, &Purged::default())
+        };
         assert_eq!(heirs(1, true), Some([2, 3, 4].map(NodeId).to_vec()));
         assert_eq!((heirs(1, false), heirs(4, true)), (Some(Vec::new()), None));
     }

@@ -71,8 +71,7 @@ async fn readdress(node: &Node, target: NodeId) -> Result<(), StoreError> {
             let partition = node.placement.partition(&hint.key);
             let layout = node.placement.layout();
             let placed = layout.of(layout.group(&bucket, partition));
-            let is_purged = node.store.purged().left_of(&hint.delta).is_some();
-            let Some(heirs) = heirs(placed, target, hint.only_copy && !is_purged) else { continue };
+            let Some(heirs) = heirs(placed, target, &hint, &node.store.purged()) else { continue };
             let request = ReplicaRequest::Replicate { strict: None, delta: hint.delta };
             for heir in heirs {
                 let kept = if heir == node.me() {

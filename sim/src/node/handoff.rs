@@ -5,7 +5,7 @@ use quorate_node::moves::heirs;
 use quorate_protocol::Siblings;
 use quorate_protocol::machine::Input;
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::replica::ReplicaRequest;
+use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_ring::NodeId;
 
 use super::{Action, Alarm, Env, Node, Waiter, mark};
@@ -85,17 +85,18 @@ impl Node {
 
     /// Keeps hints for others whose targets are no homes of their keys any more.
     pub(super) fn readdress_hints(&mut self, env: &mut Env<'_>) {
-        if !self.disk.takes_writes() {
+        if !self.disk.takes_writes() || self.refusal().is_some() {
             return;
         }
-        for ((target, seq), hint) in self.disk.durable().hints.clone() {
+        'hints: for ((target, seq), hint) in self.disk.durable().hints.clone() {
             let key = Key::named(&hint.key);
-            let is_purged = self.disk.current().purged.left_of(&hint.delta).is_some();
-            let Some(heirs) = heirs(self.placed(key), target, hint.only_copy && !is_purged) else { continue };
+            let Some(heirs) = heirs(self.placed(key), target, &hint, &self.disk.current().purged) else { continue };
             for heir in heirs {
                 if heir == self.id {
                     let request = ReplicaRequest::Replicate { strict: None, delta: hint.delta.clone() };
-                    self.serve(env, key, &request, true);
+                    if let ReplicaReply::Refused(_) = self.serve(env, key, &request, true).reply {
+                        continue 'hints;
+                    }
                 } else {
                     let seq = self.disk.number_hint();
                     let waiter = Waiter::Hint { number: NOBODY, target: heir };
