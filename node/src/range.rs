@@ -41,6 +41,9 @@ use serde::{Deserialize, Serialize};
 use crate::key::after_prefix;
 use crate::request::{Good, check_length};
 
+/// How many times longer than for a key a node is waited for: it looks into each of its partitions.
+pub const PATIENCE: u64 = 4;
+
 /// Most keys of one page.
 pub const KEYS_MAX: u32 = 4_096;
 

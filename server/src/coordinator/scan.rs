@@ -33,9 +33,6 @@ use crate::peers::context;
 /// How long to wait for news of a newer layout, by which the replicas that were asked act already.
 const HEARS_WITHIN: Duration = Duration::from_millis(50);
 
-/// How many times longer than for a key a node is waited for: it looks into each of its partitions.
-const PATIENCE: u32 = 4;
-
 /// Reads a page of keys for a client.
 pub(crate) async fn scan(node: &Arc<Node>, request: ScanRequest) -> Result<ScanReply, Failure> {
     let begun = node.clock.tick();
@@ -94,7 +91,7 @@ fn plan(
         down: nodes.iter().copied().filter(is_down).collect(),
         preferred: node.peers.preferred(node.me(), nodes),
         keys_max: request.keys_max.min(KEYS_MAX),
-        hedge_after: micros(node.config.coordination.hedge_after * PATIENCE),
+        hedge_after: micros(node.config.coordination.hedge_after).saturating_mul(range::PATIENCE),
         deadline,
         options: node.options,
     })

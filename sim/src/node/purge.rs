@@ -36,7 +36,7 @@ impl Node {
     fn end_chain(&mut self, env: &mut Env<'_>, key: Key, record: &KeyRecord) {
         let homes = &self.placed(key).homes;
         let is_busy = self.process.coordinator.as_ref().is_some_and(|coordinator| coordinator.proposer(&key).is_some());
-        let Some(before_ms) = to_end(record, self.wall_ms(env), env.options.core) else { return };
+        let Some(before_ms) = to_end(record, self.earliest_ms(env), env.options.core) else { return };
         if is_busy || !ends_chains(homes, &self.down(homes), self.id) {
             return;
         }
@@ -116,6 +116,9 @@ impl Node {
             return;
         }
         let Some(deleted) = self.process.purging.remove(&key).map(|purging| purging.deleted().clone()) else { return };
+        if !may_purge(self.placed(key), self.id) {
+            return;
+        }
         let (options, now_ms) = (env.options.core, self.earliest_ms(env));
         let past = self.with_records(env, |records, ground| records.past(ground, &key.stored(), options));
         self.write(env, Change::Purged(deleted.clone(), past.expect("a simulated disk can be read")), None);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_node::range::{Found, HeldKey, HeldPage, Range, Scan, ScanEffect, ScanInput, ScanPlan, may_list};
+use quorate_node::range::{Found, HeldKey, HeldPage, PATIENCE, Range, Scan, ScanEffect, ScanInput, ScanPlan, may_list};
 use quorate_node::{Good, Request, What};
 use quorate_protocol::outcome::{Failure, Reason, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
@@ -15,9 +15,6 @@ use super::coordinator::Caller;
 use super::{Action, Alarm, Env, Node};
 use crate::message::{Address, Key, Payload};
 use crate::scan::{Page, PageCall};
-
-/// How many times longer than for a key a node is waited for, as in a real one.
-const PATIENCE: u64 = 4;
 
 /// What nodes say to each other about ranges, and to whoever scans.
 #[derive(Clone, Debug, PartialEq)]
