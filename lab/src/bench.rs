@@ -10,7 +10,7 @@
 //!
 //! ```text
 //!   workload::Operations -> worker -> Target -> answer -> verify (Ledger) -> Tally
-//!   Beats, in an open loop ---^                     `----> History, if wanted
+//!   Arrivals, in an open loop ^                     `----> History, if wanted
 //! ```
 //!
 //! The generator is meant to share a machine with what it measures, so an operation costs it one small value, two clock

@@ -9,7 +9,7 @@
 //!
 //! ```text
 //!   Plan -> run(): Stage (cluster, faults, evidence) --+
-//!                  Beats -> client -> Note ------------+--> history-LEVEL.jsonl, Ran
+//!                  Arrivals -> client -> Note ---------+--> history-LEVEL.jsonl, Ran
 //!                  Meters (messages, fsyncs, delays) --+
 //! ```
 //!
@@ -19,7 +19,7 @@
 //! | which fault is made when | `schedule.rs` |
 //! | making faults, and proving that they took effect | `stage.rs` |
 //! | the clients' network, which a partition divides | `sides.rs` |
-//! | when operations are due | `../beats.rs` |
+//! | when operations are due | `../arrivals.rs` |
 //! | what a client does | `client.rs` |
 //! | what it noted, and the history that follows | `note.rs`, `covers.rs` |
 //! | what it cost, and how long messages travelled | `meters.rs` |

@@ -12,7 +12,7 @@
 //!
 //! Nothing here knows the command line, and nothing prints.
 
-mod beats;
+mod arrivals;
 pub mod bench;
 pub mod cluster;
 pub mod compare;

@@ -4,12 +4,12 @@
 //! the rule it breaks exists to prevent; a simulation with it must fail, and the catalogue says how soon it does.
 //!
 //! All are acted on in code that ships, at the rule they break (`options.has(..)`); what they do here in more than a
-//! line is in `misdeeds`. [`Defect::of_nodes`] refuses those that only clients can have.
+//! line is in `mutations`. [`Defect::of_nodes`] refuses those that only clients can have.
 
 use std::fmt;
 use std::str::FromStr;
 
-pub(crate) mod misdeeds;
+pub(crate) mod mutations;
 
 macro_rules! defects {
     ($($variant:ident $name:literal $summary:literal)*) => {

@@ -35,7 +35,7 @@ use crate::chain;
 use crate::chain::acceptor::BallotUsedTwice;
 use crate::chain::message::{ChainReply, ChainRequest};
 use crate::context::{Actor, Context, Dot};
-use crate::defect::{Defect, misdeeds};
+use crate::defect::{Defect, mutations};
 use crate::hlc::Hlc;
 use crate::ids::{KeyEpoch, OpId};
 use crate::limits::CONTEXT_LEN_MAX;
@@ -260,13 +260,13 @@ fn store(record: &mut KeyRecord, delta: &Siblings, options: Options) -> bool {
         record.eventual = Siblings::empty();
     }
     let changed = if options.has(Defect::MergeDropsActor) {
-        let partial = misdeeds::forget_an_actor(delta, record.eventual.context());
+        let partial = mutations::forget_an_actor(delta, record.eventual.context());
         record.eventual.merge(&partial)
     } else {
         record.eventual.merge(delta)
     };
     if options.has(Defect::TombstoneDroppedEarly) {
-        misdeeds::drop_lone_tombstone(&mut record.eventual);
+        mutations::drop_lone_tombstone(&mut record.eventual);
     }
     changed
 }
@@ -370,7 +370,7 @@ pub fn mint(
     notes: &mut Notes,
 ) -> Result<Minted, MintRefusal> {
     let own = if options.has(Defect::DotFromContext) {
-        misdeeds::own_from_context(record, node)
+        mutations::own_from_context(record, node)
     } else {
         next_own(record.own, fresh)
     };
@@ -378,7 +378,7 @@ pub fn mint(
     let seen = match &mint.seen {
         Seen::Context(context) => context.clone(),
         Seen::Blind if options.has(Defect::BlindPutCoversUnseen) => {
-            misdeeds::cover_unseen(record.eventual.context(), dot.actor)
+            mutations::cover_unseen(record.eventual.context(), dot.actor)
         }
         Seen::Blind => record.eventual.context().clone(),
         Seen::Nothing => Context::empty(),
@@ -413,7 +413,7 @@ pub fn mint(
     let covered = if options.has(Defect::WriteContextCoversUnseen) { &record.eventual } else { &delta };
     let minted = Minted { dot, context: covered.context().clone(), live: record.eventual.live_count(), delta };
     if options.has(Defect::TombstoneDroppedEarly) {
-        misdeeds::drop_lone_tombstone(&mut record.eventual);
+        mutations::drop_lone_tombstone(&mut record.eventual);
     }
     Ok(minted)
 }

@@ -186,7 +186,7 @@ impl Fault {
 
 /// A state of a node in which an episode keeps it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Plight {
+pub(crate) enum ActiveFault {
     Down(NodeId),
     Paused(NodeId),
     Slow(NodeId),
@@ -196,8 +196,8 @@ pub(crate) enum Plight {
 }
 
 impl Fault {
-    /// The plight that it begins (`true`) or ends, if it does either.
-    pub(crate) fn plight(&self) -> Option<(Plight, bool)> {
+    /// The active fault that it begins (`true`) or ends, if it does either.
+    pub(crate) fn active_fault(&self) -> Option<(ActiveFault, bool)> {
         match self {
             Self::Crash(node)
             | Self::CrashOnWrite(node)
@@ -205,14 +205,14 @@ impl Fault {
             | Self::Stop(node)
             | Self::FlipBits(node)
             | Self::LoseDisk(node)
-            | Self::RestoreDisk(node) => Some((Plight::Down(*node), true)),
-            Self::Start(node) => Some((Plight::Down(*node), false)),
-            Self::Pause(node) => Some((Plight::Paused(*node), true)),
-            Self::Resume(node) => Some((Plight::Paused(*node), false)),
-            Self::Slow { node, micros } => Some((Plight::Slow(*node), *micros > 0)),
-            Self::DiskFull(node, begins) => Some((Plight::Full(*node), *begins)),
-            Self::EpochLag(node, begins) => Some((Plight::Behind(*node), *begins)),
-            Self::Overload(node, begins) => Some((Plight::Overloaded(*node), *begins)),
+            | Self::RestoreDisk(node) => Some((ActiveFault::Down(*node), true)),
+            Self::Start(node) => Some((ActiveFault::Down(*node), false)),
+            Self::Pause(node) => Some((ActiveFault::Paused(*node), true)),
+            Self::Resume(node) => Some((ActiveFault::Paused(*node), false)),
+            Self::Slow { node, micros } => Some((ActiveFault::Slow(*node), *micros > 0)),
+            Self::DiskFull(node, begins) => Some((ActiveFault::Full(*node), *begins)),
+            Self::EpochLag(node, begins) => Some((ActiveFault::Behind(*node), *begins)),
+            Self::Overload(node, begins) => Some((ActiveFault::Overloaded(*node), *begins)),
             _ => None,
         }
     }

@@ -253,7 +253,7 @@ pub(crate) enum Payload {
     /// The connection to the sender broke.
     Broken,
     /// I live, and my wall clock shows this; `hears_you`: and I have heard you lately.
-    Beat {
+    Heartbeat {
         hears_you: bool,
         wall_ms: u64,
     },
@@ -279,7 +279,7 @@ impl Payload {
     pub(crate) fn is_routine(&self) -> bool {
         matches!(
             self,
-            Self::Beat { .. }
+            Self::Heartbeat { .. }
                 | Self::Word
                 | Self::Compare { .. }
                 | Self::Sums { .. }
@@ -291,7 +291,7 @@ impl Payload {
     /// Whether it says nothing new: that a node lives, that two still compare what they hold, or what all are told.
     pub(crate) fn repeats_itself(&self) -> bool {
         match self {
-            Self::Beat { .. } | Self::Taken { .. } => true,
+            Self::Heartbeat { .. } | Self::Taken { .. } => true,
             Self::Compare { round, .. } | Self::Sums { round, .. } => round.question > 1,
             _ => false,
         }
@@ -360,7 +360,7 @@ impl fmt::Display for Payload {
             Self::Reply { ticket, reply: ReplicaReply::Chain(reply) } => write!(f, "{reply} {ticket}"),
             Self::Reply { ticket, reply: ReplicaReply::Refused(refusal) } => write!(f, "{refusal} {ticket}"),
             Self::Broken => f.write_str("connection broke"),
-            Self::Beat { hears_you, .. } => write!(f, "beat{}", if *hears_you { "" } else { ", not hearing you" }),
+            Self::Heartbeat { hears_you, .. } => write!(f, "beat{}", if *hears_you { "" } else { ", not hearing you" }),
             Self::Compare { .. } => f.write_str("compares"),
             Self::Sums { .. } => f.write_str("sums"),
             Self::Keys { .. } => f.write_str("keys"),

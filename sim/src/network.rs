@@ -9,7 +9,7 @@
 //!
 //! A message that is too long for a frame does not arrive, however often it is sent.
 //!
-//! A *held* link keeps what is sent until it is delivered. Beats pass it: its ends do not take each other for gone.
+//! A *held* link keeps what is sent until it is delivered. Heartbeats pass it, so its ends stay up for each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,8 +68,10 @@ impl Network {
 
     /// Keeps a message if its link is held; true if so.
     pub(crate) fn keep(&mut self, message: &Message) -> bool {
-        let link =
-            self.held.get_mut(&(message.from, message.to)).filter(|_| !matches!(message.payload, Payload::Beat { .. }));
+        let link = self
+            .held
+            .get_mut(&(message.from, message.to))
+            .filter(|_| !matches!(message.payload, Payload::Heartbeat { .. }));
         let Some(kept) = link else { return false };
         kept.push(message.clone());
         true
@@ -137,7 +139,7 @@ impl Network {
             first += tail;
         }
         let mut arrivals = vec![now.after(first)];
-        let is_once = matches!(message.payload, Payload::Call { .. } | Payload::Beat { .. });
+        let is_once = matches!(message.payload, Payload::Call { .. } | Payload::Heartbeat { .. });
         if hits(draws[2], self.options.duplicate_permille) && !is_once {
             self.strike(FaultKind::Duplicate);
             arrivals.push(now.after(delays[1]));

@@ -69,7 +69,7 @@ use crate::options::Options;
 use crate::random::Random;
 
 /// How often nodes tell each other that they live, in microseconds.
-pub(crate) const BEAT_MICROS: u64 = 500_000;
+pub(crate) const HEARTBEAT_MICROS: u64 = 500_000;
 
 /// Silence after which a peer counts as unreachable, in microseconds.
 const SILENT_MICROS: u64 = 1_500_000;
@@ -77,8 +77,8 @@ const SILENT_MICROS: u64 = 1_500_000;
 /// What one synced write reserves: little, so that it happens.
 const BLOCKS: Blocks = Blocks { epochs: 16, promises: 32 };
 
-/// Beats for which only memory holds what a replica has promised or learnt of a key.
-const HELD_BEATS: u32 = 3;
+/// Heartbeats for which only memory holds what a replica has promised or learnt of a key.
+const HELD_HEARTBEATS: u32 = 3;
 
 /// The wall clock of all nodes when a run begins, in milliseconds since 1970.
 pub(crate) const WALL_BEGIN_MS: u64 = 1_700_000_000_000;
@@ -120,7 +120,7 @@ pub(crate) enum Alarm {
         number: u64,
         timer: Timer,
     },
-    Beat,
+    Heartbeat,
     /// The time is over in which all peers are waited for after a start.
     Patience,
     Synced(WriteSeq),
@@ -307,7 +307,7 @@ impl Node {
         self.count(env);
         self.state = State::Running;
         self.take_stock(env);
-        self.beat(env);
+        self.heartbeat(env);
     }
 
     /// What peers have to say before a process serves, which has found `last`.
@@ -459,7 +459,7 @@ impl Node {
                 self.asked_for_news(env, message.from, number, since);
             }
             Payload::Watching(Watching::News(..)) => {}
-            Payload::Broken | Payload::Beat { .. } | Payload::Word => {}
+            Payload::Broken | Payload::Heartbeat { .. } | Payload::Word => {}
         }
     }
 
@@ -469,7 +469,7 @@ impl Node {
             Alarm::Operation { number, timer } => self.feed(env, number, Input::Timer(timer)),
             Alarm::Forwarded(number) => self.forward_ended(env, number, Err(NoAnswer::TimedOut)),
             Alarm::Scan { number, timer } => self.scan_on(env, number, ScanInput::Timer(timer)),
-            Alarm::Beat => self.beat(env),
+            Alarm::Heartbeat => self.heartbeat(env),
             Alarm::Patience => self.change_words(env, Vouching::patience_is_over),
             Alarm::Synced(seq) if self.disk.is_full && self.disk.takes_writes() => {
                 env.actions.push(Action::Mark(Mark::WritesHeldBack));

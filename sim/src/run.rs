@@ -17,7 +17,7 @@ use crate::client::{Doing, Intent};
 use crate::fault::{self, FaultKind};
 use crate::judge::{Violation, judge};
 use crate::message::Key;
-use crate::node::{BEAT_MICROS, WALL_BEGIN_MS};
+use crate::node::{HEARTBEAT_MICROS, WALL_BEGIN_MS};
 use crate::options::{Options, Traffic};
 use crate::world::World;
 
@@ -36,7 +36,7 @@ const FINISH_MICROS: u64 = 12_000_000;
 
 /// Time within which nodes that compare what they hold have the same, in microseconds: a few rounds, and finishing what
 /// is undecided in between.
-const HEAL_MICROS: u64 = 80 * BEAT_MICROS;
+const HEAL_MICROS: u64 = 80 * HEARTBEAT_MICROS;
 
 /// How often an operation may fail in a healthy cluster before that counts as broken.
 const TRIES: u32 = 6;
@@ -334,7 +334,7 @@ fn moved(world: &mut World) -> Option<Violation> {
             let words = format!("{} s after the heal {words}", HEAL_MICROS / 1_000_000);
             return Some(Violation::new("not-moved", words));
         }
-        world.run_until(world.now.after(BEAT_MICROS));
+        world.run_until(world.now.after(HEARTBEAT_MICROS));
     }
 }
 
@@ -358,7 +358,7 @@ fn healed(world: &mut World) -> Option<Violation> {
             );
             return Some(Violation::new("not-healed", words));
         }
-        world.run_until(world.now.after(BEAT_MICROS));
+        world.run_until(world.now.after(HEARTBEAT_MICROS));
     }
     if let Some((home, key)) = not_purged(world, end) {
         let words = format!("{home} still has a record of {key}, which all its homes have seen deleted");
@@ -394,7 +394,7 @@ fn not_purged(world: &mut World, end: Tick) -> Option<(NodeId, Key)> {
         if kept.is_none() || world.now >= end {
             return kept;
         }
-        world.run_until(world.now.after(BEAT_MICROS));
+        world.run_until(world.now.after(HEARTBEAT_MICROS));
     }
 }
 

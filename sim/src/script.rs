@@ -18,7 +18,7 @@
 //! | `cut n1 -> n2`, `partition n1 \| n2 n3`, `heal` | loses what is sent between them; ends all of that |
 //! | `crash n1`, `crash n1 on-write`, `crash n1 on-proposal`, `stop n1`, `restart n1` | kills a process, now, right after its next write, or when it is about to send a state to be accepted; stops it; starts it |
 //! | `pause n1`, `resume n1` | lets a process stand still, and go on |
-//! | `fill n1`, `free n1`, `lose-disk n1` | its disk has no room; has room again, which it notices at its next beat; is replaced by an empty one |
+//! | `fill n1`, `free n1`, `lose-disk n1` | its disk has no room; has room again, which it notices at its next heartbeat; is replaced by an empty one |
 //! | `fall-behind n1`, `catch-up n1` | it acts under the ring epoch before the current one; under the current one |
 //! | `show k1` | what every home replica holds durably, and every former one that may still be needed; the hints kept |
 //! | `judge`, `judge at-rest` | what the checkers say of the history so far; with `at-rest`, also of what replicas hold |
@@ -394,7 +394,7 @@ mod tests {
         assert_eq!(told(&["resume n1"]), Err(Mistake::NotNow { fault: Fault::Resume(NodeId(1)) }));
     }
 
-    /// The nodes look after each other by beats; a link that held these would be a link that is cut.
+    /// The nodes look after each other by heartbeats; a link that held these would be a link that is cut.
     #[test]
     fn a_held_link_keeps_what_is_sent_and_delivers_it_once() {
         let held = ["hold n1 -> n2", "hold n1 -> n3", "begin put c1 k1 v1 level=quorum via=n1", "run 1900ms"];

@@ -7,7 +7,7 @@
 //!   queue --event--> node | client | fault --actions--> network, alarms, recorder --events--> queue
 //! ```
 
-mod doom;
+mod crash_point;
 mod fault;
 mod moves;
 mod scans;
@@ -27,7 +27,7 @@ use quorate_protocol::tally::Needed;
 use quorate_protocol::{Level, Tick};
 use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, RingEpoch, RingSpec, Weight};
 
-use self::doom::Doom;
+use self::crash_point::CrashPoint;
 use self::scans::Scans;
 use self::watch::Follower;
 use crate::campaign::Tally;
@@ -35,7 +35,7 @@ use crate::census::{Census, Sight};
 use crate::client::{Client, ClientAction, ClientAlarm, ClientEnv, Ended, Intent};
 use crate::clock::Monotonic;
 use crate::disk::Disk;
-use crate::fault::{Episode, FaultKind, Plight, Strike, off_ms};
+use crate::fault::{ActiveFault, Episode, FaultKind, Strike, off_ms};
 use crate::judge::expiry::EXPIRY_OFF_MS;
 use crate::message::{Address, Call, Identity, Key, Message, Payload};
 use crate::network::Network;
@@ -92,10 +92,10 @@ pub(crate) struct World {
     /// All layouts that were chosen.
     pub(crate) layouts: BTreeMap<RingEpoch, Arc<Layout>>,
     network: Network,
-    /// What keeps nodes in a plight.
-    plights: BTreeMap<Plight, BTreeSet<Episode>>,
+    /// The episodes that keep each fault active.
+    active_faults: BTreeMap<ActiveFault, BTreeSet<Episode>>,
     /// Nodes that die when they do a thing next.
-    doomed: BTreeMap<NodeId, (Episode, Doom)>,
+    crash_points: BTreeMap<NodeId, (Episode, CrashPoint)>,
     /// Nodes whose connections break upon the next eventual write.
     shaky: BTreeMap<NodeId, Episode>,
     /// Clients that reach one node only.
@@ -156,8 +156,8 @@ impl World {
             homes,
             layouts: BTreeMap::from([(EPOCH, layout)]),
             network: Network::new(&options),
-            plights: BTreeMap::new(),
-            doomed: BTreeMap::new(),
+            active_faults: BTreeMap::new(),
+            crash_points: BTreeMap::new(),
             shaky: BTreeMap::new(),
             isolated: BTreeMap::new(),
             held: BTreeMap::new(),
@@ -361,7 +361,7 @@ impl World {
             Env { now: clock.shows(self.now), run: self.now, random, options: &self.options, actions: &mut actions };
         act(machine, &mut env);
         let identity = machine.identity();
-        let doomed = self.doomed(node, &mut actions);
+        let reached = self.reached_crash_point(node, &mut actions);
         for action in actions {
             match action {
                 Action::Send(message) => self.send(message),
@@ -390,8 +390,8 @@ impl World {
                 }
             }
         }
-        if let Some((episode, doom)) = doomed {
-            self.die(node, episode, doom);
+        if let Some((episode, crash_point)) = reached {
+            self.die(node, episode, crash_point);
         }
     }
 
@@ -533,8 +533,8 @@ impl World {
         self.schedule(*last, Event::Arrive(message));
     }
 
-    /// True when nothing is under way but beats and what is held: no message, no sync, no operation of a client or a
-    /// node.
+    /// True when nothing is under way but heartbeats and what is held: no message, no sync, no operation of a client
+    /// or a node.
     pub(crate) fn is_quiet(&self) -> bool {
         let is_under_way = |event: &Event| match event {
             Event::Arrive(message) => !message.payload.is_routine(),

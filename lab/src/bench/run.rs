@@ -15,7 +15,7 @@ use super::plan::{Pace, Plan, Sharing};
 use super::tally::{Tally, Verdict};
 use super::target::{Answer, Ending, Target};
 use super::verify::{Judge, Ledger};
-use crate::beats::{Beats, Times, Turns};
+use crate::arrivals::{Arrivals, Times, Turns};
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Operation, Stamp, Writer};
 
@@ -112,7 +112,7 @@ pub async fn run<T: Target>(
                 }
             }
             let begun = start.together(&plan, clients).await;
-            let turns = begun.beats.as_ref().and_then(|beats| beats.turns().nth(index));
+            let turns = begun.arrivals.as_ref().and_then(|arrivals| arrivals.turns().nth(index));
             let operations = plan.workload.operations(writer).map(|(operation, key)| (operation, part.own(key)));
             worker.work(begun, turns, operations).await;
             worker.found
@@ -126,7 +126,7 @@ pub async fn run<T: Target>(
     let operations = plan.workload.mix.operations();
     let operations =
         operations.map(|operation| (operation, tallies.get(&operation).cloned().unwrap_or_default())).collect();
-    let due = start.begun.get().and_then(|all| all.beats.as_ref()).map_or(0, Beats::total);
+    let due = start.begun.get().and_then(|all| all.arrivals.as_ref()).map_or(0, Arrivals::total);
     Report {
         level: plan.level,
         clients,
@@ -151,7 +151,7 @@ struct Begun {
     /// From here on none is begun.
     end: Instant,
     /// When they are due, in an open loop.
-    beats: Option<Beats>,
+    arrivals: Option<Arrivals>,
 }
 
 impl Start {
@@ -164,8 +164,8 @@ impl Start {
                 Pace::Open { rate } => Some(Times::draw(whole, rate, plan.workload.seed)),
             };
             let start = Instant::now();
-            let beats = times.map(|times| Beats::start(start, times, clients));
-            Begun { counted: start + plan.warm_up, end: start + whole, beats }
+            let arrivals = times.map(|times| Arrivals::start(start, times, clients));
+            Begun { counted: start + plan.warm_up, end: start + whole, arrivals }
         })
     }
 }

@@ -19,7 +19,7 @@ use quorate_protocol::{Access, BucketId, Context as Seen, Level, OpId};
 
 use super::note::{Done, Note, Version};
 use super::progress::Progress;
-use crate::beats::Turns;
+use crate::arrivals::Turns;
 use crate::bench::{Ending, Evidence};
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Operation};

@@ -20,7 +20,7 @@ use super::progress::{Phase, Progress};
 use super::schedule::Planned;
 use super::sides::Sides;
 use super::stage::{Made, Running, Stage};
-use crate::beats::{Beats, Times};
+use crate::arrivals::{Arrivals, Times};
 use crate::cluster::Cluster;
 use crate::history::nanos;
 use crate::level::Levels;
@@ -266,10 +266,10 @@ impl Bed<'_> {
         let begin = Instant::now();
         let (end, until) = (begin + plan.window, begin + plan.window + LATE_MAX);
         progress.enter(Phase::Running(begin));
-        let beats = Beats::start(begin, times, plan.clients);
-        let due = beats.total();
+        let arrivals = Arrivals::start(begin, times, plan.clients);
+        let due = arrivals.total();
         let mut tasks = JoinSet::new();
-        for (process, turns) in (0..plan.clients).zip(beats.turns()) {
+        for (process, turns) in (0..plan.clients).zip(arrivals.turns()) {
             let operations = plan.workload().operations(Writer(process));
             let worker = self.worker(process, level).updating_blindly(plan.blind_updates);
             let progress = Arc::clone(progress);

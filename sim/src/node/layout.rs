@@ -13,7 +13,7 @@ use quorate_protocol::record::Role;
 use quorate_ring::{NodeId, RingEpoch};
 
 use super::coordinator::Caller;
-use super::{Action, BEAT_MICROS, Env, Node};
+use super::{Action, Env, HEARTBEAT_MICROS, Node};
 use crate::disk::{Change, NodeRecord};
 use crate::message::{Address, Key, Payload};
 
@@ -122,7 +122,7 @@ impl Node {
     /// Has the next step of a move taken if that is due and up to this node.
     pub(super) fn move_on(&mut self, env: &mut Env<'_>) {
         let is_up = |node| self.is_up(node);
-        let turn = env.now.0 / BEAT_MICROS;
+        let turn = env.now.0 / HEARTBEAT_MICROS;
         if !self.process.is_agreeing && register::is_to_propose(self.layout(), self.id, is_up, turn) {
             let next = self.process.moves.next(self.layout(), |_| None, |_| true, is_up, env.options.core);
             self.agree(env, next);

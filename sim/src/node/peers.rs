@@ -11,13 +11,13 @@ use quorate_protocol::runs::Sighting;
 use quorate_protocol::vouching::Vouching;
 use quorate_ring::{NodeId, PreferenceList};
 
-use super::{Action, Alarm, BEAT_MICROS, Env, HELD_BEATS, Node, SILENT_MICROS};
+use super::{Action, Alarm, Env, HEARTBEAT_MICROS, HELD_HEARTBEATS, Node, SILENT_MICROS};
 use crate::disk::{Change, NodeRecord};
 use crate::message::{Address, Identity, Payload, Sender};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
-    /// It was heard since the last beat.
+    /// It was heard since the last heartbeat.
     pub(super) heard: bool,
     pub(super) silence: Silence,
     /// It was heard lately, and says that it has heard this node.
@@ -28,7 +28,12 @@ pub(super) struct Peer {
 impl Default for Peer {
     /// One that the node has just begun to look for.
     fn default() -> Self {
-        Self { heard: true, silence: Silence::new(BEAT_MICROS, SILENT_MICROS), up: false, contact: Contact::default() }
+        Self {
+            heard: true,
+            silence: Silence::new(HEARTBEAT_MICROS, SILENT_MICROS),
+            up: false,
+            contact: Contact::default(),
+        }
     }
 }
 
@@ -81,7 +86,7 @@ impl Node {
         let was_up = peer.up;
         match payload {
             Payload::Broken => peer.up = false,
-            Payload::Beat { hears_you, wall_ms } => {
+            Payload::Heartbeat { hears_you, wall_ms } => {
                 *peer = Peer { heard: true, up: *hears_you, ..*peer };
                 // That this node's own clock is wrong is for an operator to hear.
                 let _ = self.process.clock.hear(from, *wall_ms, now);
@@ -114,21 +119,21 @@ impl Node {
         }
     }
 
-    pub(super) fn beat(&mut self, env: &mut Env<'_>) {
+    pub(super) fn heartbeat(&mut self, env: &mut Env<'_>) {
         self.look_for_room(env);
-        self.write_back(env, HELD_BEATS);
+        self.write_back(env, HELD_HEARTBEATS);
         self.finish_due(env);
         self.readdress_hints(env);
         self.drop_strange(env);
         self.compare(env);
         self.move_on(env);
         self.purge(env);
-        let (mut gone, mut beats) = (Vec::new(), Vec::new());
+        let (mut gone, mut heartbeats) = (Vec::new(), Vec::new());
         for (node, peer) in &mut self.process.peers {
             peer.silence.look(std::mem::take(&mut peer.heard));
             peer.contact.look(env.now, SILENT_MICROS);
             let is_silent = peer.silence.is_long();
-            beats.push((*node, !is_silent));
+            heartbeats.push((*node, !is_silent));
             if is_silent && std::mem::take(&mut peer.up) {
                 gone.push(*node);
             }
@@ -137,11 +142,11 @@ impl Node {
             self.peer_changed(env, node, false);
         }
         let wall_ms = self.wall_ms(env);
-        for (node, hears_you) in beats {
-            self.send(env, Address::Node(node), Payload::Beat { hears_you, wall_ms });
+        for (node, hears_you) in heartbeats {
+            self.send(env, Address::Node(node), Payload::Heartbeat { hears_you, wall_ms });
         }
-        let jitter = env.random.below(BEAT_MICROS / 10);
-        env.actions.push(Action::Alarm(env.now.after(BEAT_MICROS + jitter), Alarm::Beat));
+        let jitter = env.random.below(HEARTBEAT_MICROS / 10);
+        env.actions.push(Action::Alarm(env.now.after(HEARTBEAT_MICROS + jitter), Alarm::Heartbeat));
     }
 
     pub(super) fn is_up(&self, node: NodeId) -> bool {

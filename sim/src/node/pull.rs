@@ -61,7 +61,7 @@ impl Node {
         &self.process.trees
     }
 
-    /// Begins to compare with everybody, with every beat.
+    /// Begins to compare with everybody, with every heartbeat.
     pub(super) fn compare(&mut self, env: &mut Env<'_>) {
         if !self.compares || self.refusal().is_some() {
             return;

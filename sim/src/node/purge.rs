@@ -13,7 +13,7 @@ use crate::disk::Change;
 use crate::message::{Address, Key, Payload};
 
 impl Node {
-    /// Asks about every deleted key, with every beat.
+    /// Asks about every deleted key, with every heartbeat.
     pub(super) fn purge(&mut self, env: &mut Env<'_>) {
         if !self.compares || self.refusal().is_some() {
             return;

@@ -99,9 +99,9 @@ impl Node {
         latest.expect("a simulated disk can be read")
     }
 
-    /// Writes what only memory has held of keys for so many beats.
-    pub(super) fn write_back(&mut self, env: &mut Env<'_>, beats: u32) {
-        let held = self.process.records.sweep(Rest { sweeps: beats, sweeps_with_room: beats }, usize::MAX);
+    /// Writes what only memory has held of keys for so many heartbeats.
+    pub(super) fn write_back(&mut self, env: &mut Env<'_>, heartbeats: u32) {
+        let held = self.process.records.sweep(Rest { sweeps: heartbeats, sweeps_with_room: heartbeats }, usize::MAX);
         self.write_held(env, &held);
     }
 

@@ -17,7 +17,7 @@ use quorate_protocol::Dot;
 use quorate_protocol::runs::RunId;
 use quorate_ring::NodeId;
 
-use super::{Doom, Event, World};
+use super::{CrashPoint, Event, World};
 use crate::disk::Image;
 use crate::fault::{Episode, Fault, FaultKind, Strike};
 use crate::message::{Address, Key, Message, Payload};
@@ -40,12 +40,12 @@ impl World {
         self.fault_random.get_mut(&node).expect("nodes stay")
     }
 
-    /// Does a fault of an episode and says so, if it can be done now. A plight that another episode still keeps does
+    /// Does a fault of an episode and says so, if it can be done now. A fault that another episode still keeps does
     /// not end.
     pub(crate) fn strike(&mut self, kind: FaultKind, strike: &Strike) {
         let Strike { episode, fault } = strike;
-        if let Some((plight, begins)) = fault.plight() {
-            let keepers = self.plights.entry(plight).or_default();
+        if let Some((active_fault, begins)) = fault.active_fault() {
+            let keepers = self.active_faults.entry(active_fault).or_default();
             let was_kept = if begins { keepers.insert(*episode) } else { keepers.remove(episode) };
             if !begins && (!was_kept || !keepers.is_empty()) {
                 return;
@@ -99,10 +99,10 @@ impl World {
             Fault::Overload(node, is_overloaded) => self.node(*node).is_overloaded = *is_overloaded,
             Fault::Crash(node) => return self.crash(*node),
             Fault::CrashOnWrite(node) => {
-                self.doomed.insert(*node, (episode, Doom::Write));
+                self.crash_points.insert(*node, (episode, CrashPoint::Write));
             }
             Fault::CrashOnProposal(node) => {
-                self.doomed.insert(*node, (episode, Doom::Proposal));
+                self.crash_points.insert(*node, (episode, CrashPoint::Proposal));
             }
             Fault::Reset(node) => return self.reset(*node),
             Fault::ResetOnWrite(node) => {
@@ -202,7 +202,7 @@ impl World {
 
     fn start(&mut self, node: NodeId) -> bool {
         // A start is written down before anything else.
-        self.doomed.remove(&node);
+        self.crash_points.remove(&node);
         if self.state(node) != State::Dead || self.nodes[&node].disk.is_full {
             return false;
         }
@@ -332,10 +332,10 @@ impl World {
     /// Ends everything that is wrong, for good, and starts every process that can start.
     pub(crate) fn heal(&mut self) {
         self.queue.retain(|_, event| !matches!(event, Event::Fault(..)));
-        self.doomed.clear();
+        self.crash_points.clear();
         self.shaky.clear();
         self.isolated.clear();
-        self.plights.clear();
+        self.active_faults.clear();
         self.network.calm();
         self.nodes.values_mut().for_each(|node| node.skew_ms = 0);
         self.clients.values_mut().for_each(|client| client.skew_ms = 0);

@@ -1,4 +1,4 @@
-//! The wrong deeds of those defects that take more than a line.
+//! What planted bugs do, where that takes more than a line.
 
 use quorate_ring::NodeId;
 

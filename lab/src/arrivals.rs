@@ -23,16 +23,16 @@ const NAP: Duration = Duration::from_micros(200);
 
 /// The schedule of all clients.
 #[derive(Debug)]
-pub(crate) struct Beats {
+pub(crate) struct Arrivals {
     due: Vec<Arc<Semaphore>>,
-    rhythm: Rhythm,
+    schedule: Schedule,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// Operation `k` of all is due `offsets[k]` after the begin, and belongs to client `k` modulo their number.
 #[derive(Clone, Debug)]
-struct Rhythm {
+struct Schedule {
     begin: Instant,
     /// Ascending.
     offsets: Arc<[Duration]>,
@@ -59,35 +59,39 @@ impl Times {
 #[derive(Debug)]
 pub(crate) struct Turns {
     due: Arc<Semaphore>,
-    rhythm: Rhythm,
+    schedule: Schedule,
     next: usize,
 }
 
-impl Beats {
+impl Arrivals {
     /// Operations of all `clients` together, from `begin` on.
     pub(crate) fn start(begin: Instant, Times(offsets): Times, clients: u16) -> Self {
-        let rhythm = Rhythm { begin, offsets, clients: usize::from(clients) };
+        let schedule = Schedule { begin, offsets, clients: usize::from(clients) };
         let due: Vec<Arc<Semaphore>> = (0..clients).map(|_| Arc::new(Semaphore::new(0))).collect();
         let stop = Arc::new(AtomicBool::new(false));
         let thread = std::thread::spawn({
-            let (rhythm, due, stop) = (rhythm.clone(), due.clone(), Arc::clone(&stop));
-            move || rhythm.announce(&due, &stop)
+            let (schedule, due, stop) = (schedule.clone(), due.clone(), Arc::clone(&stop));
+            move || schedule.announce(&due, &stop)
         });
-        Self { due, rhythm, stop, thread: Some(thread) }
+        Self { due, schedule, stop, thread: Some(thread) }
     }
 
     /// Operations that are due in the whole window.
     pub(crate) fn total(&self) -> u64 {
-        self.rhythm.offsets.len() as u64
+        self.schedule.offsets.len() as u64
     }
 
     /// The schedules of the clients, in order.
     pub(crate) fn turns(&self) -> impl Iterator<Item = Turns> {
-        self.due.iter().zip(0..).map(|(due, next)| Turns { due: Arc::clone(due), rhythm: self.rhythm.clone(), next })
+        self.due.iter().zip(0..).map(|(due, next)| Turns {
+            due: Arc::clone(due),
+            schedule: self.schedule.clone(),
+            next,
+        })
     }
 }
 
-impl Drop for Beats {
+impl Drop for Arrivals {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -99,14 +103,14 @@ impl Drop for Beats {
 impl Turns {
     /// Waits until the next operation is due, and says since when; `None` when there is no further one.
     pub(crate) async fn next(&mut self) -> Option<Instant> {
-        let due = self.rhythm.begin + *self.rhythm.offsets.get(self.next)?;
+        let due = self.schedule.begin + *self.schedule.offsets.get(self.next)?;
         self.due.acquire().await.expect("nobody closes it").forget();
-        self.next += self.rhythm.clients;
+        self.next += self.schedule.clients;
         Some(due)
     }
 }
 
-impl Rhythm {
+impl Schedule {
     fn announce(&self, due: &[Arc<Semaphore>], stop: &AtomicBool) {
         for (offset, client) in self.offsets.iter().zip((0..due.len()).cycle()) {
             let at = self.begin + *offset;
@@ -138,33 +142,36 @@ mod tests {
     #[tokio::test]
     async fn each_client_gets_every_operation_that_is_its_own_and_in_time() {
         let (begin, window) = (Instant::now(), Duration::from_millis(50));
-        let beats = Beats::start(begin, Times::draw(window, 1000.0, 7), 4);
-        assert_eq!(beats.total(), 50);
+        let arrivals = Arrivals::start(begin, Times::draw(window, 1000.0, 7), 4);
+        assert_eq!(arrivals.total(), 50);
         let mut all = Vec::new();
-        for mut turns in beats.turns() {
+        for mut turns in arrivals.turns() {
             while let Some(due) = turns.next().await {
                 assert!(Instant::now() >= due && due >= begin && due < begin + window);
                 all.push(due - begin);
             }
         }
         all.sort_unstable();
-        assert_eq!(all, beats.rhythm.offsets.to_vec());
+        assert_eq!(all, arrivals.schedule.offsets.to_vec());
         let gaps: Vec<Duration> = all.windows(2).map(|pair| pair[1] - pair[0]).collect();
         assert!(
             gaps.iter().any(|gap| *gap < Duration::from_micros(300))
                 && gaps.iter().any(|gap| *gap > Duration::from_millis(2)),
             "{gaps:?}"
         );
-        let again = Beats::start(begin, Times::draw(window, 1000.0, 7), 4);
-        assert_eq!(again.rhythm.offsets, beats.rhythm.offsets, "the seed decides");
+        let again = Arrivals::start(begin, Times::draw(window, 1000.0, 7), 4);
+        assert_eq!(again.schedule.offsets, arrivals.schedule.offsets, "the seed decides");
     }
 
     #[tokio::test]
     async fn a_schedule_that_is_dropped_ends_its_thread_at_once() {
-        let beats =
-            Beats::start(Instant::now() + Duration::from_secs(3_600), Times::draw(Duration::from_secs(1), 10.0, 7), 1);
+        let arrivals = Arrivals::start(
+            Instant::now() + Duration::from_secs(3_600),
+            Times::draw(Duration::from_secs(1), 10.0, 7),
+            1,
+        );
         let begin = Instant::now();
-        drop(beats);
+        drop(arrivals);
         assert!(begin.elapsed() < Duration::from_secs(10));
     }
 }

@@ -9,7 +9,7 @@ use crate::node::Action;
 
 /// Upon what a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Doom {
+pub(super) enum CrashPoint {
     /// Right after a write, which is not synced yet.
     Write,
     /// While it sends a state to be accepted.
@@ -25,20 +25,26 @@ const BACK_MICROS_MAX: u64 = 30_000;
 impl World {
     /// Whether a process that has just done this dies of it, and in which episode. What it does not come to send any
     /// more is taken away.
-    pub(super) fn doomed(&mut self, node: NodeId, actions: &mut Vec<Action>) -> Option<(Episode, Doom)> {
-        let (_, doom) = self.doomed.get(&node)?;
-        let is_due = match doom {
-            Doom::Write => self.nodes[&node].disk.has_unsynced(),
-            Doom::Proposal => actions.iter().any(|action| matches!(action, Action::Chain(_, Sight::Proposed(..)))),
+    pub(super) fn reached_crash_point(
+        &mut self,
+        node: NodeId,
+        actions: &mut Vec<Action>,
+    ) -> Option<(Episode, CrashPoint)> {
+        let (_, crash_point) = self.crash_points.get(&node)?;
+        let is_due = match crash_point {
+            CrashPoint::Write => self.nodes[&node].disk.has_unsynced(),
+            CrashPoint::Proposal => {
+                actions.iter().any(|action| matches!(action, Action::Chain(_, Sight::Proposed(..))))
+            }
         };
         if !is_due {
             return None;
         }
-        let (episode, doom) = self.doomed.remove(&node)?;
-        if doom == Doom::Proposal {
+        let (episode, crash_point) = self.crash_points.remove(&node)?;
+        if crash_point == CrashPoint::Proposal {
             self.cut_short(node, actions);
         }
-        Some((episode, doom))
+        Some((episode, crash_point))
     }
 
     /// A process dies before it has sent all that it was about to send.
@@ -54,9 +60,9 @@ impl World {
         });
     }
 
-    pub(super) fn die(&mut self, node: NodeId, episode: Episode, doom: Doom) {
+    pub(super) fn die(&mut self, node: NodeId, episode: Episode, crash_point: CrashPoint) {
         // What it sends until then is under way: a crash between a promise and its durability.
-        let most = if doom == Doom::Write { self.options.node.sync_micros_max / 2 } else { 1 };
+        let most = if crash_point == CrashPoint::Write { self.options.node.sync_micros_max / 2 } else { 1 };
         let dies = self.now.after(self.chance(node).below(most));
         self.plan(dies, FaultKind::Crash, Strike { episode, fault: Fault::Crash(node) });
         // Back before anybody has done its work: what it did last, it may do again.
