@@ -18,7 +18,12 @@
 //! - `server::coordinator::hands`: what a coordinator's wishes come to on a real node, its timers and its limits;
 //! - the hello: who accepts whose data directory is decided by the cores that real nodes run, but each message carries
 //!   what a real node says once for each connection. Nobody lies, and nothing is proven;
-//! - who joins a cluster: all nodes of a run are members of its first layout;
+//! - the server's loops for comparing, purging, hints and layouts: their pages, batches, pauses and locks. Here the
+//!   same rules are applied to one key at a time;
+//! - what an operator asks for: joining, changes of buckets, recovery. All nodes of a run are members of its first
+//!   layout, and the run itself chooses where keys move;
+//! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
+//! - a page of a scan that the server begins again because keys have moved;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;
 //! - the context that a refusal for too many siblings carries: clients read again;
 //! - the limits of sizes, but for that of a key's state, which scripts lower; and queues that are full but for the
