@@ -68,6 +68,7 @@ pub(crate) enum Command {
     Load(Load),
     Dump(Dump),
     Status(StatusCommand),
+    #[command(visible_alias = "repair")]
     Sync(SyncCommand),
     Scrub(ScrubCommand),
     Node(NodeCommand),

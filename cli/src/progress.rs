@@ -37,6 +37,14 @@ impl Display {
         }
     }
 
+    /// Says something above the bar.
+    pub(crate) fn note(&self, text: impl std::fmt::Display) {
+        match &self.bar {
+            Some(bar) => bar.suspend(|| output::note(text)),
+            None => output::note(text),
+        }
+    }
+
     /// The work has ended; the bar disappears.
     pub(crate) fn end(self) {
         if let Some(bar) = self.bar {

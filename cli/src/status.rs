@@ -5,6 +5,8 @@
 //! How many records a node holds is the storage engine's estimate, and named so: it counts overwritten versions too
 //! until they are compacted, so that replicas with the same records show different numbers.
 
+mod partitions;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -36,6 +38,11 @@ pub(crate) struct StatusCommand {
     /// Print the nodes' metrics instead, in Prometheus' text format.
     #[arg(long)]
     metrics: bool,
+
+    /// Show each node's partitions instead: when they were last compared, what differed, and which deleted keys wait for
+    /// whom.
+    #[arg(long, conflicts_with = "metrics")]
+    partitions: bool,
 }
 
 #[derive(Serialize)]
@@ -49,9 +56,9 @@ struct StatusFields {
 }
 
 #[derive(Serialize)]
-struct MetricsFields {
+struct AnswersFields<T> {
     outcome: &'static str,
-    nodes: Vec<NodeAnswer<MetricsText>>,
+    nodes: Vec<NodeAnswer<T>>,
 }
 
 /// One node's answer, or why there is none.
@@ -112,6 +119,8 @@ struct PeerFields {
     /// Records that the node lacked and has taken from this peer since it was started.
     pulled: u64,
     pulled_bytes: u64,
+    /// How long ago a hint for it was last dropped.
+    hint_dropped_ms: Option<u64>,
 }
 
 /// Runs the command.
@@ -131,6 +140,9 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
         let answers = join_all(asked.iter().map(|node| client.metrics_of(*node))).await;
         let nodes = collect(&topology, &asked, answers, must_answer, |text| MetricsText { text })?;
         print_metrics(nodes, globals.output)?;
+    } else if command.partitions {
+        let answers = join_all(asked.iter().map(|node| client.partitions_of(*node))).await;
+        partitions::print(collect(&topology, &asked, answers, must_answer, partitions::fields)?, globals.output)?;
     } else {
         let answers = join_all(asked.iter().map(|node| client.status_of(*node))).await;
         let nodes = collect(&topology, &asked, answers, must_answer, NodeFields::from)?;
@@ -195,13 +207,14 @@ impl From<PeerStatus> for PeerFields {
             compared_ms: peer.compared_ms,
             pulled: peer.pulled,
             pulled_bytes: peer.pulled_bytes,
+            hint_dropped_ms: peer.hint_dropped_ms,
         }
     }
 }
 
 fn print_metrics(nodes: Vec<NodeAnswer<MetricsText>>, output: Output) -> Result<(), CliError> {
     if output == Output::Json {
-        return output::print_json(&MetricsFields { outcome: "ok", nodes });
+        return output::print_json(&AnswersFields { outcome: "ok", nodes });
     }
     let several = nodes.len() > 1;
     for node in nodes {
@@ -227,7 +240,7 @@ fn print_status(
         Output::Json => output::print_json(&StatusFields { outcome: "ok", cluster, epoch, partitions_moving, nodes }),
         Output::Table | Output::Raw => {
             output::print(format_args!("cluster {cluster}, epoch e{epoch}\n\n{}", status_table(&nodes)))?;
-            awaited(&nodes).into_iter().for_each(output::note);
+            awaited(&nodes).into_iter().chain(out_of_hints(&nodes)).for_each(output::note);
             if partitions_moving > 0 {
                 output::note(format_args!(
                     "{partitions_moving} partitions are on their way: `quorate node list` shows where"
@@ -272,6 +285,23 @@ fn awaited(nodes: &[NodeAnswer<NodeFields>]) -> Vec<String> {
         format!("{down} is down; kept for it: {kept}. When it is back, it gets what else it lacks by comparing")
     };
     waiting.into_iter().map(line).collect()
+}
+
+/// For whom hints were dropped, unless it is known to have compared with all others since.
+fn out_of_hints(nodes: &[NodeAnswer<NodeFields>]) -> Vec<String> {
+    let answers = || nodes.iter().filter_map(|node| Some((&node.node, node.answer.as_ref()?)));
+    let line = |keeper: &String, peer: &PeerFields| {
+        let (target, dropped_ms) = (&peer.node, peer.hint_dropped_ms?);
+        let is_since = |other: &PeerFields| !other.up || other.compared_ms.is_some_and(|ms| ms < dropped_ms);
+        let is_healed = peer.up && answers().any(|(node, its)| node == target && its.peers.iter().all(is_since));
+        let when = ago(dropped_ms);
+        (!is_healed).then(|| format!("hints for {target} ran out at {keeper} {when}: comparing takes over"))
+    };
+    answers().flat_map(|(keeper, answer)| answer.peers.iter().filter_map(move |peer| line(keeper, peer))).collect()
+}
+
+fn ago(ms: u64) -> String {
+    format!("{} ago", humantime::format_duration(Duration::from_secs(ms / 1_000)))
 }
 
 fn status_table(nodes: &[NodeAnswer<NodeFields>]) -> Columns {
@@ -361,6 +391,7 @@ mod tests {
             compared_ms,
             pulled: 0,
             pulled_bytes: 0,
+            hint_dropped_ms: None,
         };
         NodeFields {
             version: "0.1.0".to_owned(),

@@ -17,6 +17,7 @@ use crate::exit::Exit;
 use crate::globals::{Globals, Output, client};
 use crate::layout::newest;
 use crate::output;
+use crate::progress::Display;
 
 /// How often to look.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -99,6 +100,28 @@ struct SyncedNode {
     seconds: f64,
 }
 
+/// Shows how many nodes are done, and how many records all have taken meanwhile.
+struct Progress {
+    display: Display,
+    /// How many each had taken at its first answer, and at its last.
+    pulled: BTreeMap<NodeId, (u64, u64)>,
+}
+
+impl Progress {
+    fn new(nodes: usize) -> Self {
+        Self { display: Display::new("nodes are done", Some(nodes as u64)), pulled: BTreeMap::new() }
+    }
+
+    fn show<'a>(&mut self, done: usize, answers: impl Iterator<Item = &'a Status>) {
+        for status in answers {
+            let pulled = status.peers.iter().map(|peer| peer.pulled).sum();
+            self.pulled.entry(status.node).or_insert((pulled, pulled)).1 = pulled;
+        }
+        let taken = self.pulled.values().map(|(first, last)| last.saturating_sub(*first)).sum();
+        self.display.at(done as u64, &format!("{} taken", output::Count(taken, "record")));
+    }
+}
+
 /// Runs one of the commands.
 ///
 /// # Errors
@@ -116,21 +139,23 @@ pub(crate) async fn run(errand: Errand, globals: &Globals) -> Result<Exit, CliEr
     {
         return Err(error.into());
     }
+    let mut progress = Progress::new(all.len());
     while synced.len() + down.len() < all.len() {
         let waiting: Vec<NodeId> =
             all.iter().copied().filter(|node| !synced.contains_key(node) && !down.contains(node)).collect();
         let looked = begun.elapsed();
         let answers = join_all(waiting.iter().map(|node| client.status_of(*node))).await;
         let times = (looked, begun.elapsed());
+        progress.show(synced.len() + down.len(), answers.iter().flatten());
         for (node, answer) in waiting.into_iter().zip(answers) {
             match answer {
                 Err(_) => {
-                    output::note(format_args!("{node} does not answer: {}", errand.later()));
+                    progress.display.note(format_args!("{node} does not answer: {}", errand.later()));
                     down.push(node);
                 }
                 Ok(status) if errand.is_done(&status, &all, &down, times) => {
                     let took = begun.elapsed();
-                    output::note(format_args!("{node} {} after {:.1} s", errand.done(), took.as_secs_f64()));
+                    progress.display.note(format_args!("{node} {} after {:.1} s", errand.done(), took.as_secs_f64()));
                     synced.insert(node, took);
                 }
                 Ok(status) => {
@@ -140,7 +165,7 @@ pub(crate) async fn run(errand: Errand, globals: &Globals) -> Result<Exit, CliEr
                     }
                     for file in status.damaged_files.into_iter().filter(|_| errand == Errand::Scrub) {
                         if damaged.insert((node, file.clone())) {
-                            output::note(format_args!(
+                            progress.display.note(format_args!(
                                 "{node}: {file} is damaged; what it held is taken from the other replicas"
                             ));
                         }
@@ -150,6 +175,7 @@ pub(crate) async fn run(errand: Errand, globals: &Globals) -> Result<Exit, CliEr
         }
         sleep(LOOK_EVERY).await;
     }
+    progress.display.end();
     if errand == Errand::Scrub && down.is_empty() {
         until_refilled(&client).await;
     }

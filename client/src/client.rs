@@ -15,7 +15,7 @@ use quorate_protocol::session::attempts::AttemptOptions;
 use quorate_protocol::session::lanes::{CONFIRM_MICROS, Lanes, LanesExhausted};
 use quorate_protocol::{ClientId, Level, OpId};
 use quorate_ring::{NodeId, Ring};
-use quorate_rpc::kv::{ConfirmRequest, LayoutRequest, NotChanged, Status, Topology};
+use quorate_rpc::kv::{ConfirmRequest, LayoutRequest, NotChanged, PartitionStatus, Status, Topology};
 use tarpc::client::RpcError;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -244,6 +244,15 @@ impl Client {
     /// [`Error`] when the node is no member, cannot be reached, or does not answer within the client's deadline.
     pub async fn status_of(&self, node: NodeId) -> Result<Status, Error> {
         let ask = async |channel: Arc<Channel>, left| channel.calls.status(call_context(left)).await;
+        self.ask(Verb::Status, node, ask).await
+    }
+
+    /// Asks one node how each of its partitions is.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`].
+    pub async fn partitions_of(&self, node: NodeId) -> Result<Vec<PartitionStatus>, Error> {
+        let ask = async |channel: Arc<Channel>, left| channel.calls.partitions(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }
 

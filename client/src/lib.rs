@@ -64,7 +64,7 @@ pub use quorate_protocol::outcome::{Outcome, Reason, Receipt, ReplicaReport, Rep
 pub use quorate_protocol::session::attempts::AttemptOptions;
 pub use quorate_protocol::{BucketProperties, ClientId, Dot, Level, OpId, OpIdTextError};
 pub use quorate_ring::NodeId;
-pub use quorate_rpc::kv::{Expiry, NotAppliedWhy, Sibling, Status, Topology, UnknownWhy};
+pub use quorate_rpc::kv::{Expiry, NotAppliedWhy, PartitionStatus, Sibling, Status, Topology, UnknownWhy};
 
 pub use bucket::Bucket;
 pub use builder::ClientBuilder;

@@ -473,6 +473,28 @@ pub struct PeerStatus {
     pub pulled: u64,
     /// Their bytes.
     pub pulled_bytes: u64,
+    /// How many milliseconds ago a hint for it was last not kept, or given up.
+    pub hint_dropped_ms: Option<u64>,
+}
+
+/// How a node's copy of one partition is, over all buckets.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PartitionStatus {
+    /// The partition.
+    pub partition: PartitionId,
+    /// How many milliseconds ago the other replicas held nothing that this one lacks now. None until it has compared with
+    /// each of them since it was started.
+    pub compared_ms: Option<u64>,
+    /// Records that differed and were taken from other replicas since the node was started.
+    pub pulled: u64,
+    /// Their bytes.
+    pub pulled_bytes: u64,
+    /// Deleted keys that still have a record.
+    pub records_deleted: u64,
+    /// Keys with a value that will expire, or has expired and still has a record.
+    pub records_expiring: u64,
+    /// The other replicas that are down. Records of deleted keys stay until they are back.
+    pub waits_for: Vec<NodeId>,
 }
 
 /// A node's view of itself and the others.
@@ -547,4 +569,6 @@ pub trait KeyValue {
     async fn compare();
     /// Has the node read everything that it holds, to find damage. Only operators may ask.
     async fn scrub();
+    /// How each partition is that the node is a home replica of.
+    async fn partitions() -> Vec<PartitionStatus>;
 }

@@ -158,10 +158,10 @@ impl Delivery {
         let count = seqs.len() as u64;
         match why {
             Removed::Delivered => drop(self.node.metrics.hints_replayed.inc_by(count)),
-            Removed::Expired => self.node.metrics.hints_dropped(Dropped::Expired, count),
+            Removed::Expired => self.node.hints_dropped(self.peer.node, Dropped::Expired, count),
             Removed::GivenUp => {
                 tracing::warn!(peer = %self.peer.node, count, "hints are given up: the peer will never take them");
-                self.node.metrics.hints_dropped(Dropped::Refused, count);
+                self.node.hints_dropped(self.peer.node, Dropped::Refused, count);
             }
         }
         self.left.extend(seqs);

@@ -22,6 +22,7 @@ mod descriptors;
 mod faults;
 mod finisher;
 mod handoff;
+mod healing;
 mod http;
 mod identity;
 mod join;

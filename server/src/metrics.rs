@@ -2,13 +2,14 @@
 //!
 //! A registry per node and no global recorder: many nodes may live in one process.
 
+mod healing;
 mod labels;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -18,6 +19,7 @@ use quorate_anti_entropy::Trees;
 use quorate_protocol::Level;
 use quorate_ring::NodeId;
 use quorate_rpc::delay::Delays;
+use quorate_rpc::kv::{PartitionStatus, PeerStatus};
 
 use crate::store::{PROPERTIES, Store};
 use crate::times;
@@ -385,9 +387,11 @@ impl Metrics {
     }
 
     /// All metrics in Prometheus' text format.
-    pub(crate) fn render(&self) -> String {
+    pub(crate) fn render(&self, peers: &[PeerStatus], partitions: &[PartitionStatus]) -> String {
         let mut text = String::new();
-        encode(&mut text, &self.registry).expect("writing to a string does not fail");
+        encode_registry(&mut text, &healing::registry(peers, partitions))
+            .and_then(|()| encode(&mut text, &self.registry))
+            .expect("writing to a string does not fail");
         text
     }
 }
@@ -398,7 +402,7 @@ mod tests {
 
     #[test]
     fn everything_that_alerts_look_at_is_there_before_it_happens() {
-        let text = Metrics::new([Level::Counts { r: 2, w: 1 }].into_iter(), times::histogram()).render();
+        let text = Metrics::new([Level::Counts { r: 2, w: 1 }].into_iter(), times::histogram()).render(&[], &[]);
         for sample in [
             "quorate_outcome_unknown_total{level=\"any\"} 0",
             "quorate_outcome_unknown_total{level=\"r2w1\"} 0",

@@ -25,6 +25,7 @@ use crate::clock::Clock;
 use crate::connections::Connections;
 use crate::coordinator::Shards;
 use crate::faults::FaultTable;
+use crate::healing::Healing;
 use crate::layout::Moving;
 use crate::memory::{Budget, Room};
 use crate::metrics::Metrics;
@@ -82,6 +83,8 @@ pub(crate) struct Node {
     pub(crate) undecided: parking_lot::Mutex<Undecided>,
     /// Keys that change hands.
     pub(crate) moving: Moving,
+    /// How far healing has come.
+    pub(crate) healing: Healing,
     /// When it reads everything that it holds.
     pub(crate) scrub: Scrub,
     /// Somebody wants it to compare what it holds with its peers.

@@ -284,6 +284,7 @@ async fn pull(node: &Arc<Node>, peer: &Peer) -> Result<bool, PullError> {
         hear_purged(node, peer_calls).await?;
     }
     let mut pull = Pull::new(buckets.iter().map(|bucket| (bucket.id, partitions(&layout, bucket, &groups))).collect());
+    let begun_at = node.clock.tick();
     let mut ask = pull.start();
     loop {
         ask = match ask {
@@ -303,9 +304,11 @@ async fn pull(node: &Arc<Node>, peer: &Peer) -> Result<bool, PullError> {
     }
     let is_taken = |group: &Group| {
         let mut of_group = buckets.iter().filter(|bucket| layout.group(bucket, group.partition) == *group);
-        !layout.of(*group).is_settled() && of_group.all(|bucket| !pull.has_left_out_of(bucket.id, group.partition))
+        of_group.all(|bucket| !pull.has_left_out_of(bucket.id, group.partition))
     };
-    let taken: Vec<Group> = groups.into_iter().filter(is_taken).collect();
+    let mut taken: Vec<Group> = groups.into_iter().filter(is_taken).collect();
+    node.healing.compared(&taken, peer.node, begun_at);
+    taken.retain(|group| !layout.of(*group).is_settled());
     if !taken.is_empty() {
         let durable = async || node.store.settled().await.map_err(|error| PullError::RefusedHere(error.refusal()));
         // What was the same here already may not be durable yet.
@@ -370,7 +373,8 @@ pub(crate) async fn give_way(place: usize) {
 }
 
 /// Counts a record that was taken.
-fn count_taken(node: &Node, peer: &Peer, bytes: u64) {
+fn count_taken(node: &Node, peer: &Peer, partition: PartitionId, bytes: u64) {
+    node.healing.pulled(partition, bytes);
     node.metrics.keys_pulled.inc();
     peer.pulled.0.fetch_add(1, Ordering::Relaxed);
     peer.pulled.1.fetch_add(bytes, Ordering::Relaxed);
@@ -440,7 +444,7 @@ async fn take(
                     return Err(PullError::RefusedHere(refusal));
                 }
                 // Nothing waits for the disk if what the peer has is older.
-                last = last.max(served.after.inspect(|_| count_taken(node, peer, listed.bytes)));
+                last = last.max(served.after.inspect(|_| count_taken(node, peer, partition, listed.bytes)));
             } else {
                 is_whole &= is_overtaken;
             }

@@ -34,6 +34,7 @@ use crate::connections::Connections;
 use crate::coordinator::Shards;
 use crate::descriptors::{Shares, TooFewFiles};
 use crate::faults::FaultTable;
+use crate::healing::{self, Healing};
 use crate::join::JoinError;
 use crate::layout::Moving;
 use crate::memory::Budget;
@@ -260,6 +261,7 @@ pub(crate) fn open(
         undecided: parking_lot::Mutex::default(),
         moving: Moving::default(),
         scrub: Scrub::default(),
+        healing: Healing::default(),
         compare_now: Notify::new(),
         draining: AtomicBool::new(false),
         stopping,
@@ -358,6 +360,6 @@ impl Node {
         let peers = self.peers.all().into_iter().map(|peer| (peer.node, peer.is_up()));
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
         self.metrics.refresh(&self.store, self.placement.epoch().0, self.undecided.lock().len(), peers);
-        self.metrics.render()
+        self.metrics.render(&healing::peers(self), &healing::partitions(self))
     }
 }

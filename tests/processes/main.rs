@@ -7,6 +7,7 @@
 //! | suite | what it holds the store to |
 //! |---|---|
 //! | `durability.rs` | no acknowledged write is lost by kills and restarts; hints bring a node up to date |
+//! | `healing.rs` | `status` and the metrics tell what a node has missed, and when it has it |
 //! | `linearizable.rs` | one order that keeps to real time, every operation once, whoever dies |
 //! | `expiry.rs` | values that expire do so at every level, and leave nothing behind |
 //! | `locks.rs` | who has lost a lock overwrites nothing, and what runs under it is stopped |
@@ -63,6 +64,7 @@ mod demo;
 mod durability;
 mod expiry;
 mod faults;
+mod healing;
 mod linearizable;
 mod locks;
 mod members;

@@ -23,8 +23,8 @@ use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, ConfirmRequest, Expiry, KeyValue, LayoutRequest, NewsRequest, NotAppliedWhy,
-    NotChanged, OutcomeReply, OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue,
-    UnknownWhy, WriteContext, WriteReply, WriteRequest,
+    NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest,
+    ScannedKey, ScannedValue, UnknownWhy, WriteContext, WriteReply, WriteRequest,
 };
 use quorate_rpc::transport;
 use tarpc::context;
@@ -429,6 +429,10 @@ impl KeyValue for Server {
             damaged_files: Vec::new(),
             scrubbed_ms: None,
         }
+    }
+
+    async fn partitions(self, _: context::Context) -> Vec<PartitionStatus> {
+        Vec::new()
     }
 
     async fn metrics(self, _: context::Context) -> String {

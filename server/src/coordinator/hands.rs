@@ -289,7 +289,7 @@ impl Driver<Key, Caller> for Hands<'_> {
                 is_durable.then_some(Input::HintKept(target))
             }
             Some(Err(_)) | None => {
-                self.node.metrics.hints_dropped(Dropped::Full, 1);
+                self.node.hints_dropped(target, Dropped::Full, 1);
                 Some(Input::HintRefused(target))
             }
         }

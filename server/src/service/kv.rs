@@ -8,21 +8,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_anti_entropy::{Hint, Trees};
+use quorate_anti_entropy::Trees;
 use quorate_node::layout::Layout;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
-use quorate_ring::NodeId;
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, ConfirmRequest, KeyValue, LayoutRequest, NewsRequest, NotChanged, OutcomeReply,
-    OutcomeRequest, PeerStatus, PeerTrouble, ReadReply, ReadRequest, ScanReply, ScanRequest, Status, Topology,
-    WriteReply, WriteRequest,
+    OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest, Status, Topology, WriteReply,
+    WriteRequest,
 };
 use quorate_rpc::tarpc::context::Context;
 
 use crate::coordinator;
-use crate::handoff::departed;
+use crate::healing;
 use crate::layout;
 use crate::node::Node;
 
@@ -81,6 +80,10 @@ impl KeyValue for KvService {
         self.node.inspect(self.is_operators, status).await
     }
 
+    async fn partitions(self, _: Context) -> Vec<PartitionStatus> {
+        self.node.inspect(self.is_operators, healing::partitions).await
+    }
+
     async fn metrics(self, _: Context) -> String {
         self.node.inspect(self.is_operators, Node::render_metrics).await
     }
@@ -128,45 +131,8 @@ async fn news(node: &Node, request: NewsRequest) -> Result<News<Bytes>, Failure>
     }
 }
 
-/// How long the oldest hint for a node has been kept.
-fn oldest_hint_ms(node: &Node, target: NodeId) -> Option<u64> {
-    let (_, bytes) = node.store.hints(target, 0, 1).ok()?.into_iter().next()?;
-    let hint: Hint = postcard::from_bytes(&bytes).ok()?;
-    Some(node.clock.now_ms().saturating_sub(hint.kept_ms))
-}
-
 /// Reads directories and the engine's measures: not for threads that run async tasks.
 fn status(node: &Node) -> Status {
-    let peers = node.peers.all().into_iter().map(|peer| {
-        let hints = node.store.hint_stats(peer.node);
-        let rtt = peer.rtt_micros();
-        PeerStatus {
-            node: peer.node,
-            address: peer.address.clone(),
-            up: peer.is_up(),
-            trouble: peer.trouble(),
-            rtt_micros: (rtt > 0).then_some(rtt),
-            hints: hints.count as u64,
-            hint_bytes: hints.bytes,
-            hint_ms: oldest_hint_ms(node, peer.node),
-            compared_ms: peer.contact.lock().compared_at().map(|at| node.clock.tick().since(at) / 1_000),
-            pulled: peer.pulled.0.load(Ordering::Relaxed),
-            pulled_bytes: peer.pulled.1.load(Ordering::Relaxed),
-        }
-    });
-    let departed = departed(node).map(|(gone, hints)| PeerStatus {
-        node: gone,
-        address: String::new(),
-        up: false,
-        trouble: Some(PeerTrouble::NoMember),
-        rtt_micros: None,
-        hints: hints.count as u64,
-        hint_bytes: hints.bytes,
-        hint_ms: oldest_hint_ms(node, gone),
-        compared_ms: None,
-        pulled: 0,
-        pulled_bytes: 0,
-    });
     let records = node.store.properties().into_iter().find(|(name, _)| *name == "estimated_records");
     Status {
         node: node.me(),
@@ -180,7 +146,7 @@ fn status(node: &Node) -> Status {
         records_deleted: node.store.with_trees(Trees::all_deleted),
         disk_bytes: node.store.disk_bytes().unwrap_or(0),
         requests_in_flight: u64::try_from(node.metrics.in_flight.inner().load(Ordering::Relaxed)).unwrap_or(0),
-        peers: peers.chain(departed).collect(),
+        peers: healing::peers(node),
         refusal: node.refusal(),
         bug: node.options.defect.map(|bug| bug.name().to_owned()),
         wall_ms: node.clock.wall_ms(),

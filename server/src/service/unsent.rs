@@ -42,6 +42,7 @@ fn told(context: &SealedContext, session: Option<&SealedContext>) -> usize {
 impl Weighed for KeyValueResponse {
     fn bytes(&self) -> usize {
         match self {
+            Self::Partitions(partitions) => size_of_val(&partitions[..]),
             Self::Read(Ok(reply)) => {
                 told(&reply.context, None) + reply.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>()
             }
@@ -78,6 +79,7 @@ impl Weighed for KeyValueResponse {
             Self::Read(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Scan(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Metrics(text) => text.clear(),
+            Self::Partitions(partitions) => partitions.clear(),
             Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             // What a conflict found need not be said.
             Self::Change(Ok(ChangeReply { changed: Changed::Conflict { current, .. }, .. })) => *current = None,

@@ -179,7 +179,7 @@ pub(crate) fn put(key: &'static str, value: impl Into<Vec<u8>>, level: Level) ->
 
 /// What a node counts under this name and these labels.
 pub(crate) fn count(node: &TestNode, sample: &str) -> u64 {
-    let text = node.node.metrics.render();
+    let text = node.node.metrics.render(&[], &[]);
     let line = text.lines().find_map(|line| line.strip_prefix(sample)).expect("the sample is there");
     line.trim().parse().expect("a number")
 }

@@ -1,0 +1,38 @@
+//! What operators see of a node that has missed writes.
+
+use quorate_lab::cluster::ClusterSpec;
+
+use crate::support::cluster::{N1, N3, TestCluster, spec};
+use crate::support::wait::{eventually, seen};
+
+#[tokio::test]
+async fn status_and_metrics_follow_a_node_whose_hints_ran_out() {
+    let settings = ["hints.per_peer_max=1", "hints.replay_batch=1"].map(str::to_owned).to_vec();
+    let mut cluster = TestCluster::start(ClusterSpec { settings, partitions: Some(4), ..spec(3) }).await;
+    cluster.cli(&["sync"]).await.exits(0);
+    cluster.kill(N3).expect("it ran");
+    cluster.wait_until_noticed_dead(N3).await.unwrap_or_else(|error| panic!("{error}"));
+    let bucket = cluster.client().await.default_bucket();
+    for key in 0..10 {
+        bucket.put(format!("{{one}}{key}"), "v").await.expect("a majority is there");
+    }
+    bucket.delete("{one}0").await.expect("a majority is there");
+    eventually("hints have run out", async || {
+        let said = cluster.cli(&["status"]).await.exits(0).stderr;
+        seen(said.contains("hints for n3 ran out"), said)
+    })
+    .await;
+    let table = cluster.cli(&["status", "--partitions", "--node", "n1"]).await.exits(0);
+    assert_eq!(table.text().lines().filter(|line| line.ends_with(" 1  n3")).count(), 1, "{table}");
+    assert_eq!(cluster.metrics(N1).await.sum("quorate_keys_deleted_waiting{peer=\"n3\"}"), 1.0);
+
+    cluster.restart(N3).await.unwrap_or_else(|error| panic!("{error}"));
+    cluster.cli(&["repair"]).await.exits(0).says("n3 has everything");
+    let status = cluster.cli(&["status"]).await.exits(0);
+    assert!(!status.stderr.contains("ran out"), "{status}");
+    let told = cluster.cli(&["status", "--partitions", "--node", "n3", "--output", "json"]).await.exits(0).json();
+    let partitions = told["nodes"][0]["partitions"].as_array().expect("a list");
+    assert!(partitions.iter().all(|partition| partition["compared_ms"].is_u64()), "{told}");
+    assert_eq!(partitions.iter().filter(|partition| partition["pulled"].as_u64() >= Some(7)).count(), 1, "{told}");
+    assert!(cluster.metrics(N3).await.sum("quorate_partition_pulled_bytes") > 0.0);
+}
