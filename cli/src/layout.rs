@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use quorate_client::Client;
-use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal, Membership, Placed, Site, possible};
+use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal, Membership, Site, possible};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
 use quorate_rpc::proof::PeerKey;
@@ -160,11 +160,7 @@ pub(crate) fn holds_keys(layout: &Layout, group: Group) -> bool {
 /// Groups that are not yet where they belong.
 pub(crate) fn left(layout: &Layout) -> usize {
     let ring = possible(layout.ring()).ok();
-    let is_there = |group: Group, placed: &Placed| {
-        placed.is_settled()
-            && ring.as_ref().and_then(|ring| layout.aim(group, ring)).is_none_or(|aim| *aim == placed.homes)
-    };
-    layout.iter().filter(|(group, placed)| holds_keys(layout, *group) && !is_there(*group, placed)).count()
+    layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).filter(|group| *group != Group::OF_LAYOUT).count()
 }
 
 /// Says how many groups are not yet where they belong, if there are any.

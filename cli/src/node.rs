@@ -2,7 +2,9 @@
 //!
 //! Each change shows first what it means, and asks. Then keys move by themselves: the command only watches.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod plan;
+
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
 use std::time::Instant;
 
@@ -110,6 +112,23 @@ enum What {
         #[command(flatten)]
         how: How,
     },
+    /// Puts a member into another zone: short for `set NODE --zone ZONE`.
+    MoveZone {
+        /// The member.
+        node: NodeId,
+        /// What fails together with it from now on.
+        zone: Zone,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Takes back all changes of members whose keys still move. Keys then move back, also after `pause`.
+    ///
+    /// Nodes that have joined leave again, those that were to go stay, and zones and weights are as before. A node that
+    /// was given up as lost does not come back.
+    Abort {
+        #[command(flatten)]
+        how: How,
+    },
     /// Lets no more keys begin to move, until `resume`. Moves that have begun end.
     Pause {
         #[command(flatten)]
@@ -174,7 +193,8 @@ enum NotMade {
 /// Exit 2 for what must not be, 6 if no node answers; [`CliError::Stdout`].
 pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = client(globals).operator().connect().await.map_err(CliError::from)?;
-    let (node, lose, how) = match &command.what {
+    let goes = |node, is_lost| if is_lost { MemberChange::Lose { node } } else { MemberChange::Leave { node } };
+    let (wanted, how) = match &command.what {
         What::List => {
             print_list(&newest(&client).await?.1, globals.output)?;
             return Ok(Exit::Ok);
@@ -188,15 +208,18 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
             print_list(&layout, globals.output)?;
             return Ok(Exit::Ok);
         }
-        What::Drain { node, how } => return change(&client, MemberChange::Drain { node: *node }, how, globals).await,
-        What::Keep { node, how } => return change(&client, MemberChange::Stay { node: *node }, how, globals).await,
+        What::Abort { how } => return change(&client, LayoutChange::Abort, how, globals).await,
+        What::Drain { node, how } => (MemberChange::Drain { node: *node }, how),
+        What::Keep { node, how } => (MemberChange::Stay { node: *node }, how),
+        What::MoveZone { node, zone, how } => {
+            (MemberChange::Set { node: *node, address: None, zone: Some(Some(zone.clone())), weight: None }, how)
+        }
         What::Set { node, address, zone, no_zone, weight, how } => {
             let address = address.as_ref().map(Address::to_string);
             let zone = if *no_zone { Some(None) } else { zone.clone().map(Some) };
-            let wanted = MemberChange::Set { node: *node, address, zone, weight: *weight };
-            return change(&client, wanted, how, globals).await;
+            (MemberChange::Set { node: *node, address, zone, weight: *weight }, how)
         }
-        What::Remove { node, lost, how } => (*node, *lost, how),
+        What::Remove { node, lost, how } => (goes(*node, *lost), how),
         What::Replace { node, with, how } => {
             let (_, layout) = newest(&client).await?;
             if with == node {
@@ -205,18 +228,16 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
             if layout.members().get(with).is_none_or(|site| site.membership != Membership::Stays) {
                 return Err(CliError::usage(NotMade::NotJoined { node: *with }));
             }
-            (*node, client.status_of(*node).await.is_err(), how)
+            (goes(*node, client.status_of(*node).await.is_err()), how)
         }
     };
-    let wanted = if lose { MemberChange::Lose { node } } else { MemberChange::Leave { node } };
-    change(&client, wanted, how, globals).await
+    change(&client, LayoutChange::Member(wanted), how, globals).await
 }
 
-async fn change(client: &Client, wanted: MemberChange, how: &How, globals: &Globals) -> Result<Exit, CliError> {
-    let wanted = LayoutChange::Member(wanted);
+async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Globals) -> Result<Exit, CliError> {
     let (_, layout) = newest(client).await?;
     let next = layout.changed(&wanted).map_err(LayoutError::from)?;
-    output::note(plan(client, &layout, &next).await);
+    output::note(plan::describe(client, &layout, &next).await);
     if !how.yes && !is_confirmed() {
         return Err(CliError::usage(NotMade::NotConfirmed));
     }
@@ -284,31 +305,6 @@ fn asked(question: &str) -> Option<String> {
 
 fn is_confirmed() -> bool {
     asked("Go on? [y/N] ").is_some_and(|answer| matches!(answer.as_str(), "y" | "Y" | "yes"))
-}
-
-/// What a change means.
-async fn plan(client: &Client, now: &Layout, next: &Layout) -> String {
-    let Ok(ring) = possible(next.ring()) else { return String::new() };
-    let mut copies = BTreeMap::<NodeId, u64>::new();
-    for (group, placed) in now.iter().filter(|(group, _)| holds_keys(now, *group)) {
-        let to = next.aim(group, &ring).into_iter().flatten();
-        to.filter(|node| !placed.homes.contains(*node)).for_each(|node| *copies.entry(node).or_default() += 1);
-    }
-    let moving: u64 = copies.values().sum();
-    if moving == 0 {
-        return "no keys have to move".to_owned();
-    }
-    let answers = join_all(now.members().keys().map(|node| client.status_of(*node))).await;
-    let known: Vec<(u64, u64)> =
-        answers.into_iter().flatten().map(|status| (status.disk_bytes, status.partitions)).collect();
-    let (bytes, partitions) = known.iter().fold((0, 0), |(bytes, count), (more, of)| (bytes + more, count + of));
-    let megabytes = (bytes * moving).checked_div(partitions).unwrap_or(0) >> 20;
-    let to: Vec<String> = copies.iter().map(|(node, count)| format!("{node} takes {count}")).collect();
-    format!(
-        "{moving} copies of partitions move, about {megabytes} MiB: {}. Reads and writes go on meanwhile, and each key can do \
-         without as many nodes as before",
-        to.join(", ")
-    )
 }
 
 fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {

@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use quorate_client::Error;
+use quorate_node::layout::Layout;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{PeerStatus, Status, Topology};
 use serde::Serialize;
@@ -50,9 +51,37 @@ struct StatusFields {
     outcome: &'static str,
     cluster: String,
     epoch: u64,
-    /// Partitions that are not yet where they belong.
-    partitions_moving: usize,
+    #[serde(flatten)]
+    moves: MoveFields,
     nodes: Vec<NodeAnswer<NodeFields>>,
+}
+
+#[derive(Default, Serialize)]
+struct MoveFields {
+    /// Partitions that are not yet where they belong.
+    partitions_moving: u64,
+    partitions_moved: u64,
+    /// At the pace so far.
+    seconds_left: Option<u64>,
+    paused: bool,
+}
+
+impl MoveFields {
+    fn new(layout: &Layout, (moved, in_ms): (u64, u64)) -> Self {
+        let left = layout::left(layout) as u64;
+        let seconds_left = (left * in_ms).checked_div(moved).map(|ms| ms.div_ceil(1_000));
+        Self { partitions_moving: left, partitions_moved: moved, seconds_left, paused: layout.is_paused() }
+    }
+
+    fn describe(&self) -> String {
+        let (left, moved) = (self.partitions_moving, self.partitions_moved);
+        let time = match self.seconds_left {
+            _ if self.paused => "paused until `quorate node resume`".to_owned(),
+            Some(seconds) => format!("about {} left", humantime::format_duration(Duration::from_secs(seconds))),
+            None => "no estimate yet".to_owned(),
+        };
+        format!("{left} partitions are on their way, {moved} have moved; {time}. `quorate node list` shows where")
+    }
 }
 
 #[derive(Serialize)]
@@ -145,8 +174,10 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
         partitions::print(collect(&topology, &asked, answers, must_answer, partitions::fields)?, globals.output)?;
     } else {
         let answers = join_all(asked.iter().map(|node| client.status_of(*node))).await;
+        let pace = answers.iter().flatten().map(|status| (status.moved, status.moved_in_ms)).max().unwrap_or_default();
         let nodes = collect(&topology, &asked, answers, must_answer, NodeFields::from)?;
-        let moving = layout::newest(&client).await.map_or(0, |(_, layout)| layout::left(&layout));
+        let moving =
+            layout::newest(&client).await.map(|(_, layout)| MoveFields::new(&layout, pace)).unwrap_or_default();
         print_status(&topology, moving, nodes, globals.output)?;
     }
     Ok(Exit::Ok)
@@ -231,20 +262,18 @@ fn print_metrics(nodes: Vec<NodeAnswer<MetricsText>>, output: Output) -> Result<
 
 fn print_status(
     topology: &Topology,
-    partitions_moving: usize,
+    moves: MoveFields,
     nodes: Vec<NodeAnswer<NodeFields>>,
     output: Output,
 ) -> Result<(), CliError> {
     let (cluster, epoch) = (topology.cluster.clone(), topology.ring.epoch.0);
     match output {
-        Output::Json => output::print_json(&StatusFields { outcome: "ok", cluster, epoch, partitions_moving, nodes }),
+        Output::Json => output::print_json(&StatusFields { outcome: "ok", cluster, epoch, moves, nodes }),
         Output::Table | Output::Raw => {
             output::print(format_args!("cluster {cluster}, epoch e{epoch}\n\n{}", status_table(&nodes)))?;
             awaited(&nodes).into_iter().chain(out_of_hints(&nodes)).for_each(output::note);
-            if partitions_moving > 0 {
-                output::note(format_args!(
-                    "{partitions_moving} partitions are on their way: `quorate node list` shows where"
-                ));
+            if moves.partitions_moving > 0 {
+                output::note(moves.describe());
             }
             for NodeAnswer { node, error, answer, .. } in nodes {
                 if let Some(error) = error {

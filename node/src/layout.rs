@@ -79,6 +79,8 @@ pub struct Layout {
     buckets: BTreeMap<BucketId, BucketProperties>,
     /// Whether no group is to begin to move.
     is_paused: bool,
+    /// The members as they were before the changes whose keys still move: what an abort goes back to.
+    members_before: Option<BTreeMap<NodeId, Site>>,
 }
 
 /// What others must know of a member.
@@ -323,6 +325,14 @@ impl Layout {
         })
     }
 
+    /// The groups in use that are not yet where they belong.
+    pub fn misplaced<'a>(&self, aim: impl Fn(Group) -> Option<&'a PreferenceList>) -> impl Iterator<Item = Group> {
+        self.iter().filter_map(move |(group, placed)| {
+            let is_there = placed.is_settled() && aim(group).is_none_or(|aim| *aim == placed.homes);
+            (!is_there && self.is_used(group)).then_some(group)
+        })
+    }
+
     /// The ring of those who are to stay. The groups are where it places them, or on the way there.
     ///
     /// # Panics
@@ -450,6 +460,12 @@ impl Layout {
         let forgotten = self.members.remove(&node);
         self.gone.extend(forgotten.iter().filter(|site| site.membership == Membership::Lost).map(|_| node));
         forgotten.is_some()
+    }
+
+    /// Ends a change of members if all keys are where they belong: it cannot be aborted any more. False if none ends.
+    pub(crate) fn end_change<'a>(&mut self, aim: impl Fn(Group) -> Option<&'a PreferenceList>) -> bool {
+        let ends = self.members_before.is_some() && self.misplaced(aim).next().is_none();
+        self.members_before.take_if(|_| ends).is_some()
     }
 
     fn placed(&mut self, Group { buckets, partition }: Group) -> Option<&mut Placed> {

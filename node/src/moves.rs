@@ -161,7 +161,7 @@ impl Moves {
             for node in layout.members().iter().filter(|(_, site)| goes(site)).map(|(node, _)| *node) {
                 has_changed |= next.forget_member(node, &is_used);
             }
-            has_changed
+            next.end_change(&aim) || has_changed
         })
     }
 

@@ -534,6 +534,10 @@ pub struct Status {
     pub damaged_files: Vec<String>,
     /// How many milliseconds ago it began to read everything that it holds, the last time that it came to the end of it.
     pub scrubbed_ms: Option<u64>,
+    /// How many partitions it has seen arrive since all were last where they belong, or since it started.
+    pub moved: u64,
+    /// How many milliseconds that took, without pauses.
+    pub moved_in_ms: u64,
 }
 
 /// Calls of clients.

@@ -277,10 +277,12 @@ fn client_messages(lines: &mut String) {
     line(lines, "topology", &KeyValueRequest::Topology {});
     line(lines, "status", &KeyValueRequest::Status {});
     line(lines, "compare", &KeyValueRequest::Compare {});
+    line(lines, "partitions", &KeyValueRequest::Partitions {});
     line(lines, "layout", &KeyValueRequest::Layout {});
     let key = PeerKey::new("shop", "a secret of the cluster");
     let changes = [
         ("member change", LayoutChange::Member(MemberChange::Leave { node: NodeId(2) })),
+        ("abort", LayoutChange::Abort),
         ("bucket created", LayoutChange::CreateBucket(bucket())),
         ("bucket set", LayoutChange::SetBucket(bucket())),
     ];

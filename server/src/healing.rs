@@ -1,4 +1,4 @@
-//! How far healing has come, by peer and by partition: what `quorate status` and the metrics tell.
+//! How far healing and moves have come, by peer and by partition: what `quorate status` and the metrics tell.
 //!
 //! Nothing is decided by it. It is kept in memory, and begins anew with each start.
 
@@ -16,6 +16,7 @@ use quorate_rpc::kv::{PartitionStatus, PeerStatus, PeerTrouble};
 use crate::handoff::departed;
 use crate::metrics::Dropped;
 use crate::node::Node;
+use crate::topology::Map;
 
 /// What has happened since the start.
 #[derive(Default)]
@@ -26,9 +27,38 @@ pub(crate) struct Healing {
     pulled: Mutex<BTreeMap<PartitionId, (u64, u64)>>,
     /// When a hint for a peer was last dropped.
     hints_dropped: Mutex<BTreeMap<NodeId, Tick>>,
+    pace: Mutex<Pace>,
+}
+
+/// How fast partitions arrive where they belong.
+#[derive(Default)]
+struct Pace {
+    /// How many had not at the last layout.
+    left: u64,
+    /// When that was, unless they were paused.
+    since: Option<Tick>,
+    moved: u64,
+    micros: u64,
 }
 
 impl Healing {
+    /// Another layout is in force.
+    pub(crate) fn placed(&self, Map { layout, ring, .. }: &Map, now: Tick) {
+        let misplaced = layout.misplaced(|group| layout.aim(group, ring));
+        let left = misplaced.filter(|group| *group != Group::OF_LAYOUT).count() as u64;
+        let mut pace = self.pace.lock();
+        let moved = pace.moved + pace.left.saturating_sub(left);
+        let micros = pace.micros + pace.since.map_or(0, |since| now.since(since));
+        let since = (!layout.is_paused()).then_some(now);
+        *pace = if left == 0 { Pace::default() } else { Pace { left, since, moved, micros } };
+    }
+
+    /// How many partitions have arrived, and in how many milliseconds.
+    pub(crate) fn moved(&self) -> (u64, u64) {
+        let pace = self.pace.lock();
+        (pace.moved, pace.micros / 1_000)
+    }
+
     /// This node has all that a peer held of these groups at that time.
     pub(crate) fn compared(&self, groups: &[Group], peer: NodeId, at: Tick) {
         self.compared.lock().extend(groups.iter().map(|group| ((*group, peer), at)));

@@ -147,6 +147,7 @@ async fn put_in_force(node: &Arc<Node>, layout: &Layout) -> Result<(), LearnErro
     Shards::moved(node);
     node.placement.settled(layout.epoch());
     node.store.homes_have_moved();
+    node.healing.placed(&node.placement.map(), node.clock.tick());
     node.compare_now.notify_one();
     node.moving.learnt.send_replace(());
     Ok(())

@@ -158,3 +158,40 @@ async fn a_member_is_drained_weighed_and_moved_to_another_zone() {
     assert!(cluster.nodes().map(|node| node.id()).eq([N1, N2, N3]));
     assert_eq!(cluster.cli(&["get", "cart"]).await.exits(0).text(), "milk");
 }
+
+#[tokio::test]
+async fn a_change_is_aborted_half_way() {
+    let mut cluster = TestCluster::start(spec(3)).await;
+    let bucket = cluster.client().await.default_bucket();
+    assert!(bucket.write_many((0..200).map(|key| (key.to_string(), "v"))).await.iter().all(Result::is_ok));
+    let list = ["node", "list", "--output", "json"];
+    let before = cluster.cli(&list).await.exits(0).json();
+    cluster.join(NodeId(4)).await.unwrap_or_else(|error| panic!("{error}"));
+    eventually("some partitions have moved", async || {
+        let said = cluster.cli(&["status"]).await.exits(0).stderr;
+        seen(said.contains("have moved; about"), said)
+    })
+    .await;
+    cluster.cli(&["node", "pause"]).await.exits(0);
+    cluster.cli(&["node", "move-zone", "n1", "b", "--yes", "--no-wait"]).await.exits(0).says("every level stays");
+    assert_eq!(cluster.cli(&list).await.exits(0).json()["nodes"][0]["zone"], "b");
+    cluster.cli(&["node", "abort", "--yes"]).await.exits(0).says("n4 leaves").says("all keys have moved");
+    assert_eq!(cluster.cli(&list).await.exits(0).json()["nodes"], before["nodes"]);
+    assert_eq!(cluster.cli(&["count"]).await.exits(0).text(), "200\n");
+    eventually("the change has ended", async || {
+        let said = cluster.cli(&["node", "abort"]).await.exits(2).stderr;
+        seen(said.contains("no change of members is under way"), said)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_plan_says_what_moves_what_is_at_risk_and_what_is_lost() {
+    let mut cluster = TestCluster::start(ClusterSpec { partitions: Some(8), ..spec(4) }).await;
+    cluster.cli(&["sync"]).await.exits(0);
+    let plan = cluster.cli(&["node", "remove", "n2"]).await.exits(2).says("nothing was changed");
+    plan.says("MiB in roughly").says("takes").says("every level stays available").says("only `all` fails");
+    cluster.kill(N2).expect("it ran");
+    let plan = cluster.cli(&["node", "replace", "n2", "--with", "n4"]).await.exits(2);
+    plan.says("without n2, `all` fails in").says("lose their majority").says("none is older than");
+}

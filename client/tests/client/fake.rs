@@ -428,6 +428,8 @@ impl KeyValue for Server {
             wall_ms: 0,
             damaged_files: Vec::new(),
             scrubbed_ms: None,
+            moved: 0,
+            moved_in_ms: 0,
         }
     }
 

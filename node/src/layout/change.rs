@@ -30,6 +30,9 @@ pub enum LayoutChange {
         /// By how much the ring epoch jumps: a random number.
         jump: u32,
     },
+    /// The changes of members whose keys still move are taken back, and a pause ends. Who has joined leaves. Who is lost
+    /// or has left stays away, and addresses stay as they are.
+    Abort,
 }
 
 /// Why the layout stays as it is.
@@ -153,6 +156,9 @@ pub enum MemberRefusal {
     /// There is nobody to go on.
     #[error("no member would be left")]
     NobodyIsLeft,
+    /// There is nothing to abort.
+    #[error("no change of members is under way")]
+    NoChange,
 }
 
 /// Why buckets do not change.
@@ -220,6 +226,7 @@ impl Layout {
                 self.after(set).unwrap_or_else(|| self.clone())
             }
             LayoutChange::Recover { lost, jump } => self.recovered(lost, *jump)?,
+            LayoutChange::Abort => self.aborted()?,
         })
     }
 
@@ -279,6 +286,28 @@ impl Layout {
         Ok(self.after(set).unwrap_or_else(|| self.clone()))
     }
 
+    fn aborted(&self) -> Result<Self, MemberRefusal> {
+        let before = self.members_before.as_ref().ok_or(MemberRefusal::NoChange)?;
+        let back = |next: &mut Self| {
+            for (node, site) in next.members.iter_mut().filter(|(_, site)| site.membership != Membership::Lost) {
+                match before.get(node) {
+                    Some(before) => *site = Site { address: site.address.clone(), ..before.clone() },
+                    None => site.membership = Membership::Leaves,
+                }
+            }
+            std::mem::take(&mut next.is_paused) || next.members != self.members
+        };
+        let next = self.after(back).unwrap_or_else(|| self.clone());
+        next.check_enough_stay()?;
+        Ok(next)
+    }
+
+    fn check_enough_stay(&self) -> Result<(), MemberRefusal> {
+        let stay = self.members.values().filter(|site| site.membership == Membership::Stays).count();
+        let replicas = self.buckets.values().map(|bucket| bucket.replicas).max().unwrap_or(0);
+        if stay < usize::from(replicas) { Err(MemberRefusal::TooFew { stay, replicas }) } else { Ok(()) }
+    }
+
     fn with_members(&self, change: &MemberChange) -> Result<Self, MemberRefusal> {
         let node = change.node();
         let known = self.members.get(&node);
@@ -313,13 +342,10 @@ impl Layout {
             },
         };
         let membership = site.membership;
-        let Some(next) = self.after(|next| next.set_member(node, site)) else { return Ok(self.clone()) };
-        let stay = next.members.values().filter(|site| site.membership == Membership::Stays).count();
-        if let Some(replicas) = self.buckets.values().map(|bucket| bucket.replicas).max()
-            && membership != Membership::Stays
-            && stay < usize::from(replicas)
-        {
-            return Err(MemberRefusal::TooFew { stay, replicas });
+        let Some(mut next) = self.after(|next| next.set_member(node, site)) else { return Ok(self.clone()) };
+        next.members_before.get_or_insert_with(|| self.members.clone());
+        if membership != Membership::Stays {
+            next.check_enough_stay()?;
         }
         let is_lost = |node| next.members.get(&node).is_none_or(|site| site.membership == Membership::Lost);
         let most_are_lost = |(group, placed): (Group, &Placed)| {
@@ -390,6 +416,20 @@ mod tests {
             lost.with_members(&MemberChange::Stay { node: NodeId(2) }),
             Err(MemberRefusal::IsLost { node: NodeId(2) })
         );
+    }
+
+    #[test]
+    fn an_abort_takes_back_all_changes_but_brings_no_lost_member_back() {
+        let (three, weight) = (founded(3), Weight::default());
+        assert_eq!(three.aborted(), Err(MemberRefusal::NoChange));
+        let join = MemberChange::Join { node: NodeId(4), address: String::new(), zone: None, weight };
+        let four = three.with_members(&join).expect("it is new");
+        let leaving = four.with_members(&MemberChange::Leave { node: NodeId(1) }).expect("three stay");
+        let back = leaving.aborted().expect("three stay");
+        assert_eq!(back.ring().members, three.ring().members);
+        assert_eq!(back.aborted().as_ref(), Ok(&back), "asked again");
+        let lost = four.with_members(&MemberChange::Lose { node: NodeId(1) }).expect("three stay");
+        assert_eq!(lost.aborted(), Err(MemberRefusal::TooFew { stay: 2, replicas: 3 }));
     }
 
     #[test]

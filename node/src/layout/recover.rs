@@ -72,7 +72,8 @@ impl Layout {
         if self.iter().all(|(group, placed)| !self.is_used(group) || self.has_majority(placed, lost)) {
             return Err(MemberRefusal::MostAreLeft);
         }
-        let mut next = Layout { epoch: RingEpoch(self.epoch.0 + 1 + u64::from(jump)), ..self.clone() };
+        let mut next =
+            Layout { epoch: RingEpoch(self.epoch.0 + 1 + u64::from(jump)), members_before: None, ..self.clone() };
         for (node, site) in &mut next.members {
             // Who was to leave is needed.
             site.membership = if self.is_lost(*node, lost) { Membership::Lost } else { Membership::Stays };

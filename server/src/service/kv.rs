@@ -134,6 +134,7 @@ async fn news(node: &Node, request: NewsRequest) -> Result<News<Bytes>, Failure>
 /// Reads directories and the engine's measures: not for threads that run async tasks.
 fn status(node: &Node) -> Status {
     let records = node.store.properties().into_iter().find(|(name, _)| *name == "estimated_records");
+    let (moved, moved_in_ms) = node.healing.moved();
     Status {
         node: node.me(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -151,6 +152,8 @@ fn status(node: &Node) -> Status {
         bug: node.options.defect.map(|bug| bug.name().to_owned()),
         wall_ms: node.clock.wall_ms(),
         damaged_files: node.store.damaged_files(),
+        moved,
+        moved_in_ms,
         scrubbed_ms: node.scrub.ago().map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
     }
 }
