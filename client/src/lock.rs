@@ -108,7 +108,7 @@ impl Lock {
     }
 
     /// Gives up after this time. Without it, waits until nobody else holds the lock.
-    pub fn wait(mut self, wait: Duration) -> Self {
+    pub fn wait_at_most(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
         self
     }

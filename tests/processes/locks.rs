@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use quorate_client::{LockError, Outcome};
+use quorate_client::{Client, LockError, Outcome, Update};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use crate::support::cli::quorate;
 use crate::support::cluster::{BINARY, TestCluster, spec};
+use crate::support::wait::PATIENCE;
 
 /// What DDIA warns of: the holder stands still, its lease ends, another one takes the lock and writes, and the first one
 /// writes as if nothing had happened.
@@ -84,7 +85,7 @@ async fn programs_hold_locks_lose_them_and_share_permits() {
     // waits for: two renewals
     tokio::time::sleep(brief * 2).await;
     assert!(!first.left().is_zero(), "it was renewed");
-    let taken = kv.lock("leader").wait(Duration::ZERO).await;
+    let taken = kv.lock("leader").wait_at_most(Duration::ZERO).await;
     assert!(matches!(taken, Err(LockError::Taken { .. })), "{taken:?}");
     kv.put("table", "a").fence(&first).await.expect("it holds the lock");
 
@@ -100,11 +101,36 @@ async fn programs_hold_locks_lose_them_and_share_permits() {
     kv.delete("leader").level(quorate_client::Level::Linearizable).await.expect("nodes are there");
     second.lost().await;
 
-    let permits = || kv.lock("jobs").permits(NonZeroU16::new(2).expect("two")).wait(Duration::ZERO);
+    let permits = || kv.lock("jobs").permits(NonZeroU16::new(2).expect("two")).wait_at_most(Duration::ZERO);
     let (one, other) = (permits().await.expect("free"), permits().await.expect("free"));
     assert_ne!(one.name(), other.name());
     assert!(permits().await.is_err());
     let name = one.name().clone();
     one.release().await.expect("nodes are there");
     assert_eq!(permits().await.expect("free again").name(), &name);
+}
+
+/// A method of locks was called `wait` too, and hid the one that blocks.
+#[tokio::test]
+async fn a_program_without_async_has_locks_watches_batches_and_expiry() {
+    use quorate_client::blocking::Wait;
+
+    let cluster = TestCluster::start(spec(1)).await;
+    let (seeds, hour) = (cluster.seeds(), Duration::from_secs(3_600));
+    let program = move || {
+        let kv = Client::builder().seeds(&seeds).deadline(PATIENCE).connect().wait().expect("it runs").default_bucket();
+        let lease = kv.lock("worker:7").ttl(hour).holder("here").wait().expect("it is free");
+        assert!(kv.write_many([("a", "1"), ("b", "2")]).wait().iter().all(Result::is_ok));
+        kv.put("a", "3").ttl(hour).fence(&lease).wait().expect("it holds the lock");
+        let reads = kv.read_many(["a", "b"]).wait();
+        assert!(reads.iter().flatten().map(|read| read.ttl().is_some()).eq([true, false]));
+
+        let mut updates = kv.watch_prefix("worker:").stream();
+        let mut values = std::iter::from_fn(|| updates.next().wait())
+            .filter_map(|update| if let Ok(Update::Key(read)) = update { Some(read.values().len()) } else { None });
+        assert_eq!(values.next(), Some(1));
+        drop(lease);
+        assert_eq!(values.next(), Some(0), "the key lives as long as its lease");
+    };
+    tokio::task::spawn_blocking(program).await.expect("no panic");
 }

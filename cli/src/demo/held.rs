@@ -66,7 +66,7 @@ impl Held {
 
     /// Takes a lock that nobody holds.
     pub(super) async fn lock(&mut self, bucket: &Bucket, name: &Bytes, ttl: Duration) -> Result<String, LockError> {
-        let lease = bucket.lock(name).ttl(ttl).holder("this prompt").wait(Duration::ZERO).await?;
+        let lease = bucket.lock(name).ttl(ttl).holder("this prompt").wait_at_most(Duration::ZERO).await?;
         let (token, shown) = (lease.token(), Shown(name));
         let said = format!(
             "{shown} is yours, fencing token {token}, until `unlock {shown}`\n  `put K V --fence {token}` is refused once a later holder has written K"

@@ -81,14 +81,15 @@ pub(crate) async fn lock(command: LockCommand, globals: &Globals) -> Result<Exit
     let name = text::key(&command.name, false).map_err(CliError::usage)?;
     let client = connect(globals, None).await?;
     let lock = client.bucket(command.bucket.as_str()).lock(&name).ttl(command.ttl).holder(holder());
-    let lease = command.wait.into_iter().fold(lock, quorate_client::Lock::wait).await.map_err(|error| match error {
-        LockError::Operation(source) if source.outcome() == Outcome::Unknown => {
-            CliError::new(Exit::Unknown, RunError::Unknown { ttl: command.ttl, source })
-        }
-        LockError::Operation(error) => error.into(),
-        LockError::Taken { .. } => CliError::new(Exit::CasConflict, error),
-        error => CliError::usage(error),
-    })?;
+    let lease =
+        command.wait.into_iter().fold(lock, quorate_client::Lock::wait_at_most).await.map_err(|error| match error {
+            LockError::Operation(source) if source.outcome() == Outcome::Unknown => {
+                CliError::new(Exit::Unknown, RunError::Unknown { ttl: command.ttl, source })
+            }
+            LockError::Operation(error) => error.into(),
+            LockError::Taken { .. } => CliError::new(Exit::CasConflict, error),
+            error => CliError::usage(error),
+        })?;
     let ended = run(&command, &lease).await;
     if let Err(error) = lease.release().await {
         output::note(format_args!("the lock {} is free again in {:?}: {error}", KeyText(&name), command.ttl));
