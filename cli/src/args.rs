@@ -18,8 +18,8 @@ use crate::exit::Exit;
 use crate::globals::Globals;
 use crate::json;
 use crate::kv::{
-    CasCommand, CountCommand, Del, ExpireCommand, Get, IncrCommand, Keys, LockCommand, OutcomeCommand, PersistCommand,
-    Put, Scan, Siblings, TtlCommand, WatchCommand,
+    CasCommand, CountCommand, Del, ExpireCommand, Get, IncrCommand, Keys, LockCommand, Mget, Mput, OutcomeCommand,
+    PersistCommand, Put, Scan, Siblings, TtlCommand, WatchCommand,
 };
 use crate::node::NodeCommand;
 use crate::ring::RingCommand;
@@ -53,6 +53,8 @@ pub(crate) enum Command {
     Get(Get),
     Put(Put),
     Del(Del),
+    Mget(Mget),
+    Mput(Mput),
     Cas(CasCommand),
     Incr(IncrCommand),
     Expire(ExpireCommand),

@@ -4,8 +4,9 @@
 pub(crate) fn called_here(word: &str) -> Option<&'static str> {
     Some(match word.to_ascii_lowercase().as_str() {
         "set" | "insert" | "write" | "store" => "put KEY VALUE",
-        "read" | "fetch" | "select" | "mget" | "exists" => "get KEY",
+        "read" | "fetch" | "select" | "exists" => "get KEY",
         "delete" | "remove" | "rm" | "unlink" => "del KEY",
+        "mset" => "mput KEY VALUE KEY VALUE",
         "setnx" => "cas KEY --expect absent --set VALUE",
         "incrby" | "inc" | "add" => "incr KEY NUMBER",
         "decr" | "decrby" => "incr KEY -1",

@@ -65,12 +65,15 @@ impl WatchFields {
     }
 }
 
-/// A key that a scan found and could not read.
+/// One of many keys that could not be read or written.
 #[derive(Debug, Serialize)]
 pub(crate) struct ErrorOfKey {
     #[serde(flatten)]
     key: Option<KeyFields>,
+    outcome: &'static str,
     error: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    operation_id: Option<String>,
 }
 
 /// What a write, a compare-and-set or an increment left behind.
@@ -198,7 +201,8 @@ impl ScanFields {
 impl ErrorOfKey {
     pub(crate) fn new(error: &Error) -> Self {
         let key = if let Subject::Key(key) = &error.operation().subject { Some(KeyFields::new(key)) } else { None };
-        Self { key, error: error.to_string() }
+        let operation_id = error.op().map(|op| op.to_string());
+        Self { key, outcome: outcome(error.outcome()), error: error.to_string(), operation_id }
     }
 }
 

@@ -9,7 +9,7 @@
 //! | the arguments; what all commands share | `args.rs`, `globals.rs`, `level.rs` |
 //! | why a command failed and how the process ends | `error.rs`, `exit.rs`, `refusal.rs`, `elsewhere.rs`, `diagnostics.rs`, `retry.rs` |
 //! | stdout and stderr; bytes as text; JSON; `--explain`; what work costs | `output.rs`, `text.rs`, `json.rs`, `explain.rs`, `process.rs` |
-//! | `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`; `scan`, `keys`, `count`; `watch`, `lock` | `kv/` |
+//! | `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`; `mget`, `mput`, `scan`, `keys`, `count`; `watch`, `lock` | `kv/` |
 //! | `load`, `dump` | `bulk/` |
 //! | `server`, `config`, `status`, `sync` and `scrub`, `ring` | a file each; `planted.rs` for nodes that break a rule on purpose |
 //! | `demo`, `bench` | `demo`, `bench` |
@@ -92,6 +92,8 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Get(command) => with_runtime(kv::get(&command, globals)),
         Command::Put(command) => with_runtime(kv::put(command, globals)),
         Command::Del(command) => with_runtime(kv::del(&command, globals)),
+        Command::Mget(command) => with_runtime(kv::mget(&command, globals)),
+        Command::Mput(command) => with_runtime(kv::mput(&command, globals)),
         Command::Cas(command) => with_runtime(kv::cas(command, globals)),
         Command::Incr(command) => with_runtime(kv::incr(&command, globals)),
         Command::Expire(command) => with_runtime(kv::expire(&command, globals)),

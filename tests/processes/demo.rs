@@ -174,6 +174,13 @@ async fn the_script_of_a_killed_node_succeeds_and_leaves_nothing() {
     place.assert_nothing_left();
 }
 
+#[tokio::test]
+async fn the_prompt_reads_and_writes_many_keys_at_once() {
+    let place = Place::new().await;
+    let ran = place.demo("!mput a\n!mput '' 0 a 1\nmput b 2 c 3\nmget a c d\n").await.exits(0);
+    assert!(ran.text().contains("a    1\nc    3\nd has no value"), "{ran}");
+}
+
 /// The news stand behind the command that has brought them about.
 #[tokio::test]
 async fn the_prompt_follows_keys_and_holds_locks() {

@@ -14,6 +14,7 @@
 //! | `siblings.rs` | concurrent writes are all kept, and replaced only by who has seen them |
 //! | `availability.rs` | what each level does during partitions, pauses, deaths and slowness |
 //! | `members.rs` | nodes that join, leave and are replaced while the cluster is in use |
+//! | `batches.rs` | each key of a batch has its own outcome |
 //! | `ranges.rs` | scans find every key once and in order, whoever dies or joins |
 //! | `watches.rs` | whoever follows keys is told the last state of each, whoever dies |
 //! | `applications.rs` | the page of expiry, ranges, news and locks, typed as it stands |
@@ -54,6 +55,7 @@ mod bad_input {
     mod sizes;
     mod wire;
 }
+mod batches;
 mod bench;
 mod buckets;
 mod cli;

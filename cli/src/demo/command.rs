@@ -25,6 +25,7 @@ use crate::text::InvalidInput;
 /// What `help` prints.
 pub(super) const HELP: &str = "\
 get K            put K V            del K            siblings K
+mget K K ..      mput K V K V ..    many keys at once, each with its own outcome
 cas K --expect absent|value:V|token:T --set V (or --delete)       incr K [NUMBER]
 expire K 30s     the value is there for so long       persist K        it stays            ttl K    how long
 scan             keys                count              --prefix P; of scan and keys also --after K, --limit NUMBER
@@ -60,6 +61,8 @@ pub(super) enum Command {
     Get(Target),
     Put { target: Target, value: Bytes, manner: Manner },
     Del { target: Target, manner: Manner },
+    Mget { target: Target, keys: Vec<String> },
+    Mput { target: Target, pairs: Vec<[String; 2]> },
     Siblings(Target),
     Cas { target: Target, expect: Expect, body: Option<Bytes>, manner: Manner },
     Incr { target: Target, by: i64, op: Option<OpId> },
@@ -105,7 +108,7 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 /// Keys that a scan shows if nobody says how many.
 const SCAN_KEYS: u64 = 20;
 
-/// A key, and how to work on it. That of a scan is empty.
+/// A key, and how to work on it. That of a scan or a batch is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) key: Bytes,
@@ -177,6 +180,7 @@ impl FromStr for Command {
         let name = name.to_ascii_lowercase(); // as those write who come from Redis
         match (name.as_str(), rest.as_slice()) {
             ("get" | "put" | "del" | "siblings" | "ttl", rest) => about_a_key(&name, rest),
+            ("mget" | "mput", rest) => batch(&name, rest),
             ("cas", rest) => cas(rest),
             ("incr", rest) => incr(rest),
             ("expire" | "persist", rest) => expire(&name, rest),
@@ -335,6 +339,18 @@ fn about_a_key(name: &str, words: &[&str]) -> Result<Command, CommandError> {
         ("ttl", _) => Err(usage("ttl KEY")),
         ("del", _) => Err(usage("del KEY")),
         _ => Err(usage("siblings KEY")),
+    }
+}
+
+fn batch(name: &str, words: &[&str]) -> Result<Command, CommandError> {
+    let mut arguments = Arguments::read(name, words)?;
+    let plain = std::mem::take(&mut arguments.plain);
+    let target = arguments.target(String::new());
+    match (name, plain.as_chunks()) {
+        ("mget", ([], [])) => Err(usage("mget KEY KEY ..")),
+        ("mget", _) => Ok(Command::Mget { target, keys: plain }),
+        (_, (pairs @ [_, ..], [])) => Ok(Command::Mput { target, pairs: pairs.to_vec() }),
+        _ => Err(usage("mput KEY VALUE KEY VALUE ..")),
     }
 }
 

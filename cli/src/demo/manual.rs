@@ -18,6 +18,7 @@ const OF_PUTS: &[&str] =
 const OF_WRITES: &[&str] =
     &["--level", "--context", "--concurrent", "--fence", "--bucket", "--explain", "--via", "--op-id"];
 
+const OF_BATCHES: &[&str] = &["--level", "--bucket", "--via"];
 const OF_SCANS: &[&str] = &["--prefix", "--after", "--limit", "--level", "--bucket", "--via"];
 
 /// All commands, in the order of `help`.
@@ -26,6 +27,8 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("put", "K V", "Gives a key a value. Quotes keep blanks together: put k \"two words\"", OF_PUTS),
     entry("del", "K", "Deletes a key.", OF_WRITES),
     entry("siblings", "K", "Shows all values of a key, who wrote them, and the context that replaces them.", OF_READS),
+    entry("mget", "K K ..", "Shows the values of many keys.", OF_BATCHES),
+    entry("mput", "K V K V ..", "Gives many keys a value each. Some may fail while others are stored.", OF_BATCHES),
     entry(
         "cas",
         "K --expect absent|value:V|token:T --set V",

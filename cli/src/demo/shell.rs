@@ -45,6 +45,8 @@ pub(super) enum Failure {
     },
     /// A compare-and-set found something else; this is what.
     Conflict(String),
+    /// Some keys of a batch failed; this is what became of each.
+    Batch(Vec<String>),
     Cluster(Box<ClusterError>),
     /// Keys cannot move between nodes that do not reach each other; these commands mend that.
     Apart {
@@ -72,6 +74,7 @@ impl fmt::Display for Failure {
         match self {
             Self::Operation { error, access, mending } => f.write_str(&answer::failure(error, *access, mending)),
             Self::Conflict(found) => f.write_str(found),
+            Self::Batch(lines) => f.write_str(&lines.join("\n")),
             Self::Members(error) => error.fmt(f),
             Self::Lock(error) => error.fmt(f),
             Self::NotHeld(name) => write!(f, "this prompt does not hold the lock {}", Shown(name)),
@@ -123,6 +126,8 @@ impl Shell {
             Command::Siblings(target) => self.read("siblings", &target, answer::siblings).await,
             Command::Put { target, value, manner } => self.write(&target, Some(value), &manner).await,
             Command::Del { target, manner } => self.write(&target, None, &manner).await,
+            Command::Mget { target, keys } => self.mget(&target, &keys).await,
+            Command::Mput { target, pairs } => self.mput(&target, &pairs).await,
             Command::Cas { target, expect, body, manner } => self.cas(&target, expect, body, &manner).await,
             Command::Incr { target, by, op } => self.incr(&target, by, op).await,
             Command::Expire { target, ttl, op } => self.expire(&target, ttl, op).await,
@@ -185,6 +190,20 @@ impl Shell {
                 .map(|written| answer::written(done, &written))
                 .map_err(|error| self.failed(error, Access::Write, target.via)),
         }
+    }
+
+    async fn mget(&self, target: &Target, keys: &[String]) -> Reply {
+        let line = |read: quorate_client::Read| match read.siblings() {
+            [] => format!("{} has no value", Shown(read.key())),
+            _ => answer::line(&read).1,
+        };
+        Reply::of_each(self.bucket(target).read_many(keys).await.into_iter().map(|read| read.map(line)).collect())
+    }
+
+    async fn mput(&self, target: &Target, pairs: &[[String; 2]]) -> Reply {
+        let written = self.bucket(target).write_many(pairs.iter().map(|[key, value]| (key, value.clone()))).await;
+        let lines = pairs.iter().zip(written).map(|([key, _], written)| written.map(|_| format!("{key}    stored")));
+        Reply::of_each(lines.collect())
     }
 
     async fn cas(&self, target: &Target, expect: Expect, body: Option<Bytes>, manner: &Manner) -> Reply {
@@ -432,6 +451,14 @@ impl Shell {
 }
 
 impl Reply {
+    /// A line for each key of a batch. It has failed if any key has.
+    fn of_each(results: Vec<Result<String, Error>>) -> Self {
+        let is_whole = results.iter().all(Result::is_ok);
+        let lines: Vec<String> =
+            results.into_iter().map(|line| line.unwrap_or_else(|error| error.to_string())).collect();
+        Self { story: None, result: if is_whole { Ok(lines.join("\n")) } else { Err(Failure::Batch(lines)) } }
+    }
+
     fn said(text: String) -> Self {
         Self { story: None, result: Ok(text) }
     }

@@ -1,5 +1,5 @@
 //! `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`: one request about one key.
-//! Many keys at once: `scan.rs`. Whenever they change: `watch.rs`. A command
+//! Many keys at once: `batch.rs`, `scan.rs`. Whenever they change: `watch.rs`. A command
 //! that runs while it holds a lock: `lock.rs`.
 //!
 //! - *Upon a wrong key, value, level, context or session*: exit 2, and nothing was sent.
@@ -30,6 +30,7 @@ use crate::globals::{Globals, Output, connect};
 use crate::level;
 use crate::{output, text};
 
+mod batch;
 mod change;
 mod expiry;
 mod fate;
@@ -40,6 +41,7 @@ mod session;
 mod watch;
 mod write;
 
+pub(crate) use batch::{Mget, Mput, mget, mput};
 pub(crate) use change::{CasCommand, ExpectText, ExpectTextError, Found, IncrCommand, cas, incr};
 pub(crate) use expiry::{ExpireCommand, PersistCommand, TtlCommand, expire, expires_in, left, persist, ttl};
 pub(crate) use fate::{OutcomeCommand, Told, outcome};

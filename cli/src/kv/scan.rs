@@ -237,7 +237,7 @@ async fn print<T>(
             }
             Err(error) if error.operation().verb == Verb::Get => {
                 exit = exit_of(&error);
-                unread(&error, output, &mut lines)
+                failed_key(&error, output, &mut lines)
             }
             Err(error) => {
                 failed = Some(error);
@@ -253,8 +253,8 @@ async fn print<T>(
     failed.map_or(Ok(exit), |error| Err(error.into()))
 }
 
-/// A key is there, and cannot be read now.
-fn unread(error: &Error, output: Output, lines: &mut Lines) -> io::Result<()> {
+/// One of many keys cannot be read or written now.
+pub(super) fn failed_key(error: &Error, output: Output, lines: &mut Lines) -> io::Result<()> {
     if output == Output::Json {
         return lines.json(&ErrorOfKey::new(error));
     }
