@@ -17,6 +17,8 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate_anti_entropy::Trees;
 use quorate_protocol::Level;
+use quorate_protocol::chain::state::Inapplicable;
+use quorate_protocol::outcome::{Failure, Reason};
 use quorate_ring::NodeId;
 use quorate_rpc::delay::Delays;
 use quorate_rpc::kv::{PartitionStatus, PeerStatus};
@@ -78,6 +80,8 @@ pub(crate) struct Metrics {
     pub(crate) keys_pulled: Counter,
     pub(crate) keys_purged: Counter,
     pub(crate) keys_deleted: Gauge,
+    watches: Gauge,
+    writes_fenced: Counter,
     /// Messages to peers.
     pub(crate) messages: Counter,
     /// Replica requests in those messages.
@@ -132,6 +136,8 @@ impl Metrics {
             keys_pulled: Counter::default(),
             keys_purged: Counter::default(),
             keys_deleted: Gauge::default(),
+            watches: Gauge::default(),
+            writes_fenced: Counter::default(),
             messages: Counter::default(),
             replica_requests: Counter::default(),
             overloaded: Counter::default(),
@@ -182,7 +188,7 @@ impl Metrics {
         r.register("hints_dropped", "Hints not kept, or given up", self.hints_dropped.clone());
         r.register("hints_pending", "Hints kept here, by whom they are for", self.hints_pending.clone());
         self.register_chains();
-        self.register_comparing();
+        self.register_keys();
         let r = &mut self.registry;
         r.register("peer_up", "Whether another node answers", self.peer_up.clone());
         r.register("ring_epoch", "The ring epoch in force", self.ring_epoch.clone());
@@ -233,7 +239,7 @@ impl Metrics {
         }
     }
 
-    fn register_comparing(&mut self) {
+    fn register_keys(&mut self) {
         let r = &mut self.registry;
         r.register("keys_pulled", "Records taken from peers that had newer ones", self.keys_pulled.clone());
         r.register(
@@ -242,6 +248,12 @@ impl Metrics {
             self.keys_purged.clone(),
         );
         r.register("keys_deleted", "Deleted keys that still have a record here", self.keys_deleted.clone());
+        r.register("watches", "Watches that wait here for keys to change", self.watches.clone());
+        r.register(
+            "writes_fenced",
+            "Writes refused because their holder had lost its lock",
+            self.writes_fenced.clone(),
+        );
     }
 
     fn register_chains(&mut self) {
@@ -303,6 +315,14 @@ impl Metrics {
         if ended == Ended::Unknown {
             self.unknown.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc();
         }
+    }
+
+    /// A write has failed. Returns how it ended.
+    pub(crate) fn write_failed(&self, failure: &Failure) -> Ended {
+        if matches!(failure.reason, Reason::Inapplicable { why: Inapplicable::LockLost }) {
+            self.writes_fenced.inc();
+        }
+        failure.outcome.into()
     }
 
     /// A read brought a replica up to date.
@@ -367,6 +387,7 @@ impl Metrics {
         self.fsyncs.inner().store(counters.fsyncs, Ordering::Relaxed);
         self.commits.inner().store(counters.writes, Ordering::Relaxed);
         self.ring_epoch.set(epoch);
+        self.watches.set(i64::try_from(store.followers()).unwrap_or(i64::MAX));
         self.lin_undecided.set(i64::try_from(undecided).unwrap_or(i64::MAX));
         self.keys_deleted.set(i64::try_from(store.with_trees(Trees::all_deleted)).unwrap_or(i64::MAX));
         let mut hints = store.all_hint_stats();

@@ -246,7 +246,7 @@ async fn completions_and_manual_pages_know_all_commands() {
 }
 
 /// What the interface promises to every reader of metrics.
-const METRICS: [&str; 26] = [
+const METRICS: [&str; 27] = [
     "quorate_request_duration_seconds",
     "quorate_requests",
     "quorate_outcome_unknown",
@@ -259,6 +259,7 @@ const METRICS: [&str; 26] = [
     "quorate_keys_pulled",
     "quorate_keys_purged",
     "quorate_keys_deleted",
+    "quorate_watches",
     "quorate_hints_dropped",
     "quorate_hints_pending",
     "quorate_peer_up",

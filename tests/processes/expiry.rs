@@ -42,6 +42,11 @@ async fn the_command_line_tells_and_changes_when_a_value_expires() {
     let cluster = TestCluster::start(spec(3)).await;
     cluster.cli(&["put", "session", "kim", "--ttl", "1h"]).await.exits(0);
     assert!(cluster.cli(&["ttl", "session"]).await.exits(0).text().starts_with("expires in 59m"));
+    eventually("the metrics count it", async || {
+        let expiring = cluster.metrics(N1).await.sum("quorate_partition_keys_expiring");
+        seen(expiring == 1.0, expiring)
+    })
+    .await;
     let read = cluster.cli(&["siblings", "session", "--output", "json"]).await.exits(0).json();
     let (left, at) = (read["ttl_ms"].as_u64(), read["siblings"][0]["expires_ms"].as_u64());
     assert!(left.is_some_and(|left| left <= 3_600_000) && at > Some(1_700_000_000_000), "{read}");
@@ -60,7 +65,7 @@ async fn the_command_line_tells_and_changes_when_a_value_expires() {
 
     for (arguments, why) in [
         (&["put", "k", "v", "--ttl", "0s"][..], "a value lives for 1 ms to 36500 days"),
-        (&["put", "k", "v", "--ttl", "101years"], "a value lives for 1 ms to 36500 days"),
+        (&["put", "k", "v", "--ttl", "100years"], "a value lives for 1 ms to 36500 days"),
         (&["put", "k", "v", "--ttl", "soon"], "invalid value 'soon'"),
         (&["expire", "k", "0s"], "a value lives for 1 ms to 36500 days"),
     ] {

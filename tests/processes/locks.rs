@@ -11,6 +11,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use crate::support::cli::quorate;
 use crate::support::cluster::{BINARY, TestCluster, spec};
+use crate::support::metrics::Metrics;
 use crate::support::wait::PATIENCE;
 
 /// What DDIA warns of: the holder stands still, its lease ends, another one takes the lock and writes, and the first one
@@ -44,7 +45,7 @@ async fn a_command_runs_under_a_lock_and_ends_with_it() {
     let lock = async |options: &[&str], command: &str| {
         cluster.cli(&[&["lock"], options, &["--", "sh", "-c", command]].concat()).await
     };
-    lock(&["job"], "exit 42").await.exits(42);
+    lock(&["job", "--output", "json"], "exit 42").await.exits(42).says("\"token\":");
     lock(&["job"], "kill -9 $$").await.exits(137);
     cluster.cli(&["lock", "job", "--", "/no/such/program"]).await.exits(2).says("cannot run /no/such/program");
     // Each of them has released it.
@@ -98,6 +99,8 @@ async fn programs_hold_locks_lose_them_and_share_permits() {
     let late = kv.put("table", "late").fence(token).await.expect_err("a later holder has deleted it");
     assert_eq!(late.outcome(), Outcome::NotApplied, "{late}");
     kv.cas("table").expect(quorate_client::Expect::Absent).set("late").fence(token).await.expect_err("as well");
+    let metrics = Metrics::read(cluster.cli(&["status", "--metrics"]).await.exits(0).text());
+    assert_eq!(metrics.sum("quorate_writes_fenced_total"), 2.0);
     kv.delete("leader").level(quorate_client::Level::Linearizable).await.expect("nodes are there");
     second.lost().await;
 

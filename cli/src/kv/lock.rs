@@ -27,7 +27,7 @@ use tokio::time::sleep;
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::globals::{Globals, connect};
+use crate::globals::{Globals, Output, connect};
 use crate::{output, process, text};
 
 /// How often to look whether all that was asked to end has ended.
@@ -90,6 +90,11 @@ pub(crate) async fn lock(command: LockCommand, globals: &Globals) -> Result<Exit
             LockError::Taken { .. } => CliError::new(Exit::CasConflict, error),
             error => CliError::usage(error),
         })?;
+    if globals.output == Output::Json {
+        // stdout is the command's.
+        let (bucket, token) = (command.bucket.as_str(), lease.token().to_string());
+        output::note(serde_json::json!({ "outcome": "ok", "bucket": bucket, "key": command.name, "token": token }));
+    }
     let ended = run(&command, &lease).await;
     if let Err(error) = lease.release().await {
         output::note(format_args!("the lock {} is free again in {:?}: {error}", KeyText(&name), command.ttl));

@@ -37,7 +37,7 @@ pub(crate) async fn change(node: &Arc<Node>, request: ChangeRequest) -> Result<C
     let ended = match &decided {
         Ok(((Changed::Applied { .. }, _), _)) => Ended::Ok,
         Ok(((Changed::Conflict { .. }, _), _)) => Ended::Conflict,
-        Err(failure) => failure.outcome.into(),
+        Err(failure) => node.metrics.write_failed(failure),
     };
     node.metrics.answered(kind, Level::Linearizable, ended, Duration::from_micros(node.clock.tick().since(begun)));
     let ((changed, token), done) = decided?;

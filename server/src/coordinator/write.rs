@@ -60,7 +60,7 @@ async fn serve(node: &Arc<Node>, request: WriteRequest, was_forwarded: bool) -> 
             }
         }
     };
-    let ended = result.as_ref().map_or_else(|failure| failure.outcome.into(), |_| Ended::Ok);
+    let ended = result.as_ref().map_or_else(|failure| node.metrics.write_failed(failure), |_| Ended::Ok);
     node.metrics.answered(op, level, ended, Duration::from_micros(node.clock.tick().since(begun)));
     result
 }
