@@ -68,6 +68,10 @@ pub enum StoryError {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Lock(#[from] Box<quorate_client::LockError>),
+    #[error("cannot start a client")]
+    Runtime(#[source] std::io::Error),
     #[error("not all replicas came to hold {value:?}, which the story begins with")]
     NotPrepared { value: String },
     #[error("the nodes did not notice within {} who is out of their reach", humantime::format_duration(*within))]

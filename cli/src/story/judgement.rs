@@ -4,7 +4,7 @@
 //! [`mod@quorate_checker::measure`] says of the history; what a single operation was answered, the record says itself.
 //!
 //! - *Upon an operation*: it becomes one of the history, under the number of its client. To ask what became of an
-//!   operation is none.
+//!   operation is none, nor is taking a lock.
 //! - *Upon an increment*: the compare-and-set it amounted to. What an increment that nobody answered found is told by a
 //!   later answer under the same name; one that nobody ever answered is left out.
 //! - *Upon a blind write*: where others say what they replace, the first one on a key, which is the story's own,
@@ -158,7 +158,7 @@ fn history(run: &Run) -> History {
 }
 
 fn writes(operation: &record::Operation, key: &str) -> bool {
-    operation.key == key && !matches!(operation.act, Act::Read | Act::Ask)
+    operation.key == key && !matches!(operation.act, Act::Read | Act::Ask | Act::Lock)
 }
 
 /// Whether clients said what their writes of a key replace. Where none did, the key is a register like any other
@@ -172,7 +172,7 @@ fn says_covers(run: &Run, key: &str) -> bool {
 fn action(run: &Run, operation: &record::Operation, names: &mut Names) -> Option<Action> {
     let is_answered = operation.ending == Ending::Ok;
     Some(match &operation.act {
-        Act::Ask => return None,
+        Act::Ask | Act::Lock => return None,
         Act::Read => {
             let values = operation.values.iter().map(|value| names.value(value)).collect();
             Action::Read { seen: is_answered.then(|| Seen::of(values)) }
@@ -199,7 +199,7 @@ fn action(run: &Run, operation: &record::Operation, names: &mut Names) -> Option
 fn detail(operation: &record::Operation, is_first: bool, names: &mut Names) -> Detail {
     let shown = match &operation.act {
         Act::Write { shown, .. } => shown.as_ref(),
-        Act::Read | Act::Cas { .. } | Act::Increment { .. } | Act::Ask => None,
+        Act::Read | Act::Cas { .. } | Act::Increment { .. } | Act::Ask | Act::Lock => None,
     };
     let shown = shown.map(|values| {
         let mut ids: Vec<_> = values.iter().map(|value| names.value(value)).collect();

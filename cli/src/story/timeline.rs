@@ -140,7 +140,12 @@ fn faults(run: &Run) -> Vec<(String, Vec<&Fault>)> {
 fn missed(judged: &Judged) -> Option<(usize, usize)> {
     let example = judged.measured.counter_examples.first()?;
     let position = |at: usize| {
-        let mut recorded = judged.run.operations.iter().enumerate().filter(|(_, operation)| operation.act != Act::Ask);
+        let mut recorded = judged
+            .run
+            .operations
+            .iter()
+            .enumerate()
+            .filter(|(_, operation)| !matches!(operation.act, Act::Ask | Act::Lock));
         recorded.nth(at).map(|(position, _)| position)
     };
     let (read, write) = missed_by(example)?;
@@ -175,6 +180,7 @@ pub(super) fn label(run: &Run, operation: &Operation) -> String {
         (Act::Cas { expect, value }, _) => format!("cas {} -> {value}", expect.as_deref().unwrap_or("absent")),
         (Act::Increment { by }, Ending::Ok) => format!("incr {by:+} = {}", values()),
         (Act::Increment { by }, _) => format!("incr {by:+}"),
+        (Act::Lock, _) => "taken".to_owned(),
         (Act::Ask, Ending::Ok) => format!("outcome? applied: {}", values()),
         (Act::Ask, _) => "outcome?".to_owned(),
     };
@@ -201,7 +207,7 @@ fn ink(operation: &Operation) -> Ink {
         (_, Ending::NotApplied | Ending::Conflict) => Ink::Fault,
         (_, Ending::Unknown) => Ink::Wrong,
         (Act::Read | Act::Ask, Ending::Ok) => Ink::Read,
-        (Act::Write { .. } | Act::Cas { .. } | Act::Increment { .. }, Ending::Ok) => Ink::Write,
+        (Act::Write { .. } | Act::Cas { .. } | Act::Increment { .. } | Act::Lock, Ending::Ok) => Ink::Write,
     }
 }
 

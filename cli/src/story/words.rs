@@ -69,12 +69,12 @@ pub(super) fn words(story: Story) -> Words {
         },
         Story::PausedClient => Words {
             scene: "A takes a lock for 300 ms and is paused, as by a garbage collector. The lease ends, B takes the lock and writes the file. \
-                    Then A goes on, still believing that it holds the lock, and writes. The second time a storage service before the file \
-                    checks the fencing token that came with the lock.",
+                    Then A goes on, still believing that it holds the lock, and writes. The second time each write comes with \
+                    the fencing token of its lock.",
             moral: "The lock worked both times: it never had two holders. It could not stop A, since nothing can tell a \
                     paused client that time has passed, and at any level A's late write would have gone through: it is late, not stale. What \
-                    stops it is the token, which grows with every holder: the file had been written with B's, and A's is lower. The service \
-                    writes by cas, so that its check and its write are one step.",
+                    stops it is the token, which grows with every holder: the file had been written with B's, and A's is lower. The store \
+                    checks the token and writes in one step.",
             read_on: "DDIA chapter 8, figures 8-4 and 8-5 (\"fencing tokens\")",
         },
         Story::Partition => Words {

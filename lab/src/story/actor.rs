@@ -97,6 +97,11 @@ impl Actor {
         Self { bucket: self.bucket.clone().via(node), via: Some(node), ..self.clone() }
     }
 
+    /// The same client, whose writes come with a fencing token, if there is one.
+    pub(super) fn fenced(&self, token: Option<Token>) -> Self {
+        Self { bucket: token.into_iter().fold(self.bucket.clone(), Bucket::fence), ..self.clone() }
+    }
+
     /// The same client, with less patience.
     pub(super) fn within(&self, deadline: Duration) -> Self {
         Self { bucket: self.bucket.clone().deadline(deadline), ..self.clone() }
@@ -210,15 +215,12 @@ impl Actor {
         .await
     }
 
-    /// Writes down that somebody in front of the store refused to pass a compare-and-set on.
-    pub(super) fn turned_away(&self, expect: Option<String>, value: &str, since: Duration, why: &str) -> Answer {
-        let told = Answer { ending: Ending::NotApplied, error: Some(why.to_owned()), ..Answer::ok(Vec::new(), None) };
-        self.note(Level::Linearizable, Act::Cas { expect, value: value.to_owned() }, since, told)
-    }
-
-    /// This moment on the clock of the record.
-    pub(super) fn now(&self) -> Duration {
-        self.recorder.now()
+    /// Writes down how long it takes to get a lock.
+    pub(super) async fn lock<T, E>(&self, taking: impl IntoFuture<Output = Result<T, E>>) -> Result<T, E> {
+        let call = self.recorder.now();
+        let taken = taking.await?;
+        self.note(Level::Linearizable, Act::Lock, call, Answer::ok(Vec::new(), None));
+        Ok(taken)
     }
 
     /// Does nothing for so long.

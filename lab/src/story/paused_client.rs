@@ -2,27 +2,24 @@
 //!
 //! ```text
 //! A   [takes the lock]  ~~~~~~~~~~~ paused ~~~~~~~~~~~~~  [writes]
-//! B     [it is taken]   ~ the lease ends ~ [takes it] [writes]
+//! B     [waits for the lock, takes it] [writes]
 //! ```
 //!
-//! The lock is a key that is set by compare-and-set; its *token* grows with every holder. The first run writes the file
-//! without a word of the lock. In the second a small storage service stands before the file: it keeps beside the text
-//! the token that came with it, refuses a lower one, and writes by compare-and-set with what it has read, so that its
-//! own check and its write are one step. A check in two steps would be just another place to be paused in.
+//! The lock is that of the client library; its *token* grows with every holder. The first run writes the file without a
+//! word of the lock. In the second each write comes with its holder's token, and the store refuses the lower one.
 //!
-//! The clients live in this process, so a pause is a task that does not go on; the store cannot tell it from a stopped
-//! process.
+//! A takes the lock on a runtime of its own, which then runs no more: nothing renews or releases the lock. The store
+//! cannot tell that from a stopped process.
 //!
 //! Source: DDIA, figures 8-4 and 8-5.
 
 use std::time::Duration;
 
-use quorate_client::{Level, Token};
+use quorate_client::{Client, Level, Token};
 
 use super::StoryError;
-use super::actor::{Actor, Answer};
 use super::record::{Claim, Ending, Run};
-use super::stage::{N1, N2, N3, Stage};
+use super::stage::{DEADLINE, LOCKS, N1, N2, N3, Stage};
 
 /// How long a holder may rely on the lock.
 const LEASE: Duration = Duration::from_millis(300);
@@ -38,50 +35,36 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
     stage.until_all_hold("draft").await?;
     let begin = stage.curtain().await;
     let (lock_of_a, lock_of_b) = (a.on(stage.locks(), &lock), b.on(stage.locks(), &lock));
-    let held = lock_of_a.cas(None, "A").await;
+    let held = lock_of_a.lock(take_and_stand_still(stage.seeds(), lock.clone())).await?;
     a.read(level).await;
     let is_fenced = level == Level::Linearizable;
-    let ((), mine) = tokio::join!(a.pause(PAUSED, "paused"), async {
-        let taken = lock_of_b.cas(None, "B").await;
-        b.pause(LEASE, "the lease ends").await;
-        let mine = lock_of_b.cas(Some(&taken), "B").await;
-        if is_fenced {
-            store(&b, "B", mine.token).await;
-        } else {
-            b.read(level).await;
-            b.write(level, "B").await;
-        }
-        mine
+    let ((), lease) = tokio::join!(a.pause(PAUSED, "paused"), async {
+        let lease = lock_of_b.lock(stage.locks().via(N2).lock(&lock).holder("B")).await.map_err(Box::new)?;
+        b.read(level).await;
+        b.fenced(is_fenced.then(|| lease.token())).write(level, "B").await;
+        Ok::<_, StoryError>(lease)
     });
-    let mut claims = vec![Claim::LostUpdate(!is_fenced)];
-    if is_fenced {
-        let refused = store(&a, "A", held.token).await;
-        claims.push(Claim::Ends { at: refused.at, ending: Ending::NotApplied });
-    } else {
-        stage.until_all_hold("B").await?;
-        a.write(level, "A").await;
-    }
+    let _lease = lease?;
+    stage.until_all_hold("B").await?;
+    let late = a.fenced(is_fenced.then_some(held)).write(level, "A").await;
     let left = b.read(level).await;
-    let survivor =
-        if is_fenced { mine.token.map(|token| format!("B@{token}")).unwrap_or_default() } else { "A".to_owned() };
-    stage.until_holds(&[N1, N2, N3], &survivor, LEASE).await;
-    claims.push(Claim::Shows { at: left.at, values: vec![survivor] });
-    Ok(stage.finish(level, begin, claims))
+    let (claim, survivor) = if is_fenced {
+        (Claim::Ends { at: late.at, ending: Ending::NotApplied }, "B")
+    } else {
+        (Claim::LostUpdate(true), "A")
+    };
+    stage.until_holds(&[N1, N2, N3], survivor, LEASE).await;
+    Ok(stage.finish(level, begin, vec![claim, Claim::Shows { at: left.at, values: vec![survivor.to_owned()] }]))
 }
 
-/// The storage service: writes a text for the holder of a token, unless one with a higher token has written before.
-async fn store(client: &Actor, text: &str, token: Option<Token>) -> Answer {
-    let stored = client.read(Level::Linearizable).await;
-    let value = format!("{text}@{}", token.map(|token| token.to_string()).unwrap_or_default());
-    let newest = stored.values.first().and_then(|stored| stored.split_once('@')?.1.parse::<Token>().ok());
-    if token < newest {
-        let since = client.now();
-        return client.turned_away(
-            stored.values.first().cloned(),
-            &value,
-            since,
-            "the storage service has seen a higher token",
-        );
-    }
-    client.cas(Some(&stored), &value).await
+/// Takes the lock as a program that does not run any more from then on.
+async fn take_and_stand_still(seeds: String, lock: String) -> Result<Token, StoryError> {
+    let program = move || {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(StoryError::Runtime)?;
+        let client = runtime.block_on(Client::builder().seeds(&seeds).deadline(DEADLINE).connect())?;
+        let take = client.bucket(LOCKS).via(N1).lock(lock).holder("A").ttl(LEASE);
+        Ok(runtime.block_on(take.into_future()).map_err(Box::new)?.token())
+    };
+    tokio::task::spawn_blocking(program).await.expect("taking a lock does not panic")
 }

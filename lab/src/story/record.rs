@@ -77,6 +77,8 @@ pub enum Act {
     Increment { by: i64 },
     /// Ask what became of an operation. No history has it.
     Ask,
+    /// Wait for a lock and take it. No history has it.
+    Lock,
 }
 
 /// A time in which a client did nothing.

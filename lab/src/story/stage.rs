@@ -32,7 +32,7 @@ const ALL: [NodeId; 3] = [N1, N2, N3];
 pub(super) const LOCKS: &str = "locks";
 
 /// Longest that a client of a story waits for an answer.
-const DEADLINE: Duration = Duration::from_secs(8);
+pub(super) const DEADLINE: Duration = Duration::from_secs(8);
 /// Longest wait for something that will surely be.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Between the preparations and the first operation.
@@ -110,6 +110,10 @@ impl Stage {
 
     pub(super) fn bucket(&self) -> Bucket {
         self.client.default_bucket()
+    }
+
+    pub(super) fn seeds(&self) -> String {
+        self.cluster.seeds()
     }
 
     pub(super) fn locks(&self) -> Bucket {
