@@ -12,7 +12,8 @@
 //! - *Upon a key that has changed*: read it, and tell it if the answer has seen more than the session had.
 //! - *Upon an answer that does not know all changes*, because it is the node's first, or the node was started anew, or homes
 //!   have moved: list all keys. Whatever differs from what was told is read.
-//! - *Upon a list*: a key of which nothing was told is told as it was found, unless it was read since the list began.
+//! - *Upon a list*: a key of which nothing was told is told as it was found, unless it was read since the list began,
+//!   or is being read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -151,7 +152,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         list.found.insert(key.clone());
         match self.known.get(&key) {
             Some((Some(known), _)) if *known == state => false,
-            None if !list.read.contains(&key) => {
+            None if !list.read.contains(&key) && !self.reads.contains_key(&key) => {
                 self.known.insert(key, (Some(state), true));
                 true
             }
@@ -228,6 +229,18 @@ mod tests {
         assert_eq!(effects(|out| listed(&mut watch, &[("a", 1)], out)), (vec!["a"], vec![]));
         assert!(watch.is_up_to_date());
         watch
+    }
+
+    /// Once both the list and the read told the key: twice the same, or the older state last.
+    #[test]
+    fn a_list_does_not_tell_a_key_that_is_being_read() {
+        let (mut watch, mut out) = (Watch::<u8, u8>::default(), Vec::new());
+        watch.list(&mut out);
+        watch.read(7, &mut out);
+        assert!(!watch.found(7, 2, &mut out));
+        out.clear();
+        watch.has_read(7, 1, true, &mut out);
+        assert_eq!(out, [WatchEffect::Read(7)], "the list may have found a newer state");
     }
 
     #[test]
