@@ -100,7 +100,9 @@ impl Fetched {
 pub struct Compared {
     /// Nothing was left out: this node has all that the peer held, see [`crate::Contact::compared`].
     pub is_whole: bool,
-    /// Groups that change hands and of which nothing was left out, for [`crate::Moves::taken`].
+    /// Groups of which nothing was left out.
+    pub complete: Vec<Group>,
+    /// Those of them that change hands, for [`crate::Moves::taken`].
     pub taken: Vec<Group>,
     /// Those of them whose records need [`crate::Records::drop_purged`] before anybody is told.
     pub to_clean: Vec<Group>,
@@ -151,14 +153,15 @@ impl Comparison {
     #[must_use]
     pub fn end(self) -> Compared {
         let Self { scope, pull, .. } = self;
-        let is_taken = |group: &Group| {
+        let is_complete = |group: &Group| {
             let mut of_group = scope.buckets.iter().filter(|(_, buckets)| *buckets == group.buckets);
-            !scope.layout.of(*group).is_settled()
-                && of_group.all(|(bucket, _)| !pull.has_left_out_of(*bucket, group.partition))
+            of_group.all(|(bucket, _)| !pull.has_left_out_of(*bucket, group.partition))
         };
-        let taken: Vec<Group> = scope.groups.iter().copied().filter(is_taken).collect();
+        let complete: Vec<Group> = scope.groups.iter().copied().filter(is_complete).collect();
+        let taken: Vec<Group> =
+            complete.iter().copied().filter(|group| !scope.layout.of(*group).is_settled()).collect();
         let to_clean = taken.iter().copied().filter(|group| scope.has_newcomers(*group)).collect();
-        Compared { is_whole: !pull.has_left_out(), taken, to_clean }
+        Compared { is_whole: !pull.has_left_out(), complete, taken, to_clean }
     }
 }
 
@@ -194,6 +197,14 @@ mod tests {
             comparison.take(&StorageKey::new(PartitionId(partition), BucketId(0), b"k"), fetched).is_some()
         };
         assert!(takes(0, 2) && !takes(1, 3));
-        assert_eq!(comparison.end(), Compared { is_whole: false, taken: vec![groups[0]], to_clean: vec![groups[0]] });
+        assert_eq!(
+            comparison.end(),
+            Compared {
+                is_whole: false,
+                complete: vec![groups[0], groups[2]],
+                taken: vec![groups[0]],
+                to_clean: vec![groups[0]]
+            }
+        );
     }
 }

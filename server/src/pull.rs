@@ -258,6 +258,7 @@ async fn pull(node: &Arc<Node>, peer: &Peer) -> Result<bool, PullError> {
     let pong = peer_calls.ping(context(DEADLINE), peer.word(node)).await?;
     layout::hear(node, peer.node, &pong.word).await;
     let epoch = node.placement.acts_by().min(pong.word.epoch);
+    let begun_at = node.clock.tick();
     let (mut comparison, mut ask) = Comparison::begin(scope(node, node.me(), peer.node), node.options);
     if comparison.needs_purged() {
         hear_purged(node, peer_calls).await?;
@@ -275,7 +276,8 @@ async fn pull(node: &Arc<Node>, peer: &Peer) -> Result<bool, PullError> {
             Ask::Nothing => break,
         }
     }
-    let Compared { is_whole, taken, to_clean } = comparison.end();
+    let Compared { is_whole, complete, taken, to_clean } = comparison.end();
+    node.healing.compared(&complete, peer.node, begun_at);
     if !taken.is_empty() {
         let durable = async || node.store.settled().await.map_err(|error| PullError::RefusedHere(error.refusal()));
         // What was the same here already may not be durable yet.
@@ -339,7 +341,8 @@ pub(crate) async fn give_way(place: usize) {
 }
 
 /// Counts a record that was taken.
-fn count_taken(node: &Node, peer: &Peer, bytes: u64) {
+fn count_taken(node: &Node, peer: &Peer, partition: PartitionId, bytes: u64) {
+    node.healing.pulled(partition, bytes);
     node.metrics.keys_pulled.inc();
     peer.pulled.0.fetch_add(1, Ordering::Relaxed);
     peer.pulled.1.fetch_add(bytes, Ordering::Relaxed);
@@ -410,7 +413,7 @@ async fn take(
                     return Err(PullError::RefusedHere(refusal));
                 }
                 // Nothing waits for the disk if what the peer has is older.
-                last = last.max(served.after.inspect(|_| count_taken(node, peer, listed.bytes)));
+                last = last.max(served.after.inspect(|_| count_taken(node, peer, partition, listed.bytes)));
             }
             left.extend(listed.rest());
         }

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use quorate_client::{LockError, Outcome};
+use quorate_client::{Client, LockError, Outcome, Update};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use crate::support::cli::quorate;
 use crate::support::cluster::{BINARY, TestCluster, spec};
+use crate::support::metrics::Metrics;
+use crate::support::wait::PATIENCE;
 
 /// What DDIA warns of: the holder stands still, its lease ends, another one takes the lock and writes, and the first one
 /// writes as if nothing had happened.
@@ -43,7 +45,7 @@ async fn a_command_runs_under_a_lock_and_ends_with_it() {
     let lock = async |options: &[&str], command: &str| {
         cluster.cli(&[&["lock"], options, &["--", "sh", "-c", command]].concat()).await
     };
-    lock(&["job"], "exit 42").await.exits(42);
+    lock(&["job", "--output", "json"], "exit 42").await.exits(42).says("\"token\":");
     lock(&["job"], "kill -9 $$").await.exits(137);
     cluster.cli(&["lock", "job", "--", "/no/such/program"]).await.exits(2).says("cannot run /no/such/program");
     // Each of them has released it.
@@ -84,7 +86,7 @@ async fn programs_hold_locks_lose_them_and_share_permits() {
     // waits for: two renewals
     tokio::time::sleep(brief * 2).await;
     assert!(!first.left().is_zero(), "it was renewed");
-    let taken = kv.lock("leader").wait(Duration::ZERO).await;
+    let taken = kv.lock("leader").wait_at_most(Duration::ZERO).await;
     assert!(matches!(taken, Err(LockError::Taken { .. })), "{taken:?}");
     kv.put("table", "a").fence(&first).await.expect("it holds the lock");
 
@@ -97,14 +99,41 @@ async fn programs_hold_locks_lose_them_and_share_permits() {
     let late = kv.put("table", "late").fence(token).await.expect_err("a later holder has deleted it");
     assert_eq!(late.outcome(), Outcome::NotApplied, "{late}");
     kv.cas("table").expect(quorate_client::Expect::Absent).set("late").fence(token).await.expect_err("as well");
+    let metrics = Metrics::read(cluster.cli(&["status", "--metrics"]).await.exits(0).text());
+    assert_eq!(metrics.sum("quorate_writes_fenced_total"), 2.0);
     kv.delete("leader").level(quorate_client::Level::Linearizable).await.expect("nodes are there");
     second.lost().await;
 
-    let permits = || kv.lock("jobs").permits(NonZeroU16::new(2).expect("two")).wait(Duration::ZERO);
+    let permits = || kv.lock("jobs").permits(NonZeroU16::new(2).expect("two")).wait_at_most(Duration::ZERO);
     let (one, other) = (permits().await.expect("free"), permits().await.expect("free"));
     assert_ne!(one.name(), other.name());
     assert!(permits().await.is_err());
     let name = one.name().clone();
     one.release().await.expect("nodes are there");
     assert_eq!(permits().await.expect("free again").name(), &name);
+}
+
+/// A method of locks was called `wait` too, and hid the one that blocks.
+#[tokio::test]
+async fn a_program_without_async_has_locks_watches_batches_and_expiry() {
+    use quorate_client::blocking::Wait;
+
+    let cluster = TestCluster::start(spec(1)).await;
+    let (seeds, hour) = (cluster.seeds(), Duration::from_secs(3_600));
+    let program = move || {
+        let kv = Client::builder().seeds(&seeds).deadline(PATIENCE).connect().wait().expect("it runs").default_bucket();
+        let lease = kv.lock("worker:7").ttl(hour).holder("here").wait().expect("it is free");
+        assert!(kv.write_many([("a", "1"), ("b", "2")]).wait().iter().all(Result::is_ok));
+        kv.put("a", "3").ttl(hour).fence(&lease).wait().expect("it holds the lock");
+        let reads = kv.read_many(["a", "b"]).wait();
+        assert!(reads.iter().flatten().map(|read| read.ttl().is_some()).eq([true, false]));
+
+        let mut updates = kv.watch_prefix("worker:").stream();
+        let mut values = std::iter::from_fn(|| updates.next().wait())
+            .filter_map(|update| if let Ok(Update::Key(read)) = update { Some(read.values().len()) } else { None });
+        assert_eq!(values.next(), Some(1));
+        drop(lease);
+        assert_eq!(values.next(), Some(0), "the key lives as long as its lease");
+    };
+    tokio::task::spawn_blocking(program).await.expect("no panic");
 }

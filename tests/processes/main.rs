@@ -7,12 +7,14 @@
 //! | suite | what it holds the store to |
 //! |---|---|
 //! | `durability.rs` | no acknowledged write is lost by kills and restarts; hints bring a node up to date |
+//! | `healing.rs` | `status` and the metrics tell what a node has missed, and when it has it |
 //! | `linearizable.rs` | one order that keeps to real time, every operation once, whoever dies |
 //! | `expiry.rs` | values that expire do so at every level, and leave nothing behind |
 //! | `locks.rs` | who has lost a lock overwrites nothing, and what runs under it is stopped |
 //! | `siblings.rs` | concurrent writes are all kept, and replaced only by who has seen them |
 //! | `availability.rs` | what each level does during partitions, pauses, deaths and slowness |
 //! | `members.rs` | nodes that join, leave and are replaced while the cluster is in use |
+//! | `batches.rs` | each key of a batch has its own outcome |
 //! | `ranges.rs` | scans find every key once and in order, whoever dies or joins |
 //! | `watches.rs` | whoever follows keys is told the last state of each, whoever dies |
 //! | `applications.rs` | the page of expiry, ranges, news and locks, typed as it stands |
@@ -53,6 +55,7 @@ mod bad_input {
     mod sizes;
     mod wire;
 }
+mod batches;
 mod bench;
 mod buckets;
 mod cli;
@@ -63,6 +66,7 @@ mod demo;
 mod durability;
 mod expiry;
 mod faults;
+mod healing;
 mod linearizable;
 mod locks;
 mod members;

@@ -112,7 +112,7 @@ impl Node {
             return;
         }
         let Some(Pulling { began, epoch, comparison, .. }) = self.process.pulls.remove(&peer) else { return };
-        let (Compared { is_whole, taken, to_clean }, options) = (comparison.end(), env.options.core);
+        let (Compared { is_whole, taken, to_clean, .. }, options) = (comparison.end(), env.options.core);
         for key in Key::all(env.options).filter(|key| to_clean.contains(&key.group())) {
             if self.with_records(env, |records, ground| records.drop_purged(ground, &key.stored(), options)).is_err() {
                 return;
