@@ -144,9 +144,14 @@ impl Comparison {
         match taking {
             Taking::Apply(request) => return Some(request),
             Taking::Nothing => {}
-            Taking::LeftOut => self.pull.leave_out(key.bucket(), key.partition()),
+            Taking::LeftOut => self.leave_out(key),
         }
         None
+    }
+
+    /// This node may lack what the peer holds of a key: it cannot read its own record, say.
+    pub fn leave_out(&mut self, key: &StorageKey) {
+        self.pull.leave_out(key.bucket(), key.partition());
     }
 
     /// The result, when nothing is left to ask and every record that was asked for has come.

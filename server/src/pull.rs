@@ -360,10 +360,6 @@ async fn take(
     let placed =
         || node.placement.place_partition(&properties, partition).ok_or(PullError::RefusedHere(Refusal::Stranger));
     let asked = placed()?.record;
-    let differs = |listed: &Listed| {
-        let key = StorageKey::new(partition, bucket, &listed.key);
-        node.store.print(&key).is_ok_and(|print| print != listed.print)
-    };
     let mut left: VecDeque<Listed> = keys.into();
     while !left.is_empty() {
         let begun = Instant::now();
@@ -372,7 +368,9 @@ async fn take(
             && bytes < BATCH_BYTES_MAX
             && let Some(listed) = left.pop_front()
         {
-            if differs(&listed) {
+            let key = StorageKey::new(partition, bucket, &listed.key);
+            let ours = node.store.print(&key).inspect_err(|_unreadable| comparison.leave_out(&key));
+            if ours.is_ok_and(|print| print != listed.print) {
                 bytes += listed.bytes;
                 batch.push(listed);
             }
