@@ -22,14 +22,12 @@ pub(crate) struct Refusal(clap::Error);
 impl Refusal {
     /// Takes the parser's refusal.
     pub(crate) fn new(mut refusal: clap::Error) -> Self {
-        let has_tip = refusal.get(ContextKind::SuggestedSubcommand).is_some();
         let names = || {
             CommandLine::command().get_subcommands().map(|command| command.get_name().to_owned()).collect::<Vec<_>>()
         };
         let meant = match refusal.get(ContextKind::InvalidSubcommand) {
             Some(ContextValue::String(word)) => match called_here(word).and_then(|usage| usage.split(' ').next()) {
                 Some(here) => Some(here.to_owned()),
-                None if has_tip => None,
                 None => nearest(word, names()),
             },
             _ => None,

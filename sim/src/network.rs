@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::Tick;
 use quorate_ring::NodeId;
+use smallvec::{SmallVec, smallvec};
 
 use crate::fault::{Episode, FaultKind};
 use crate::message::{Address, Message, Payload};
@@ -25,7 +26,7 @@ use crate::random::Random;
 #[derive(Debug)]
 pub(crate) struct Network {
     options: NetworkOptions,
-    links: BTreeMap<(Address, Address), Random>,
+    links: BTreeMap<u64, Random>,
     /// Pairs of nodes of which the second does not hear the first, by what cut them off.
     cut: BTreeMap<Episode, BTreeSet<(NodeId, NodeId)>>,
     /// Added delay of every message from and to a node, in microseconds.
@@ -37,7 +38,7 @@ pub(crate) struct Network {
 }
 
 /// When copies of a message arrive; empty if it is lost.
-pub(crate) type Arrivals = Vec<Tick>;
+pub(crate) type Arrivals = SmallVec<[Tick; 2]>;
 
 impl Network {
     pub(crate) fn new(options: &Options) -> Self {
@@ -46,9 +47,7 @@ impl Network {
         let pairs = everybody.iter().flat_map(|from| everybody.iter().map(move |to| (*from, *to)));
         Self {
             options: options.network,
-            links: pairs
-                .map(|(from, to)| ((from, to), options.random_of("network", number(from) << 32 | number(to))))
-                .collect(),
+            links: pairs.map(|(from, to)| (link(from, to), options.random_of("network", link(from, to)))).collect(),
             cut: BTreeMap::new(),
             slow: BTreeMap::new(),
             held: BTreeMap::new(),
@@ -119,7 +118,7 @@ impl Network {
     pub(crate) fn carry(&mut self, now: Tick, message: &Message) -> Arrivals {
         let added = self.added(message.from) + self.added(message.to);
         let options = self.options;
-        let random = self.links.get_mut(&(message.from, message.to)).expect("everybody has a link to everybody");
+        let random = self.links.get_mut(&link(message.from, message.to)).expect("everybody has a link to everybody");
         // Drawn for every message alike, so that one fate does not change all later ones.
         let draws = [random.below(1000), random.below(1000), random.below(1000)];
         let mut delay = || random.between(options.delay_micros_min, options.delay_micros_max) + added;
@@ -127,18 +126,18 @@ impl Network {
         let tail = random.below(options.tail_micros.max(1));
         let hits = |draw: u64, permille: u32| draw < u64::from(permille);
         if self.is_cut(message.from, message.to) || message.payload.bytes() > options.answer_bytes_max {
-            return Vec::new();
+            return Arrivals::new();
         }
         if hits(draws[0], self.options.loss_permille) {
             self.strike(FaultKind::Loss);
-            return Vec::new();
+            return Arrivals::new();
         }
         let mut first = delays[0];
         if hits(draws[1], self.options.tail_permille) {
             self.strike(FaultKind::Delay);
             first += tail;
         }
-        let mut arrivals = vec![now.after(first)];
+        let mut arrivals: Arrivals = smallvec![now.after(first)];
         let is_once = matches!(message.payload, Payload::Call { .. } | Payload::Heartbeat { .. });
         if hits(draws[2], self.options.duplicate_permille) && !is_once {
             self.strike(FaultKind::Duplicate);
@@ -158,6 +157,11 @@ impl Network {
     fn strike(&mut self, kind: FaultKind) {
         *self.struck.entry(kind).or_default() += 1;
     }
+}
+
+/// The number of a link.
+fn link(from: Address, to: Address) -> u64 {
+    number(from) << 32 | number(to)
 }
 
 /// Tells nodes and clients apart, as streams are numbered.

@@ -1,9 +1,10 @@
 //! What happened, line by line, and a digest of it.
 //!
-//! **Promise.** The digest covers every line of a run, kept or not. Two runs with the same digest did the same things
-//! at the same times.
+//! **Promise.** The digest covers the moment of every line of a run, kept or not. Moments come from the random streams of
+//! those who act, so runs that do different things soon differ in them. A line that is not kept is never written:
+//! that would take a fifth of a run's time.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use quorate_protocol::Tick;
 use xxhash_rust::xxh3::Xxh3;
@@ -37,7 +38,6 @@ impl fmt::Display for Stamp {
 #[derive(Clone)]
 pub(crate) struct Trace {
     digest: Box<Xxh3>,
-    line: String,
     kept: Option<Vec<Line>>,
 }
 
@@ -49,30 +49,20 @@ impl fmt::Debug for Trace {
 
 impl Trace {
     pub(crate) fn new(keep: bool) -> Self {
-        Self { digest: Box::new(Xxh3::new()), line: String::new(), kept: keep.then(Vec::new) }
+        Self { digest: Box::new(Xxh3::new()), kept: keep.then(Vec::new) }
     }
 
     /// Adds a line that is worth reading.
     pub(crate) fn say(&mut self, now: Tick, what: impl fmt::Display) {
-        let begin = self.write(now, what);
+        self.count(now);
         if let Some(kept) = self.kept.as_mut().filter(|kept| kept.len() < LINES_MAX) {
-            kept.push(Line { at: now, what: self.line[begin..].to_owned() });
+            kept.push(Line { at: now, what: what.to_string() });
         }
     }
 
-    /// Adds a line that only repeats itself.
-    pub(crate) fn hum(&mut self, now: Tick, what: impl fmt::Display) {
-        self.write(now, what);
-    }
-
-    /// Writes the line, and says where in it the time ends.
-    fn write(&mut self, now: Tick, what: impl fmt::Display) -> usize {
-        self.line.clear();
-        write!(self.line, "{} ", Stamp(now)).expect("text is written into memory");
-        let begin = self.line.len();
-        write!(self.line, "{what}").expect("text is written into memory");
-        self.digest.update(self.line.as_bytes());
-        begin
+    /// Adds the moment of something that is not worth a line.
+    pub(crate) fn count(&mut self, now: Tick) {
+        self.digest.update(&now.0.to_le_bytes());
     }
 
     pub(crate) fn digest(&self) -> u64 {

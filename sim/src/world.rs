@@ -7,6 +7,7 @@
 //!   queue --event--> node | client | fault --actions--> network, alarms, recorder --events--> queue
 //! ```
 
+mod agenda;
 mod crash_point;
 mod fault;
 mod moves;
@@ -27,6 +28,7 @@ use quorate_protocol::tally::Needed;
 use quorate_protocol::{Level, Tick};
 use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, RingEpoch, RingSpec, Weight};
 
+use self::agenda::Agenda;
 use self::crash_point::CrashPoint;
 use self::scans::Scans;
 use self::watch::Follower;
@@ -83,8 +85,9 @@ enum Event {
 pub(crate) struct World {
     pub(crate) options: Options,
     pub(crate) now: Tick,
-    queue: BTreeMap<(Tick, u64), Event>,
-    scheduled: u64,
+    queue: Agenda<Event>,
+    /// Room for what a node does in one step.
+    actions: Vec<Action>,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     pub(crate) clients: BTreeMap<u8, Client>,
     /// Home replicas by key: what all nodes will hear of in the end.
@@ -149,8 +152,8 @@ impl World {
         let clients = (1..=options.clients + 2).map(|client| (client, Client::new(client, &options))).collect();
         let mut world = Self {
             now: Tick(0),
-            queue: BTreeMap::new(),
-            scheduled: 0,
+            queue: Agenda::default(),
+            actions: Vec::new(),
             nodes,
             clients,
             homes,
@@ -198,8 +201,7 @@ impl World {
     }
 
     fn schedule(&mut self, at: Tick, event: Event) {
-        self.scheduled += 1;
-        self.queue.insert((at.max(self.now), self.scheduled), event);
+        self.queue.add(at.max(self.now), event);
     }
 
     /// Schedules a fault.
@@ -209,8 +211,7 @@ impl World {
 
     /// Lets happen what happens up to `end`.
     pub(crate) fn run_until(&mut self, end: Tick) {
-        while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) {
-            let ((at, _), event) = entry.remove_entry();
+        while let Some((at, event)) = self.queue.next_until(end) {
             self.now = at;
             self.tally.events += 1;
             self.happen(event);
@@ -257,7 +258,7 @@ impl World {
                         *deadline = now.after(deadline.0);
                     }
                     if message.payload.repeats_itself() {
-                        self.trace.hum(self.now, &message);
+                        self.trace.count(self.now);
                     } else {
                         self.trace.say(self.now, &message);
                     }
@@ -353,7 +354,7 @@ impl World {
     }
 
     fn with_node(&mut self, node: NodeId, act: impl FnOnce(&mut Node, &mut Env<'_>)) {
-        let mut actions = Vec::new();
+        let mut actions = std::mem::take(&mut self.actions);
         let machine = self.nodes.get_mut(&node).expect("nodes stay");
         let random = self.node_random.get_mut(&node).expect("nodes stay");
         let clock = machine.clock;
@@ -362,7 +363,7 @@ impl World {
         act(machine, &mut env);
         let identity = machine.identity();
         let reached = self.reached_crash_point(node, &mut actions);
-        for action in actions {
+        for action in actions.drain(..) {
             match action {
                 Action::Send(message) => self.send(message),
                 Action::Alarm(at, alarm) => self.schedule(clock.when(at), Event::Node { identity, alarm }),
@@ -390,6 +391,7 @@ impl World {
                 }
             }
         }
+        self.actions = actions;
         if let Some((episode, crash_point)) = reached {
             self.die(node, episode, crash_point);
         }
@@ -548,7 +550,7 @@ impl World {
         let is_busy = |node: &Node| node.state == State::Running && node.is_busy();
         self.clients.values().all(Client::is_idle)
             && !self.nodes.values().any(is_busy)
-            && !self.queue.values().any(is_under_way)
+            && !self.queue.iter().any(is_under_way)
     }
 
     /// Nodes that take no part any more: their log is damaged, or their peers refuse them.

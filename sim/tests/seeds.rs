@@ -123,6 +123,7 @@ fn keeping_the_trace_changes_nothing() {
     let (with, without) = (simulate(&options, true), simulate(&options, false));
     assert_eq!(with.trace_hash, without.trace_hash);
     assert!(with.trace.len() > 1_000 && without.trace.is_empty());
+    assert!(simulate(&options, true).trace == with.trace, "the same words too");
 }
 
 /// A checker that never found a bug proves nothing. Those that scripts tell, `scripts.rs` plays.

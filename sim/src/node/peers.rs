@@ -70,9 +70,10 @@ impl Node {
     pub(super) fn change_words(&mut self, env: &mut Env<'_>, change: impl FnOnce(&mut Vouching)) {
         let Some(words) = &mut self.process.words else { return };
         change(words);
-        let record = self.disk.current().node.clone();
+        let record = &self.disk.current().node;
         let is_settled = record.own.vouched && !record.is_copy;
-        if words.refusal().is_none() && !is_settled && self.has_room() {
+        if !is_settled && words.refusal().is_none() && self.has_room() {
+            let record = record.clone();
             let Ok(vouched) = self.process.ledger.vouch(|own| Ok::<_, Infallible>(own.clone()));
             let record = NodeRecord { own: vouched.unwrap_or(record.own), is_copy: false, ..record };
             let told = self.disk.write_synced(Change::Node(record));

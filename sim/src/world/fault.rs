@@ -331,7 +331,7 @@ impl World {
 
     /// Ends everything that is wrong, for good, and starts every process that can start.
     pub(crate) fn heal(&mut self) {
-        self.queue.retain(|_, event| !matches!(event, Event::Fault(..)));
+        self.queue.retain(|event| !matches!(event, Event::Fault(..)));
         self.crash_points.clear();
         self.shaky.clear();
         self.isolated.clear();

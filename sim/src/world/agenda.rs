@@ -1,0 +1,52 @@
+//! Events by their time. Those of one tick come in the order in which they were added.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use quorate_protocol::Tick;
+
+/// What is still to happen.
+#[derive(Debug)]
+pub(super) struct Agenda<E> {
+    /// The time of each event, its number, and its place in `events`, which stay in place while the heap is sorted.
+    order: BinaryHeap<Reverse<(Tick, u64, usize)>>,
+    events: Vec<Option<E>>,
+    free: Vec<usize>,
+    added: u64,
+}
+
+impl<E> Default for Agenda<E> {
+    fn default() -> Self {
+        Self { order: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), added: 0 }
+    }
+}
+
+impl<E> Agenda<E> {
+    pub(super) fn add(&mut self, at: Tick, event: E) {
+        let place = self.free.pop().unwrap_or_else(|| {
+            self.events.push(None);
+            self.events.len() - 1
+        });
+        self.events[place] = Some(event);
+        self.added += 1;
+        self.order.push(Reverse((at, self.added, place)));
+    }
+
+    /// Takes the next event, unless it comes after `end`.
+    pub(super) fn next_until(&mut self, end: Tick) -> Option<(Tick, E)> {
+        self.order.peek().filter(|Reverse((at, ..))| *at <= end)?;
+        let Reverse((at, _, place)) = self.order.pop()?;
+        self.free.push(place);
+        Some((at, self.events[place].take().expect("an event is taken once")))
+    }
+
+    /// Cancels all other events.
+    pub(super) fn retain(&mut self, stays: impl Fn(&E) -> bool) {
+        self.order.retain(|Reverse((.., place))| self.events[*place].take_if(|event| !stays(event)).is_none());
+    }
+
+    /// All events, in no order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &E> {
+        self.events.iter().flatten()
+    }
+}
