@@ -20,6 +20,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use quorate_protocol::{Actor, BucketId, Context, Defect, Dot, KeyRecord, Options, Version};
 use quorate_ring::PartitionId;
@@ -190,8 +191,7 @@ pub struct Trees(BTreeMap<(BucketId, PartitionId), Tree>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Tree {
-    /// Those that are not 0.
-    leaves: BTreeMap<u16, u64>,
+    leaves: LeafSums,
     /// Their sum.
     sum: u64,
     to_go: ToGo,
@@ -201,12 +201,63 @@ struct Tree {
 
 impl Tree {
     fn change(&mut self, leaf: u16, less: u64, more: u64) {
-        let changed = |sum: u64| sum.wrapping_sub(less).wrapping_add(more);
-        self.sum = changed(self.sum);
-        let sum = self.leaves.entry(leaf).or_default();
-        *sum = changed(*sum);
-        if *sum == 0 {
-            self.leaves.remove(&leaf);
+        let more = more.wrapping_sub(less);
+        self.sum = self.sum.wrapping_add(more);
+        self.leaves.add(leaf, more);
+    }
+}
+
+/// The leaves of a tree. Every write changes one, so it must be found without a walk through memory.
+#[derive(Clone, Debug, Eq)]
+enum LeafSums {
+    /// Those that are not 0, in their order: a small bucket takes little memory.
+    Few(Vec<(u16, u64)>),
+    All(Box<[u64]>),
+}
+
+impl LeafSums {
+    /// With more, all leaves take at most 256 bytes for each key.
+    const FEW_MAX: usize = 128;
+
+    fn add(&mut self, leaf: u16, more: u64) {
+        let few = match self {
+            Self::All(all) => return all[usize::from(leaf)] = all[usize::from(leaf)].wrapping_add(more),
+            Self::Few(few) => few,
+        };
+        match few.binary_search_by_key(&leaf, |(leaf, _)| *leaf) {
+            Ok(at) if few[at].1.wrapping_add(more) == 0 => _ = few.remove(at),
+            Ok(at) => few[at].1 = few[at].1.wrapping_add(more),
+            Err(_) if more == 0 => {}
+            Err(at) => few.insert(at, (leaf, more)),
+        }
+        if few.len() > Self::FEW_MAX {
+            let mut all = vec![0; usize::from(LEAVES)];
+            few.iter().for_each(|(leaf, sum)| all[usize::from(*leaf)] = *sum);
+            *self = Self::All(all.into());
+        }
+    }
+
+    fn sum(&self, leaves: RangeInclusive<u16>) -> u64 {
+        match self {
+            Self::Few(few) => {
+                few.iter().filter(|(leaf, _)| leaves.contains(leaf)).map(|(_, sum)| *sum).fold(0, u64::wrapping_add)
+            }
+            Self::All(all) => leaves.filter_map(|leaf| all.get(usize::from(leaf)).copied()).fold(0, u64::wrapping_add),
+        }
+    }
+}
+
+impl Default for LeafSums {
+    fn default() -> Self {
+        Self::Few(Vec::new())
+    }
+}
+
+impl PartialEq for LeafSums {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Few(one), Self::Few(other)) => one == other,
+            _ => (0..LEAVES).all(|leaf| self.sum(leaf..=leaf) == other.sum(leaf..=leaf)),
         }
     }
 }
@@ -274,8 +325,7 @@ impl Trees {
                 if depth == 0 && index == 0 {
                     return Some(tree.sum);
                 }
-                let leaves = tree.leaves.range(first..=first.checked_add(width - 1)?);
-                Some(leaves.fold(0, |sum: u64, (_, leaf)| sum.wrapping_add(*leaf)))
+                Some(tree.leaves.sum(first..=first.checked_add(width - 1)?))
             }
         }
     }
@@ -379,5 +429,18 @@ mod tests {
             let part = Part::Partition { bucket: PLACE.0, partition: PLACE.1, depth, index };
             assert!(trees.sum(part, &[]).is_none_or(|sum| sum == 0), "{part:?}");
         }
+    }
+
+    #[test]
+    fn leaves_add_up_alike_while_they_are_few_and_once_they_are_many() {
+        let (mut leaves, mut twin) = (LeafSums::default(), vec![0_u64; usize::from(LEAVES)]);
+        for n in 0..600_u64 {
+            let (at, more) = (leaf(&(n / 2).to_be_bytes()), if n % 6 == 1 { (n - 1).wrapping_neg() } else { n });
+            leaves.add(at, more);
+            twin[usize::from(at)] = twin[usize::from(at)].wrapping_add(more);
+            assert_eq!(leaves.sum(at..=at), twin[usize::from(at)]);
+            assert_eq!(leaves.sum(256..=u16::MAX), twin[256..].iter().copied().fold(0, u64::wrapping_add));
+        }
+        assert!(matches!(leaves, LeafSums::All(_)));
     }
 }

@@ -24,10 +24,10 @@
 //! - *Upon a read that needs a round*: propose a change that does nothing. If the session has seen more than the state
 //!   that comes of it, try again a few times: a write at a weaker level may be on its way.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::chain::operation::{Answer, Done, NotDone, Operation as Wish, Ticket};
-use quorate_protocol::chain::proposer::{Foothold, Proposer, ProposerPlan};
+use quorate_protocol::chain::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::chain::read::{ChainRead, Found};
 use quorate_protocol::chain::{self, Ballot};
 use quorate_protocol::eventual::read::{Read, ReadAnswer, ReadFailure, ReadPlan};
@@ -39,6 +39,7 @@ use quorate_protocol::quorum::{ReadQuorum, WriteQuorum};
 use quorate_protocol::replica::{Mint, Refusal, ReplicaReply, ReplicaRequest, Seen};
 use quorate_protocol::{Context, Defect, Dot, Level, OpId, Options, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
+use smallvec::SmallVec;
 
 use crate::contact::may_lack_writes;
 use crate::driver::{Driver, Kind, Place, Task};
@@ -54,31 +55,32 @@ const ROUNDS_MAX: u8 = 3;
 pub const WAITING_MAX: usize = 512;
 
 /// Keys of which it is remembered where their last proposer left off.
-const FOOTHOLDS_MAX: usize = 2_048;
+const PREPARED_MAX: usize = 2_048;
 
 /// The operations on keys `K` that a node coordinates, for callers `C`.
 #[derive(Debug)]
 pub struct Coordinator<K, C, W> {
-    operations: BTreeMap<u64, Operation<K, C, W>>,
+    operations: BTreeMap<u64, Box<Operation<K, C, W>>>,
     /// The proposer of each key that somebody changes, among the operations.
     proposers: BTreeMap<K, u64>,
-    footholds: BTreeMap<K, Foothold>,
+    prepared: BTreeMap<K, PreparedBallot>,
     last: u64,
 }
 
 impl<K, C, W> Default for Coordinator<K, C, W> {
     fn default() -> Self {
-        Self { operations: BTreeMap::new(), proposers: BTreeMap::new(), footholds: BTreeMap::new(), last: 0 }
+        Self { operations: BTreeMap::new(), proposers: BTreeMap::new(), prepared: BTreeMap::new(), last: 0 }
     }
 }
+
+/// What an operation hears next.
+type Ready = SmallVec<[Input; 2]>;
 
 /// One operation under way.
 #[derive(Debug)]
 struct Operation<K, C, W> {
     task: Task<K, W>,
     machine: Machine<C>,
-    /// What it hears next.
-    ready: VecDeque<Input>,
     /// It goes on behind its answer.
     is_behind: bool,
 }
@@ -155,13 +157,13 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         }
         let place = driver.place(&request.key);
         let plan = match plan(driver, &request, &place, was_forwarded) {
+            Ok(Plan::Forward(home, needed)) => return driver.forward(self.number(), caller, request, home, needed),
             Ok(plan) => plan,
             Err(failure) => return driver.answer(caller, Err(failure.of(request.what.attempt()))),
         };
-        let (now, Request { key, level, deadline, what }) = (driver.now(), request.clone());
+        let (now, Request { key, level, deadline, what }) = (driver.now(), request);
         let begin_by = if let What::Write { begin_by, .. } = &what { *begin_by } else { None };
         let machine = match (plan, what) {
-            (Plan::Forward(home, needed), _) => return driver.forward(self.number(), caller, request, home, needed),
             (_, What::Change { op, attempt, change }) => {
                 let wish = Wish { change, op: Some(op), tainted: attempt.is_retry(), deadline };
                 return self.propose(driver, &key, Asker::Change(caller), wish);
@@ -175,7 +177,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             }
             (Plan::Read(plan), _) => Machine::Read(Box::new(Read::new(plan, now)), Outbox::default(), Some(caller)),
             (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Outbox::default(), Some(caller)),
-            (Plan::Look(_) | Plan::Change, _) => unreachable!("only reads look, and only changes are proposed"),
+            _ => unreachable!("only reads look, and only changes are proposed"),
         };
         self.start(driver, key, (place, level, deadline, begin_by), machine);
     }
@@ -183,7 +185,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     /// Tells an operation something that it waits for, or that comes late.
     pub fn hear<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, number: u64, input: Input) {
         if let Some(mut operation) = self.operations.remove(&number) {
-            operation.ready.push_back(input);
+            operation.step(driver, input);
             self.run(driver, operation);
         }
     }
@@ -193,7 +195,8 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     /// are, but with ballots of the newest ring epoch: other nodes draw theirs of it, which are above all earlier ones.
     pub fn moved<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D) {
         let mut moved = Vec::new();
-        for (number, Operation { task, .. }) in &mut self.operations {
+        for (number, operation) in &mut self.operations {
+            let task = &mut operation.task;
             let before = std::mem::replace(&mut task.place, driver.place(&task.key));
             if task.place.partition.since > before.partition.epoch {
                 moved.push(*number);
@@ -202,7 +205,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         for number in moved {
             let Some(mut operation) = self.operations.remove(&number) else { continue };
             if operation.is_read_under_way() {
-                self.begin_again(driver, operation);
+                self.begin_again(driver, *operation);
             } else {
                 operation.moved(driver);
                 self.run(driver, operation);
@@ -278,17 +281,20 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             begin_by,
             watch: W::default(),
         };
-        self.run(driver, Operation { task, machine, ready: VecDeque::from([Input::Start]), is_behind: false });
+        let mut operation = Box::new(Operation { task, machine, is_behind: false });
+        operation.step(driver, Input::Start);
+        self.run(driver, operation);
     }
 
     /// Lets an operation do all that it can do now.
-    fn run<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, mut operation: Operation<K, C, W>) {
+    fn run<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, mut operation: Box<Operation<K, C, W>>) {
+        let mut ready = Ready::new();
         loop {
-            self.carry_out(driver, &mut operation);
-            if let Some(input) = operation.ready.pop_front() {
-                operation.step(driver, input);
+            self.carry_out(driver, &mut operation, &mut ready);
+            if !ready.is_empty() {
+                operation.step(driver, ready.remove(0));
             } else if operation.is_done() {
-                return self.end(driver, operation);
+                return self.end(driver, *operation);
             } else if operation.has_answered()
                 && !std::mem::replace(&mut operation.is_behind, true)
                 && !driver.goes_on(&mut operation.task)
@@ -302,8 +308,13 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     }
 
     /// Carries out what the machine has asked for.
-    fn carry_out<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, operation: &mut Operation<K, C, W>) {
-        let Operation { task, machine, ready, .. } = operation;
+    fn carry_out<D: Driver<K, C, Watch = W>>(
+        &mut self,
+        driver: &mut D,
+        operation: &mut Operation<K, C, W>,
+        ready: &mut Ready,
+    ) {
+        let Operation { task, machine, .. } = operation;
         match machine {
             Machine::Read(_, out, caller) => {
                 for effect in drain(driver, out) {
@@ -389,24 +400,23 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     }
 
     /// The key's proposer, made if there is none.
-    fn proposer_of<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, key: &K) -> Operation<K, C, W> {
-        let place = driver.place(key);
-        let epoch = place.partition.epoch;
+    fn proposer_of<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, key: &K) -> Box<Operation<K, C, W>> {
         let known = self.proposers.get(key).copied();
         if let Some(operation) = known.and_then(|number| self.operations.remove(&number)) {
             return operation;
         }
+        let place = driver.place(key);
         // Whoever takes it forgets it.
-        let foothold = self.footholds.remove(key);
+        let prepared = self.prepared.remove(key);
         let plan = ProposerPlan {
             me: driver.me(),
-            epoch,
+            epoch: place.partition.epoch,
             since: place.partition.since,
             local: driver.accepted(key),
             rtt_micros: driver.rtt_micros(&place.homes),
             homes: place.homes.clone(),
             write_mode: place.partition.write_mode,
-            foothold,
+            prepared,
             resend_micros: driver.patience().resend_after,
             options: driver.options(),
         };
@@ -425,22 +435,22 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         };
         let me = driver.me();
         let spread = Spread::new(task.place.homes.iter().filter(|home| *home != me));
-        driver.begins(&mut task, &proposer, foothold);
+        driver.begins(&mut task, &proposer, prepared);
         self.proposers.insert(key.clone(), task.number);
         let machine = Machine::Propose(Box::new(proposer), Outbox::default(), BTreeMap::new(), spread);
-        Operation { task, machine, ready: VecDeque::new(), is_behind: false }
+        Box::new(Operation { task, machine, is_behind: false })
     }
 
     fn end<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, operation: Operation<K, C, W>) {
         let Operation { task, machine, .. } = operation;
         let Machine::Propose(proposer, ..) = machine else { return driver.ends(task) };
         self.proposers.remove(&task.key);
-        if let Some(foothold) = proposer.foothold() {
-            if self.footholds.len() >= FOOTHOLDS_MAX {
+        if let Some(prepared) = proposer.prepared() {
+            if self.prepared.len() >= PREPARED_MAX {
                 // Whichever comes first: another round trip is all that it costs.
-                self.footholds.pop_first();
+                self.prepared.pop_first();
             }
-            self.footholds.insert(task.key.clone(), foothold);
+            self.prepared.insert(task.key.clone(), prepared);
         }
         // A replica that was started anew takes part in nothing below its floor: the next proposer, of whatever key,
         // draws above it.
@@ -686,7 +696,7 @@ fn drain<K, C, D: Driver<K, C>, A>(driver: &mut D, out: &mut Outbox<A>) -> Vec<E
 fn ask<K, C, D: Driver<K, C>, A>(
     driver: &mut D,
     task: &mut Task<K, D::Watch>,
-    ready: &mut VecDeque<Input>,
+    ready: &mut Ready,
     proposer: Option<&Proposer>,
     effect: Effect<A>,
 ) -> Option<A> {
@@ -697,22 +707,22 @@ fn ask<K, C, D: Driver<K, C>, A>(
             if to == me {
                 ready.extend(driver.serve(task, &request).map(|reply| Input::Reply { from: me, reply }));
             } else if !driver.send(task, to, request) {
-                ready.push_back(Input::PeerDown(to));
+                ready.push(Input::PeerDown(to));
             }
         }
         Effect::Mint { mint, role } => match driver.mint(task, &mint, role) {
             Ok((minted, is_stored)) => {
                 // Whatever the store answers comes after the dot.
-                ready.push_front(Input::Minted(minted));
+                ready.insert(0, Input::Minted(minted));
                 ready.extend(is_stored.then_some(Input::Reply { from: me, reply: ReplicaReply::Stored }));
             }
-            Err(refusal) => ready.push_back(Input::MintRefused(refusal)),
+            Err(refusal) => ready.push(Input::MintRefused(refusal)),
         },
         Effect::KeepHint { target, delta, only_copy } => {
             ready.extend(driver.keep_hint(task, target, delta, only_copy));
         }
         Effect::SetTimer { timer, at } => driver.wake(task, timer, at),
-        Effect::DrawBallot { seen } => ready.push_back(drawn(driver, task.place.partition.epoch, seen)),
+        Effect::DrawBallot { seen } => ready.push(drawn(driver, task.place.partition.epoch, seen)),
         Effect::Finish(answer) => return Some(answer),
     }
     None

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
-use quorate_protocol::chain::proposer::{Foothold, Proposer};
+use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
@@ -150,7 +150,7 @@ pub trait Driver<K, C> {
     /// An operation is about to ask a replica.
     fn asks(&mut self, _: &mut Task<K, Self::Watch>, _: Option<&Proposer>, _: NodeId, _: &ReplicaRequest) {}
     /// A proposer begins to serve a key, from where the one before it has left off.
-    fn begins(&mut self, _: &mut Task<K, Self::Watch>, _: &Proposer, _: Option<Foothold>) {}
+    fn begins(&mut self, _: &mut Task<K, Self::Watch>, _: &Proposer, _: Option<PreparedBallot>) {}
     /// A proposer was given an operation.
     fn takes(&mut self, _: &mut Task<K, Self::Watch>, _: &Proposer, _: Ticket) {}
     /// A proposer has answered an operation.

@@ -23,17 +23,22 @@ const SHOWN_BYTES: usize = 16;
 const INLINE_BYTES: usize = 36;
 
 /// A record's place: partition, bucket, key. Cheap to clone and to compare unless it is long.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct StorageKey(SmallVec<[u8; INLINE_BYTES]>);
 
 impl StorageKey {
     /// The place of `key` in `bucket`, in the partition it belongs to.
     #[must_use]
+    #[inline]
     pub fn new(partition: PartitionId, bucket: BucketId, key: &[u8]) -> Self {
-        let mut bytes = SmallVec::with_capacity(PREFIX_BYTES + key.len());
-        bytes.extend_from_slice(&prefix(partition, bucket));
-        bytes.extend_from_slice(key);
-        Self(bytes)
+        let (prefix, length) = (prefix(partition, bucket), PREFIX_BYTES + key.len());
+        if length > INLINE_BYTES {
+            return Self(SmallVec::from_vec([&prefix, key].concat()));
+        }
+        let mut bytes = [0; INLINE_BYTES];
+        bytes[..PREFIX_BYTES].copy_from_slice(&prefix);
+        bytes[PREFIX_BYTES..length].copy_from_slice(key);
+        Self(SmallVec::from_buf_and_len(bytes, length))
     }
 
     /// The partition it lies in.
@@ -61,6 +66,13 @@ impl StorageKey {
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
+    }
+}
+
+impl Clone for StorageKey {
+    /// A derived one would copy byte by byte.
+    fn clone(&self) -> Self {
+        Self(SmallVec::from_slice(&self.0))
     }
 }
 

@@ -12,38 +12,29 @@
 //! - *Upon too many keys of which memory alone holds something*, and *upon closing*: nothing more is left to memory.
 //!
 //! Records that were changed lately are kept decoded: a round of consensus comes back to its key two or three times. Of
-//! too many, those that were used longest ago go.
+//! too many, one goes that was not used lately (see `slots`).
 //!
 //! **Invariants.**
 //! - For every key with a write on its way, its last written record is here; for every other key, the disk has it. Upon
 //!   either applies what memory alone holds of the key.
 //! - An absent record and the default record are the same thing.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+mod slots;
 
 use quorate_protocol::chain::volatile::Volatile;
 use quorate_protocol::chain::{Accepted, Ballot, Past};
 use quorate_protocol::{BucketId, Context, Defect, KeyRecord, Options};
 use quorate_ring::PartitionId;
 
+use self::slots::{Held, Slots};
 use crate::fallback::Fallback;
 use crate::host::{Host, WriteSeq};
 use crate::key::StorageKey;
 use crate::purged::Retired;
 
-/// Keys of which only memory holds something. The server has 256 of these tables: some twenty megabytes over all of
+/// Keys of which only memory holds something. The server has 256 of these tables: some thirty megabytes over all of
 /// them, several times as much if all keys are as long as keys may be.
 const HELD_MAX: usize = 256;
-
-/// Records that are kept decoded, beside those on their way.
-const RECENT_MAX: usize = 64;
-
-/// How many of them go at once when there are more: who has to go takes a look at all to find out.
-const GO_AT_ONCE: usize = 16;
-
-/// Largest record, in bytes as it is stored, that is kept decoded.
-const RECENT_BYTES_MAX: usize = 4 << 10;
 
 /// Where a change of a record is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,62 +54,10 @@ pub struct Rest {
     pub sweeps_with_room: u32,
 }
 
-/// What only memory holds of a key.
-#[derive(Clone, Copy, Debug)]
-struct Held {
-    volatile: Volatile,
-    /// The sweep after which it came.
-    since: u32,
-}
-
-/// What is known of one key. One of which nothing is known has none.
-#[derive(Debug, Default)]
-struct Slot {
-    /// As it was written last. There while that is on its way.
-    written: Option<Arc<KeyRecord>>,
-    is_large: bool,
-    on_its_way: Option<WriteSeq>,
-    held: Option<Held>,
-    /// When `written` was used last.
-    used: u64,
-}
-
-impl Slot {
-    /// Whether its record is only kept because it may be used again.
-    fn is_spare(&self) -> bool {
-        self.written.is_some() && self.on_its_way.is_none()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.written.is_none() && self.held.is_none()
-    }
-
-    fn put(&mut self, record: Arc<KeyRecord>, bytes: usize, now: u64) {
-        (self.written, self.is_large, self.used) = (Some(record), bytes > RECENT_BYTES_MAX, now);
-    }
-}
-
-/// What is known of a key.
-#[derive(Debug, Default)]
-struct Known {
-    /// Its record as it was written last, if that is at hand.
-    written: Option<Arc<KeyRecord>>,
-    /// Its last write, if that is not durable yet. It is at hand then.
-    on_its_way: Option<WriteSeq>,
-    /// What memory holds of it beyond its last write.
-    held: Volatile,
-}
-
 /// The records of some keys.
 #[derive(Debug, Default)]
 pub struct Records {
-    slots: BTreeMap<StorageKey, Slot>,
-    /// Slots with something that only memory holds.
-    held: usize,
-    /// Slots with a record that could go.
-    spare: usize,
-    /// Counts uses of records.
-    now: u64,
+    slots: Slots,
     sweep: u32,
     is_closed: bool,
     /// Of keys whose home this node is not.
@@ -141,32 +80,36 @@ impl Records {
         transition: impl FnOnce(&mut KeyRecord, &mut H) -> T,
     ) -> Result<(T, Option<WriteSeq>), H::Error> {
         host.admit()?;
-        let Known { written, on_its_way, held } = self.known(key);
-        let stored = self.at_hand(host, key, written)?;
-        let mut record = KeyRecord::clone(&stored);
-        held.apply(&mut record);
-        let result = transition(&mut record, host);
-        if record == *stored {
-            self.release(key);
-            return Ok((result, on_its_way));
-        }
-        if keeping == Keeping::InMemoryIfSafe && self.may_hold(key) {
-            let promised = record.chain.promised;
-            let ceiling = if options.has(Defect::PromiseNotSynced) { promised } else { host.promise_ceiling(promised) };
-            if let Some(volatile) = Volatile::between(&stored, &record, ceiling) {
-                self.hold(key, volatile);
-                if volatile.decided > held.decided && on_its_way.is_none() {
-                    host.shows(key);
-                }
+        let (holding, since) = (self.holding(), self.sweep);
+        self.slots.update(key, |slot| {
+            let (held, on_its_way, may_hold) = (slot.volatile(), slot.on_its_way, holding(slot.held));
+            let stored = slot.load(host)?;
+            let mut record = stored.clone();
+            held.apply(&mut record);
+            let result = transition(&mut record, host);
+            if record == *stored {
+                slot.held = None;
                 return Ok((result, on_its_way));
             }
-        }
-        let (seq, bytes) = host.write(key, &stored, &record)?;
-        if options.has(Defect::ChangeToldEarly) {
-            host.shows(key);
-        }
-        self.queued(key, seq, Arc::new(record), bytes);
-        Ok((result, Some(seq)))
+            if keeping == Keeping::InMemoryIfSafe && may_hold {
+                let promised = record.chain.promised;
+                let ceiling =
+                    if options.has(Defect::PromiseNotSynced) { promised } else { host.promise_ceiling(promised) };
+                if let Some(volatile) = Volatile::between(stored, &record, ceiling) {
+                    slot.held = Some(Held { volatile, since });
+                    if volatile.decided > held.decided && on_its_way.is_none() {
+                        host.shows(key);
+                    }
+                    return Ok((result, on_its_way));
+                }
+            }
+            let (seq, bytes) = host.write(key, stored, &record)?;
+            if options.has(Defect::ChangeToldEarly) {
+                host.shows(key);
+            }
+            slot.queued(seq, record, bytes);
+            Ok((result, Some(seq)))
+        })
     }
 
     /// Leaves to memory that what a key accepted at `ballot` was chosen, unless that is written already. False if it
@@ -177,19 +120,21 @@ impl Records {
     /// The disk takes no writes, or the record cannot be read.
     pub fn learn<H: Host>(&mut self, host: &mut H, key: &StorageKey, ballot: Ballot) -> Result<bool, H::Error> {
         host.admit()?;
-        let Known { written, held, on_its_way } = self.known(key);
-        let stored = self.at_hand(host, key, written)?;
-        let Some(learnt) = held.learnt(&stored, ballot) else { return Ok(false) };
-        if learnt != held {
-            if !self.may_hold(key) {
-                return Ok(false);
+        let (holding, since) = (self.holding(), self.sweep);
+        self.slots.update(key, |slot| {
+            let held = slot.volatile();
+            let Some(volatile) = held.learnt(slot.load(host)?, ballot) else { return Ok(false) };
+            if volatile != held {
+                if !holding(slot.held) {
+                    return Ok(false);
+                }
+                slot.held = Some(Held { volatile, since });
+                if slot.on_its_way.is_none() {
+                    host.shows(key);
+                }
             }
-            self.hold(key, learnt);
-            if on_its_way.is_none() {
-                host.shows(key);
-            }
-        }
-        Ok(true)
+            Ok(true)
+        })
     }
 
     /// What this replica knows of a key that another one holds as `deleted`. If it holds the same, it gives out no
@@ -277,19 +222,13 @@ impl Records {
         self.change(host, key, Keeping::OnDisk, options, replace).map(|((), _)| ())
     }
 
-    /// A key's record as of the last sync, if it is at hand.
-    pub fn durable_at_hand(&mut self, key: &StorageKey) -> Option<Arc<KeyRecord>> {
-        let Known { written, on_its_way, .. } = self.known(key);
-        written.filter(|_| on_its_way.is_none())
-    }
-
     /// A key's record as of the last sync.
     ///
     /// # Errors
     /// It cannot be read.
     pub fn durable<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<KeyRecord, H::Error> {
-        match self.durable_at_hand(key) {
-            Some(record) => Ok(KeyRecord::clone(&record)),
+        match self.slots.durable(key) {
+            Some(record) => Ok(record.clone()),
             None => host.record(key).map(|(record, _)| record),
         }
     }
@@ -299,10 +238,11 @@ impl Records {
     /// # Errors
     /// It cannot be read.
     pub fn latest<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<KeyRecord, H::Error> {
-        let Known { written, held, .. } = self.known(key);
-        let mut record = KeyRecord::clone(&*self.at_hand(host, key, written)?);
-        held.apply(&mut record);
-        Ok(record)
+        self.slots.update(key, |slot| {
+            let mut record = slot.load(host)?.clone();
+            slot.volatile().apply(&mut record);
+            Ok(record)
+        })
     }
 
     /// The chain state that a key accepted last, durable or not.
@@ -310,37 +250,32 @@ impl Records {
     /// # Errors
     /// It cannot be read.
     pub fn accepted<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<Option<Accepted>, H::Error> {
-        let written = self.known(key).written;
-        Ok(self.at_hand(host, key, written)?.chain.accepted.clone())
+        self.slots.update(key, |slot| Ok(slot.load(host)?.chain.accepted.clone()))
     }
 
-    /// The keys that begin with `prefix` whose last write is not durable yet, with that.
-    pub fn on_their_way(&self, prefix: &[u8]) -> impl Iterator<Item = (&StorageKey, &KeyRecord)> {
-        let slots = self
-            .slots
-            .iter()
-            .filter(move |(key, slot)| slot.on_its_way.is_some() && key.as_bytes().starts_with(prefix));
-        slots.filter_map(|(key, slot)| Some((key, slot.written.as_deref()?)))
+    /// The keys of a bucket in a partition whose last write is not durable yet, with that.
+    pub fn on_their_way(
+        &self,
+        bucket: BucketId,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = (&StorageKey, &KeyRecord)> {
+        let slots = self.slots.of_part(bucket, partition).filter(|slot| slot.on_its_way.is_some());
+        slots.filter_map(|slot| Some((&slot.key, slot.written.as_ref()?)))
     }
 
     /// What only memory holds of a key: beyond its durable record, or beyond a write on its way.
     #[must_use]
     pub fn held(&self, key: &StorageKey) -> Volatile {
-        self.slots.get(key).and_then(|slot| slot.held).map_or_else(Volatile::default, |held| held.volatile)
+        self.slots.volatile(key)
     }
 
     /// The write `seq` of `key` is durable. A later one may be on its way. Returns whether readers may find something new:
     /// not if all that is new is a state of which nobody knows whether it was chosen.
     pub fn synced(&mut self, key: &StorageKey, seq: WriteSeq, options: Options) -> bool {
-        let Some(slot) = self.slots.get(key).filter(|slot| slot.on_its_way == Some(seq)) else { return false };
-        let learnt = slot.held.map_or_else(Volatile::default, |held| held.volatile).decided;
-        let is_shown = |record: &Arc<KeyRecord>| record.chain.accepted_at() <= record.chain.decided.max(learnt);
-        let is_shown = slot.written.as_ref().is_some_and(is_shown);
-        self.update(key, |slot, _| {
-            slot.on_its_way = None;
-            if slot.is_large {
-                slot.written = None;
-            }
+        let is_shown = self.slots.update(key, |slot| {
+            let learnt = slot.volatile().decided;
+            let is_shown = |record: &KeyRecord| record.chain.accepted_at() <= record.chain.decided.max(learnt);
+            slot.on_its_way.take_if(|last| *last == seq).is_some() && slot.written.as_ref().is_some_and(is_shown)
         });
         is_shown && !options.has(Defect::ChangeToldEarly)
     }
@@ -348,202 +283,40 @@ impl Records {
     /// Forgets all that memory holds of a bucket's keys in a partition, which are gone from the disk or will be: also what
     /// is on its way there.
     pub fn forget(&mut self, bucket: BucketId, partition: PartitionId) {
-        let first = StorageKey::new(partition, bucket, &[]);
-        let is_one = |key: &&StorageKey| key.as_bytes().starts_with(first.as_bytes());
-        let gone: Vec<StorageKey> =
-            self.slots.range(&first..).map(|(key, _)| key).take_while(is_one).cloned().collect();
-        for slot in gone.iter().filter_map(|key| self.slots.remove(key)) {
-            self.held -= usize::from(slot.held.is_some());
-            self.spare -= usize::from(slot.is_spare());
-        }
+        self.slots.forget(bucket, partition);
     }
 
     /// Keys, at most `count_max`, that memory has held something of for long enough. Counts the sweep.
     pub fn sweep(&mut self, rest: Rest, count_max: usize) -> Vec<StorageKey> {
         self.sweep += 1;
-        let sweeps = if self.held <= HELD_MAX / 2 { rest.sweeps_with_room } else { rest.sweeps };
-        let held = self.slots.iter().filter_map(|(key, slot)| Some((key, slot.held?)));
-        held.filter(|(_, held)| self.sweep - held.since >= sweeps).map(|(key, _)| key.clone()).take(count_max).collect()
+        let sweeps = if self.slots.held() <= HELD_MAX / 2 { rest.sweeps_with_room } else { rest.sweeps };
+        let mut due = self.slots.held_keys(|held| self.sweep - held.since >= sweeps);
+        due.truncate(count_max);
+        due
     }
 
     /// Leaves nothing more to memory. Returns the keys of which it holds something.
     pub fn close(&mut self) -> Vec<StorageKey> {
         self.is_closed = true;
-        self.slots.iter().filter(|(_, slot)| slot.held.is_some()).map(|(key, _)| key.clone()).collect()
+        self.slots.held_keys(|_| true)
     }
 
-    fn known(&mut self, key: &StorageKey) -> Known {
-        let Some(slot) = self.slots.get_mut(key) else { return Known::default() };
-        self.now += 1;
-        slot.used = self.now;
-        let held = slot.held.map_or_else(Volatile::default, |held| held.volatile);
-        Known { written: slot.written.clone(), on_its_way: slot.on_its_way, held }
-    }
-
-    /// A key's record as it was written last, durable or not. `written` is what is known of it.
-    fn at_hand<H: Host>(
-        &mut self,
-        host: &mut H,
-        key: &StorageKey,
-        written: Option<Arc<KeyRecord>>,
-    ) -> Result<Arc<KeyRecord>, H::Error> {
-        if let Some(written) = written {
-            return Ok(written);
-        }
-        let (record, bytes) = host.record(key)?;
-        let record = Arc::new(record);
-        self.keep(key, Arc::clone(&record), bytes);
-        Ok(record)
-    }
-
-    /// Keeps at hand a record of so many bytes, as it is stored. Nothing of the key is on its way.
-    fn keep(&mut self, key: &StorageKey, record: Arc<KeyRecord>, bytes: usize) {
-        if bytes <= RECENT_BYTES_MAX {
-            self.update(key, |slot, now| slot.put(record, bytes, now));
-        }
-    }
-
-    /// Whether memory may hold something of a key, or something more.
-    fn may_hold(&self, key: &StorageKey) -> bool {
-        !self.is_closed && (self.held < HELD_MAX || self.slots.get(key).is_some_and(|slot| slot.held.is_some()))
-    }
-
-    /// Leaves to memory what is not in the key's last write.
-    fn hold(&mut self, key: &StorageKey, volatile: Volatile) {
-        let since = self.sweep;
-        self.update(key, |slot, _| slot.held = Some(Held { volatile, since }));
-    }
-
-    /// Memory holds nothing of a key any more: it is what was written last.
-    fn release(&mut self, key: &StorageKey) {
-        if self.slots.get(key).is_some_and(|slot| slot.held.is_some()) {
-            self.update(key, |slot, _| slot.held = None);
-        }
-    }
-
-    /// Enters a write of so many bytes, with which memory holds nothing more of its key.
-    fn queued(&mut self, key: &StorageKey, seq: WriteSeq, record: Arc<KeyRecord>, bytes: usize) {
-        self.update(key, |slot, now| {
-            slot.put(record, bytes, now);
-            (slot.on_its_way, slot.held) = (Some(seq), None);
-        });
-    }
-
-    fn update(&mut self, key: &StorageKey, update: impl FnOnce(&mut Slot, u64)) {
-        self.now += 1;
-        if !self.slots.contains_key(key) {
-            self.slots.insert(key.clone(), Slot::default());
-        }
-        let slot = self.slots.get_mut(key).expect("inserted if it was not there");
-        let (was_held, was_spare) = (slot.held.is_some(), slot.is_spare());
-        update(slot, self.now);
-        self.held = self.held + usize::from(slot.held.is_some()) - usize::from(was_held);
-        self.spare = self.spare + usize::from(slot.is_spare()) - usize::from(was_spare);
-        if slot.is_empty() {
-            self.slots.remove(key);
-        }
-        if self.spare > RECENT_MAX {
-            self.spare_less();
-        }
-    }
-
-    /// Lets the records go that were used longest ago.
-    fn spare_less(&mut self) {
-        let mut used: Vec<u64> = self.slots.values().filter(|slot| slot.is_spare()).map(|slot| slot.used).collect();
-        let (_, last, _) = used.select_nth_unstable(GO_AT_ONCE - 1);
-        let last = *last;
-        self.slots.retain(|_, slot| {
-            if slot.is_spare() && slot.used <= last {
-                slot.written = None;
-                self.spare -= 1;
-            }
-            !slot.is_empty()
-        });
+    /// Whether memory may hold something more of a key of which it holds this.
+    fn holding(&self) -> impl Fn(Option<Held>) -> bool + use<> {
+        let (is_closed, has_room) = (self.is_closed, self.slots.held() < HELD_MAX);
+        move |held| !is_closed && (has_room || held.is_some())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::slots::tests::{hold, key, queue};
     use super::*;
-
-    const FULL: usize = RECENT_MAX;
-
-    fn key(n: usize) -> StorageKey {
-        let bucket = BucketId(u32::from(!n.is_multiple_of(2)));
-        StorageKey::new(PartitionId(0), bucket, &n.to_be_bytes())
-    }
-
-    fn record() -> Arc<KeyRecord> {
-        Arc::default()
-    }
-
-    fn is_at_hand(records: &mut Records, n: usize) -> bool {
-        records.known(&key(n)).written.is_some()
-    }
-
-    /// What the counters say is what is there.
-    fn audit(records: &Records) {
-        let slots = || records.slots.values();
-        assert!(slots().all(|slot| !slot.is_empty() && (slot.on_its_way.is_none() || slot.written.is_some())));
-        assert_eq!(slots().filter(|slot| slot.held.is_some()).count(), records.held);
-        assert_eq!(slots().filter(|slot| slot.is_spare()).count(), records.spare);
-    }
-
-    #[test]
-    fn of_too_many_records_those_used_longest_ago_go() {
-        let mut records = Records::default();
-        (0..FULL).for_each(|n| records.keep(&key(n), record(), 100));
-        assert!(is_at_hand(&mut records, 0));
-        records.keep(&key(FULL), record(), 100);
-        let gone: Vec<_> = (0..=FULL).filter(|n| !is_at_hand(&mut records, *n)).collect();
-        assert_eq!(gone, (1..=GO_AT_ONCE).collect::<Vec<_>>());
-        audit(&records);
-    }
-
-    #[test]
-    fn what_is_on_its_way_or_held_stays() {
-        let (mut records, volatile) = (Records::default(), Volatile::default());
-        records.queued(&key(0), WriteSeq::default(), record(), 100);
-        records.keep(&key(1), record(), 100);
-        records.hold(&key(1), volatile);
-        (2..2 * FULL).for_each(|n| records.keep(&key(n), record(), 100));
-        assert!(is_at_hand(&mut records, 0) && records.known(&key(0)).on_its_way.is_some());
-        assert!(!is_at_hand(&mut records, 1) && records.slots[&key(1)].held.is_some());
-        audit(&records);
-        records.queued(&key(1), WriteSeq::default(), record(), 100);
-        assert!(records.slots[&key(1)].held.is_none());
-        [0, 1].iter().for_each(|n| _ = records.synced(&key(*n), WriteSeq::default(), Options::default()));
-        audit(&records);
-    }
-
-    #[test]
-    fn nothing_is_known_of_keys_that_are_gone() {
-        let mut records = Records::default();
-        (0..6).for_each(|n| records.keep(&key(n), record(), 100));
-        [0, 1].iter().for_each(|n| records.hold(&key(*n), Volatile::default()));
-        [2, 3].iter().for_each(|n| records.queued(&key(*n), WriteSeq(1), record(), 100));
-        records.forget(BucketId(0), PartitionId(0));
-        records.synced(&key(2), WriteSeq(1), Options::default());
-        assert!(records.slots.keys().eq([1, 3, 5].map(key).iter()));
-        audit(&records);
-    }
-
-    #[test]
-    fn a_large_record_is_at_hand_only_while_it_is_on_its_way() {
-        let mut records = Records::default();
-        records.keep(&key(0), record(), RECENT_BYTES_MAX + 1);
-        assert!(!is_at_hand(&mut records, 0));
-        records.queued(&key(0), WriteSeq::default(), record(), RECENT_BYTES_MAX + 1);
-        assert!(is_at_hand(&mut records, 0));
-        records.synced(&key(0), WriteSeq::default(), Options::default());
-        assert!(records.slots.is_empty());
-        audit(&records);
-    }
 
     /// Sweeps until a key that is held is to be written, among `count` in all.
     fn rests(count: usize) -> u32 {
         let mut records = Records::default();
-        (0..count).for_each(|n| records.hold(&key(n), Volatile::default()));
+        (0..count).for_each(|n| hold(&mut records.slots, n));
         (1..).find(|_| !records.sweep(Rest { sweeps: 2, sweeps_with_room: 9 }, 1).is_empty()).expect("not for ever")
     }
 
@@ -555,12 +328,8 @@ mod tests {
     #[test]
     fn the_end_of_a_write_says_nothing_of_a_later_one() {
         let mut records = Records::default();
-        [1, 2].map(WriteSeq).iter().for_each(|seq| records.queued(&key(0), *seq, record(), 100));
-        records.synced(&key(0), WriteSeq(1), Options::default());
-        assert_eq!(records.known(&key(0)).on_its_way, Some(WriteSeq(2)));
-        assert!(is_at_hand(&mut records, 0));
-        records.synced(&key(0), WriteSeq(2), Options::default());
-        assert_eq!((records.known(&key(0)).on_its_way, is_at_hand(&mut records, 0)), (None, true));
-        audit(&records);
+        [1, 2].map(WriteSeq).iter().for_each(|seq| queue(&mut records.slots, 0, *seq, 100));
+        assert!(!records.synced(&key(0), WriteSeq(1), Options::default()) && records.slots.durable(&key(0)).is_none());
+        assert!(records.synced(&key(0), WriteSeq(2), Options::default()) && records.slots.durable(&key(0)).is_some());
     }
 }

@@ -15,13 +15,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use litemap::LiteMap;
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::chain::Ballot;
 use crate::ids::KeyEpoch;
-use crate::sorted;
+use crate::sorted::SortedMap;
 
 /// Who gave out a dot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -64,7 +63,7 @@ impl fmt::Display for Dot {
 /// For each actor, the highest `n` such that all its dots up to `n` are contained. Actors without dots are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct VersionVector(#[serde(deserialize_with = "sorted::map")] LiteMap<Actor, u64>);
+pub struct VersionVector(SortedMap<Actor, u64>);
 
 impl VersionVector {
     fn at(&self, actor: Actor) -> u64 {
@@ -140,7 +139,9 @@ impl Context {
     /// Adds one dot.
     pub fn insert(&mut self, dot: Dot) {
         assert!(dot.n > 0, "dots count from 1");
-        if !self.covers(dot) {
+        if self.cloud.is_empty() && dot.n == self.vector.at(dot.actor) + 1 {
+            self.vector.0.insert(dot.actor, dot.n);
+        } else if !self.covers(dot) {
             self.cloud.insert(dot);
             self.compact(dot.actor);
         }
@@ -166,15 +167,14 @@ impl Context {
         match dot.n - 1 {
             0 => self.vector.0.remove(&dot.actor),
             n => self.vector.0.insert(dot.actor, n),
-        };
+        }
         self
     }
 
     /// Adds every dot of `other`.
     pub fn merge(&mut self, other: &Self) {
         for (actor, n) in other.vector.0.iter() {
-            let mine = self.vector.0.entry(*actor).or_insert(0);
-            *mine = (*mine).max(*n);
+            self.vector.0.insert(*actor, self.vector.at(*actor).max(*n));
         }
         if self.cloud.is_empty() && other.cloud.is_empty() {
             return;

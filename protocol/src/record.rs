@@ -39,6 +39,12 @@ pub struct KeyRecord {
 }
 
 impl KeyRecord {
+    /// Whether it is the default record, which is the same as none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.own.is_none() && self.eventual.is_empty() && self.chain == ChainRecord::default()
+    }
+
     /// Whether the key was deleted, so that its record is to go as soon as it can. Its chain may still go on.
     #[must_use]
     pub fn is_deleted(&self) -> bool {

@@ -81,7 +81,8 @@ impl ContextSeal {
     /// Seals what an answer about `key` has seen.
     #[must_use]
     pub fn seal(&self, bucket: BucketId, key: &[u8], context: &Context) -> SealedContext {
-        let mut bytes = vec![0; HEADER_BYTES];
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + context.bytes());
+        bytes.resize(HEADER_BYTES, 0);
         bytes[0] = VERSION;
         let mut bytes = postcard::to_extend(context, bytes).expect("a context always encodes");
         let tag = self.tag(bucket, key, &bytes[HEADER_BYTES..]);

@@ -28,14 +28,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
 use crate::context::{Actor, Context, DOT_BYTES, Dot};
 use crate::hlc::Hlc;
 use crate::ids::OpId;
 use crate::limits::CONTEXT_LEN_MAX;
-use crate::sorted;
+use crate::sorted::SortedMap;
 
 /// What a write put there.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -109,8 +108,7 @@ pub struct Siblings(Arc<Content>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Content {
     context: Context,
-    #[serde(deserialize_with = "sorted::map")]
-    live: LiteMap<Dot, Version>,
+    live: SortedMap<Dot, Version>,
 }
 
 /// Bytes claim a live version that their context does not cover.
@@ -138,10 +136,10 @@ impl Siblings {
     /// not cover: a dot that somebody has seen is never new to him again.
     #[must_use]
     pub fn delta(context: Context, dot: Dot, version: Version) -> Self {
-        Self::holding(context.with(dot), LiteMap::from_iter([(dot, version)]))
+        Self::holding(context.with(dot), SortedMap::of(dot, version))
     }
 
-    fn holding(context: Context, live: LiteMap<Dot, Version>) -> Self {
+    fn holding(context: Context, live: SortedMap<Dot, Version>) -> Self {
         Self(Arc::new(Content { context, live }))
     }
 
@@ -261,7 +259,7 @@ impl Siblings {
         let mut shown: Vec<_> = self
             .live()
             .filter(|(_, version)| version.value().is_some())
-            .filter(|(_, version)| version.op.is_none_or(|op| seen.insert(op)))
+            .filter(|(_, version)| self.live_count() == 1 || version.op.is_none_or(|op| seen.insert(op)))
             .collect();
         shown.sort_by_key(|(dot, version)| (version.hlc, *dot));
         shown
@@ -279,7 +277,7 @@ impl Siblings {
 
     /// Merges `other` in; returns true when that changed anything.
     pub fn merge(&mut self, other: &Self) -> bool {
-        if self.0.contains(&other.0) {
+        if Arc::ptr_eq(&self.0, &other.0) || self.0.contains(&other.0) {
             return false;
         }
         if self.0.is_replaced_by(&other.0) {
@@ -318,7 +316,7 @@ impl Content {
 
     /// Whether a version was seen and is live no more.
     fn has_replaced(&self, dot: &Dot) -> bool {
-        self.context.covers(*dot) && !self.live.contains_key(dot)
+        self.context.covers(*dot) && self.live.get(dot).is_none()
     }
 
     fn merge(&mut self, other: &Self) {

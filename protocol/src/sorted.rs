@@ -1,45 +1,132 @@
 //! Maps of a few entries, kept as one sorted run of memory.
 //!
 //! Contexts, sibling sets and tables of operations mostly hold one to three entries and are made, copied and compared
-//! with every message: a tree would take a kilobyte or two for the first entry. Their postcard bytes are those of any
-//! map.
+//! with every message: a tree would take a kilobyte or two for the first entry. Here that one needs no allocation.
+//! Their postcard bytes are those of any map.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-use litemap::LiteMap;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
+use serde::{Serialize, Serializer};
+use smallvec::SmallVec;
 
 /// Most entries that are made room for before they were seen: bytes may claim any number.
 const ROOM_MAX: usize = 64;
 
-/// Decodes a map whose keys must come in order, each once: there is one encoding of each map.
-pub(crate) fn map<'de, D, K, V>(deserializer: D) -> Result<LiteMap<K, V>, D::Error>
-where
-    D: Deserializer<'de>,
-    K: Deserialize<'de> + Ord,
-    V: Deserialize<'de>,
-{
-    deserializer.deserialize_map(Entries(PhantomData))
+/// A map in the order of its keys.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct SortedMap<K, V>(SmallVec<[(K, V); 1]>);
+
+impl<K: Ord, V> SortedMap<K, V> {
+    /// With one entry.
+    pub(crate) fn of(key: K, value: V) -> Self {
+        Self(SmallVec::from_buf([(key, value)]))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.0.iter().map(|(key, value)| (key, value))
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+        self.iter().map(|(_, value)| value)
+    }
+
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
+        self.find(key).ok().map(|at| &self.0[at].1)
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V) {
+        match self.find(&key) {
+            Ok(at) => self.0[at].1 = value,
+            Err(at) => self.0.insert(at, (key, value)),
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) {
+        if let Ok(at) = self.find(key) {
+            self.0.remove(at);
+        }
+    }
+
+    pub(crate) fn retain(&mut self, stays: impl Fn(&K, &V) -> bool) {
+        self.0.retain(|(key, value)| stays(key, value));
+    }
+
+    fn find(&self, key: &K) -> Result<usize, usize> {
+        self.0.binary_search_by(|(other, _)| other.cmp(key))
+    }
+}
+
+impl<K, V> Default for SortedMap<K, V> {
+    fn default() -> Self {
+        Self(SmallVec::new())
+    }
+}
+
+impl<K: Clone, V: Clone> Clone for SortedMap<K, V> {
+    /// A derived one would round the room up, and copy entry by entry.
+    fn clone(&self) -> Self {
+        Self(match &self.0[..] {
+            [] => SmallVec::new(),
+            [one] => SmallVec::from_buf([one.clone()]),
+            several => SmallVec::from_vec(several.to_vec()),
+        })
+    }
+}
+
+impl<K: Ord, V> FromIterator<(K, V)> for SortedMap<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        let mut entries: SmallVec<[(K, V); 1]> = entries.into_iter().collect();
+        entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+        entries.dedup_by(|(one, _), (other, _)| one == other);
+        Self(entries)
+    }
+}
+
+impl<K: Ord + Serialize, V: Serialize> Serialize for SortedMap<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.iter())
+    }
+}
+
+/// Keys must come in order, each once: there is one encoding of each map.
+impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>> Deserialize<'de> for SortedMap<K, V> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Entries(PhantomData))
+    }
 }
 
 struct Entries<K, V>(PhantomData<fn() -> (K, V)>);
 
 impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>> Visitor<'de> for Entries<K, V> {
-    type Value = LiteMap<K, V>;
+    type Value = SortedMap<K, V>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a map in the order of its keys")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
-        let mut map = LiteMap::with_capacity(entries.size_hint().unwrap_or(0).min(ROOM_MAX));
+        let mut map = SmallVec::<[(K, V); 1]>::with_capacity(entries.size_hint().unwrap_or(0).min(ROOM_MAX));
         while let Some((key, value)) = entries.next_entry()? {
-            if map.try_append(key, value).is_some() {
+            if map.last().is_some_and(|(last, _)| *last >= key) {
                 return Err(A::Error::custom("a map is not in the order of its keys"));
             }
+            map.push((key, value));
         }
-        Ok(map)
+        Ok(SortedMap(map))
     }
 }
 
@@ -48,7 +135,7 @@ mod tests {
     use super::*;
 
     #[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-    struct Map(#[serde(deserialize_with = "map")] LiteMap<u32, u8>);
+    struct Map(SortedMap<u32, u8>);
 
     #[test]
     fn a_map_is_encoded_as_a_tree_is_and_read_back() {

@@ -6,10 +6,14 @@
 //! Source: etcd's raft quorum package takes the same shape: pending, won or lost.
 
 use quorate_ring::{NodeId, Places, PreferenceList};
+use smallvec::SmallVec;
 
 use crate::defect::Defect;
 use crate::level::{Access, InvalidLevel, Level, majority};
 use crate::options::Options;
+
+/// Some home replicas of a key, as a rule without an allocation.
+pub(crate) type Nodes = SmallVec<[NodeId; 4]>;
 
 /// How many replicas must take part: of the old and of the new preference list, which are mostly one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -66,7 +66,7 @@ impl Vouching {
 
     /// A member says whether it accepts and durably remembers this run.
     pub fn heard(&mut self, from: NodeId, accepts: bool) {
-        if self.others.contains(&from) {
+        if self.words.get(&from) != Some(&accepts) && self.others.contains(&from) {
             self.words.insert(from, accepts);
             self.count();
         }

@@ -176,7 +176,7 @@ impl Move<'_> {
             homes: self.world.placed(me).homes.clone(),
             write_mode: self.scenario.write_mode,
             local: self.world.records[me].chain.accepted.clone(),
-            foothold: None,
+            prepared: None,
             rtt_micros: 1_000,
             resend_micros: 20_000,
             options: self.scenario.options(),

@@ -29,15 +29,14 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use litemap::LiteMap;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::confirmed::Confirmed;
 use super::state::{Inapplicable, Token};
 use crate::defect::Defect;
 use crate::ids::{ClientId, OpId};
 use crate::options::Options;
-use crate::sorted;
+use crate::sorted::SortedMap;
 
 /// Most lanes that a key remembers: as many clients as can change it within [`YOUNG_MS`] without confirming anything.
 pub const LANES_MAX: usize = 1_024;
@@ -111,20 +110,15 @@ pub struct Room {
     pub forgotten: usize,
 }
 
-type Entries = LiteMap<(ClientId, u16), Entry>;
+type Entries = SortedMap<(ClientId, u16), Entry>;
 
 /// The operations that a chain state contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OnceTable {
     /// Shared between the copies of a state, of which every round makes several.
-    #[serde(deserialize_with = "lanes")]
     lanes: Arc<Entries>,
     /// Latest issue time of anything forgotten.
     horizon_ms: u64,
-}
-
-fn lanes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Entries>, D::Error> {
-    sorted::map(deserializer).map(Arc::new)
 }
 
 impl OnceTable {

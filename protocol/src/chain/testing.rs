@@ -110,7 +110,7 @@ impl Cluster {
             homes: self.homes(),
             write_mode: self.write_mode,
             local,
-            foothold: None,
+            prepared: None,
             rtt_micros: 1_000,
             resend_micros: 20_000,
             options: self.options,

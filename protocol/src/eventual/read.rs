@@ -37,7 +37,7 @@ use crate::outcome::{Reason, Receipt, ReplicaReport, ReplicaStatus};
 use crate::quorum::ReadQuorum;
 use crate::replica::{ReplicaReply, ReplicaRequest};
 use crate::siblings::Siblings;
-use crate::tally::{Tally, Verdict, told};
+use crate::tally::{Nodes, Tally, Verdict, told};
 
 /// Everything a coordinator needs to know before it starts a read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -178,7 +178,7 @@ impl Read {
             return self.fail(reason, out);
         }
         out.push(Effect::SetTimer { timer: Timer::Deadline, at: self.plan.deadline });
-        let unasked: Vec<NodeId> = self.unasked().collect();
+        let unasked: Nodes = self.unasked().collect();
         self.ask(self.plan.quorum.fewest(&unasked), out);
         if self.plan.repair_behind || self.asks_all_at_once() {
             self.ask(self.plan.preferred.len(), out);
@@ -221,7 +221,7 @@ impl Read {
 
     /// Asks up to `count` further replicas, in order of preference.
     fn ask(&mut self, count: usize, out: &mut Out) {
-        let next: Vec<NodeId> = self.unasked().take(count).collect();
+        let next: Nodes = self.unasked().take(count).collect();
         for node in next {
             self.reports.asked(node);
             out.push(Effect::Send {
@@ -376,6 +376,9 @@ impl Read {
 
     /// Sends what all replies add up to, to everybody who answered with less.
     fn repair_behind(&mut self, out: &mut Out) {
+        if self.replies.values().is_sorted_by(|one, next| one == next) {
+            return;
+        }
         let repair = Repair::decide(&self.replies);
         for node in repair.stale {
             out.sometimes(Mark::BackgroundRepair);

@@ -1,7 +1,5 @@
 //! The account of one operation: what became of each home replica, and when.
 
-use std::collections::BTreeMap;
-
 use quorate_ring::{NodeId, PreferenceList};
 
 use crate::ids::Tick;
@@ -12,7 +10,8 @@ use crate::replica::Refusal;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Reports {
     homes: PreferenceList,
-    by_node: BTreeMap<NodeId, ReplicaReport>,
+    /// Also of those that were homes before a move.
+    all: Vec<ReplicaReport>,
     started: Tick,
 }
 
@@ -20,14 +19,16 @@ impl Reports {
     /// Nobody has been asked yet.
     #[must_use]
     pub fn new(homes: PreferenceList, started: Tick) -> Self {
-        let by_node = homes.iter().map(|node| (node, ReplicaReport::not_asked(node))).collect();
-        Self { homes, by_node, started }
+        let all = homes.iter().map(ReplicaReport::not_asked).collect();
+        Self { homes, all, started }
     }
 
     /// Other nodes are home to the key from now on.
     pub fn moved(&mut self, homes: PreferenceList) {
         for node in &homes {
-            self.by_node.entry(node).or_insert_with(|| ReplicaReport::not_asked(node));
+            if self.of(node).is_none() {
+                self.all.push(ReplicaReport::not_asked(node));
+            }
         }
         self.homes = homes;
     }
@@ -94,7 +95,7 @@ impl Reports {
     /// What became of a home replica so far.
     #[must_use]
     pub fn status(&self, node: NodeId) -> Option<&ReplicaStatus> {
-        self.by_node.get(&node).map(|report| &report.status)
+        self.of(node).map(|report| &report.status)
     }
 
     /// True when a request to the replica is unanswered.
@@ -106,13 +107,17 @@ impl Reports {
     /// True when some request is unanswered.
     #[must_use]
     pub fn any_waiting(&self) -> bool {
-        self.by_node.values().any(|report| report.status == ReplicaStatus::Waiting)
+        self.all.iter().any(|report| report.status == ReplicaStatus::Waiting)
     }
 
     /// All reports, in ring order.
     #[must_use]
     pub fn list(&self) -> Vec<ReplicaReport> {
-        self.homes.iter().filter_map(|node| self.by_node.get(&node).cloned()).collect()
+        self.homes.iter().filter_map(|node| self.of(node).cloned()).collect()
+    }
+
+    fn of(&self, node: NodeId) -> Option<&ReplicaReport> {
+        self.all.iter().find(|report| report.node == node)
     }
 
     fn settle(&mut self, node: NodeId, status: ReplicaStatus, now: Tick) {
@@ -126,7 +131,7 @@ impl Reports {
     }
 
     fn change(&mut self, node: NodeId, change: impl FnOnce(&mut ReplicaReport)) {
-        if let Some(report) = self.by_node.get_mut(&node) {
+        if let Some(report) = self.all.iter_mut().find(|report| report.node == node) {
             change(report);
         }
     }

@@ -46,7 +46,7 @@ use crate::quorum::WriteQuorum;
 use crate::record::Role;
 use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, TooManySiblings};
 use crate::siblings::{Body, Siblings};
-use crate::tally::{Needed, Tally, Verdict, told};
+use crate::tally::{Needed, Nodes, Tally, Verdict, told};
 
 /// Everything a coordinator needs to know before it starts a write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -401,7 +401,7 @@ impl Write {
         let minted_here = self.phase == Phase::Minting;
         self.phase = Phase::Spreading { delta, context };
         let homes = self.plan.quorum.homes().clone();
-        let mut sent: BTreeSet<NodeId> = minted_here.then_some(self.plan.me).into_iter().collect();
+        let mut sent: Nodes = minted_here.then_some(self.plan.me).into_iter().collect();
         for node in homes.iter() {
             if self.acks.has(node) || (minted_here && node == self.plan.me) {
                 continue;
@@ -416,7 +416,7 @@ impl Write {
                 self.held_back.insert(node);
                 continue;
             }
-            sent.insert(node);
+            sent.push(node);
             self.send_delta(node, out);
         }
         self.settle(now, out);

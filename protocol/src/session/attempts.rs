@@ -453,7 +453,8 @@ impl Attempts {
     }
 
     /// The last tick at which some earlier sending may still begin.
-    fn may_begin_until(&self) -> Option<Tick> {
+    #[must_use]
+    pub fn may_begin_until(&self) -> Option<Tick> {
         if self.options.options.has(Defect::RetryOvertakesWrite) {
             return None;
         }

@@ -13,7 +13,7 @@ use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
 use quorate_node::replica::{FALLBACK_KEYS_MAX, Minter};
 use quorate_node::{Driver, Good, Kind, Patience, Place, Purged, Request, Task, WriteSeq};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
-use quorate_protocol::chain::proposer::{Foothold, Proposer};
+use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::chain::{Accepted, Ballots, ChainRequest, Confirmed};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
@@ -24,6 +24,7 @@ use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequ
 use quorate_protocol::{Context, Options, SealedContext, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 use quorate_rpc::peer::ReplicaCall;
+use smallvec::SmallVec;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::repairs::Repairs;
@@ -58,7 +59,7 @@ pub(super) struct Watch {
     held_bytes: usize,
     /// Room for what was received.
     room: Room,
-    timers: Vec<(Tick, Timer)>,
+    timers: SmallVec<[(Tick, Timer); 2]>,
     /// The node waits for it before it stops.
     behind: Option<TaskTrackerToken>,
 }
@@ -347,7 +348,7 @@ impl Driver<Key, Caller> for Hands<'_> {
         }
     }
 
-    fn begins(&mut self, task: &mut Task<Key, Watch>, _: &Proposer, _: Option<Foothold>) {
+    fn begins(&mut self, task: &mut Task<Key, Watch>, _: &Proposer, _: Option<PreparedBallot>) {
         task.watch.behind = Some(self.node.background.token());
     }
 

@@ -44,8 +44,8 @@ use super::queue::{self, Batch, Change, Write};
 use super::stall::{self, NoRoom};
 
 /// How many must have waited for a batch for the next one to be gathered: fewer than that, and a sync costs less than
-/// it would save.
-const SHARED_MIN: usize = 8;
+/// it would save. A message of another node counts as one.
+const SHARED_MIN: usize = 4;
 
 /// How long a batch is gathered at most: the time of a sync on a common disk.
 const GATHER_MAX: Duration = Duration::from_millis(1);

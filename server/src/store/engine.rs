@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
+use quorate_node::key::PREFIX_BYTES;
 use quorate_protocol::runs::Position;
 use quorate_ring::NodeId;
 use rocksdb::{
@@ -462,6 +463,7 @@ fn settings(options: &StoreOptions) -> Options {
     settings.set_paranoid_checks(true);
     settings.set_enable_pipelined_write(false);
     settings.set_unordered_write(false);
+    settings.set_allow_concurrent_memtable_write(false);
     settings.set_manual_wal_flush(false);
     settings.set_atomic_flush(true);
     settings.set_max_total_wal_size(options.wal_bytes_max);
@@ -487,7 +489,10 @@ fn table_settings(cache: &Cache, options: &StoreOptions) -> Options {
     blocks.set_partition_filters(true);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    let mut table = Options::default();
+    // A write looks for its place from where the last one of its partition went, not from the top of the memtable.
+    let mut table = Options::default()
+        .get_options_from_string(format!("memtable_insert_with_hint_prefix_extractor=capped:{PREFIX_BYTES}"))
+        .expect("the linked RocksDB knows the option");
     table.set_block_based_table_factory(&blocks);
     table.set_compression_type(DBCompressionType::Lz4);
     table.set_write_buffer_size(options.memtable_bytes);

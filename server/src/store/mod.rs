@@ -206,8 +206,8 @@ impl Host for &Shared {
         before: &KeyRecord,
         record: &KeyRecord,
     ) -> Result<(WriteSeq, usize), StoreError> {
-        let value = (*record != KeyRecord::default()).then(|| Bytes::from(record::encode(record)));
-        let bytes = value.as_ref().map_or(0, Bytes::len);
+        let value = (!record.is_empty()).then(|| record::encode(record));
+        let bytes = value.as_ref().map_or(0, Vec::len);
         let (seq, _commit) =
             self.queue.push(queue::Change::Record { key: key.clone(), value }, Durability::Buffered)?;
         if let Some(difference) = Difference::between(key.key(), before, record, self.rules) {

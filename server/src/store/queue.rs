@@ -125,7 +125,7 @@ pub struct Pending {
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     /// A key's record is replaced, or removed.
-    Record { key: StorageKey, value: Option<Bytes> },
+    Record { key: StorageKey, value: Option<Vec<u8>> },
     /// A hint is kept.
     Hint { target: NodeId, seq: u64, value: Bytes },
     /// A hint is no longer needed.
@@ -165,7 +165,7 @@ impl Change {
 
     fn size_bytes(&self) -> usize {
         let payload = match self {
-            Self::Record { key, value } => key.as_bytes().len() + value.as_ref().map_or(0, Bytes::len),
+            Self::Record { key, value } => key.as_bytes().len() + value.as_ref().map_or(0, Vec::len),
             Self::Hint { value, .. }
             | Self::Node { value, .. }
             | Self::Peer { value, .. }

@@ -40,7 +40,7 @@ impl Store {
             // At one moment: what is durable, what is on its way, and a tree that will follow every later change.
             let stripes = self.shared.stripes.lock_all();
             self.shared.trees.lock().begin(bucket, partition);
-            let on_their_way = stripes.iter().flat_map(|records| records.on_their_way(&prefix));
+            let on_their_way = stripes.iter().flat_map(|records| records.on_their_way(bucket, partition));
             let ahead: BTreeMap<StorageKey, Counted> =
                 on_their_way.map(|(key, record)| (key.clone(), Counted::of(key.key(), record))).collect();
             (database.records_between(&prefix, after_prefix(&prefix)), ahead)

@@ -8,7 +8,7 @@ use quorate_node::{Request, StorageKey};
 use quorate_protocol::OpId;
 use quorate_protocol::chain::message::{ChainReply, ChainRequest};
 use quorate_protocol::chain::operation::{Decision, Ticket};
-use quorate_protocol::chain::proposer::{Foothold, Proposer};
+use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::chain::{Accepted, Ballot};
 use quorate_protocol::machine::Input;
 use quorate_protocol::replica::ReplicaReply;
@@ -79,7 +79,7 @@ pub(super) struct Basis {
     accepted: BTreeMap<NodeId, Ballot>,
     /// What it proposed last: without promises, it extends that.
     last: Option<Accepted>,
-    /// What it extends without promises as long as it has proposed nothing: the foothold of the proposer before it.
+    /// What it extends without promises as long as it has proposed nothing: the prepared ballot of the one before it.
     chosen: Ballot,
     /// Operations that came while it waited for the promises of the present round.
     joined: BTreeSet<Ticket>,
@@ -90,9 +90,9 @@ pub(super) struct Basis {
 }
 
 impl Basis {
-    pub(super) fn of(proposer: &Proposer, foothold: Option<Foothold>) -> Self {
+    pub(super) fn of(proposer: &Proposer, prepared: Option<PreparedBallot>) -> Self {
         Self {
-            chosen: foothold.filter(|_| proposer.is_sticky()).map_or(Ballot::ZERO, |at| at.chosen),
+            chosen: prepared.filter(|_| proposer.is_sticky()).map_or(Ballot::ZERO, |at| at.chosen),
             ..Self::default()
         }
     }

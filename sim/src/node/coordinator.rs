@@ -6,7 +6,7 @@ use std::ops::{Deref, DerefMut};
 use quorate_node::layout::Layout;
 use quorate_node::{Coordinator, Driver, Good as Answer, Patience, Place, Purged, Request as Asked, Takes, Task};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket as Turn};
-use quorate_protocol::chain::proposer::{Foothold, Proposer};
+use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
@@ -291,8 +291,8 @@ impl Driver<Key, Caller> for Hands<'_, '_> {
         }
     }
 
-    fn begins(&mut self, task: &mut Task<Key, Watch>, proposer: &Proposer, foothold: Option<Foothold>) {
-        task.watch.basis = Basis::of(proposer, foothold);
+    fn begins(&mut self, task: &mut Task<Key, Watch>, proposer: &Proposer, prepared: Option<PreparedBallot>) {
+        task.watch.basis = Basis::of(proposer, prepared);
     }
 
     fn takes(&mut self, task: &mut Task<Key, Watch>, proposer: &Proposer, turn: Turn) {
