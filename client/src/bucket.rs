@@ -9,6 +9,7 @@ use futures::stream::{StreamExt, iter};
 use quorate_protocol::{Level, OpId};
 use quorate_ring::NodeId;
 
+use crate::batch;
 use crate::change::{Change, Compare};
 use crate::client::Inner;
 use crate::error::Error;
@@ -28,7 +29,7 @@ use crate::write::{Write, Written};
 const AT_ONCE_MAX: usize = 256;
 
 /// Sends operations at once, as many as a node likes to have from one client.
-async fn at_once<F: IntoFuture>(operations: impl Iterator<Item = F>) -> Vec<F::Output> {
+pub(crate) async fn at_once<F: IntoFuture>(operations: impl Iterator<Item = F>) -> Vec<F::Output> {
     iter(operations.map(IntoFuture::into_future)).buffered(AT_ONCE_MAX).collect().await
 }
 
@@ -113,12 +114,14 @@ impl Bucket {
     }
 
     /// Writes many keys at once. Each has an outcome of its own, in the order of the pairs: this is no transaction. Of a key
-    /// that is there twice, either value may win, or both.
+    /// that is there twice, either value may win, or both. Below `linearizable` and without a session, the writes that
+    /// go to one node share a call, which costs less than a call for each.
     pub async fn write_many(
         &self,
         pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl IntoBytes)>,
     ) -> Vec<Result<Written, Error>> {
-        at_once(pairs.into_iter().map(|(key, value)| self.put(key, value))).await
+        let pairs = pairs.into_iter().map(|(key, value)| (Bytes::copy_from_slice(key.as_ref()), value.into_bytes()));
+        batch::write_many(self, pairs.collect()).await
     }
 
     /// Sets or deletes a key if it is as expected: linearizable, whatever the level of this value.

@@ -369,7 +369,7 @@ impl Inner {
             return Ok((snapshot, info));
         }
         // A deadline that passes meanwhile leaves what was known, and the answer is the same.
-        let _ = timeout_at(budget.end(), self.refresh()).await;
+        let _ = Box::pin(timeout_at(budget.end(), self.refresh())).await;
         let snapshot = self.snapshot.load_full();
         let info = snapshot.bucket(name).ok_or_else(|| Reason::UnknownBucket { bucket: name.to_string() })?;
         Ok((snapshot, info))

@@ -241,7 +241,7 @@ impl Request for ScanRequest {
 }
 
 /// How an operation failed, with all that its sendings brought to light.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
     /// What a coordinator said last, even if other trouble came after it, or earlier if that told who holds the write.
@@ -274,6 +274,8 @@ pub(crate) struct Driven<R> {
     pub(crate) answered_by: Option<NodeId>,
     /// A copy of the operation may still be under way.
     pub(crate) has_outstanding: bool,
+    /// Until when a sending of an eventual write may still begin.
+    pub(crate) may_begin_until: Option<Tick>,
 }
 
 /// Sends `request` to the candidates, in order and as often as it takes. Ends by the budget's deadline.
@@ -315,6 +317,7 @@ pub(crate) async fn drive<R: Request>(
                         sendings: u32::try_from(story.sent.len()).unwrap_or(u32::MAX),
                         answered_by: story.answered_by.filter(|_| end.is_ok()),
                         has_outstanding: machine.has_outstanding(),
+                        may_begin_until: machine.may_begin_until(),
                         result: end.map_err(|gave_up| story.ended(gave_up)),
                     };
                 }
@@ -333,7 +336,7 @@ pub(crate) async fn drive<R: Request>(
     }
 }
 
-/// One sending to one node, connecting if need be.
+/// One sending to one node, connecting if need be. What is seldom needed is boxed: each sending would have room for it.
 async fn send<R: Request>(
     link: &Arc<Link>,
     request: &R,
@@ -344,7 +347,7 @@ async fn send<R: Request>(
     let channel = match link.live() {
         Some(channel) => channel,
         None if budget.micros_left() == 0 => return Brought::TooLate,
-        None => match timeout(budget.time_left(), link.channel()).await {
+        None => match Box::pin(timeout(budget.time_left(), link.channel())).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Brought::Unreached(error),
             Err(_elapsed) => return Brought::TooLate,

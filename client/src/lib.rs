@@ -32,6 +32,7 @@
 //! **Deliberately missing.** Encryption, and sending one operation to two coordinators at once: a second one is asked
 //! only after the first was silent, because a retried write costs its coordinator a read.
 
+mod batch;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 mod bucket;

@@ -182,7 +182,7 @@ impl Channel {
         if self.must_compare(at) {
             let _turn = self.comparing.lock().await;
             if self.must_compare(at) {
-                let tick = self.calls.tick(call_context(left)).await?;
+                let tick = Box::pin(self.calls.tick(call_context(left))).await?;
                 self.there.lock().hear(Tick(tick), self.here.now());
                 self.came_late.store(false, Ordering::Relaxed);
             }

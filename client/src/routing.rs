@@ -34,7 +34,7 @@ pub(crate) enum Standing {
 }
 
 impl Standing {
-    fn answers(self) -> bool {
+    pub(crate) fn answers(self) -> bool {
         matches!(self, Self::Answers { .. })
     }
 

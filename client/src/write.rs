@@ -145,7 +145,7 @@ impl Write {
 }
 
 /// Refuses what a linearizable write, or the bucket, does not take.
-fn check_mode(level: Level, context: &WriteContext, info: &BucketProperties) -> Result<(), Reason> {
+pub(crate) fn check_mode(level: Level, context: &WriteContext, info: &BucketProperties) -> Result<(), Reason> {
     match (level, context) {
         (Level::Linearizable, WriteContext::Blind) => Ok(()),
         (Level::Linearizable, WriteContext::Seen(_) | WriteContext::Concurrent) => Err(Reason::ContextAtLinearizable),
@@ -175,7 +175,7 @@ pub struct Written {
 }
 
 impl Written {
-    fn new(op: OpId, reply: WriteReply, sendings: u32) -> Self {
+    pub(crate) fn new(op: OpId, reply: WriteReply, sendings: u32) -> Self {
         let token = reply.token.map(Token::from);
         Self { op, dot: reply.dot, context: reply.context.into(), token, receipt: reply.receipt, sendings }
     }

@@ -12,14 +12,20 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// Room with which a message is begun, so that it seldom has to grow.
+const ROOM_BYTES_MIN: usize = 512;
+const ROOM_BYTES_MAX: usize = 32 << 10;
+
 /// The codec of one connection that receives `In` and sends `Out`.
 pub struct Postcard<In, Out> {
+    /// The length of the last message: the next one is often as long.
+    last_bytes: usize,
     marker: PhantomData<fn(Out) -> In>,
 }
 
 impl<In, Out> Default for Postcard<In, Out> {
     fn default() -> Self {
-        Self { marker: PhantomData }
+        Self { last_bytes: 0, marker: PhantomData }
     }
 }
 
@@ -91,8 +97,10 @@ pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, CodecError> {
 impl<In, Out: Serialize> tokio_serde::Serializer<Out> for Postcard<In, Out> {
     type Error = std::io::Error;
 
-    fn serialize(self: Pin<&mut Self>, item: &Out) -> Result<Bytes, Self::Error> {
-        let bytes = postcard::to_stdvec(item).map_err(CodecError::Encode)?;
+    fn serialize(mut self: Pin<&mut Self>, item: &Out) -> Result<Bytes, Self::Error> {
+        let room = Vec::with_capacity((2 * self.last_bytes).clamp(ROOM_BYTES_MIN, ROOM_BYTES_MAX));
+        let bytes = postcard::to_io(item, room).map_err(CodecError::Encode)?;
+        self.last_bytes = bytes.len();
         Ok(bytes.into())
     }
 }

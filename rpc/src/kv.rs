@@ -8,7 +8,9 @@ use quorate_node::range::Range;
 use quorate_node::watch::Followed;
 use quorate_protocol::chain::state::Inapplicable;
 use quorate_protocol::chain::{Change, Confirmation, Token};
+use quorate_protocol::context::DOT_BYTES;
 use quorate_protocol::hlc::Hlc;
+use quorate_protocol::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX};
 use quorate_protocol::outcome::{Failure, Receipt};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::lanes::CONFIRMATIONS_MAX;
@@ -123,6 +125,15 @@ pub struct WriteRequest {
     /// An earlier operation of the same client that need not be remembered any more.
     pub confirmed: Option<Confirmation>,
 }
+
+/// Most writes in one call. Their answers fit into a frame, also with the longest contexts.
+pub const WRITES_MAX: usize = 128;
+
+const _: () = assert!(WRITES_MAX * CONTEXT_LEN_MAX * DOT_BYTES < ANSWER_BYTES_MAX);
+
+/// Writes that share a call and nothing else: each has an outcome of its own.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Writes(#[serde(deserialize_with = "at_most::<_, _, WRITES_MAX>")] pub Vec<WriteRequest>);
 
 /// A write's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -575,4 +586,6 @@ pub trait KeyValue {
     async fn scrub();
     /// How each partition is that the node is a home replica of.
     async fn partitions() -> Vec<PartitionStatus>;
+    /// Puts or deletes many keys; answers in their order.
+    async fn write_many(writes: Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure>;
 }

@@ -5,14 +5,11 @@
 //! requests and bytes, and a few log lines per second at most; it never stops the loop or disturbs the other
 //! connections.
 
-use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::Poll;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures::stream::FuturesUnordered;
-use futures::{Stream, StreamExt};
+use futures::FutureExt;
 use quorate_protocol::runs::RunId;
 use quorate_ring::NodeId;
 use quorate_rpc::admin::Admin;
@@ -20,12 +17,12 @@ use quorate_rpc::hello::{
     Class, Hello, HelloError, HelloRefusal, HelloReply, Host, Welcome, answer, answer_node, challenge_node,
     receive_hello,
 };
-use quorate_rpc::kv::{self, KeyValue, KeyValueRequest, KeyValueResponse};
+use quorate_rpc::kv;
 use quorate_rpc::net::{Listener, Stream as Connection};
-use quorate_rpc::peer::{self, Peer, PeerRequest, PeerResponse};
-use quorate_rpc::tarpc::server::{BaseChannel, Channel, Config};
-use quorate_rpc::tarpc::{ClientMessage, Response};
-use quorate_rpc::transport::{Transport, framed_for_client, framed_under};
+use quorate_rpc::peer;
+use quorate_rpc::tarpc::Request;
+use quorate_rpc::tarpc::server::Serve;
+use quorate_rpc::transport::{framed_for_client, framed_under};
 use tokio::time::timeout;
 
 use crate::connections::{Full, Guest, Place, Visit};
@@ -34,17 +31,13 @@ use crate::faults::Faulty;
 use crate::identity;
 use crate::metrics::WhyClosed;
 use crate::node::Node;
-use crate::service::{AdminService, Bounded, KvService, PeerService, Unsent};
+use crate::service::{AdminService, KvService, PeerService, serve_calls};
 
 /// How long a caller may take to introduce itself.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause after the listener itself failed, which it does when the process has no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// The latest that a request may be wanted; the protocol's own deadlines are far earlier. tarpc keeps a timer for each,
-/// which panics when it is years ahead.
-const WANTED_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Requests under way on one connection that injects faults. Tests and demonstrations send one after the other.
 const ADMIN_IN_FLIGHT_MAX: usize = 16;
@@ -209,73 +202,25 @@ fn check(node: &Node, hello: &Hello) -> Result<Option<NodeId>, HelloRefusal> {
 async fn serve(node: &Arc<Node>, stream: Connection, served: Served, visit: &Arc<Visit>) {
     match served {
         Served::Node { node: from, run, class } => {
-            type Out = Response<Unsent<PeerResponse>>;
-            let transport: Transport<ClientMessage<PeerRequest>, Out, _, _> = framed_under(stream, Arc::clone(visit));
+            let transport = framed_under(stream, Arc::clone(visit));
             let transport = Faulty::new(transport, node.faults.link(from), Sent::new(&node.metrics));
-            let channel = BaseChannel::new(answers(peer::IN_FLIGHT_MAX), transport.map(sensible));
             let service = PeerService { node: Arc::clone(node), from, run, carries_hints: class == Class::Bulk };
-            let service = Bounded::new(service.serve(), Arc::clone(visit));
             tokio::select! {
                 // Looked at first: nothing that is still to be read of an older process may be taken.
                 biased;
                 () = identity::replaced(node, from, run) => {}
-                () = serve_each(channel.max_concurrent_requests(peer::IN_FLIGHT_MAX).execute(service)) => {}
+                () = serve_calls(transport, visit, peer::IN_FLIGHT_MAX, |request| service.begin(request)) => {}
             }
         }
         Served::Admin => {
-            let channel = BaseChannel::new(answers(ADMIN_IN_FLIGHT_MAX), framed_for_client(stream, Arc::clone(visit)));
             let service = AdminService(Arc::clone(node)).serve();
-            serve_each(channel.max_concurrent_requests(ADMIN_IN_FLIGHT_MAX).execute(service)).await;
+            let begin = |request: Request<_>| service.clone().serve(request.context, request.message).boxed();
+            serve_calls(framed_for_client(stream, Arc::clone(visit)), visit, ADMIN_IN_FLIGHT_MAX, begin).await;
         }
         Served::Client { is_operator } => {
-            type Out = Response<Unsent<KeyValueResponse>>;
-            let transport: Transport<ClientMessage<KeyValueRequest>, Out, _, _> =
-                framed_for_client(stream, Arc::clone(visit));
-            let channel = BaseChannel::new(answers(kv::IN_FLIGHT_MAX), transport.map(sensible));
+            let transport = framed_for_client(stream, Arc::clone(visit));
             let service = KvService { node: Arc::clone(node), is_operators: is_operator };
-            let service = Bounded::new(service.serve(), Arc::clone(visit));
-            serve_each(channel.max_concurrent_requests(kv::IN_FLIGHT_MAX).execute(service)).await;
+            serve_calls(transport, visit, kv::IN_FLIGHT_MAX, |request| service.begin(request)).await;
         }
     }
-}
-
-/// A message as it came, wanted for no longer than is sensible.
-fn sensible<M, E>(message: Result<ClientMessage<M>, E>) -> Result<ClientMessage<M>, E> {
-    message.map(|mut message| {
-        if let ClientMessage::Request(request) = &mut message {
-            request.context.deadline = request.context.deadline.min(Instant::now() + WANTED_MAX);
-        }
-        message
-    })
-}
-
-/// Room for the answers of a connection. tarpc counts a request until its answer is on the socket, takes no further
-/// ones while the socket takes no answers, and refuses those above the limit; so there is room for one answer each.
-fn answers(in_flight_max: usize) -> Config {
-    Config { pending_response_buffer: in_flight_max }
-}
-
-/// Serves all requests of a connection, in the connection's own task: what arrives together is worked on together, and
-/// the answers that are ready then leave together.
-async fn serve_each<F: Future<Output = ()>>(requests: impl Stream<Item = F>) {
-    let mut requests = std::pin::pin!(requests);
-    let mut under_way = FuturesUnordered::new();
-    poll_fn(|cx| {
-        loop {
-            let mut has_more = false;
-            while let Poll::Ready(next) = requests.as_mut().poll_next(cx) {
-                let Some(request) = next else { return Poll::Ready(()) };
-                under_way.push(request);
-                has_more = true;
-            }
-            while let Poll::Ready(Some(())) = under_way.poll_next_unpin(cx) {
-                // Its answer is sent when the connection is looked at again.
-                has_more = true;
-            }
-            if !has_more {
-                return Poll::Pending;
-            }
-        }
-    })
-    .await;
 }

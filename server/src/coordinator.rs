@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use quorate_node::request::check_key;
 use quorate_node::{Good, Request, Takes, What};
 use quorate_protocol::chain::ChainState;
@@ -33,7 +34,7 @@ pub(crate) use outcome::outcome;
 pub(crate) use read::read;
 pub(crate) use scan::{range_here, scan};
 pub(crate) use shards::{Asker, Key, Shards};
-pub(crate) use write::{forwarded, write};
+pub(crate) use write::{forwarded, write, write_many};
 
 use crate::memory::Room;
 use crate::node::Node;
@@ -70,14 +71,19 @@ impl std::fmt::Debug for Told {
 }
 
 /// Has a request served that has passed all checks. Dropping the wait changes nothing about it.
-async fn coordinate(node: &Arc<Node>, request: Request<Key>, room: Room, was_forwarded: bool) -> Told {
+fn coordinate(
+    node: &Arc<Node>,
+    request: Request<Key>,
+    room: Room,
+    was_forwarded: bool,
+) -> impl Future<Output = Told> + Unpin + use<> {
     let (told, answer) = oneshot::channel();
     let caller = Caller { told, _room: room };
     Shards::with(node, request.key.shard(), |coordinator, hands| {
         coordinator.begin(hands, request, caller, was_forwarded)
     });
     let gone = || Told::Answer(Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) }));
-    answer.await.unwrap_or_else(|_the_node_has_stopped| gone())
+    answer.map(move |told| told.unwrap_or_else(|_the_node_has_stopped| gone()))
 }
 
 /// The key's newest chosen state: what a linearizable read finds, or a change of the node's own leaves behind.

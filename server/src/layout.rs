@@ -244,7 +244,8 @@ pub(crate) async fn hear(node: &Arc<Node>, peer: NodeId, word: &Word) -> bool {
         peer.acts_by(word.epoch);
     }
     let Some(layout) = &word.layout else { return true };
-    let learnt = learn(node, layout).await;
+    // Seldom, and every message would have room for it.
+    let learnt = Box::pin(learn(node, layout)).await;
     if let Err(error) = &learnt {
         tracing::warn!(%peer, epoch = %layout.epoch(), %error, "a newer layout is not in force here");
     }

@@ -95,6 +95,8 @@ pub(crate) struct Metrics {
     connections_closed: Family<ClosedLabels, Counter>,
     /// Operations that had to end at once when they should have gone on behind their answer.
     pub(crate) cut_short: Counter,
+    /// Calls that brought many writes.
+    pub(crate) batches: Counter,
     /// Client requests being worked on.
     pub(crate) in_flight: Gauge,
 }
@@ -145,6 +147,7 @@ impl Metrics {
             connection_bytes: Gauge::default(),
             connections_closed: Family::default(),
             cut_short: Counter::default(),
+            batches: Counter::default(),
             in_flight: Gauge::default(),
         };
         metrics.register();
@@ -224,6 +227,11 @@ impl Metrics {
             "cut_short",
             "Operations ended at once that should have gone on behind their answer",
             self.cut_short.clone(),
+        );
+        r.register(
+            "batches",
+            "Calls of clients that brought many writes; each counts as a request too",
+            self.batches.clone(),
         );
         r.register("requests_in_flight", "Client requests being worked on", self.in_flight.clone());
         r.register("damaged_files", "Table files found damaged since the start", self.damaged_files.clone());

@@ -7,44 +7,43 @@ use quorate_node::request::check_key;
 use quorate_protocol::BucketId;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_rpc::peer::ReplicaCall;
+use tokio::task::coop::consume_budget;
 
 use crate::node::Node;
-use crate::store::Commit;
+use crate::pull::give_way;
 
-/// An answer, and from when on it is true.
-pub(crate) enum Answer {
-    /// Now.
-    Now(ReplicaReply),
-    /// Once this commit has resolved.
-    After(Commit, ReplicaReply),
-}
-
-impl Answer {
-    /// Waits until the answer is true, or has become a refusal.
-    pub(crate) async fn settled(self) -> ReplicaReply {
-        match self {
-            Self::Now(reply) => reply,
-            Self::After(commit, reply) => match commit.await {
-                Ok(()) => reply,
-                Err(error) => ReplicaReply::Refused(error.refusal()),
-            },
+/// Serves the requests of another node's message, and waits until the answers may leave. A delivered hint (`are_hints`)
+/// is synced in any bucket: its keeper forgets it upon the answer.
+pub(crate) async fn serve(node: &Node, calls: &[ReplicaCall], are_hints: bool) -> Vec<ReplicaReply> {
+    let (begun, mut served) = (node.clock.tick(), Vec::with_capacity(calls.len()));
+    for (place, call) in calls.iter().enumerate() {
+        // Many reads of the store in a row would hold up the thread for everybody else.
+        if are_hints {
+            give_way(place).await;
         }
+        consume_budget().await;
+        served.push(if node.clock.tick().since(begun) >= call.micros_left {
+            refused(Refusal::Expired)
+        } else {
+            apply(node, call.bucket, &call.key, &call.request, are_hints)
+        });
     }
+    // Writes become durable in their order.
+    if let Some(last) = served.iter().filter_map(|served| served.after).max()
+        && let Err(error) = node.store.after(last).await
+    {
+        let is_not_durable = |served: &&mut Served| served.after.is_some_and(|seq| !node.store.after(seq).is_durable());
+        served.iter_mut().filter(is_not_durable).for_each(|served| *served = refused(error.refusal()));
+    }
+    served.into_iter().map(|served| served.reply).collect()
 }
 
-/// Serves another node's request. A delivered hint (`is_hint`) is synced in any bucket: its keeper forgets it upon the
-/// answer.
-pub(crate) fn serve(node: &Node, call: &ReplicaCall, is_hint: bool) -> Answer {
-    let served = apply(node, call.bucket, &call.key, &call.request, is_hint);
-    match served.after.map(|seq| node.store.after(seq)) {
-        Some(commit) if !commit.is_durable() => Answer::After(commit, served.reply),
-        Some(_) | None => Answer::Now(served.reply),
-    }
+fn refused(refusal: Refusal) -> Served {
+    Served { reply: ReplicaReply::Refused(refusal), after: None, is_undecided: None }
 }
 
 /// Applies one request, of this node's own coordinator or of another node's.
 pub(crate) fn apply(node: &Node, bucket: BucketId, key: &[u8], request: &ReplicaRequest, is_hint: bool) -> Served {
-    let refused = |refusal| Served { reply: ReplicaReply::Refused(refusal), after: None, is_undecided: None };
     if let Some(refusal) = node.refusal() {
         return refused(refusal);
     }

@@ -1,7 +1,7 @@
 //! Many records at a time, and yet those of one key in the order of the file.
 //!
 //! ```text
-//!                    +-> lane 0: one record after the other -+
+//!                    +-> lane 0: one batch after the other --+
 //!   records, read ---+-> lane 1                              +-> results, in the order in which they are done
 //!   by one thread    +-> ..                                  |
 //!                    +-> lane n                             -+
@@ -9,20 +9,27 @@
 //! ```
 //!
 //! **Invariants**
-//! - At most one record per lane is at work, and [`QUEUE_MAX`] wait: a slow cluster slows the reading, not the memory.
+//! - At most one batch per lane is at work, and one waits: a slow cluster slows the reading, not the memory. No key is
+//!   twice in a batch.
 //! - Once the work is cancelled, records that are not at work yet are dropped; those at work end and are told. Nothing
 //!   is cut off half done, because of a put that is cut off nobody can say whether it was applied.
 
+use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use bytes::Bytes;
+use quorate_protocol::Body;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::Record;
 use super::source::{Place, Placed, Records, SourceError};
 
-/// Records that may wait in one lane: enough that a lane with a slow record does not hold up the others at once.
-const QUEUE_MAX: usize = 16;
+/// Lanes, as a rule: while one waits for the disks, the others keep the nodes busy.
+const LANES: usize = 4;
+
+/// Bytes of values after which a batch is full.
+const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// What became of one record.
 #[derive(Debug)]
@@ -33,76 +40,75 @@ pub(crate) struct Done<T> {
     pub(crate) result: T,
 }
 
-/// What became of the records, one by one.
-pub(crate) type Results<T> = mpsc::Receiver<Result<Done<T>, SourceError>>;
+/// What became of the records, batch by batch.
+pub(crate) type Results<T> = mpsc::Receiver<Result<Vec<Done<T>>, SourceError>>;
 
-/// Runs `work` on every record, on `lanes` of them at a time. The results end with the records, with the first line
-/// that is none, or soon after `stop`.
+#[derive(Default)]
+struct Batch {
+    records: Vec<Record>,
+    ends: Vec<Place>,
+    /// Hashes of the keys.
+    keys: HashSet<u64>,
+    bytes: usize,
+}
+
+/// Runs `work` on all records, on at most `at_a_time` of them at a time. It returns one result for each record of a batch.
+/// The results end with the records, with the first line that is none, or soon after `stop`.
 ///
 /// Must be called within a runtime.
-pub(crate) fn run<T, W, F>(records: Records, lanes: usize, stop: &CancellationToken, work: W) -> Results<T>
+pub(crate) fn run<T, W, F>(records: Records, at_a_time: usize, stop: &CancellationToken, work: W) -> Results<T>
 where
     T: Send + 'static,
-    W: Fn(Record) -> F + Clone + Send + 'static,
-    F: Future<Output = T> + Send + 'static,
+    W: Fn(Vec<Record>) -> F + Clone + Send + 'static,
+    F: Future<Output = Vec<T>> + Send + 'static,
 {
-    let (results, receiver) = mpsc::channel(lanes.max(1));
+    let lanes = at_a_time.clamp(1, LANES);
+    let (results, receiver) = mpsc::channel(lanes);
     let start_lane = |_| {
-        let (queue, waiting) = mpsc::channel(QUEUE_MAX);
-        tokio::spawn(lane(waiting, stop.clone(), work.clone(), results.clone()));
-        queue
+        let (queue, mut waiting) = mpsc::channel::<Batch>(1);
+        let (stop, work, results) = (stop.clone(), work.clone(), results.clone());
+        tokio::spawn(async move {
+            while let Some(Batch { records, ends, .. }) = waiting.recv().await.filter(|_| !stop.is_cancelled()) {
+                let done = work(records).await.into_iter().zip(ends).map(|(result, end)| Done { end, result });
+                if results.send(Ok(done.collect())).await.is_err() {
+                    return;
+                }
+            }
+        });
+        (queue, Batch::default())
     };
-    let queues: Vec<mpsc::Sender<Placed>> = (0..lanes.max(1)).map(start_lane).collect();
-    let stop = stop.clone();
-    tokio::task::spawn_blocking(move || read(records, &queues, &stop, &results));
+    let mut lanes: Vec<_> = (0..lanes).map(start_lane).collect();
+    let batch_max = at_a_time / lanes.len();
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = read(records, &mut lanes, batch_max) {
+            let _nobody_listens = results.blocking_send(Err(error));
+        }
+    });
     receiver
 }
 
-async fn lane<T, W, F>(
-    mut waiting: mpsc::Receiver<Placed>,
-    stop: CancellationToken,
-    work: W,
-    results: mpsc::Sender<Result<Done<T>, SourceError>>,
-) where
-    W: Fn(Record) -> F,
-    F: Future<Output = T>,
-{
-    while let Some(Placed { end, record }) = waiting.recv().await {
-        if stop.is_cancelled() {
-            return;
-        }
-        let result = work(record).await;
-        if results.send(Ok(Done { end, result })).await.is_err() {
-            return;
-        }
-    }
-}
-
-fn read<T>(
-    records: Records,
-    queues: &[mpsc::Sender<Placed>],
-    stop: &CancellationToken,
-    results: &mpsc::Sender<Result<Done<T>, SourceError>>,
-) {
+/// Deals out the records, until there are no more or a lane has stopped.
+fn read(records: Records, lanes: &mut [(mpsc::Sender<Batch>, Batch)], batch_max: usize) -> Result<(), SourceError> {
     for placed in records {
-        let sent = match placed {
-            Ok(placed) => queues[lane_of(&placed.record, queues.len())].blocking_send(placed).is_ok(),
-            Err(error) => {
-                let _nobody_listens = results.blocking_send(Err(error));
-                return;
-            }
-        };
-        if !sent || stop.is_cancelled() {
-            return;
+        let Placed { end, record } = placed?;
+        // Of the key alone: a record may name the bucket that others have without naming it.
+        let mut hasher = DefaultHasher::new();
+        record.key.hash(&mut hasher);
+        let key = hasher.finish();
+        let (queue, batch) = &mut lanes[usize::try_from(key % lanes.len() as u64).expect("a few lanes")];
+        let is_full = batch.records.len() >= batch_max || batch.bytes >= BATCH_BYTES_MAX || batch.keys.contains(&key);
+        if is_full && queue.blocking_send(std::mem::take(batch)).is_err() {
+            return Ok(());
         }
+        batch.bytes += record.values.iter().filter_map(Body::value).map(Bytes::len).sum::<usize>();
+        batch.keys.insert(key);
+        batch.records.push(record);
+        batch.ends.push(end);
     }
-}
-
-fn lane_of(record: &Record, lanes: usize) -> usize {
-    let mut hasher = DefaultHasher::new();
-    (&record.bucket, &record.key).hash(&mut hasher);
-    let lane = hasher.finish() % lanes as u64;
-    usize::try_from(lane).expect("less than the number of lanes")
+    for (queue, batch) in lanes.iter_mut().filter(|(_, batch)| !batch.records.is_empty()) {
+        let _stopped = queue.blocking_send(std::mem::take(batch));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -129,24 +135,27 @@ mod tests {
     async fn records_of_one_key_stay_in_order() {
         let lines: String = (0..400).map(|line| format!("key{}\t{line}\n", line % 7)).collect();
         let (_file, source) = source(&lines);
-        let seen: Arc<Mutex<BTreeMap<bytes::Bytes, Vec<u32>>>> = Arc::default();
+        let seen: Arc<Mutex<BTreeMap<Bytes, Vec<u32>>>> = Arc::default();
         let work = {
             let seen = Arc::clone(&seen);
-            move |record: Record| {
+            move |records: Vec<Record>| {
                 let seen = Arc::clone(&seen);
                 async move {
                     tokio::task::yield_now().await;
-                    let value =
-                        String::from_utf8_lossy(record.values[0].value().expect("a value")).parse().expect("a number");
-                    seen.lock().expect("no panic").entry(record.key).or_default().push(value);
+                    let note = |record: Record| {
+                        let text = String::from_utf8_lossy(record.values[0].value().expect("a value"));
+                        let value = text.parse().expect("a number");
+                        seen.lock().expect("no panic").entry(record.key).or_default().push(value);
+                    };
+                    // Within a batch there is no order.
+                    records.into_iter().rev().map(note).collect()
                 }
             }
         };
-        let mut results = run(source.records(Place::default()).expect("opens"), 5, &CancellationToken::new(), work);
+        let mut results = run(source.records(Place::default()).expect("opens"), 50, &CancellationToken::new(), work);
         let mut count = 0;
         while let Some(done) = results.recv().await {
-            assert!(done.expect("every line is a record").end.lines <= 400);
-            count += 1;
+            count += done.expect("every line is a record").len();
         }
         let seen = seen.lock().expect("no panic");
         assert_eq!((count, seen.len()), (400, 7));
@@ -157,7 +166,7 @@ mod tests {
     async fn a_line_that_is_no_record_ends_the_work_with_an_error() {
         let (_file, source) = source("a\t1\nb\n");
         let mut results =
-            run(source.records(Place::default()).expect("opens"), 2, &CancellationToken::new(), |_| async {});
+            run(source.records(Place::default()).expect("opens"), 2, &CancellationToken::new(), |_| async { vec![()] });
         let mut errors = 0;
         while let Some(result) = results.recv().await {
             errors += usize::from(result.is_err());
@@ -176,7 +185,10 @@ mod tests {
             move |_| {
                 *begun.lock().expect("no panic") += 1;
                 stop.cancel();
-                tokio::task::yield_now()
+                async {
+                    tokio::task::yield_now().await;
+                    vec![()]
+                }
             }
         };
         let mut results = run(source.records(Place::default()).expect("opens"), 4, &stop, work);

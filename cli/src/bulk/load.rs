@@ -70,7 +70,7 @@ pub(crate) struct Load {
     level: Option<Level>,
 
     /// Records that are put at a time.
-    #[arg(long, value_name = "COUNT", default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    #[arg(long, value_name = "COUNT", default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..=4096))]
     concurrency: u16,
 
     /// How long a record that fails is put again.
@@ -151,9 +151,9 @@ pub(crate) async fn run(command: Load, globals: &Globals) -> Result<Exit, CliErr
     };
     let records = source.records(start).map_err(CliError::usage)?;
     let (stop, client) = (putter.stop.clone(), putter.client.clone());
-    let results = lanes::run(records, command.concurrency.into(), &stop, move |record| {
+    let results = lanes::run(records, command.concurrency.into(), &stop, move |records| {
         let putter = putter.clone();
-        async move { putter.store(&record).await }
+        async move { putter.store_all(&records).await }
     });
     let summary = Collector::new(start, end, progress).run(results, &stop, &mut signals).await;
     client.close().await;
@@ -234,7 +234,7 @@ impl Collector {
             tokio::select! {
                 result = results.recv() => match result {
                     None => break,
-                    Some(Ok(done)) => self.done(done),
+                    Some(Ok(batch)) => batch.into_iter().for_each(|done| self.done(done)),
                     Some(Err(error)) => self.broke(error),
                 },
                 _ = tick.tick() => self.show_and_save(),

@@ -1,4 +1,4 @@
-//! Putting one record of a load, again and again until it is stored or it is time to give up.
+//! Putting the records of a load, each again and again until it is stored or it is time to give up.
 //!
 //! - *Upon a failure that may pass* (a node that is down, a full queue): wait, longer each time, and put again.
 //! - *Upon an unknown outcome*: keep the operation id from then on, so that a retry finds the earlier write instead of
@@ -9,6 +9,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use futures::FutureExt;
+use futures::future::join_all;
 use quorate_client::{Bucket, Client, Error, OpId, Reason};
 use quorate_protocol::{Body, Level, Outcome};
 use tokio::time::sleep;
@@ -52,27 +54,61 @@ pub(crate) struct Failed {
 }
 
 impl Putter {
-    /// Puts all values of a record.
-    ///
-    /// # Errors
-    /// [`Failed`] for the first value that could not be stored; those before it are.
-    pub(crate) async fn store(&self, record: &Record) -> Result<Retries, Failed> {
-        let mut bucket = self.client.bucket(record.bucket.as_deref().unwrap_or(&self.bucket));
-        if let Some(level) = self.level {
-            bucket = bucket.level(level);
+    /// Puts records with different keys, and says of each what became of it. Those with one value that stays share calls.
+    pub(crate) async fn store_all(&self, records: &[Record]) -> Vec<Result<Retries, Failed>> {
+        let Some(first) = records.first() else { return Vec::new() };
+        let (bucket, began) = (self.bucket_of(first), Instant::now());
+        let plain = |record: &Record| match &record.values[..] {
+            [Body::Value(value)] if record.bucket == first.bucket => Some(value.clone()),
+            _ => None,
+        };
+        let pairs: Vec<_> = records.iter().filter_map(|record| Some((record.key.clone(), plain(record)?))).collect();
+        let mut written = bucket.write_many(pairs).await.into_iter();
+        let (mut places, mut alone) = (Vec::new(), Vec::new());
+        for (place, record) in records.iter().enumerate() {
+            alone.push(match plain(record).and_then(|_| written.next()) {
+                Some(Ok(_)) => continue,
+                Some(Err(error)) => {
+                    self.put(&bucket, (&record.key, &record.values[0], false), began, Some(error)).boxed()
+                }
+                None => self.store(record).boxed(),
+            });
+            places.push(place);
         }
+        let mut results: Vec<_> = records.iter().map(|_| Ok(Retries::default())).collect();
+        places.into_iter().zip(join_all(alone).await).for_each(|(place, result)| results[place] = result);
+        results
+    }
+
+    fn bucket_of(&self, record: &Record) -> Bucket {
+        let bucket = self.client.bucket(record.bucket.as_deref().unwrap_or(&self.bucket));
+        match self.level {
+            Some(level) => bucket.level(level),
+            None => bucket,
+        }
+    }
+
+    /// Puts all values of a record. Fails with the first that could not be stored; those before it are.
+    async fn store(&self, record: &Record) -> Result<Retries, Failed> {
+        let bucket = self.bucket_of(record);
         let mut retries = Retries::default();
         let now = SystemTime::now();
         // What has expired would replace what the key holds by nothing.
         let is_there = |body: &&Body| moment(body).is_none_or(|at| at > now);
         for (place, body) in record.values.iter().filter(is_there).enumerate() {
-            retries.0 += self.put(&bucket, &record.key, body, place > 0).await?.0;
+            retries.0 += self.put(&bucket, (&record.key, body, place > 0), Instant::now(), None).await?.0;
         }
         Ok(retries)
     }
 
-    async fn put(&self, bucket: &Bucket, key: &[u8], body: &Body, beside: bool) -> Result<Retries, Failed> {
-        let began = Instant::now();
+    /// Puts one value. `failed` is what became of its first attempt, if that was made in a batch.
+    async fn put(
+        &self,
+        bucket: &Bucket,
+        (key, body, beside): (&[u8], &Body, bool),
+        began: Instant,
+        mut failed: Option<Error>,
+    ) -> Result<Retries, Failed> {
         let mut retries = Retries::default();
         let mut unknown: Option<OpId> = None;
         loop {
@@ -86,10 +122,11 @@ impl Putter {
             if let Some(op) = unknown {
                 put = put.op_id(op);
             }
-            let error = match put.await {
-                Ok(_) => return Ok(retries),
-                Err(error) => error,
+            let result = match failed.take() {
+                Some(error) => Err(error),
+                None => put.await,
             };
+            let Err(error) = result else { return Ok(retries) };
             if error.outcome() == Outcome::Unknown {
                 unknown = unknown.or(error.op());
             }

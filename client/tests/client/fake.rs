@@ -24,7 +24,7 @@ use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, ConfirmRequest, Expiry, KeyValue, LayoutRequest, NewsRequest, NotAppliedWhy,
     NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest,
-    ScannedKey, ScannedValue, UnknownWhy, WriteContext, WriteReply, WriteRequest,
+    ScannedKey, ScannedValue, UnknownWhy, WriteContext, WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::transport;
 use tarpc::context;
@@ -443,6 +443,18 @@ impl KeyValue for Server {
 
     async fn tick(self, _: context::Context) -> u64 {
         self.shared.tick()
+    }
+
+    async fn write_many(
+        self,
+        context: context::Context,
+        Writes(writes): Writes,
+    ) -> Result<Vec<Result<WriteReply, Failure>>, Failure> {
+        let mut answers = Vec::new();
+        for write in writes {
+            answers.push(self.clone().write(context, write).await);
+        }
+        Ok(answers)
     }
 
     async fn compare(self, _: tarpc::context::Context) {}

@@ -36,6 +36,39 @@ async fn a_write_whose_connection_breaks_is_retried_under_its_name_as_a_second_a
     assert_eq!(first.context, second.context);
 }
 
+#[tokio::test]
+async fn of_writes_that_share_a_call_only_those_that_failed_are_sent_again() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.client().await;
+    let unknown =
+        Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::Unavailable { needed: 2, answered: 1 }) };
+    cluster.script([Script::Do, Script::Fail(unknown), refused(Reason::Overloaded), refused(Reason::InvalidContext)]);
+    let keys = ["{t}done", "{t}unknown", "{t}busy", "{t}wrong", ""];
+    let results = client.default_bucket().write_many(keys.map(|key| (key, "v"))).await;
+    assert!(results.iter().map(Result::is_ok).eq([true, true, true, false, false]), "{results:?}");
+    let mut sent = Vec::new();
+    for _ in 0..6 {
+        sent.push(cluster.next_write().await.1);
+    }
+    let again = |first: usize| sent[4..].iter().find(|write| write.key == sent[first].key).expect("sent again");
+    assert_eq!((again(1).op, again(1).attempt, again(2).attempt), (sent[1].op, Attempt(1), Attempt(0)));
+    assert!(Some(cluster.tick()) > sent[1].begin_by, "it was sent again while the first could still begin");
+}
+
+#[tokio::test]
+async fn writes_whose_shared_call_breaks_are_retried_under_their_names() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.client().await;
+    cluster.script([Script::Do, Script::Break]);
+    let results = client.default_bucket().write_many([("{t}a", "1"), ("{t}b", "2")]).await;
+    for attempt in [Attempt(0), Attempt(1)] {
+        for written in &results {
+            let write = cluster.next_write().await.1;
+            assert_eq!((write.op, write.attempt), (written.as_ref().expect("another node does it").op(), attempt));
+        }
+    }
+}
+
 /// The nodes' clock is an hour ahead of the client's. Too early a time is harmless, but for the time that it takes from
 /// the node.
 #[tokio::test]

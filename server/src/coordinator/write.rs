@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use quorate_node::coordinator::{NoAnswer, unanswered};
 use quorate_node::{Good, Request, What};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
@@ -19,47 +20,50 @@ use crate::metrics::{Ended, Op};
 use crate::node::Node;
 use crate::peers::context as call_context;
 
+type Answer = Result<WriteReply, Failure>;
+
 /// Writes one key for a client.
-pub(crate) async fn write(node: &Arc<Node>, request: WriteRequest) -> Result<WriteReply, Failure> {
-    serve(node, request, false).await
+pub(crate) async fn write(node: &Arc<Node>, request: WriteRequest) -> Answer {
+    serve(node, &request, false).await
 }
 
 /// Writes one key for a client of another node, which is no home replica of it.
-pub(crate) async fn forwarded(node: &Arc<Node>, request: WriteRequest) -> Result<WriteReply, Failure> {
-    serve(node, request, true).await
+pub(crate) async fn forwarded(node: &Arc<Node>, request: WriteRequest) -> Answer {
+    serve(node, &request, true).await
 }
 
-async fn serve(node: &Arc<Node>, request: WriteRequest, was_forwarded: bool) -> Result<WriteReply, Failure> {
+/// Writes many keys for a client, all at once. Each is a request of its own, unless the node takes none.
+pub(crate) async fn write_many(node: &Arc<Node>, requests: Vec<WriteRequest>) -> Result<Vec<Answer>, Failure> {
+    drop(node.admit()?);
+    node.metrics.batches.inc();
+    Ok(join_all(requests.iter().map(|request| serve(node, request, false))).await)
+}
+
+async fn serve(node: &Arc<Node>, request: &WriteRequest, was_forwarded: bool) -> Answer {
     let begun = node.clock.tick();
     node.hear_confirmed(request.op.client, request.confirmed);
     let refused = |failure: Failure| failure.of(request.attempt);
     let _admitted = node.admit().map_err(refused)?;
-    let (asked, session, room) = check(node, &request, begun).map_err(refused)?;
-    let op = if matches!(request.body, Body::Tombstone) { Op::Delete } else { Op::Put };
-    let (key, level) = (asked.key.clone(), asked.level);
-    let begin_by = if let What::Write { begin_by, .. } = &asked.what { *begin_by } else { None };
-    let deadline = asked.deadline;
-    let result = match coordinate(node, asked, room, was_forwarded).await {
+    let (key, level, deadline, session, told) = {
+        let (asked, session, room) = check(node, request, begun).map_err(refused)?;
+        (asked.key.clone(), asked.level, asked.deadline, session, coordinate(node, asked, room, was_forwarded))
+    };
+    let result = match told.await {
         Told::Answer(answer) => answer.and_then(|good| reply(node, &key, good, session)),
         Told::Forward(home, needed) => {
             let (sent, retry) = (node.clock.tick(), request.attempt.is_retry());
-            match Box::pin(forward(node, home, request, deadline, begin_by)).await {
+            match Box::pin(forward(node, home, request.clone(), deadline)).await {
                 // The home replica has counted it.
                 Ok(answer) => return answer,
                 Err(no_answer) => {
-                    let homes = node.placement.place(key.bucket(), key.key()).homes;
-                    Err(unanswered(
-                        no_answer,
-                        retry,
-                        (home, needed),
-                        &homes,
-                        node.clock.tick().since(sent),
-                        node.options,
-                    ))
+                    let (homes, took) =
+                        (node.placement.place(key.bucket(), key.key()).homes, node.clock.tick().since(sent));
+                    Err(unanswered(no_answer, retry, (home, needed), &homes, took, node.options))
                 }
             }
         }
     };
+    let op = if matches!(request.body, Body::Tombstone) { Op::Delete } else { Op::Put };
     let ended = result.as_ref().map_or_else(|failure| node.metrics.write_failed(failure), |_| Ended::Ok);
     node.metrics.answered(op, level, ended, Duration::from_micros(node.clock.tick().since(begun)));
     result
@@ -104,17 +108,11 @@ fn reply(node: &Node, key: &Key, good: Good, session: Option<Context>) -> Result
 }
 
 /// Hands a write to a home replica.
-async fn forward(
-    node: &Node,
-    home: NodeId,
-    mut request: WriteRequest,
-    deadline: Tick,
-    begin_by: Option<Tick>,
-) -> Result<Result<WriteReply, Failure>, NoAnswer> {
+async fn forward(node: &Node, home: NodeId, mut request: WriteRequest, deadline: Tick) -> Result<Answer, NoAnswer> {
     let connection = node.peers.peer(home).and_then(|peer| peer.connection()).ok_or(NoAnswer::NobodyThere)?;
     request.micros_left = deadline.since(node.clock.tick());
     // In the home replica's ticks. If it has passed meanwhile, it has passed there too.
-    request.begin_by = begin_by.map(|begin_by| connection.tick_at(begin_by));
+    request.begin_by = request.begin_by.map(|begin_by| connection.tick_at(Tick(begin_by)));
     let context = call_context(Duration::from_micros(request.micros_left));
     connection.calls.forward(context, request).await.map_err(|error| {
         tracing::debug!(peer = %home, %error, "forwarded write got no answer");

@@ -79,10 +79,10 @@ pub(super) async fn run(
     let mut waiting = Vec::with_capacity(config.batch_max);
     let mut told = Told::default();
     let mut layouts = node.moving.layouts();
-    let begin = |batch: Vec<Outgoing>| {
+    let begin = |batch: Batch| {
         node.metrics.messages.inc();
-        node.metrics.replica_requests.inc_by(batch.len() as u64);
-        send(node, peer, connection.channel.clone(), batch)
+        node.metrics.replica_requests.inc_by(batch.calls.len() as u64);
+        send(node, peer, &connection.channel, batch)
     };
     loop {
         let has_room = messages.len() < MESSAGES_MAX;
@@ -97,10 +97,10 @@ pub(super) async fn run(
                     waiting.clear();
                 }
                 told.set_aside(&mut waiting, config.batch_max);
-                messages.extend(batches(waiting.drain(..)).into_iter().map(begin));
+                messages.extend(batches(&mut waiting, node.clock.tick()).into_iter().map(begin));
             }
             () = sleep_until(told.due), if has_room && !told.requests.is_empty() => {
-                messages.extend(batches(told.requests.drain(..)).into_iter().map(begin));
+                messages.extend(batches(&mut told.requests, node.clock.tick()).into_iter().map(begin));
             }
             Some(sent) = messages.next() => match sent {
                 Sent::Answered(position) => {
@@ -215,40 +215,38 @@ impl Told {
     }
 }
 
+/// The requests of one message.
+#[derive(Default)]
+struct Batch {
+    calls: Vec<ReplicaCall>,
+    replies: Vec<ReplyTo>,
+    bytes: usize,
+}
+
 /// Splits what waits into messages of requests whose answers wait for the disk and messages of others, none above
 /// [`MESSAGE_BYTES_MAX`] unless it holds one request.
-fn batches(waiting: impl Iterator<Item = Outgoing>) -> Vec<Vec<Outgoing>> {
-    let (slow, quick): (Vec<_>, Vec<_>) = waiting.partition(|outgoing| outgoing.call.request.is_slow());
-    let mut batches = Vec::new();
-    for kind in [quick, slow] {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        for outgoing in kind {
-            let more = outgoing.call.bytes();
-            if !batch.is_empty() && (bytes + more > MESSAGE_BYTES_MAX || batch.len() == CALLS_MAX) {
-                batches.push(std::mem::take(&mut batch));
-                bytes = 0;
-            }
-            bytes += more;
-            batch.push(outgoing);
+fn batches(waiting: &mut Vec<Outgoing>, now: Tick) -> Vec<Batch> {
+    let (mut batches, mut quick_and_slow) = (Vec::new(), [Batch::default(), Batch::default()]);
+    let count = waiting.len();
+    for (place, Outgoing { mut call, deadline, reply }) in waiting.drain(..).enumerate() {
+        let (batch, more) = (&mut quick_and_slow[usize::from(call.request.is_slow())], call.bytes());
+        if !batch.calls.is_empty() && (batch.bytes + more > MESSAGE_BYTES_MAX || batch.calls.len() == CALLS_MAX) {
+            batches.push(std::mem::take(batch));
         }
-        if !batch.is_empty() {
-            batches.push(batch);
-        }
+        call.micros_left = deadline.since(now);
+        batch.calls.reserve_exact(count - place);
+        batch.replies.reserve_exact(count - place);
+        batch.calls.push(call);
+        batch.replies.push(reply);
+        batch.bytes += more;
     }
+    batches.extend(quick_and_slow.into_iter().filter(|batch| !batch.calls.is_empty()));
+    batches.sort_by_key(|batch| batch.calls[0].request.is_slow());
     batches
 }
 
-async fn send(node: &Arc<Node>, peer: &Peer, channel: PeerChannel, batch: Vec<Outgoing>) -> Sent {
-    let now = node.clock.tick();
-    let latest = batch.iter().map(|outgoing| outgoing.deadline).max().unwrap_or(now);
-    let (calls, replies): (Vec<ReplicaCall>, Vec<ReplyTo>) = batch
-        .into_iter()
-        .map(|outgoing| {
-            let micros_left = outgoing.deadline.since(now);
-            (ReplicaCall { micros_left, ..outgoing.call }, outgoing.reply)
-        })
-        .unzip();
-    let within = Duration::from_micros(latest.since(now)) + MESSAGE_SLACK;
+async fn send(node: &Arc<Node>, peer: &Peer, channel: &PeerChannel, Batch { calls, replies, .. }: Batch) -> Sent {
+    let within = Duration::from_micros(calls.iter().map(|call| call.micros_left).max().unwrap_or(0)) + MESSAGE_SLACK;
     match channel.call(context(within), PeerRequest::Replica { calls: Calls(calls), word: peer.word(node) }).await {
         Ok(PeerResponse::Replica(answers)) => {
             // Before the answers: they may be refusals of what was asked by an earlier layout.

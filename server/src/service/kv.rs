@@ -1,25 +1,26 @@
 //! What clients may ask.
-//!
-//! Handlers that coordinate are boxed: tarpc makes a task of whichever is called, which would have room for the largest
-//! of them all.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use quorate_anti_entropy::Trees;
 use quorate_node::layout::Layout;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, ConfirmRequest, KeyValue, LayoutRequest, NewsRequest, NotChanged, OutcomeReply,
-    OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest, Status, Topology, WriteReply,
-    WriteRequest,
+    ChangeReply, ChangeRequest, ConfirmRequest, KeyValue, KeyValueRequest, KeyValueResponse, LayoutRequest,
+    NewsRequest, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply,
+    ScanRequest, Status, Topology, WriteReply, WriteRequest, Writes,
 };
+use quorate_rpc::tarpc::Request;
 use quorate_rpc::tarpc::context::Context;
+use quorate_rpc::tarpc::server::Serve;
 
+use super::calls::Work;
 use crate::coordinator;
 use crate::healing;
 use crate::layout;
@@ -27,6 +28,9 @@ use crate::node::Node;
 
 /// The part of its time after which a client that waits for news is told that there is none.
 const PATIENCE: f64 = 0.9;
+
+/// The longest that it waits, whatever it asks for.
+const WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// One client's connection.
 #[derive(Clone)]
@@ -37,6 +41,26 @@ pub(crate) struct KvService {
 }
 
 impl KvService {
+    /// Begins a call. The frequent ones go straight to the coordinator: the work that tarpc makes of a call has room for
+    /// the largest of all, which would be copied several times.
+    pub(crate) fn begin(
+        &self,
+        Request { context, message, .. }: Request<KeyValueRequest>,
+    ) -> Work<'_, KeyValueResponse> {
+        match (self.serving(), message) {
+            (Ok(node), KeyValueRequest::Read { request }) => {
+                coordinator::read(node, request).map(|answer| Ok(KeyValueResponse::Read(answer))).boxed()
+            }
+            (Ok(node), KeyValueRequest::Write { request }) => {
+                coordinator::write(node, request).map(|answer| Ok(KeyValueResponse::Write(answer))).boxed()
+            }
+            (Ok(node), KeyValueRequest::Change { request }) => {
+                coordinator::change(node, request).map(|answer| Ok(KeyValueResponse::Change(answer))).boxed()
+            }
+            (_, message) => self.clone().serve().serve(context, message).boxed(),
+        }
+    }
+
     /// The node, for who may read and write.
     fn serving(&self) -> Result<&Arc<Node>, Failure> {
         if self.is_operators {
@@ -54,6 +78,10 @@ impl KeyValue for KvService {
 
     async fn write(self, _: Context, request: WriteRequest) -> Result<WriteReply, Failure> {
         Box::pin(coordinator::write(self.serving()?, request)).await
+    }
+
+    async fn write_many(self, _: Context, Writes(writes): Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure> {
+        coordinator::write_many(self.serving()?, writes).await
     }
 
     async fn change(self, _: Context, request: ChangeRequest) -> Result<ChangeReply, Failure> {
@@ -124,7 +152,7 @@ impl KeyValue for KvService {
 async fn news(node: &Node, request: NewsRequest) -> Result<News<Bytes>, Failure> {
     drop(node.admit()?);
     node.bucket(request.followed.bucket)?;
-    let patience = Duration::from_micros(request.micros_left).mul_f64(PATIENCE);
+    let patience = Duration::from_micros(request.micros_left).min(WAIT_MAX).mul_f64(PATIENCE);
     tokio::select! {
         news = node.store.news(request.followed, request.since, patience) => Ok(news),
         () = node.stopping.cancelled() => Err(Failure::refused(Reason::ShuttingDown)),

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::FutureExt;
 use quorate_node::layout::Layout;
 use quorate_node::purged::Retired;
 use quorate_node::range::HeldPage;
@@ -16,17 +16,20 @@ use quorate_protocol::runs::RunId;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{WriteReply, WriteRequest};
 use quorate_rpc::peer::{
-    Calls, DeletedKeys, LeavesPage, LeavesRequest, Parts, Peer, Pong, PurgedKeys, RangeRequest, Replies, Taken, Word,
+    Calls, DeletedKeys, LeavesPage, LeavesRequest, Parts, Peer, PeerRequest, PeerResponse, Pong, PurgedKeys,
+    RangeRequest, Replies, Taken, Word,
 };
+use quorate_rpc::tarpc::Request;
 use quorate_rpc::tarpc::context::Context;
-use tokio::task::coop::consume_budget;
+use quorate_rpc::tarpc::server::Serve;
 
+use super::calls::Work;
 use crate::coordinator;
 use crate::layout;
 use crate::node::Node;
 use crate::pull;
 use crate::purge;
-use crate::replica::{self, Answer};
+use crate::replica;
 
 /// One other node's connection.
 #[derive(Clone)]
@@ -39,6 +42,18 @@ pub(crate) struct PeerService {
     pub(crate) carries_hints: bool,
 }
 
+impl PeerService {
+    /// Begins a call. The frequent one goes straight to its handler, as in [`KvService::begin`](super::KvService::begin).
+    pub(crate) fn begin(&self, Request { context, message, .. }: Request<PeerRequest>) -> Work<'_, PeerResponse> {
+        match message {
+            PeerRequest::Replica { calls, word } => {
+                self.clone().replica(context, calls, word).map(|answer| Ok(PeerResponse::Replica(answer))).boxed()
+            }
+            message => self.clone().serve().serve(context, message).boxed(),
+        }
+    }
+}
+
 impl Peer for PeerService {
     async fn replica(self, _: Context, Calls(calls): Calls, word: Word) -> Replies {
         let node = &self.node;
@@ -47,22 +62,7 @@ impl Peer for PeerService {
             let refused = vec![ReplicaReply::Refused(Refusal::StoreFailed); calls.len()];
             return Replies { replies: refused, word: layout::word(node, word.epoch) };
         }
-        let begun = node.clock.tick();
-        let mut answers = Vec::with_capacity(calls.len());
-        for (place, call) in calls.into_iter().enumerate() {
-            // Many reads of the store in a row would hold up the thread for everybody else.
-            if self.carries_hints {
-                pull::give_way(place).await;
-            }
-            consume_budget().await;
-            let late = node.clock.tick().since(begun) >= call.micros_left;
-            answers.push(if late {
-                Answer::Now(ReplicaReply::Refused(Refusal::Expired))
-            } else {
-                replica::serve(node, &call, self.carries_hints)
-            });
-        }
-        let mut replies = join_all(answers.into_iter().map(Answer::settled)).await;
+        let mut replies = replica::serve(node, &calls, self.carries_hints).await;
         keep_within(&mut replies, ANSWER_BYTES_MAX);
         Replies { replies, word: layout::word(node, word.epoch) }
     }

@@ -16,11 +16,9 @@ use quorate_node::range::HeldKey;
 use quorate_protocol::SealedContext;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_rpc::kv::{ChangeReply, Changed, KeyValueResponse, ScannedKey};
+use quorate_rpc::admin::AdminResponse;
+use quorate_rpc::kv::{ChangeReply, Changed, KeyValueResponse, ScannedKey, WriteReply};
 use quorate_rpc::peer::PeerResponse;
-use quorate_rpc::tarpc::ServerError;
-use quorate_rpc::tarpc::context::Context;
-use quorate_rpc::tarpc::server::Serve;
 use serde::{Serialize, Serializer};
 
 use crate::connections::{Unread, Visit};
@@ -39,6 +37,23 @@ fn told(context: &SealedContext, session: Option<&SealedContext>) -> usize {
     context.as_bytes().len() + session.map_or(0, |session| session.as_bytes().len())
 }
 
+/// The bytes of the contexts in the answer to a write.
+fn written(answer: &Result<WriteReply, Failure>) -> usize {
+    match answer {
+        Ok(reply) => told(&reply.context, reply.session.as_ref()),
+        Err(Failure { reason: Reason::TooManySiblings { context, .. }, .. }) => told(context, None),
+        Err(_) => 0,
+    }
+}
+
+impl Weighed for AdminResponse {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn refuse(&mut self) {}
+}
+
 impl Weighed for KeyValueResponse {
     fn bytes(&self) -> usize {
         match self {
@@ -46,7 +61,8 @@ impl Weighed for KeyValueResponse {
             Self::Read(Ok(reply)) => {
                 told(&reply.context, None) + reply.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>()
             }
-            Self::Write(Ok(reply)) => told(&reply.context, reply.session.as_ref()),
+            Self::Write(answer) => written(answer),
+            Self::WriteMany(Ok(answers)) => answers.iter().map(|answer| SMALL_BYTES + written(answer)).sum(),
             Self::Change(Ok(reply)) => {
                 let found = match &reply.changed {
                     Changed::Conflict { current: Some(values), .. } => values.iter().map(Bytes::len).sum(),
@@ -60,7 +76,7 @@ impl Weighed for KeyValueResponse {
             Self::Read(Err(_))
             | Self::News(Err(_))
             | Self::Scan(Err(_))
-            | Self::Write(Err(_))
+            | Self::WriteMany(Err(_))
             | Self::Change(Err(_))
             | Self::Outcome(_)
             | Self::Topology(_)
@@ -84,6 +100,7 @@ impl Weighed for KeyValueResponse {
             // What a conflict found need not be said.
             Self::Change(Ok(ChangeReply { changed: Changed::Conflict { current, .. }, .. })) => *current = None,
             Self::Write(_)
+            | Self::WriteMany(_)
             | Self::Change(_)
             | Self::Outcome(_)
             | Self::Topology(_)
@@ -140,7 +157,19 @@ pub(crate) struct Unsent<A> {
     _room: [Option<Unread>; 2],
 }
 
-impl<A> Unsent<A> {
+impl<A: Weighed> Unsent<A> {
+    /// Takes room for an answer beside that of its request, or makes it a refusal.
+    pub(super) fn new(mut answer: A, visit: &Arc<Visit>, request: Unread) -> Self {
+        let bytes = answer.bytes();
+        let room = (bytes > SMALL_BYTES).then(|| {
+            visit.take(bytes).unwrap_or_else(|| {
+                answer.refuse();
+                visit.hold(answer.bytes())
+            })
+        });
+        Self { answer, _room: [Some(request), room] }
+    }
+
     /// What is answered.
     pub(crate) fn answer(&self) -> &A {
         &self.answer
@@ -150,43 +179,6 @@ impl<A> Unsent<A> {
 impl<A: Serialize> Serialize for Unsent<A> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.answer.serialize(serializer)
-    }
-}
-
-/// A service of one connection whose unsent answers are bounded.
-#[derive(Clone)]
-pub(crate) struct Bounded<S> {
-    service: S,
-    visit: Arc<Visit>,
-}
-
-impl<S> Bounded<S> {
-    /// Bounds the answers of a connection's service.
-    pub(crate) fn new(service: S, visit: Arc<Visit>) -> Self {
-        Self { service, visit }
-    }
-
-    /// Takes room for an answer beside that of its request, or makes it a refusal.
-    fn weigh<A: Weighed>(&self, mut answer: A, request: Unread) -> Unsent<A> {
-        let bytes = answer.bytes();
-        let room = (bytes > SMALL_BYTES).then(|| {
-            self.visit.take(bytes).unwrap_or_else(|| {
-                answer.refuse();
-                self.visit.hold(answer.bytes())
-            })
-        });
-        Unsent { answer, _room: [Some(request), room] }
-    }
-}
-
-impl<S: Serve<Resp: Weighed> + Clone> Serve for Bounded<S> {
-    type Req = S::Req;
-    type Resp = Unsent<S::Resp>;
-
-    async fn serve(self, context: Context, request: Self::Req) -> Result<Self::Resp, ServerError> {
-        let (_under_way, room) = self.visit.asks();
-        let answer = self.service.clone().serve(context, request).await?;
-        Ok(self.weigh(answer, room))
     }
 }
 
@@ -221,15 +213,15 @@ mod tests {
         let metrics = Arc::new(Metrics::new(std::iter::empty(), times::histogram()));
         let connections = Connections::new(1, 1, usize::MAX, Arc::clone(&metrics));
         let place = connections.enter(Guest::Newcomer, ([127, 0, 0, 1], 7400).into()).await;
-        let connection = Bounded::new((), Arc::clone(place.visit()));
+        let visit = place.visit();
         let answer = || replies(vec![ReplicaReply::Stored, state(UNSENT_BYTES_MAX / 3)]);
         let refused = replies(vec![ReplicaReply::Stored, ReplicaReply::Refused(Refusal::Overloaded)]);
-        let mut waiting: Vec<_> = (0..4).map(|_| connection.weigh(answer(), connection.visit.hold(0))).collect();
+        let mut waiting: Vec<_> = (0..4).map(|_| Unsent::new(answer(), visit, visit.hold(0))).collect();
         let is_refused = |unsent: &Unsent<PeerResponse>| format!("{:?}", unsent.answer) == format!("{refused:?}");
         assert_eq!(waiting.iter().map(is_refused).collect::<Vec<_>>(), [false, false, true, true]);
         assert!((1..=UNSENT_BYTES_MAX).contains(&connections.bytes()));
         waiting.remove(0);
-        assert!(!is_refused(&connection.weigh(answer(), connection.visit.hold(0))), "what was written makes room");
+        assert!(!is_refused(&Unsent::new(answer(), visit, visit.hold(0))), "what was written makes room");
         drop(waiting);
         assert_eq!(connections.bytes(), 0);
         assert_eq!(metrics.answers_refused.get(), 2);

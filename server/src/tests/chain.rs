@@ -17,7 +17,7 @@ use quorate_rpc::peer::ReplicaCall;
 
 use super::{N1, N2, N3, TestCluster, TestNode, put, read};
 use crate::node::Node;
-use crate::{coordinator, finisher, replica};
+use crate::{coordinator, finisher};
 use quorate_node::StorageKey;
 
 /// Three nodes that see each other.
@@ -202,7 +202,7 @@ async fn a_bucket_of_linearizable_writes_refuses_all_others_everywhere() {
     for is_hint in [false, true] {
         let request = ReplicaRequest::Replicate { strict: None, delta: delta.clone() };
         let call = ReplicaCall { bucket: locks, key: bytes("k"), micros_left: 0, request };
-        let reply = replica::serve(&n3.node, &call, is_hint).settled().await;
+        let reply = super::serve_one(&n3.node, &call, is_hint).await;
         assert_eq!(reply, ReplicaReply::Refused(Refusal::LinOnly));
     }
     for seq in 1..=5 {
@@ -263,7 +263,7 @@ pub(super) async fn left_behind(nodes: &[&TestNode], key: &'static str, value: &
         let request = ChainRequest::Accept { proposal: proposal.clone(), next: None, clean: false };
         let request = ReplicaRequest::Chain { epoch: node.node.placement.epoch(), request };
         let call = ReplicaCall { bucket: BucketId(0), key: key.into(), micros_left: 0, request };
-        let reply = replica::serve(&node.node, &call, false).settled().await;
+        let reply = super::serve_one(&node.node, &call, false).await;
         assert!(matches!(reply, ReplicaReply::Chain(_)), "{reply:?}");
     }
     proposal
@@ -313,15 +313,15 @@ async fn a_promise_is_kept_and_an_acceptance_is_on_disk() {
     let request = ChainRequest::Prepare { ballot, known: Ballot::ZERO };
     let request = ReplicaRequest::Chain { epoch: n1.node.placement.epoch(), request };
     let call = ReplicaCall { bucket: BucketId(0), key: bytes("k"), micros_left: 0, request };
-    let reply = replica::serve(&n1.node, &call, false).settled().await;
+    let reply = super::serve_one(&n1.node, &call, false).await;
     assert!(matches!(reply, ReplicaReply::Chain(_)), "{reply:?}");
     let held = record(&n1.node, "k").expect("there");
     assert_eq!((held.chain.promised, held.chain.accepted), (ballot, Some(left)));
     let commits = n1.node.store.counters().writes;
-    assert_eq!(replica::serve(&n1.node, &call, false).settled().await, reply, "said again");
+    assert_eq!(super::serve_one(&n1.node, &call, false).await, reply, "said again");
     let lower = ChainRequest::Prepare { ballot: Ballot { counter: 1_500, ..ballot }, known: Ballot::ZERO };
     let request = ReplicaRequest::Chain { epoch: n1.node.placement.epoch(), request: lower };
-    replica::serve(&n1.node, &ReplicaCall { request, ..call }, false).settled().await;
+    super::serve_one(&n1.node, &ReplicaCall { request, ..call }, false).await;
     assert_eq!(n1.node.store.counters().writes, commits, "neither changes anything");
 }
 

@@ -19,10 +19,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_config::{Config, SourceFile, Sources};
+use quorate_protocol::replica::ReplicaReply;
 use quorate_protocol::{Attempt, Body, BucketId, ClientId, Defect, Level, OpId};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{Class, Hello, introduce};
 use quorate_rpc::kv::{KeyValueClient, ReadRequest, WriteContext, WriteRequest};
+use quorate_rpc::peer::ReplicaCall;
 use quorate_rpc::tarpc;
 use quorate_rpc::transport::{framed, prepare};
 use tempfile::TempDir;
@@ -195,4 +197,9 @@ pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
         // waits for: what the look looks for
         sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// What a node's replica answers to one request of another node.
+async fn serve_one(node: &Node, call: &ReplicaCall, is_hint: bool) -> ReplicaReply {
+    crate::replica::serve(node, std::slice::from_ref(call), is_hint).await.remove(0)
 }

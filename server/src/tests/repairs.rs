@@ -7,7 +7,7 @@ use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, Level, Sib
 use quorate_rpc::peer::ReplicaCall;
 
 use super::{N1, N2, N3, TestCluster, TestNode, count, read};
-use crate::{coordinator, replica};
+use crate::coordinator;
 
 /// Three nodes, of which n2 alone holds a write of `k`.
 async fn with_one_ahead() -> [TestNode; 3] {
@@ -26,7 +26,7 @@ pub(super) async fn one_ahead(nodes: [TestNode; 3]) -> [TestNode; 3] {
     let version = Version { body: Body::Value(Bytes::from_static(b"v")), hlc: Hlc(1), op: None };
     let request = ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
     let call = ReplicaCall { bucket: BucketId(0), key: Bytes::from_static(b"k"), micros_left: 0, request };
-    assert_eq!(replica::serve(&nodes[1].node, &call, false).settled().await, ReplicaReply::Stored);
+    assert_eq!(super::serve_one(&nodes[1].node, &call, false).await, ReplicaReply::Stored);
     nodes
 }
 

@@ -12,7 +12,7 @@ use quorate_rpc::kv::ScanRequest;
 use quorate_rpc::peer::{RangeRequest, ReplicaCall};
 
 use super::{N1, N2, N3, TestCluster, TestNode, envelope, put, read};
-use crate::{coordinator, replica, vouching};
+use crate::{coordinator, vouching};
 
 fn not_vouched() -> Failure {
     Failure::refused(Reason::Refused { refusal: Refusal::NotVouched })
@@ -51,8 +51,8 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
     let call =
         ReplicaCall { bucket, key: "k".into(), micros_left: 1_000_000, request: ReplicaRequest::Read { strict: None } };
     let refused = ReplicaReply::Refused(Refusal::NotVouched);
-    assert_eq!(replica::serve(&n1.node, &call, false).settled().await, refused);
-    assert_eq!(replica::serve(&n1.node, &call, true).settled().await, refused, "nor does it take hints");
+    assert_eq!(super::serve_one(&n1.node, &call, false).await, refused);
+    assert_eq!(super::serve_one(&n1.node, &call, true).await, refused, "nor does it take hints");
     let epoch = RingEpoch(1);
     let request = RangeRequest { epoch, bucket, partitions: vec![partition], range, with_values: false, keys_max: 1 };
     assert_eq!(coordinator::range_here(&n1.node, request).await, Err(Refusal::NotVouched));
