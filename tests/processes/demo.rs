@@ -141,6 +141,8 @@ get stock --via n3 --level linearizable
 heal
 !cas stock --expect value:5 --set 3
 cas stock --expect value:4 --set 3
+cas offer --expect absent --set 1 --ttl 90m
+ttl offer --level linearizable
 incr stock -1 --explain
 !outcome 0000000000000000000000000000feed.0.1 --key stock
 outcome 0000000000000000000000000000feed.0.1.1700000000000 --key stock --settle
@@ -157,6 +159,7 @@ get stock --level linearizable
         ran.text().contains("\"stock\" has another value, token ") && ran.text().contains("never will be"),
         "{ran}"
     );
+    assert!(ran.text().contains("expires in 1h "), "{ran}");
     assert_eq!(answer("get stock --level linearizable").as_deref(), Some("2"), "{ran}");
     place.assert_nothing_left();
 }

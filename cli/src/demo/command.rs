@@ -33,7 +33,7 @@ watch K          tells what K holds, and again whenever that changes; or --prefi
 lock NAME        takes a lock, which nobody else can have until `unlock NAME`; --ttl 10s
 outcome OP-ID --key K [--settle]     what became of an operation; --settle: a linearizable one is not applied later
                  options: --level L  --bucket B  --explain  --via n2 (ask that node and no other);
-                 of put and del also --context C, --concurrent, --fence TOKEN (of a lock); of put --ttl 30s
+                 of put and del also --context C, --concurrent, --fence TOKEN (of a lock); of put and cas --ttl 30s
                  cas and incr are linearizable and take no level; they and put and del take --op-id OP-ID, to retry
                  levels: any (writes only), one, quorum, all, linearizable, rXwY such as r2w1
 level L          the level of commands that name none; `level` alone shows it
@@ -355,7 +355,7 @@ fn batch(name: &str, words: &[&str]) -> Result<Command, CommandError> {
 }
 
 fn cas(words: &[&str]) -> Result<Command, CommandError> {
-    let usage = || usage("cas KEY --expect absent|value:V|token:T --set V, or --delete,");
+    let usage = || usage("cas KEY --expect absent|value:V|token:T --set V [--ttl 30s], or --delete,");
     let mut arguments = Arguments::read("cas", words)?;
     let (expect, set, delete) = (arguments.expect.take(), arguments.set.take(), arguments.delete);
     let manner = std::mem::take(&mut arguments.manner);
@@ -367,7 +367,7 @@ fn cas(words: &[&str]) -> Result<Command, CommandError> {
             body: Some(set.into()),
             manner,
         }),
-        (Some(expect), None, true) => {
+        (Some(expect), None, true) if manner.ttl.is_none() => {
             Ok(Command::Cas { target: arguments.target(key), expect: expect.expect(false)?, body: None, manner })
         }
         _ => Err(usage()),
@@ -555,6 +555,7 @@ mod tests {
             "cas k",
             "cas k --expect absent",
             "cas k --set v",
+            "cas k --expect absent --delete --ttl 1s",
             "cas k --expect absent --set v --delete",
             "cas --expect absent --set v",
         ] {

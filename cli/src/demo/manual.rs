@@ -33,7 +33,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         "cas",
         "K --expect absent|value:V|token:T --set V",
         "Sets a key, or deletes it with --delete, if it is as expected; says what is there if not.",
-        &["--expect", "--set", "--delete", "--fence", "--bucket", "--explain", "--via", "--op-id"],
+        &["--expect", "--set", "--delete", "--ttl", "--fence", "--bucket", "--explain", "--via", "--op-id"],
     ),
     entry(
         "incr",

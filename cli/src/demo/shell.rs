@@ -212,6 +212,7 @@ impl Shell {
             Some(value) => ("set", expecting.set(value)),
             None => ("deleted", expecting.delete()),
         };
+        let change = manner.ttl.into_iter().fold(change, Change::ttl);
         let change = manner.fence.into_iter().fold(change, Change::fence);
         let changed = manner.op_id.into_iter().fold(change, Change::op_id).in_full().await;
         let story = self.story("cas", Access::Write, target, changed.as_ref().map(Changed::receipt));
