@@ -11,7 +11,7 @@ use std::time::Instant;
 use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_client::Client;
-use quorate_config::Address;
+use quorate_config::{Address, Config};
 use quorate_node::layout::{Layout, LayoutChange, Loss, MemberChange, Membership, Site, possible};
 use quorate_ring::{NodeId, Weight, Zone};
 use quorate_rpc::kv::NotChanged;
@@ -238,8 +238,8 @@ async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Glob
     let (_, layout) = newest(client).await?;
     let next = layout.changed(&wanted).map_err(LayoutError::from)?;
     output::note(plan::describe(client, &layout, &next).await);
-    if !how.yes && !is_confirmed() {
-        return Err(CliError::usage(NotMade::NotConfirmed));
+    if !how.yes {
+        confirm()?;
     }
     layout::change(client, how.secret.key()?.as_ref(), |_| Ok(wanted.clone())).await?;
     if !how.no_wait {
@@ -251,6 +251,14 @@ async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Glob
         print_list(&newest(client).await?.1, globals.output)?;
     }
     Ok(Exit::Ok)
+}
+
+/// What it means if the node of this configuration joins the cluster of `member`. None if it is a member already.
+pub(crate) async fn plan_of_join(config: &Config, member: &str) -> Result<Option<String>, CliError> {
+    let client = Client::builder().seeds(member).cluster(config.cluster.id.as_str()).operator().connect().await?;
+    let (_, layout) = newest(&client).await?;
+    let next = layout.changed(&quorate_server::joining(config)).map_err(LayoutError::from)?;
+    Ok(if next == *layout { None } else { Some(plan::describe(&client, &layout, &next).await) })
 }
 
 /// Has those who are left go on without the others.
@@ -303,8 +311,10 @@ fn asked(question: &str) -> Option<String> {
     Some(answer.trim().to_owned())
 }
 
-fn is_confirmed() -> bool {
-    asked("Go on? [y/N] ").is_some_and(|answer| matches!(answer.as_str(), "y" | "Y" | "yes"))
+/// Asks whether to go on. Anything but yes is an error.
+pub(crate) fn confirm() -> Result<(), CliError> {
+    let is_yes = asked("Go on? [y/N] ").is_some_and(|answer| matches!(answer.as_str(), "y" | "Y" | "yes"));
+    if is_yes { Ok(()) } else { Err(CliError::usage(NotMade::NotConfirmed)) }
 }
 
 fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {

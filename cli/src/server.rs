@@ -27,6 +27,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::planted::Planted;
 use crate::settings::Settings;
+use crate::{node, output};
 
 /// Runs one node until SIGTERM.
 #[derive(Clone, Debug, Args)]
@@ -40,9 +41,17 @@ pub(crate) struct Server {
     init: bool,
 
     /// Join a cluster that runs: the address of any of its members. The configuration is that of the cluster, with this
-    /// node added to it. The others need not know it.
+    /// node added to it. The others need not know it. At a terminal, a new node shows its plan first, and asks.
     #[arg(long, value_name = "HOST:PORT")]
     join: Option<String>,
+
+    /// Only show what the join means: what moves, how long that takes, which levels stay available.
+    #[arg(long, requires = "join")]
+    plan: bool,
+
+    /// Join without asking.
+    #[arg(long, requires = "join", conflicts_with = "plan")]
+    yes: bool,
 
     /// Let tests cut, delay and skew this node's messages and clock on request.
     #[arg(long)]
@@ -93,6 +102,19 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
 }
 
 async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
+    if let Some(member) = &command.join {
+        if command.plan {
+            let plan = node::plan_of_join(&config, member).await?;
+            return output::print(plan.unwrap_or_else(|| format!("{} is a member already", config.node.id)));
+        }
+        if !command.yes
+            && io::stdin().is_terminal()
+            && let Some(plan) = node::plan_of_join(&config, member).await?
+        {
+            output::note(plan);
+            node::confirm()?;
+        }
+    }
     let initial_faults = command.initial_faults.clone().unwrap_or_default();
     let (init, enable_faults, defect) = (command.init, command.enable_faults, command.planted.bug());
     let join = command.join.clone();

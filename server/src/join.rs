@@ -48,6 +48,17 @@ pub enum JoinError {
     Refused(#[from] NotChanged),
 }
 
+/// The change by which the node of this configuration becomes a member.
+///
+/// # Panics
+/// If the configuration does not name its own node, as every checked one does.
+#[must_use]
+pub fn joining(config: &Config) -> LayoutChange {
+    let me = config.cluster.node(config.node.id).expect("a configuration names its own node");
+    let (address, zone) = (me.address.to_string(), me.zone.clone());
+    LayoutChange::Member(MemberChange::Join { node: me.id, address, zone, weight: me.weight })
+}
+
 /// Asks the member at `address` to let this node in. Returns the layout to begin with.
 ///
 /// # Errors
@@ -67,10 +78,7 @@ pub(crate) async fn join(network: &dyn Network, config: &Config, address: &str) 
     let member = KeyValueClient::new(client::Config::default(), framed(stream)).spawn();
     let broken = |source| JoinError::Broken { address: address.to_owned(), source };
     let key = config.cluster.secret.as_ref().map(|secret| PeerKey::new(&cluster, secret.expose()));
-    let me = config.cluster.node(config.node.id).expect("a configuration names its own node");
-    let join =
-        MemberChange::Join { node: me.id, address: me.address.to_string(), zone: me.zone.clone(), weight: me.weight };
-    let change = LayoutChange::Member(join);
+    let change = joining(config);
     let mut left = TRIES;
     loop {
         let known = member.layout(context(GREET_WITHIN)).await.map_err(broken)?.ok_or(NotChanged::NotProven)?;

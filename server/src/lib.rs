@@ -46,5 +46,5 @@ mod topology;
 mod vouching;
 mod write_back;
 
-pub use join::JoinError;
+pub use join::{JoinError, joining};
 pub use server::{ServeError, ServeOptions, Surroundings, serve, serve_in};

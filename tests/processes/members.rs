@@ -195,3 +195,23 @@ async fn a_plan_says_what_moves_what_is_at_risk_and_what_is_lost() {
     let plan = cluster.cli(&["node", "replace", "n2", "--with", "n4"]).await.exits(2);
     plan.says("without n2, `all` fails in").says("lose their majority").says("none is older than");
 }
+
+#[tokio::test]
+async fn the_plan_of_a_join_is_shown_and_changes_nothing() {
+    let cluster = TestCluster::start(ClusterSpec { partitions: Some(16), ..spec(3) }).await;
+    let (file, data) = (cluster.dir().join("new.toml"), cluster.dir().join("new"));
+    let plan = async |node: &str, address: &str| {
+        let member = format!("[[cluster.node]]\nid = {node:?}\naddress = {address:?}");
+        let config =
+            format!("[cluster]\nid = {:?}\n{member}\n[node]\nid = {node:?}\ndata_dir = {data:?}", cluster.id());
+        std::fs::write(&file, config).expect("a new file");
+        run(&["server", "--config", &file.to_string_lossy(), "--init", "--join", cluster.address(N1), "--plan"]).await
+    };
+    let ran = plan("n4", "127.0.0.1:9").await.exits(0);
+    for line in ["n4 joins at 127.0.0.1:9", "n4 takes 12", "every level stays available"] {
+        assert!(ran.text().contains(line), "{ran}");
+    }
+    assert_eq!(plan("n2", cluster.address(N2)).await.exits(0).text(), "n2 is a member already\n");
+    plan("n2", "127.0.0.1:9").await.exits(2).says("give a new node another id");
+    assert!(!cluster.cli(&["node", "list"]).await.exits(0).text().contains("n4") && !data.exists());
+}

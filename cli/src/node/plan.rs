@@ -37,13 +37,17 @@ pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> St
         .collect();
     let answers = join_all(now.members().keys().map(|node| client.status_of(*node))).await;
     let serving: Vec<Status> = answers.into_iter().flatten().filter(|status| status.refusal.is_none()).collect();
-    let up: BTreeSet<NodeId> = serving.iter().map(|status| status.node).collect();
+    let is_new = |node: &NodeId| !now.members().contains_key(node);
+    // A node that joins will be up.
+    let joining = next.members().keys().copied().filter(is_new);
+    let up: BTreeSet<NodeId> = serving.iter().map(|status| status.node).chain(joining).collect();
     let mut lines = Vec::new();
     for (node, site) in next.members().iter().filter(|(node, site)| now.members().get(node) != Some(site)) {
         let Site { address, zone, weight, membership } = site;
         let zone = zone.as_ref().map_or_else(|| "no zone".to_owned(), |zone| format!("zone {zone}"));
+        let verb = if is_new(node) { "joins" } else { "stays" };
         lines.push(match membership {
-            Membership::Stays => format!("{node} stays at {address}, with {zone} and weight {}", weight.get()),
+            Membership::Stays => format!("{node} {verb} at {address}, with {zone} and weight {}", weight.get()),
             Membership::Drained => format!("{node} is drained"),
             Membership::Leaves => format!("{node} leaves"),
             Membership::Lost => loss(client, &routes, &up, *node).await,
