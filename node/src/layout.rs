@@ -29,9 +29,13 @@ use quorate_ring::{
 use serde::{Deserialize, Serialize};
 
 mod change;
+mod damage;
+mod guard;
 mod recover;
 
 pub use change::{BUCKETS_MAX, BucketRefusal, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal};
+pub use damage::Damage;
+pub use guard::Objection;
 pub use recover::Loss;
 
 /// Buckets whose keys live together.

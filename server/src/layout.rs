@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use quorate_anti_entropy::Part;
 use quorate_config::Origin;
-use quorate_node::layout::{Group, Layout, LayoutChange, MemberChange, Placed};
+use quorate_node::layout::{Damage, Group, Layout, LayoutChange, Objection};
 use quorate_node::moves::begins_anew;
 use quorate_node::register::{self, Step};
 use quorate_node::{Moves, Request};
@@ -208,8 +208,7 @@ pub(crate) async fn drop_parts(node: &Node, parts: &[StoredPart]) -> Result<(), 
     Ok(())
 }
 
-/// The layout in which this node begins anew with what damaged files held. Not while one of the other homes is away, or
-/// cannot show all that it holds either: they need each other then.
+/// The layout in which this node begins anew with what damaged files held, as far as [`Damage`] allows it.
 async fn without_damaged(node: &Node) -> Option<Layout> {
     if !node.store.has_damage() {
         return None;
@@ -218,23 +217,20 @@ async fn without_damaged(node: &Node) -> Option<Layout> {
     let is_damaged = |group: Group| {
         node.placement.parts_of(group).into_iter().any(|(bucket, partition)| node.store.is_damaged(bucket, partition))
     };
-    let is_home = |(group, placed): &(Group, &Placed)| placed.homes.contains(node.me()) && is_damaged(*group);
-    let mut groups: BTreeSet<Group> = layout.iter().filter(is_home).map(|(group, _)| group).collect();
+    let mut damage = Damage::new(&layout, node.me(), is_damaged);
     for peer in node.peers.all() {
-        let shared = groups.iter().filter(|group| layout.of(**group).homes.contains(peer.node));
-        let parts: Vec<(Group, StoredPart)> =
-            shared.flat_map(|group| node.placement.parts_of(*group).into_iter().map(|part| (*group, part))).collect();
+        let shared = damage.shared_with(peer.node);
+        let parts: Vec<(Group, StoredPart)> = shared
+            .flat_map(|group| node.placement.parts_of(group).into_iter().map(move |part| (group, part)))
+            .collect();
         let asked = Parts(parts.iter().map(|(_, (bucket, partition))| Part::whole(*bucket, *partition)).collect());
         let sums = match peer.connection().filter(|_| peer.is_up() && !parts.is_empty()) {
             Some(connection) => connection.calls.sums(context(DEADLINE), asked).await.unwrap_or_default(),
             None => Vec::new(),
         };
-        let shown = sums.into_iter().chain(std::iter::repeat(None));
-        for ((group, _), _) in parts.iter().zip(shown).filter(|(_, sum)| sum.is_none()) {
-            groups.remove(group);
-        }
+        damage.shown(parts.iter().map(|(group, _)| *group), &sums);
     }
-    layout.after(|next| groups.iter().filter(|group| next.refill(**group, node.me())).count() > 0)
+    damage.next()
 }
 
 /// Hears what a peer says of the layout. False if it has a newer one that cannot be put in force: then nothing that it
@@ -307,26 +303,19 @@ pub(crate) async fn change(node: &Arc<Node>, request: LayoutRequest) -> Result<A
         return Err(NotChanged::NotProven);
     }
     let layout = node.placement.layout();
-    if request.epoch != layout.epoch() {
-        return Err(NotChanged::Changed);
+    let is_up = |other| other == node.me() || node.peers.peer(other).is_some_and(|peer| peer.is_up());
+    match request.change.objection(request.epoch, &layout, is_up) {
+        Some(Objection::Outdated) => return Err(NotChanged::Changed),
+        Some(Objection::Answers(node)) => return Err(NotChanged::Answers { node }),
+        None => {}
     }
-    let lost = match &request.change {
-        LayoutChange::Member(MemberChange::Lose { node }) => BTreeSet::from([*node]),
-        LayoutChange::Recover { lost, .. } => lost.clone(),
-        _ => BTreeSet::new(),
-    };
-    let answers = |lost: &NodeId| *lost == node.me() || node.peers.peer(*lost).is_some_and(|peer| peer.is_up());
-    if let Some(node) = lost.into_iter().find(answers) {
-        return Err(NotChanged::Answers { node });
-    }
-    if let LayoutChange::Member(MemberChange::Set { node: member, address: Some(address), .. }) = &request.change
-        && !is_at(node, *member, address).await
+    if let Some((member, address)) = request.change.address_to_check()
+        && !is_at(node, member, address).await
     {
-        return Err(NotChanged::NotThere { node: *member, address: address.clone() });
+        return Err(NotChanged::NotThere { node: member, address: address.to_owned() });
     }
     let next = layout.changed(&request.change)?;
-    if matches!(request.change, LayoutChange::Recover { .. }) {
-        // Most of those who would have to agree may be gone.
+    if !request.change.needs_agreement() {
         tracing::warn!(epoch = %next.epoch(), "an operator has the cluster go on without most copies of some keys");
         let learnt = learn(node, &Arc::new(next.clone())).await;
         learnt.map_err(|error| NotChanged::Disagreed { why: error.to_string() })?;

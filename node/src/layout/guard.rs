@@ -1,0 +1,76 @@
+//! What a node checks when it is asked for a change, beside what [`Layout::changed`] refuses.
+
+use quorate_ring::{NodeId, RingEpoch};
+
+use super::{Layout, LayoutChange, MemberChange};
+
+/// Why a change is not made now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Objection {
+    /// Who asks has seen another layout than the one in force.
+    Outdated,
+    /// This member is to be given up as lost, but it answers.
+    Answers(NodeId),
+}
+
+impl LayoutChange {
+    /// What speaks against it, if who asks has seen the layout of the ring epoch `seen`.
+    pub fn objection(&self, seen: RingEpoch, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Option<Objection> {
+        if seen != layout.epoch() {
+            return Some(Objection::Outdated);
+        }
+        match self {
+            Self::Member(MemberChange::Lose { node }) if is_up(*node) => Some(Objection::Answers(*node)),
+            Self::Recover { lost, .. } => lost.iter().copied().find(|node| is_up(*node)).map(Objection::Answers),
+            _ => None,
+        }
+    }
+
+    /// A member that must first answer at an address. A node that joins does not listen yet.
+    #[must_use]
+    pub fn address_to_check(&self) -> Option<(NodeId, &str)> {
+        let Self::Member(MemberChange::Set { node, address, .. }) = self else { return None };
+        Some((*node, address.as_deref()?))
+    }
+
+    /// Whether the register must choose it first. Not a recovery: most of those who would have to agree may be gone.
+    #[must_use]
+    pub fn needs_agreement(&self) -> bool {
+        !matches!(self, Self::Recover { .. })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UP: NodeId = NodeId(2);
+    const DOWN: NodeId = NodeId(1);
+
+    fn objection(change: &LayoutChange, seen: u64) -> Option<Objection> {
+        change.objection(RingEpoch(seen), &Layout::of_groups(RingEpoch(5), []), |node| node == UP)
+    }
+
+    #[test]
+    fn only_who_has_seen_the_layout_in_force_changes_it() {
+        let objections = [4, 5, 6].map(|seen| objection(&LayoutChange::Abort, seen));
+        assert_eq!(objections, [Some(Objection::Outdated), None, Some(Objection::Outdated)]);
+    }
+
+    #[test]
+    fn a_member_that_answers_is_not_given_up() {
+        for (node, expected) in [(UP, Some(Objection::Answers(UP))), (DOWN, None)] {
+            let lose = LayoutChange::Member(MemberChange::Lose { node });
+            let recover = LayoutChange::Recover { lost: [DOWN, node].into(), jump: 1 };
+            assert_eq!([objection(&lose, 5), objection(&recover, 5)], [expected; 2]);
+            assert!(lose.needs_agreement() && !recover.needs_agreement());
+        }
+    }
+
+    #[test]
+    fn a_member_must_answer_at_its_new_address() {
+        let set = |address| LayoutChange::Member(MemberChange::Set { node: UP, address, zone: None, weight: None });
+        assert_eq!(set(Some("b:1".to_owned())).address_to_check(), Some((UP, "b:1")));
+        assert_eq!(set(None).address_to_check(), None);
+    }
+}
