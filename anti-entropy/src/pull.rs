@@ -217,10 +217,12 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
     };
     let ChainReply::View(view) = *reply else { return Taking::LeftOut };
     let is_chosen = view.accepted == view.decided || options.has(Defect::UndecidedCopied);
+    let is_ignored = options.has(Defect::UndecidedNotTaken)
+        || (options.has(Defect::NewUndecidedNotTaken) && view.accepted.epoch >= epoch);
     if is_chosen && !view.accepted.is_zero() && view.state.is_some() {
         let request = ChainRequest::Learn { ballot: view.accepted, state: view.state };
         Taking::Apply(ReplicaRequest::Chain { epoch, request })
-    } else if view.accepted <= ours || options.has(Defect::UndecidedNotTaken) {
+    } else if view.accepted <= ours || is_ignored {
         Taking::Nothing
     } else {
         Taking::LeftOut

@@ -21,7 +21,7 @@ use quorate_anti_entropy::{Ask, Listed, Part, Pull, Trees};
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
-use quorate_protocol::{BucketId, Options};
+use quorate_protocol::{BucketId, Defect, Options};
 use quorate_ring::{NodeId, PartitionId};
 
 use crate::key::StorageKey;
@@ -106,6 +106,8 @@ pub struct Compared {
     pub taken: Vec<Group>,
     /// Those of them whose records need [`crate::Records::drop_purged`] before anybody is told.
     pub to_clean: Vec<Group>,
+    /// Whether all that this node has written must be durable before anybody is told.
+    pub needs_sync: bool,
 }
 
 impl Comparison {
@@ -157,7 +159,7 @@ impl Comparison {
     /// The result, when nothing is left to ask and every record that was asked for has come.
     #[must_use]
     pub fn end(self) -> Compared {
-        let Self { scope, pull, .. } = self;
+        let Self { scope, pull, options } = self;
         let is_complete = |group: &Group| {
             let mut of_group = scope.buckets.iter().filter(|(_, buckets)| *buckets == group.buckets);
             of_group.all(|(bucket, _)| !pull.has_left_out_of(*bucket, group.partition))
@@ -166,7 +168,8 @@ impl Comparison {
         let taken: Vec<Group> =
             complete.iter().copied().filter(|group| !scope.layout.of(*group).is_settled()).collect();
         let to_clean = taken.iter().copied().filter(|group| scope.has_newcomers(*group)).collect();
-        Compared { is_whole: !pull.has_left_out(), complete, taken, to_clean }
+        let needs_sync = !options.has(Defect::TakenNotSynced);
+        Compared { is_whole: !pull.has_left_out(), complete, taken, to_clean, needs_sync }
     }
 }
 
@@ -208,7 +211,8 @@ mod tests {
                 is_whole: false,
                 complete: vec![groups[0], groups[2]],
                 taken: vec![groups[0]],
-                to_clean: vec![groups[0]]
+                to_clean: vec![groups[0]],
+                needs_sync: true
             }
         );
     }

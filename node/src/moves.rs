@@ -105,8 +105,16 @@ struct Taken {
 
 impl Moves {
     /// A node has taken all that another one holds of a group. Both knew the layout of `epoch` when that began.
-    pub fn taken(&mut self, layout: &Layout, group: Group, epoch: RingEpoch, (by, from): (NodeId, NodeId)) {
-        let Some(since) = layout.get(group).map(|placed| placed.since).filter(|since| epoch >= *since) else { return };
+    pub fn taken(
+        &mut self,
+        layout: &Layout,
+        group: Group,
+        epoch: RingEpoch,
+        (by, from): (NodeId, NodeId),
+        options: Options,
+    ) {
+        let counts = |since: &RingEpoch| epoch >= *since || options.has(Defect::EarlyComparisonCounts);
+        let Some(since) = layout.get(group).map(|placed| placed.since).filter(counts) else { return };
         let taken = self.0.entry(group).or_insert_with(|| Taken { since, by: BTreeMap::new() });
         if taken.since != since {
             *taken = Taken { since, by: BTreeMap::new() };
@@ -145,7 +153,8 @@ impl Moves {
                     has_changed |= self.is_full(group, placed, *node, options) && next.refilled(group, *node);
                 }
                 for node in &placed.leaving {
-                    has_changed |= (is_lost(*node) || self.has_left(group, placed, *node)) && next.left(group, *node);
+                    let has_left = is_lost(*node) || self.has_left(group, placed, *node, options);
+                    has_changed |= has_left && next.left(group, *node);
                 }
                 let moving = moving.entry(group.buckets).or_default();
                 let can_take = |to: &&PreferenceList| {
@@ -172,28 +181,34 @@ impl Moves {
     /// Whether a partition that changes hands waits until a node has taken what another one holds.
     #[must_use]
     pub fn wait_for(&self, layout: &Layout, by: NodeId, from: NodeId) -> bool {
-        let has_taken = |group, placed| self.sources(group, placed, by).is_some_and(|sources| sources.contains(&from));
+        let has_taken = |group, placed| {
+            self.sources(group, placed, by, Options::default()).is_some_and(|sources| sources.contains(&from))
+        };
         layout
             .iter()
             .any(|(group, placed)| !placed.is_settled() && takes(placed, by, from) && !has_taken(group, placed))
     }
 
     /// Those from whom a node has taken everything since the homes became what they are.
-    fn sources(&self, group: Group, placed: &Placed, by: NodeId) -> Option<&BTreeSet<NodeId>> {
-        self.0.get(&group).filter(|taken| taken.since == placed.since).and_then(|taken| taken.by.get(&by))
+    fn sources(&self, group: Group, placed: &Placed, by: NodeId, options: Options) -> Option<&BTreeSet<NodeId>> {
+        let counts = |taken: &&Taken| taken.since == placed.since || options.has(Defect::TakenCountsAgain);
+        self.0.get(&group).filter(counts).and_then(|taken| taken.by.get(&by))
     }
 
     /// Whether a home has taken everything that the old ones, or those that are left, have agreed on or acknowledged by
     /// a majority: there is no majority of them without one that it has taken from.
     fn is_full(&self, group: Group, placed: &Placed, node: NodeId, options: Options) -> bool {
         let old = placed.homes.old();
-        let sources = self.sources(group, placed, node);
+        let sources = self.sources(group, placed, node, options);
         let is_source = |from| {
             let is_itself = from == node && !placed.refilling.contains(&node);
             is_itself || sources.is_some_and(|sources| sources.contains(&from))
         };
         if options.has(Defect::FilledFromOne) {
             return old.iter().any(is_source);
+        }
+        if options.has(Defect::OldHomeCountsAsFull) && old.contains(node) {
+            return true;
         }
         !Needed::majority(&old).is_met(&old, |home| !is_source(home))
     }
@@ -207,13 +222,17 @@ impl Moves {
         options: Options,
     ) -> bool {
         let is_full = |node| self.is_full(group, placed, node, options);
+        if options.has(Defect::OneFullHomeEnough) {
+            return next.iter().any(is_full);
+        }
         Needed::majority(next).is_met(next, is_full) && next.iter().all(|node| is_full(node) || !is_up(node))
     }
 
-    fn has_left(&self, group: Group, placed: &Placed, leaver: NodeId) -> bool {
-        let has_taken = |node| self.sources(group, placed, node).is_some_and(|sources| sources.contains(&leaver));
+    fn has_left(&self, group: Group, placed: &Placed, leaver: NodeId, options: Options) -> bool {
+        let has_taken =
+            |node| self.sources(group, placed, node, options).is_some_and(|sources| sources.contains(&leaver));
         let homes = &placed.homes;
-        Needed::majority(homes).is_met(homes, has_taken)
+        Needed::majority(homes).is_met(homes, has_taken) || options.has(Defect::LeftUntaken)
     }
 }
 
@@ -246,7 +265,9 @@ mod tests {
     }
 
     fn taken(moves: &mut Moves, layout: &Layout, pairs: &[(u64, u64)]) {
-        pairs.iter().for_each(|(by, from)| moves.taken(layout, MOVED, layout.epoch(), (NodeId(*by), NodeId(*from))));
+        pairs.iter().for_each(|(by, from)| {
+            moves.taken(layout, MOVED, layout.epoch(), (NodeId(*by), NodeId(*from)), Options::default())
+        });
     }
 
     #[test]
@@ -318,7 +339,7 @@ mod tests {
         let moving = moving(&rests, &[2, 3, 4]);
         let all = [(2, 1), (3, 1), (4, 1), (4, 2)];
         all.iter().for_each(|(by, from)| {
-            moves.taken(&moving, MOVED, rests.epoch(), (NodeId(*by), NodeId(*from)));
+            moves.taken(&moving, MOVED, rests.epoch(), (NodeId(*by), NodeId(*from)), Options::default());
         });
         assert_eq!(moves.next(&moving, |_| None, |_| true, |_| true, options), None);
         taken(&mut moves, &moving, &all);

@@ -18,7 +18,7 @@
 //!
 //! A second try can do no harm: a version of the register has one successor.
 
-use crate::layout::{Layout, Membership, Site};
+use crate::layout::{Group, Layout, Membership, Site};
 use quorate_protocol::chain::state::Expect;
 use quorate_protocol::chain::{ChainState, Change};
 use quorate_protocol::record::WriteMode;
@@ -28,7 +28,7 @@ use quorate_ring::NodeId;
 /// The bucket of the register. It takes linearizable writes only.
 pub const BUCKET: BucketId = BucketId(u32::MAX);
 
-/// How the nodes keep it, in [`Group::OF_LAYOUT`](crate::layout::Group::OF_LAYOUT).
+/// How the nodes keep it, in [`Group::OF_LAYOUT`].
 #[must_use]
 pub fn bucket() -> BucketProperties {
     let name = "internal".parse().expect("a name");
@@ -70,7 +70,14 @@ pub fn step(
         None => next,
     };
     let Some(next) = next else { return Ok(Step::Rest) };
-    let value = postcard::to_stdvec(next).expect("a layout can be written").into();
+    let mut next = next.clone();
+    if options.has(Defect::UnchosenLayoutUsed) && next != *known {
+        return Ok(Step::Learn(next));
+    }
+    if options.has(Defect::RegisterMovedAtOnce) {
+        next.finish(Group::OF_LAYOUT);
+    }
+    let value = postcard::to_stdvec(&next).expect("a layout can be written").into();
     Ok(Step::Write(if options.has(Defect::RegisterNotCompared) {
         Change::Write(Body::Value(value))
     } else {

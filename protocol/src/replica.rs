@@ -277,7 +277,8 @@ fn guard(
     options: Options,
     notes: &mut Notes,
 ) -> Result<(), Refusal> {
-    if request.strict().is_some_and(|epoch| !(partition.since..=partition.epoch).contains(&epoch)) {
+    let since = if options.has(Defect::OldEpochServed) { RingEpoch(0) } else { partition.since };
+    if request.strict().is_some_and(|epoch| !(since..=partition.epoch).contains(&epoch)) {
         notes.sometimes(Mark::EpochRefused);
         return Err(Refusal::OtherEpoch { here: partition.epoch });
     }

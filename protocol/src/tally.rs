@@ -167,12 +167,10 @@ impl Tally {
     /// Where the count stands.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
-        let is_met_by_old = || {
-            let [old, _] = self.homes.halves();
-            self.yes.and(old).count() >= self.needed.0[0]
-        };
+        let is_met_by_half = |half: usize| self.yes.and(self.homes.halves()[half]).count() >= self.needed.0[half];
         if self.needed.is_met_by(&self.homes, self.yes, self.overcount())
-            || (self.options.has(Defect::OldMajorityCounts) && is_met_by_old())
+            || (self.options.has(Defect::OldMajorityCounts) && is_met_by_half(0))
+            || (self.options.has(Defect::NewMajorityCounts) && is_met_by_half(1))
         {
             Verdict::Met
         } else if !self.needed.is_met(&self.homes, |node| !self.has_refused(node)) {

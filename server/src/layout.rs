@@ -447,5 +447,5 @@ pub(crate) async fn tell_taken(node: &Arc<Node>, taken: Taken) {
 pub(crate) fn heard_taken(node: &Node, by: NodeId, Taken { from, groups, epoch }: &Taken) {
     let map = node.placement.map();
     let mut moves = node.moving.moves.lock();
-    groups.iter().for_each(|group| moves.taken(&map.layout, *group, *epoch, (by, *from)));
+    groups.iter().for_each(|group| moves.taken(&map.layout, *group, *epoch, (by, *from), node.options));
 }

@@ -276,10 +276,13 @@ async fn pull(node: &Arc<Node>, peer: &Peer) -> Result<bool, PullError> {
             Ask::Nothing => break,
         }
     }
-    let Compared { is_whole, complete, taken, to_clean } = comparison.end();
+    let Compared { is_whole, complete, taken, to_clean, needs_sync } = comparison.end();
     node.healing.compared(&complete, peer.node, begun_at);
     if !taken.is_empty() {
-        let durable = async || node.store.settled().await.map_err(|error| PullError::RefusedHere(error.refusal()));
+        let durable = async || {
+            let synced = if needs_sync { node.store.settled().await } else { Ok(()) };
+            synced.map_err(|error| PullError::RefusedHere(error.refusal()))
+        };
         // What was the same here already may not be durable yet.
         durable().await?;
         drop_purged(node, to_clean.into_iter().flat_map(|group| node.placement.parts_of(group)).collect()).await?;

@@ -445,7 +445,7 @@ impl Node {
             Payload::Sums { round, sums, purged } => self.heard_sums(env, (message.from, round), &sums, purged),
             Payload::Keys { round, keys } => self.heard_keys(env, (message.from, round), keys),
             Payload::Taken { groups, from, epoch } => {
-                self.heard_taken(message.from, &groups, from, epoch);
+                self.heard_taken(env, message.from, &groups, from, epoch);
             }
             Payload::Retire { boot, key, deleted, again } => {
                 self.asked_to_retire(env, message.from, (boot, key, again), deleted);

@@ -509,7 +509,7 @@ mod tests {
             for (group, by, from) in layout.iter().flat_map(|(group, _)| {
                 everybody.iter().flat_map(move |by| [1, 2, 3, 4, 5].map(|from| (group, *by, NodeId(from))))
             }) {
-                moves.taken(&layout, group, layout.epoch(), (by, from));
+                moves.taken(&layout, group, layout.epoch(), (by, from), Options::default());
             }
             let (aim, is_used) = (|group| layout.aim(group, &ring), |group| layout.is_used(group));
             match moves.next(&layout, aim, is_used, |_| true, Options::default()) {

@@ -92,7 +92,7 @@ impl World {
             let old = newest.homes.old();
             let pairs = next.iter().flat_map(|by| old.iter().map(move |from| (by, from)));
             let is_open = |(by, from): &(NodeId, NodeId)| {
-                takes(newest, *by, *from) && self.moves_after((*by, *from)) != *self.moves
+                takes(newest, *by, *from) && self.moves_after(scenario, (*by, *from)) != *self.moves
             };
             steps.extend(pairs.filter(is_open).map(|(by, from)| Step::Take { by: index(by), from: index(from) }));
         }
@@ -105,9 +105,9 @@ impl World {
     }
 
     /// Who has taken what after one more has.
-    fn moves_after(&self, taken: (NodeId, NodeId)) -> Moves {
+    fn moves_after(&self, scenario: &Scenario, taken: (NodeId, NodeId)) -> Moves {
         let mut moves = (*self.moves).clone();
-        moves.taken(self.newest(), GROUP, self.newest().epoch(), taken);
+        moves.taken(self.newest(), GROUP, self.newest().epoch(), taken, scenario.options());
         moves
     }
 
@@ -197,7 +197,7 @@ impl Move<'_> {
             }
         }
         if is_whole {
-            self.world.moves = Shared::new(self.world.moves_after((node(by), node(from))));
+            self.world.moves = Shared::new(self.world.moves_after(self.scenario, (node(by), node(from))));
         }
     }
 

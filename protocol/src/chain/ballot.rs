@@ -67,6 +67,14 @@ pub(crate) fn is_proof(ballot: Ballot, since: RingEpoch, options: Options) -> bo
     ballot.is_zero() || ballot.epoch >= since || options.has(Defect::LeftoverTakenForChosen)
 }
 
+/// The highest of some ballots; zero if there are none.
+pub(crate) fn highest(ballots: impl Iterator<Item = Ballot>, options: Options) -> Ballot {
+    if options.has(Defect::CounterBeforeEpoch) {
+        return ballots.max_by_key(|ballot| (ballot.counter, *ballot)).unwrap_or_default();
+    }
+    ballots.max().unwrap_or_default()
+}
+
 impl Default for Ballot {
     fn default() -> Self {
         Self::ZERO

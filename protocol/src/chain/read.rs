@@ -31,7 +31,7 @@ use quorate_ring::NodeId;
 
 use super::acceptor::Accepted;
 use super::backoff::backoff_micros;
-use super::ballot::{Ballot, is_proof};
+use super::ballot::{Ballot, highest, is_proof};
 use super::message::{ChainReply, ChainRequest, View};
 use super::state::ChainState;
 use crate::defect::Defect;
@@ -264,7 +264,7 @@ impl ChainRead {
             Verdict::Lost => return self.unavailable(self.tally.count(), out),
             Verdict::Met => {}
         }
-        let highest = self.views.values().map(|view| view.accepted).max().unwrap_or_default();
+        let highest = highest(self.views.values().map(|view| view.accepted), self.plan.options);
         let Some(state) = self.state_of(highest) else { return self.fetch(highest, out) };
         if state.siblings.has_expired(self.plan.now_ms) && !self.plan.options.has(Defect::ExpiryNotAgreed) {
             // By another node's clock it may have some time left: the chain is to say that it is gone.

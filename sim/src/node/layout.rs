@@ -106,17 +106,17 @@ impl Node {
     pub(super) fn say_taken(&mut self, env: &mut Env<'_>, taken: Taken) {
         let Taken { from, groups, epoch } = taken;
         env.actions.push(Action::Taken(from));
-        self.heard_taken(Address::Node(self.id), &groups, from, epoch);
+        self.heard_taken(env, Address::Node(self.id), &groups, from, epoch);
         for peer in self.process.peers.keys().copied().collect::<Vec<_>>() {
             let groups = groups.clone();
             self.send(env, Address::Node(peer), Payload::Taken { groups, from, epoch });
         }
     }
 
-    pub(super) fn heard_taken(&mut self, by: Address, groups: &[Group], from: NodeId, epoch: RingEpoch) {
+    pub(super) fn heard_taken(&mut self, env: &Env<'_>, by: Address, groups: &[Group], from: NodeId, epoch: RingEpoch) {
         let Address::Node(by) = by else { return };
         let layout = Arc::clone(self.layout());
-        groups.iter().for_each(|group| self.process.moves.taken(&layout, *group, epoch, (by, from)));
+        groups.iter().for_each(|group| self.process.moves.taken(&layout, *group, epoch, (by, from), env.options.core));
     }
 
     /// Has the next step of a move taken if that is due and up to this node.

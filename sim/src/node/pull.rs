@@ -112,7 +112,7 @@ impl Node {
             return;
         }
         let Some(Pulling { began, epoch, comparison, .. }) = self.process.pulls.remove(&peer) else { return };
-        let (Compared { is_whole, taken, to_clean, .. }, options) = (comparison.end(), env.options.core);
+        let (Compared { is_whole, taken, to_clean, needs_sync, .. }, options) = (comparison.end(), env.options.core);
         for key in Key::all(env.options).filter(|key| to_clean.contains(&key.group())) {
             if self.with_records(env, |records, ground| records.drop_purged(ground, &key.stored(), options)).is_err() {
                 return;
@@ -122,7 +122,12 @@ impl Node {
             peer.contact.compared(began);
         }
         if !taken.is_empty() {
-            self.when_durable(env, self.disk.queue().last(), Waiter::Taken(Taken { from: peer, groups: taken, epoch }));
+            let taken = Taken { from: peer, groups: taken, epoch };
+            if needs_sync {
+                self.when_durable(env, self.disk.queue().last(), Waiter::Taken(taken));
+            } else {
+                self.say_taken(env, taken);
+            }
         }
     }
 

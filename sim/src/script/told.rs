@@ -23,7 +23,7 @@ macro_rules! told {
 }
 
 /// All of them.
-pub const TOLD: [Told; 8] = [
+pub const TOLD: [Told; 20] = [
     told!(CleanJudgedByReplier, "linearizable/judging_by_what_the_replier_has_accepted_is_caught"),
     told!(StateSizeIgnored, "linearizable/agreeing_on_more_than_a_message_carries_is_caught"),
     told!(OldCopyAccepted, "identity/accepting_an_old_copy_of_a_disk_is_caught"),
@@ -31,6 +31,18 @@ pub const TOLD: [Told; 8] = [
     told!(PurgedOperationsForgotten, "linearizable/forgetting_the_operations_of_a_purged_key_is_caught"),
     told!(PurgedAskedOnce, "purge/asking_once_whether_a_key_is_deleted_is_caught"),
     told!(UndecidedNotTaken, "members/moving_without_what_is_undecided_is_caught"),
+    told!(OldEpochServed, "members/serving_an_old_ring_epoch_is_caught"),
+    told!(NewMajorityCounts, "members/counting_only_the_new_majority_is_caught"),
+    told!(CounterBeforeEpoch, "members/comparing_counters_before_ring_epochs_is_caught"),
+    told!(OneFullHomeEnough, "members/moving_when_one_home_is_full_is_caught"),
+    told!(OldHomeCountsAsFull, "members/counting_an_old_home_as_full_is_caught"),
+    told!(EarlyComparisonCounts, "members/counting_a_comparison_from_before_the_move_is_caught"),
+    told!(NewUndecidedNotTaken, "members/moving_without_what_became_undecided_meanwhile_is_caught"),
+    told!(TakenCountsAgain, "members/counting_what_an_aborted_move_took_is_caught"),
+    told!(TakenNotSynced, "members/being_full_before_the_sync_is_caught"),
+    told!(LeftUntaken, "members/leaving_without_handing_over_is_caught"),
+    told!(UnchosenLayoutUsed, "members/acting_by_a_layout_that_is_not_chosen_is_caught"),
+    told!(RegisterMovedAtOnce, "members/moving_the_register_in_one_step_is_caught"),
     told!(BallotReusedAfterRestart, "linearizable/counting_ballots_from_the_start_again_is_caught"),
 ];
 
