@@ -14,6 +14,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use quorate_protocol::notes::Notes;
@@ -26,8 +27,8 @@ use quorate_protocol::session::lanes::Lanes;
 use quorate_protocol::{Attempt, Level, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, Changed, OutcomeReply, OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest,
-    WriteReply, WriteRequest,
+    ChangeReply, ChangeRequest, Changed, KeyValueRequest, KeyValueResponse, OutcomeReply, OutcomeRequest, ReadReply,
+    ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
 };
 use tarpc::client::RpcError;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
@@ -91,7 +92,10 @@ impl Request for ReadRequest {
         channel: &Channel,
         left: Duration,
     ) -> impl Future<Output = Result<Result<ReadReply, Failure>, RpcError>> + Send {
-        channel.calls.read(call_context(left), self)
+        channel.direct.call(call_context(left), KeyValueRequest::Read { request: self }).map(|answer| match answer? {
+            KeyValueResponse::Read(answer) => Ok(answer),
+            _ => Err(RpcError::Shutdown),
+        })
     }
 
     fn receipt(reply: &ReadReply) -> Option<&Receipt> {
@@ -125,7 +129,10 @@ impl Request for WriteRequest {
         channel: &Channel,
         left: Duration,
     ) -> impl Future<Output = Result<Result<WriteReply, Failure>, RpcError>> + Send {
-        channel.calls.write(call_context(left), self)
+        channel.direct.call(call_context(left), KeyValueRequest::Write { request: self }).map(|answer| match answer? {
+            KeyValueResponse::Write(answer) => Ok(answer),
+            _ => Err(RpcError::Shutdown),
+        })
     }
 
     fn receipt(reply: &WriteReply) -> Option<&Receipt> {
@@ -162,7 +169,10 @@ impl Request for ChangeRequest {
         channel: &Channel,
         left: Duration,
     ) -> impl Future<Output = Result<Result<ChangeReply, Failure>, RpcError>> + Send {
-        channel.calls.change(call_context(left), self)
+        channel.direct.call(call_context(left), KeyValueRequest::Change { request: self }).map(|answer| match answer? {
+            KeyValueResponse::Change(answer) => Ok(answer),
+            _ => Err(RpcError::Shutdown),
+        })
     }
 
     fn receipt(reply: &ChangeReply) -> Option<&Receipt> {
@@ -306,9 +316,8 @@ pub(crate) async fn drive<R: Request>(
                     let link =
                         *candidates.iter().find(|link| link.node == to).expect("the machine sends to candidates");
                     story.sent.push(Sent { link, is_out: true });
-                    out.push(
-                        async move { (sending, send(link, request, &inner.lanes, (attempt, begin_by), budget).await) },
-                    );
+                    let sent = Box::pin(send(link, request, &inner.lanes, (attempt, begin_by), budget));
+                    out.push(sent.map(move |brought| (sending, brought)));
                 }
                 ClientEffect::SetTimer(timer, at) => timers.set(timer, at),
                 ClientEffect::Finish(end) => {
@@ -369,8 +378,8 @@ async fn send<R: Request>(
         return Brought::TooLate;
     }
     let started = Instant::now();
-    let request = request.sent_as(attempt, begin_by, micros_left).taking_along(lanes, link.node);
-    match request.call(&channel, budget.time_left()).await {
+    let left = Duration::from_micros(micros_left);
+    match request.sent_as(attempt, begin_by, micros_left).taking_along(lanes, link.node).call(&channel, left).await {
         Ok(Ok(reply)) => {
             link.health.succeeded(micros(started.elapsed()));
             Brought::Answer(reply)

@@ -25,7 +25,7 @@ use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::outcome::Micros;
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{self, Hello, HelloError, Welcome};
-use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, Topology};
+use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, KeyValueRequest, KeyValueResponse, Topology};
 use quorate_rpc::transport;
 use tarpc::client::{Config, RpcError};
 use tokio::sync::Mutex;
@@ -109,6 +109,8 @@ impl From<io::Error> for LinkError {
 #[derive(Debug)]
 pub(crate) struct Channel {
     pub(crate) calls: KeyValueClient,
+    /// The same for frequent calls, each of which then takes half the memory.
+    pub(crate) direct: tarpc::client::Channel<KeyValueRequest, KeyValueResponse>,
     open: Arc<AtomicBool>,
     here: Clock,
     /// The node's clock.
@@ -148,7 +150,7 @@ impl Channel {
         let mut config = Config::default();
         config.max_in_flight_requests = IN_FLIGHT_MAX;
         config.pending_request_buffer = WAITING_MAX;
-        let started = KeyValueClient::new(config, transport::framed(stream));
+        let started = tarpc::client::new(config, transport::framed(stream));
         let open = Arc::new(AtomicBool::new(true));
         let closes = ClosesOnDrop(Arc::clone(&open));
         let dispatch = started.dispatch;
@@ -161,7 +163,8 @@ impl Channel {
         });
         Ok((
             Self {
-                calls: started.client,
+                calls: started.client.clone().into(),
+                direct: started.client,
                 open,
                 here,
                 there,

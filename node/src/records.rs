@@ -11,7 +11,7 @@
 //! - *Upon the sync of a write*: it is on its way no more, unless a later one of its key is.
 //! - *Upon too many keys of which memory alone holds something*, and *upon closing*: nothing more is left to memory.
 //!
-//! Records that were changed lately are kept decoded: a round of consensus comes back to its key two or three times. Of
+//! Records that were used lately are kept decoded: a round of consensus comes back to its key two or three times. Of
 //! too many, one goes that was not used lately (see `slots`).
 //!
 //! **Invariants.**
@@ -227,10 +227,10 @@ impl Records {
     /// # Errors
     /// It cannot be read.
     pub fn durable<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<KeyRecord, H::Error> {
-        match self.slots.durable(key) {
-            Some(record) => Ok(record.clone()),
-            None => host.record(key).map(|(record, _)| record),
-        }
+        self.slots.update(key, |slot| match slot.on_its_way {
+            None => slot.load(host).cloned(),
+            Some(_) => host.record(key).map(|(record, _)| record),
+        })
     }
 
     /// A key's latest record, durable or not. Not to be shown to anybody.
@@ -328,8 +328,9 @@ mod tests {
     #[test]
     fn the_end_of_a_write_says_nothing_of_a_later_one() {
         let mut records = Records::default();
+        let is_on_its_way = |records: &Records| records.on_their_way(BucketId(0), PartitionId(0)).count() == 1;
         [1, 2].map(WriteSeq).iter().for_each(|seq| queue(&mut records.slots, 0, *seq, 100));
-        assert!(!records.synced(&key(0), WriteSeq(1), Options::default()) && records.slots.durable(&key(0)).is_none());
-        assert!(records.synced(&key(0), WriteSeq(2), Options::default()) && records.slots.durable(&key(0)).is_some());
+        assert!(!records.synced(&key(0), WriteSeq(1), Options::default()) && is_on_its_way(&records));
+        assert!(records.synced(&key(0), WriteSeq(2), Options::default()) && !is_on_its_way(&records));
     }
 }

@@ -192,6 +192,10 @@ impl Metrics {
         r.register("hints_pending", "Hints kept here, by whom they are for", self.hints_pending.clone());
         self.register_chains();
         self.register_keys();
+        self.register_node();
+    }
+
+    fn register_node(&mut self) {
         let r = &mut self.registry;
         r.register("peer_up", "Whether another node answers", self.peer_up.clone());
         r.register("ring_epoch", "The ring epoch in force", self.ring_epoch.clone());

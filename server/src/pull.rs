@@ -371,6 +371,7 @@ async fn take(
             && bytes < BATCH_BYTES_MAX
             && let Some(listed) = left.pop_front()
         {
+            give_way(left.len()).await;
             let key = StorageKey::new(partition, bucket, &listed.key);
             let ours = node.store.print(&key).inspect_err(|_unreadable| comparison.leave_out(&key));
             if ours.is_ok_and(|print| print != listed.print) {

@@ -35,7 +35,7 @@ pub(super) struct Slot {
     pub(super) written: Option<KeyRecord>,
     pub(super) on_its_way: Option<WriteSeq>,
     pub(super) held: Option<Held>,
-    is_large: bool,
+    goes_when_durable: bool,
     was_used: bool,
 }
 
@@ -47,15 +47,17 @@ impl Slot {
             Some(written) => Ok(written),
             absent @ None => {
                 let (record, bytes) = host.record(&self.key)?;
-                self.is_large = bytes > CACHED_BYTES_MAX;
+                self.goes_when_durable = bytes > CACHED_BYTES_MAX;
                 Ok(absent.insert(record))
             }
         }
     }
 
-    /// Enters a write of so many bytes, which contains what memory held.
+    /// Enters a write of so many bytes, which contains what memory held. The first eventual write of a key is not
+    /// cached: a load or a move would drive out the keys that are in use.
     pub(super) fn queued(&mut self, seq: WriteSeq, record: KeyRecord, bytes: usize) {
-        (self.written, self.is_large) = (Some(record), bytes > CACHED_BYTES_MAX);
+        let is_new = self.written.as_ref().is_some_and(KeyRecord::is_empty) && record.chain.accepted.is_none();
+        (self.written, self.goes_when_durable) = (Some(record), is_new || bytes > CACHED_BYTES_MAX);
         (self.on_its_way, self.held) = (Some(seq), None);
     }
 
@@ -98,19 +100,14 @@ impl Tag {
 impl Slots {
     /// Works on a key's slot, which is empty if nothing is known of the key.
     pub(super) fn update<T>(&mut self, key: &StorageKey, work: impl FnOnce(&mut Slot) -> T) -> T {
-        let at = self.find(key).filter(|at| self.slots[*at].written.is_some()).unwrap_or_else(|| {
+        let mut at = self.find(key);
+        if at.is_none_or(|at| self.slots[at].written.is_none()) {
             self.make_room();
-            self.find(key).unwrap_or_else(|| self.add(key))
-        });
+            // Slots have changed places.
+            at = at.and_then(|_| self.find(key));
+        }
+        let at = at.unwrap_or_else(|| self.add(key));
         self.update_at(at, work)
-    }
-
-    /// A key's record as of the last sync, if it is here.
-    pub(super) fn durable(&mut self, key: &StorageKey) -> Option<&KeyRecord> {
-        let at = self.find(key)?;
-        let slot = &mut self.slots[at];
-        slot.was_used = true;
-        slot.written.as_ref().filter(|_| slot.on_its_way.is_none())
     }
 
     /// What only memory holds of a key.
@@ -157,7 +154,14 @@ impl Slots {
     fn add(&mut self, key: &StorageKey) -> usize {
         self.tags.push(Tag::of(key));
         let key = key.clone();
-        self.slots.push(Slot { key, written: None, on_its_way: None, held: None, is_large: false, was_used: false });
+        self.slots.push(Slot {
+            key,
+            written: None,
+            on_its_way: None,
+            held: None,
+            goes_when_durable: false,
+            was_used: false,
+        });
         self.slots.len() - 1
     }
 
@@ -165,7 +169,7 @@ impl Slots {
         let slot = &mut self.slots[at];
         let (was_held, was_cached) = (slot.held.is_some(), slot.is_cached());
         let result = work(slot);
-        if slot.is_large && slot.is_cached() {
+        if slot.goes_when_durable && slot.is_cached() {
             slot.written = None;
         }
         self.held = self.held + usize::from(slot.held.is_some()) - usize::from(was_held);
@@ -206,6 +210,14 @@ pub(super) mod tests {
         slots.update(&key(n), |slot| slot.queued(seq, KeyRecord::default(), bytes));
     }
 
+    /// Asking counts as using it.
+    fn is_cached(slots: &mut Slots, n: usize) -> bool {
+        slots.update(&key(n), |slot| {
+            slot.was_used = true;
+            slot.is_cached()
+        })
+    }
+
     fn keep(slots: &mut Slots, n: usize, bytes: usize) {
         queue(slots, n, WriteSeq(1), bytes);
         slots.update(&key(n), |slot| slot.on_its_way = None);
@@ -227,11 +239,11 @@ pub(super) mod tests {
         hold(&mut slots, 1);
         for n in 3..5 * CACHED_MAX {
             keep(&mut slots, n, 100);
-            assert!(slots.durable(&key(2)).is_some());
+            assert!(is_cached(&mut slots, 2));
             audit(&slots);
         }
         assert!(slots.update(&key(0), |slot| slot.written.is_some() && slot.on_its_way == Some(WriteSeq(7))));
-        assert!(slots.durable(&key(1)).is_none() && slots.held_keys(|_| true) == [key(1)]);
+        assert!(!is_cached(&mut slots, 1) && slots.held_keys(|_| true) == [key(1)]);
     }
 
     #[test]

@@ -124,6 +124,7 @@ impl Replicas {
     }
 
     /// Runs a write, first in first out; when nothing moves any more the hint timer goes off, then the deadline.
+    #[expect(clippy::result_large_err, reason = "it is the answer of the machine, as that gives it")]
     pub(crate) fn write(&mut self, plan: WritePlan) -> Result<Written, WriteFailure> {
         let me = plan.me;
         let mut machine = Write::new(plan, Tick(0));

@@ -44,6 +44,21 @@ pub struct Page<T> {
 /// An entry of a page with its bytes, if it is shown.
 type Shown<T> = Option<(T, usize)>;
 
+/// Records that a walk passes before other threads have their turn. The system would leave it its core for milliseconds,
+/// which requests on a small machine feel.
+const IN_A_ROW: usize = 128;
+
+/// What a walk in the background calls for each record.
+fn giving_way() -> impl FnMut() {
+    let mut passed = 0;
+    move || {
+        passed += 1;
+        if passed % IN_A_ROW == 0 {
+            std::thread::yield_now();
+        }
+    }
+}
+
 /// Builds a page of what `show` makes of each stored key and value, and leaves out those of which it makes nothing.
 pub(super) fn page<T>(
     database: &Database,
@@ -61,8 +76,9 @@ pub(super) fn page<T>(
     let engine = database.open_part((range.bucket, range.partition))?;
     let mut walk = engine.records_between(&from, after_prefix(&prefix));
     let mut page = Page { entries: Vec::new(), more: false };
-    let mut bytes = 0;
+    let (mut bytes, mut give_way) = (0, giving_way());
     while let Some((key, value)) = walk.item() {
+        give_way();
         if page.entries.len() >= limit.count || bytes >= limit.bytes {
             page.more = true;
             break;
