@@ -152,8 +152,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             && !seen.is_empty()
         {
             // Nobody can show what was deleted and purged.
-            let purged = driver.purged();
-            *seen = seen.without_actors(|actor| purged.has(actor));
+            *seen = driver.purged().left_in(seen);
         }
         let place = driver.place(&request.key);
         let plan = match plan(driver, &request, &place, was_forwarded) {

@@ -19,7 +19,11 @@
 //! - *Upon a value whose dot belongs to a noted run*: it was deleted. It is acknowledged and not taken.
 //! - *Upon a session that has seen such dots*: they are not waited for.
 //!
-//! A key that a fallback has written at `any` stays: its home replicas cannot end the fallback's run.
+//! **Open runs.** The homes cannot end the run of a former home or of a fallback. It may have more dots than they have
+//! seen: in hints, under way, or still to be given out. Its node is not asked, and may be gone for good.
+//! - *Upon such a run*: note only those of its dots that the deleted record held. Any other is a write like all others.
+//! - *Upon a fallback that has become a home*: the run stays open. Its yes speaks of its record, not of its hints.
+//! - *Upon telling another replica that a key was purged*: say which runs are open. The homes may be others by now.
 //!
 //! What has expired is as good as deleted, here too, once it has by the clock of every node. Until its record goes it
 //! stays as it is: without it, what it had replaced would be taken for the newest by a chain that has not seen it.
@@ -39,12 +43,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_protocol::chain::once::AGE_MS_MAX;
 use quorate_protocol::chain::{Ballot, ChainState, Past};
 pub use quorate_protocol::replica::Retired;
-use quorate_protocol::{Actor, BootId, Context, Defect, KeyRecord, Options, Siblings};
+use quorate_protocol::{Actor, BootId, Context, Defect, Dot, KeyRecord, Options, Siblings};
 use quorate_ring::{NodeId, PreferenceList};
 use roaring::RoaringBitmap;
 
 /// Runs whose bits are stored together.
 const RUNS_OF_PART: u64 = 1 << 16;
+
+/// The numbers of the first and the last of some dots that follow each other.
+type Span = (u64, u64);
+
+/// All dots of a run that has ended.
+const WHOLE: Span = (1, u64::MAX);
+
+/// Comes before each other span in a stored part. No bitmap begins with it.
+const SPAN_FOLLOWS: u8 = 0;
+
+/// What is to be noted of a key whose record goes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Purge {
+    /// What the record held.
+    pub deleted: Context,
+    /// Those of its runs that may have more dots.
+    pub open: Vec<Actor>,
+}
+
+impl Purge {
+    /// Of a key whose runs have all ended.
+    #[must_use]
+    pub fn whole(deleted: Context) -> Self {
+        Self { deleted, open: Vec::new() }
+    }
+}
 
 /// Which runs of a node are stored together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,29 +101,70 @@ impl PartId {
 /// What is remembered of deleted keys whose records are gone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Purged {
-    /// Their runs of dots.
-    runs: BTreeMap<PartId, RoaringBitmap>,
+    /// For each span, the runs in which these dots were deleted. Most runs have ended or are short, so spans are few.
+    runs: BTreeMap<PartId, BTreeMap<Span, RoaringBitmap>>,
     past: Past,
 }
 
 impl Purged {
-    /// Whether a dot of `actor` belongs to such a key.
+    /// Whether the run of `actor` has ended, and all its dots belong to such a key.
     #[must_use]
     pub fn has(&self, actor: Actor) -> bool {
         let (part, bit) = PartId::of(actor);
-        self.runs.get(&part).is_some_and(|runs| runs.contains(bit))
+        self.runs.get(&part).and_then(|spans| spans.get(&WHOLE)).is_some_and(|runs| runs.contains(bit))
+    }
+
+    /// Whether a dot belongs to such a key.
+    #[must_use]
+    pub fn covers(&self, dot: Dot) -> bool {
+        self.first_left(dot) > dot.n
+    }
+
+    /// The number of the first dot of a run, from this one on, that does not belong to such a key.
+    fn first_left(&self, from: Dot) -> u64 {
+        let (part, bit) = PartId::of(from.actor);
+        self.runs.get(&part).into_iter().flatten().fold(from.n, |n, (&(first, last), runs)| {
+            if (first..=last).contains(&n) && runs.contains(bit) { last.saturating_add(1) } else { n }
+        })
     }
 
     /// Whether everything in a context belongs to such a key.
     #[must_use]
     pub fn has_all(&self, context: &Context) -> bool {
-        !context.is_empty() && context.each_actor().all(|actor| self.has(actor))
+        !context.is_empty() && context.spans().all(|(first, last)| self.first_left(first) > last)
+    }
+
+    /// Whether all dots of `actor` in a context do.
+    #[must_use]
+    pub fn has_all_of(&self, actor: Actor, context: &Context) -> bool {
+        context.spans().all(|(first, last)| first.actor != actor || self.first_left(first) > last)
+    }
+
+    /// A context without the dots that do.
+    #[must_use]
+    pub fn left_in(&self, context: &Context) -> Context {
+        let is_noted = |actor| {
+            let (part, bit) = PartId::of(actor);
+            self.runs.get(&part).is_some_and(|spans| spans.values().any(|runs| runs.contains(bit)))
+        };
+        let noted = context.spans().filter(|(first, _)| is_noted(first.actor));
+        let dots = noted.flat_map(|(first, last)| (self.first_left(first)..=last).map(move |n| Dot { n, ..first }));
+        dots.filter(|dot| !self.covers(*dot)).fold(context.without_actors(is_noted), Context::with)
+    }
+
+    /// What to answer a replica that holds a key as `deleted`, if that was purged.
+    pub(crate) fn retired(&self, deleted: &Context, options: Options) -> Option<Retired> {
+        self.has_all(deleted).then(|| {
+            let open: Vec<Actor> = deleted.each_actor().filter(|actor| !self.has(*actor)).collect();
+            let is_whole = open.is_empty() || options.has(Defect::PurgedOpenRunUntold);
+            if is_whole { Retired::Everywhere } else { Retired::EverywhereBut(open) }
+        })
     }
 
     /// Whether one of these versions is a value that was deleted.
     #[must_use]
     pub fn has_value_of(&self, versions: &Siblings) -> bool {
-        !self.runs.is_empty() && versions.live().any(|(dot, version)| version.value().is_some() && self.has(dot.actor))
+        !self.runs.is_empty() && versions.live().any(|(dot, version)| version.value().is_some() && self.covers(dot))
     }
 
     /// Whether a state is one of a chain that was purged, and not its end.
@@ -121,25 +192,31 @@ impl Purged {
         } else if self.has_all(versions.context()) {
             Some(Siblings::empty())
         } else {
-            self.has_value_of(versions).then(|| versions.without_values_of(|actor| self.has(actor)))
+            self.has_value_of(versions).then(|| versions.without_values_of(|dot| self.covers(dot)))
         }
     }
 
     /// Notes the runs of keys that all home replicas have seen deleted. Returns the parts that must be stored before a
     /// record goes, also if they were noted before: what was to store them may have failed.
-    pub fn add<'a>(&mut self, deleted: impl IntoIterator<Item = &'a Context>) -> BTreeSet<PartId> {
+    pub fn add<'a>(&mut self, purges: impl IntoIterator<Item = &'a Purge>) -> BTreeSet<PartId> {
         let mut parts = BTreeSet::new();
-        for actor in deleted.into_iter().flat_map(Context::each_actor) {
-            let (part, bit) = PartId::of(actor);
-            self.runs.entry(part).or_default().insert(bit);
-            parts.insert(part);
+        for Purge { deleted, open } in purges {
+            for (first, last) in deleted.spans() {
+                let (part, bit) = PartId::of(first.actor);
+                let span = if open.contains(&first.actor) { (first.n, last) } else { WHOLE };
+                self.runs.entry(part).or_default().entry(span).or_default().insert(bit);
+                parts.insert(part);
+            }
         }
         parts
     }
 
     /// Takes in what another replica remembers, before any record of it is taken.
     pub fn merge(&mut self, other: &Self) {
-        other.runs.iter().for_each(|(part, runs)| *self.runs.entry(*part).or_default() |= runs);
+        for (part, spans) in &other.runs {
+            let here = self.runs.entry(*part).or_default();
+            spans.iter().for_each(|(span, runs)| *here.entry(*span).or_default() |= runs);
+        }
         self.add_past(other.past);
     }
 
@@ -148,11 +225,15 @@ impl Purged {
         self.runs.keys().copied()
     }
 
-    /// A part as it is stored.
+    /// A part as it is stored: its bitmaps, each after its span unless that is the whole run.
     #[must_use]
     pub fn part(&self, part: PartId) -> Vec<u8> {
         let mut bytes = Vec::new();
-        if let Some(runs) = self.runs.get(&part) {
+        for (span, runs) in self.runs.get(&part).into_iter().flatten() {
+            if *span != WHOLE {
+                bytes.push(SPAN_FOLLOWS);
+                bytes.extend([span.0, span.1].into_iter().flat_map(u64::to_be_bytes));
+            }
             runs.serialize_into(&mut bytes).expect("memory takes bytes");
         }
         bytes
@@ -160,8 +241,22 @@ impl Purged {
 
     /// Takes in a part as it was stored. False if the bytes are none.
     pub fn load(&mut self, part: PartId, bytes: &[u8]) -> bool {
-        RoaringBitmap::deserialize_from(bytes).is_ok_and(|runs| self.runs.insert(part, runs).is_none())
+        parse_part(bytes).is_some_and(|spans| self.runs.insert(part, spans).is_none())
     }
+}
+
+fn parse_part(mut bytes: &[u8]) -> Option<BTreeMap<Span, RoaringBitmap>> {
+    let mut spans = BTreeMap::new();
+    while spans.is_empty() || !bytes.is_empty() {
+        let mut span = WHOLE;
+        if let [SPAN_FOLLOWS, rest @ ..] = bytes {
+            let (first, rest) = rest.split_first_chunk()?;
+            let (last, rest) = rest.split_first_chunk()?;
+            (span, bytes) = ((u64::from_be_bytes(*first), u64::from_be_bytes(*last)), rest);
+        }
+        spans.insert(span, RoaringBitmap::deserialize_from(&mut bytes).ok()?);
+    }
+    Some(spans)
 }
 
 /// The time before which all operations on a deleted key must have been issued for its chain to end now; nothing if
@@ -187,7 +282,7 @@ pub fn ends_chains(homes: &PreferenceList, down: &BTreeSet<NodeId>, me: NodeId) 
 /// may say yes although it had given out another dot, which it has lost and others hold. They say no the second time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Purging {
-    deleted: Context,
+    purge: Purge,
     asked: BTreeSet<NodeId>,
     missing: BTreeSet<NodeId>,
     is_second: bool,
@@ -197,23 +292,30 @@ impl Purging {
     /// How often each home replica is asked.
     pub const ROUNDS: usize = 2;
 
-    /// Whoever is no home and has given out dots for the key may give out more: the record stays, unless somebody knows
-    /// that the key was purged.
+    /// Only the homes are asked. The runs that they cannot end stay open.
     #[must_use]
     pub fn begin(deleted: Context, homes: &PreferenceList, me: NodeId, options: Options) -> Self {
-        let strangers = deleted.each_actor().filter_map(|actor| match actor {
-            Actor::Node { node, .. } => Some(node).filter(|node| !homes.contains(*node)),
-            Actor::Chain(_) => None,
-        });
+        let is_open = |actor: &Actor| match *actor {
+            Actor::Node { node, .. } if !homes.contains(node) => !options.has(Defect::PurgedOpenRunWhole),
+            Actor::Node { epoch, .. } => epoch.is_of_fallback() && !options.has(Defect::PurgedFallbackTrusted),
+            Actor::Chain(_) => false,
+        };
+        let purge = Purge { open: deleted.each_actor().filter(is_open).collect(), deleted };
         let homes = homes.iter().filter(|home| *home == me || !options.has(Defect::PurgedUnasked));
-        let asked: BTreeSet<NodeId> = homes.chain(strangers).collect();
-        Self { deleted, missing: asked.clone(), asked, is_second: options.has(Defect::PurgedAskedOnce) }
+        let asked: BTreeSet<NodeId> = homes.collect();
+        Self { purge, missing: asked.clone(), asked, is_second: options.has(Defect::PurgedAskedOnce) }
     }
 
     /// What the key's record held when it was deleted.
     #[must_use]
     pub fn deleted(&self) -> &Context {
-        &self.deleted
+        &self.purge.deleted
+    }
+
+    /// What to note, once all have seen the key deleted.
+    #[must_use]
+    pub fn into_purge(self) -> Purge {
+        self.purge
     }
 
     /// Whom to ask now.
@@ -238,7 +340,8 @@ impl Purging {
                     (self.missing, self.is_second) = (self.asked.clone(), true);
                 }
             }
-            Retired::Everywhere => self.missing.clear(),
+            Retired::Everywhere => (self.missing, self.purge.open) = (BTreeSet::new(), Vec::new()),
+            Retired::EverywhereBut(open) => (self.missing, self.purge.open) = (BTreeSet::new(), open),
         }
     }
 
@@ -256,7 +359,7 @@ mod tests {
     use quorate_protocol::chain::state::Authorship;
     use quorate_protocol::chain::{Accepted, Change};
     use quorate_protocol::hlc::Hlc;
-    use quorate_protocol::{Body, ClientId, Dot, KeyEpoch, OpId, Version};
+    use quorate_protocol::{Body, ClientId, KeyEpoch, OpId, Version};
 
     use super::*;
 
@@ -278,7 +381,7 @@ mod tests {
         let deleted = written(old.context(), dot(2, 70_000, 1), Body::Tombstone);
         let mut purged = Purged::default();
         assert_eq!(purged.left_of(&old), None);
-        let parts = purged.add([deleted.context()]);
+        let parts = purged.add([&Purge::whole(deleted.context().clone())]);
         assert_eq!(parts.len(), 2);
         assert_eq!(
             [&old, &deleted].map(|versions| purged.left_of(versions)),
@@ -292,9 +395,28 @@ mod tests {
     }
 
     #[test]
+    fn of_an_open_run_exactly_the_deleted_dots_are_purged() {
+        let dots = |set: u8| (1..=4).filter(move |n| set >> (n - 1) & 1 == 1).map(|n| dot(1, 7, n));
+        let context = |set| dots(set).fold(Context::empty(), Context::with);
+        let purge = |set| Purge { deleted: context(set).with(dot(1, 8, 1)), open: vec![dot(1, 7, 1).actor] };
+        for (here, there) in (0..=u8::MAX).map(|both| (both / 16, both % 16)) {
+            let [mut purged, mut other, mut sent] = <[Purged; 3]>::default();
+            purged.add([&purge(here)]);
+            assert!(other.add([&purge(there)]).into_iter().all(|part| sent.load(part, &other.part(part))));
+            purged.merge(&sent);
+            assert!(purged.has(dot(1, 8, 1).actor) && !purged.has(dot(1, 7, 1).actor));
+            for asked in 1..16 {
+                let left = asked & !(here | there);
+                assert_eq!(purged.left_in(&context(asked)), context(left));
+                assert_eq!(purged.has_all(&context(asked)), left == 0);
+            }
+        }
+    }
+
+    #[test]
     fn what_is_stored_is_found_again_and_takes_little() {
         let mut purged = Purged::default();
-        let runs: Vec<Context> = (1..=300_000).map(|run| Context::empty().with(dot(1, run, 1))).collect();
+        let runs: Vec<Purge> = (1..=300_000).map(|run| Purge::whole(Context::empty().with(dot(1, run, 1)))).collect();
         let parts = purged.add(&runs);
         assert_eq!(purged.add(&runs), parts);
         let stored: Vec<(PartId, Vec<u8>)> = parts.into_iter().map(|part| (part, purged.part(part))).collect();
@@ -327,14 +449,14 @@ mod tests {
         assert_eq!(to_end(&ended, later, options), None, "it has ended");
 
         let mut purged = Purged::default();
-        purged.add([&ended.deleted(later, options).expect("nothing else is left")]);
+        purged.add([&Purge::whole(ended.deleted(later, options).expect("nothing else is left"))]);
         assert!(purged.has_state(&put) && purged.has_state(&deleted));
         let new = ChainState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"w"))), author(10)).0;
         assert!(!purged.has_state(&new));
     }
 
     #[test]
-    fn a_record_goes_once_all_who_wrote_it_or_hold_it_have_seen_it_deleted() {
+    fn a_record_goes_once_all_homes_have_seen_it_deleted() {
         let homes = PreferenceList::new([1, 2, 3].map(NodeId)).expect("distinct");
         let of = |node| Context::empty().with(dot(node, 1, 1));
         let begun = |deleted| Purging::begin(deleted, &homes, NodeId(2), Options::default());
@@ -347,9 +469,11 @@ mod tests {
             }
         }
         assert!(purging.is_seen_by_all(), "all have said so twice");
-        let mut purging = begun(of(4));
-        homes.iter().for_each(|home| purging.hear(home, Retired::Here));
-        assert!(!purging.is_seen_by_all() && !purging.is_second(), "n4 is no home and may give out more dots");
+        assert_eq!(purging.into_purge(), Purge::whole(of(1)));
+        let fallback = dot(1, KeyEpoch(2).of_fallback().0, 1);
+        let mut purging = begun(of(4).with(fallback));
+        assert!(purging.missing().iter().copied().eq(homes.iter()));
+        assert_eq!(purging.clone().into_purge().open, [fallback.actor, dot(4, 1, 1).actor]);
         purging.hear(NodeId(3), Retired::Everywhere);
         assert!(purging.is_seen_by_all(), "one that has purged it knows that all have seen it deleted");
     }

@@ -153,8 +153,8 @@ impl Records {
         is_known: bool,
         options: Options,
     ) -> Result<(Retired, Option<WriteSeq>), H::Error> {
-        if host.purged().has_all(deleted) {
-            return Ok((Retired::Everywhere, None));
+        if let Some(retired) = host.purged().retired(deleted, options) {
+            return Ok((retired, None));
         }
         if !is_known || self.held(key) != Volatile::default() {
             return Ok((Retired::No, None));

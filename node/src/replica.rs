@@ -111,7 +111,8 @@ impl Minter {
             return Err(MintRefusal::Store(Refusal::Expired));
         }
         let fresh = if needs_fresh_epoch(record, self.epoch_floor, self.options) {
-            Some(host.key_epoch().map_err(|error| MintRefusal::Store(H::refusal(&error)))?)
+            let epoch = host.key_epoch().map_err(|error| MintRefusal::Store(H::refusal(&error)))?;
+            Some(if self.role == Role::Stranger { epoch.of_fallback() } else { epoch })
         } else {
             None
         };
@@ -125,7 +126,7 @@ impl Minter {
 /// any. A client that goes on with the context of its last write would carry ever more of them along.
 fn left_to_replace(purged: &Purged, record: &KeyRecord, seen: &Seen) -> Option<Context> {
     let Seen::Context(seen) = seen else { return None };
-    let is_gone = |actor| purged.has(actor) && record.eventual.live().all(|(dot, _)| dot.actor != actor);
+    let is_gone = |actor| purged.has_all_of(actor, seen) && record.eventual.live().all(|(dot, _)| dot.actor != actor);
     seen.each_actor().any(is_gone).then(|| seen.without_actors(is_gone))
 }
 

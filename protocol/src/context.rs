@@ -39,7 +39,7 @@ pub enum Actor {
 impl fmt::Display for Actor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Node { node, epoch } => write!(f, "{node}.{}", epoch.0),
+            Self::Node { node, epoch } => write!(f, "{node}.{epoch}"),
             Self::Chain(inc) => write!(f, "chain.{inc}"),
         }
     }
@@ -220,6 +220,12 @@ impl Context {
     /// Actors with a dot in the set, some several times.
     pub fn each_actor(&self) -> impl Iterator<Item = Actor> {
         self.vector.0.keys().copied().chain(self.cloud.iter().map(|dot| dot.actor))
+    }
+
+    /// The set as spans of dots that follow each other: the first dot of each, and the number of its last.
+    pub fn spans(&self) -> impl Iterator<Item = (Dot, u64)> {
+        let vector = self.vector.0.iter().map(|(actor, last)| (Dot { actor: *actor, n: 1 }, *last));
+        vector.chain(self.cloud.iter().map(|dot| (*dot, dot.n)))
     }
 
     /// The same set without the dots of some actors.

@@ -56,6 +56,30 @@ impl fmt::Display for BootId {
 #[serde(transparent)]
 pub struct KeyEpoch(pub u64);
 
+impl KeyEpoch {
+    /// Marks the runs of fallbacks. No node counts so far.
+    const FALLBACK: u64 = 1 << 52;
+
+    /// The same run, marked as one of a node that is no home of the key.
+    #[must_use]
+    pub fn of_fallback(self) -> Self {
+        Self(self.0 | Self::FALLBACK)
+    }
+
+    /// Whether its node began it as a fallback: no record of that node tells how far it goes.
+    #[must_use]
+    pub fn is_of_fallback(self) -> bool {
+        self.0 & Self::FALLBACK != 0
+    }
+}
+
+impl fmt::Display for KeyEpoch {
+    /// `7`, or `f7` of a fallback.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.is_of_fallback() { "f" } else { "" }, self.0 & !Self::FALLBACK)
+    }
+}
+
 /// A client's random name, drawn once per client instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -145,7 +145,7 @@ pub enum ReplicaReply {
 }
 
 /// What a replica knows of a key that another one holds as deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Retired {
     /// It does not hold the same.
     No,
@@ -153,6 +153,8 @@ pub enum Retired {
     Here,
     /// So do all home replicas, or did: the key was purged somewhere.
     Everywhere,
+    /// The same, but nobody has ended these runs: they may have more dots, which were not deleted.
+    EverywhereBut(Vec<Actor>),
 }
 
 /// Why a replica did nothing.

@@ -176,11 +176,18 @@ impl Siblings {
         Self::holding(self.0.context.clone(), self.live().map(|(dot, version)| (dot, bare(version))).collect())
     }
 
-    /// The same context without the values that some actors have written.
+    /// The same context without the values under some dots.
     #[must_use]
-    pub fn without_values_of(&self, left_out: impl Fn(Actor) -> bool) -> Self {
-        let stays = |(dot, version): &(Dot, &Version)| version.value().is_none() || !left_out(dot.actor);
+    pub fn without_values_of(&self, left_out: impl Fn(Dot) -> bool) -> Self {
+        let stays = |(dot, version): &(Dot, &Version)| version.value().is_none() || !left_out(*dot);
         let live = self.live().filter(stays).map(|(dot, version)| (dot, version.clone()));
+        Self::holding(self.0.context.clone(), live.collect())
+    }
+
+    /// The same with values that never expire. Only a planted bug wants that.
+    pub(crate) fn without_expiry(&self) -> Self {
+        let body = |version: &Version| version.value().cloned().map_or(Body::Tombstone, Body::Value);
+        let live = self.live().map(|(dot, version)| (dot, Version { body: body(version), ..version.clone() }));
         Self::holding(self.0.context.clone(), live.collect())
     }
 

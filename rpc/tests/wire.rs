@@ -332,6 +332,7 @@ fn peer_messages(lines: &mut String) {
     let deleted = DeletedKeys(vec![(key(), delta().context().clone())]);
     line(lines, "retire", &PeerRequest::Retire { bucket: BucketId(7), keys: deleted });
     line(lines, "retire reply", &PeerResponse::Retire(Ok(vec![Retired::No, Retired::Here, Retired::Everywhere])));
+    line(lines, "retire reply, open run", &PeerResponse::Retire(Ok(vec![Retired::EverywhereBut(vec![dot().actor])])));
     line(lines, "ping", &PeerRequest::Ping { word: Word { layout: Some(Arc::new(layout())), ..word() } });
     line(lines, "pong", &PeerResponse::Ping(Pong { wall_ms: 77, tick: 300, word: word() }));
     let groups = vec![Group::keeping(3, PartitionId(9))];

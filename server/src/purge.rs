@@ -8,13 +8,13 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream;
 use quorate_anti_entropy::Part;
-use quorate_node::purged::{Purging, Retired, ends_chains, to_end};
+use quorate_node::purged::{Purge, Purging, Retired, ends_chains, to_end};
 use quorate_node::request::check_key;
 use quorate_node::undecided::FINISH_MICROS;
 use quorate_node::{Request, StorageKey};
 use quorate_protocol::bucket::BucketProperties;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, Context, KeyRecord};
+use quorate_protocol::{BucketId, KeyRecord};
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
 use quorate_rpc::hello::Class;
 use quorate_rpc::peer::{DeletedKeys, Parts};
@@ -71,8 +71,8 @@ async fn purge_partition(
         after = page.entries.last().map(|(key, _)| key.clone());
         let deleted = end_chains(node, bucket, &place.homes, page.entries).await;
         let seen = seen_by_all(node, bucket.id, &place.homes, deleted, connections).await?;
-        let keys: Vec<(StorageKey, Context)> =
-            seen.into_iter().map(|(key, deleted)| (StorageKey::new(partition, bucket.id, &key), deleted)).collect();
+        let keys: Vec<(StorageKey, Purge)> =
+            seen.into_iter().map(|(key, purge)| (StorageKey::new(partition, bucket.id, &key), purge)).collect();
         let purged = {
             // A newer layout waits until this is done.
             let _acting = node.placement.map();
@@ -137,7 +137,7 @@ async fn seen_by_all(
     homes: &PreferenceList,
     deleted: Vec<Deleted>,
     connections: &mut BTreeMap<NodeId, Connection>,
-) -> Result<Vec<Deleted>, PullError> {
+) -> Result<Vec<(Bytes, Purge)>, PullError> {
     let (me, down) = (node.me(), node.peers.down(homes));
     let begin = |(key, deleted)| (key, Purging::begin(deleted, homes, me, node.options));
     let mut purging: Vec<(Bytes, Purging)> = deleted.into_iter().map(begin).collect();
@@ -159,7 +159,7 @@ async fn seen_by_all(
         }
     }
     purging.retain(|(_, purging)| purging.is_seen_by_all());
-    Ok(purging.into_iter().map(|(key, purging)| (key, purging.deleted().clone())).collect())
+    Ok(purging.into_iter().map(|(key, purging)| (key, purging.into_purge())).collect())
 }
 
 async fn connect<'a>(

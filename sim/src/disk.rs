@@ -16,10 +16,11 @@ use std::sync::Arc;
 
 use quorate_anti_entropy::{Hint, HintLoad};
 use quorate_node::layout::Layout;
+use quorate_node::purged::Purge;
 use quorate_node::{Full, Purged, Queue, WriteSeq};
 use quorate_protocol::chain::Past;
 use quorate_protocol::runs::{Position, Runs, Sighting};
-use quorate_protocol::{Context, KeyRecord, Options};
+use quorate_protocol::{KeyRecord, Options};
 use quorate_ring::NodeId;
 
 use crate::message::Key;
@@ -56,7 +57,7 @@ pub(crate) enum Change {
     HintGone(NodeId, u64),
     Node(NodeRecord),
     /// All home replicas have seen a key deleted, in whose chain this one has done so much.
-    Purged(Context, Past),
+    Purged(Purge, Past),
     /// What another replica remembers of deleted keys.
     PurgedElsewhere(Box<Purged>),
 }
@@ -74,8 +75,8 @@ impl Image {
                 self.hints.remove(&(*target, *seq));
             }
             Change::Node(node) => self.node = node.clone(),
-            Change::Purged(deleted, past) => {
-                self.purged.add([deleted]);
+            Change::Purged(purge, past) => {
+                self.purged.add([purge]);
                 self.purged.add_past(*past);
             }
             Change::PurgedElsewhere(purged) => self.purged.merge(purged),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_anti_entropy::tree::print;
 use quorate_checker::history::History;
 use quorate_checker::promises::Facts;
-use quorate_node::purged::{Purging, to_end};
+use quorate_node::purged::to_end;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::{Dot, KeyRecord, Level, Tick};
@@ -295,11 +295,11 @@ fn handed_off(world: &World) -> Option<Violation> {
         return None;
     }
     // What is left of a purged key beside a new one does not matter.
-    let is_purged = |actor| world.recorder.purged.has(actor);
+    let purged = &world.recorder.purged;
     let record = |home: &NodeId, key: &Key| {
         let held = world.nodes[home].view(*key).eventual;
-        let live: Vec<Dot> = held.live().map(|(dot, _)| dot).filter(|dot| !is_purged(dot.actor)).collect();
-        (live, held.context().without_actors(is_purged))
+        let live: Vec<Dot> = held.live().map(|(dot, _)| dot).filter(|dot| !purged.covers(*dot)).collect();
+        (live, purged.left_in(held.context()))
     };
     // What its proposer gave up on, and others found to be chosen, has reached a majority only. And a node that falls
     // behind the ring epoch refuses what it proposes itself: nobody keeps a hint for that.
@@ -378,16 +378,12 @@ fn not_purged(world: &mut World, end: Tick) -> Option<(NodeId, Key)> {
             let (records, homes) = (|home| world.nodes[&home].view(*key), &world.placed(*key).homes);
             let (record, left) = (records(*home), alive(world, *key));
             let (options, now_ms) = (world.options.core, WALL_BEGIN_MS + world.now.0 / 1_000);
-            let may_go = {
-                let purging = Purging::begin(record.eventual.context().clone(), homes, *home, options);
-                purging.missing().iter().all(|node| homes.contains(*node))
-            };
             // A chain with operations that somebody may repeat goes on, and so do the records of all its replicas.
             let is_over = |record: &KeyRecord| {
                 record.deleted(now_ms, options).is_some() || to_end(record, WALL_BEGIN_MS, options).is_some()
             };
             let is_seen = |home| records(home) == KeyRecord::default() || is_over(&records(home));
-            is_over(&record) && may_go && left.len() == homes.len() && left.into_iter().all(is_seen)
+            is_over(&record) && left.len() == homes.len() && left.into_iter().all(is_seen)
         };
         let of_key = |key: Key| alive(world, key).into_iter().map(move |home| (home, key));
         let kept = Key::all(&world.options).flat_map(of_key).find(|(home, key)| is_kept(key, home));

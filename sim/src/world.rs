@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_node::layout::{Layout, Membership, Site};
+use quorate_node::purged::Purge;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::notes::Notes;
@@ -373,7 +374,8 @@ impl World {
                 }
                 Action::Purged(key, deleted) => {
                     self.trace.say(self.now, format_args!("{node} purges {key}, deleted {deleted}"));
-                    self.recorder.purged.add([&deleted]);
+                    // Only what was seen deleted is excused, whatever the node has noted.
+                    self.recorder.purged.add([&Purge { open: deleted.each_actor().collect(), deleted }]);
                 }
                 Action::Dropped(key) => {
                     self.trace.say(self.now, format_args!("{node} drops {key}"));

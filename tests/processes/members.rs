@@ -85,6 +85,35 @@ async fn a_cluster_is_renewed_node_by_node_while_it_is_in_use() {
     }
 }
 
+/// Once the record of a deleted key stayed for ever if a former home had written the key.
+#[tokio::test]
+async fn records_of_deleted_keys_go_although_the_node_that_wrote_them_was_replaced() {
+    let settings = vec!["peer.compare_every=1s".to_owned()];
+    let mut cluster = TestCluster::start(ClusterSpec { partitions: Some(32), settings, ..spec(3) }).await;
+    let keys = ["cart", "order", "session"];
+    let bucket = cluster.client().await.default_bucket().via(N2);
+    for key in keys {
+        bucket.put(key, "v").level(Level::All).await.expect("all nodes run");
+    }
+    cluster.kill(N2).expect("it ran");
+    cluster.join(NodeId(4)).await.unwrap_or_else(|error| panic!("{error}"));
+    cluster.cli(&["node", "replace", "n2", "--with", "n4", "--yes"]).await.exits(0).says("all keys have moved");
+    cluster.retire(N2).await.unwrap_or_else(|error| panic!("{error}"));
+    for key in keys {
+        cluster.cli(&["del", key, "--level", "all"]).await.exits(0);
+    }
+    for node in [N1, N3, NodeId(4)] {
+        eventually("the records have gone", async || {
+            let purged = cluster.metrics(node).await.sum("quorate_keys_purged_total");
+            seen(purged >= 3.0, purged)
+        })
+        .await;
+    }
+    for key in keys {
+        cluster.cli(&["get", key, "--level", "all"]).await.exits(3);
+    }
+}
+
 /// Once whoever had lost two of three nodes for good had lost the third one with them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_left_serves_again_when_an_operator_accepts_what_is_lost() {

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
+use quorate_node::purged::Purge;
 use quorate_node::{Host, Purged, Records, StorageKey, WriteSeq};
 use quorate_protocol::chain::{Ballot, Past};
 use quorate_protocol::replica::Refusal;
@@ -24,7 +25,7 @@ impl Gone {
     pub(crate) fn with(&self, deleted: &Context, past: Past) -> Self {
         let mut gone = self.clone();
         gone.purged.add_past(past);
-        gone.purged.add([deleted]);
+        gone.purged.add([&Purge::whole(deleted.clone())]);
         if !gone.deleted.contains(deleted) {
             gone.deleted.push(deleted.clone());
         }

@@ -313,7 +313,9 @@ impl Read {
         // From now on counted as holding it, so that no further repair sends it again.
         self.replies.entry(node).or_default().merge(merged);
         let strict = self.plan.quorum.strict_epoch();
-        out.push(Effect::Send { to: node, request: ReplicaRequest::Replicate { strict, delta: merged.clone() } });
+        let delta =
+            if self.plan.options.has(Defect::ExpiredRevived) { merged.without_expiry() } else { merged.clone() };
+        out.push(Effect::Send { to: node, request: ReplicaRequest::Replicate { strict, delta } });
     }
 
     fn conclude(&mut self, now: Tick, out: &mut Out) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_node::key::after_prefix;
-use quorate_node::purged::{PartId, Retired};
+use quorate_node::purged::{PartId, Purge, Retired};
 use quorate_node::{Purged, StorageKey, WriteSeq};
 use quorate_protocol::chain::Past;
 use quorate_protocol::{BootId, BucketId, Context, KeyRecord};
@@ -150,7 +150,7 @@ impl Store {
     ///
     /// # Errors
     /// As for [`Store::update`]. Some may be gone.
-    pub fn purge(&self, keys: &[(StorageKey, Context)], now_ms: u64) -> Result<u64, StoreError> {
+    pub fn purge(&self, keys: &[(StorageKey, Purge)], now_ms: u64) -> Result<u64, StoreError> {
         if keys.is_empty() {
             return Ok(0);
         }
@@ -159,10 +159,10 @@ impl Store {
         // What is noted is on its way before any record goes, so no crash takes the one without the other.
         let _commit = self.note_purged(|purged| {
             purged.add_past(past);
-            purged.add(keys.iter().map(|(_, deleted)| deleted))
+            purged.add(keys.iter().map(|(_, purge)| purge))
         })?;
         let mut count = 0;
-        for (key, deleted) in keys {
+        for (key, Purge { deleted, .. }) in keys {
             count +=
                 u64::from(self.with(key, |records, host| records.purge(host, key, (deleted, now_ms), host.rules))?);
         }

@@ -80,7 +80,7 @@ pub(super) fn unseen(recorder: &Recorder, vanished: &dyn Fn(usize) -> bool) -> V
         let answer = &history.operations[*index];
         let Some(acked) = acked.get(&answer.key) else { continue };
         let misses = |write: &&Acked| {
-            let is_seen = |dot: &Dot| context.covers(*dot) || recorder.purged.has(dot.actor);
+            let is_seen = |dot: &Dot| context.covers(*dot) || recorder.purged.covers(*dot);
             write.end < answer.call && !write.dots.iter().any(is_seen) && !vanished(write.index)
         };
         if let Some(write) = acked.iter().find(misses) {

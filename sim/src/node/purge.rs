@@ -115,13 +115,14 @@ impl Node {
         if !self.process.purging.get(&key).is_some_and(Purging::is_seen_by_all) || !self.disk.takes_writes() {
             return;
         }
-        let Some(deleted) = self.process.purging.remove(&key).map(|purging| purging.deleted().clone()) else { return };
+        let Some(purge) = self.process.purging.remove(&key).map(Purging::into_purge) else { return };
+        let deleted = purge.deleted.clone();
         if !may_purge(self.placed(key), self.id) {
             return;
         }
         let (options, now_ms) = (env.options.core, self.earliest_ms(env));
         let past = self.with_records(env, |records, ground| records.past(ground, &key.stored(), options));
-        self.write(env, Change::Purged(deleted.clone(), past.expect("a simulated disk can be read")), None);
+        self.write(env, Change::Purged(purge, past.expect("a simulated disk can be read")), None);
         let purged =
             self.with_records(env, |records, ground| records.purge(ground, &key.stored(), (&deleted, now_ms), options));
         if matches!(purged, Ok(true)) {

@@ -67,7 +67,7 @@ impl Traffic {
         if (Defect::LeftoverTakenForChosen..=Defect::NewerLayoutIgnored).contains(&bug) {
             return Some(Self::Membership);
         }
-        if matches!(bug, Defect::ExpiredKept | Defect::ExpiryNotAgreed) {
+        if matches!(bug, Defect::ExpiredRevived | Defect::ExpiredKept | Defect::ExpiryNotAgreed) {
             return Some(Self::Expiry);
         }
         if matches!(bug, Defect::FenceIgnored | Defect::FenceDeleted) {

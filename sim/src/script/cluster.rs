@@ -48,8 +48,8 @@ pub(super) fn options(cast: &Cast) -> Options {
             hint_age_ms_max: 3_600_000,
             siblings_max: 8,
             background_repair_permille: 0,
-            // A fallback forgets a key as soon as it has handed it over.
-            fallback_keys_max: 0,
+            // By default a fallback forgets a key as soon as it has handed it over.
+            fallback_keys_max: cast.fallback_keys.unwrap_or(0),
             resend_micros: 400_000,
             late_micros: 60_000_000,
             drift_ppm_max: 0,

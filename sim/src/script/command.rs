@@ -61,6 +61,8 @@ pub(super) struct Cast {
     pub(super) state_bytes: Option<usize>,
     /// Whether keys can get other homes.
     pub(super) is_movable: bool,
+    /// Of how many keys a fallback remembers its dots, if of any.
+    pub(super) fallback_keys: Option<usize>,
 }
 
 /// What is to become of the homes of a key.
@@ -225,6 +227,7 @@ impl<'a> Words<'a> {
             bucket,
             state_bytes: self.named("state-bytes")?,
             is_movable: self.flag("movable"),
+            fallback_keys: self.named("fallback-keys")?,
         })
     }
 

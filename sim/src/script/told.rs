@@ -23,13 +23,17 @@ macro_rules! told {
 }
 
 /// All of them.
-pub const TOLD: [Told; 8] = [
+pub const TOLD: [Told; 12] = [
     told!(CleanJudgedByReplier, "linearizable/judging_by_what_the_replier_has_accepted_is_caught"),
     told!(StateSizeIgnored, "linearizable/agreeing_on_more_than_a_message_carries_is_caught"),
     told!(OldCopyAccepted, "identity/accepting_an_old_copy_of_a_disk_is_caught"),
     told!(FirstWordTrusted, "identity/trusting_the_first_word_about_a_disk_is_caught"),
     told!(PurgedOperationsForgotten, "linearizable/forgetting_the_operations_of_a_purged_key_is_caught"),
     told!(PurgedAskedOnce, "purge/asking_once_whether_a_key_is_deleted_is_caught"),
+    told!(PurgedOpenRunWhole, "purge/purging_the_whole_run_of_a_fallback_is_caught"),
+    told!(PurgedOpenRunUntold, "purge/not_telling_which_runs_are_open_is_caught"),
+    told!(PurgedFallbackTrusted, "purge/ending_the_run_of_a_fallback_that_became_a_home_is_caught"),
+    told!(ExpiredRevived, "expiry/reviving_an_expired_value_by_repair_is_caught"),
     told!(UndecidedNotTaken, "members/moving_without_what_is_undecided_is_caught"),
     told!(BallotReusedAfterRestart, "linearizable/counting_ballots_from_the_start_again_is_caught"),
 ];

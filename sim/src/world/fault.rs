@@ -311,7 +311,7 @@ impl World {
     /// Operations with a version that none of these disks holds.
     fn held_by_none(&self, images: &[&Image], of: impl Fn(Key) -> bool) -> Vec<Index> {
         let holds = |image: &Image, key: Key, dot: Dot| {
-            let in_record = image.purged.has(dot.actor)
+            let in_record = image.purged.covers(dot)
                 || image.records.get(&key).is_some_and(|record| {
                     let accepted = record.chain.accepted.as_ref();
                     record.eventual.context().covers(dot)

@@ -1,6 +1,6 @@
 //! Deleted keys whose records are gone.
 
-use quorate_node::purged::Retired;
+use quorate_node::purged::{Purge, Retired};
 use quorate_node::replica::Terms;
 use quorate_protocol::chain::acceptor::Rejected;
 use quorate_protocol::chain::once::Recorded;
@@ -62,7 +62,7 @@ fn an_old_value_of_a_purged_key_is_not_taken_after_a_crash_either() {
     let unknown = store.retire(&key(), (deleted.context(), 0), false).expect("readable").0;
     assert_eq!(unknown, Retired::No, "somebody may take what an earlier process sent");
     assert_eq!(retired(), Retired::Here);
-    assert_eq!(store.purge(&[(key(), deleted.context().clone())], 0).expect("the store takes writes"), 1);
+    assert_eq!(store.purge(&[(key(), Purge::whole(deleted.context().clone()))], 0).expect("the store takes writes"), 1);
     assert_eq!(retired(), Retired::Everywhere);
     // Whoever waits for a later write waits for all before it.
     store.put_hint(NodeId(9), "hint".into()).expect("the store takes writes").wait().expect("the disk has space");
@@ -105,7 +105,7 @@ fn what_was_done_in_a_purged_chain_is_remembered_after_a_crash() {
     let place = Place::new();
     let store = place.init();
     let context = hold(&store, &ended).expect("its chain has ended");
-    assert_eq!(store.purge(&[(key(), context)], 0).expect("the store takes writes"), 1);
+    assert_eq!(store.purge(&[(key(), Purge::whole(context))], 0).expect("the store takes writes"), 1);
     store.put_hint(NodeId(9), "hint".into()).expect("the store takes writes").wait().expect("the disk has space");
 
     let (killed, _) = place.as_killed().reopen();
