@@ -8,17 +8,21 @@
 //!                a key always goes to the same lane
 //! ```
 //!
+//! The reader sorts some thousands of records at a time by partition. A node then finds in its caches what it needs
+//! for a batch.
+//!
 //! **Invariants**
 //! - At most one batch per lane is at work, and one waits: a slow cluster slows the reading, not the memory. No key is
 //!   twice in a batch.
 //! - Once the work is cancelled, records that are not at work yet are dropped; those at work end and are told. Nothing
 //!   is cut off half done, because of a put that is cut off nobody can say whether it was applied.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use quorate_protocol::Body;
+use quorate_ring::Partitions;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -30,6 +34,10 @@ const LANES: usize = 4;
 
 /// Bytes of values after which a batch is full.
 const BATCH_BYTES_MAX: usize = 4 << 20;
+
+/// Batches whose records are sorted together, and the most bytes of their values.
+const SORTED_BATCHES: usize = 128;
+const SORTED_BYTES_MAX: usize = 16 << 20;
 
 /// What became of one record.
 #[derive(Debug)]
@@ -56,7 +64,13 @@ struct Batch {
 /// The results end with the records, with the first line that is none, or soon after `stop`.
 ///
 /// Must be called within a runtime.
-pub(crate) fn run<T, W, F>(records: Records, at_a_time: usize, stop: &CancellationToken, work: W) -> Results<T>
+pub(crate) fn run<T, W, F>(
+    records: Records,
+    partitions: Partitions,
+    at_a_time: usize,
+    stop: &CancellationToken,
+    work: W,
+) -> Results<T>
 where
     T: Send + 'static,
     W: Fn(Vec<Record>) -> F + Clone + Send + 'static,
@@ -80,7 +94,7 @@ where
     let mut lanes: Vec<_> = (0..lanes).map(start_lane).collect();
     let batch_max = at_a_time / lanes.len();
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = read(records, &mut lanes, batch_max) {
+        if let Err(error) = read(records, partitions, &mut lanes, batch_max) {
             let _nobody_listens = results.blocking_send(Err(error));
         }
     });
@@ -88,22 +102,26 @@ where
 }
 
 /// Deals out the records, until there are no more or a lane has stopped.
-fn read(records: Records, lanes: &mut [(mpsc::Sender<Batch>, Batch)], batch_max: usize) -> Result<(), SourceError> {
-    for placed in records {
-        let Placed { end, record } = placed?;
-        // Of the key alone: a record may name the bucket that others have without naming it.
-        let mut hasher = DefaultHasher::new();
-        record.key.hash(&mut hasher);
-        let key = hasher.finish();
-        let (queue, batch) = &mut lanes[usize::try_from(key % lanes.len() as u64).expect("a few lanes")];
-        let is_full = batch.records.len() >= batch_max || batch.bytes >= BATCH_BYTES_MAX || batch.keys.contains(&key);
-        if is_full && queue.blocking_send(std::mem::take(batch)).is_err() {
-            return Ok(());
+fn read(
+    mut records: Records,
+    partitions: Partitions,
+    lanes: &mut [(mpsc::Sender<Batch>, Batch)],
+    batch_max: usize,
+) -> Result<(), SourceError> {
+    while let Some(sorted) = sorted(&mut records, partitions, SORTED_BATCHES * batch_max)? {
+        for Placed { end, record } in sorted {
+            let key = hash(&record);
+            let (queue, batch) = &mut lanes[usize::try_from(key % lanes.len() as u64).expect("a few lanes")];
+            let is_full =
+                batch.records.len() >= batch_max || batch.bytes >= BATCH_BYTES_MAX || batch.keys.contains(&key);
+            if is_full && queue.blocking_send(std::mem::take(batch)).is_err() {
+                return Ok(());
+            }
+            batch.bytes += bytes(&record);
+            batch.keys.insert(key);
+            batch.records.push(record);
+            batch.ends.push(end);
         }
-        batch.bytes += record.values.iter().filter_map(Body::value).map(Bytes::len).sum::<usize>();
-        batch.keys.insert(key);
-        batch.records.push(record);
-        batch.ends.push(end);
     }
     for (queue, batch) in lanes.iter_mut().filter(|(_, batch)| !batch.records.is_empty()) {
         let _stopped = queue.blocking_send(std::mem::take(batch));
@@ -111,9 +129,35 @@ fn read(records: Records, lanes: &mut [(mpsc::Sender<Batch>, Batch)], batch_max:
     Ok(())
 }
 
+/// The next records, by partition. Of a key that comes again, the second record is behind all first ones, and so on.
+fn sorted(records: &mut Records, partitions: Partitions, count_max: usize) -> Result<Option<Vec<Placed>>, SourceError> {
+    let (mut sorted, mut times, mut all_bytes) = (BTreeMap::<_, Vec<_>>::new(), HashMap::<u64, u32>::new(), 0);
+    for placed in records.take(count_max) {
+        let placed = placed?;
+        let time = times.entry(hash(&placed.record)).or_default();
+        *time += 1;
+        all_bytes += bytes(&placed.record);
+        sorted.entry((*time, partitions.of_key(&placed.record.key))).or_default().push(placed);
+        if all_bytes >= SORTED_BYTES_MAX {
+            break;
+        }
+    }
+    Ok((!sorted.is_empty()).then(|| sorted.into_values().flatten().collect()))
+}
+
+/// Of the key alone: a record may name the bucket that others have without naming it.
+fn hash(record: &Record) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    record.key.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn bytes(record: &Record) -> usize {
+    record.values.iter().filter_map(Body::value).map(Bytes::len).sum()
+}
+
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::io::Write;
     use std::sync::{Arc, Mutex};
 
@@ -152,7 +196,13 @@ mod tests {
                 }
             }
         };
-        let mut results = run(source.records(Place::default()).expect("opens"), 50, &CancellationToken::new(), work);
+        let mut results = run(
+            source.records(Place::default()).expect("opens"),
+            Partitions::default(),
+            50,
+            &CancellationToken::new(),
+            work,
+        );
         let mut count = 0;
         while let Some(done) = results.recv().await {
             count += done.expect("every line is a record").len();
@@ -165,8 +215,13 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_line_that_is_no_record_ends_the_work_with_an_error() {
         let (_file, source) = source("a\t1\nb\n");
-        let mut results =
-            run(source.records(Place::default()).expect("opens"), 2, &CancellationToken::new(), |_| async { vec![()] });
+        let mut results = run(
+            source.records(Place::default()).expect("opens"),
+            Partitions::default(),
+            2,
+            &CancellationToken::new(),
+            |_| async { vec![()] },
+        );
         let mut errors = 0;
         while let Some(result) = results.recv().await {
             errors += usize::from(result.is_err());
@@ -191,7 +246,7 @@ mod tests {
                 }
             }
         };
-        let mut results = run(source.records(Place::default()).expect("opens"), 4, &stop, work);
+        let mut results = run(source.records(Place::default()).expect("opens"), Partitions::default(), 4, &stop, work);
         let mut told = 0;
         while results.recv().await.is_some() {
             told += 1;

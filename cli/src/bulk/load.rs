@@ -151,7 +151,7 @@ pub(crate) async fn run(command: Load, globals: &Globals) -> Result<Exit, CliErr
     };
     let records = source.records(start).map_err(CliError::usage)?;
     let (stop, client) = (putter.stop.clone(), putter.client.clone());
-    let results = lanes::run(records, command.concurrency.into(), &stop, move |records| {
+    let results = lanes::run(records, client.ring().partitions(), command.concurrency.into(), &stop, move |records| {
         let putter = putter.clone();
         async move { putter.store_all(&records).await }
     });
