@@ -10,12 +10,12 @@
 //! - *Upon an answer*: measure its node. *Upon silence, a broken connection or a failed connect*: suspect its node.
 //! - *Upon the end*: drop the calls that are still out, which cancels them as far as that is possible.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt};
@@ -304,7 +304,7 @@ pub(crate) async fn drive<R: Request>(
         Attempts::new(inner.options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
     let (mut notes, mut effects) = (Notes::default(), Vec::with_capacity(4));
     let mut timers = Timers::new(budget);
-    let mut out = FuturesUnordered::new();
+    let mut out = Vec::new();
     let mut story = Story::default();
     let sleep = sleep_until(budget.end());
     tokio::pin!(sleep);
@@ -335,7 +335,7 @@ pub(crate) async fn drive<R: Request>(
         timers.arm(sleep.as_mut());
         let input = tokio::select! {
             biased;
-            Some((sending, brought)) = out.next(), if !out.is_empty() => story.input::<R>(sending, brought, budget),
+            (sending, brought) = first(&mut out) => story.input::<R>(sending, brought, budget),
             () = sleep.as_mut() => ClientInput::Timer(timers.due()),
         };
         if let ClientInput::Timer(ClientTimer::Silence(sending)) = &input {
@@ -343,6 +343,21 @@ pub(crate) async fn drive<R: Request>(
         }
         machine.step(budget.clock.now(), input, &mut effects, &mut notes);
     }
+}
+
+/// Waits for the first of a few sendings to end, and takes it out. `FuturesUnordered` would wake its task at once, and a
+/// caller that joins many operations takes that as a reason to yield: its requests would leave two by two.
+async fn first<F: Future + Unpin>(out: &mut Vec<F>) -> F::Output {
+    poll_fn(|cx| {
+        for place in 0..out.len() {
+            if let Poll::Ready(brought) = out[place].poll_unpin(cx) {
+                out.remove(place);
+                return Poll::Ready(brought);
+            }
+        }
+        Poll::Pending
+    })
+    .await
 }
 
 /// One sending to one node, connecting if need be. What is seldom needed is boxed: each sending would have room for it.
