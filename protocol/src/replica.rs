@@ -386,7 +386,7 @@ pub fn mint(
         Seen::Blind => record.eventual.context().clone(),
         Seen::Nothing => Context::empty(),
     };
-    debug_assert!(options.defect.is_some() || !seen.covers(dot), "a new dot is in no context yet");
+    assert!(options.defect.is_some() || !seen.covers(dot), "a new dot is in no context yet");
     // Nobody sees what has expired.
     let mut beside = record.eventual.clone();
     beside.expire(mint.hlc.ms());

@@ -292,7 +292,7 @@ impl Siblings {
         } else {
             Arc::make_mut(&mut self.0).merge(&other.0);
         }
-        debug_assert!(self.0.live.keys().all(|dot| self.0.context.covers(*dot)), "a live dot is in the context");
+        assert!(self.0.live.keys().all(|dot| self.0.context.covers(*dot)), "a live dot is in the context");
         true
     }
 

@@ -93,7 +93,7 @@ impl PreferenceList {
     /// node go on to do so until the old list is dropped.
     #[must_use]
     pub fn joined(&self, next: &Self) -> Self {
-        debug_assert!(!self.is_joined() && !next.is_joined(), "a partition has one change at a time");
+        assert!(!self.is_joined() && !next.is_joined(), "a partition has one change at a time");
         let nodes: Arc<[NodeId]> = self.iter().chain(next.iter().filter(|node| !self.contains(*node))).collect();
         let mut new = Places::default();
         for node in next {

@@ -120,7 +120,7 @@ pub(crate) struct TokenRing {
 impl TokenRing {
     /// Lays out the tokens of `nodes`, which are distinct, in order, and at most `NODES_MAX`.
     pub(crate) fn new(nodes: &[NodeId], partitions: Partitions) -> Self {
-        debug_assert!(nodes.is_sorted_by(|a, b| a < b), "members are distinct and in order");
+        assert!(nodes.is_sorted_by(|a, b| a < b), "members are distinct and in order");
         let mut ring = HashRing::with_hasher(Positions);
         ring.batch_add(sorted_tokens(nodes, partitions));
         let mut tokens = Vec::with_capacity(ring.len());

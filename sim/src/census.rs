@@ -246,7 +246,7 @@ struct Wrong {
 }
 
 fn wrong(kind: &'static str, words: String) -> Wrong {
-    debug_assert!(KINDS.contains(&kind), "kinds are listed");
+    assert!(KINDS.contains(&kind), "kinds are listed");
     Wrong { kind, words }
 }
 

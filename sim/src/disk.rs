@@ -228,7 +228,7 @@ impl<W> Disk<W> {
 
     /// Makes a change and everything before it durable at once, as a start does.
     pub(crate) fn write_synced(&mut self, change: Change) -> Vec<W> {
-        debug_assert!(!self.is_full, "there is room");
+        assert!(!self.is_full, "there is room");
         self.write(change);
         self.synced(self.queue.last()).0
     }

@@ -47,7 +47,7 @@ impl Random {
 
     /// Below `bound`, which is at least 1.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        debug_assert!(bound > 0, "there is a number to draw");
+        assert!(bound > 0, "there is a number to draw");
         // The bias of 2^-64 * bound is far below what any run could show.
         u64::try_from((u128::from(self.next()) * u128::from(bound)) >> 64)
             .expect("the product of two 64-bit numbers has 128 bits")

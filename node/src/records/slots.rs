@@ -92,7 +92,6 @@ struct Tag(PartitionId, u16);
 
 impl Tag {
     fn of(key: &StorageKey) -> Self {
-        // The high bits: a server spreads keys over its locks by the low ones.
         Self(key.partition(), (xxh3_64(key.as_bytes()) >> 48) as u16)
     }
 }
