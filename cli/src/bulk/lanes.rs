@@ -35,7 +35,8 @@ const LANES: usize = 4;
 /// Bytes of values after which a batch is full.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Batches whose records are sorted together, and the most bytes of their values.
+/// Batches whose records are sorted together, and the most bytes of their values. Small batches gain little by it, so
+/// fewer of them are: a load that is resumed puts all of these again.
 const SORTED_BATCHES: usize = 128;
 const SORTED_BYTES_MAX: usize = 16 << 20;
 
@@ -108,7 +109,7 @@ fn read(
     lanes: &mut [(mpsc::Sender<Batch>, Batch)],
     batch_max: usize,
 ) -> Result<(), SourceError> {
-    while let Some(sorted) = sorted(&mut records, partitions, SORTED_BATCHES * batch_max)? {
+    while let Some(sorted) = sorted(&mut records, partitions, SORTED_BATCHES.min(batch_max) * batch_max)? {
         for Placed { end, record } in sorted {
             let key = hash(&record);
             let (queue, batch) = &mut lanes[usize::try_from(key % lanes.len() as u64).expect("a few lanes")];

@@ -420,9 +420,11 @@ fn damage_to_a_block_that_memory_holds_is_found_once_it_forgets_that() {
     let (store, _) = place.reopen();
     assert_eq!(unreadable_shared(&store), 0);
     flip(&table, index_end(&table) / 2);
-    assert_eq!(unreadable_shared(&store), 0);
+    // As a scrub reads them.
+    let are_readable = || SHARED.iter().all(|(bucket, partition)| store.count_tree(*bucket, *partition).is_ok());
+    assert!(are_readable());
     store.forget_blocks();
-    assert!(unreadable_shared(&store) > 0);
+    assert!(!are_readable());
 }
 
 /// Its data are read at a start only, so the running store must find out by itself, and write them anew.
