@@ -42,6 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::chain::once::AGE_MS_MAX;
 use quorate_protocol::chain::{Ballot, ChainState, Past};
+use quorate_protocol::limits::CONTEXT_LEN_MAX;
 pub use quorate_protocol::replica::Retired;
 use quorate_protocol::{Actor, BootId, Context, Defect, Dot, KeyRecord, Options, Siblings};
 use quorate_ring::{NodeId, PreferenceList};
@@ -140,7 +141,8 @@ impl Purged {
         context.spans().all(|(first, last)| first.actor != actor || self.first_left(first) > last)
     }
 
-    /// A context without the dots that do.
+    /// A context without the dots that do. Each that is left of an open run takes an entry of its own, so only as many of
+    /// the newest stay as a context may have.
     #[must_use]
     pub fn left_in(&self, context: &Context) -> Context {
         let is_noted = |actor| {
@@ -148,7 +150,10 @@ impl Purged {
             self.runs.get(&part).is_some_and(|spans| spans.values().any(|runs| runs.contains(bit)))
         };
         let noted = context.spans().filter(|(first, _)| is_noted(first.actor));
-        let dots = noted.flat_map(|(first, last)| (self.first_left(first)..=last).map(move |n| Dot { n, ..first }));
+        let each_max = CONTEXT_LEN_MAX.div_ceil(context.len().max(1));
+        let dots = noted.flat_map(|(first, last)| {
+            (self.first_left(first)..=last).rev().take(each_max).map(move |n| Dot { n, ..first })
+        });
         dots.filter(|dot| !self.covers(*dot)).fold(context.without_actors(is_noted), Context::with)
     }
 
@@ -411,6 +416,15 @@ mod tests {
                 assert_eq!(purged.has_all(&context(asked)), left == 0);
             }
         }
+    }
+
+    /// One read with a forged context once kept a node busy for ever.
+    #[test]
+    fn what_is_left_of_a_long_open_run_is_bounded() {
+        let mut purged = Purged::default();
+        purged.add([&Purge { deleted: Context::empty().with(dot(1, 7, 1)), open: vec![dot(1, 7, 1).actor] }]);
+        let left = purged.left_in(&(1..=50_000).map(|n| dot(1, 7, n)).fold(Context::empty(), Context::with));
+        assert!(left.len() <= CONTEXT_LEN_MAX && left.covers(dot(1, 7, 50_000)));
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub(crate) use shards::{Asker, Key, Shards};
 pub(crate) use write::{forwarded, write, write_many};
 
 use crate::memory::Room;
-use crate::node::Node;
+use crate::node::{Admitted, Node};
 
 /// A key, and until when an operation on it is of use.
 #[derive(Clone)]
@@ -50,15 +50,28 @@ pub(crate) struct Target {
 #[derive(Debug)]
 pub(crate) struct Caller {
     told: oneshot::Sender<Told>,
+    share: Share,
+}
+
+/// What a request takes of the node's limits until it is answered, whether or not anybody still waits for that.
+#[derive(Debug, Default)]
+struct Share {
+    _admitted: Option<Admitted>,
     /// For the value that it brings.
     _room: Room,
+}
+
+impl Share {
+    fn new(admitted: Admitted, room: Room) -> Self {
+        Self { _admitted: Some(admitted), _room: room }
+    }
 }
 
 /// What a caller is told.
 enum Told {
     Answer(Result<Good, Failure>),
     /// This home replica is to coordinate the write. The level needs so many.
-    Forward(NodeId, u8),
+    Forward(NodeId, u8, Share),
 }
 
 impl std::fmt::Debug for Told {
@@ -74,11 +87,11 @@ impl std::fmt::Debug for Told {
 fn coordinate(
     node: &Arc<Node>,
     request: Request<Key>,
-    room: Room,
+    share: Share,
     was_forwarded: bool,
 ) -> impl Future<Output = Told> + Unpin + use<> {
     let (told, answer) = oneshot::channel();
-    let caller = Caller { told, _room: room };
+    let caller = Caller { told, share };
     Shards::with(node, request.key.shard(), |coordinator, hands| {
         coordinator.begin(hands, request, caller, was_forwarded)
     });
@@ -88,7 +101,7 @@ fn coordinate(
 
 /// The key's newest chosen state: what a linearizable read finds, or a change of the node's own leaves behind.
 pub(crate) async fn state(node: &Arc<Node>, request: Request<Key>) -> Result<ChainState, Failure> {
-    match coordinate(node, request, Room::default(), false).await {
+    match coordinate(node, request, Share::default(), false).await {
         Told::Answer(Ok(Good::State { state, .. })) => Ok(state),
         Told::Answer(Ok(Good::Decided(done))) => Ok(done.state),
         Told::Answer(Err(failure)) => Err(Failure { outcome: Outcome::NotApplied, ..failure }),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
+use prometheus_client::metrics::gauge::Gauge;
 use quorate_config::Config;
 use quorate_node::{Undecided, register};
 use quorate_protocol::bucket::BucketProperties;
@@ -16,7 +17,7 @@ use quorate_protocol::{BootId, BucketId, ClientId, KeyEpoch, Options};
 use quorate_ring::NodeId;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
-use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -35,6 +36,9 @@ use crate::seldom::Seldom;
 use crate::store::Store;
 use crate::topology::Placement;
 use crate::vouching::Vouching;
+
+/// Ranges of keys that are read at a time. Further ones wait.
+pub(crate) const WALKS_MAX: usize = 16;
 
 /// One node.
 pub(crate) struct Node {
@@ -62,7 +66,9 @@ pub(crate) struct Node {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: Instant,
     /// Client requests that may be worked on at a time.
-    pub(crate) admission: Semaphore,
+    pub(crate) admission: Arc<Semaphore>,
+    /// Threads that may read ranges of keys at a time.
+    pub(crate) walks: Arc<Semaphore>,
     /// Whose turn it is to look at the whole node.
     pub(crate) inspections: Inspections,
     /// Callers that were refused, for the log.
@@ -101,19 +107,20 @@ pub(crate) struct Node {
 /// other and hold up no operator or scraper.
 #[derive(Debug, Default)]
 pub(crate) struct Inspections {
-    by_clients: Mutex<()>,
-    by_operators: Mutex<()>,
+    by_clients: Arc<Mutex<()>>,
+    by_operators: Arc<Mutex<()>>,
 }
 
-/// A client request that was let in.
-pub(crate) struct Admitted<'a> {
-    node: &'a Node,
-    _permit: SemaphorePermit<'a>,
+/// A client request that was let in. Whoever works on it holds this, not whoever waits: that one may give up.
+#[derive(Debug)]
+pub(crate) struct Admitted {
+    in_flight: Gauge,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for Admitted<'_> {
+impl Drop for Admitted {
     fn drop(&mut self) {
-        self.node.metrics.in_flight.dec();
+        self.in_flight.dec();
     }
 }
 
@@ -136,19 +143,19 @@ impl Node {
     }
 
     /// Lets a client request in, or refuses it at once.
-    pub(crate) fn admit(&self) -> Result<Admitted<'_>, Failure> {
+    pub(crate) fn admit(&self) -> Result<Admitted, Failure> {
         if self.draining.load(Ordering::Relaxed) {
             return Err(Failure::refused(Reason::ShuttingDown));
         }
         if let Some(refusal) = self.refusal() {
             return Err(Failure::refused(Reason::Refused { refusal }));
         }
-        let Ok(permit) = self.admission.try_acquire() else {
+        let Ok(permit) = Arc::clone(&self.admission).try_acquire_owned() else {
             self.metrics.overloaded.inc();
             return Err(Failure::refused(Reason::Overloaded));
         };
         self.metrics.in_flight.inc();
-        Ok(Admitted { node: self, _permit: permit })
+        Ok(Admitted { in_flight: self.metrics.in_flight.clone(), _permit: permit })
     }
 
     /// Takes memory for the values of a client's request, or refuses it at once.
@@ -169,9 +176,14 @@ impl Node {
         look: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
         let Inspections { by_clients, by_operators } = &self.inspections;
-        let _turn = if is_operators { by_operators } else { by_clients }.lock().await;
+        let turn = Arc::clone(if is_operators { by_operators } else { by_clients }).lock_owned().await;
         let node = Arc::clone(self);
-        match tokio::task::spawn_blocking(move || look(&node)).await {
+        let look = move || {
+            // Also if nobody waits for it any more.
+            let _turn = turn;
+            look(&node)
+        };
+        match tokio::task::spawn_blocking(look).await {
             Ok(seen) => seen,
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         }

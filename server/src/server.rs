@@ -39,7 +39,7 @@ use crate::join::JoinError;
 use crate::layout::Moving;
 use crate::memory::Budget;
 use crate::metrics::Metrics;
-use crate::node::{Inspections, Node};
+use crate::node::{Inspections, Node, WALKS_MAX};
 use crate::peers::Peers;
 use crate::scrub::Scrub;
 use crate::seldom::Seldom;
@@ -244,7 +244,8 @@ pub(crate) fn open(
             .as_ref()
             .map(|secret| PeerKey::new(config.cluster.id.as_str(), secret.expose())),
         clock: Clock::start(options.initial_faults.skew_ms, protocol),
-        admission: Semaphore::new(config.node.requests_in_flight_max),
+        admission: Arc::new(Semaphore::new(config.node.requests_in_flight_max)),
+        walks: Arc::new(Semaphore::new(WALKS_MAX)),
         inspections: Inspections::default(),
         refusals: Seldom::default(),
         connections: Connections::new(shares.clients, members, request_memory / 2, Arc::clone(&metrics)),

@@ -12,9 +12,9 @@ use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed};
 
-use super::{Address, Target, Told, admit, coordinate, seal};
+use super::{Address, Share, Target, Told, admit, coordinate, seal};
 use crate::metrics::{Ended, Op};
-use crate::node::Node;
+use crate::node::{Admitted, Node};
 
 /// Changes one key for a client.
 pub(crate) async fn change(node: &Arc<Node>, request: ChangeRequest) -> Result<ChangeReply, Failure> {
@@ -22,7 +22,7 @@ pub(crate) async fn change(node: &Arc<Node>, request: ChangeRequest) -> Result<C
     node.hear_confirmed(request.op.client, request.confirmed);
     let ChangeRequest { op, attempt, change, ttl_ms, fence, bucket, key, session, micros_left, .. } = request;
     let refused = |failure: Failure| failure.of(attempt);
-    let _admitted = node.admit().map_err(refused)?;
+    let admitted = node.admit().map_err(refused)?;
     if matches!(change, Change::Identity | Change::Settle | Change::End { .. } | Change::Fenced { .. }) {
         return Err(refused(Failure::refused(Reason::Refused { refusal: Refusal::Malformed })));
     }
@@ -32,7 +32,7 @@ pub(crate) async fn change(node: &Arc<Node>, request: ChangeRequest) -> Result<C
     let what = What::Change { op, attempt, change };
     let what = what.expiring(ttl_ms, || node.clock.latest_ms()).and_then(|what| what.fenced(fence));
     let what = what.map_err(|reason| refused(Failure::refused(reason)))?;
-    let decided = decide(node, &target, what).await;
+    let decided = decide(node, &target, what, admitted).await;
     let decided = decided.and_then(|done| Ok((changed(&done)?, done)));
     let ended = match &decided {
         Ok(((Changed::Applied { .. }, _), _)) => Ended::Ok,
@@ -46,11 +46,11 @@ pub(crate) async fn change(node: &Arc<Node>, request: ChangeRequest) -> Result<C
 }
 
 /// Has a change decided.
-pub(super) async fn decide(node: &Arc<Node>, target: &Target, what: What) -> Result<Done, Failure> {
+pub(super) async fn decide(node: &Arc<Node>, target: &Target, what: What, admitted: Admitted) -> Result<Done, Failure> {
     let (level, attempt) = (Level::Linearizable, what.attempt());
     let (what, room) = admit(node, target, level, what).map_err(|failure| failure.of(attempt))?;
     let Target { key, deadline } = target.clone();
-    match coordinate(node, Request { key, level, deadline, what }, room, false).await {
+    match coordinate(node, Request { key, level, deadline, what }, Share::new(admitted, room), false).await {
         Told::Answer(Ok(Good::Decided(done))) => Ok(*done),
         Told::Answer(Err(failure)) => Err(failure),
         Told::Answer(Ok(_)) | Told::Forward(..) => unreachable!("a change is decided"),

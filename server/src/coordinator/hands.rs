@@ -303,10 +303,11 @@ impl Driver<Key, Caller> for Hands<'_> {
 
     fn forward(&mut self, _: u64, caller: Caller, _: Request<Key>, home: NodeId, needed: u8) {
         // Whoever has given up waiting gets nothing forwarded.
-        let _ = caller.told.send(Told::Forward(home, needed));
+        let _ = caller.told.send(Told::Forward(home, needed, caller.share));
     }
 
     fn answer(&mut self, caller: Caller, answer: Result<Good, Failure>) {
+        drop(caller.share);
         // Whoever has given up waiting may still ask what became of it.
         let _ = caller.told.send(Told::Answer(answer));
     }

@@ -16,14 +16,14 @@ use quorate_rpc::kv::{NotAppliedWhy, OutcomeReply, OutcomeRequest, UnknownWhy};
 
 use super::change::{decide, failed};
 use super::{Address, Target, state};
-use crate::node::Node;
+use crate::node::{Admitted, Node};
 
 const APPLIED_BENEATH: OutcomeReply = OutcomeReply::Applied { token: None, result: None };
 
 /// Says what became of an operation, and settles it if it is told to.
 pub(crate) async fn outcome(node: &Arc<Node>, request: OutcomeRequest) -> Result<OutcomeReply, Failure> {
     let begun = node.clock.tick();
-    let _admitted = node.admit()?;
+    let admitted = node.admit()?;
     let OutcomeRequest { bucket, key, micros_left, .. } = &request;
     let address = Address { bucket: *bucket, key, session: None, micros_left: *micros_left };
     let (target, _) = address.check(node, begun)?;
@@ -31,7 +31,7 @@ pub(crate) async fn outcome(node: &Arc<Node>, request: OutcomeRequest) -> Result
     let found = look(&state, &request.op, node);
     match found {
         OutcomeReply::Unknown(_) if request.op.is_eventual() => Ok(OutcomeReply::Unknown(UnknownWhy::Eventual)),
-        OutcomeReply::Unknown(_) if request.settle => settle(node, &target, request.op).await,
+        OutcomeReply::Unknown(_) if request.settle => settle(node, &target, request.op, admitted).await,
         OutcomeReply::Applied { .. } | OutcomeReply::NotApplied(_) | OutcomeReply::Unknown(_) => Ok(found),
     }
 }
@@ -59,9 +59,9 @@ fn recorded_as(recorded: Recorded) -> OutcomeReply {
     }
 }
 
-async fn settle(node: &Arc<Node>, target: &Target, op: OpId) -> Result<OutcomeReply, Failure> {
+async fn settle(node: &Arc<Node>, target: &Target, op: OpId, admitted: Admitted) -> Result<OutcomeReply, Failure> {
     // Settling can fail without harm to anybody, and be asked for again.
-    let done = decide(node, target, What::Change { op, attempt: Attempt(1), change: Change::Settle })
+    let done = decide(node, target, What::Change { op, attempt: Attempt(1), change: Change::Settle }, admitted)
         .await
         .map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?;
     let not_settled = |reason| Err(failed(reason, Outcome::NotApplied, &done));

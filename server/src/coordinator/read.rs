@@ -9,7 +9,7 @@ use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::{Context, Level, Siblings};
 use quorate_rpc::kv::{Expiry, ReadReply, ReadRequest, Sibling};
 
-use super::{Address, Target, Told, coordinate};
+use super::{Address, Share, Target, Told, coordinate};
 use crate::memory::Room;
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
@@ -17,7 +17,7 @@ use crate::node::Node;
 /// Reads one key for a client.
 pub(crate) async fn read(node: &Arc<Node>, request: ReadRequest) -> Result<ReadReply, Failure> {
     let begun = node.clock.tick();
-    let _admitted = node.admit()?;
+    let admitted = node.admit()?;
     let ReadRequest { bucket, key, level, seen, micros_left, .. } = request;
     let address = Address { bucket, key: &key, session: seen.as_ref(), micros_left };
     let (Target { key, deadline }, seen) = address.check(node, begun)?;
@@ -25,7 +25,7 @@ pub(crate) async fn read(node: &Arc<Node>, request: ReadRequest) -> Result<ReadR
     let had_seen = seen.clone();
     let level = level.unwrap_or(key.bucket().level);
     let asked = Request { key: key.clone(), level, deadline, what: What::Read { seen } };
-    let answer = match coordinate(node, asked, Room::default(), false).await {
+    let answer = match coordinate(node, asked, Share::new(admitted, Room::default()), false).await {
         Told::Answer(answer) => answer,
         Told::Forward(..) => unreachable!("reads are coordinated where they arrive"),
     };

@@ -24,8 +24,7 @@ use quorate_rpc::tarpc::client::RpcError;
 use tokio::time::{sleep, timeout};
 
 use super::read::shown;
-use super::{Key, Told, coordinate, deadline, micros};
-use crate::memory::Room;
+use super::{Key, Share, Told, coordinate, deadline, micros};
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
 use crate::peers::context;
@@ -156,7 +155,7 @@ async fn read(
 ) -> Result<Found, Failure> {
     let key = Key::new(node, Arc::clone(bucket), key.clone());
     let request = Request { key, level, deadline, what: What::Read { seen: Context::empty() } };
-    match coordinate(node, request, Room::default(), false).await {
+    match coordinate(node, request, Share::default(), false).await {
         Told::Answer(answer) => answer.map(Found::by),
         Told::Forward(..) => unreachable!("reads are coordinated where they arrive"),
     }
@@ -181,6 +180,7 @@ async fn ask(node: &Arc<Node>, to: NodeId, request: RangeRequest, deadline: Tick
 
 /// What this node holds of a range.
 pub(crate) async fn range_here(node: &Arc<Node>, request: RangeRequest) -> Result<HeldPage, Refusal> {
+    let turn = Arc::clone(&node.walks).acquire_owned().await;
     node.refusal().map_or(Ok(()), Err)?;
     // Whoever is to drop these keys by a newer layout waits until they are read.
     let acting = Arc::clone(&node.placement.map());
@@ -198,7 +198,7 @@ pub(crate) async fn range_here(node: &Arc<Node>, request: RangeRequest) -> Resul
     let scan = move || {
         let mut page = node.store.range(&partitions, &request, node.clock.earliest_ms())?;
         page.refused.append(&mut refused);
-        drop(acting);
+        drop((acting, turn));
         Ok(page)
     };
     match tokio::task::spawn_blocking(scan).await {

@@ -14,7 +14,7 @@ use quorate_rpc::kv::{Changed, WriteContext, WriteReply, WriteRequest};
 use quorate_rpc::tarpc::client::RpcError;
 
 use super::change::{changed, failed};
-use super::{Address, Key, Target, Told, admit, coordinate, open, seal};
+use super::{Address, Key, Share, Target, Told, admit, coordinate, open, seal};
 use crate::memory::Room;
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
@@ -36,21 +36,28 @@ pub(crate) async fn forwarded(node: &Arc<Node>, request: WriteRequest) -> Answer
 pub(crate) async fn write_many(node: &Arc<Node>, requests: Vec<WriteRequest>) -> Result<Vec<Answer>, Failure> {
     drop(node.admit()?);
     node.metrics.batches.inc();
-    Ok(join_all(requests.iter().map(|request| serve(node, request, false))).await)
+    // Each owns its request: the value of one that was refused does not stay while another one waits.
+    Ok(join_all(requests.into_iter().map(|request| write(node, request))).await)
 }
 
 async fn serve(node: &Arc<Node>, request: &WriteRequest, was_forwarded: bool) -> Answer {
     let begun = node.clock.tick();
     node.hear_confirmed(request.op.client, request.confirmed);
     let refused = |failure: Failure| failure.of(request.attempt);
-    let _admitted = node.admit().map_err(refused)?;
+    let admitted = node.admit().map_err(refused)?;
     let (key, level, deadline, session, told) = {
         let (asked, session, room) = check(node, request, begun).map_err(refused)?;
-        (asked.key.clone(), asked.level, asked.deadline, session, coordinate(node, asked, room, was_forwarded))
+        (
+            asked.key.clone(),
+            asked.level,
+            asked.deadline,
+            session,
+            coordinate(node, asked, Share::new(admitted, room), was_forwarded),
+        )
     };
     let result = match told.await {
         Told::Answer(answer) => answer.and_then(|good| reply(node, &key, good, session)),
-        Told::Forward(home, needed) => {
+        Told::Forward(home, needed, _share) => {
             let (sent, retry) = (node.clock.tick(), request.attempt.is_retry());
             match Box::pin(forward(node, home, request.clone(), deadline)).await {
                 // The home replica has counted it.

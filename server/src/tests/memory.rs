@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_protocol::Level;
+use bytes::Bytes;
+use futures::FutureExt;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse};
+use quorate_protocol::{BucketId, Level};
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, WriteRequest};
 use quorate_rpc::tarpc::{ClientMessage, Request, Response};
 use quorate_rpc::transport::{CLIENT_FRAME_BYTES_MAX, Transport, framed};
 use tokio::io::AsyncWriteExt;
@@ -13,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{N1, TestCluster, TestNode, count, envelope, put, read};
+use crate::coordinator::write_many;
 
 const MIB: usize = 1 << 20;
 
@@ -88,4 +91,34 @@ async fn answers_that_nobody_reads_cost_no_more_than_allowed() {
         .await;
     assert_relieved(&n1).await;
     drop(slow);
+}
+
+/// Questions for metrics that were cancelled at once took 500 threads and 1.5 GB.
+#[tokio::test]
+async fn a_look_at_the_node_keeps_its_turn_when_nobody_waits_for_it() {
+    let n1 = TestCluster::of(1, &[]).await.start(N1);
+    let (end, ended) = std::sync::mpsc::channel::<()>();
+    assert!(n1.node.inspect(false, move |_| ended.recv()).now_or_never().is_none());
+    assert!(timeout(Duration::from_millis(100), n1.node.inspect(false, |_| ())).await.is_err());
+    drop(end);
+    n1.node.inspect(false, |_| ()).await;
+}
+
+/// A call once kept refused values while another of its writes waited, and cancelled writes counted toward no limit.
+#[tokio::test]
+async fn a_write_takes_its_share_as_long_as_it_is_worked_on_and_no_longer() {
+    let n1 = TestCluster::of(1, &[]).await.start(N1);
+    // The disk may be so fast that nothing waits.
+    for _ in 0..100 {
+        let value = Bytes::from(vec![0; MIB]);
+        let refused = WriteRequest { bucket: BucketId(99), ..put("refused", value.clone(), Level::One) };
+        let mut call = Box::pin(write_many(&n1.node, vec![put("waits", "v", Level::One), refused]));
+        if (&mut call).now_or_never().is_none() {
+            assert!(value.is_unique());
+            drop(call);
+            assert_eq!(n1.node.metrics.in_flight.get(), 1);
+            return super::eventually("it has ended", || n1.node.metrics.in_flight.get() == 0).await;
+        }
+    }
+    panic!("no write waited for the disk");
 }
