@@ -504,6 +504,10 @@ pub struct PartitionStatus {
     pub records_deleted: u64,
     /// Keys with a value that will expire, or has expired and still has a record.
     pub records_expiring: u64,
+    /// Hints kept here for the other replicas.
+    pub hints: u64,
+    /// How many milliseconds the oldest of them has been kept.
+    pub hint_ms: Option<u64>,
     /// The other replicas that are down. Records of deleted keys stay until they are back.
     pub waits_for: Vec<NodeId>,
 }

@@ -93,7 +93,7 @@ pub(crate) fn peers(node: &Node) -> Vec<PeerStatus> {
             rtt_micros: (rtt > 0).then_some(rtt),
             hints: hints.count as u64,
             hint_bytes: hints.bytes,
-            hint_ms: oldest_hint_ms(node, peer.node),
+            hint_ms: hint_ms(node, peer.node, 0),
             compared_ms: peer.contact.lock().compared_at().map(|at| ms_since(node, at)),
             pulled: peer.pulled.0.load(Ordering::Relaxed),
             pulled_bytes: peer.pulled.1.load(Ordering::Relaxed),
@@ -108,7 +108,7 @@ pub(crate) fn peers(node: &Node) -> Vec<PeerStatus> {
         rtt_micros: None,
         hints: hints.count as u64,
         hint_bytes: hints.bytes,
-        hint_ms: oldest_hint_ms(node, gone),
+        hint_ms: hint_ms(node, gone, 0),
         compared_ms: None,
         pulled: 0,
         pulled_bytes: 0,
@@ -120,7 +120,10 @@ pub(crate) fn peers(node: &Node) -> Vec<PeerStatus> {
 /// The partitions that the node is a home replica of.
 pub(crate) fn partitions(node: &Node) -> Vec<PartitionStatus> {
     let layout = node.placement.layout();
-    let status = |partition| {
+    let partitions = node.placement.map().ring.partitions();
+    let hints = node.store.partition_hints(partitions);
+    let status = |partition: PartitionId| {
+        let hints = hints[usize::from(partition.0)];
         let groups = layout.buckets().values().map(|bucket| (bucket.id, layout.group(bucket, partition)));
         let (mut to_go, mut compared, mut down) = (ToGo::default(), Vec::new(), BTreeSet::new());
         for (bucket, group) in groups.filter(|(_, group)| layout.of(*group).homes.contains(node.me())) {
@@ -142,15 +145,17 @@ pub(crate) fn partitions(node: &Node) -> Vec<PartitionStatus> {
             pulled_bytes,
             records_deleted: to_go.deleted,
             records_expiring: to_go.expiring,
+            hints: hints.count,
+            hint_ms: hints.oldest.and_then(|(seq, target)| hint_ms(node, target, seq - 1)),
             waits_for: down.into_iter().collect(),
         })
     };
-    node.placement.partitions().filter_map(status).collect()
+    partitions.iter().filter_map(status).collect()
 }
 
-/// How long the oldest hint for a node has been kept.
-fn oldest_hint_ms(node: &Node, target: NodeId) -> Option<u64> {
-    let (_, bytes) = node.store.hints(target, 0, 1).ok()?.into_iter().next()?;
+/// How long the oldest hint for a node has been kept, of those behind a sequence number.
+fn hint_ms(node: &Node, target: NodeId, after: u64) -> Option<u64> {
+    let (_, bytes) = node.store.hints(target, after, 1).ok()?.into_iter().next()?;
     let hint: Hint = postcard::from_bytes(&bytes).ok()?;
     Some(node.clock.now_ms().saturating_sub(hint.kept_ms))
 }

@@ -25,6 +25,10 @@ async fn status_and_metrics_follow_a_node_whose_hints_ran_out() {
     let table = cluster.cli(&["status", "--partitions", "--node", "n1"]).await.exits(0);
     assert_eq!(table.text().lines().filter(|line| line.ends_with(" 1  n3")).count(), 1, "{table}");
     assert_eq!(cluster.metrics(N1).await.sum("quorate_keys_deleted_waiting{peer=\"n3\"}"), 1.0);
+    let all = cluster.cli(&["status", "--partitions", "--output", "json"]).await.json();
+    let copies = all["nodes"].as_array().expect("a list").iter().filter_map(|node| node["partitions"].as_array());
+    let hinted: Vec<_> = copies.flatten().filter(|copy| copy["hints"] == 1 && copy["hint_ms"].is_u64()).collect();
+    assert!(!hinted.is_empty() && hinted.iter().all(|copy| copy["records_deleted"] == 1), "{all}");
 
     cluster.restart(N3).await.unwrap_or_else(|error| panic!("{error}"));
     cluster.cli(&["repair"]).await.exits(0).says("n3 has everything");

@@ -22,6 +22,8 @@ struct PartitionFields {
     compared_ms: Option<u64>,
     pulled: u64,
     pulled_bytes: u64,
+    hints: u64,
+    hint_ms: Option<u64>,
     records_deleted: u64,
     waits_for: Vec<String>,
 }
@@ -32,6 +34,8 @@ pub(super) fn fields(partitions: Vec<PartitionStatus>) -> PartitionsFields {
         compared_ms: status.compared_ms,
         pulled: status.pulled,
         pulled_bytes: status.pulled_bytes,
+        hints: status.hints,
+        hint_ms: status.hint_ms,
         records_deleted: status.records_deleted,
         waits_for: json::nodes(status.waits_for),
     };
@@ -42,7 +46,17 @@ pub(super) fn print(nodes: Vec<NodeAnswer<PartitionsFields>>, output: Output) ->
     if output == Output::Json {
         return output::print_json(&AnswersFields { outcome: "ok", nodes });
     }
-    let mut table = Columns::new(&["node", "#partition", "compared", "#differed", "#taken", "#deleted", "waits for"]);
+    let mut table = Columns::new(&[
+        "node",
+        "#partition",
+        "compared",
+        "#differed",
+        "#taken",
+        "#hints",
+        "oldest",
+        "#deleted",
+        "waits for",
+    ]);
     for NodeAnswer { node, error, answer, .. } in nodes {
         error.into_iter().for_each(output::note);
         for of in answer.into_iter().flat_map(|answer| answer.partitions) {
@@ -52,6 +66,8 @@ pub(super) fn print(nodes: Vec<NodeAnswer<PartitionsFields>>, output: Output) ->
                 of.compared_ms.map_or_else(|| "not yet".to_owned(), ago),
                 of.pulled.to_string(),
                 ByteSize(of.pulled_bytes).to_string(),
+                of.hints.to_string(),
+                of.hint_ms.map(ago).unwrap_or_default(),
                 of.records_deleted.to_string(),
                 of.waits_for.join(", "),
             ]);

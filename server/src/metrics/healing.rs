@@ -29,6 +29,8 @@ pub(super) fn registry(peers: &[PeerStatus], partitions: &[PartitionStatus]) -> 
     by_partition("pulled_bytes", "Bytes of the records taken since the start", &|of| some(of.pulled_bytes));
     by_partition("keys_deleted", "Deleted keys that still have a record", &|of| some(of.records_deleted));
     by_partition("keys_expiring", "Keys with a value that expires", &|of| some(of.records_expiring));
+    by_partition("hints", "Hints kept here for the other replicas", &|of| some(of.hints));
+    by_partition("hints_oldest_seconds", "Age of the oldest hint", &|of| Some(of.hint_ms? / 1_000));
     registry
 }
 

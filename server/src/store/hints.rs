@@ -18,7 +18,8 @@ use std::path::Path;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_node::WriteSeq;
-use quorate_ring::NodeId;
+use quorate_protocol::BucketId;
+use quorate_ring::{NodeId, Partitions, Slot, slot_of};
 
 use super::database::{self, Database, NotOpened};
 use super::engine::{self, Engine, file_name, is_of_hints};
@@ -40,6 +41,15 @@ pub struct HintStats {
     pub count: usize,
     /// Bytes of the hints themselves.
     pub bytes: u64,
+}
+
+/// What is kept of one partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PartitionHints {
+    /// Number of hints.
+    pub count: u64,
+    /// The sequence number of the oldest, and whom it is for.
+    pub oldest: Option<(u64, NodeId)>,
 }
 
 /// The key of a hint in its table.
@@ -67,16 +77,18 @@ struct Index {
 
 #[derive(Default)]
 struct Target {
-    /// Length of every hint, by sequence number.
-    lengths: BTreeMap<u64, u32>,
+    /// The length of every hint and the slot of its key, by sequence number.
+    hints: BTreeMap<u64, (u32, Slot)>,
     bytes: u64,
 }
 
 impl Index {
-    fn insert(&mut self, target: NodeId, seq: u64, length: u32) {
+    fn insert(&mut self, target: NodeId, seq: u64, hint: &[u8]) {
+        // A hint begins with its bucket and key. What is none is dropped when its turn comes.
+        let key = postcard::from_bytes::<(BucketId, &[u8])>(hint).map_or(&[][..], |(_, key)| key);
         let target = self.targets.entry(target).or_default();
-        target.lengths.insert(seq, length);
-        target.bytes += u64::from(length);
+        target.hints.insert(seq, (length(hint), slot_of(key)));
+        target.bytes += u64::from(length(hint));
         self.last_seq = self.last_seq.max(seq);
     }
 }
@@ -90,7 +102,7 @@ impl Hints {
             let Some((target, seq)) = parse_entry_key(key) else {
                 return Ok(None);
             };
-            index.insert(target, seq, length(value));
+            index.insert(target, seq, value);
             walk.next();
         }
         walk.status()?;
@@ -101,9 +113,9 @@ impl Hints {
     pub(super) fn put(&self, target: NodeId, value: Bytes, queue: &Queue) -> Result<WriteSeq, StoreError> {
         let mut index = self.0.lock();
         let seq = index.last_seq + 1;
-        let length = length(&value);
-        let (written, _commit) = queue.push(Change::Hint { target, seq, value }, Durability::Buffered)?;
-        index.insert(target, seq, length);
+        let (written, _commit) =
+            queue.push(Change::Hint { target, seq, value: value.clone() }, Durability::Buffered)?;
+        index.insert(target, seq, &value);
         Ok(written)
     }
 
@@ -119,20 +131,20 @@ impl Hints {
         let (there, mut index) = (there.0.lock(), self.0.lock());
         for (target, held) in &mut index.targets {
             let left = there.targets.get(target);
-            held.lengths.retain(|seq, _| *seq > last || left.is_some_and(|left| left.lengths.contains_key(seq)));
-            held.bytes = held.lengths.values().copied().map(u64::from).sum();
+            held.hints.retain(|seq, _| *seq > last || left.is_some_and(|left| left.hints.contains_key(seq)));
+            held.bytes = held.hints.values().map(|(length, _)| u64::from(*length)).sum();
         }
-        index.targets.retain(|_, held| !held.lengths.is_empty());
+        index.targets.retain(|_, held| !held.hints.is_empty());
     }
 
     /// Counts a hint no more.
     pub(super) fn forget(&self, target: NodeId, seq: u64) {
         let mut index = self.0.lock();
         let Some(held) = index.targets.get_mut(&target) else { return };
-        if let Some(length) = held.lengths.remove(&seq) {
+        if let Some((length, _)) = held.hints.remove(&seq) {
             held.bytes -= u64::from(length);
         }
-        if held.lengths.is_empty() {
+        if held.hints.is_empty() {
             index.targets.remove(&target);
         }
     }
@@ -140,6 +152,26 @@ impl Hints {
     pub(super) fn stats(&self, target: NodeId) -> HintStats {
         let index = self.0.lock();
         index.targets.get(&target).map(Target::stats).unwrap_or_default()
+    }
+
+    /// For each partition. Writes that keep a hint wait for one page of it at most.
+    pub(super) fn by_partition(&self, partitions: Partitions) -> Vec<PartitionHints> {
+        const PAGE: usize = 4_096;
+        let mut all = vec![PartitionHints::default(); partitions.count().into()];
+        for target in self.all_stats().into_keys() {
+            let mut next = Some(0);
+            while let Some(from) = next.take() {
+                let index = self.0.lock();
+                let hints = index.targets.get(&target).into_iter().flat_map(|held| held.hints.range(from..));
+                for (seq, (_, slot)) in hints.take(PAGE) {
+                    let PartitionHints { count, oldest } = &mut all[usize::from(partitions.of(*slot).0)];
+                    *count += 1;
+                    *oldest = oldest.filter(|(other, _)| other < seq).or(Some((*seq, target)));
+                    next = Some(seq + 1);
+                }
+            }
+        }
+        all
     }
 
     pub(super) fn all_stats(&self) -> BTreeMap<NodeId, HintStats> {
@@ -150,7 +182,7 @@ impl Hints {
 
 impl Target {
     fn stats(&self) -> HintStats {
-        HintStats { count: self.lengths.len(), bytes: self.bytes }
+        HintStats { count: self.hints.len(), bytes: self.bytes }
     }
 }
 

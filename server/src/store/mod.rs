@@ -92,7 +92,7 @@ use quorate_protocol::notes::Notes;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaRequest};
 use quorate_protocol::runs::{Position, RunId, Runs, Sighting};
 use quorate_protocol::{BootId, KeyEpoch, KeyRecord, Options, vouching};
-use quorate_ring::{NodeId, PartitionId, RingEpoch};
+use quorate_ring::{NodeId, PartitionId, Partitions, RingEpoch};
 use quorate_rpc::peer::RangeRequest;
 
 use crate::times;
@@ -102,7 +102,7 @@ pub use damage::StoredPart;
 pub use directory::{Expected, Init};
 pub use engine::{PROPERTIES, Property};
 pub use error::StoreError;
-pub use hints::HintStats;
+pub use hints::{HintStats, PartitionHints};
 pub use identity::{IdentityError, Nonce};
 pub use memory::MemoryDisk;
 pub use open_error::OpenError;
@@ -591,6 +591,12 @@ impl Store {
     #[must_use]
     pub fn hint_stats(&self, target: NodeId) -> HintStats {
         self.shared.hints.stats(target)
+    }
+
+    /// What is kept of each partition. Time grows with the number of hints.
+    #[must_use]
+    pub fn partition_hints(&self, partitions: Partitions) -> Vec<PartitionHints> {
+        self.shared.hints.by_partition(partitions)
     }
 
     /// What is kept for every node that anything is kept for.
