@@ -135,7 +135,6 @@ enum Plan {
     Read(ReadPlan),
     Write(WritePlan),
     Look(ReadPlan),
-    Change,
     Forward(NodeId, u8),
 }
 
@@ -154,6 +153,13 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             // Nobody can show what was deleted and purged.
             *seen = driver.purged().left_in(seen);
         }
+        if let What::Change { op, attempt, change } = request.what {
+            let wish = Wish { change, op: Some(op), tainted: attempt.is_retry(), deadline: request.deadline };
+            return self.propose(driver, &request.key, Asker::Change(caller), wish);
+        }
+        if let What::Own(change) = request.what {
+            return self.propose(driver, &request.key, Asker::Change(caller), nameless(change, request.deadline));
+        }
         let place = driver.place(&request.key);
         let plan = match plan(driver, &request, &place, was_forwarded) {
             Ok(Plan::Forward(home, needed)) => return driver.forward(self.number(), caller, request, home, needed),
@@ -163,20 +169,13 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         let (now, Request { key, level, deadline, what }) = (driver.now(), request);
         let begin_by = if let What::Write { begin_by, .. } = &what { *begin_by } else { None };
         let machine = match (plan, what) {
-            (_, What::Change { op, attempt, change }) => {
-                let wish = Wish { change, op: Some(op), tainted: attempt.is_retry(), deadline };
-                return self.propose(driver, &key, Asker::Change(caller), wish);
-            }
-            (_, What::Own(change)) => {
-                return self.propose(driver, &key, Asker::Change(caller), nameless(change, deadline));
-            }
             (Plan::Look(plan), What::Read { seen }) => {
                 let look = Look { caller, seen, began: now, rounds: 0 };
                 Machine::Look(Box::new(ChainRead::new(plan, now)), Outbox::default(), Some(look))
             }
             (Plan::Read(plan), _) => Machine::Read(Box::new(Read::new(plan, now)), Outbox::default(), Some(caller)),
             (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Outbox::default(), Some(caller)),
-            _ => unreachable!("only reads look, and only changes are proposed"),
+            _ => unreachable!("only reads look"),
         };
         self.start(driver, key, (place, level, deadline, begin_by), machine);
     }
@@ -539,7 +538,7 @@ fn plan<K, C, D: Driver<K, C>>(
     let (me, options, epoch, patience) = (driver.me(), driver.options(), place.partition.epoch, driver.patience());
     let invalid = |invalid| Failure::refused(Reason::InvalidLevel(invalid));
     match &request.what {
-        What::Change { .. } | What::Own(_) => Ok(Plan::Change),
+        What::Change { .. } | What::Own(_) => unreachable!("a change goes to its key's proposer"),
         What::Read { seen } => {
             let quorum = ReadQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
             let is_linearizable = request.level == Level::Linearizable;

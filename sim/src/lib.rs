@@ -26,8 +26,8 @@
 //! - a page of a scan that the server begins again because keys have moved;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;
 //! - the context that a refusal for too many siblings carries: clients read again;
-//! - the limits of sizes, but for that of a key's state, which scripts lower; and queues that are full but for the
-//!   `overload` fault.
+//! - the limits of sizes, but for that of a key's state, which scripts lower; and how queues and memory fill up.
+//!   The fault `overload` makes them full: requests are refused, and nothing goes on behind an answer.
 //!
 //! Sources: FoundationDB (SIGMOD'21) §4; TigerBeetle's VOPR; Groce et al., *Swarm Testing* (ISSTA'12).
 

@@ -185,7 +185,8 @@ impl Driver<Key, Caller> for Hands<'_> {
     }
 
     fn place(&self, key: &Key) -> Place {
-        let place = self.node.placement.place(key.bucket(), key.key());
+        let place = self.node.placement.place_partition(key.bucket(), key.stored().partition());
+        let place = place.expect("there are groups for every possible replica count");
         Place { homes: place.homes, partition: place.record, siblings_max: key.bucket().siblings_max }
     }
 

@@ -274,6 +274,10 @@ impl Driver<Key, Caller> for Hands<'_, '_> {
         }
     }
 
+    fn goes_on(&mut self, _: &mut Task<Key, Self::Watch>) -> bool {
+        !self.node.is_overloaded
+    }
+
     fn mark(&mut self, mark: Mark) {
         self.env.actions.push(Action::Mark(mark));
     }
