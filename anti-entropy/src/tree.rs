@@ -4,8 +4,8 @@
 //! eventual versions, and the same state of its chain. Where the sums differ, those of the parts say where.
 //!
 //! A key's [`print`](fn@print) belongs to one of [`LEAVES`] leaves, and a leaf is the sum of its keys' prints. So a
-//! change of a record changes two numbers, its leaf and the sum of them all, and nothing has to be read for it. Sums between
-//! the two are added up when somebody asks, which is seldom: only if two replicas differ.
+//! change of a record changes two numbers, its leaf and the sum of them all, and nothing has to be read for it. Sums
+//! between the two are added up when somebody asks, which is seldom: only if two replicas differ.
 //!
 //! **What a print covers.** The versions that a record shows once the state that it has accepted is known to be chosen,
 //! and the ballot of that state. So a replica's print does not change when it learns that a state was chosen, which it

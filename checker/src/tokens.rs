@@ -169,7 +169,8 @@ mod tests {
         let words = violation.in_words(&script.history);
         assert_eq!(
             words,
-            "token-backwards: key k: process 3 read a (#2, 4..5 ns) has token 2.9, after process 2 wrote b (#1, 2..3 ns) had 2.10"
+            "token-backwards: key k: process 3 read a (#2, 4..5 ns) has token 2.9, after process 2 wrote b (#1, 2..3 \
+             ns) had 2.10"
         );
     }
 

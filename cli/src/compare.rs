@@ -150,7 +150,8 @@ enum Failure {
     #[error("a cluster of {nodes} nodes has no replica count")]
     Nodes { nodes: u16 },
     #[error(
-        "{operations:.0} operations a level are more than memory holds; at most {OPERATIONS_MAX}: lower --rate or --seconds"
+        "{operations:.0} operations a level are more than memory holds; at most {OPERATIONS_MAX}: lower --rate or \
+         --seconds"
     )]
     TooMany { operations: f64 },
     #[error("cannot write {}", path.display())]

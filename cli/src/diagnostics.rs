@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn a_typo_is_underlined_with_its_place_and_the_word_that_was_meant() {
-        let text = "[cluster]\nid = \"c\"\nreplica = 3\npartitions = 16\n[[cluster.node]]\nid = \"n1\"\naddress = \"127.0.0.1:7400\"\n";
+        let text = "[cluster]\nid = \"c\"\nreplica = 3\npartitions = 16\n[[cluster.node]]\nid = \"n1\"\naddress \
+            = \"127.0.0.1:7400\"\n";
         let file = SourceFile { path: "q.toml".into(), text: text.to_owned() };
         let set = vec!["node.id=n1".to_owned(), "node.data_dir=/d".to_owned(), "cluster.replicas=1".to_owned()];
         let errors = Config::from_sources(Sources { file: Some(file), env: Vec::new(), set }).expect_err("a typo");

@@ -44,8 +44,8 @@ pub(crate) enum LayoutError {
     #[error(transparent)]
     Unanswered(#[from] quorate_client::Error),
     #[error(
-        "{left} partitions wait for {down}, which does not answer; they move on when it is back, or once it is given up: \
-         `quorate node remove {down} --lost`"
+        "{left} partitions wait for {down}, which does not answer; they move on when it is back, or once it is given \
+         up: `quorate node remove {down} --lost`"
     )]
     Waits { left: usize, down: NodeId },
     #[error("{left} partitions wait until `quorate node resume` lets them move")]

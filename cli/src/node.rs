@@ -41,8 +41,8 @@ enum What {
     Remove {
         /// The member.
         node: NodeId,
-        /// It is gone for good, with its disk. What it alone held is lost: writes at `any` and `one` of the last moments
-        /// before. It cannot come back under this id.
+        /// It is gone for good, with its disk. What it alone held is lost: writes at `any` and `one` of the last
+        /// moments before. It cannot come back under this id.
         #[arg(long)]
         lost: bool,
         #[command(flatten)]

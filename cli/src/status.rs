@@ -40,8 +40,8 @@ pub(crate) struct StatusCommand {
     #[arg(long)]
     metrics: bool,
 
-    /// Show each node's partitions instead: when they were last compared, what differed, and which deleted keys wait for
-    /// whom.
+    /// Show each node's partitions instead: when they were last compared, what differed, and which deleted keys wait
+    /// for whom.
     #[arg(long, conflicts_with = "metrics")]
     partitions: bool,
 }

@@ -24,11 +24,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Waits until everything acknowledged so far is on all its replicas that are up.
 ///
-/// Nodes compare what they hold all the time, and take from each other what they lack. This has them do it now, and says
-/// when each is done. A node that is down does it when it is back. Stop the command whenever you like: the nodes go on.
+/// Nodes compare what they hold all the time, and take from each other what they lack. This has them do it now, and
+/// says when each is done. A node that is down does it when it is back. Stop the command whenever you like: the nodes
+/// go on.
 ///
-/// A node that has just started may hold the last linearizable writes without knowing that they are decided. It finds out
-/// by itself; until then reads below quorum there do not show them.
+/// A node that has just started may hold the last linearizable writes without knowing that they are decided. It finds
+/// out by itself; until then reads below quorum there do not show them.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SyncCommand {}
 
@@ -160,7 +161,8 @@ pub(crate) async fn run(errand: Errand, globals: &Globals) -> Result<Exit, CliEr
                 }
                 Ok(status) => {
                     if errand == Errand::Sync {
-                        // It may have begun to compare within the moment that this answer took, and would not again soon.
+                        // It may have begun to compare within the moment that this answer took, and would not again
+                        // soon.
                         let _unanswered = errand.ask(&client, node).await;
                     }
                     for file in status.damaged_files.into_iter().filter(|_| errand == Errand::Scrub) {

@@ -1,6 +1,7 @@
 //! One counter, raised by 64 tasks at once: operations that wait for the same key share a round of consensus.
 //!
-//! `cargo run --release -p quorate-client --example counter [BUCKET]`, with `QUORATE_CLUSTER` set as `quorate demo` says.
+//! `cargo run --release -p quorate-client --example counter [BUCKET]`, with `QUORATE_CLUSTER` set as `quorate demo`
+//! says.
 
 use std::time::{Duration, Instant};
 

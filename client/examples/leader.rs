@@ -1,5 +1,5 @@
-//! Programs of which one leads at a time. Start several, while `quorate demo` runs in another terminal; then kill the one that
-//! leads, or stop it for a while with SIGSTOP: what it writes too late is refused.
+//! Programs of which one leads at a time. Start several, while `quorate demo` runs in another terminal; then kill the
+//! one that leads, or stop it for a while with SIGSTOP: what it writes too late is refused.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 }
 
-/// Writes with the lease's token until it is lost. No check of the clock could replace that: between any check and the write
-/// the program may stand still.
+/// Writes with the lease's token until it is lost. No check of the clock could replace that: between any check and the
+/// write the program may stand still.
 async fn lead(kv: &Client, lease: &Lease, me: &str) -> Result<(), quorate_client::Error> {
     for step in 1.. {
         kv.put("work", format!("step {step} by {me}")).fence(lease).await?;

@@ -40,8 +40,8 @@ pub trait Wait: IntoFuture {
     /// Blocks this thread until it ends.
     ///
     /// # Panics
-    /// When called from within an async task, because that would stop all others of its thread. Also if the system had no
-    /// room for one more thread or open file at the first call.
+    /// When called from within an async task, because that would stop all others of its thread. Also if the system had
+    /// no room for one more thread or open file at the first call.
     fn wait(self) -> Self::Output;
 }
 

@@ -113,9 +113,9 @@ impl Bucket {
         at_once(keys.into_iter().map(|key| self.get(key))).await
     }
 
-    /// Writes many keys at once. Each has an outcome of its own, in the order of the pairs: this is no transaction. Of a key
-    /// that is there twice, either value may win, or both. Below `linearizable` and without a session, the writes that
-    /// go to one node share a call, which costs less than a call for each.
+    /// Writes many keys at once. Each has an outcome of its own, in the order of the pairs: this is no transaction. Of
+    /// a key that is there twice, either value may win, or both. Below `linearizable` and without a session, the writes
+    /// that go to one node share a call, which costs less than a call for each.
     pub async fn write_many(
         &self,
         pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl IntoBytes)>,

@@ -275,8 +275,8 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Has a node read everything that it holds, to find damage. Returns before it has: [`Client::status_of`] tells. Only
-    /// a client for operators is heard.
+    /// Has a node read everything that it holds, to find damage. Returns before it has: [`Client::status_of`] tells.
+    /// Only a client for operators is heard.
     ///
     /// # Errors
     /// As [`Client::status_of`].

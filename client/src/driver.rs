@@ -345,8 +345,8 @@ pub(crate) async fn drive<R: Request>(
     }
 }
 
-/// Waits for the first of a few sendings to end, and takes it out. `FuturesUnordered` would wake its task at once, and a
-/// caller that joins many operations takes that as a reason to yield: its requests would leave two by two.
+/// Waits for the first of a few sendings to end, and takes it out. `FuturesUnordered` would wake its task at once, and
+/// a caller that joins many operations takes that as a reason to yield: its requests would leave two by two.
 async fn first<F: Future + Unpin>(out: &mut Vec<F>) -> F::Output {
     poll_fn(|cx| {
         for place in 0..out.len() {

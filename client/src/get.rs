@@ -129,8 +129,8 @@ impl Read {
         self.siblings.iter().map(|sibling| &sibling.value)
     }
 
-    /// How long the value is still there, by the clock of the node that answered; `None` if it stays, or there is none. Of
-    /// several the one that expires first counts.
+    /// How long the value is still there, by the clock of the node that answered; `None` if it stays, or there is none.
+    /// Of several the one that expires first counts.
     pub fn ttl(&self) -> Option<Duration> {
         let left = self.siblings.iter().filter_map(|sibling| Some(sibling.expiry?.left_ms));
         left.min().map(Duration::from_millis)
@@ -147,8 +147,8 @@ impl Read {
         self.token
     }
 
-    /// About how many changes of the key this read has seen and its session had not. More than one: there were states in
-    /// between.
+    /// About how many changes of the key this read has seen and its session had not. More than one: there were states
+    /// in between.
     pub fn unseen(&self) -> u64 {
         self.unseen
     }
@@ -167,7 +167,8 @@ impl Read {
 /// A key has several values, because writes that had not seen each other left them. None is better than the others; the
 /// program decides.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{} has {} siblings; merge them and put the result with the context of this read", KeyText(key), siblings.len())]
+#[error("{} has {} siblings; merge them and put the result with the context of this \
+    read", KeyText(key), siblings.len())]
 pub struct Conflict {
     key: Bytes,
     siblings: Vec<Sibling>,

@@ -7,9 +7,9 @@
 //!   that has just failed.
 //! - *While the node is suspected*: a task asks it, less and less often, until it answers. It ends with the client.
 //!
-//! - *Upon an eventual write*: say by when it must begin, by the node's clock, which is compared with the one here when the
-//!   connection is made, again before one that would lose much of its time by an old comparison, and after
-//!   one that came too late.
+//! - *Upon an eventual write*: say by when it must begin, by the node's clock, which is compared with the one here when
+//!   the connection is made, again before one that would lose much of its time by an old comparison, and after one that
+//!   came too late.
 //!
 //! **Invariants.** A connection is used only after its node said that it is the node meant, of the cluster meant.
 

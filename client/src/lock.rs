@@ -16,9 +16,9 @@
 //! # }
 //! ```
 //!
-//! **How.** The lock is a key that is set by compare-and-set if it is absent, and expires unless its holder renews it. So
-//! its value says who holds it, and the key is there as long as its holder lives: to elect a leader is to take a lock,
-//! and to find the leader is to read it.
+//! **How.** The lock is a key that is set by compare-and-set if it is absent, and expires unless its holder renews it.
+//! So its value says who holds it, and the key is there as long as its holder lives: to elect a leader is to take a
+//! lock, and to find the leader is to read it.
 //!
 //! Sources: Burrows, *Chubby* (OSDI'06) §2.4 (sequencers); DDIA chapter 8, "fencing tokens".
 
@@ -249,8 +249,8 @@ impl Lease {
         self.ends_within(Duration::ZERO).await;
     }
 
-    /// Waits until the lock would be lost after this time at the latest, unless it can be renewed after all: time to stop
-    /// in an orderly way. It is renewed when two thirds of its time are left.
+    /// Waits until the lock would be lost after this time at the latest, unless it can be renewed after all: time to
+    /// stop in an orderly way. It is renewed when two thirds of its time are left.
     pub async fn ends_within(&self, left: Duration) {
         let mut until = self.until.clone();
         loop {

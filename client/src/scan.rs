@@ -1,8 +1,8 @@
 //! Going through the keys of a bucket in byte order.
 //!
-//! **Promise.** Every key that was there all along is found once, and in order. What is found is what a read of that key
-//! at the level finds when its page is made: a scan is no snapshot. A key that is written or deleted meanwhile may be
-//! found or not.
+//! **Promise.** Every key that was there all along is found once, and in order. What is found is what a read of that
+//! key at the level finds when its page is made: a scan is no snapshot. A key that is written or deleted meanwhile may
+//! be found or not.
 //!
 //! **Rules.**
 //! - *Page by page*: each is an operation of its own with its own deadline, sent to any node. No node remembers a scan.

@@ -31,7 +31,8 @@ pub struct Token(chain::Token);
 /// The text is no token. Nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is no token; a token is five numbers with dots between them, as in 1.7.2.3.12, and comes from a linearizable answer"
+    "{text:?} is no token; a token is five numbers with dots between them, as in 1.7.2.3.12, and comes from a \
+     linearizable answer"
 )]
 pub struct TokenTextError {
     /// What was written.

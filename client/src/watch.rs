@@ -18,9 +18,10 @@
 //! # }
 //! ```
 //!
-//! **How.** The machine [`quorate_protocol::session::watch`] decides whom to ask and what to read. Nodes answer a question
-//! only once a key has changed, so nothing is asked again and again. What was told is remembered by a [`Session`]: a program
-//! that writes its session down, and goes on with it days later, is told exactly what has changed.
+//! **How.** The machine [`quorate_protocol::session::watch`] decides whom to ask and what to read. Nodes answer a
+//! question only once a key has changed, so nothing is asked again and again. What was told is remembered by a
+//! [`Session`]: a program that writes its session down, and goes on with it days later, is told exactly what has
+//! changed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::IntoFuture;
@@ -79,7 +80,8 @@ pub struct Watch {
 pub enum Update {
     /// What a key holds now; no value if it was deleted or has expired.
     Key(Read),
-    /// All that there was has been told. Comes after the first state of every key, and again after all were looked at anew.
+    /// All that there was has been told. Comes after the first state of every key, and again after all were looked at
+    /// anew.
     UpToDate,
 }
 
@@ -88,22 +90,22 @@ impl Watch {
         Self { bucket, name, is_key, session: None }
     }
 
-    /// The level at which keys are read, instead of the bucket's. At `linearizable` every state that is told was the latest
-    /// at some time after its key had changed.
+    /// The level at which keys are read, instead of the bucket's. At `linearizable` every state that is told was the
+    /// latest at some time after its key had changed.
     pub fn level(mut self, level: Level) -> Self {
         self.bucket.settings.level = Some(level);
         self
     }
 
-    /// Tells only what this session has not seen, and has it see each state that is told: to go on where an earlier watch has
-    /// ended. The session is for this alone. If it is full, the watch ends.
+    /// Tells only what this session has not seen, and has it see each state that is told: to go on where an earlier
+    /// watch has ended. The session is for this alone. If it is full, the watch ends.
     pub fn session(mut self, session: &Session) -> Self {
         self.session = Some(session.clone());
         self
     }
 
-    /// Begins to follow the keys when polled. The stream ends after an error only, which says that what is wanted cannot
-    /// be had.
+    /// Begins to follow the keys when polled. The stream ends after an error only, which says that what is wanted
+    /// cannot be had.
     pub fn stream(self) -> Items<Update> {
         let next = |following: Option<Result<Following, Error>>| async {
             let mut following = match following? {

@@ -53,8 +53,9 @@ impl Write {
         self
     }
 
-    /// Has the value expire after this time, a millisecond to a hundred years: the key is then as if it had been deleted.
-    /// Nodes go by their clocks, not by this one's. A later put replaces the value together with its time to live.
+    /// Has the value expire after this time, a millisecond to a hundred years: the key is then as if it had been
+    /// deleted. Nodes go by their clocks, not by this one's. A later put replaces the value together with its time to
+    /// live.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -68,8 +69,8 @@ impl Write {
         self
     }
 
-    /// Does nothing if the key was changed with a greater fencing token: who held the lock has lost it, and a later holder
-    /// has written. The write is linearizable. Guard a key by one lock: only tokens of the same one compare.
+    /// Does nothing if the key was changed with a greater fencing token: who held the lock has lost it, and a later
+    /// holder has written. The write is linearizable. Guard a key by one lock: only tokens of the same one compare.
     pub fn fence(mut self, fence: impl Into<Token>) -> Self {
         self.target.settings.fence(fence.into());
         self

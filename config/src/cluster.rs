@@ -1,7 +1,7 @@
 //! `[cluster]`: what all nodes of a cluster agree on, and who they are.
 //!
-//! Members, number of partitions and replicas count when a cluster is founded, or when this node joins one. From then on
-//! the nodes go by what they have agreed on.
+//! Members, number of partitions and replicas count when a cluster is founded, or when this node joins one. From then
+//! on the nodes go by what they have agreed on.
 
 use quorate_ring::{NODES_MAX, NodeId, Partitions, REPLICAS_MAX, SLOTS, Weight, Zone};
 
@@ -28,9 +28,9 @@ pub struct Cluster {
     /// Choose so many that each node of the largest size the cluster will grow to holds 32 copies or more (partitions
     /// times replicas, over nodes); it cannot be changed later.
     pub partitions: Partitions,
-    /// `cluster.replicas`: nodes that keep a copy of each key (the N of N, R and W). Default 3, or the number of nodes if
-    /// there are fewer. An odd number: 3 lets a majority survive one lost node, 5 two. At most the number of nodes and
-    /// at most 7.
+    /// `cluster.replicas`: nodes that keep a copy of each key (the N of N, R and W). Default 3, or the number of nodes
+    /// if there are fewer. An odd number: 3 lets a majority survive one lost node, 5 two. At most the number of nodes
+    /// and at most 7.
     pub replicas: u8,
     /// The nodes, one `[[cluster.node]]` each, in the order declared. At least one; ids and addresses differ.
     pub nodes: Vec<ClusterNode>,

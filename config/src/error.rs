@@ -111,7 +111,8 @@ pub enum Problem {
     #[error("cluster.secret is empty, only white space, or one character repeated: anybody can guess it")]
     TrivialSecret,
     /// Two values whose order is wrong.
-    #[error("{lesser} ({lesser_value}) must be {} {greater} ({greater_value})", if *strict { "less than" } else { "at most" })]
+    #[error("{lesser} ({lesser_value}) must be {} {greater} \
+        ({greater_value})", if *strict { "less than" } else { "at most" })]
     Disordered {
         /// The key whose value should be the lesser one.
         lesser: String,
@@ -253,7 +254,9 @@ impl Problem {
     fn help(&self) -> String {
         match self {
             Self::Syntax { .. } => {
-                "correct this line: each key once, text in quotes, tables as [name] or [[name]], comments behind #".to_owned()
+                "correct this line: each key once, text in quotes, tables as [name] or [[name]], comments \
+                 behind #"
+                    .to_owned()
             }
             Self::MalformedOverride => {
                 format!("write --set section.key=value, or {ENVIRONMENT_PREFIX}SECTION__KEY=value in the environment")
@@ -268,9 +271,9 @@ impl Problem {
             }
             Self::TrivialSecret => "write 16 or more random characters, the same on every node".to_owned(),
             Self::Disordered { lesser, greater, .. } => format!("lower {lesser} or raise {greater}"),
-            Self::NoNodes => {
-                "declare every node of the cluster: [[cluster.node]] with id = \"n1\", address = \"127.0.0.1:7400\"".to_owned()
-            }
+            Self::NoNodes => "declare every node of the cluster: [[cluster.node]] with id = \"n1\", address \
+                 = \"127.0.0.1:7400\""
+                .to_owned(),
             Self::TooManyNodes { .. } => format!("declare at most {NODES_MAX}"),
             Self::DuplicateNode { .. } => "give every node an id of its own, such as \"n4\"".to_owned(),
             Self::DuplicateAddress { .. } => "give every node an address of its own".to_owned(),
@@ -289,7 +292,8 @@ impl Problem {
             Self::InvalidBucket(InvalidBucket::ImpossibleLevel { error, .. }) => level_help(error),
             Self::InvalidBucket(InvalidBucket::SiblingsMax { .. }) => "lower siblings_max".to_owned(),
             Self::InvalidBucket(InvalidBucket::EventualLevelInLinOnly { .. }) => {
-                "leave level out or write linearizable; single reads may still name another level. Or write write_mode = \"mixed\""
+                "leave level out or write linearizable; single reads may still name another level. Or write write_mode \
+                 = \"mixed\""
                     .to_owned()
             }
         }

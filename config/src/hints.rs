@@ -10,7 +10,8 @@ use crate::reader::{Decoder, Subtable};
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hints {
     /// `hints.per_peer_max`: hints kept for one peer; further ones are not stored, and the peer takes those writes
-    /// when it compares, see `peer.compare_every`. Default 1000000. About the writes a node takes in the longest outage that hints should cover.
+    /// when it compares, see `peer.compare_every`. Default 1000000. About the writes a node takes in the longest outage
+    /// that hints should cover.
     pub per_peer_max: usize,
     /// `hints.per_peer_bytes_max`: bytes of hints kept for one peer, with the same effect. Default 1 GiB. All peers
     /// together must fit on the disk beside the data.

@@ -194,7 +194,8 @@ mod tests {
         let error = "info,inof".parse::<LogFilter>().expect_err("no level");
         assert_eq!(
             error.to_string(),
-            "\"inof\" is not a rule of a log filter; write a level (off, error, warn, info, debug, trace) or module=level"
+            "\"inof\" is not a rule of a log filter; write a level (off, error, warn, info, debug, trace) or \
+             module=level"
         );
     }
 }

@@ -152,8 +152,8 @@ texts! {
     Level: "one, quorum, all, linearizable or rXwY, in quotes, such as \"quorum\" or \"r2w1\"",
     WriteMode: "\"mixed\" or \"lin_only\"",
     LogFormat: "\"text\" or \"json\"",
-    LogFilter: "a level (off, error, warn, info, debug or trace), or levels per module, in quotes, such as \"info\" or \"info,quorate_server=debug\"; \
-                a word alone must be a level",
+    LogFilter: "a level (off, error, warn, info, debug or trace), or levels per module, in quotes, such as \"info\" \
+        or \"info,quorate_server=debug\"; a word alone must be a level",
 }
 
 impl Setting for String {

@@ -73,7 +73,8 @@ fn a_key_of_another_section_is_recognised() {
 
 #[test]
 fn all_errors_are_reported_at_once() {
-    let more = "[store]\nblock_cache = 5\ncommit_queue_max = \"many\"\n[log]\nformat = \"xml\"\n[coordination]\nbackground_repair_chance = 2\n";
+    let more = "[store]\nblock_cache = 5\ncommit_queue_max = \"many\"\n[log]\nformat \
+        = \"xml\"\n[coordination]\nbackground_repair_chance = 2\n";
     insta::assert_snapshot!(errors_with(more), @r#"
     q.toml:16:15: store.block_cache cannot be "5 B"
       write a value from "1 MiB" to "1 TiB"
@@ -88,7 +89,8 @@ fn all_errors_are_reported_at_once() {
 
 #[test]
 fn values_of_the_wrong_kind_say_what_to_write() {
-    let more = "peer = { connect_timeout = 5, queue_max = 1.5, batch_max = 99999999999999999999 }\nhints = { replay_batch = -1 }\nstore = 3\nbucket = [1]\n";
+    let more = "peer = { connect_timeout = 5, queue_max = 1.5, batch_max = 99999999999999999999 }\nhints = { \
+        replay_batch = -1 }\nstore = 3\nbucket = [1]\n";
     insta::assert_snapshot!(read(&format!("{more}{GOOD}"), &[], &[]).expect_err("must be refused").to_string(), @r#"
     q.toml:1:28: peer.connect_timeout cannot be the integer 5
       write a time with its unit, in quotes, such as "500ms", "2s" or "3h"
@@ -219,8 +221,10 @@ fn partitions_are_a_power_of_two() {
 
 #[test]
 fn orders_are_kept() {
-    let more = "[peer]\nheartbeat_interval = \"2s\"\nreconnect_min = \"5s\"\nreconnect_max = \"1s\"\nqueue_max = 10\n[store]\ncommit_queue_max = 10\n\
-                [hints]\nreplay_batch = 100\nper_peer_max = 10\nreplay_backoff_max = \"5ms\"\n[coordination]\ndeadline_max = \"20ms\"\n";
+    let more = "[peer]\nheartbeat_interval = \"2s\"\nreconnect_min = \"5s\"\nreconnect_max = \"1s\"\nqueue_max = \
+        10\n[store]\ncommit_queue_max = 10\n\
+                [hints]\nreplay_batch = 100\nper_peer_max = 10\nreplay_backoff_max \
+        = \"5ms\"\n[coordination]\ndeadline_max = \"20ms\"\n";
     insta::assert_snapshot!(errors_with(more), @r#"
     q.toml:16:22: peer.heartbeat_interval ("2s") must be less than peer.heartbeat_timeout ("1500ms")
       lower peer.heartbeat_interval or raise peer.heartbeat_timeout
@@ -273,11 +277,13 @@ fn bucket_levels_must_be_possible() {
 
 #[test]
 fn a_bucket_of_linearizable_writes_has_no_other_level() {
-    insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"locks\"\nwrite_mode = \"lin_only\"\nlevel = \"one\"\n"), @r#"
+    insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"locks\"\nwrite_mode = \"lin_only\"\nlevel \
+        = \"one\"\n"), @r#"
     q.toml:18:9: bucket locks: writes at its level one would be refused, because write_mode is "lin_only"
       leave level out or write linearizable; single reads may still name another level. Or write write_mode = "mixed"
     "#);
-    insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"locks\"\nwrite_mode = \"strict\"\nlevel = \"one\"\n"), @r#"
+    insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"locks\"\nwrite_mode = \"strict\"\nlevel \
+        = \"one\"\n"), @r#"
     q.toml:17:14: bucket[0].write_mode cannot be the text "strict"
       write "mixed" or "lin_only"
     "#);
@@ -285,7 +291,8 @@ fn a_bucket_of_linearizable_writes_has_no_other_level() {
 
 #[test]
 fn buckets_are_distinct() {
-    insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"carts\"\n[[bucket]]\nname = \"carts\"\n[[bucket]]\nname = \"Carts\"\n"), @r#"
+    insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"carts\"\n[[bucket]]\nname = \"carts\"\n[[bucket]]\nname \
+        = \"Carts\"\n"), @r#"
     q.toml:18:8: bucket carts is declared twice, first at q.toml:16:8
       declare each bucket once
     q.toml:20:8: bucket[2].name cannot be the text "Carts"

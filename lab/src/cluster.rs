@@ -16,7 +16,8 @@
 //! - *Upon restart*: start it on its own data and with its faults, wait until it answers, wait until it and all nodes
 //!   that can reach it see each other.
 //! - *Upon being started again*: start it on its own data and with its faults, and wait for nothing.
-//! - *Upon a node that joins*: give it a directory, a port and a configuration of its own, and a member that lets it in.
+//! - *Upon a node that joins*: give it a directory, a port and a configuration of its own, and a member that lets it
+//!   in.
 //! - *Upon a node that has left*: stop it, and forget its faults. Nobody gets its name again.
 //! - *Upon a fault*: change the [`FaultState`], tell all running nodes; those that are paused are told when they go on,
 //!   and those that are dead are started with it.
@@ -120,8 +121,8 @@ impl Cluster {
         cluster.bring_up().await.map(|()| cluster)
     }
 
-    /// Starts all nodes, and waits until they see each other. If they are new, each then coordinates all writes that it is
-    /// asked for: nodes with data need some time until they do.
+    /// Starts all nodes, and waits until they see each other. If they are new, each then coordinates all writes that it
+    /// is asked for: nodes with data need some time until they do.
     async fn bring_up(&mut self) -> Result<(), ClusterError> {
         let is_new = self.nodes().all(|node| node.files.is_fresh());
         self.ports.hand_over();
@@ -171,8 +172,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Gives every node its port, and writes the configurations, in which all of them stand. If members have changed, the
-    /// configurations stay: each names the members that there were when its node was new.
+    /// Gives every node its port, and writes the configurations, in which all of them stand. If members have changed,
+    /// the configurations stay: each names the members that there were when its node was new.
     fn configure(&mut self) -> Result<(), ClusterError> {
         for (node, port) in self.nodes.values_mut().zip(self.ports.ports()) {
             node.address = format!("127.0.0.1:{port}");
@@ -422,7 +423,8 @@ impl Cluster {
     /// Changes what is broken between the nodes, and tells them.
     ///
     /// # Errors
-    /// [`ClusterError`] if faults are not enabled, a node is unknown, the fault makes no sense, or a node cannot be told.
+    /// [`ClusterError`] if faults are not enabled, a node is unknown, the fault makes no sense, or a node cannot be
+    /// told.
     pub(crate) async fn change_faults(
         &mut self,
         change: impl FnOnce(&mut FaultState) -> Result<(), InvalidFault>,

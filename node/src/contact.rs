@@ -3,8 +3,8 @@
 //! A blind write replaces what its coordinator has. A home replica that was away lacks writes that the others have
 //! acknowledged: a delete that it coordinated would leave them alive.
 //!
-//! **Rule.** After an absence a home replica leaves blind writes to another one, until it has compared with so many that
-//! every majority includes one of them or itself alone.
+//! **Rule.** After an absence a home replica leaves blind writes to another one, until it has compared with so many
+//! that every majority includes one of them or itself alone.
 
 use quorate_protocol::Tick;
 use quorate_protocol::level::majority;

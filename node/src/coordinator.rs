@@ -189,8 +189,9 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     }
 
     /// The driver places some keys otherwise from now on. What is under way there goes on where they live now: reads
-    /// begin again, writes are sent to whoever lacks them, and proposers propose anew. Those of other keys go on as they
-    /// are, but with ballots of the newest ring epoch: other nodes draw theirs of it, which are above all earlier ones.
+    /// begin again, writes are sent to whoever lacks them, and proposers propose anew. Those of other keys go on as
+    /// they are, but with ballots of the newest ring epoch: other nodes draw theirs of it, which are above all earlier
+    /// ones.
     pub fn moved<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D) {
         let mut moved = Vec::new();
         for (number, operation) in &mut self.operations {

@@ -1,8 +1,8 @@
 //! Who is home to what, while members come and go, and which buckets there are.
 //!
 //! **Promise.** All nodes agree on one layout after the other, and so on the properties of each bucket. A group of keys
-//! whose homes change has both the old and the new ones until the new ones have taken over what the old ones hold, so that
-//! at any time any two majorities overlap.
+//! whose homes change has both the old and the new ones until the new ones have taken over what the old ones hold, so
+//! that at any time any two majorities overlap.
 //!
 //! ```text
 //!   [n1 n2 n3] --begin--> [n1 n2 n3] and [n1 n2 n4] --finish--> [n1 n2 n4]
@@ -396,8 +396,8 @@ impl Layout {
 
     /// A home has lost what it held of a group, or some of it. False if it is none, or if so many of them have that the
     /// others do not know everything that a majority has acknowledged. A whole majority must be left, too: without one
-    /// nothing is decided that was left undecided, and so the home could never count again. Of two homes only one can be
-    /// left. That is enough unless a key is undecided, but not for the layout itself: no other one could follow.
+    /// nothing is decided that was left undecided, and so the home could never count again. Of two homes only one can
+    /// be left. That is enough unless a key is undecided, but not for the layout itself: no other one could follow.
     pub fn refill(&mut self, group: Group, node: NodeId) -> bool {
         let since = self.epoch;
         let Some(placed) = self.placed(group) else { return false };
@@ -420,15 +420,16 @@ impl Layout {
         self.placed(group).is_some_and(|placed| placed.refilling.remove(&node))
     }
 
-    /// Has a bucket's keys move by themselves from now on, beginning where they are: how many copies it keeps has changed.
+    /// Has a bucket's keys move by themselves from now on, beginning where they are: how many copies it keeps has
+    /// changed.
     fn set_apart(&mut self, bucket: &BucketProperties) {
         let Group { buckets, .. } = self.group(bucket, PartitionId(0));
         let placed = self.groups.get(&buckets).cloned().unwrap_or_default();
         self.groups.insert(Buckets::Changing(bucket.id), placed);
     }
 
-    /// Has a bucket's keys live with those of others again that keep as many copies, if all of them are at the same places.
-    /// False if they are not.
+    /// Has a bucket's keys live with those of others again that keep as many copies, if all of them are at the same
+    /// places. False if they are not.
     pub fn rejoin<'a>(&mut self, bucket: BucketId, aim: impl Fn(Group) -> Option<&'a PreferenceList>) -> bool {
         let since = self.epoch;
         let Some(replicas) = self.buckets.get(&bucket).map(|bucket| bucket.replicas) else { return false };
@@ -452,8 +453,8 @@ impl Layout {
         before.as_ref() != self.members.get(&node)
     }
 
-    /// Forgets a member that is home to nothing and holds nothing that others lack. False if it does. Groups that are not
-    /// used hold nothing; those of more replicas than members stay cannot live elsewhere.
+    /// Forgets a member that is home to nothing and holds nothing that others lack. False if it does. Groups that are
+    /// not used hold nothing; those of more replicas than members stay cannot live elsewhere.
     pub fn forget_member(&mut self, node: NodeId, is_used: impl Fn(Group) -> bool) -> bool {
         let holds = |(group, placed): (Group, &Placed)| {
             is_used(group) && (placed.homes.contains(node) || placed.leaving.contains(&node))

@@ -14,8 +14,8 @@
 //! - A new home is *full* once it has taken everything from a majority of the old homes. If it was one itself, it
 //!   counts among them.
 //! - *Upon a majority of the new homes being full, and all others that can be reached*: the move ends. Waiting for the
-//!   others is not for safety: until then the partition would bear fewer failures than it seems to, and a blind write at a
-//!   home that has nothing yet would replace nothing.
+//!   others is not for safety: until then the partition would bear fewer failures than it seems to, and a blind write
+//!   at a home that has nothing yet would replace nothing.
 //! - *Upon a majority of the homes having taken everything from a former one, with no move under way*: that one has
 //!   left, and may drop what it holds.
 //! - *Upon a layout that makes a node a home once more*: it drops what it still holds, before it acts by that layout.
@@ -59,8 +59,8 @@ pub fn takes(placed: &Placed, by: NodeId, from: NodeId) -> bool {
     by != from && placed.homes.contains(by) && matches!(role(placed, from), Role::Home | Role::Leaving)
 }
 
-/// Whether a node that learns a newer layout must first drop what it holds of a partition: it comes back, and the others
-/// have removed since what was deleted; or it has lost some of it, and nobody counts on the rest.
+/// Whether a node that learns a newer layout must first drop what it holds of a partition: it comes back, and the
+/// others have removed since what was deleted; or it has lost some of it, and nobody counts on the rest.
 #[must_use]
 pub fn begins_anew(before: &Placed, after: &Placed, node: NodeId) -> bool {
     match role(after, node) {
@@ -122,8 +122,8 @@ impl Moves {
         taken.by.entry(by).or_default().insert(from);
     }
 
-    /// The layout after all steps that are due; none if there is nothing to do but wait. `aim` is where a group belongs,
-    /// and `is_used` whether a bucket has keys in it.
+    /// The layout after all steps that are due; none if there is nothing to do but wait. `aim` is where a group
+    /// belongs, and `is_used` whether a bucket has keys in it.
     #[must_use]
     pub fn next<'a>(
         &self,
@@ -287,8 +287,8 @@ mod tests {
         assert_eq!(next(&moves, 0), finished(&layout));
     }
 
-    /// A cluster founded with four nodes has groups of four replicas, although no bucket does. Its first node to leave was
-    /// once waited for for ever.
+    /// A cluster founded with four nodes has groups of four replicas, although no bucket does. Its first node to leave
+    /// was once waited for for ever.
     #[test]
     fn a_member_may_go_although_an_unused_group_has_no_other_place() {
         let site = site(Membership::Leaves);

@@ -12,8 +12,8 @@
 //! - *Upon a key of which nothing but its deletion is left*: ask all other home replicas whether they hold exactly the
 //!   same ([`Records::retire`](crate::Records::retire)). Whoever says yes has ended its own run of dots for the key
 //!   first, durably. So nobody ever gives out another dot of these runs.
-//! - *Upon that question after a restart*: say no until all other home replicas have accepted this run of the node. Then
-//!   they take no write any more that an earlier one sent and has lost.
+//! - *Upon that question after a restart*: say no until all other home replicas have accepted this run of the node.
+//!   Then they take no write any more that an earlier one sent and has lost.
 //! - *Upon yes from all, twice* ([`Purging`]): note the runs, then remove the record. Each replica does so for
 //!   itself. Who has done so may tell another one, which then need not ask those that are away.
 //! - *Upon a value whose dot belongs to a noted run*: it was deleted. It is acknowledged and not taken.
@@ -141,8 +141,8 @@ impl Purged {
         context.spans().all(|(first, last)| first.actor != actor || self.first_left(first) > last)
     }
 
-    /// A context without the dots that do. Each that is left of an open run takes an entry of its own, so only as many of
-    /// the newest stay as a context may have.
+    /// A context without the dots that do. Each that is left of an open run takes an entry of its own, so only as many
+    /// of the newest stay as a context may have.
     #[must_use]
     pub fn left_in(&self, context: &Context) -> Context {
         let is_noted = |actor| {

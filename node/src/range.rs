@@ -1,8 +1,8 @@
 //! Scanning: the next page of a bucket's keys, in byte order over all partitions.
 //!
 //! **Promise.** A page shows each key as a read of it at the level does. It holds every key of its range that was there
-//! all along, each once, in order; one that is written or deleted meanwhile may be on it or not. Pages are read one after
-//! the other: they are no snapshot.
+//! all along, each once, in order; one that is written or deleted meanwhile may be on it or not. Pages are read one
+//! after the other: they are no snapshot.
 //!
 //! ```text
 //!   partitions   p0    p1    p2   ..        n1 answers for p0, p1: a d e f ..       complete up to f

@@ -140,8 +140,8 @@ impl Records {
     /// What this replica knows of a key that another one holds as `deleted`. If it holds the same, it gives out no
     /// further dot of its run. The answer may leave once the write is durable.
     ///
-    /// `is_known` is whether all other home replicas have accepted this run of the node. Until then one of them may take
-    /// a write that an earlier run sent and has lost.
+    /// `is_known` is whether all other home replicas have accepted this run of the node. Until then one of them may
+    /// take a write that an earlier run sent and has lost.
     ///
     /// # Errors
     /// As for [`Records::change`].
@@ -269,8 +269,8 @@ impl Records {
         self.slots.volatile(key)
     }
 
-    /// The write `seq` of `key` is durable. A later one may be on its way. Returns whether readers may find something new:
-    /// not if all that is new is a state of which nobody knows whether it was chosen.
+    /// The write `seq` of `key` is durable. A later one may be on its way. Returns whether readers may find something
+    /// new: not if all that is new is a state of which nobody knows whether it was chosen.
     pub fn synced(&mut self, key: &StorageKey, seq: WriteSeq, options: Options) -> bool {
         let is_shown = self.slots.update(key, |slot| {
             let learnt = slot.volatile().decided;
@@ -280,8 +280,8 @@ impl Records {
         is_shown && !options.has(Defect::ChangeToldEarly)
     }
 
-    /// Forgets all that memory holds of a bucket's keys in a partition, which are gone from the disk or will be: also what
-    /// is on its way there.
+    /// Forgets all that memory holds of a bucket's keys in a partition, which are gone from the disk or will be: also
+    /// what is on its way there.
     pub fn forget(&mut self, bucket: BucketId, partition: PartitionId) {
         self.slots.forget(bucket, partition);
     }

@@ -4,8 +4,8 @@
 //!
 //! The newest layout is the value of one key, which lives, moves and is compared like any other. No client reaches its
 //! bucket. Whoever wants another layout makes it of the newest one that it knows, then looks at the register at
-//! `linearizable`, and does what [`step`] says. One node looks now and then although it wants nothing: whoever wrote the
-//! last one may have died before it could tell.
+//! `linearizable`, and does what [`step`] says. One node looks now and then although it wants nothing: whoever wrote
+//! the last one may have died before it could tell.
 //!
 //! **Rules.**
 //! - *Upon a newer layout in the register*: learn it, durably, and write nothing. What was wanted may make no sense any

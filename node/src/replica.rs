@@ -92,9 +92,9 @@ impl Minter {
     ///
     /// The write must have begun in time: after that its client may have sent it again elsewhere and been answered, and
     /// others may have replaced it. This sending must not bring it back, nor, if it is blind, replace in turn what the
-    /// record holds. So `is_late` looks at the clock here, when the record is loaded and nothing is changed yet. A pause of the
-    /// process before this look refuses the write; one after it changes nothing, because what the write replaces is
-    /// settled. The look must never move ahead of the load.
+    /// record holds. So `is_late` looks at the clock here, when the record is loaded and nothing is changed yet. A
+    /// pause of the process before this look refuses the write; one after it changes nothing, because what the write
+    /// replaces is settled. The look must never move ahead of the load.
     ///
     /// # Errors
     /// The record is unchanged, and no dot was given out.

@@ -1,12 +1,12 @@
 //! How long a peer has been silent.
 //!
-//! **Rule.** Upon each heartbeat that is due, look whether there was a sign of life since the last one. So many looks in
-//! a row without any as the time-out has intervals, and the peer counts as down. Looks are counted, not time: while this
-//! process does not run it cannot see a sign either.
+//! **Rule.** Upon each heartbeat that is due, look whether there was a sign of life since the last one. So many looks
+//! in a row without any as the time-out has intervals, and the peer counts as down. Looks are counted, not time: while
+//! this process does not run it cannot see a sign either.
 
-/// Silence, in time-outs, after which a connection is given up and made anew. When a partition ends, TCP may stay silent
-/// for as long again as the partition has lasted, since it tries ever more seldom; a new connection does not. Short ones
-/// are not worth one.
+/// Silence, in time-outs, after which a connection is given up and made anew. When a partition ends, TCP may stay
+/// silent for as long again as the partition has lasted, since it tries ever more seldom; a new connection does not.
+/// Short ones are not worth one.
 const TIMEOUTS_MAX: u64 = 4;
 
 /// What is known of one peer's silence.

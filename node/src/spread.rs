@@ -4,8 +4,8 @@
 //! proposer's process dies first. Without a hint, reads there at weak levels would go on to show what was before, until
 //! somebody changes the key again.
 //!
-//! A majority is enough to answer, so a proposer does not wait for the others. It is watched here: by what it sends, and
-//! by what comes back. What it gave up on and others find to be chosen is brought to a majority only.
+//! A majority is enough to answer, so a proposer does not wait for the others. It is watched here: by what it sends,
+//! and by what comes back. What it gave up on and others find to be chosen is brought to a majority only.
 
 use quorate_protocol::Siblings;
 use quorate_protocol::chain::{Ballot, ChainReply, ChainRequest};

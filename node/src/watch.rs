@@ -1,12 +1,12 @@
 //! Keys that have changed at a node's replica, for those who follow some of them.
 //!
-//! **Promise.** Whoever asks from a position on is told each key that may show readers something new since then, or that
-//! this is not known any more. It may be told of keys that show nothing new.
+//! **Promise.** Whoever asks from a position on is told each key that may show readers something new since then, or
+//! that this is not known any more. It may be told of keys that show nothing new.
 //!
 //! **Rules.**
 //! - *Upon a change that readers can see*: note the key, and answer everybody who waits for it.
-//! - *Upon a question*: answer at once if one of the keys has changed since, or if the position is none of this process, or
-//!   too old; otherwise once one changes.
+//! - *Upon a question*: answer at once if one of the keys has changed since, or if the position is none of this
+//!   process, or too old; otherwise once one changes.
 //! - *Upon other homes for some keys*: tell everybody that not all changes are known. Others have seen them.
 //!
 //! Nothing is noted before somebody has asked.

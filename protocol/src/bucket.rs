@@ -1,7 +1,7 @@
 //! Buckets: named key spaces with their own replicas, default level and rules.
 //!
-//! There is always a bucket `default`, number 0. A bucket's number is part of every storage key and follows from its name
-//! alone, so every node computes the same one:
+//! There is always a bucket `default`, number 0. A bucket's number is part of every storage key and follows from its
+//! name alone, so every node computes the same one:
 //!
 //! ```text
 //! number("default") = 0

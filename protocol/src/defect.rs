@@ -47,7 +47,8 @@ defects! {
     NoSynchronousRepair "no-synchronous-repair"
         "A strict read answers without repairing and sends its repairs behind the answer."
     RepairEnlargedMidway "repair-enlarged-midway"
-        "A late reply enlarges the merge that a strict read is repairing, and acknowledgements of the smaller one keep counting."
+        "A late reply enlarges the merge that a strict read is repairing, and acknowledgements of the smaller one keep \
+         counting."
     SessionNotAwaited "session-not-awaited"
         "A read answers with less than its session has seen already."
     // Ranges.
@@ -106,7 +107,8 @@ defects! {
     BlindPutCoversUnseen "blind-put-covers-unseen"
         "A blind put replaces one more write of every other actor than its coordinator has seen."
     WriteContextCoversUnseen "write-context-covers-unseen"
-        "A put hands back its coordinator's whole context, concurrent siblings that its client was never shown included."
+        "A put hands back its coordinator's whole context, concurrent siblings that its client was never shown \
+         included."
     TombstoneDroppedEarly "tombstone-dropped-early"
         "A replica drops a tombstone and its context as soon as nothing else is live beside it."
     // Retries and outcomes.
@@ -124,7 +126,8 @@ defects! {
         "A node that hears no more of a write it handed on reports it as not applied."
     // Consensus.
     CleanJudgedByReplier "clean-judged-by-replier"
-        "A replica leaves out of its answer the eventual versions that its own accepted state has seen, whether or not that state is chosen."
+        "A replica leaves out of its answer the eventual versions that its own accepted state has seen, whether or not \
+         that state is chosen."
     ChainReadUnrepaired "chain-read-unrepaired"
         "A linearizable read returns the newest accepted state of a majority without bringing a majority to it."
     BallotUsedTwice "ballot-used-twice"
@@ -185,7 +188,8 @@ defects! {
         "A replica promises from memory, and begins anew after a crash as if it had promised nothing."
     // Moves.
     LeftoverTakenForChosen "leftover-taken-for-chosen"
-        "A state that a majority holds is taken for chosen, although it was proposed when the key had other home replicas."
+        "A state that a majority holds is taken for chosen, although it was proposed when the key had other home \
+         replicas."
     OldMajorityCounts "old-majority-counts"
         "While a partition moves, a majority of its old homes alone is enough."
     FilledFromOne "filled-from-one"

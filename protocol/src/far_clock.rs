@@ -19,8 +19,8 @@ use crate::ids::Tick;
 /// Two clocks drift apart by less than one part in so many.
 const RATE_DIVISOR: u64 = 100;
 
-/// Clocks are compared again if the last comparison is older than so many times the time that is to be translated. Since
-/// a hundredth of the age is held back, a tenth of that time is lost at most.
+/// Clocks are compared again if the last comparison is older than so many times the time that is to be translated.
+/// Since a hundredth of the age is held back, a tenth of that time is lost at most.
 const AGE_FACTOR: u64 = 10;
 
 /// What is known of another process's clock. It holds for that process only, so for one connection to it.

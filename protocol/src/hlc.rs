@@ -109,8 +109,8 @@ impl MajorityTime {
         self.middle = (shown.len() > 1).then(|| (shown[shown.len() / 2 - 1], shown[shown.len().div_ceil(2)]));
     }
 
-    /// The earliest and the latest that the time can be, this node's own clock showing `own_ms`: of two clocks either may
-    /// be wrong. With more it is known.
+    /// The earliest and the latest that the time can be, this node's own clock showing `own_ms`: of two clocks either
+    /// may be wrong. With more it is known.
     #[must_use]
     pub fn bounds_ms(&self, now: Tick, own_ms: u64) -> (u64, u64) {
         let known = self.now_ms(now, own_ms);

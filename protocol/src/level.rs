@@ -68,7 +68,8 @@ pub enum InvalidLevel {
     WriteOnly,
     /// An explicit count is zero or above the number of home replicas.
     #[error(
-        "level {level} is impossible: each of its counts is from 1 to {replicas}, the home replicas per key in the bucket"
+        "level {level} is impossible: each of its counts is from 1 to {replicas}, the home replicas per key in the \
+         bucket"
     )]
     Impossible {
         /// The level that was asked for.
@@ -109,29 +110,32 @@ impl Level {
     pub fn describe(self, replicas: u8) -> String {
         let majority = majority(replicas);
         match self {
-            Self::Any => "a write is acknowledged once one node has a durable copy, even a hint on a node that does not own the key; \
-                 a read at any level may miss it until the hint is delivered"
+            Self::Any => "a write is acknowledged once one node has a durable copy, even a hint on a node that does \
+                not own the key; a read at any level may miss it until the hint is delivered"
                 .to_owned(),
             Self::One => format!(
                 "1 of {replicas} home replicas answers: reads may be stale and may go backwards, \
                  a write survives only as long as that one replica until it has spread"
             ),
             Self::Quorum => format!(
-                "{majority} of {replicas} home replicas answer: a read sees every acknowledged quorum write, or what replaced it, and repairs \
-                 before it answers, so reads never go backwards; concurrent writes are kept as siblings"
+                "{majority} of {replicas} home replicas answer: a read sees every acknowledged quorum write, or what \
+                 replaced it, and repairs before it answers, so reads never go backwards; concurrent writes are kept \
+                 as siblings"
             ),
             Self::All => format!(
-                "all {replicas} home replicas answer: as quorum, and every replica holds the write when it is acknowledged; \
-                 one unreachable replica makes the operation fail"
+                "all {replicas} home replicas answer: as quorum, and every replica holds the write when it is \
+                 acknowledged; one unreachable replica makes the operation fail"
             ),
             Self::Linearizable => format!(
-                "{majority} of {replicas} home replicas agree by consensus: all linearizable operations on a key happen in one order that keeps \
-                 to real time, as if there were one copy; eventual writes enter it at one point each and are never lost silently"
+                "{majority} of {replicas} home replicas agree by consensus: all linearizable operations on a key \
+                 happen in one order that keeps to real time, as if there were one copy; eventual writes enter it at \
+                 one point each and are never lost silently"
             ),
             Self::Counts { r, w } => format!(
                 "{r} of {replicas} home replicas answer a read and {w} a write, repaired behind the answer: {}",
                 if u16::from(r) + u16::from(w) > u16::from(replicas) {
-                    "a read that begins after an acknowledgement sees that write or what replaced it, but two reads may still disagree in order"
+                    "a read that begins after an acknowledgement sees that write or what replaced it, but two reads \
+                     may still disagree in order"
                 } else {
                     "a read may miss an acknowledged write"
                 }

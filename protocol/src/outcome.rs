@@ -188,7 +188,8 @@ pub enum Reason {
     },
     /// The key would have more live versions than its bucket allows.
     #[error(
-        "the key has {siblings_max} siblings already, the limit of its bucket; read it, merge them and write with the context of that read"
+        "the key has {siblings_max} siblings already, the limit of its bucket; read it, merge them and write with the \
+         context of that read"
     )]
     TooManySiblings {
         /// The bucket's limit.
@@ -249,7 +250,10 @@ pub enum Reason {
         horizon_ms: u64,
     },
     /// The operation's name says that it was issued in the future. Another node's clock may agree with the client's.
-    #[error("the operation was issued more than {} s ahead of this node's clock; one of the two clocks is wrong", crate::chain::operation::ISSUED_AHEAD_MS_MAX / 1000)]
+    #[error(
+        "the operation was issued more than {} s ahead of this node's clock; one of the two clocks is wrong",
+        crate::chain::operation::ISSUED_AHEAD_MS_MAX / 1000
+    )]
     OpIdTooNew,
     /// Somebody settled the operation as never to be applied.
     #[error("the operation was settled as never to be applied")]
@@ -269,7 +273,8 @@ pub enum Reason {
     /// A linearizable write replaces everything that was ordered before it, and cannot be told to replace something
     /// else.
     #[error(
-        "a linearizable write takes no context: it replaces all that comes before it; use compare-and-set with the token of a read"
+        "a linearizable write takes no context: it replaces all that comes before it; use compare-and-set with the \
+         token of a read"
     )]
     ContextAtLinearizable,
     /// A write below linearizable came with a fencing token.
@@ -283,8 +288,8 @@ pub enum Reason {
     },
     /// All that the key holds would not fit into one message any more.
     #[error(
-        "the key with all its siblings comes to {bytes} bytes, and at most {bytes_max} are allowed; put or delete it without a context, \
-         which replaces them"
+        "the key with all its siblings comes to {bytes} bytes, and at most {bytes_max} are allowed; put or delete it \
+         without a context, which replaces them"
     )]
     StateTooLarge {
         /// What it would take.

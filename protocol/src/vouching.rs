@@ -72,8 +72,8 @@ impl Vouching {
         }
     }
 
-    /// Whether all of these members that are to be asked have accepted this run. Then none of them takes anything any more
-    /// that an earlier run sent.
+    /// Whether all of these members that are to be asked have accepted this run. Then none of them takes anything any
+    /// more that an earlier run sent.
     #[must_use]
     pub fn is_accepted_by(&self, members: impl IntoIterator<Item = NodeId>) -> bool {
         let has_accepted = |member| !self.others.contains(&member) || self.words.get(&member) == Some(&true);

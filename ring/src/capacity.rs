@@ -1,14 +1,14 @@
 //! How many copies a node may take, and how copies spread over zones.
 //!
-//! **Promise.** Without zones no node holds more than ceil(1.1 x its share) copies. Shares are as weights are, but no node
-//! can hold a partition twice. With zones the same holds among the nodes of a zone, and among the nodes of all zones that
-//! are free to take their proportional share.
+//! **Promise.** Without zones no node holds more than ceil(1.1 x its share) copies. Shares are as weights are, but no
+//! node can hold a partition twice. With zones the same holds among the nodes of a zone, and among the nodes of all
+//! zones that are free to take their proportional share.
 //!
 //! **Rules.** A partition with N copies in a ring of Z zones lies in min(N, Z) of them.
 //! - Without any zone configured every node is a zone of its own, and the rule says no more than *distinct nodes*.
-//! - A zone's share is proportional to the weight of its nodes, except where the rule forces another: with Z >= N a zone
-//!   takes at most one copy of each partition, with Z < N at least one, and never more than it has nodes. What such a
-//!   zone takes less or more, the others share in proportion.
+//! - A zone's share is proportional to the weight of its nodes, except where the rule forces another: with Z >= N a
+//!   zone takes at most one copy of each partition, with Z < N at least one, and never more than it has nodes. What
+//!   such a zone takes less or more, the others share in proportion.
 //! - The nodes of a zone divide its share in the same way: each takes at most one copy of a partition.
 //! - A node's capacity is ceil(1.1 x its share).
 //!
@@ -123,8 +123,8 @@ fn divide(Share { mut copies, of }: Share, takers: Vec<Taker>) -> Vec<Share> {
             let by_weight = copies * taker.weight;
             by_weight.clamp(taker.least * of * total, taker.most * of * total).cast_signed() - by_weight.cast_signed()
         };
-        // If the bounds add more than they take away, then only those who would get too little are sure to be at theirs;
-        // if they take away more, those who would get too much.
+        // If the bounds add more than they take away, then only those who would get too little are sure to be at
+        // theirs; if they take away more, those who would get too much.
         let sum: i64 = free().map(|(_, taker)| added(taker)).sum();
         let is_sure = |taker: &Taker| sum == 0 || added(taker).signum() == sum.signum();
         let settled: Vec<(usize, Share)> = free()

@@ -89,7 +89,8 @@ proptest! {
         for (&id, &number) in &weights {
             // With eight or more of them nobody is so heavy that its share is above one copy of each partition.
             let (load, weight) = (table.load(NodeId(id)), usize::from(number));
-            prop_assert!(load <= (11 * copies * weight).div_ceil(10 * total), "{load} of {copies} for {weight} of {total}");
+            prop_assert!(load <= (11 * copies * weight).div_ceil(10 * total), "{load} of {copies} for {weight} of \
+                {total}");
         }
     }
 

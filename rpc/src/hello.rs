@@ -74,7 +74,8 @@ pub struct Hello {
     pub class: Class,
     /// The calling node; absent for clients.
     pub from: Option<Caller>,
-    /// What all layouts of the caller's cluster have in common; zero for clients. Nodes of different clusters must not talk.
+    /// What all layouts of the caller's cluster have in common; zero for clients. Nodes of different clusters must not
+    /// talk.
     pub topology: u64,
 }
 
@@ -171,7 +172,8 @@ pub enum HelloRefusal {
     },
     /// The two sides are of clusters that were founded otherwise.
     #[error(
-        "it was founded with other members, partitions or buckets; give new nodes the same [cluster] and [[bucket]] sections"
+        "it was founded with other members, partitions or buckets; give new nodes the same [cluster] and [[bucket]] \
+         sections"
     )]
     OtherTopology,
     /// The caller is no member of the listener's cluster.
@@ -203,8 +205,8 @@ pub enum HelloRefusal {
     Malformed,
     /// As many clients are connected as may be, and all of them are busy.
     #[error(
-        "as many clients are connected to it as may be, and all of them are busy; try another node, let clients share connections, or raise \
-         node.connections_max"
+        "as many clients are connected to it as may be, and all of them are busy; try another node, let clients share \
+         connections, or raise node.connections_max"
     )]
     TooManyConnections,
     /// One of the two nodes does not prove that it knows the cluster's secret.

@@ -103,7 +103,8 @@ pub struct WriteRequest {
     pub body: Body,
     /// The value expires so many milliseconds after the node has taken the request; nothing if it stays.
     pub ttl_ms: Option<u64>,
-    /// The version of a lock at which the client took it. The write is refused if the key was written with a greater one.
+    /// The version of a lock at which the client took it. The write is refused if the key was written with a greater
+    /// one.
     pub fence: Option<Token>,
     /// What it replaces.
     pub context: WriteContext,
@@ -259,7 +260,8 @@ pub enum NotAppliedWhy {
 pub enum UnknownWhy {
     /// The key does not contain it. A sending of it may still be under way.
     #[error(
-        "the key does not contain it, and a sending of it may still be under way; settle it, or retry it under the same name"
+        "the key does not contain it, and a sending of it may still be under way; settle it, or retry it under the \
+         same name"
     )]
     NotContained,
     /// A later operation of its lane has been applied: it happened before that, or never will.
@@ -270,7 +272,8 @@ pub enum UnknownWhy {
     Forgotten,
     /// It is an eventual write, and no live version bears its name.
     #[error(
-        "an eventual write is known by its value only: it was replaced, or has not arrived, and nothing can hold it back"
+        "an eventual write is known by its value only: it was replaced, or has not arrived, and nothing can hold it \
+         back"
     )]
     Eventual,
 }
@@ -477,8 +480,8 @@ pub struct PeerStatus {
     pub hint_bytes: u64,
     /// How many milliseconds the oldest of them has been kept.
     pub hint_ms: Option<u64>,
-    /// How many milliseconds ago the other one held nothing that this node does not hold now, if they have compared since
-    /// either was last away.
+    /// How many milliseconds ago the other one held nothing that this node does not hold now, if they have compared
+    /// since either was last away.
     pub compared_ms: Option<u64>,
     /// Records that this node lacked and has taken from the other one since it was started.
     pub pulled: u64,
@@ -493,8 +496,8 @@ pub struct PeerStatus {
 pub struct PartitionStatus {
     /// The partition.
     pub partition: PartitionId,
-    /// How many milliseconds ago the other replicas held nothing that this one lacks now. None until it has compared with
-    /// each of them since it was started.
+    /// How many milliseconds ago the other replicas held nothing that this one lacks now. None until it has compared
+    /// with each of them since it was started.
     pub compared_ms: Option<u64>,
     /// Records that differed and were taken from other replicas since the node was started.
     pub pulled: u64,
@@ -547,7 +550,8 @@ pub struct Status {
     pub wall_ms: u64,
     /// Table files that it has found damaged, and not replaced yet. It leaves keys in them to the other replicas.
     pub damaged_files: Vec<String>,
-    /// How many milliseconds ago it began to read everything that it holds, the last time that it came to the end of it.
+    /// How many milliseconds ago it began to read everything that it holds, the last time that it came to the end of
+    /// it.
     pub scrubbed_ms: Option<u64>,
     /// How many partitions it has seen arrive since all were last where they belong, or since it started.
     pub moved: u64,

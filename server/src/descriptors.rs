@@ -30,7 +30,8 @@ pub(crate) struct Shares {
 /// The process may open too few files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the process may have {limit} open files, and a node of this cluster needs {needed} or more (ulimit -Hn, or LimitNOFILE= of systemd)"
+    "the process may have {limit} open files, and a node of this cluster needs {needed} or more (ulimit -Hn, or \
+     LimitNOFILE= of systemd)"
 )]
 pub struct TooFewFiles {
     limit: usize,
@@ -49,8 +50,8 @@ impl Shares {
         if shares.clients < clients_max {
             tracing::warn!(
                 clients = shares.clients,
-                "fewer clients than node.connections_max can be connected: the process may have {limit} open files and needs {needed} \
-                 (ulimit -Hn, or LimitNOFILE= of systemd)"
+                "fewer clients than node.connections_max can be connected: the process may have {limit} open files and \
+                 needs {needed} (ulimit -Hn, or LimitNOFILE= of systemd)"
             );
         }
         Ok(shares)

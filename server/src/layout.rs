@@ -5,8 +5,8 @@
 //! - *Upon a message from a node that acts by a newer layout*: it comes with that layout. Learn it before anything else
 //!   of the message.
 //! - *Upon a newer layout in the register*: have all that are up store it, synced. Then act by it, and tell them.
-//! - *Upon a newer layout*: store it, synced, unless that was done. Put it in force, and wait for those who still act by
-//!   the one before. Then let operations under way go on by it.
+//! - *Upon a newer layout*: store it, synced, unless that was done. Put it in force, and wait for those who still act
+//!   by the one before. Then let operations under way go on by it.
 //! - *Upon a damaged table file*: have it agreed on that this node begins anew with what the file held.
 //! - *Meanwhile*: whoever is first of the members that are up takes the steps that are due
 //!   ([`Moves::next`](quorate_node::Moves::next)), by the register ([`quorate_node::register`]).
@@ -153,8 +153,8 @@ async fn put_in_force(node: &Arc<Node>, layout: &Layout) -> Result<(), LearnErro
     Ok(())
 }
 
-/// Stores a layout that was agreed on and that nobody acts by yet, so that nobody has to wait for the disk once somebody
-/// does. A node that has missed the one before puts both in force in one go, later.
+/// Stores a layout that was agreed on and that nobody acts by yet, so that nobody has to wait for the disk once
+/// somebody does. A node that has missed the one before puts both in force in one go, later.
 pub(crate) async fn ready(node: &Arc<Node>, layout: &Layout) {
     let mut stored = node.moving.turn().await;
     let is_next = layout.epoch().0 == node.placement.epoch().0 + 1 && layout.epoch() != *stored;
@@ -335,8 +335,8 @@ pub(crate) async fn change(node: &Arc<Node>, request: LayoutRequest) -> Result<A
     Ok(node.placement.layout())
 }
 
-/// Whether a member answers at an address. With a wrong one it is cut off, and those who would have to agree on the right
-/// one may be cut off like it.
+/// Whether a member answers at an address. With a wrong one it is cut off, and those who would have to agree on the
+/// right one may be cut off like it.
 async fn is_at(node: &Node, member: NodeId, address: &str) -> bool {
     let cluster = Some(node.config.cluster.id.to_string());
     let hello = Hello { cluster, class: Class::Client, from: None, topology: 0 };
@@ -381,8 +381,8 @@ pub(crate) fn compare_file(node: &Node) {
         tracing::warn!(
             bucket = %bucket.name,
             advice,
-            "the cluster has this bucket otherwise than the configuration file, or not at all; the file counts only when a cluster is \
-             founded"
+            "the cluster has this bucket otherwise than the configuration file, or not at all; the file counts only \
+             when a cluster is founded"
         );
     }
 }

@@ -207,7 +207,8 @@ impl Metrics {
         );
         r.register(
             "peer_delay_seconds",
-            "Time a heartbeat took to another node and its answer back, estimated: the fastest of each direction count as equally fast",
+            "Time a heartbeat took to another node and its answer back, estimated: the fastest of each direction count \
+             as equally fast",
             self.peer_delays.clone(),
         );
         r.register("replica_requests", "Replica requests in messages to other nodes", self.replica_requests.clone());

@@ -189,8 +189,8 @@ impl Node {
         }
     }
 
-    /// The properties of a bucket that clients can use. Whoever made the bucket told this node, if it was up; otherwise it
-    /// hears of it with the next message from another one.
+    /// The properties of a bucket that clients can use. Whoever made the bucket told this node, if it was up; otherwise
+    /// it hears of it with the next message from another one.
     pub(crate) fn bucket(&self, id: BucketId) -> Result<Arc<BucketProperties>, Failure> {
         let bucket = self.placement.bucket(id).filter(|_| id != register::BUCKET);
         bucket.ok_or_else(|| Failure::refused(Reason::Refused { refusal: Refusal::UnknownBucket }))

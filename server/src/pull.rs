@@ -1,8 +1,8 @@
 //! Comparing with peers what this node holds, and taking what it lacks: the driver of [`quorate_node::comparison`].
 //!
-//! *Upon start*: count what there is, a partition at a time. *From then on*: compare with one peer after the other, all of
-//! them once in `peer.compare_every`, and remove the records of deleted keys. All of it rests several times as long as it
-//! works, so that others hardly notice.
+//! *Upon start*: count what there is, a partition at a time. *From then on*: compare with one peer after the other, all
+//! of them once in `peer.compare_every`, and remove the records of deleted keys. All of it rests several times as long
+//! as it works, so that others hardly notice.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -167,7 +167,8 @@ pub(crate) async fn count_part(node: &Arc<Node>, (bucket, partition): StoredPart
     if let Ok(Err(error)) = counted
         && !node.store.is_damaged(bucket, partition)
     {
-        tracing::warn!(%partition, %error, "records could not be counted: until they are, the node does not notice what it lacks of them");
+        tracing::warn!(%partition, %error, "records could not be counted: until they are, the node does not notice \
+            what it lacks of them");
     }
 }
 
@@ -176,8 +177,8 @@ fn sum(node: &Node, bucket: BucketId, partition: PartitionId) -> Option<u64> {
     node.store.with_trees(|trees| trees.sum(Part::whole(bucket, partition), &[]))
 }
 
-/// Drops the records of keys that live elsewhere, once nobody can need them, or once a damaged file keeps this node from
-/// showing them.
+/// Drops the records of keys that live elsewhere, once nobody can need them, or once a damaged file keeps this node
+/// from showing them.
 async fn drop_strange(node: &Arc<Node>) {
     // Whoever makes this node a home once more waits.
     let _turn = node.moving.turn().await;

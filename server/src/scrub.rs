@@ -1,8 +1,9 @@
 //! Reading everything again, so that a damaged file is found while other replicas are whole.
 //!
-//! *Once a week, and when an operator asks*: forget the blocks that memory holds, and count all records anew, a partition
-//! at a time. That reads their table files. Then try whether the store would open again. Whoever meets a damaged file notes
-//! it, and `layout.rs` has it replaced, or the store itself if the file holds what the node knows of itself.
+//! *Once a week, and when an operator asks*: forget the blocks that memory holds, and count all records anew, a
+//! partition at a time. That reads their table files. Then try whether the store would open again. Whoever meets a
+//! damaged file notes it, and `layout.rs` has it replaced, or the store itself if the file holds what the node knows of
+//! itself.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -51,7 +51,8 @@ impl Vouching {
     /// A peer refuses this node's data directory: what it holds is not what it promised to hold.
     pub(crate) fn refused_by(&self, peer: NodeId, reason: &HelloRefusal) {
         if self.refusal() != Some(Refusal::Quarantined) {
-            tracing::error!(%peer, %reason, "quarantined: a peer does not accept this node's data directory; it serves nothing");
+            tracing::error!(%peer, %reason, "quarantined: a peer does not accept this node's data directory; it serves \
+                nothing");
         }
         self.change(|words| words.heard(peer, false));
     }
@@ -87,7 +88,8 @@ async fn wait(node: &Arc<Node>, directory: Directory) {
         node.vouching.change(vouching::Vouching::patience_is_over);
         if node.vouching.refusal().is_some() {
             let peers_needed = node.vouching.words.borrow().needed();
-            tracing::info!(node = %node.me(), ?directory, peers_needed, "waiting for peers to accept the data directory");
+            tracing::info!(node = %node.me(), ?directory, peers_needed, "waiting for peers to accept the data \
+                directory");
         }
         // It fails only if the sender is gone, which the node holds.
         drop(words.wait_for(is_accepted).await);

@@ -14,8 +14,8 @@ use crate::run::Report;
 /// Runs from which on a campaign must have taken every branch and seen every fault.
 pub const ENOUGH_SEEDS: u64 = 2_000;
 
-/// Branches that chance comes to too seldom for a campaign to ask for them, or only where values expire; each is taken by
-/// a script.
+/// Branches that chance comes to too seldom for a campaign to ask for them, or only where values expire; each is taken
+/// by a script.
 pub const RARE: [Mark; 4] = [Mark::AcceptDirty, Mark::StateTooLarge, Mark::Expired, Mark::ChainReadExpired];
 
 /// How often what happened, in one run or in many.

@@ -121,8 +121,8 @@ pub(crate) enum Fault {
     CrashOnProposal(NodeId),
     /// All connections of a process break, and the process lives on.
     Reset(NodeId),
-    /// The same when a client's eventual write has just come, and the process stands still for a moment before it looks at
-    /// it.
+    /// The same when a client's eventual write has just come, and the process stands still for a moment before it looks
+    /// at it.
     ResetOnWrite(NodeId),
     /// A process is stopped in an orderly way.
     Stop(NodeId),

@@ -202,7 +202,8 @@ fn counters(options: &Options, recorder: &Recorder) -> Vec<Violation> {
             if !(least..=most).contains(&found) {
                 let key = history.names.key_text(key);
                 let words = format!(
-                    "key {key}: c{client} counts {found}, but {least} of its increments were acknowledged and at most {most} can have been applied"
+                    "key {key}: c{client} counts {found}, but {least} of its increments were acknowledged and at most \
+                     {most} can have been applied"
                 );
                 violations.push(Violation::new("counter", words));
             }

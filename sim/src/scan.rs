@@ -1,4 +1,5 @@
-//! Somebody who scans all keys again and again while others write, nodes fail and keys move; and what must be true of it.
+//! Somebody who scans all keys again and again while others write, nodes fail and keys move; and what must be true of
+//! it.
 //!
 //! **Promise.** A scan goes on behind its last key, at another node if need be, until it has come to the end. Its judge
 //! knows nothing of pages: it compares what was found with the history of the writes.

@@ -1,7 +1,7 @@
 //! What happened, line by line, and a digest of it.
 //!
-//! **Promise.** The digest covers the moment of every line of a run, kept or not. Moments come from the random streams of
-//! those who act, so runs that do different things soon differ in them. A line that is not kept is never written:
+//! **Promise.** The digest covers the moment of every line of a run, kept or not. Moments come from the random streams
+//! of those who act, so runs that do different things soon differ in them. A line that is not kept is never written:
 //! that would take a fifth of a run's time.
 
 use std::fmt;

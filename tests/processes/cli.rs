@@ -279,7 +279,8 @@ const METRICS: [&str; 27] = [
 /// A cluster in which one of everything that is counted has happened at n1.
 async fn eventful() -> TestCluster {
     // One hint is kept for each peer, further ones are dropped and left to repair.
-    // That n2 and n3 are silent is not noticed. Else all would compare upon their return, and leave reads nothing to repair.
+    // That n2 and n3 are silent is not noticed. Else all would compare upon their return, and leave reads nothing to
+    // repair.
     let settings =
         ["hints.per_peer_max=1", "hints.replay_batch=1", "peer.heartbeat_timeout=5m"].map(str::to_owned).to_vec();
     let mut cluster = TestCluster::start(ClusterSpec { settings, ..faulty(3) }).await;

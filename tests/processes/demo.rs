@@ -167,7 +167,8 @@ get stock --level linearizable
 #[tokio::test]
 async fn the_script_of_a_killed_node_succeeds_and_leaves_nothing() {
     let place = Place::new().await;
-    let script = "put a 1\nget a\nkill n2\nput a 2 --level quorum\n!get a --level all\nget a --level one\nrestart n2\nget a --level all\nstatus\nquit\n";
+    let script = "put a 1\nget a\nkill n2\nput a 2 --level quorum\n!get a --level all\nget a --level one\nrestart \
+        n2\nget a --level all\nstatus\nquit\n";
     let ran = place.demo(script).await.exits(0);
     for line in script.lines() {
         assert!(ran.text().contains(&format!("quorate> {line}\n")), "{line:?} is echoed: {ran}");

@@ -14,8 +14,8 @@ use crate::support::cluster::{BINARY, TestCluster, spec};
 use crate::support::metrics::Metrics;
 use crate::support::wait::PATIENCE;
 
-/// What DDIA warns of: the holder stands still, its lease ends, another one takes the lock and writes, and the first one
-/// writes as if nothing had happened.
+/// What DDIA warns of: the holder stands still, its lease ends, another one takes the lock and writes, and the first
+/// one writes as if nothing had happened.
 #[tokio::test]
 async fn a_holder_that_stood_still_overwrites_nothing() {
     let cluster = TestCluster::start(spec(3)).await;

@@ -19,8 +19,8 @@ const KEYS: u64 = 12;
 const WORKERS: u16 = 6;
 const REPLICAS: u8 = 3;
 
-/// Works on a bucket until it is told to stop, and then reads every key many times. Each operation must succeed, within the
-/// client's patience, and is written into the file.
+/// Works on a bucket until it is told to stop, and then reads every key many times. Each operation must succeed, within
+/// the client's patience, and is written into the file.
 async fn work(client: Client, (bucket, level, mix): (&str, Level, &str), file: PathBuf, stop: watch::Receiver<bool>) {
     let history = Arc::new(History::create(&file).expect("a new file"));
     history.header(0, &[level.into()], &client.topology().cluster);

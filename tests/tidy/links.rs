@@ -131,7 +131,8 @@ fn a_broken_link_is_found() {
             [Text::new("docs/a.md", page), Text::new("docs/b.md", "B."), Text::new("x/tests/c.rs", "fn works() {}")];
         broken(&texts).iter().map(|violation| violation.line).collect()
     };
-    let good = "[b](b.md#part), [x](../x/) and [here](#part)\n[`c.rs::works`](../x/tests/c.rs) [site](https://a.b/c)\n| [no][c] |\n\n[c]: ../x/tests/c.rs";
+    let good = "[b](b.md#part), [x](../x/) and [here](#part)\n[`c.rs::works`](../x/tests/c.rs) \
+        [site](https://a.b/c)\n| [no][c] |\n\n[c]: ../x/tests/c.rs";
     assert!(lines(good).is_empty());
     assert_eq!(lines("\n[b](c.md)"), [2]);
     assert_eq!(lines("[b](../../b.md)\n[b](tests/c.rs)\n[x](../x/test)"), [1, 2, 3]);

@@ -139,7 +139,8 @@ pub(crate) fn rebuilt(binary: &Features, tests: &Features) -> Vec<Violation> {
         let again = tests.0.get(package).unwrap_or(&nothing);
         if !sets.is_subset(again) {
             let says = format!(
-                "tests compile it again: features {sets:?} in the binary, {again:?} with tests; ask for the same in both"
+                "tests compile it again: features {sets:?} in the binary, {again:?} with tests; ask for the same in \
+                 both"
             );
             violations.push(Violation::of(package, says));
         }
@@ -148,8 +149,10 @@ pub(crate) fn rebuilt(binary: &Features, tests: &Features) -> Vec<Violation> {
 }
 
 #[cfg(test)]
-const MEMBER: &str = "[package]\nname = \"a\"\nversion.workspace = true\nedition.workspace = true\nrust-version.workspace = true
-license.workspace = true\npublish.workspace = true\n\n[dependencies]\n# bytes\nbytes.workspace = true\n\n[lints]\nworkspace = true\n";
+const MEMBER: &str = "[package]\nname = \"a\"\nversion.workspace = true\nedition.workspace = \
+    true\nrust-version.workspace = true
+license.workspace = true\npublish.workspace = true\n\n[dependencies]\n# bytes\nbytes.workspace = \
+    true\n\n[lints]\nworkspace = true\n";
 
 #[test]
 fn a_member_apart_is_found() {

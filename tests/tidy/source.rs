@@ -316,7 +316,8 @@ fn comments_and_strings_are_not_code() {
 
 #[test]
 fn test_code_is_told_from_what_ships() {
-    let text = "fn a() {}\n#[cfg(test)]\n#[expect(x)]\nmod b {\n    fn c() { [0; 1]; }\n}\nfn d() {}\n#[cfg(test)]\nmod e;\n#[cfg(not(test))]\nfn f() {}";
+    let text = "fn a() {}\n#[cfg(test)]\n#[expect(x)]\nmod b {\n    fn c() { [0; 1]; }\n}\nfn d() \
+        {}\n#[cfg(test)]\nmod e;\n#[cfg(not(test))]\nfn f() {}";
     let source = Source::new("x/src/a.rs", text);
     let shipped: Vec<usize> = source.lines().filter(|line| !line.test).map(|line| line.number).collect();
     assert_eq!(shipped, [1, 7, 10, 11]);

@@ -180,7 +180,8 @@ fn lines_of(violations: &[Violation]) -> Vec<usize> {
 
 #[test]
 fn an_impure_call_in_a_pure_crate_is_found() {
-    let text = "//! Instant::now() in a comment.\nuse std::time::Instant;\nlet a = \"tokio\";\nlet m: HashMap<u8, u8>;\n#[cfg(test)]\nmod tests { use std::fs; }\nprintln!();";
+    let text = "//! Instant::now() in a comment.\nuse std::time::Instant;\nlet a = \"tokio\";\nlet m: HashMap<u8, \
+        u8>;\n#[cfg(test)]\nmod tests { use std::fs; }\nprintln!();";
     for folder in PURE_FOLDERS {
         assert_eq!(lines_of(&impure(&[Source::new(&format!("{folder}/src/a.rs"), text)])), [2, 4, 7]);
     }
@@ -189,13 +190,15 @@ fn an_impure_call_in_a_pure_crate_is_found() {
 
 #[test]
 fn a_leftover_is_found() {
-    let text = "fn a() { todo!() }\n// FIXME later\nlet s = \"XXX dbg!(\";\n#[ignore]\n#[ignore = \"slow\"]\nfn get_ring() {}\nlet mask = XXX;\ndbg!(1);";
+    let text = "fn a() { todo!() }\n// FIXME later\nlet s = \"XXX dbg!(\";\n#[ignore]\n#[ignore = \"slow\"]\nfn \
+        get_ring() {}\nlet mask = XXX;\ndbg!(1);";
     assert_eq!(lines_of(&leftovers(&[Source::new("server/src/a.rs", text)])), [1, 2, 4, 6, 8]);
 }
 
 #[test]
 fn a_silenced_lint_without_reason_is_found() {
-    let text = "#[allow(dead_code)]\n#![allow(x)]\n#[expect(\n  x\n)]\n#[expect(x, reason = \"y\")]\n#[cfg_attr(test, allow(x))]\na.expect(\"x\");";
+    let text = "#[allow(dead_code)]\n#![allow(x)]\n#[expect(\n  x\n)]\n#[expect(x, reason = \"y\")]\n#[cfg_attr(test, \
+        allow(x))]\na.expect(\"x\");";
     assert_eq!(lines_of(&silenced(&[Source::new("server/src/a.rs", text)])), [1, 2, 3, 7]);
 }
 
@@ -207,7 +210,8 @@ fn an_unwrap_in_what_ships_is_found() {
 
 #[test]
 fn a_sleeping_test_is_found() {
-    let text = "fn a() { sleep(b); }\n#[test]\nfn c() {\n    thread::sleep(b);\n    // waits for: the port\n    sleep(b);\n    tokio::time::sleep(b).await;\n}";
+    let text = "fn a() { sleep(b); }\n#[test]\nfn c() {\n    thread::sleep(b);\n    // waits for: the port\n    \
+        sleep(b);\n    tokio::time::sleep(b).await;\n}";
     assert_eq!(lines_of(&sleeping_tests(&[Source::new("server/src/a.rs", text)])), [4, 7]);
 }
 

@@ -86,8 +86,8 @@ fn reads_go_forward_only() {
     let words = report.violations[0].in_words(&script.history);
     assert_eq!(
         words,
-        "monotonic-reads: key k: process 2 read b (#2, one, 4..5 ns); yet process 2 read a (#3, one, 6..7 ns), which has neither what \
-         process 1 wrote b (#1, one, 2..3 ns) nor anything that replaced it"
+        "monotonic-reads: key k: process 2 read b (#2, one, 4..5 ns); yet process 2 read a (#3, one, 6..7 ns), which \
+         has neither what process 1 wrote b (#1, one, 2..3 ns) nor anything that replaced it"
     );
 }
 

@@ -33,7 +33,8 @@ fn overwritten_without_being_seen_is_lost() {
     let words = judgement.violations[0].in_words(&script.history);
     assert_eq!(
         words,
-        "lost-write: key k: process 2 wrote b (#1, 0..1 ns); at the end, n1 does not hold it, nor anything that replaced it"
+        "lost-write: key k: process 2 wrote b (#1, 0..1 ns); at the end, n1 does not hold it, nor anything that \
+         replaced it"
     );
 }
 

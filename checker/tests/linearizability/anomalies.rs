@@ -88,7 +88,8 @@ fn a_lost_update() {
         &mut script,
         "cas-twice",
         &[0, 1, 2],
-        "process 2 replaced v1 by v2 and process 3 replaced v1 by v3, but v1 was there only once: one of the two updates is lost",
+        "process 2 replaced v1 by v2 and process 3 replaced v1 by v3, but v1 was there only once: one of the two \
+         updates is lost",
     );
 }
 
@@ -127,7 +128,8 @@ fn a_write_between_two_links_of_a_chain() {
         &mut script,
         "two-orders",
         &[0, 1, 2],
-        "process 3 replaced v1 by v3 after process 2 had already written v2, although process 1 wrote v1 before that; v3 came from v1 by cas",
+        "process 3 replaced v1 by v3 after process 2 had already written v2, although process 1 wrote v1 before that; \
+         v3 came from v1 by cas",
     );
 }
 
@@ -203,7 +205,8 @@ fn cas_of_unknown_outcome_in_a_ring() {
         &mut script,
         "cas-ring",
         &[0, 1, 2],
-        "process 1 replaced b by a (outcome unknown), process 2 replaced a by b (outcome unknown): each needs what another put, so none was the first",
+        "process 1 replaced b by a (outcome unknown), process 2 replaced a by b (outcome unknown): each needs what \
+         another put, so none was the first",
     );
     let mut script = Script::default();
     script.cas(1, "b", "a", 100, 110).unknown().cas(2, "a", "b", 100, 110).unknown();

@@ -5,8 +5,8 @@
 //! 7,Kim,"Paris, Texas"              7  ->  {"city":"Paris, Texas","id":"7","name":"Kim"}
 //! ```
 //!
-//! A value is a JSON object of the whole row, all of it texts. Fields in quotes may hold commas, quotes (written twice) and
-//! line breaks.
+//! A value is a JSON object of the whole row, all of it texts. Fields in quotes may hold commas, quotes (written twice)
+//! and line breaks.
 
 use std::fmt::Write;
 

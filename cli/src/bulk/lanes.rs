@@ -61,8 +61,8 @@ struct Batch {
     bytes: usize,
 }
 
-/// Runs `work` on all records, on at most `at_a_time` of them at a time. It returns one result for each record of a batch.
-/// The results end with the records, with the first line that is none, or soon after `stop`.
+/// Runs `work` on all records, on at most `at_a_time` of them at a time. It returns one result for each record of a
+/// batch. The results end with the records, with the first line that is none, or soon after `stop`.
 ///
 /// Must be called within a runtime.
 pub(crate) fn run<T, W, F>(

@@ -49,8 +49,8 @@ const TICK: Duration = Duration::from_millis(200);
 /// failure.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Load {
-    /// The file: TSV (key, tab, value; \t \n \\ escaped) or JSON lines, as `dump` prints them, or CSV; `-` reads stdin to its
-    /// end first.
+    /// The file: TSV (key, tab, value; \t \n \\ escaped) or JSON lines, as `dump` prints them, or CSV; `-` reads stdin
+    /// to its end first.
     file: PathBuf,
 
     /// How the file is written [default: as its name ends, .tsv, .jsonl or .csv, else as its first line looks].

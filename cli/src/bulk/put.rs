@@ -54,7 +54,8 @@ pub(crate) struct Failed {
 }
 
 impl Putter {
-    /// Puts records with different keys, and says of each what became of it. Those with one value that stays share calls.
+    /// Puts records with different keys, and says of each what became of it. Those with one value that stays share
+    /// calls.
     pub(crate) async fn store_all(&self, records: &[Record]) -> Vec<Result<Retries, Failed>> {
         let Some(first) = records.first() else { return Vec::new() };
         let (bucket, began) = (self.bucket_of(first), Instant::now());

@@ -57,7 +57,8 @@ pub(crate) struct Placed {
 pub(crate) enum SourceError {
     #[error("cannot read {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("cannot copy stdin into a temporary file in {}; TMPDIR names another directory", std::env::temp_dir().display())]
+    #[error("cannot copy stdin into a temporary file in {}; TMPDIR names another \
+        directory", std::env::temp_dir().display())]
     Copy { source: io::Error },
     #[error("{}:{line}: {source}", path.display())]
     Line { path: PathBuf, line: u64, source: LineError },

@@ -112,7 +112,8 @@ impl Tally {
         };
         let records = Count(records, "record");
         format!(
-            "{stored} of {records} stored{retried}, {not_applied} not applied, {unknown} unknown, in {seconds:.1}s{stopped}"
+            "{stored} of {records} stored{retried}, {not_applied} not applied, {unknown} unknown, in \
+             {seconds:.1}s{stopped}"
         )
     }
 }
@@ -161,7 +162,8 @@ mod tests {
         let mut tally = Tally::new(now);
         tally.count(now, failed(Reason::UnknownBucket { bucket: "carts".to_owned() }, Outcome::NotApplied, now));
         assert_eq!((tally.stopped, tally.exit()), (Some(Stopped::Refused), Exit::Usage));
-        let text = "0 of 3 records stored, 1 not applied, 0 unknown, in 0.0s; 2 records not tried, because all would be refused alike";
+        let text = "0 of 3 records stored, 1 not applied, 0 unknown, in 0.0s; 2 records not tried, because all would \
+            be refused alike";
         assert_eq!(tally.summary(3, Duration::ZERO), text);
     }
 

@@ -283,8 +283,8 @@ impl Examined {
         let (operations, keys) =
             (Count(history.operations.len() as u64, "operation"), Count(history.names.key_count() as u64, "key"));
         let mut sections = vec![format!(
-            "{}: {operations} on {keys}\ncomputed: read {read:.2}s, linearizability {linearizability:.2}s, other promises {promises:.2}s, \
-             measures {measures:.2}s; {wall:.2}s in all",
+            "{}: {operations} on {keys}\ncomputed: read {read:.2}s, linearizability {linearizability:.2}s, other \
+             promises {promises:.2}s, measures {measures:.2}s; {wall:.2}s in all",
             command.file.display()
         )];
         if self.linearizability.operations() > 0 {

@@ -132,7 +132,10 @@ pub(super) fn failure(error: &Error, access: Access, mending: &[String]) -> Stri
             (Some(op), Subject::Key(key)) if !is_question => {
                 let settle = if can_be_settled(error.operation()) { " --settle" } else { "" };
                 let (key, op) = (KeyText(key), op);
-                format!("  it may or may not be stored, now or later: `outcome {op} --key {key}{settle}` finds out, the same command with `--op-id {op}` does it once")
+                format!(
+                    "  it may or may not be stored, now or later: `outcome {op} --key {key}{settle}` finds out, \
+                    the same command with `--op-id {op}` does it once"
+                )
             }
             _ => "  it may or may not be stored, now or later".to_owned(),
         });

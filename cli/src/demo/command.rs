@@ -29,7 +29,8 @@ mget K K ..      mput K V K V ..    many keys at once, each with its own outcome
 cas K --expect absent|value:V|token:T --set V (or --delete)       incr K [NUMBER]
 expire K 30s     the value is there for so long       persist K        it stays            ttl K    how long
 scan             keys                count              --prefix P; of scan and keys also --after K, --limit NUMBER
-watch K          tells what K holds, and again whenever that changes; or --prefix P         unwatch          tells no more
+watch K          tells what K holds, and again whenever that changes; or --prefix P         unwatch          tells no \
+    more
 lock NAME        takes a lock, which nobody else can have until `unlock NAME`; --ttl 10s
 outcome OP-ID --key K [--settle]     what became of an operation; --settle: a linearizable one is not applied later
                  options: --level L  --bucket B  --explain  --via n2 (ask that node and no other);

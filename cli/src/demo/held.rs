@@ -69,7 +69,8 @@ impl Held {
         let lease = bucket.lock(name).ttl(ttl).holder("this prompt").wait_at_most(Duration::ZERO).await?;
         let (token, shown) = (lease.token(), Shown(name));
         let said = format!(
-            "{shown} is yours, fencing token {token}, until `unlock {shown}`\n  `put K V --fence {token}` is refused once a later holder has written K"
+            "{shown} is yours, fencing token {token}, until `unlock {shown}`\n  `put K V --fence {token}` is refused \
+             once a later holder has written K"
         );
         self.leases.insert(name.clone(), lease);
         Ok(said)

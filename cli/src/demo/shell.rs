@@ -357,7 +357,8 @@ impl Shell {
         self.cluster.pause(id).await?;
         let already = if before == Life::Paused { ", as it was before" } else { "" };
         Ok(format!(
-            "{id} is stopped{already}: its connections stay open and it says nothing\n  the others notice by its silence, after 1.5s; `resume {id}` lets it go on"
+            "{id} is stopped{already}: its connections stay open and it says nothing\n  the others notice by its \
+             silence, after 1.5s; `resume {id}` lets it go on"
         ))
     }
 
@@ -401,7 +402,8 @@ impl Shell {
         self.cluster.partition(groups).await?;
         let sides: Vec<String> = groups.iter().map(|group| list(&group.iter().copied().collect::<Vec<_>>())).collect();
         Ok(format!(
-            "messages between {} are lost\n  each side notices by silence, after 1.5s; `get K --via n1` asks n1's side; `heal` mends it",
+            "messages between {} are lost\n  each side notices by silence, after 1.5s; `get K --via n1` asks n1's \
+             side; `heal` mends it",
             sides.join(" | ")
         ))
     }

@@ -33,7 +33,8 @@ pub(super) fn ring(ring: &Ring, topology: &Topology, key: Option<&Bytes>) -> Str
     }
     let (partitions, replicas, epoch) = (ring.partitions(), table.replicas(), ring.epoch());
     format!(
-        "{columns}\n{partitions} partitions, {replicas} home replicas each, ring epoch {epoch}; `ring K` shows those of a key"
+        "{columns}\n{partitions} partitions, {replicas} home replicas each, ring epoch {epoch}; `ring K` shows those \
+         of a key"
     )
 }
 

@@ -17,7 +17,8 @@ use crate::{level, output, text};
 
 /// Prints the values of many keys: each line is a key, a tab and a value.
 ///
-/// Each key has its own outcome; this is no snapshot. Ends with the highest exit code of any key: 3 if one has no value.
+/// Each key has its own outcome; this is no snapshot. Ends with the highest exit code of any key: 3 if one has no
+/// value.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Mget {
     /// The keys, as text.

@@ -29,9 +29,9 @@ const SAVE_AFTER: Duration = Duration::from_secs(1);
 
 /// Prints what keys hold, and again whenever that changes.
 ///
-/// Each line is a key, a tab and a value; a key with several values has a line for each, and one that was deleted stands
-/// alone. The last state of every key is printed, whatever fails meanwhile. States that follow each other quickly may be
-/// skipped, and that is said.
+/// Each line is a key, a tab and a value; a key with several values has a line for each, and one that was deleted
+/// stands alone. The last state of every key is printed, whatever fails meanwhile. States that follow each other
+/// quickly may be skipped, and that is said.
 #[derive(Clone, Debug, Args)]
 #[command(group = clap::ArgGroup::new("keys").required(true))]
 pub(crate) struct WatchCommand {
@@ -55,8 +55,8 @@ pub(crate) struct WatchCommand {
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
     level: Option<Level>,
 
-    /// Print only what the session in this file has not seen, and keep it: to go on later where this has ended, whatever
-    /// has happened meanwhile.
+    /// Print only what the session in this file has not seen, and keep it: to go on later where this has ended,
+    /// whatever has happened meanwhile.
     #[arg(long, value_name = "FILE")]
     session: Option<PathBuf>,
 

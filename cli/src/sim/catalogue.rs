@@ -173,12 +173,14 @@ impl Search {
         let from_argument = if *from == 1 { String::new() } else { format!(" --from {from}") };
         let mut page = format!(
             "# Planted bugs\n\n\
-             Each row is a rule of the protocol that a simulated cluster was told to break, and how many seeds it took\n\
+             Each row is a rule of the protocol that a simulated cluster was told to break, and how many seeds it \
+             took\n\
              until a check found the bug. So the table shows that the checks work. This command wrote it:\n\n\
              ```sh\n\
              quorate sim --catalogue docs/bug-catalogue.md --trials {trials} --seeds {seeds}{from_argument}\n\
              ```\n\n\
-             It writes the same table each time for the same code. Each bug was searched for {trials} times, each time\n\
+             It writes the same table each time for the same code. Each bug was searched for {trials} times, each \
+             time\n\
              with other seeds: from {from} on, from {} on, and so on, up to the first seed that failed or for {seeds}\n\
              seeds.\n\n\
              - *Median* and *most* count these seeds.\n\
@@ -191,7 +193,8 @@ impl Search {
              ```sh\n\
              quorate sim --bug {} --seeds {seeds}    # exit code 9, and the command that repeats the run\n\
              ```\n\n\
-             Some bugs show only when several operations meet within a few messages, in one order of many. Random runs\n\
+             Some bugs show only when several operations meet within a few messages, in one order of many. Random \
+             runs\n\
              seldom find them. They have a *script* instead, which says message by message how the bug happens.\n\
              `quorate sim --bug {}` runs it and ends with 9. So does the test `linearizable` in\n\
              `sim/tests/scripts.rs`.\n\n\

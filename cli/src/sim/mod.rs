@@ -98,25 +98,29 @@ pub(crate) struct Sim {
     /// eventual: no linearizable operations. linearizable: registers with nothing else. mixed: both on one key. once:
     /// counters, which show what was applied twice. repair: all kinds of key, and no hints, so that replicas get what
     /// they missed by comparing alone. membership: all kinds of key, which move from node to node meanwhile. scan: the
-    /// same, while others scan all keys. expiry: values that expire. lock: writes with fencing tokens. watch: somebody follows
-    /// all keys.
+    /// same, while others scan all keys. expiry: values that expire. lock: writes with fencing tokens. watch: somebody
+    /// follows all keys.
     #[arg(long, value_name = "KIND", value_parser = one_of(Traffic::ALL), hide_possible_values = true)]
     workload: Option<Traffic>,
 
     /// At most so many nodes; never fewer than a key has replicas.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=7), help_heading = "Limits of each run")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=7), help_heading = "Limits of each \
+        run")]
     nodes: Option<u8>,
 
     /// At most so many keys.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..), help_heading = "Limits of each run")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..), help_heading = "Limits of each \
+        run")]
     keys: Option<u8>,
 
     /// At most so many clients.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..), help_heading = "Limits of each run")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..), help_heading = "Limits of each \
+        run")]
     clients: Option<u8>,
 
     /// At most so many operations.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Limits of each run")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Limits of each \
+        run")]
     operations: Option<u32>,
 
     /// Kinds of fault to leave out.

@@ -12,7 +12,8 @@ pub enum Pace {
     /// As soon as the worker's last one is over: latencies never include waiting, and a stalled store is asked less.
     Closed,
     /// At its time in the worker's own random schedule; `rate` is in operations a second, all workers together. Latency
-    /// counts from that time, also when the worker is still busy then: a stall is seen by everybody who would have come.
+    /// counts from that time, also when the worker is still busy then: a stall is seen by everybody who would have
+    /// come.
     Open { rate: f64 },
 }
 

@@ -31,7 +31,8 @@ pub enum Violation {
     OtherKey { key: KeyNumber, stamp: Stamp },
     #[error("key {} holds {stamp}, which was never sent", key.0)]
     NeverSent { key: KeyNumber, stamp: Stamp },
-    #[error("key {} lacks {acknowledged}, which was acknowledged before the read began; it holds {}", key.0, list(found))]
+    #[error("key {} lacks {acknowledged}, which was acknowledged before the read began; it holds \
+        {}", key.0, list(found))]
     Lost { key: KeyNumber, acknowledged: Stamp, found: Vec<Stamp> },
 }
 

@@ -62,7 +62,8 @@ pub enum InvalidFault {
     OneSided,
     #[error("{node} cannot be on two sides of a partition")]
     OnTwoSides { node: NodeId },
-    #[error("{} is longer than any request lives; write at most {}, or cut the link with `partition`", humantime::format_duration(*delay), humantime::format_duration(*delay_max))]
+    #[error("{} is longer than any request lives; write at most {}, or cut the link with \
+        `partition`", humantime::format_duration(*delay), humantime::format_duration(*delay_max))]
     TooSlow { delay: Duration, delay_max: Duration },
     #[error("a clock can be wrong by at most {} days", ms_max / (24 * 3600 * 1000))]
     TooSkewed { ms_max: u64 },
@@ -382,7 +383,8 @@ mod tests {
         let refused = state.slow(N3, hours).expect_err("1000 hours");
         assert_eq!(
             refused.to_string(),
-            "1month 11days 5h 26m 24s is longer than any request lives; write at most 1m, or cut the link with `partition`"
+            "1month 11days 5h 26m 24s is longer than any request lives; write at most 1m, or cut the link with \
+             `partition`"
         );
         assert!(state.latency(pair(N1, N2), hours).is_err());
         assert_eq!(

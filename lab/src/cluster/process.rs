@@ -263,7 +263,8 @@ mod tests {
         let config = dir.path().join("config");
         let faults = r#"--initial-faults {"links":{},"skew_ms":-7}"#;
         let expected = format!(
-            "server --config {} --exit-with-stdin --init --enable-faults {faults} --bug repair-overwrites --set a.b=1\n",
+            "server --config {} --exit-with-stdin --init --enable-faults {faults} --bug repair-overwrites --set \
+             a.b=1\n",
             config.display()
         );
         assert_eq!(log, expected);

@@ -121,8 +121,8 @@ pub struct Facts {
     pub replicas: u8,
     /// Number of partitions, if it was not the default.
     pub partitions: Option<u16>,
-    /// The nodes and their addresses; none before the first start. They must listen there again: nodes know each other by
-    /// these addresses.
+    /// The nodes and their addresses; none before the first start. They must listen there again: nodes know each other
+    /// by these addresses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub members: BTreeMap<NodeId, SocketAddr>,
     /// Some have joined or left.
@@ -190,7 +190,8 @@ pub(crate) fn config_text<'a>(
     text
 }
 
-/// Threads for each of so many nodes. Were there more than cores, they would spend much of their time waking each other.
+/// Threads for each of so many nodes. Were there more than cores, they would spend much of their time waking each
+/// other.
 fn worker_threads(nodes: u16) -> usize {
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     (cores / usize::from(nodes)).max(1)

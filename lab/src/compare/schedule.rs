@@ -71,11 +71,14 @@ pub enum ScheduleError {
     UnknownNode { kind: FaultKind, node: NodeId, nodes: usize },
     #[error("faults need two nodes or more: another one has to notice; ask for more nodes, or for no faults")]
     TooFewNodes,
-    #[error("{} cannot hold each of these faults once for long enough to be noticed; measure for at least {}, or ask for fewer faults", short(*window), short(*window_min))]
+    #[error("{} cannot hold each of these faults once for long enough to be noticed; measure for at least {}, or ask \
+        for fewer faults", short(*window), short(*window_min))]
     TooShort { window: Duration, window_min: Duration },
-    #[error("{planned} ends after the measurement, which lasts {}; end it earlier, or measure for longer", short(*window))]
+    #[error("{planned} ends after the measurement, which lasts {}; end it earlier, or measure for \
+        longer", short(*window))]
     Beyond { planned: Planned, window: Duration },
-    #[error("{} and {} cannot last at the same time: they {}; give one of them other times", pair[0], pair[1], shared(&pair[0].target))]
+    #[error("{} and {} cannot last at the same time: they {}; give one of them other \
+        times", pair[0], pair[1], shared(&pair[0].target))]
     AtOnce { pair: Box<[Planned; 2]> },
 }
 

@@ -30,8 +30,8 @@ pub enum LayoutChange {
         /// By how much the ring epoch jumps: a random number.
         jump: u32,
     },
-    /// The changes of members whose keys still move are taken back, and a pause ends. Who has joined leaves. Who is lost
-    /// or has left stays away, and addresses stay as they are.
+    /// The changes of members whose keys still move are taken back, and a pause ends. Who has joined leaves. Who is
+    /// lost or has left stays away, and addresses stay as they are.
     Abort,
 }
 
@@ -119,7 +119,8 @@ pub enum MemberRefusal {
     },
     /// The name is taken.
     #[error(
-        "{node} is a member already, at {address}: give a new node another id, and start one that has moved without --join"
+        "{node} is a member already, at {address}: give a new node another id, and start one that has moved without \
+         --join"
     )]
     Taken {
         /// The name.

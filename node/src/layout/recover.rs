@@ -1,7 +1,7 @@
 //! Going on after most copies of some keys are gone for good.
 //!
-//! Any other layout is chosen by the homes of the register. Most of those may be gone too, and then no layout can follow.
-//! So at an operator's wish one node makes this layout alone, and tells the others that are left.
+//! Any other layout is chosen by the homes of the register. Most of those may be gone too, and then no layout can
+//! follow. So at an operator's wish one node makes this layout alone, and tells the others that are left.
 //!
 //! **Promise.** Every key is served again, by what is left of it. What was acknowledged may be missing.
 //!
@@ -54,7 +54,8 @@ impl Layout {
         })
     }
 
-    /// Those who are left of its homes; else of those who were to become its homes, or were some and may hold something.
+    /// Those who are left of its homes; else of those who were to become its homes, or were some and may hold
+    /// something.
     fn left_of(&self, placed: &Placed, lost: &BTreeSet<NodeId>) -> Option<PreferenceList> {
         let left = |nodes: Vec<NodeId>| {
             let left: Vec<NodeId> = nodes.into_iter().filter(|node| !self.is_lost(*node, lost)).collect();

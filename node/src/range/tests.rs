@@ -1,4 +1,5 @@
-//! A scan against a cluster of maps: whatever fails, and whatever is asked, each page is what reading every key would show.
+//! A scan against a cluster of maps: whatever fails, and whatever is asked, each page is what reading every key would
+//! show.
 
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::{Actor, Body, Context, Dot, KeyEpoch, Version};

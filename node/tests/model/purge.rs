@@ -24,8 +24,8 @@ impl World {
         }
     }
 
-    /// Whether it matters when a replica says that it has seen the key deleted: it ends its run of dots with that, or the
-    /// others have accepted its new process and take nothing any more that the one before has sent.
+    /// Whether it matters when a replica says that it has seen the key deleted: it ends its run of dots with that, or
+    /// the others have accepted its new process and take nothing any more that the one before has sent.
     pub(crate) fn must_choose_when_to_retire(&self, scenario: &Scenario, at: usize) -> bool {
         self.records[at].own.is_some() || self.network.iter().any(|message| self.is_late(scenario, at, message))
     }

@@ -17,8 +17,8 @@ pub(crate) enum Crash {
     /// It stops and starts again: its record is as it was on disk, what it had promised in memory is its floor, its
     /// proposer is gone, and its ballots carry a new boot.
     Restart,
-    /// So, and it says that it has seen the key deleted before all others have accepted its new process: an eventual write
-    /// that it had sent may still be taken after that.
+    /// So, and it says that it has seen the key deleted before all others have accepted its new process: an eventual
+    /// write that it had sent may still be taken after that.
     RestartUnknown,
     /// It restarts, but it has no floor.
     RestartWithoutFloor,

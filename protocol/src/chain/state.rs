@@ -15,8 +15,9 @@
 //!   unless the function is to change just that.
 //! - *With a fencing token*: as the change, unless the key was changed with a greater token before; then nothing. The
 //!   greatest is part of the state. A delete without a token forgets it.
-//! - *End*: if no value is live and no fencing token is remembered, the chain has no version any more. Its replicas may then remove their records, see
-//!   [`KeyRecord::deleted`](crate::KeyRecord::deleted). No state of the chain is taken by whoever has seen the end.
+//! - *End*: if no value is live and no fencing token is remembered, the chain has no version any more. Its replicas may
+//!   then remove their records, see [`KeyRecord::deleted`](crate::KeyRecord::deleted). No state of the chain is taken
+//!   by whoever has seen the end.
 //!
 //! The first state of a chain takes the ballot it was made at as its *incarnation*. A chain that begins again, after
 //! everything about the key was forgotten, is another incarnation, higher than the one before, and its dots are others.
@@ -102,7 +103,8 @@ pub enum Change {
         /// What is to happen.
         change: Box<Change>,
     },
-    /// Ends the chain, if no value is live, no fencing token is remembered, and no operation that it remembers was issued at this time or later.
+    /// Ends the chain, if no value is live, no fencing token is remembered, and no operation that it remembers was
+    /// issued at this time or later.
     End {
         /// In milliseconds since 1970.
         before_ms: u64,

@@ -23,8 +23,8 @@ pub enum Route {
     Nowhere,
 }
 
-/// Chooses the coordinator of a write that arrived at `me`, which has this role. `lacks_writes` says that it may not have
-/// what the write is to replace, `forwarded` that another node sent it here.
+/// Chooses the coordinator of a write that arrived at `me`, which has this role. `lacks_writes` says that it may not
+/// have what the write is to replace, `forwarded` that another node sent it here.
 ///
 /// A forwarded write is never forwarded again: with two views of who is reachable it could travel for ever.
 #[must_use]

@@ -17,11 +17,11 @@
 //! - *A sending's attempt number* grows exactly when some earlier sending of a mutation may have been applied. Such a
 //!   retry makes its coordinator look for the operation before it writes; a sending after nothing but definite failures
 //!   is as good as the first.
-//! - *An eventual write begins in time or not at all*. A sending that began late, after another had been answered, would
-//!   bring back what was replaced or deleted since; a blind one would even replace what others wrote since. So each
-//!   sending says by when its coordinator must have begun, before the deadline in any case, and none is sent while an
-//!   earlier one may still begin. A coordinator looks at its clock after it has loaded what the write will replace: a
-//!   pause before that look refuses the sending, one after it changes nothing.
+//! - *An eventual write begins in time or not at all*. A sending that began late, after another had been answered,
+//!   would bring back what was replaced or deleted since; a blind one would even replace what others wrote since. So
+//!   each sending says by when its coordinator must have begun, before the deadline in any case, and none is sent while
+//!   an earlier one may still begin. A coordinator looks at its clock after it has loaded what the write will replace:
+//!   a pause before that look refuses the sending, one after it changes nothing.
 //! - *A failure is told* only when no sending can begin any more. Whoever retries the operation under its name, in this
 //!   process or another, need not wait for it.
 //! - *A coordinator that does not know what became of the operation* may have handed it on: what it handed on may still
@@ -58,9 +58,9 @@ pub struct AttemptOptions {
     /// Silence after which a further coordinator is asked, in microseconds. Choose above the slowest healthy answer: a
     /// retried write costs its coordinator a read.
     pub silence_micros: u64,
-    /// Time from sending an eventual write within which its coordinator must begin, in microseconds; the deadline ends it
-    /// sooner. Choose above the usual way to a node, or every write is refused once first; and low, because so long a
-    /// retry waits when a coordinator dies.
+    /// Time from sending an eventual write within which its coordinator must begin, in microseconds; the deadline ends
+    /// it sooner. Choose above the usual way to a node, or every write is refused once first; and low, because so long
+    /// a retry waits when a coordinator dies.
     pub begin_micros: u64,
     /// First wait after all candidates failed, in microseconds.
     pub backoff_micros_min: u64,

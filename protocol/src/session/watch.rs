@@ -1,7 +1,7 @@
 //! Following some keys: what a client asks of which node, and what it tells its program.
 //!
-//! **Promise.** The last state of every key is told. States in between may be skipped. Reads within one session see to it
-//! that no state is told after a newer one.
+//! **Promise.** The last state of every key is told. States in between may be skipped. Reads within one session see to
+//! it that no state is told after a newer one.
 //!
 //! **How.** Nodes say only *that* a key has changed; what it holds now, a read tells, at whatever level is wanted. So
 //! nothing is lost with a node or a connection that breaks, and nobody keeps a log of states.
@@ -10,8 +10,8 @@
 //! - Every member is asked which keys have changed at its own replica since it was asked last, and answers when some
 //!   have. One home replica of a key that can be reached is enough.
 //! - *Upon a key that has changed*: read it, and tell it if the answer has seen more than the session had.
-//! - *Upon an answer that does not know all changes*, because it is the node's first, or the node was started anew, or homes
-//!   have moved: list all keys. Whatever differs from what was told is read.
+//! - *Upon an answer that does not know all changes*, because it is the node's first, or the node was started anew, or
+//!   homes have moved: list all keys. Whatever differs from what was told is read.
 //! - *Upon a list*: a key of which nothing was told is told as it was found, unless it was read since the list began,
 //!   or is being read.
 

@@ -76,7 +76,8 @@ async fn dial_until_welcome(node: &Node, peer: &Peer) -> Connection {
                             tracing::error!(peer = %peer.node, reason = %trouble, "peer refused")
                         }
                         PeerTrouble::UnknownHost => {
-                            tracing::error!(peer = %peer.node, address = peer.address, "peer's address has a name that is not known")
+                            tracing::error!(peer = %peer.node, address = peer.address, "peer's address has a name that \
+                                is not known")
                         }
                         _ => {}
                     }

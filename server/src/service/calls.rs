@@ -4,8 +4,8 @@
 //! answer is written; those above the limit are refused before they are looked at.
 //!
 //! What arrives together is worked on together, and the answers that are ready then leave together. The messages are
-//! tarpc's. Its own server gives each call a span, a timer, a handle to abort it and a place in a channel. Ours need none
-//! of these: they carry deadlines of their own (decision 37).
+//! tarpc's. Its own server gives each call a span, a timer, a handle to abort it and a place in a channel. Ours need
+//! none of these: they carry deadlines of their own (decision 37).
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

@@ -41,8 +41,8 @@ pub(crate) struct KvService {
 }
 
 impl KvService {
-    /// Begins a call. The frequent ones go straight to the coordinator: the work that tarpc makes of a call has room for
-    /// the largest of all, which would be copied several times.
+    /// Begins a call. The frequent ones go straight to the coordinator: the work that tarpc makes of a call has room
+    /// for the largest of all, which would be copied several times.
     pub(crate) fn begin(
         &self,
         Request { context, message, .. }: Request<KeyValueRequest>,

@@ -43,7 +43,8 @@ pub(crate) struct PeerService {
 }
 
 impl PeerService {
-    /// Begins a call. The frequent one goes straight to its handler, as in [`KvService::begin`](super::KvService::begin).
+    /// Begins a call. The frequent one goes straight to its handler, as in
+    /// [`KvService::begin`](super::KvService::begin).
     pub(crate) fn begin(&self, Request { context, message, .. }: Request<PeerRequest>) -> Work<'_, PeerResponse> {
         match message {
             PeerRequest::Replica { calls, word } => {

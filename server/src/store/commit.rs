@@ -134,7 +134,8 @@ fn wait_for_room(shared: &Shared, look_after: Duration) -> bool {
 
 fn abort(error: &dyn std::error::Error) -> ! {
     let source = error.source().map(tracing::field::display);
-    tracing::error!(%error, source, "the database takes no writes and nobody can say which of them are safe, the process aborts");
+    tracing::error!(%error, source, "the database takes no writes and nobody can say which of them are safe, the \
+        process aborts");
     std::process::abort()
 }
 

@@ -86,7 +86,8 @@ impl Damages {
             file,
             keys = concerned,
             %error,
-            "a table file is damaged: some of these keys cannot be read or written on this node and are left to the other replicas; check the disk"
+            "a table file is damaged: some of these keys cannot be read or written on this node and are left to the \
+             other replicas; check the disk"
         );
     }
 
@@ -227,8 +228,8 @@ impl Store {
     }
 
     /// Looks for damage that would show at the next start only. Damaged files of what the node knows of itself are gone
-    /// once the commit has resolved, and all that they held is in others. Those of hints are gone with their hints: whom
-    /// these were for gets the writes by comparing. Not for threads that run async tasks.
+    /// once the commit has resolved, and all that they held is in others. Those of hints are gone with their hints:
+    /// whom these were for gets the writes by comparing. Not for threads that run async tasks.
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: a damaged file is still there.

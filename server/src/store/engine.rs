@@ -58,8 +58,8 @@ const RECORDS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 /// All tables, in the order in which they are made: RocksDB numbers them so.
 const TABLES: [&str; 3] = [RECORDS, META, HINTS];
 
-/// The share of a memtable that tells which keys it does not hold, some thirty bits for each small record. Without it every
-/// write of a key that is new, or long written, searches the whole memtable first.
+/// The share of a memtable that tells which keys it does not hold, some thirty bits for each small record. Without it
+/// every write of a key that is new, or long written, searches the whole memtable first.
 const MEMTABLE_BLOOM: f64 = 0.02;
 
 /// Bytes of a table block before compression. A few dozen small records: little index, and lz4 finds something to

@@ -205,7 +205,8 @@ pub(super) fn load_readable(
         tracing::error!(
             file = file_name(&file),
             %error,
-            "a table file of hints is damaged and goes: writes that only this node kept for others may be lost; replicas get what they miss by comparing"
+            "a table file of hints is damaged and goes: writes that only this node kept for others may be lost; \
+             replicas get what they miss by comparing"
         );
         engine.quiesce();
         drop(engine);

@@ -3,8 +3,8 @@
 //! **Promise.** What such a file held is refused until it has begun anew, also after a crash.
 //!
 //! **Rules.**
-//! - *Upon one that holds records*: its name and its first and last key are written down beside the database. Then it is
-//!   taken out. It is kept under another name: where there are no replicas, an expert may still read some of it.
+//! - *Upon one that holds records*: its name and its first and last key are written down beside the database. Then it
+//!   is taken out. It is kept under another name: where there are no replicas, an expert may still read some of it.
 //! - *Upon one of hints*: it is taken out. Whom they were for gets the writes by comparing.
 //! - *Upon one that holds what the node knows of itself*: it is taken out if the same was kept beside the database
 //!   ([`keep_own`]), as it is when a store is closed. Else the database does not open.
@@ -62,7 +62,8 @@ pub(super) fn take_out(database: &Path, name: &str, options: &StoreOptions) -> R
     manifest::remove(database, &[file])?;
     tracing::error!(
         file = name,
-        "a table file cannot be opened and was taken out of the database: what it held is left to the other replicas; check the disk"
+        "a table file cannot be opened and was taken out of the database: what it held is left to the other replicas; \
+         check the disk"
     );
     Ok(true)
 }

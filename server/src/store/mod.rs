@@ -33,8 +33,8 @@
 //! - For every key with a write on its way, the overlay holds the last one; for every other key, RocksDB is the latest.
 //!   To either, what memory alone holds of the key is applied.
 //! - An absent record and the default record are the same thing, and stored as the former.
-//! - Locks are taken in this order: a stripe, or all in their order; the node record, peers, hints, trees, purged keys or
-//!   who follows keys; the queue.
+//! - Locks are taken in this order: a stripe, or all in their order; the node record, peers, hints, trees, purged keys
+//!   or who follows keys; the queue.
 //!
 //! **Deliberately missing.** Snapshots across keys, transactions, expiry: one key's record is the unit of everything.
 
@@ -605,8 +605,8 @@ impl Store {
         self.shared.hints.all_stats()
     }
 
-    /// The first keys of a range in some partitions, with what they hold at this time. Durable state only; runs as long as the page is
-    /// large.
+    /// The first keys of a range in some partitions, with what they hold at this time. Durable state only; runs as long
+    /// as the page is large.
     ///
     /// # Errors
     /// `Engine` if RocksDB cannot read, `DamagedRecord` if one on the page is no record.

@@ -11,16 +11,16 @@ use quorate_ring::NodeId;
 use super::identity::IdentityError;
 
 /// What to do without a node whose data is lost.
-const LEAVE_OUT: &str = "leave this node stopped: the others have its data and serve on without it; to have all replicas again, start a \
-     new node and let it take the place of this one with `quorate node replace`";
+const LEAVE_OUT: &str = "leave this node stopped: the others have its data and serve on without it; to have all \
+    replicas again, start a new node and let it take the place of this one with `quorate node replace`";
 
 /// A data directory was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// There is no node in it, and making one was not asked for.
     #[error(
-        "{} holds no data of a node; if this node is new, start it once with --init; if it stored data before, its disk or \
-         path is wrong: a node that lost its data cannot return; {LEAVE_OUT}",
+        "{} holds no data of a node; if this node is new, start it once with --init; if it stored data before, its \
+         disk or path is wrong: a node that lost its data cannot return; {LEAVE_OUT}",
         directory.display()
     )]
     NoNode {
@@ -29,8 +29,8 @@ pub enum OpenError {
     },
     /// A new node was asked for where one is.
     #[error(
-        "{} already holds the data of {node} of cluster {cluster:?}; start it without --init, or choose an empty directory for a \
-         new node",
+        "{} already holds the data of {node} of cluster {cluster:?}; start it without --init, or choose an empty \
+         directory for a new node",
         directory.display()
     )]
     AlreadyInitialised {
@@ -72,7 +72,8 @@ pub enum OpenError {
         expected: String,
     },
     /// It belongs to another node.
-    #[error("{} belongs to {here} and this node is {expected}; correct the node's id or its data directory", directory.display())]
+    #[error("{} belongs to {here} and this node is {expected}; correct the node's id or its data \
+        directory", directory.display())]
     OtherNode {
         /// The directory.
         directory: PathBuf,
@@ -83,7 +84,8 @@ pub enum OpenError {
     },
     /// The identity file is unusable.
     #[error(
-        "the identity file in {} cannot be trusted; restore that file from this very directory's past if you can, otherwise {LEAVE_OUT}",
+        "the identity file in {} cannot be trusted; restore that file from this very directory's past if you can, \
+         otherwise {LEAVE_OUT}",
         directory.display()
     )]
     IdentityDamaged {
@@ -138,7 +140,8 @@ pub enum OpenError {
     },
     /// The database is damaged, or a file of it is missing.
     #[error(
-        "the database in {} is damaged; starting without what is lost would break promises given to other nodes; {LEAVE_OUT}",
+        "the database in {} is damaged; starting without what is lost would break promises given to other nodes; \
+         {LEAVE_OUT}",
         directory.display()
     )]
     DatabaseDamaged {
@@ -150,8 +153,8 @@ pub enum OpenError {
     },
     /// The system does not let RocksDB work.
     #[error(
-        "the database in {} cannot be opened; nothing says that it is damaged: check permissions, limits on open files and the \
-         disk, and start again",
+        "the database in {} cannot be opened; nothing says that it is damaged: check permissions, limits on open files \
+         and the disk, and start again",
         directory.display()
     )]
     DatabaseUnusable {
@@ -163,7 +166,8 @@ pub enum OpenError {
     },
     /// A log is damaged, and not in the way in which a crash leaves it.
     #[error(
-        "the log {} is damaged at byte {offset}; starting without what is lost would break promises given to other nodes; {LEAVE_OUT}",
+        "the log {} is damaged at byte {offset}; starting without what is lost would break promises given to other \
+         nodes; {LEAVE_OUT}",
         file.display()
     )]
     LogDamaged {

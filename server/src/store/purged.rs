@@ -137,8 +137,8 @@ impl Store {
         Ok(self.shared.queue.push(Change::Purged { part: None, value }, Durability::Synced)?.1)
     }
 
-    /// Writes what is in memory to table files, which are then made anew without what was removed: its space comes back.
-    /// Not for threads that run async tasks.
+    /// Writes what is in memory to table files, which are then made anew without what was removed: its space comes
+    /// back. Not for threads that run async tasks.
     ///
     /// # Errors
     /// `Engine` if RocksDB cannot write.

@@ -140,7 +140,8 @@ pub(super) enum Change {
     Purged { part: Option<PartId>, value: Bytes },
     /// All records of these parts are removed. `since` are the damaged table files that were known before.
     Anew { parts: Vec<StoredPart>, since: Vec<String> },
-    /// Damaged table files are taken out of the database. If they are of hints, some up to `last_hint` may go with them.
+    /// Damaged table files are taken out of the database. If they are of hints, some up to `last_hint` may go with
+    /// them.
     FilesGone { files: Vec<String>, last_hint: Option<u64> },
 }
 

@@ -1,6 +1,7 @@
 //! Walking over the keys of many partitions in one order.
 //!
-//! **Promise.** As for one partition ([`super::scan`]): durable state only, every key that was there all the time, once.
+//! **Promise.** As for one partition ([`super::scan`]): durable state only, every key that was there all the time,
+//! once.
 //!
 //! Each partition has its own keys in order, so there is one walk for each, and the next key is the least of those at
 //! which they stand.

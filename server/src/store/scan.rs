@@ -44,8 +44,8 @@ pub struct Page<T> {
 /// An entry of a page with its bytes, if it is shown.
 type Shown<T> = Option<(T, usize)>;
 
-/// Records that a walk passes before other threads have their turn. The system would leave it its core for milliseconds,
-/// which requests on a small machine feel.
+/// Records that a walk passes before other threads have their turn. The system would leave it its core for
+/// milliseconds, which requests on a small machine feel.
 const IN_A_ROW: usize = 128;
 
 /// What a walk in the background calls for each record.

@@ -1,8 +1,8 @@
 //! Values that expire.
 //!
-//! What has expired is gone as if somebody had deleted it: no checker needs to know more. When that happened is not quite
-//! certain, because clocks differ, and nobody was told. So it stands in the history as an eventual delete of just that
-//! value, of unknown outcome. That a value is not shown after its time is a rule of its own.
+//! What has expired is gone as if somebody had deleted it: no checker needs to know more. When that happened is not
+//! quite certain, because clocks differ, and nobody was told. So it stands in the history as an eventual delete of just
+//! that value, of unknown outcome. That a value is not shown after its time is a rule of its own.
 
 use std::collections::BTreeMap;
 

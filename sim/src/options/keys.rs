@@ -28,7 +28,8 @@ pub enum Traffic {
     Scan,
     /// Keys of every kind, most of whose values expire, on nodes whose clocks differ a little.
     Expiry,
-    /// Keys with linearizable operations, which come with versions of the first key as fencing tokens; their homes change.
+    /// Keys with linearizable operations, which come with versions of the first key as fencing tokens; their homes
+    /// change.
     Lock,
     /// Keys of every kind whose homes change, and somebody follows all of them.
     Watch,

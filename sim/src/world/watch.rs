@@ -19,8 +19,8 @@ const PATIENCE_MICROS: u64 = 4_000_000;
 /// Pause after a read that failed, in microseconds.
 const RETRY_MICROS: u64 = 100_000;
 
-/// Time within which everything is told once nothing is wrong, in microseconds: longer than a question and its answer can
-/// take that were lost.
+/// Time within which everything is told once nothing is wrong, in microseconds: longer than a question and its answer
+/// can take that were lost.
 const LAST_NEWS_MICROS: u64 = 3 * PATIENCE_MICROS;
 
 /// Who follows all keys.

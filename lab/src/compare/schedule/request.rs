@@ -119,14 +119,16 @@ pub enum InvalidRequest {
     #[error("a delay of nothing is no fault; write slow:{node}={}", short(DELAY_USUAL))]
     NoDelay { node: NodeId },
     #[error(
-        "a clock that is wrong by less than {} can be followed by the others; write at least that, as in skew:{node}=+{}",
+        "a clock that is wrong by less than {} can be followed by the others; write at least that, as in \
+         skew:{node}=+{}",
         short(Duration::from_millis(SKEW_MS_MIN)),
         short(Duration::from_millis(SKEW_MS_MIN))
     )]
     SmallSkew { node: NodeId },
     #[error("{text:?} are no times; write @FROM-UNTIL with times after the begin of the measurement, as in @5s-9s")]
     Times { text: String },
-    #[error("a fault cannot end {} after the begin of the measurement and begin {} after it; write the earlier time first", short(*until), short(*from))]
+    #[error("a fault cannot end {} after the begin of the measurement and begin {} after it; write the earlier time \
+        first", short(*until), short(*from))]
     Backwards { from: Duration, until: Duration },
     #[error("{timed} has times and {untimed} has none; give times to all faults, or to none")]
     MixedTimes { timed: String, untimed: String },

@@ -14,11 +14,13 @@ pub enum StageError {
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error(
-        "{kind} is done to processes, and those of a running cluster are not ours; leave it out, or compare on a cluster of its own"
+        "{kind} is done to processes, and those of a running cluster are not ours; leave it out, or compare on a \
+         cluster of its own"
     )]
     NotOurProcess { kind: FaultKind },
     #[error(
-        "{node} was not started with --enable-faults, so its links cannot be broken; start all nodes with it, or ask for no faults"
+        "{node} was not started with --enable-faults, so its links cannot be broken; start all nodes with it, or ask \
+         for no faults"
     )]
     FaultsDisabled { node: NodeId },
     #[error("{node} does not answer")]

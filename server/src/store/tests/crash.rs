@@ -286,8 +286,8 @@ fn a_missing_log_is_refused() {
     assert!(matches!(refusal, OpenError::DatabaseDamaged { .. }), "{refusal}");
 }
 
-/// What a node knows of itself is nowhere else, unless it was stopped cleanly. Records are on other nodes, and hints can
-/// be missed.
+/// What a node knows of itself is nowhere else, unless it was stopped cleanly. Records are on other nodes, and hints
+/// can be missed.
 #[test]
 fn after_a_crash_a_start_is_refused_if_a_missing_or_damaged_table_file_holds_what_the_node_knows_of_itself() {
     let place = Place::new();
