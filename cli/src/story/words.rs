@@ -30,8 +30,7 @@ pub(super) fn words(story: Story) -> Words {
                 acknowledgement waits for a second replica and the read for a second answer; of three replicas two and \
                 two have one in common, and it knows the write. That is what X + Y > N buys, and the wait is its \
                 price: look how long W waited.",
-            read_on: "DDIA chapter 5, \"quorums for reading and writing\"; how far behind `one` is in practice: PBS \
-                (Bailis et al., 2012)",
+            read_on: "DDIA chapter 5, \"quorums for reading and writing\"; how far behind `one` is: PBS (Bailis, 2012)",
         },
         Story::QuorumIsNotEnough => Words {
             scene: "x is 1 everywhere. W writes 2 through n1, whose message to n2 is lost and whose message to n3 is \
