@@ -1,7 +1,8 @@
 //! The calls of one connection, served in the connection's own task.
 //!
 //! **Promise.** A call is answered once, unless its caller cancels it or leaves. It counts from its arrival until its
-//! answer is written; those above the limit are refused before they are looked at.
+//! answer is written; those above the limit are refused before they are looked at. One that arrives together with its
+//! cancellation, as after a network has stood still, is not begun.
 //!
 //! What arrives together is worked on together, and the answers that are ready then leave together. The messages are
 //! tarpc's. Its own server gives each call a span, a timer, a handle to abort it and a place in a channel. Ours need
@@ -23,7 +24,7 @@ use quorate_rpc::tarpc::{ClientMessage, Request, Response, ServerError};
 use super::unsent::{Unsent, Weighed};
 use crate::connections::{Unread, Visit};
 
-/// The work on one call.
+/// The work on one call. It does nothing before it is polled.
 pub(crate) type Work<'a, A> = BoxFuture<'a, Result<A, ServerError>>;
 
 /// Serves a connection until it ends or breaks.
@@ -60,17 +61,21 @@ where
         begin: &impl Fn(Request<Q>) -> Work<'a, A>,
     ) -> Poll<io::Result<Infallible>> {
         self.send_unsent(cx)?;
+        let mut arrived = Vec::new();
         // A refusal is an answer too: whoever reads none is not listened to.
-        while (self.has_room() || self.unsent.is_empty())
+        while (self.has_room(arrived.len()) || self.unsent.is_empty())
             && let Poll::Ready(message) = self.transport.poll_next_unpin(cx)
         {
             match message.ok_or(io::ErrorKind::UnexpectedEof)?? {
-                ClientMessage::Request(request) if self.has_room() => self.begin(cx, request.id, begin(request))?,
+                ClientMessage::Request(request) if self.has_room(arrived.len()) => {
+                    arrived.push((request.id, begin(request)))
+                }
                 ClientMessage::Request(request) => {
                     let refusal = ServerError::new(io::ErrorKind::WouldBlock, "too many calls at a time".to_owned());
                     self.send(cx, Response { request_id: request.id, message: Err(refusal) })?;
                 }
                 ClientMessage::Cancel { request_id, .. } => {
+                    arrived.retain(|(id, _)| *id != request_id);
                     self.under_way.iter_mut().filter(|call| call.id == request_id).for_each(Call::cancel);
                     self.work(cx)?;
                 }
@@ -78,6 +83,7 @@ where
                 _ => {}
             }
         }
+        arrived.into_iter().try_for_each(|(id, work)| self.begin(cx, id, work))?;
         self.work(cx)?;
         if self.unsent.is_empty() {
             ready!(self.transport.poll_flush_unpin(cx))?;
@@ -85,8 +91,8 @@ where
         Poll::Pending
     }
 
-    fn has_room(&self) -> bool {
-        self.under_way.len() + self.unsent.len() < self.in_flight_max
+    fn has_room(&self, arrived: usize) -> bool {
+        arrived + self.under_way.len() + self.unsent.len() < self.in_flight_max
     }
 
     fn begin(&mut self, cx: &mut Context<'_>, id: u64, work: Work<'a, A>) -> io::Result<()> {

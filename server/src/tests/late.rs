@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{SinkExt, StreamExt};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::record::Role;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{Attempt, BucketId, KeyRecord, Level, OpId, SealedContext};
-use quorate_rpc::kv::{WriteContext, WriteRequest};
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, WriteContext, WriteRequest};
+use quorate_rpc::tarpc::{ClientMessage, Request, Response};
+use quorate_rpc::transport::{Transport, framed};
 
 use super::{N1, N2, TestCluster, TestNode, put};
 use crate::coordinator::write;
@@ -115,4 +118,21 @@ async fn a_forwarded_blind_write_must_begin_in_time_by_the_home_replicas_clock()
         let refused = write(&n1.node, due(&n1, request, -1_000_000)).await.map_err(told);
         assert_eq!(refused.err(), Some(too_late()), "others ahead: {others_ahead}");
     }
+}
+
+/// Writes that their clients had given up during a partition were all applied when it healed.
+#[tokio::test]
+async fn a_write_that_arrives_with_its_cancellation_is_not_begun() {
+    let n1 = TestCluster::of(1, &[]).await.start(N1);
+    let mut wire: Transport<Response<KeyValueResponse>, _, _> = framed(n1.greeted().await);
+    let call = |id, key| {
+        let message = KeyValueRequest::Write { request: put(key, "v", Level::One) };
+        ClientMessage::Request(Request { context: super::envelope(), id, message })
+    };
+    wire.feed(call(1, "given up")).await.expect("connected");
+    wire.feed(ClientMessage::Cancel { trace_context: Default::default(), request_id: 1 }).await.expect("connected");
+    wire.send(call(2, "wanted")).await.expect("connected");
+    assert_eq!(wire.next().await.expect("an answer").expect("readable").request_id, 2);
+    let found = crate::coordinator::read(&n1.node, super::read("given up", Level::One)).await.expect("read");
+    assert!(found.siblings.is_empty());
 }
