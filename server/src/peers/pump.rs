@@ -205,7 +205,8 @@ impl Told {
     fn set_aside(&mut self, waiting: &mut Vec<Outgoing>, count_max: usize) {
         let has_company = waiting.iter().any(|outgoing| outgoing.reply.is_awaited());
         if has_company || waiting.len() + self.requests.len() >= count_max {
-            waiting.append(&mut self.requests);
+            // Ahead of the others: a read that comes after a write finds it chosen.
+            waiting.splice(..0, self.requests.drain(..));
         } else if !waiting.is_empty() {
             if self.requests.is_empty() {
                 self.due = Instant::now() + TOLD_WITHIN;
