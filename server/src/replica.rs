@@ -5,6 +5,7 @@ use quorate_node::StorageKey;
 use quorate_node::replica::{Served, Terms, brought};
 use quorate_node::request::check_key;
 use quorate_protocol::BucketId;
+use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_rpc::peer::ReplicaCall;
 use tokio::task::coop::consume_budget;
@@ -16,6 +17,7 @@ use crate::pull::give_way;
 /// is synced in any bucket: its keeper forgets it upon the answer.
 pub(crate) async fn serve(node: &Node, calls: &[ReplicaCall], are_hints: bool) -> Vec<ReplicaReply> {
     let (begun, mut served) = (node.clock.tick(), Vec::with_capacity(calls.len()));
+    let mut bytes = 0;
     for (place, call) in calls.iter().enumerate() {
         // Many reads of the store in a row would hold up the thread for everybody else.
         if are_hints {
@@ -24,9 +26,13 @@ pub(crate) async fn serve(node: &Node, calls: &[ReplicaCall], are_hints: bool) -
         consume_budget().await;
         served.push(if node.clock.tick().since(begun) >= call.micros_left {
             refused(Refusal::Expired)
+        } else if bytes > ANSWER_BYTES_MAX && brought(&call.request).is_none() {
+            // The answer is full: what it asks for is not even loaded.
+            refused(Refusal::Overloaded)
         } else {
             apply(node, call.bucket, &call.key, &call.request, are_hints)
         });
+        bytes += served[place].reply.bytes();
     }
     // Writes become durable in their order.
     if let Some(last) = served.iter().filter_map(|served| served.after).max()

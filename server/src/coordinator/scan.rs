@@ -129,7 +129,10 @@ async fn run(
                 }
                 ScanEffect::Read(key) => {
                     work.push(Box::pin(async move {
-                        let found = read(node, bucket, &key, level, deadline).await;
+                        let mut found = read(node, bucket, &key, level, deadline).await;
+                        if let (Ok(found), false) = (&mut found, request.with_values) {
+                            found.siblings = found.siblings.outline();
+                        }
                         ScanInput::Read(key, found)
                     }));
                 }

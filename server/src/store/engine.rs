@@ -370,6 +370,16 @@ impl Engine {
         walk
     }
 
+    /// The same for one of many walks at a time, which share their blocks through the cache. Otherwise each would
+    /// unpack the block with the next record for itself, and that may hold megabytes.
+    pub(super) fn records_sharing_blocks(&self, from: &[u8], until: Option<Vec<u8>>) -> DBRawIterator<'_> {
+        let mut reads = bounded(until);
+        reads.fill_cache(true);
+        let mut walk = self.db.raw_iterator_opt(reads);
+        walk.seek(from);
+        walk
+    }
+
     /// Walks over a table's entries from `from` up to, not including, `until`.
     pub(super) fn entries_between(
         &self,

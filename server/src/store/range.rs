@@ -54,8 +54,8 @@ fn first_of(
             page.refused.push((partition, Refusal::Damaged));
             continue;
         }
-        let walk =
-            engine.records_between(&at(partition, request.bucket, &first), upper(partition, request.bucket, &end));
+        let walk = engine
+            .records_sharing_blocks(&at(partition, request.bucket, &first), upper(partition, request.bucket, &end));
         next.extend(walk.key().map(|key| Reverse((Bytes::copy_from_slice(&key[PREFIX_BYTES..]), walks.len()))));
         walks.push((partition, walk));
     }
