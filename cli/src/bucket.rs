@@ -57,6 +57,9 @@ struct Wanted {
     /// Whether replicas sync writes below quorum before they acknowledge them.
     #[arg(long, value_name = "BOOL")]
     fsync_before_ack: Option<bool>,
+    /// Whether Redis clients are shown the newest of several siblings, and no error.
+    #[arg(long, value_name = "BOOL")]
+    show_newest: Option<bool>,
     #[command(flatten)]
     secret: Secret,
 }
@@ -77,6 +80,7 @@ struct BucketFields {
     siblings_max: usize,
     blind_writes: bool,
     fsync_before_ack: bool,
+    show_newest: bool,
 }
 
 impl Wanted {
@@ -89,6 +93,7 @@ impl Wanted {
             siblings_max: self.siblings_max.unwrap_or(bucket.siblings_max),
             blind_writes: self.blind_writes.unwrap_or(bucket.blind_writes),
             fsync_before_ack: self.fsync_before_ack.unwrap_or(bucket.fsync_before_ack),
+            show_newest: self.show_newest.unwrap_or(bucket.show_newest),
             ..bucket
         }
     }
@@ -141,6 +146,7 @@ fn print_list<'a>(
         siblings_max: bucket.siblings_max,
         blind_writes: bucket.blind_writes,
         fsync_before_ack: bucket.fsync_before_ack,
+        show_newest: bucket.show_newest,
     };
     let mut buckets: Vec<BucketFields> = buckets.map(fields).collect();
     buckets.sort_by(|a, b| a.name.cmp(&b.name));
@@ -155,6 +161,7 @@ fn print_list<'a>(
         "siblings max",
         "blind writes",
         "fsync before ack",
+        "show newest",
     ]);
     for bucket in buckets {
         table.row([
@@ -165,6 +172,7 @@ fn print_list<'a>(
             bucket.siblings_max.to_string(),
             bucket.blind_writes.to_string(),
             bucket.fsync_before_ack.to_string(),
+            bucket.show_newest.to_string(),
         ]);
     }
     output::print(table)?;

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_client::Client;
-use quorate_lab::cluster::{Cluster, ClusterError, ClusterSpec, Dir, Node, Pair, Ports, Stranger, kept};
+use quorate_lab::cluster::{Cluster, ClusterError, ClusterSpec, Dir, Doors, Node, Pair, Ports, Stranger, kept};
 use quorate_lab::stop::StopSignals;
 use quorate_protocol::Defect;
 use serde::Serialize;
@@ -120,6 +120,7 @@ struct ClusterFields {
 struct NodeFields {
     node: String,
     address: String,
+    doors: Option<Doors>,
     process: Option<u32>,
     config: String,
 }
@@ -194,6 +195,7 @@ impl Demo {
         ClusterSpec {
             dir: self.dir.clone().map_or(Dir::Temporary, Dir::Kept),
             ports: Ports::PreferredBase(PORT_BASE),
+            doors: true,
             enable_faults: true,
             bug: self.planted.bug(),
             replicas: self.replicas.or(kept.as_ref().map(|facts| facts.replicas)),
@@ -209,6 +211,7 @@ impl ClusterFields {
         let fields = |node: &Node| NodeFields {
             node: node.id().to_string(),
             address: node.address().to_owned(),
+            doors: node.doors(),
             process: node.pid(),
             config: node.config().display().to_string(),
         };
@@ -247,14 +250,26 @@ fn block(cluster: &Cluster, binary: &Path) -> String {
         1 => "1 node".to_owned(),
         count => format!("{count} nodes"),
     };
+    let doors = cluster.nodes().next().and_then(Node::doors);
+    let console = doors.map_or_else(String::new, |doors| format!("# Console: http://127.0.0.1:{}/\n", doors.http));
+    let others = doors.map_or_else(String::new, |Doors { redis, redis_one, redis_linearizable, http }| {
+        format!(
+            "# Or with any Redis client (port {redis_one} is at one, {redis_linearizable} at linearizable), or over \
+             HTTP:\n\
+             #   redis-cli -p {redis} get cart:7\n\
+             #   curl -i http://127.0.0.1:{http}/v1/kv/default/cart:7\n"
+        )
+    });
     format!(
-        "# A cluster of {count}; its data are in {dir}, {place}.\n\
+        "{console}\
+         # A cluster of {count}; its data are in {dir}, {place}.\n\
          {nodes}\n\
          {bug}\
          {export}\n\
          {binary} put cart:7 milk --level quorum\n\
          {binary} get cart:7 --explain\n\
-         {binary} status\n",
+         {binary} status\n\
+         {others}",
         export = export(cluster),
     )
 }

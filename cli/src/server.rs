@@ -118,9 +118,14 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
     let initial_faults = command.initial_faults.clone().unwrap_or_default();
     let (init, enable_faults, defect) = (command.init, command.enable_faults, command.planted.bug());
     let join = command.join.clone();
-    let options = quorate_server::ServeOptions { init, join, enable_faults, initial_faults, defect };
+    let listeners = quorate_doors::Listeners::bind(&config).await?;
+    let doors = listeners.addresses();
+    let options = quorate_server::ServeOptions { init, join, enable_faults, initial_faults, defect, doors };
     let shutdown = shutdown(command.exit_with_stdin).map_err(|source| failure(SetUpError::Signals { source }))?;
-    Ok(quorate_server::serve(config, options, shutdown).await?)
+    let node = quorate_server::start(quorate_server::Surroundings::default(), config, options).await?;
+    listeners.serve(&node);
+    shutdown.await;
+    Ok(node.stop().await?)
 }
 
 fn faults(text: &str) -> Result<Faults, serde_json::Error> {

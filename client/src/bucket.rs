@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{StreamExt, iter};
-use quorate_protocol::{Level, OpId};
+use quorate_protocol::{Body, Level, OpId};
 use quorate_ring::NodeId;
 
 use crate::batch;
@@ -100,12 +100,17 @@ impl Bucket {
 
     /// Writes a key. Without a context it replaces what the coordinating replica has seen.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl IntoBytes) -> Write {
-        Write::put(self.target(key), value.into_bytes())
+        self.write(key, Body::Value(value.into_bytes()))
     }
 
     /// Deletes a key. Without a context it deletes what the coordinating replica has seen.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Write {
-        Write::delete(self.target(key))
+        self.write(key, Body::Tombstone)
+    }
+
+    /// Puts a value with its expiry and media type, or deletes.
+    pub fn write(&self, key: impl AsRef<[u8]>, body: Body) -> Write {
+        Write::new(self.target(key), body)
     }
 
     /// Reads many keys at once. Each has an outcome of its own, in the order of the keys.

@@ -8,7 +8,7 @@ use quorate_protocol::Level;
 use quorate_protocol::session::attempts::AttemptOptions;
 use quorate_ring::NodeId;
 use quorate_rpc::hello::Class;
-use quorate_rpc::kv::Topology;
+use quorate_rpc::kv::{Local, Topology};
 use quorate_rpc::net::{Network, Tcp};
 use tarpc::client::RpcError;
 use tokio::time::timeout;
@@ -134,12 +134,7 @@ impl ClientBuilder {
         if let Some(text) = self.seeds.iter().find(|seed| !is_address(seed)) {
             return Err(ConnectError::InvalidSeed { text: text.clone() });
         }
-        let link_settings = LinkSettings {
-            class: self.class,
-            network: Arc::clone(&self.network),
-            connect_timeout: self.connect_timeout,
-            clock: Clock::start(),
-        };
+        let link_settings = self.link_settings(None);
         let mut asked: FuturesUnordered<_> = self.seeds.iter().map(|seed| self.ask(seed, &link_settings)).collect();
         let mut failed = Vec::new();
         while let Some(answer) = asked.next().await {
@@ -152,6 +147,20 @@ impl ClientBuilder {
         }
         failed.sort_by_key(|seed| self.seeds.iter().position(|address| *address == seed.address));
         Err(ConnectError::NoSeedAnswered { seeds: failed })
+    }
+
+    /// A client in the process of a node. That node coordinates all its operations, unless they name another one.
+    ///
+    /// # Errors
+    /// The node tells an impossible topology.
+    pub fn inside(self, node: Arc<dyn Local>) -> Result<Client, InvalidTopology> {
+        let (topology, settings) = (node.topology(), self.link_settings(Some(node)));
+        Ok(Client::new(Snapshot::new(topology, &settings, None)?, self.attempts, settings, self.level, self.deadline))
+    }
+
+    fn link_settings(&self, local: Option<Arc<dyn Local>>) -> LinkSettings {
+        let (network, clock) = (Arc::clone(&self.network), Clock::start());
+        LinkSettings { class: self.class, network, connect_timeout: self.connect_timeout, clock, local }
     }
 
     async fn ask(&self, address: &str, settings: &LinkSettings) -> Result<Snapshot, FailedSeed> {

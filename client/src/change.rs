@@ -126,15 +126,16 @@ pub struct Expecting {
 impl Expecting {
     /// Sets this value, in place of all that is there.
     pub fn set(self, value: impl IntoBytes) -> Change<Cas> {
-        self.with(Body::Value(value.into_bytes()))
+        self.write(Body::Value(value.into_bytes()))
     }
 
     /// Deletes all that is there.
     pub fn delete(self) -> Change<Cas> {
-        self.with(Body::Tombstone)
+        self.write(Body::Tombstone)
     }
 
-    fn with(self, body: Body) -> Change<Cas> {
+    /// Sets a value with its expiry and media type, or deletes.
+    pub fn write(self, body: Body) -> Change<Cas> {
         let change = chain::Change::Cas { expect: self.expect.into(), body };
         Change::new(self.target, Verb::Cas, change, |reply| {
             let token = reply.token.into();

@@ -6,16 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_node::layout::Layout;
 use quorate_protocol::BucketProperties;
-use quorate_protocol::outcome::{Outcome, Reason};
+use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::session::attempts::AttemptOptions;
 use quorate_protocol::session::lanes::{CONFIRM_MICROS, Lanes, LanesExhausted};
-use quorate_protocol::{ClientId, Level, OpId};
+use quorate_protocol::{BucketId, ClientId, Level, OpId};
 use quorate_ring::{NodeId, Ring};
-use quorate_rpc::kv::{ConfirmRequest, LayoutRequest, NotChanged, PartitionStatus, Status, Topology};
+use quorate_rpc::kv::{ConfirmRequest, Doors, LayoutRequest, NotChanged, PartitionStatus, Sibling, Status, Topology};
 use tarpc::client::RpcError;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -107,6 +108,7 @@ impl Client {
         deadline: Duration,
     ) -> Self {
         let client = ClientId(rand::random());
+        let via = link_settings.local.as_ref().map(|node| node.id());
         let inner = Inner {
             options,
             clock: link_settings.clock,
@@ -119,7 +121,7 @@ impl Client {
             updates: Session::new(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };
-        let settings = Settings { level, deadline, session: None, via: None, fence: None };
+        let settings = Settings { level, deadline, session: None, via, fence: None };
         Self { inner: Arc::new(inner), default_bucket: Arc::from(DEFAULT_BUCKET), settings }
     }
 
@@ -254,6 +256,29 @@ impl Client {
     pub async fn partitions_of(&self, node: NodeId) -> Result<Vec<PartitionStatus>, Error> {
         let ask = async |channel: Arc<Channel>, left| channel.calls.partitions(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
+    }
+
+    /// Asks one node where it listens for Redis clients and HTTP.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`].
+    pub async fn doors_of(&self, node: NodeId) -> Result<Doors, Error> {
+        let ask = async |channel: Arc<Channel>, left| channel.calls.doors(call_context(left)).await;
+        self.ask(Verb::Status, node, ask).await
+    }
+
+    /// Asks one node what its own replica holds of a key. Nothing is repaired.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`]. The answer may be a refusal, too.
+    pub async fn copy_of(
+        &self,
+        node: NodeId,
+        bucket: BucketId,
+        key: Bytes,
+    ) -> Result<Result<Vec<Sibling>, Failure>, Error> {
+        let ask = async |channel: Arc<Channel>, left| channel.calls.copy(call_context(left), bucket, key).await;
+        self.ask(Verb::Get, node, ask).await
     }
 
     /// Asks one node for its metrics, in Prometheus' text format.
@@ -418,6 +443,9 @@ impl Inner {
     pub(crate) async fn refresh(&self) -> bool {
         let _turn = self.refreshing.lock().await;
         let before = self.snapshot.load_full();
+        if let Some(node) = &self.link_settings.local {
+            return self.install(node.topology(), &before);
+        }
         let mut links: Vec<&Arc<Link>> = before.links.values().collect();
         links.sort_by_key(|link| (link.health.is_suspected(), link.live().is_none()));
         for link in links {

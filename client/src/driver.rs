@@ -92,7 +92,7 @@ impl Request for ReadRequest {
         channel: &Channel,
         left: Duration,
     ) -> impl Future<Output = Result<Result<ReadReply, Failure>, RpcError>> + Send {
-        channel.direct.call(call_context(left), KeyValueRequest::Read { request: self }).map(|answer| match answer? {
+        channel.direct.send(left, KeyValueRequest::Read { request: self }).map(|answer| match answer? {
             KeyValueResponse::Read(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
         })
@@ -129,7 +129,7 @@ impl Request for WriteRequest {
         channel: &Channel,
         left: Duration,
     ) -> impl Future<Output = Result<Result<WriteReply, Failure>, RpcError>> + Send {
-        channel.direct.call(call_context(left), KeyValueRequest::Write { request: self }).map(|answer| match answer? {
+        channel.direct.send(left, KeyValueRequest::Write { request: self }).map(|answer| match answer? {
             KeyValueResponse::Write(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
         })
@@ -169,7 +169,7 @@ impl Request for ChangeRequest {
         channel: &Channel,
         left: Duration,
     ) -> impl Future<Output = Result<Result<ChangeReply, Failure>, RpcError>> + Send {
-        channel.direct.call(call_context(left), KeyValueRequest::Change { request: self }).map(|answer| match answer? {
+        channel.direct.send(left, KeyValueRequest::Change { request: self }).map(|answer| match answer? {
             KeyValueResponse::Change(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
         })

@@ -59,8 +59,13 @@ impl Get {
             seen: turn.as_ref().and_then(|turn| turn.seen()),
             micros_left: 0,
         };
-        let partition = snapshot.ring.partitions().of_key(&target.key);
-        let result = target.inner.run(&request, (&snapshot, &info), partition, target.settings.via, budget).await;
+        let result = match target.inner.read_here(&request, target.settings.via, &snapshot, budget).await {
+            Some(result) => result,
+            None => {
+                let partition = snapshot.ring.partitions().of_key(&target.key);
+                Box::pin(target.inner.run(&request, (&snapshot, &info), partition, target.settings.via, budget)).await
+            }
+        };
         let reply = result.map_err(|ended| ended.into_error(target.operation(Verb::Get, Some(&info), None), budget))?;
         if let Some(turn) = turn {
             turn.remember(reply.context.clone(), !reply.siblings.is_empty());

@@ -25,13 +25,14 @@ use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::outcome::Micros;
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{self, Hello, HelloError, Welcome};
-use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, KeyValueRequest, KeyValueResponse, Topology};
+use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, Topology};
 use quorate_rpc::transport;
 use tarpc::client::{Config, RpcError};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
+use crate::calls::Calls;
 use crate::clock::{Clock, micros};
 use crate::health::Health;
 use crate::topology::LinkSettings;
@@ -108,9 +109,9 @@ impl From<io::Error> for LinkError {
 /// A connection over which calls can be made.
 #[derive(Debug)]
 pub(crate) struct Channel {
-    pub(crate) calls: KeyValueClient,
+    pub(crate) calls: KeyValueClient<Calls>,
     /// The same for frequent calls, each of which then takes half the memory.
-    pub(crate) direct: tarpc::client::Channel<KeyValueRequest, KeyValueResponse>,
+    pub(crate) direct: Calls,
     open: Arc<AtomicBool>,
     here: Clock,
     /// The node's clock.
@@ -142,8 +143,6 @@ impl Channel {
         let mut stream = settings.network.connect(address).await?;
         let hello = Hello { cluster: cluster.map(str::to_owned), class: settings.class, from: None, topology: 0 };
         let Welcome { cluster: found, node, tick, .. } = hello::introduce(&mut stream, &hello).await?;
-        let here = settings.clock;
-        let there = parking_lot::Mutex::new(FarClock::new(Tick(tick), here.now()));
         if let Some(expected) = cluster.filter(|expected| *expected != found) {
             return Err(LinkError::OtherCluster { expected: expected.to_owned(), found });
         }
@@ -151,8 +150,8 @@ impl Channel {
         config.max_in_flight_requests = IN_FLIGHT_MAX;
         config.pending_request_buffer = WAITING_MAX;
         let started = tarpc::client::new(config, transport::framed(stream));
-        let open = Arc::new(AtomicBool::new(true));
-        let closes = ClosesOnDrop(Arc::clone(&open));
+        let channel = Self::new(Calls::Remote(started.client), tick, settings.clock);
+        let closes = ClosesOnDrop(Arc::clone(&channel.open));
         let dispatch = started.dispatch;
         tokio::spawn(async move {
             let _closes = closes;
@@ -161,19 +160,20 @@ impl Channel {
                 Err(error) => debug!(%node, %error, "connection broke"),
             }
         });
-        Ok((
-            Self {
-                calls: started.client.clone().into(),
-                direct: started.client,
-                open,
-                here,
-                there,
-                comparing: Mutex::default(),
-                came_late: AtomicBool::new(false),
-            },
-            found,
-            node,
-        ))
+        Ok((channel, found, node))
+    }
+
+    /// To a node whose clock has just shown `tick`.
+    fn new(calls: Calls, tick: u64, here: Clock) -> Self {
+        Self {
+            calls: calls.clone().into(),
+            direct: calls,
+            open: Arc::new(AtomicBool::new(true)),
+            here,
+            there: parking_lot::Mutex::new(FarClock::new(Tick(tick), here.now())),
+            comparing: Mutex::default(),
+            came_late: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -235,13 +235,15 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn new(node: NodeId, address: String, cluster: String, settings: LinkSettings) -> Self {
+        let local = settings.local.as_ref().filter(|local| local.id() == node);
+        let channel = local.map(|local| Channel::new(Calls::Local(Arc::clone(local)), local.tick(), settings.clock));
         Self {
             node,
             address,
             health: Health::default(),
             cluster,
             settings,
-            channel: ArcSwapOption::empty(),
+            channel: ArcSwapOption::from_pointee(channel),
             connecting: Mutex::new(()),
             last_error: ArcSwapOption::empty(),
             probing: AtomicBool::new(false),

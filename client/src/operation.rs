@@ -10,6 +10,7 @@ use quorate_protocol::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::outcome::{Reason, Sized};
 use quorate_protocol::{Access, Attempt, Level, OpId};
 use quorate_ring::{NodeId, PartitionId};
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadReply, ReadRequest};
 use tokio::time::timeout_at;
 
 use crate::client::Inner;
@@ -195,6 +196,36 @@ fn check_length(what: Sized, bytes: usize, bytes_max: usize) -> Result<(), Reaso
 }
 
 impl Inner {
+    /// The first try of a read that the node in this process coordinates. That node answers by the deadline, and a read
+    /// has no effect, so it needs neither timers nor an account of its sendings. Nothing if it is to be sent as usual.
+    pub(crate) async fn read_here(
+        self: &Arc<Self>,
+        request: &ReadRequest,
+        via: Option<NodeId>,
+        snapshot: &Snapshot,
+        budget: Budget,
+    ) -> Option<Result<ReadReply, Ended>> {
+        let node = self.link_settings.local.as_ref().filter(|node| Some(node.id()) == via)?;
+        let request = request.sent_as(Attempt(0), None, budget.micros_left());
+        match node.call(KeyValueRequest::Read { request }).await {
+            Ok(KeyValueResponse::Read(Ok(reply))) => {
+                if reply.receipt.epoch > snapshot.ring.epoch() {
+                    self.refresh_soon();
+                }
+                Some(Ok(reply))
+            }
+            Ok(KeyValueResponse::Read(Err(failure))) if budget.micros_left() == 0 => Some(Err(Ended {
+                outcome: failure.outcome,
+                failure: Some((node.id(), failure)),
+                unreached: Vec::new(),
+                silent: Vec::new(),
+                timed_out: true,
+                forgotten_until_ms: None,
+            })),
+            _ => None,
+        }
+    }
+
     /// Routes and runs one request about a partition; to one node alone if `via` names it.
     ///
     /// # Panics
@@ -222,15 +253,17 @@ impl Inner {
         via: Option<NodeId>,
         budget: Budget,
     ) -> Driven<R::Reply> {
-        let (homes, others) = snapshot.placed(info, partition);
-        let homes: Vec<_> = homes.iter().map(|node| snapshot.link(node)).collect();
-        let others = others.iter().map(|node| snapshot.link(*node));
         let draw = rand::random();
-        let candidates = match via {
-            Some(node) => vec![snapshot.link(node)],
-            None if request.wants_ring_order() => routing::in_ring_order(&homes, others, |link| link.standing()),
-            None => routing::order(&homes, others, |link| link.standing(), draw),
-        };
+        let candidates = via.map(|node| vec![snapshot.link(node)]).unwrap_or_else(|| {
+            let (homes, others) = snapshot.placed(info, partition);
+            let homes: Vec<_> = homes.iter().map(|node| snapshot.link(node)).collect();
+            let others = others.iter().map(|node| snapshot.link(*node));
+            if request.wants_ring_order() {
+                routing::in_ring_order(&homes, others, |link| link.standing())
+            } else {
+                routing::order(&homes, others, |link| link.standing(), draw)
+            }
+        });
         let driven = drive(request, &candidates, self, budget, draw).await;
         let receipt = driven.result.as_ref().ok().and_then(R::receipt);
         if driven.had_link_trouble || receipt.is_some_and(|receipt| receipt.epoch > snapshot.ring.epoch()) {

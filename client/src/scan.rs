@@ -176,6 +176,9 @@ impl<T: Send + 'static> Scan<T> {
         let (snapshot, info) = inner.bucket(name, budget).await.map_err(|reason| invalid(settings.level, reason))?;
         let level = settings.level.or(Some(info.level));
         check_level(settings.level, Access::Read, &info).map_err(|reason| invalid(level, reason))?;
+        if settings.via.is_some_and(|via| !snapshot.links.contains_key(&via)) {
+            return Err(Error::UnknownNode { operation: operation(level) });
+        }
         let wanted = self.limit.map_or(self.page_keys, |limit| u32::try_from(limit).unwrap_or(u32::MAX));
         let request = ScanRequest {
             bucket: info.id,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_protocol::BucketProperties;
 use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring};
 use quorate_rpc::hello::Class;
-use quorate_rpc::kv::Topology;
+use quorate_rpc::kv::{Local, Topology};
 use quorate_rpc::net::Network;
 
 use crate::clock::Clock;
@@ -31,6 +31,8 @@ pub(crate) struct LinkSettings {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) connect_timeout: Duration,
     pub(crate) clock: Clock,
+    /// The node in this process, if there is one.
+    pub(crate) local: Option<Arc<dyn Local>>,
 }
 
 /// One version of the client's knowledge.

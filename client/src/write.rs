@@ -3,7 +3,6 @@
 use std::future::IntoFuture;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::BucketProperties;
@@ -33,12 +32,9 @@ pub struct Write {
 }
 
 impl Write {
-    pub(crate) fn put(target: Target, value: Bytes) -> Self {
-        Self { target, verb: Verb::Put, body: Body::Value(value), ttl: None, context: WriteContext::Blind }
-    }
-
-    pub(crate) fn delete(target: Target) -> Self {
-        Self { target, verb: Verb::Delete, body: Body::Tombstone, ttl: None, context: WriteContext::Blind }
+    pub(crate) fn new(target: Target, body: Body) -> Self {
+        let verb = if body.value().is_some() { Verb::Put } else { Verb::Delete };
+        Self { target, verb, body, ttl: None, context: WriteContext::Blind }
     }
 
     /// The level, instead of the client's or the bucket's.
@@ -63,9 +59,7 @@ impl Write {
 
     /// Has the value expire at this time of day, by the nodes' clocks.
     pub fn expires_at(mut self, at: SystemTime) -> Self {
-        if let Some(value) = self.body.value() {
-            self.body = Body::Expiring { value: value.clone(), at_ms: ms_of(at) };
-        }
+        self.body = self.body.expiring(Some(ms_of(at)));
         self
     }
 

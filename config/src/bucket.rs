@@ -44,6 +44,7 @@ fn read(decoder: &mut Decoder, index: usize, subtable: Subtable, cluster: &Clust
         siblings_max: table.key("siblings_max").within(1, limits::SIBLINGS_MAX).or(default.siblings_max),
         blind_writes: table.key("blind_writes").or(default.blind_writes),
         fsync_before_ack: table.key("fsync_before_ack").or(default.fsync_before_ack),
+        show_newest: table.key("show_newest").or(default.show_newest),
         ..default
     };
     table.finish();

@@ -8,6 +8,7 @@ use quorate_ring::{Member, RingEpoch, RingSpec};
 use crate::bucket;
 use crate::cluster::{Cluster, ClusterNode};
 use crate::coordination::Coordination;
+use crate::doors::{Http, Redis};
 use crate::effective::EffectiveTable;
 use crate::error::{ConfigError, ConfigErrors, Problem};
 use crate::hints::Hints;
@@ -34,6 +35,10 @@ pub struct Config {
     pub coordination: Coordination,
     /// `[hints]`: hinted handoff.
     pub hints: Hints,
+    /// `[redis]`: the door for Redis clients.
+    pub redis: Redis,
+    /// `[http]`: the door for HTTP, with the console.
+    pub http: Http,
     /// `[log]`: logging.
     pub log: Log,
     /// `[[bucket]]`: `default` first, then in the order declared; numbers and names differ.
@@ -61,7 +66,8 @@ impl Config {
     fn read(root: Subtable, mut decoder: Decoder) -> Result<Self, Vec<ConfigError>> {
         let mut table = decoder.table("", "", root);
         let [cluster, node, store, peer] = ["cluster", "node", "store", "peer"].map(|name| table.subtable(name));
-        let [coordination, hints, log] = ["coordination", "hints", "log"].map(|name| table.subtable(name));
+        let [coordination, hints, redis, http, log] =
+            ["coordination", "hints", "redis", "http", "log"].map(|name| table.subtable(name));
         let buckets = table.subtables("bucket");
         table.finish();
 
@@ -73,6 +79,8 @@ impl Config {
             peer: Peer::read(decoder_ref, peer),
             coordination: Coordination::read(decoder_ref, coordination),
             hints: Hints::read(decoder_ref, hints),
+            redis: Redis::read(decoder_ref, redis),
+            http: Http::read(decoder_ref, http),
             log: Log::read(decoder_ref, log),
             buckets: bucket::read_all(decoder_ref, buckets, &cluster),
             cluster,

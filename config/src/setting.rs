@@ -13,6 +13,7 @@ use quorate_protocol::{BucketName, Level};
 use quorate_ring::{NodeId, Zone};
 
 use crate::address::{Address, ClusterId, Secret};
+use crate::doors::Listener;
 use crate::layer::{Item, Shape};
 use crate::log::{LogFilter, LogFormat};
 
@@ -154,6 +155,34 @@ texts! {
     LogFormat: "\"text\" or \"json\"",
     LogFilter: "a level (off, error, warn, info, debug or trace), or levels per module, in quotes, such as \"info\" \
         or \"info,quorate_server=debug\"; a word alone must be a level",
+}
+
+/// Implements [`Setting`] for lists of texts that are not empty. One text with commas is a list too, for `--set`.
+macro_rules! lists {
+    ($($text:ty: $expected:literal,)*) => {$(
+        impl Setting for Vec<$text> {
+            const EXPECTED: &'static str = $expected;
+
+            fn read(item: &Item) -> Option<Self> {
+                match &item.shape {
+                    Shape::List(items) if !items.is_empty() => {
+                        items.iter().map(|item| item.text()?.parse().ok()).collect()
+                    }
+                    _ => item.text()?.split(',').map(|text| text.trim().parse().ok()).collect(),
+                }
+            }
+
+            fn show(&self) -> String {
+                format!("[{}]", self.iter().map(|text| quoted(&text.to_string())).collect::<Vec<_>>().join(", "))
+            }
+        }
+    )*};
+}
+
+lists! {
+    BucketName: "a list of buckets, such as [\"default\", \"carts\"]",
+    Listener: "a list of levels with their addresses, such as [\"linearizable=127.0.0.1:6380\"]",
+    String: "a list of names, such as [\"kv.example.org\"]",
 }
 
 impl Setting for String {

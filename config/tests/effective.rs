@@ -32,6 +32,7 @@ fn config(text: &str, env: &[(&str, &str)], set: &[&str]) -> Config {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "it shows the whole configuration")]
 fn every_line_says_who_decided_it() {
     let env = [("QUORATE__PEER__QUEUE_MAX", "100"), ("QUORATE__CLUSTER__SECRET", "correct horse battery")];
     let two_nodes = FILE.replace("{ id = \"n3\", address = \"127.0.0.1:7402\" },", "");
@@ -98,6 +99,18 @@ fn every_line_says_who_decided_it() {
     replay_backoff_min = "100ms"  # default
     replay_backoff_max = "30s"    # default
 
+    [redis]
+    # address is not set: not served         # default
+    # level is not set: that of each bucket  # default
+    # listeners is not set: no further ones  # default
+    buckets = ["default"]                    # default
+
+    [http]
+    # address is not set: not served         # default
+    # level is not set: that of each bucket  # default
+    # listeners is not set: no further ones  # default
+    # hosts is not set: no further names     # default
+
     [log]
     format = "text"            # default
     filter = "info,tarpc=off"  # default
@@ -110,6 +123,7 @@ fn every_line_says_who_decided_it() {
     siblings_max = 16        # default
     blind_writes = true      # default
     fsync_before_ack = true  # default
+    show_newest = true       # default
     "#);
 }
 

@@ -98,7 +98,23 @@ fn every_key_is_named_and_only_optional_ones_are_not_set() {
     assert!(left.len() == 4 && left.iter().all(is_of_a_node), "keys that the reference does not set: {left:#?}");
 
     let unset: Vec<_> = REFERENCE.lines().filter_map(|line| key(line, true)).collect();
-    assert_eq!(unset, ["secret", "zone", "listen", "metrics_address", "worker_threads"]);
+    assert_eq!(
+        unset,
+        [
+            "secret",
+            "zone",
+            "listen",
+            "metrics_address",
+            "worker_threads",
+            "address",
+            "level",
+            "listeners",
+            "address",
+            "level",
+            "listeners",
+            "hosts"
+        ]
+    );
 }
 
 /// The comment before a key's first line says what it means, and its last paragraph begins with the default.

@@ -31,10 +31,10 @@
 //!
 //! **Deliberately missing.** Nodes on other machines.
 
+mod doors;
 mod error;
 mod faults;
 mod home;
-pub(crate) mod link;
 mod node;
 mod ports;
 mod process;
@@ -51,7 +51,9 @@ use futures::future::join_all;
 use quorate_ring::NodeId;
 use quorate_rpc::admin::Faults;
 use quorate_rpc::kv::Status;
+pub(crate) use quorate_rpc::link;
 
+pub use doors::Doors;
 pub use error::{ClusterError, LogTail};
 pub use faults::{FaultState, InvalidFault, Pair, read_signed_ms, read_time};
 pub use home::{Stranger, kept};
@@ -80,6 +82,7 @@ pub struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     faults: FaultState,
     ports: Reservation,
+    door_ports: Reservation,
     /// Dropped after the nodes, which write into it.
     home: Home,
 }
@@ -111,7 +114,7 @@ impl Cluster {
         for _ in 1..STARTS_MAX {
             match cluster.bring_up().await {
                 Err(ClusterError::Exited { node, log, .. })
-                    if is_new && log.says_port_is_taken(cluster.node(node)?.address()) =>
+                    if is_new && cluster.node(node)?.addresses().any(|address| log.says_port_is_taken(&address)) =>
                 {
                     cluster.move_away()?;
                 }
@@ -128,6 +131,7 @@ impl Cluster {
         self.ports.hand_over();
         for id in self.ids() {
             let init = self.node(id)?.files.is_fresh();
+            self.open_doors(id)?;
             self.spawn(id, init, None)?;
         }
         self.wait_until_all_answer().await?;
@@ -164,7 +168,7 @@ impl Cluster {
         let nodes = ids.into_iter().map(|id| Ok((id, Node::new(id, home.directory_of(id)?))));
         let nodes = nodes.collect::<Result<BTreeMap<_, _>, ClusterError>>()?;
         let faults = FaultState::new(spec.latency.iter().copied().collect());
-        let mut cluster = Self { spec, facts, nodes, faults, ports, home };
+        let mut cluster = Self { spec, facts, nodes, faults, ports, door_ports: Reservation::default(), home };
         cluster.configure()?;
         if cluster.facts.members.is_empty() {
             cluster.write_members()?;
@@ -185,6 +189,25 @@ impl Cluster {
         let members = self.nodes().map(|node| (node.id, node.address()));
         let config = spec::config_text(&self.spec, &self.facts, members, node.id, &node.files.data);
         std::fs::write(&node.files.config, config).map_err(home::failed("write", &node.files.config))
+    }
+
+    /// Gives a node ports for its doors, if it is to have some. The well-known ones go to the cluster that has the
+    /// ports it wished for.
+    fn open_doors(&mut self, id: NodeId) -> Result<(), ClusterError> {
+        let Some(node) = self.nodes.get_mut(&id).filter(|_| self.spec.doors) else { return Ok(()) };
+        let offset = match self.spec.ports {
+            Ports::PreferredBase(base) => {
+                (0..NODES_MAX).find(|more| node.address.ends_with(&format!(":{}", base + more)))
+            }
+            Ports::Free => None,
+        };
+        let doors =
+            Doors::take(offset, &mut self.door_ports).map_err(|source| ClusterError::Ports { count: 1, source })?;
+        self.door_ports.hand_over();
+        node.doors = Some(doors);
+        let file = &node.files.config;
+        let config = std::fs::read_to_string(file).map_err(home::failed("read", file))?;
+        std::fs::write(file, doors.written_into(&config)).map_err(home::failed("write", file))
     }
 
     /// The first name that no node has had.
@@ -216,6 +239,7 @@ impl Cluster {
         self.write_config(&self.nodes[&id])?;
         port.hand_over();
         self.ports.add(port);
+        self.open_doors(id)?;
         self.spawn(id, true, Some(&member))?;
         let came_up = self.wait_until_all_answer().await;
         if self.node(id)?.life() == Life::Dead {
@@ -448,7 +472,8 @@ impl Cluster {
         let running = self.nodes.values_mut().filter(|node| node.life() == Life::Running);
         let telling = running.map(async |node| {
             let wanted = faults.of(node.id, ids.iter().copied());
-            if node.told == wanted {
+            // In the console anybody may have set others.
+            if node.told == wanted && node.doors.is_none() {
                 return Ok(());
             }
             let told = link::set_faults(&node.address, cluster, wanted.clone()).await;

@@ -132,9 +132,7 @@ impl What {
         match &mut self {
             Self::Write { body, .. }
             | Self::Change { change: chain::Change::Write(body) | chain::Change::Cas { body, .. }, .. } => {
-                if let Some(value) = body.value() {
-                    *body = Body::Expiring { value: value.clone(), at_ms };
-                }
+                *body = body.expiring(Some(at_ms));
             }
             Self::Change { change: chain::Change::Modify(Function::Expire(at)), .. } => *at = Some(at_ms),
             Self::Read { .. } | Self::Change { .. } | Self::Own(_) => {}

@@ -38,6 +38,9 @@ pub struct BucketProperties {
     /// Whether a replica syncs a write below `quorum` before it acknowledges it. If not, a power failure may take the
     /// write back, and a read may miss it until the next sync.
     pub fsync_before_ack: bool,
+    /// Whether a Redis client, which expects one value, is shown the newest of several siblings. If not, it gets an
+    /// error.
+    pub show_newest: bool,
 }
 
 /// The name of a bucket: 1 to 64 of `a-z 0-9 _ -`.
@@ -104,6 +107,7 @@ impl BucketProperties {
             siblings_max: Self::SIBLINGS_MAX,
             blind_writes: true,
             fsync_before_ack: true,
+            show_newest: true,
         }
     }
 

@@ -34,6 +34,7 @@ use crate::context::{Actor, Context, DOT_BYTES, Dot};
 use crate::hlc::Hlc;
 use crate::ids::OpId;
 use crate::limits::CONTEXT_LEN_MAX;
+use crate::media_type::MediaType;
 use crate::sorted::SortedMap;
 
 /// What a write put there.
@@ -50,6 +51,16 @@ pub enum Body {
         /// When it expires, in milliseconds since 1970. The same on all replicas.
         at_ms: u64,
     },
+    /// A value whose writer said what kind it is.
+    Typed(Box<Typed>),
+}
+
+/// A value with its media type.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Typed {
+    value: Bytes,
+    expires_ms: Option<u64>,
+    media_type: MediaType,
 }
 
 impl Body {
@@ -62,11 +73,41 @@ impl Body {
         }
     }
 
+    /// The same value with this media type, or with none.
+    #[must_use]
+    pub fn typed(self, media_type: Option<MediaType>) -> Self {
+        let (Some(value), expires_ms) = (self.value().cloned(), self.expires_ms()) else { return self };
+        match media_type {
+            Some(media_type) => Self::Typed(Box::new(Typed { value, expires_ms, media_type })),
+            None => Self::until(value, expires_ms),
+        }
+    }
+
+    /// The same value, expiring at this time, or never.
+    #[must_use]
+    pub fn expiring(&self, at_ms: Option<u64>) -> Self {
+        let body = self.value().map_or(Self::Tombstone, |value| Self::until(value.clone(), at_ms));
+        body.typed(self.media_type().cloned())
+    }
+
+    /// Another value, which keeps the expiry and the media type of this one.
+    #[must_use]
+    pub fn holding(&self, value: Bytes) -> Self {
+        Self::until(value, self.expires_ms()).typed(self.media_type().cloned())
+    }
+
+    /// What kind the value is, if its writer said so.
+    #[must_use]
+    pub fn media_type(&self) -> Option<&MediaType> {
+        if let Self::Typed(typed) = self { Some(&typed.media_type) } else { None }
+    }
+
     /// The value's bytes, or `None` for a tombstone.
     #[must_use]
     pub fn value(&self) -> Option<&Bytes> {
         match self {
             Self::Value(value) | Self::Expiring { value, .. } => Some(value),
+            Self::Typed(typed) => Some(&typed.value),
             Self::Tombstone => None,
         }
     }
@@ -74,7 +115,11 @@ impl Body {
     /// When the value expires, in milliseconds since 1970, if it does.
     #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
-        if let Self::Expiring { at_ms, .. } = self { Some(*at_ms) } else { None }
+        match self {
+            Self::Expiring { at_ms, .. } => Some(*at_ms),
+            Self::Typed(typed) => typed.expires_ms,
+            Self::Value(_) | Self::Tombstone => None,
+        }
     }
 }
 
@@ -165,7 +210,10 @@ impl Siblings {
     pub fn bytes(&self) -> usize {
         /// A dot, a stamp, an operation id, the length of a value and when it expires.
         const VERSION_BYTES: usize = DOT_BYTES + 70;
-        let values = self.0.live.values().map(|version| VERSION_BYTES + version.value().map_or(0, Bytes::len));
+        let values = self.0.live.values().map(|version| {
+            let media_type = version.body.media_type().map_or(0, |_| MediaType::BYTES_MAX + 2);
+            VERSION_BYTES + version.value().map_or(0, Bytes::len) + media_type
+        });
         values.sum::<usize>() + self.0.context.bytes()
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use quorate_node::layout::{Layout, LayoutChange, LayoutRefusal};
 use quorate_node::range::Range;
 use quorate_node::watch::Followed;
@@ -15,7 +16,9 @@ use quorate_protocol::outcome::{Failure, Receipt};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::lanes::CONFIRMATIONS_MAX;
 use quorate_protocol::session::watch::{News, Position};
-use quorate_protocol::{Attempt, Body, BucketId, BucketProperties, ClientId, Dot, Level, OpId, SealedContext};
+use quorate_protocol::{
+    Attempt, Body, BucketId, BucketProperties, ClientId, Dot, Level, MediaType, OpId, SealedContext,
+};
 use quorate_ring::{NodeId, PartitionId, RingEpoch, RingSpec};
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +58,16 @@ pub struct Sibling {
     pub op: Option<OpId>,
     /// When it expires; nothing if it stays.
     pub expiry: Option<Expiry>,
+    /// What kind it is, if its writer said so.
+    pub media_type: Option<MediaType>,
+}
+
+impl Sibling {
+    /// What has to be written for a key to hold the same.
+    #[must_use]
+    pub fn body(&self) -> Body {
+        Body::until(self.value.clone(), self.expiry.map(|expiry| expiry.at_ms)).typed(self.media_type.clone())
+    }
 }
 
 /// When a value expires.
@@ -559,6 +572,27 @@ pub struct Status {
     pub moved_in_ms: u64,
 }
 
+/// Where a node listens for other protocols than this one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Doors {
+    /// The addresses for Redis clients, each with its level if it has one.
+    pub redis: Vec<(Option<Level>, String)>,
+    /// The address for HTTP and the console.
+    pub http: Option<String>,
+}
+
+/// A node in the caller's own process. It takes the calls of [`KeyValue`] without a connection.
+pub trait Local: std::fmt::Debug + Send + Sync {
+    /// Which node it is.
+    fn id(&self) -> NodeId;
+    /// What its monotonic clock shows, in microseconds.
+    fn tick(&self) -> u64;
+    /// Where things are.
+    fn topology(&self) -> Topology;
+    /// Answers a call.
+    fn call(&self, request: KeyValueRequest) -> BoxFuture<'_, Result<KeyValueResponse, tarpc::ServerError>>;
+}
+
 /// Calls of clients.
 #[tarpc::service]
 pub trait KeyValue {
@@ -596,4 +630,8 @@ pub trait KeyValue {
     async fn partitions() -> Vec<PartitionStatus>;
     /// Puts or deletes many keys; answers in their order.
     async fn write_many(writes: Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure>;
+    /// Where else the node listens.
+    async fn doors() -> Doors;
+    /// What the node's own replica holds of a key. No other one is asked, and nothing is repaired.
+    async fn copy(bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure>;
 }

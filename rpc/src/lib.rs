@@ -25,6 +25,7 @@ pub mod delay;
 pub mod frame;
 pub mod hello;
 pub mod kv;
+pub mod link;
 pub mod net;
 pub mod peer;
 pub mod proof;

@@ -60,7 +60,7 @@ impl<'de> Deserialize<'de> for Calls {
 }
 
 /// Decodes a list that is refused if it has more than `MAX` items.
-pub(crate) fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
+pub fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
     deserializer.deserialize_seq(AtMost::<T, MAX>(PhantomData))

@@ -245,7 +245,14 @@ fn client_messages(lines: &mut String) {
     let read = ReadRequest { bucket: BucketId(7), key: key(), level: None, seen: Some(sealed()), micros_left: 5 };
     line(lines, "read", &KeyValueRequest::Read { request: read });
     let expiry = Some(Expiry { at_ms: 1_700_000_030_000, left_ms: 30_000 });
-    let sibling = Sibling { value: Bytes::from_static(b"milk"), dot: dot(), hlc: Hlc(77), op: Some(op()), expiry };
+    let sibling = Sibling {
+        value: Bytes::from_static(b"milk"),
+        dot: dot(),
+        hlc: Hlc(77),
+        op: Some(op()),
+        expiry,
+        media_type: "text/plain".to_owned().try_into().ok(),
+    };
     let (siblings, token) = (vec![sibling.clone()], Some(token()));
     let reply = ReadReply { siblings, context: sealed(), token, unseen: 2, receipt: receipt() };
     line(lines, "read reply", &KeyValueResponse::Read(Ok(reply)));

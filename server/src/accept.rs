@@ -37,7 +37,7 @@ use crate::service::{AdminService, KvService, PeerService, serve_calls};
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause after the listener itself failed, which it does when the process has no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Requests under way on one connection that injects faults. Tests and demonstrations send one after the other.
 const ADMIN_IN_FLIGHT_MAX: usize = 16;
@@ -143,7 +143,7 @@ async fn greet(
 }
 
 /// Gives a caller who has shown who it is its place.
-fn settle(node: &Node, guest: Guest, place: &mut Place) -> Result<(), HelloRefusal> {
+pub(crate) fn settle(node: &Node, guest: Guest, place: &mut Place) -> Result<(), HelloRefusal> {
     place.settle(guest).map_err(|Full| {
         node.metrics.connection_closed(WhyClosed::Full);
         HelloRefusal::TooManyConnections
@@ -220,7 +220,7 @@ async fn serve(node: &Arc<Node>, stream: Connection, served: Served, visit: &Arc
         Served::Client { is_operator } => {
             let transport = framed_for_client(stream, Arc::clone(visit));
             let service = KvService { node: Arc::clone(node), is_operators: is_operator };
-            serve_calls(transport, visit, kv::IN_FLIGHT_MAX, |request| service.begin(request)).await;
+            serve_calls(transport, visit, kv::IN_FLIGHT_MAX, |request| service.begin(request.message)).await;
         }
     }
 }

@@ -98,7 +98,7 @@ struct Open {
 
 /// One connection.
 #[derive(Debug)]
-pub(crate) struct Visit {
+pub struct Visit {
     connections: Arc<Connections>,
     origin: IpAddr,
     begun: Instant,
@@ -279,7 +279,7 @@ impl Visit {
     }
 
     /// It asks for something, for as long as the token is kept. The room is for until the answer is written.
-    pub(crate) fn asks(self: &Arc<Self>) -> (Arc<()>, Unread) {
+    pub fn asks(self: &Arc<Self>) -> (Arc<()>, Unread) {
         let micros = u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.asked.store(micros.max(1), Ordering::Relaxed);
         (Arc::clone(&self.requests), self.hold(REQUEST_BYTES))
@@ -312,7 +312,7 @@ impl Visit {
     }
 
     /// Takes room for what cannot be left out.
-    pub(crate) fn hold(self: &Arc<Self>, bytes: usize) -> Unread {
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> Unread {
         self.add(bytes);
         Unread { visit: Arc::clone(self), bytes }
     }
@@ -352,9 +352,18 @@ impl Drop for Visit {
 
 /// Room for an answer that waits for its reader, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Unread {
+pub struct Unread {
     visit: Arc<Visit>,
     bytes: usize,
+}
+
+impl Unread {
+    /// Takes room for so many bytes more; returns for how many it has room then.
+    pub fn grow(&mut self, bytes: usize) -> usize {
+        self.visit.add(bytes);
+        self.bytes += bytes;
+        self.bytes
+    }
 }
 
 impl Drop for Unread {

@@ -31,7 +31,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use change::change;
 pub(crate) use outcome::outcome;
-pub(crate) use read::read;
+pub(crate) use read::{copy, read};
 pub(crate) use scan::{range_here, scan};
 pub(crate) use shards::{Asker, Key, Shards};
 pub(crate) use write::{forwarded, write, write_many};

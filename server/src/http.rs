@@ -11,9 +11,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -24,11 +22,9 @@ use futures::future::{BoxFuture, Fuse};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::accept::ACCEPT_PAUSE;
 use crate::connections::{Guest, Place};
 use crate::node::Node;
-
-/// Pause after the listener itself failed.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves until the node stops.
 pub(crate) async fn run(node: Arc<Node>, listener: TcpListener) {
@@ -49,14 +45,9 @@ pub(crate) async fn run(node: Arc<Node>, listener: TcpListener) {
 }
 
 async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, String) {
-    if node.draining.load(Ordering::Relaxed) {
-        (StatusCode::SERVICE_UNAVAILABLE, "stopping\n".to_owned())
-    } else if let Some(refusal) = node.refusal() {
-        (StatusCode::SERVICE_UNAVAILABLE, format!("this node {refusal}\n"))
-    } else if !node.store.is_writable() {
-        (StatusCode::SERVICE_UNAVAILABLE, "the store takes no writes\n".to_owned())
-    } else {
-        (StatusCode::OK, "ready\n".to_owned())
+    match node.why_not_ready() {
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        None => (StatusCode::OK, "ready\n".to_owned()),
     }
 }
 

@@ -397,6 +397,7 @@ fn options(bucket: &BucketProperties, known: Option<&BucketProperties>) -> Strin
             format!(" --siblings-max {}", bucket.siblings_max),
             format!(" --blind-writes {}", bucket.blind_writes),
             format!(" --fsync-before-ack {}", bucket.fsync_before_ack),
+            format!(" --show-newest {}", bucket.show_newest),
         ]
     };
     let known = known.map(all);

@@ -1,6 +1,6 @@
 //! One node on tokio, tarpc and RocksDB.
 //!
-//! **Promise.** [`serve`] opens the data directory, listens, and serves until told to stop. It decides nothing about
+//! **Promise.** [`start`] opens the data directory, listens, and serves until told to stop. It decides nothing about
 //! consistency: `quorate-node` does, and this crate carries out what it says.
 //!
 //! ```text
@@ -34,6 +34,7 @@ mod peers;
 mod pull;
 mod purge;
 mod replica;
+mod running;
 mod scrub;
 mod seldom;
 mod server;
@@ -46,5 +47,7 @@ mod topology;
 mod vouching;
 mod write_back;
 
+pub use connections::{Unread, Visit};
 pub use join::{JoinError, joining};
-pub use server::{ServeError, ServeOptions, Surroundings, serve, serve_in};
+pub use running::Running;
+pub use server::{ServeError, ServeOptions, Surroundings, serve_in, start};

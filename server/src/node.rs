@@ -15,6 +15,7 @@ use quorate_protocol::runs::Runs;
 use quorate_protocol::sealed::ContextSeal;
 use quorate_protocol::{BootId, BucketId, ClientId, KeyEpoch, Options};
 use quorate_ring::NodeId;
+use quorate_rpc::kv::Doors;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
 use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
@@ -58,6 +59,8 @@ pub(crate) struct Node {
     pub(crate) peer_key: Option<PeerKey>,
     /// Through which it reaches others.
     pub(crate) network: Arc<dyn Network>,
+    /// Where else it is reached.
+    pub(crate) doors: Doors,
     pub(crate) peers: Peers,
     pub(crate) faults: FaultTable,
     pub(crate) faults_enabled: bool,
@@ -140,6 +143,15 @@ impl Node {
     /// Why the node serves no client and is no replica at present, if so.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.vouching.refusal()
+    }
+
+    /// Why it should get no requests at present, in words, if so.
+    pub(crate) fn why_not_ready(&self) -> Option<String> {
+        if self.draining.load(Ordering::Relaxed) {
+            return Some("stopping".to_owned());
+        }
+        let refusal = self.refusal().map(|refusal| format!("this node {refusal}"));
+        refusal.or_else(|| (!self.store.is_writable()).then(|| "the store takes no writes".to_owned()))
     }
 
     /// Lets a client request in, or refuses it at once.

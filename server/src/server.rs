@@ -21,6 +21,7 @@ use quorate_protocol::vouching::Directory;
 use quorate_protocol::{Defect, Options};
 use quorate_ring::PlacementError;
 use quorate_rpc::admin::Faults;
+use quorate_rpc::kv::Doors;
 use quorate_rpc::net::{Network, Tcp};
 use quorate_rpc::proof::PeerKey;
 use tokio::net::TcpListener;
@@ -41,6 +42,7 @@ use crate::memory::Budget;
 use crate::metrics::Metrics;
 use crate::node::{Inspections, Node, WALKS_MAX};
 use crate::peers::Peers;
+use crate::running::Running;
 use crate::scrub::Scrub;
 use crate::seldom::Seldom;
 use crate::store::{Expected, Init, MemoryDisk, OpenError, Opened, Store, StoreError, StoreOptions};
@@ -78,6 +80,8 @@ pub struct ServeOptions {
     /// The one rule that the node breaks, so that a checker can show that it would notice. The log and the status say
     /// so.
     pub defect: Option<Defect>,
+    /// Where else this process listens. The node tells whoever asks.
+    pub doors: Doors,
 }
 
 /// What a node stands on: by default this machine's TCP and the data directory of its configuration. Simulations
@@ -130,24 +134,22 @@ pub enum ServeError {
 /// # Errors
 /// [`ServeError`] when it cannot start; nothing was served then. After serving, only when the store could not be
 /// closed; the next start then recovers it.
-pub async fn serve(
-    config: Config,
-    options: ServeOptions,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), ServeError> {
-    serve_in(Surroundings::default(), config, options, shutdown).await
-}
-
-/// Runs a node in the given surroundings, as [`serve`] does in the usual ones.
-///
-/// # Errors
-/// As [`serve`].
 pub async fn serve_in(
     surroundings: Surroundings,
     config: Config,
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
+    let node = start(surroundings, config, options).await?;
+    shutdown.await;
+    node.stop().await
+}
+
+/// Starts a node. It runs until [`Running::stop`].
+///
+/// # Errors
+/// [`ServeError`] when it cannot start; nothing was served then.
+pub async fn start(surroundings: Surroundings, config: Config, options: ServeOptions) -> Result<Running, ServeError> {
     let placement = Placement::new(&config)?;
     let (address, network) = (&config.node.listen, &surroundings.network);
     let listener = network.listen(&address.to_string()).await.map_err(cannot_listen(address))?;
@@ -191,8 +193,7 @@ pub async fn serve_in(
     tokio::spawn(layout::keep_moving(Arc::clone(&node)));
     let (id, boot) = (node.me(), node.boot.0);
     tracing::info!(node = %id, boot, address, metrics_address, "node is listening");
-    shutdown.await;
-    stop(&node).await
+    Ok(Running::new(node))
 }
 
 fn cannot_listen(address: &Address) -> impl FnOnce(io::Error) -> ServeError {
@@ -252,6 +253,7 @@ pub(crate) fn open(
         memory,
         faults: FaultTable::new(options.initial_faults),
         faults_enabled: options.enable_faults,
+        doors: options.doors,
         options: protocol,
         metrics,
         started: Instant::now(),
@@ -330,7 +332,7 @@ async fn remember_peers(node: Arc<Node>) {
     }
 }
 
-async fn stop(node: &Arc<Node>) -> Result<(), ServeError> {
+pub(crate) async fn stop(node: &Arc<Node>) -> Result<(), ServeError> {
     tracing::info!(node = %node.me(), "node is stopping");
     node.draining.store(true, Ordering::Relaxed);
     node.background.close();

@@ -453,7 +453,9 @@ impl fmt::Display for Doing<'_> {
                     Expect::Value(value) => write!(f, "cas {}", value.escape_ascii())?,
                 }
                 match body {
-                    body @ (Body::Value(_) | Body::Expiring { .. }) => write!(f, " to {}", Putting(body)),
+                    body @ (Body::Value(_) | Body::Expiring { .. } | Body::Typed(_)) => {
+                        write!(f, " to {}", Putting(body))
+                    }
                     Body::Tombstone => f.write_str(" to absent"),
                 }
             }

@@ -72,6 +72,7 @@ mod locks;
 mod members;
 mod overload;
 mod ranges;
+mod redis_rs;
 mod siblings;
 mod sim_check;
 mod story;

@@ -3,7 +3,7 @@
 //! ```text
 //!  7   quorate (binary)   tests
 //!  6   cli
-//!  5   lab
+//!  5   doors     lab
 //!  4   server    client      sim
 //!  3   rpc       config
 //!  2   node
@@ -15,9 +15,8 @@
 //! to `ring`, for its vocabulary.
 //!
 //! Some libraries have one home, so that replacing one stays the work of one crate, and traps are known in one place.
-//! The dependency graph shows who could use them; the text shows who does. Three files outside the homes speak of
-//! tarpc's clients, through `quorate_rpc::tarpc`: calls to a node that the client library must not make for them, in
-//! `lab` to break it, in the tests to ask one node and no other.
+//! The dependency graph shows who could use them; the text shows who does. Two files of the tests speak of
+//! tarpc's clients, through `quorate_rpc::tarpc`, to ask one node and no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -32,6 +31,7 @@ use super::tree::{Violation, root};
 const LEVELS: &[(&str, u8)] = &[
     ("quorate", 7),
     ("quorate-cli", 6),
+    ("quorate-doors", 5),
     ("quorate-lab", 5),
     ("quorate-server", 4),
     ("quorate-client", 4),
@@ -84,7 +84,7 @@ const HOMES: &[(&str, &[&str], &str)] = &[
     ("rocksdb", &["quorate-server"], "the store is the server's"),
     ("librocksdb-sys", &[], "through rocksdb"),
     ("tarpc", &["quorate-rpc", "quorate-server", "quorate-client"], "the wire contract, its server and its session"),
-    ("axum", &["quorate-server"], "a node serves its metrics"),
+    ("axum", &["quorate-server", "quorate-doors"], "a node serves its metrics, and the HTTP door"),
     ("prometheus-client", &["quorate-server"], "a registry per node"),
     ("clap", &["quorate-cli"], "the command line is the topmost library"),
     ("miette", &["quorate-cli"], "libraries return typed errors"),
@@ -99,14 +99,7 @@ const NAMES: &[(&str, &[&str], &str)] = &[
     ("rocksdb", &["server/src/store/"], "the store hides its engine"),
     (
         "tarpc",
-        &[
-            "rpc/",
-            "server/",
-            "client/",
-            "lab/src/cluster/link.rs",
-            "tests/processes/support/direct.rs",
-            "tests/drivers/direct.rs",
-        ],
+        &["rpc/", "server/", "client/", "tests/processes/support/direct.rs", "tests/drivers/direct.rs"],
         "the wire contract, its server and its session",
     ),
 ];

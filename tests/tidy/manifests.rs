@@ -40,7 +40,9 @@ const DISALLOWED: &[&str] = &[
 /// Members that set their own lints, edition or versions.
 pub(crate) fn apart(texts: &[Text]) -> Vec<Violation> {
     let mut violations = Vec::new();
-    for manifest in texts.iter().filter(|file| file.path.rsplit('/').next() == Some("Cargo.toml")) {
+    // Fuzz targets are a workspace of their own.
+    let members = texts.iter().filter(|file| !file.path.contains("/fuzz/"));
+    for manifest in members.filter(|file| file.path.rsplit('/').next() == Some("Cargo.toml")) {
         if !section(&manifest.text, "lints").any(|(_, line)| line == "workspace = true") {
             violations.push(Violation::of(&manifest.path, "[lints] must say `workspace = true`"));
         }

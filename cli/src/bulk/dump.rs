@@ -84,8 +84,8 @@ enum Unprintable {
     Bytes,
     /// It is in another bucket than the first record.
     OtherBucket,
-    /// Its value expires: loaded again, it would stay.
-    Expiring,
+    /// Its value has an expiry or a content type: loaded again, it would have none.
+    Attributes,
 }
 
 /// Writes records in a format.
@@ -175,9 +175,7 @@ async fn dump<W: Write>(
     {
         match read {
             Ok(read) => {
-                let body =
-                    |sibling: &Sibling| Body::until(sibling.value.clone(), sibling.expiry.map(|expiry| expiry.at_ms));
-                let values = read.siblings().iter().map(body).collect();
+                let values = read.siblings().iter().map(Sibling::body).collect();
                 let record = Record { bucket: Some(bucket.to_owned()), key: read.key().clone(), values };
                 let left_out = printer.print(record).map_err(|source| CliError::Stdout { source })?;
                 tally.read(left_out);
@@ -218,8 +216,8 @@ impl<W: Write> Printer<W> {
         if self.only_bucket.is_some() && self.only_bucket != record.bucket {
             return Err(Unprintable::OtherBucket);
         }
-        if record.values.iter().any(|value| value.expires_ms().is_some()) {
-            return Err(Unprintable::Expiring);
+        if record.values.iter().any(|value| !matches!(value, Body::Value(_))) {
+            return Err(Unprintable::Attributes);
         }
         tsv::encode(key, value, &mut self.line);
         self.only_bucket = record.bucket;
@@ -236,8 +234,12 @@ fn single(values: &[Body]) -> Option<&[u8]> {
 
 impl Unprintable {
     /// What records are left out for it, in the order of the causes.
-    const CAUSES: [&str; 4] =
-        ["with siblings", "with bytes that are not UTF-8", "of another bucket than the first record's", "that expire"];
+    const CAUSES: [&str; 4] = [
+        "with siblings",
+        "with bytes that are not UTF-8",
+        "of another bucket than the first record's",
+        "that expire or have a content type",
+    ];
 }
 
 impl Tally {

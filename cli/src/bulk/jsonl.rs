@@ -9,7 +9,7 @@
 //! milliseconds since 1970. Unknown fields are refused.
 
 use bytes::Bytes;
-use quorate_protocol::Body;
+use quorate_protocol::{Body, MediaType};
 use serde::{Deserialize, Serialize};
 
 use super::Record;
@@ -49,6 +49,8 @@ struct Sibling {
     value_base64: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    content_type: Option<MediaType>,
 }
 
 /// Writes one record, with its line feed, to the end of `line`.
@@ -56,7 +58,7 @@ pub(crate) fn encode(record: &Record, line: &mut String) {
     let (key, key_base64) = text_or_base64(&record.key);
     let sibling = |body: &Body| {
         let (value, value_base64) = text_or_base64(body.value().map_or(&[], |value| value));
-        Sibling { value, value_base64, expires_ms: body.expires_ms() }
+        Sibling { value, value_base64, expires_ms: body.expires_ms(), content_type: body.media_type().cloned() }
     };
     let siblings = record.values.iter().map(sibling).collect();
     let object = Line { bucket: record.bucket.clone(), key, key_base64, siblings };
@@ -70,7 +72,7 @@ pub(crate) fn decode(line: &[u8]) -> Result<Record, JsonlError> {
     let key = one_of("key", line.key, line.key_base64)?;
     let value = |sibling: Sibling| {
         let value = one_of("value", sibling.value, sibling.value_base64)?;
-        Ok::<_, JsonlError>(Body::until(value, sibling.expires_ms))
+        Ok::<_, JsonlError>(Body::until(value, sibling.expires_ms).typed(sibling.content_type))
     };
     let values = line.siblings.into_iter().map(value).collect::<Result<Vec<_>, _>>()?;
     if values.is_empty() {
@@ -102,11 +104,15 @@ mod tests {
             values: vec![
                 Body::Value("milk".into()),
                 Body::Expiring { value: Bytes::from_static(&[0xff]), at_ms: 1_700_000_000_000 },
+                Body::until("{}".into(), Some(7)).typed("application/json".to_owned().try_into().ok()),
             ],
         };
         let mut line = String::new();
         encode(&record, &mut line);
-        let siblings = r#"[{"value":"milk"},{"value_base64":"/w==","expires_ms":1700000000000}]"#;
+        let siblings = concat!(
+            r#"[{"value":"milk"},{"value_base64":"/w==","expires_ms":1700000000000},"#,
+            r#"{"value":"{}","expires_ms":7,"content_type":"application/json"}]"#
+        );
         let documented = format!(r#"{{"bucket":"default","key":"cart:7","siblings":{siblings}}}"#);
         assert_eq!(line.trim_end(), documented);
         assert_eq!(decode(line.trim_end().as_bytes()).expect("written so"), record);

@@ -113,10 +113,7 @@ impl Putter {
         let mut retries = Retries::default();
         let mut unknown: Option<OpId> = None;
         loop {
-            let mut put = bucket.put(key, body.value().cloned().unwrap_or_default());
-            if let Some(at) = moment(body) {
-                put = put.expires_at(at);
-            }
+            let mut put = bucket.write(key, body.clone());
             if beside {
                 put = put.concurrent();
             }

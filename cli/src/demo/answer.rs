@@ -326,7 +326,14 @@ mod tests {
     #[test]
     fn a_value_is_told_with_the_time_that_its_coordinator_thought_it_was() {
         let dot = Dot { actor: Actor::Node { node: NodeId(2), epoch: KeyEpoch(1) }, n: 7 };
-        let told = sibling(&Sibling { value: "milk".into(), dot, hlc: Hlc::at_ms(1_000), op: None, expiry: None });
+        let told = sibling(&Sibling {
+            value: "milk".into(),
+            dot,
+            hlc: Hlc::at_ms(1_000),
+            op: None,
+            expiry: None,
+            media_type: None,
+        });
         assert_eq!(told, format!("  milk    {dot}    written 1970-01-01T00:00:01.000Z"));
     }
 

@@ -340,6 +340,14 @@ impl Server {
 }
 
 impl KeyValue for Server {
+    async fn doors(self, _: tarpc::context::Context) -> quorate_client::Doors {
+        quorate_client::Doors::default()
+    }
+
+    async fn copy(self, _: tarpc::context::Context, _: BucketId, _: Bytes) -> Result<Vec<Sibling>, Failure> {
+        Ok(Vec::new())
+    }
+
     async fn read(self, _: context::Context, request: ReadRequest) -> Result<ReadReply, Failure> {
         self.play(Seen::Read(self.node, request.clone())).await?;
         let reply = lock(&self.shared.store).read(&request, self.receipt(request.level));
@@ -508,6 +516,7 @@ impl Store {
             None => self.records.get(&place).cloned().unwrap_or_default(),
         };
         let shown = siblings.visible().into_iter().map(|(dot, version)| Sibling {
+            media_type: None,
             value: version.value().expect("visible").clone(),
             dot,
             hlc: version.hlc,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_ring::NodeId;
 use quorate_rpc::admin::Faults;
 
+use super::doors::Doors;
 use super::error::ClusterError;
 use super::process::{Files, Life, Process};
 
@@ -13,6 +14,7 @@ use super::process::{Files, Life, Process};
 pub struct Node {
     pub(super) id: NodeId,
     pub(super) address: String,
+    pub(super) doors: Option<Doors>,
     pub(super) files: Files,
     pub(super) process: Option<Process>,
     /// The faults it has: those it was started with, or told later.
@@ -23,7 +25,7 @@ impl Node {
     /// A node without an address or a process, with its files in this directory.
     pub(super) fn new(id: NodeId, directory: PathBuf) -> Self {
         let files = Files::within(&directory);
-        Self { id, address: String::new(), files, process: None, told: Faults::default() }
+        Self { id, address: String::new(), doors: None, files, process: None, told: Faults::default() }
     }
 
     /// Its name.
@@ -34,6 +36,16 @@ impl Node {
     /// Where it listens, as `host:port`.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Where it listens for Redis clients and HTTP, if it does.
+    pub fn doors(&self) -> Option<Doors> {
+        self.doors
+    }
+
+    /// All addresses on which it listens.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = String> {
+        self.doors.into_iter().flat_map(Doors::addresses).chain([self.address.clone()])
     }
 
     /// How its process is. One that ended by itself counts as running until [`Cluster::check`](super::Cluster::check)

@@ -32,7 +32,7 @@ const OUTGOING_RANGE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
 /// Ports that belong to one cluster until this is dropped.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Reservation {
     ports: Vec<u16>,
     listeners: Vec<TcpListener>,

@@ -62,6 +62,8 @@ pub struct ClusterSpec {
     pub dir: Dir,
     /// Where they listen.
     pub ports: Ports,
+    /// Whether they listen for Redis clients and HTTP too.
+    pub doors: bool,
     /// Whether faults can be made. Latencies need it too.
     pub enable_faults: bool,
     /// The rule that every node breaks. The binary must have been built for it, with the feature `planted-bugs`.
@@ -88,6 +90,7 @@ impl ClusterSpec {
             nodes,
             dir: Dir::Temporary,
             ports: Ports::Free,
+            doors: false,
             enable_faults: false,
             bug: None,
             replicas: None,

@@ -331,30 +331,30 @@ impl ChainState {
     /// What a function makes of the value; `None` if it leaves it.
     fn compute(&self, function: &Function) -> Result<Option<Body>, Inapplicable> {
         let mut versions = self.siblings.visible().into_iter().map(|(_, version)| &version.body);
-        let body = versions.next();
+        let body = versions.next().unwrap_or(&Body::Tombstone);
         if versions.next().is_some() {
             return Err(Inapplicable::Siblings);
         }
-        let (value, expires_ms) = (body.and_then(Body::value), body.and_then(Body::expires_ms));
+        let value = body.value();
         let number = || value.map_or(Ok(None), |value| number(value).map(Some));
         match function {
             Function::Increment(by) => {
                 let sum = number()?.unwrap_or(0).checked_add(*by).ok_or(Inapplicable::NotANumber)?;
-                Ok(Some(Body::until(Bytes::from(sum.to_string()), expires_ms)))
+                Ok(Some(body.holding(Bytes::from(sum.to_string()))))
             }
             Function::SetIfGreater(than) => {
                 let stays = number()?.is_some_and(|current| current >= *than);
-                Ok((!stays).then(|| Body::until(Bytes::from(than.to_string()), expires_ms)))
+                Ok((!stays).then(|| body.holding(Bytes::from(than.to_string()))))
             }
             Function::Append(tail) => {
                 let head = value.map_or(&[][..], |value| value);
                 if head.len() + tail.len() > crate::limits::VALUE_BYTES_MAX {
                     return Err(Inapplicable::TooLong);
                 }
-                Ok(Some(Body::until(Bytes::from([head, tail].concat()), expires_ms)))
+                Ok(Some(body.holding(Bytes::from([head, tail].concat()))))
             }
             Function::Expire(at_ms) => {
-                Ok(value.filter(|_| expires_ms != *at_ms).map(|value| Body::until(value.clone(), *at_ms)))
+                Ok((value.is_some() && body.expires_ms() != *at_ms).then(|| body.expiring(*at_ms)))
             }
         }
     }
@@ -362,7 +362,6 @@ impl ChainState {
 
 impl Function {
     /// What the caller is told when the function has made or left `value`: short, because it is remembered for retries.
-    /// A number may be stored with a million zeros before it.
     fn result(&self, value: &Bytes) -> Bytes {
         let length_or_number = match self {
             Self::Increment(_) | Self::SetIfGreater(_) => {
@@ -376,8 +375,13 @@ impl Function {
     }
 }
 
-fn number(value: &Bytes) -> Result<i64, Inapplicable> {
-    let text = std::str::from_utf8(value).ok();
+/// The number that a value is. Each number has one spelling, as in Redis: `007`, `+7` and `-0` are text.
+///
+/// # Errors
+/// It is none, or does not fit.
+pub fn number(value: &[u8]) -> Result<i64, Inapplicable> {
+    let is_plain = matches!(value, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    let text = std::str::from_utf8(value).ok().filter(|_| is_plain);
     text.and_then(|text| text.parse().ok()).ok_or(Inapplicable::NotANumber)
 }
 
@@ -419,13 +423,24 @@ mod tests {
     fn what_a_function_returns_is_short_however_long_its_value_is() {
         let long = Bytes::from(format!("{}5", "0".repeat(10_000)));
         let state = applied(&ChainState::default(), &Change::Write(Body::Value(long)), 1);
-        for (function, result) in
-            [(Function::SetIfGreater(1), "5"), (Function::SetIfGreater(9), "9"), (Function::Increment(1), "6")]
-        {
-            assert_eq!(state.apply(&Change::Modify(function), author(2)).1, Effect::Applied(Some(bytes(result))));
+        for function in [Function::SetIfGreater(1), Function::Increment(1)] {
+            let (_, effect) = state.apply(&Change::Modify(function), author(2));
+            assert_eq!(effect, Effect::Inapplicable(Inapplicable::NotANumber));
         }
         let (_, appended) = state.apply(&Change::Modify(Function::Append(bytes("1"))), author(2));
         assert_eq!(appended, Effect::Applied(Some(bytes("10002"))));
+    }
+
+    #[test]
+    fn a_function_keeps_the_media_type_and_a_put_replaces_it() {
+        let typed = |text, at_ms| Body::until(bytes(text), at_ms).typed("text/plain".to_owned().try_into().ok());
+        let body = |state: &ChainState| state.siblings.visible()[0].1.body.clone();
+        let mut state = applied(&ChainState::default(), &Change::Write(typed("1", None)), 1);
+        for function in [Function::Expire(Some(9)), Function::Increment(1), Function::Append(bytes("0"))] {
+            state = applied(&state, &Change::Modify(function), 2);
+        }
+        assert_eq!(body(&state), typed("20", Some(9)));
+        assert_eq!(body(&applied(&state, &Change::Write(Body::Value(bytes("a"))), 3)).media_type(), None);
     }
 
     /// Every number as long as numbers get on the wire.

@@ -3,16 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_node::{Good, Request, What};
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::{Context, Level, Siblings};
+use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::{BucketId, Context, Level, Siblings};
 use quorate_rpc::kv::{Expiry, ReadReply, ReadRequest, Sibling};
+use quorate_rpc::peer::ReplicaCall;
 
 use super::{Address, Share, Target, Told, coordinate};
 use crate::memory::Room;
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
+use crate::replica;
 
 /// Reads one key for a client.
 pub(crate) async fn read(node: &Arc<Node>, request: ReadRequest) -> Result<ReadReply, Failure> {
@@ -50,6 +54,22 @@ pub(crate) async fn read(node: &Arc<Node>, request: ReadRequest) -> Result<ReadR
     })
 }
 
+/// What this node's own replica holds of a key.
+pub(crate) async fn copy(node: &Node, bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
+    let _admitted = node.admit()?;
+    node.bucket(bucket)?;
+    let call = ReplicaCall { bucket, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
+    let reason = match replica::serve(node, &[call], false).await.pop() {
+        Some(ReplicaReply::State { siblings }) if siblings.bytes() > ANSWER_BYTES_MAX => {
+            Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX)
+        }
+        Some(ReplicaReply::State { siblings }) => return Ok(shown(node, Level::One, &siblings)),
+        Some(ReplicaReply::Refused(refusal)) => Reason::Refused { refusal },
+        _ => unreachable!("a read is answered with a state"),
+    };
+    Err(Failure::refused(reason))
+}
+
 /// About how many changes of a key whoever had seen so much has missed: none if it had seen all values that there are.
 fn unseen(siblings: &Siblings, had_seen: &Context) -> u64 {
     let mut values = siblings.live().filter(|(_, version)| version.value().is_some()).peekable();
@@ -65,7 +85,14 @@ pub(super) fn shown(node: &Node, level: Level, siblings: &Siblings) -> Vec<Sibli
         .filter_map(|(dot, version)| {
             let value = version.value()?.clone();
             let expiry = version.body.expires_ms().map(expiry);
-            Some(Sibling { value, dot, hlc: version.hlc, op: version.op, expiry })
+            Some(Sibling {
+                value,
+                dot,
+                hlc: version.hlc,
+                op: version.op,
+                expiry,
+                media_type: version.body.media_type().cloned(),
+            })
         })
         .collect();
     if shown.len() > 1 {

@@ -1,11 +1,17 @@
 //! Fault injection.
 
 use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use quorate_rpc::admin::{Admin, Faults};
+use quorate_rpc::admin::{Admin, Faults, PAUSE_MS_MAX};
 use quorate_rpc::tarpc::context::Context;
+use tokio::runtime::Handle;
 
 use crate::node::Node;
+
+/// How long the answer may take to leave before a pause begins.
+const ANSWER_LEAVES: Duration = Duration::from_millis(50);
 
 /// A connection that may set faults.
 #[derive(Clone)]
@@ -24,5 +30,18 @@ impl Admin for AdminService {
 
     async fn faults(self, _: Context) -> Faults {
         self.0.faults.current()
+    }
+
+    /// Blocks every thread that runs tasks, as a garbage collector would.
+    async fn pause(self, _: Context, ms: u64) {
+        tracing::warn!(ms, "node stands still on request");
+        let runtime = Handle::current();
+        tokio::task::spawn_blocking(move || {
+            sleep(ANSWER_LEAVES);
+            let until = Instant::now() + Duration::from_millis(ms.min(PAUSE_MS_MAX));
+            for _ in 0..runtime.metrics().num_workers() {
+                runtime.spawn(async move { sleep(until.saturating_duration_since(Instant::now())) });
+            }
+        });
     }
 }

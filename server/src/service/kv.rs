@@ -8,15 +8,15 @@ use bytes::Bytes;
 use futures::FutureExt;
 use quorate_anti_entropy::Trees;
 use quorate_node::layout::Layout;
+use quorate_protocol::BucketId;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, ConfirmRequest, KeyValue, KeyValueRequest, KeyValueResponse, LayoutRequest,
+    ChangeReply, ChangeRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest, KeyValueResponse, LayoutRequest,
     NewsRequest, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply,
-    ScanRequest, Status, Topology, WriteReply, WriteRequest, Writes,
+    ScanRequest, Sibling, Status, Topology, WriteReply, WriteRequest, Writes,
 };
-use quorate_rpc::tarpc::Request;
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
 
@@ -43,10 +43,7 @@ pub(crate) struct KvService {
 impl KvService {
     /// Begins a call. The frequent ones go straight to the coordinator: the work that tarpc makes of a call has room
     /// for the largest of all, which would be copied several times.
-    pub(crate) fn begin(
-        &self,
-        Request { context, message, .. }: Request<KeyValueRequest>,
-    ) -> Work<'_, KeyValueResponse> {
+    pub(crate) fn begin(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         match (self.serving(), message) {
             (Ok(node), KeyValueRequest::Read { request }) => {
                 coordinator::read(node, request).map(|answer| Ok(KeyValueResponse::Read(answer))).boxed()
@@ -57,7 +54,7 @@ impl KvService {
             (Ok(node), KeyValueRequest::Change { request }) => {
                 coordinator::change(node, request).map(|answer| Ok(KeyValueResponse::Change(answer))).boxed()
             }
-            (_, message) => self.clone().serve().serve(context, message).boxed(),
+            (_, message) => self.clone().serve().serve(Context::current(), message).boxed(),
         }
     }
 
@@ -98,6 +95,14 @@ impl KeyValue for KvService {
 
     async fn news(self, _: Context, request: NewsRequest) -> Result<News<Bytes>, Failure> {
         Box::pin(news(self.serving()?, request)).await
+    }
+
+    async fn copy(self, _: Context, bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
+        Box::pin(coordinator::copy(self.serving()?, bucket, key)).await
+    }
+
+    async fn doors(self, _: Context) -> Doors {
+        self.node.doors.clone()
     }
 
     async fn topology(self, _: Context) -> Topology {

@@ -73,7 +73,10 @@ impl Weighed for KeyValueResponse {
             Self::Scan(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
             Self::Metrics(text) => text.len(),
             Self::News(Ok(news)) => news.keys.iter().map(Bytes::len).sum(),
+            Self::Copy(Ok(siblings)) => siblings.iter().map(|sibling| sibling.value.len()).sum(),
             Self::Read(Err(_))
+            | Self::Copy(Err(_))
+            | Self::Doors(_)
             | Self::News(Err(_))
             | Self::Scan(Err(_))
             | Self::WriteMany(Err(_))
@@ -99,7 +102,9 @@ impl Weighed for KeyValueResponse {
             Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             // What a conflict found need not be said.
             Self::Change(Ok(ChangeReply { changed: Changed::Conflict { current, .. }, .. })) => *current = None,
+            Self::Copy(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Write(_)
+            | Self::Doors(_)
             | Self::WriteMany(_)
             | Self::Change(_)
             | Self::Outcome(_)

@@ -20,8 +20,8 @@ impl Recorder {
     pub(super) fn action(&mut self, index: Index, key: Key, op: OpId, change: &Change, expected: &[Bytes]) -> Action {
         match change.without_fence() {
             Change::Write(body) => self.written(body),
-            Change::Cas { expect, body: Body::Value(value) | Body::Expiring { value, .. } } => {
-                let value = self.value(value);
+            Change::Cas { expect, body: body @ (Body::Value(_) | Body::Expiring { .. } | Body::Typed(_)) } => {
+                let value = self.value(body.value().expect("it is no tombstone"));
                 if matches!(expect, Expect::Token(_)) {
                     self.by_version.insert(index);
                 }

@@ -7,13 +7,14 @@ use std::io;
 use std::time::Duration;
 
 use quorate_ring::{NodeId, RingEpoch};
-use quorate_rpc::admin::{AdminClient, Faults};
-use quorate_rpc::hello::{Class, Hello, HelloError, introduce};
-use quorate_rpc::kv::{KeyValueClient, Status};
-use quorate_rpc::tarpc::{client, context};
-use quorate_rpc::transport;
+use tarpc::{client, context};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::admin::{AdminClient, Faults};
+use crate::hello::{Class, Hello, HelloError, introduce};
+use crate::kv::{KeyValueClient, Status};
+use crate::transport;
 
 /// Longest that one call may take, connecting included. A node on a busy machine may be slow, and is not silent for
 /// that.
@@ -34,12 +35,12 @@ pub enum LinkError {
 }
 
 /// How the node at `address` is.
-pub(crate) async fn status(address: &str, cluster: &str) -> Result<Status, LinkError> {
+pub async fn status(address: &str, cluster: &str) -> Result<Status, LinkError> {
     ask(address, cluster, Class::Operator, async |stream| key_value(stream).status(context::current()).await).await
 }
 
 /// Who takes part in the cluster, as far as the node at `address` knows, and the ring epoch of that.
-pub(crate) async fn members(address: &str, cluster: &str) -> Result<(RingEpoch, BTreeSet<NodeId>), LinkError> {
+pub async fn members(address: &str, cluster: &str) -> Result<(RingEpoch, BTreeSet<NodeId>), LinkError> {
     let layout =
         ask(address, cluster, Class::Operator, async |stream| key_value(stream).layout(context::current()).await)
             .await?;
@@ -47,13 +48,18 @@ pub(crate) async fn members(address: &str, cluster: &str) -> Result<(RingEpoch, 
 }
 
 /// Replaces the faults of the node at `address`; they are in force when this returns.
-pub(crate) async fn set_faults(address: &str, cluster: &str, faults: Faults) -> Result<(), LinkError> {
+pub async fn set_faults(address: &str, cluster: &str, faults: Faults) -> Result<(), LinkError> {
     ask(address, cluster, Class::Admin, async |stream| admin(stream).set_faults(context::current(), faults).await).await
 }
 
 /// The faults in force at the node at `address`.
-pub(crate) async fn faults(address: &str, cluster: &str) -> Result<Faults, LinkError> {
+pub async fn faults(address: &str, cluster: &str) -> Result<Faults, LinkError> {
     ask(address, cluster, Class::Admin, async |stream| admin(stream).faults(context::current()).await).await
+}
+
+/// Has the node at `address` stand still for so many milliseconds.
+pub async fn pause(address: &str, cluster: &str, ms: u64) -> Result<(), LinkError> {
+    ask(address, cluster, Class::Admin, async |stream| admin(stream).pause(context::current(), ms).await).await
 }
 
 fn key_value(stream: TcpStream) -> KeyValueClient {

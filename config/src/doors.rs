@@ -1,0 +1,80 @@
+//! `[redis]` and `[http]`: where programs in other languages come in.
+
+use std::fmt;
+use std::str::FromStr;
+
+use quorate_protocol::{BucketName, Level};
+
+use crate::address::Address;
+use crate::reader::{Decoder, Subtable, TableReader};
+
+/// The door for Redis clients. Section `[redis]`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Redis {
+    /// `redis.address` at `redis.level`, and the further ones of `redis.listeners`. Default: none.
+    pub listeners: Vec<Listener>,
+    /// `redis.buckets`: the buckets that `SELECT 0`, `SELECT 1` and so on choose. Default: `default` alone.
+    pub buckets: Vec<BucketName>,
+}
+
+/// The door for HTTP, with the console. Section `[http]`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Http {
+    /// `http.address` at `http.level`, and the further ones of `http.listeners`. Default: none.
+    pub listeners: Vec<Listener>,
+    /// `http.hosts`: further names under which this node is called. Addresses, `localhost` and the names in its own
+    /// addresses are always accepted. Other names are refused, because any web site can point its name at this node.
+    pub hosts: Vec<String>,
+}
+
+/// An address to listen on, written `LEVEL=HOST:PORT`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Listener {
+    /// Host and port. Port 0 lets the system choose.
+    pub address: Address,
+    /// The level of requests that name none; that of their bucket if absent.
+    pub level: Option<Level>,
+}
+
+impl Redis {
+    pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
+        let mut table = decoder.table("redis", "[redis]", subtable);
+        let listeners = listeners(&mut table);
+        let buckets = table.key("buckets").or(vec![BucketName::default_bucket()]);
+        table.finish();
+        Self { listeners, buckets }
+    }
+}
+
+impl Http {
+    pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
+        let mut table = decoder.table("http", "[http]", subtable);
+        let listeners = listeners(&mut table);
+        let hosts = table.key("hosts").or_unset("no further names").unwrap_or_default();
+        table.finish();
+        Self { listeners, hosts }
+    }
+}
+
+fn listeners(table: &mut TableReader<'_>) -> Vec<Listener> {
+    let address = table.key("address").or_unset("not served");
+    let level = table.key("level").or_unset("that of each bucket");
+    let further: Vec<Listener> = table.key("listeners").or_unset("no further ones").unwrap_or_default();
+    address.map(|address| Listener { address, level }).into_iter().chain(further).collect()
+}
+
+impl FromStr for Listener {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let (level, address) = text.split_once('=').ok_or(())?;
+        Ok(Self { address: address.parse().map_err(drop)?, level: Some(level.parse().map_err(drop)?) })
+    }
+}
+
+impl fmt::Display for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.level.map_or(Ok(()), |level| write!(f, "{level}="))?;
+        self.address.fmt(f)
+    }
+}

@@ -1,0 +1,40 @@
+//! An answer for which all nodes are asked. However many callers want it, they are asked about once a second.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_client::Error;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+/// How long an answer is used.
+const FRESH_FOR: Duration = Duration::from_millis(900);
+
+/// How long another node may take to answer before it is left out.
+const ASK_WITHIN: Duration = Duration::from_millis(700);
+
+pub(crate) struct Cached<T>(Mutex<Option<(Instant, Arc<T>)>>);
+
+impl<T> Default for Cached<T> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<T> Cached<T> {
+    /// The last answer if it is fresh, otherwise a new one.
+    pub(crate) async fn or(&self, ask: impl Future<Output = T>) -> Arc<T> {
+        let mut last = self.0.lock().await;
+        if let Some((_, answer)) = last.as_ref().filter(|(since, _)| since.elapsed() < FRESH_FOR) {
+            return Arc::clone(answer);
+        }
+        let answer = Arc::new(ask.await);
+        *last = Some((Instant::now(), Arc::clone(&answer)));
+        answer
+    }
+}
+
+/// What a node answers, if it does so soon.
+pub(crate) async fn soon<T>(answer: impl Future<Output = Result<T, Error>>) -> Option<T> {
+    timeout(ASK_WITHIN, answer).await.ok()?.ok()
+}

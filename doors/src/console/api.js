@@ -1,0 +1,90 @@
+// API: the node's OpenAPI description, with a curl line for each operation.
+
+import { json } from "./http.js";
+import { masthead, note, prose, table } from "./parts.js";
+
+export const title = "API";
+
+let description = null;
+
+export async function refresh() {
+  description ??= await json("/openapi.json");
+}
+
+export function view() {
+  if (!description) return masthead("HTTP API", "Asking the node.");
+  const operations = Object.entries(description.paths).flatMap(([address, methods]) =>
+    Object.entries(methods).map(([method, it]) => ({ address, method: method.toUpperCase(), parameters: [], ...it })));
+  const groups = { Keys: [], Cluster: [], Faults: [], ...Object.groupBy(operations, ({ tags }) => tags[0]) };
+  const section = (name, entries) => html("section", {}, html("h2", {}, name), entries);
+  return [
+    masthead("HTTP API", description.info.description, html("a", { href: "/openapi.json" }, "openapi.json")),
+    Object.entries(groups).map(([tag, group]) => section(tag, group.map(operationEntry))),
+    section("Types", Object.entries(description.components.schemas).map(typeEntry)),
+  ];
+}
+
+const code = (text) => html("code", {}, text);
+const small = (...content) => html("small", {}, content);
+const nameOf = (schema) => schema.$ref.split("/").at(-1);
+
+function operationEntry(operation) {
+  const { method, address, summary, parameters, requestBody, responses } = operation;
+  const forms = ({ content = {} }) =>
+    Object.entries(content).map(([type, { schema }]) => small(type, schema && `: ${typeName(schema)}`));
+  const headers = (response) =>
+    Object.entries(response.headers ?? {}).map(([name, it]) => small(code(name), " ", prose(it.description)));
+  const inputs = parameters.map((it) =>
+    [code(it.name), small(`${it.in}: ${typeName(it.schema)}`, it.required && ", required"), prose(it.description)]);
+  if (requestBody) inputs.push(["body", forms(requestBody), prose(requestBody.description)]);
+  const answer = ([status, it]) => [status, forms(it), [prose(it.description), headers(it)]];
+  return html("div", { class: "card operation" },
+    html("details", {},
+      html("summary", {}, html("b", { class: method }, method), code(address), html("span", {}, summary)),
+      operation.description && note(operation.description),
+      inputs.length > 0 && table(["Parameter", "Form", "Meaning"], inputs),
+      table(["Status", "Form", "Meaning"], Object.entries(responses).map(answer)),
+    ),
+    html("pre", { class: "value curl" }, curl(operation)),
+  );
+}
+
+function typeEntry([name, schema]) {
+  const field = ([key, it]) => [code(key), typeName(it), prose(it.description)];
+  const fields = Object.entries(schema.properties ?? {}).map(field);
+  return html("details", { class: "card" },
+    html("summary", {}, code(name), html("span", {}, prose(schema.description))),
+    fields.length > 0 ? table(["Field", "Type", "Meaning"], fields) : note(typeName(schema)),
+  );
+}
+
+function typeName(schema) {
+  if (schema.$ref) return nameOf(schema);
+  if (schema.items) return `list of ${typeName(schema.items)}`;
+  if (schema.additionalProperties) return `map to ${typeName(schema.additionalProperties)}`;
+  return (schema.enum ?? schema.oneOf?.map(typeName) ?? [schema.type].flat()).join(" or ");
+}
+
+function example(schema) {
+  if (schema.$ref) return example(description.components.schemas[nameOf(schema)]);
+  if ("example" in schema) return schema.example;
+  if (schema.items) return [example(schema.items)];
+  if (!schema.properties) return { boolean: true, integer: 0 }[schema.type] ?? "hello";
+  return Object.fromEntries(Object.entries(schema.properties).map(([name, field]) => [name, example(field)]));
+}
+
+function curl({ method, address, parameters, requestBody, responses }) {
+  const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
+  const value = (parameter) => parameter.example ?? example(parameter.schema);
+  const filled = address.replace(/{(\w+)}/g, (_, name) => value(parameters.find((it) => it.name === name)));
+  const isShown = (it) => it.in === "query" && (it.required || "example" in it);
+  const query = parameters.filter(isShown).map((it) => `${it.name}=${value(it)}`);
+  const schema = requestBody?.content["application/json"]?.schema;
+  const body = schema ? `--json ${quoted(JSON.stringify(example(schema)))}` : "-H 'Content-Type: text/plain' -d hello";
+  return [
+    responses[200]?.content?.["text/event-stream"] ? "curl -N" : "curl -i",
+    method !== "GET" && `-X ${method}`,
+    quoted(location.origin + filled + (query.length > 0 ? `?${query.join("&")}` : "")),
+    requestBody && body,
+  ].filter(Boolean).join(" ");
+}

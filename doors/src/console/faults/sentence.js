@@ -1,0 +1,55 @@
+// What is happening, in words. The effect is what the workload has measured, never what a level should do.
+
+import { live, nodeNames } from "../live.js";
+import { are } from "../parts.js";
+import { allLinks, between, isPaused, pairs } from "./network.js";
+import { COMPARED, workload } from "./workload.js";
+
+/** For each outcome: the verb for one level, and for several. */
+const VERBS = {
+  stale: ["still answers, but with stale", "still answer, but with stale"],
+  refused: ["refuses", "refuse"],
+  unknown: ["cannot confirm", "cannot confirm"],
+  slow: ["has slow", "have slow"],
+};
+
+export function cause() {
+  const silent = live.cluster.nodes.filter(({ node, report }) => !report && !isPaused(node)).map(({ node }) => node);
+  const clauses = [
+    ...linkClauses("cut", "cut off"),
+    ...linkClauses("slow", "behind slow links"),
+    nodeClause(nodeNames().filter(isPaused), "paused"),
+    nodeClause(silent, "not answering"),
+  ].filter(Boolean);
+  return clauses.length > 0 ? `${clauses.join("; ").replace(/^the/, "The")}.` : "Nothing is broken.";
+}
+
+const nodeClause = (nodes, words) => nodes.length > 0 && `${are(nodes)} ${words}`;
+
+function linkClauses(state, words) {
+  const nodes = nodeNames().filter((node) => allLinks(node, state));
+  const rest = pairs().filter((pair) => between(...pair).state === state && !pair.some((it) => nodes.includes(it)));
+  const subject = rest.length === 1 ? `the link between ${listed(rest[0])} is` : `${rest.length} links are`;
+  return [nodeClause(nodes, words), rest.length > 0 && `${subject} ${state}`];
+}
+
+export function effect() {
+  if (!workload.stream) return `${workload.ending} Start the workload, cut off a node, and watch the levels differ.`;
+  if (!workload.lanes.some(({ steady }) => steady)) return "The workload is starting.";
+  const groups = [...Map.groupBy(COMPARED, (level) => behaviour(level, 0)).values()];
+  const homes = workload.readers.length < nodeNames().length ? ` The keys live on ${listed(workload.readers)}.` : "";
+  if (groups.length === 1) return `Every level ${behaviour(COMPARED[0], 0)}.${homes}`;
+  const clause = (levels) => `${listed(levels.map((it) => `\`${it}\``))} ${behaviour(levels[0], levels.length - 1)}`;
+  return `${groups.map(clause).join("; ")}.`;
+}
+
+/** `form` is 0 for a verb in the singular, 1 for the plural. */
+function behaviour(level, form) {
+  const clauses = Object.entries(VERBS).flatMap(([outcome, verbs]) => {
+    const lanes = workload.lanes.filter((lane) => lane.level === level && lane.steady === outcome);
+    const readers = lanes.filter(({ op }) => op === "read").map(({ node }) => node);
+    const what = [lanes.length > readers.length && "writes", readers.length > 0 && `reads on ${listed(readers)}`];
+    return lanes.length > 0 ? `${verbs[form]} ${listed(what.filter(Boolean))}` : [];
+  });
+  return clauses.join(", and ") || ["takes writes and reads fresh values", "take writes and read fresh values"][form];
+}

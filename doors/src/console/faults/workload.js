@@ -1,0 +1,77 @@
+// The workload runs on the node as long as this page reads its events. Each reader and writer has a lane.
+//
+// Time is counted in ticks. A lane keeps the worst outcome of each tick, so that one stale read is not hidden.
+
+import { events } from "../http.js";
+import { redraw } from "../screen.js";
+
+export const TICK_MS = 500;
+export const TICKS = 50;
+export const SLOW_MS = 200;
+export const COMPARED = ["one", "quorum", "linearizable"];
+const BEST_FIRST = ["ok", "slow", "stale", "unknown", "refused"];
+
+/** `stream` is set while it runs. `ending` says why it ended, unless the user stopped it. */
+export const workload = { stream: null, writer: null, readers: [], lanes: [], events: [], now: 0, ending: "" };
+
+const tickOf = (agoMs = 0) => Math.floor((performance.now() - agoMs) / TICK_MS);
+
+export async function start(writer) {
+  stop();
+  const stream = new AbortController();
+  const clock = setInterval(redraw, TICK_MS);
+  let ending = "The workload has ended.";
+  Object.assign(workload, { stream, writer, readers: [], lanes: [], events: [], ending: "" });
+  try {
+    const options = { method: "POST", signal: stream.signal };
+    for await (const [name, data] of events(`/v1/faults/workload?writer=${writer}`, options)) {
+      if (name === "start") begin(data);
+      else record(data);
+    }
+  } catch (error) {
+    ending = error.status ? error.message : "The workload ended when the connection was lost.";
+  }
+  clearInterval(clock);
+  if (workload.stream === stream) Object.assign(workload, { stream: null, ending });
+  redraw();
+}
+
+export function stop() {
+  workload.stream?.abort();
+  workload.stream = null;
+}
+
+/** Notes on the time axis what the user has done. */
+export function markEvent(words) {
+  if (workload.stream) workload.events = [...workload.events.slice(-TICKS), { tick: tickOf(), words }];
+}
+
+function begin({ writer, readers }) {
+  const clients = [{ op: "write", node: writer }, ...readers.map((node) => ({ op: "read", node }))];
+  workload.readers = readers;
+  workload.lanes = COMPARED.flatMap((level) => clients.map((client) => ({ level, ...client, ticks: new Map() })));
+}
+
+function record(probe) {
+  const lane = workload.lanes.find((it) => it.level === probe.level && it.op === probe.op && it.node === probe.node);
+  const tookMs = probe.micros / 1000;
+  const outcome = probe.outcome === "ok" && tookMs > SLOW_MS ? "slow" : probe.outcome;
+  workload.now = tickOf();
+  for (let tick = tickOf(tookMs); tick <= workload.now; tick += 1) {
+    if (BEST_FIRST.indexOf(outcome) > BEST_FIRST.indexOf(lane.ticks.get(tick))) lane.ticks.set(tick, outcome);
+  }
+  for (const tick of lane.ticks.keys()) {
+    if (tick <= workload.now - TICKS) lane.ticks.delete(tick);
+  }
+  // The sentence must not flicker: it tells what happened twice in a row, and any failure.
+  if (outcome === lane.last?.outcome || probe.detail) lane.steady = outcome;
+  lane.last = { ...probe, outcome };
+}
+
+// A hidden tab gives its connection back, and starts again when it is seen.
+let isSuspended = false;
+addEventListener("visibilitychange", () => {
+  if (!document.hidden && isSuspended) start(workload.writer);
+  isSuspended = document.hidden && workload.stream !== null;
+  if (isSuspended) stop();
+});

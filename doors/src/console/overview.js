@@ -1,0 +1,66 @@
+// Overview: what each level can do, the load, and the nodes.
+
+import { bucketNames, live } from "./live.js";
+import { load } from "./overview/load.js";
+import { LEVELS, age, are, badge, choice, masthead, size, table } from "./parts.js";
+
+export const title = "Overview";
+
+const MEMBERSHIPS = { drained: "drained", leaves: "is leaving", lost: "declared lost" };
+let bucketName = "default";
+
+export const actions = {
+  bucket: (select) => (bucketName = select.value),
+};
+
+export function view() {
+  const { name, node, nodes, buckets, partitions, epoch } = live.cluster;
+  const bucket = buckets.find((it) => it.name === bucketName) ?? buckets[0];
+  const down = nodes.filter(({ up }) => !up).map((it) => it.node);
+  const lede = `Cluster \`${name}\` as ${node} sees it: ${plural(nodes.length, "node")}, ` +
+    `${plural(bucket.replicas, "replica")} of each key, ring epoch ${epoch}.`;
+  const heads = ["Node", "State", "Address", "Version", "Up for", "Records, about", "On disk", "In flight", "Hints"];
+  return [
+    masthead(headline(down), lede, choice("Bucket", "bucket", bucketNames(), bucket.name)),
+    html("div", { class: "cards" }, LEVELS.map((level) => health(level, bucket.available[level], partitions, down))),
+    html("section", {}, html("h2", {}, "Nodes"), table(heads, nodes.map(nodeRow), 4)),
+    html("section", {}, html("h2", {}, "Load in the last minute"), load(live.history)),
+  ];
+}
+
+function headline(down) {
+  const troubled = live.cluster.nodes.filter((it) => troublesOf(it).length > 0).map(({ node }) => node);
+  if (down.length > 0) return `${are(down)} out of reach.`;
+  return troubled.length > 0 ? `${are(troubled)} in trouble.` : "Every node is up.";
+}
+
+function health(level, available, partitions, down) {
+  const isFull = available === partitions;
+  const reason = down.length > 0 ? `: ${are(down)} out of reach` : "";
+  const state = isFull ? ["kept", "available"] : available > 0 ? ["doubt", "in part"] : ["broken", "unavailable"];
+  return html("div", { class: "card", id: `health-${level}` },
+    html("div", { class: "spread" }, levelName(level, LEVELS.indexOf(level)), badge(...state)),
+    html("progress", { max: partitions, value: available, "aria-label": `Partitions available at ${level}` }),
+    html("p", {}, isFull ? `All ${partitions} partitions.` : `${available} of ${partitions} partitions${reason}.`),
+  );
+}
+
+function troublesOf({ report }) {
+  if (!report) return ["does not answer"];
+  return report.troubles.concat(report.unreached.length > 0 ? `does not reach ${listed(report.unreached)}` : []);
+}
+
+function nodeRow(member) {
+  const { node, up, http, address, zone, membership, report } = member;
+  const remarks = troublesOf(member).concat(MEMBERSHIPS[membership] ?? []).map((text) => html("small", {}, text));
+  const numbers = report && [
+    report.version, age(report.uptime_seconds), count(report.records), size(report.disk_bytes),
+    count(report.requests_in_flight), count(report.hints),
+  ];
+  return [
+    http && node !== live.cluster.node ? html("a", { href: `http://${http}/` }, node) : node,
+    [up ? badge("kept", "up") : badge("broken", report ? "out of reach" : "down"), remarks],
+    [address, zone && html("small", {}, `zone ${zone}`)],
+    ...(numbers ?? Array(6).fill(UNKNOWN)),
+  ];
+}

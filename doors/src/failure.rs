@@ -1,0 +1,35 @@
+//! The kinds of failure that programs tell apart: by the first word of a Redis error, or by an HTTP status.
+
+use quorate_client::{Error, Outcome, Reason};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// It may have been applied.
+    Unknown,
+    /// Not applied: too few replicas answered.
+    Unavailable,
+    /// Not applied: the node has too much to do.
+    Overloaded,
+    /// Not applied, because of what the key holds.
+    Conflict,
+    /// Not applied: no node would take it.
+    Invalid,
+}
+
+impl Kind {
+    pub(crate) fn of(error: &Error) -> Self {
+        match (error, error.reason()) {
+            (Error::Invalid { .. }, _) => Self::Invalid,
+            _ if error.outcome() == Outcome::Unknown => Self::Unknown,
+            (Error::TooManyWrites { .. } | Error::TooManyWatches { .. }, _) | (_, Some(Reason::Overloaded)) => {
+                Self::Overloaded
+            }
+            (_, Some(Reason::TooManySiblings { .. } | Reason::StateTooLarge { .. } | Reason::Inapplicable { .. })) => {
+                Self::Conflict
+            }
+            (Error::UnknownNode { .. }, _) => Self::Unavailable,
+            _ if error.is_retryable() => Self::Unavailable,
+            _ => Self::Invalid,
+        }
+    }
+}

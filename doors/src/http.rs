@@ -1,0 +1,118 @@
+//! The HTTP API. `/openapi.json` describes it, and is made from the attributes of its handlers.
+//!
+//! ```text
+//!   connection: limits, memory --> origin: no other web site --> kv, many, watch      keys and values
+//!                                                                cluster, ring, faults  what the console shows
+//!   request: reads paths, queries and headers        json, problem: what answers look like
+//! ```
+
+mod cluster;
+mod connection;
+mod faults;
+mod json;
+mod kv;
+mod load;
+mod many;
+mod origin;
+mod problem;
+mod request;
+mod ring;
+mod watch;
+mod workload;
+
+use std::sync::{Arc, LazyLock};
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::routing::{get, post};
+use quorate_client::Client;
+use quorate_server::Running;
+use tokio::sync::{Mutex, Semaphore};
+use utoipa::OpenApi;
+
+use crate::cached::Cached;
+use crate::pace::Pace;
+use crate::{Bound, console};
+use problem::{Everywhere, Problem};
+
+pub use request::read_any_request;
+
+const WHEN_FULL: &str =
+    "HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+
+/// What all HTTP connections of a node share.
+struct Door {
+    node: Running,
+    client: Client,
+    cluster: Cached<cluster::Cluster>,
+    repair: Cached<ring::Repair>,
+    /// Whose turn it is to change faults.
+    breaking: Mutex<()>,
+    /// Room for the workloads of the console.
+    workloads: Arc<Semaphore>,
+}
+
+#[derive(OpenApi)]
+#[openapi(
+    info(
+        title = "Quorate",
+        description = "A replicated key-value store with a consistency level on every request. Any node answers for \
+                       any key. Status 503 means that nothing was applied, 504 that the outcome is unknown."
+    ),
+    paths(
+        kv::get, kv::put, kv::delete, many::scan, many::batch, watch::watch, ring::replicas, cluster::cluster,
+        cluster::events, ring::ring, ring::repair, faults::list, faults::set, faults::heal, faults::pause,
+        workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
+    ),
+    components(schemas(Problem, workload::Probe)),
+    modifiers(&Everywhere),
+)]
+struct Api;
+
+/// Serves in the background until the node stops.
+pub(crate) fn serve(node: &Running, client: &Client, listeners: Vec<Bound>) {
+    let door = Arc::new(Door {
+        node: node.clone(),
+        client: client.clone(),
+        cluster: Cached::default(),
+        repair: Cached::default(),
+        breaking: Mutex::default(),
+        workloads: Arc::new(Semaphore::new(workload::WORKLOADS_MAX)),
+    });
+    for Bound { socket, level, .. } in listeners {
+        let (door, routes, pace) = (Arc::clone(&door), routes(), Pace::default());
+        let serve = move |stream, visit| {
+            let caller = connection::Caller { door: Arc::clone(&door), level, visit };
+            pace.clone().run(connection::serve(stream, routes.clone(), caller))
+        };
+        tokio::spawn(node.clone().accept(socket, WHEN_FULL, serve));
+    }
+}
+
+fn routes() -> Router {
+    static DESCRIPTION: LazyLock<String> = LazyLock::new(|| Api::openapi().to_pretty_json().expect("it is JSON"));
+    console::routes()
+        .route("/v1/kv/{bucket}/{*key}", get(kv::get).put(kv::put).delete(kv::delete))
+        .route("/v1/kv/{bucket}", get(many::scan))
+        .route("/v1/batch", post(many::batch))
+        .route("/v1/watch", get(watch::watch))
+        .route("/v1/replicas/{bucket}/{*key}", get(ring::replicas))
+        .route("/v1/cluster", get(cluster::cluster))
+        .route("/v1/cluster/events", get(cluster::events))
+        .route("/v1/ring", get(ring::ring))
+        .route("/v1/repair", get(ring::repair))
+        .route("/v1/faults", get(faults::list).put(faults::set).delete(faults::heal))
+        .route("/v1/faults/pause", post(faults::pause))
+        .route("/v1/faults/workload", post(workload::run))
+        .route("/metrics", get(cluster::metrics))
+        .route("/healthz", get(cluster::healthz))
+        .route("/readyz", get(cluster::readyz))
+        .route("/openapi.json", get(async || ([(CONTENT_TYPE, "application/json")], DESCRIPTION.as_str())))
+        .fallback(async || Problem::new(StatusCode::NOT_FOUND, "there is no such path; /openapi.json lists all"))
+        .method_not_allowed_fallback(async || {
+            Problem::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take this method")
+        })
+        // Prepares each route once, and not for each request.
+        .with_state(())
+}

@@ -1,0 +1,149 @@
+//! Breaking things on purpose. Only a node with `--enable-faults` does so, and only to nodes that have it too.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::http::StatusCode;
+use futures::future::join_all;
+use quorate_client::NodeId;
+use quorate_rpc::admin::{LinkFault, PAUSE_MS_MAX};
+use quorate_rpc::link;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use utoipa::ToSchema;
+
+use super::Door;
+use super::problem::Problem;
+use super::request::{Asked, parsed};
+
+const BODY_BYTES_MAX: usize = 128 << 10;
+
+/// How long a node may take to tell its faults and take new ones.
+const TOLD_WITHIN: Duration = Duration::from_secs(2);
+
+#[derive(Default, Serialize, ToSchema)]
+pub(super) struct Broken {
+    /// The links that have a fault.
+    links: Vec<Link>,
+    /// Nodes that did not answer. Their faults are not known, and may not have changed.
+    silent: Vec<String>,
+}
+
+/// What happens to the messages of one node to another, in this direction.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Link {
+    #[schema(example = "n1")]
+    from: String,
+    #[schema(example = "n3")]
+    to: String,
+    /// They are lost.
+    #[serde(default)]
+    cut: bool,
+    /// They arrive so much later.
+    #[serde(default)]
+    #[schema(maximum = 65535)]
+    delay_ms: u16,
+}
+
+/// The faults in force
+#[utoipa::path(get, path = "/v1/faults", tag = "Faults",
+    responses((status = 200, description = "Of all nodes.", body = Broken)))]
+pub(super) async fn list(asked: Asked) -> Result<Json<Broken>, Problem> {
+    asked.door().change_links(|_, _| ()).await
+}
+
+/// Cut, slow or mend links
+///
+/// Links that are not named stay as they are.
+#[utoipa::path(put, path = "/v1/faults", tag = "Faults", request_body = Vec<Link>,
+    responses((status = 200, description = "The faults in force now.", body = Broken)))]
+pub(super) async fn set(asked: Asked, body: Body) -> Result<Json<Broken>, Problem> {
+    let (door, (links, _held)) = (asked.door(), asked.json::<Vec<Link>>(body, BODY_BYTES_MAX).await?);
+    let checked = |Link { from, to, cut, delay_ms }| {
+        Ok((
+            door.member_named(&from)?.0,
+            door.member_named(&to)?.0,
+            LinkFault { cut, delay_micros: u64::from(delay_ms) * 1_000 },
+        ))
+    };
+    let wanted = links.into_iter().map(checked).collect::<Result<Vec<_>, Problem>>()?;
+    door.change_links(|node, links| {
+        links.extend(
+            wanted.iter().filter(|(from, to, _)| *from == node && *to != node).map(|(_, to, fault)| (*to, *fault)),
+        );
+    })
+    .await
+}
+
+/// Mend all links
+#[utoipa::path(delete, path = "/v1/faults", tag = "Faults",
+    responses((status = 200, description = "The faults in force now.", body = Broken)))]
+pub(super) async fn heal(asked: Asked) -> Result<Json<Broken>, Problem> {
+    asked.door().change_links(|_, links| links.clear()).await
+}
+
+/// Have a node stand still
+///
+/// It does nothing at all for that time, like a process that collects garbage.
+#[utoipa::path(post, path = "/v1/faults/pause", tag = "Faults", responses((status = 204, description = "It begins.")),
+    params(("node" = String, Query, example = "n3"), ("ms" = u64, Query, example = 5000, maximum = 30000)))]
+pub(super) async fn pause(asked: Asked) -> Result<StatusCode, Problem> {
+    let (door, head) = (asked.door(), &asked.head);
+    door.may_break()?;
+    let (_, address) = door.member_named(&head.query::<String>("node")?.unwrap_or_default())?;
+    let ms = head.query("ms")?.filter(|ms| *ms <= PAUSE_MS_MAX);
+    let ms = ms.ok_or_else(|| Problem::invalid(format_args!("ms is from 0 to {PAUSE_MS_MAX}")))?;
+    let _turn = door.breaking.lock().await;
+    let paused = link::pause(&address, door.node.config().cluster.id.as_str(), ms).await;
+    paused.map(|()| StatusCode::NO_CONTENT).map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error))
+}
+
+impl Door {
+    pub(super) fn may_break(&self) -> Result<(), Problem> {
+        let refusal = || Problem::new(StatusCode::FORBIDDEN, "this node was started without --enable-faults");
+        self.node.faults_enabled().then_some(()).ok_or_else(refusal)
+    }
+
+    /// A member and its address.
+    pub(super) fn member_named(&self, name: &str) -> Result<(NodeId, String), Problem> {
+        let node = parsed("node", name.as_bytes())?;
+        let found = self.node.layout().members().get(&node).map(|site| (node, site.address.clone()));
+        found.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, format_args!("{node} is no member")))
+    }
+
+    /// Changes the links that leave each node.
+    async fn change_links(
+        &self,
+        change: impl Fn(NodeId, &mut BTreeMap<NodeId, LinkFault>),
+    ) -> Result<Json<Broken>, Problem> {
+        self.may_break()?;
+        let _turn = self.breaking.lock().await;
+        let (layout, cluster, change) = (self.node.layout(), self.node.config().cluster.id.as_str(), &change);
+        let tell = |node, address: String| async move {
+            let before = link::faults(&address, cluster).await.ok()?;
+            let mut faults = before.clone();
+            change(node, &mut faults.links);
+            faults.links.retain(|_, fault| *fault != LinkFault::default());
+            if faults != before {
+                link::set_faults(&address, cluster, faults.clone()).await.ok()?;
+            }
+            Some(faults.links)
+        };
+        let told = layout.members().iter().map(|(node, site)| timeout(TOLD_WITHIN, tell(*node, site.address.clone())));
+        let mut broken = Broken::default();
+        for (links, from) in join_all(told).await.into_iter().zip(layout.members().keys()) {
+            let shown = |(to, LinkFault { cut, delay_micros }): (NodeId, _)| {
+                let delay_ms = u16::try_from(delay_micros / 1_000).unwrap_or(u16::MAX);
+                Link { from: from.to_string(), to: to.to_string(), cut, delay_ms }
+            };
+            match links.ok().flatten() {
+                Some(links) => broken.links.extend(links.into_iter().map(shown)),
+                None => broken.silent.push(from.to_string()),
+            }
+        }
+        Ok(Json(broken))
+    }
+}

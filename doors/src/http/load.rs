@@ -1,0 +1,33 @@
+//! How many requests a node has answered at each level, and how fast: read off its metrics.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// The requests of one level since the node was started.
+#[derive(Debug, Default, PartialEq, Serialize, ToSchema)]
+pub(super) struct Load {
+    /// How many ended `ok`, `conflict`, `not_applied` or `unknown`.
+    outcomes: BTreeMap<String, u64>,
+    /// For some times in seconds, and `+Inf`: how many took no longer.
+    within: BTreeMap<String, u64>,
+}
+
+pub(super) fn by_level(metrics: &str) -> BTreeMap<String, Load> {
+    let mut levels = BTreeMap::<String, Load>::new();
+    for ([level, outcome, bound], count) in metrics.lines().filter_map(sample) {
+        let load = levels.entry(level).or_default();
+        if bound == "+Inf" {
+            *load.outcomes.entry(outcome).or_default() += count;
+        }
+        *load.within.entry(bound).or_default() += count;
+    }
+    levels
+}
+
+fn sample(line: &str) -> Option<([String; 3], u64)> {
+    let (labels, count) = line.strip_prefix("quorate_request_duration_seconds_bucket{")?.split_once("} ")?;
+    let label = |name| Some(labels.split(',').find_map(|label| label.strip_prefix(name))?.trim_matches('"').to_owned());
+    Some(([label("level=")?, label("outcome=")?, label("le=")?], count.parse().ok()?))
+}

@@ -1,0 +1,246 @@
+//! Many keys in one request: a page of a scan, and a batch.
+
+use std::collections::HashSet;
+
+use axum::Json;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use futures::future::join_all;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use quorate_client::{Body, Bucket, Level, Scan};
+use quorate_rpc::peer::at_most;
+use quorate_server::Unread;
+use serde::{Deserialize, Serialize};
+use tokio::task::yield_now;
+use utoipa::ToSchema;
+
+use super::json::{Item, Value, one_of};
+use super::kv::{Terms, expected, media_type, ttl};
+use super::problem::Problem;
+use super::request::{Asked, Named, parsed};
+
+/// Most keys of a page, and most operations of a batch.
+const KEYS_MAX: usize = 1_000;
+
+/// A page ends once it has so many bytes.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Most bytes of a batch, and about the most of the values in its answer.
+const BATCH_BYTES_MAX: usize = 8 << 20;
+
+/// Operations of a batch that run at a time.
+const AT_ONCE_MAX: usize = 16;
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Page {
+    items: Vec<Item>,
+    /// If there may be more keys: what to give as `after`, percent-encoded already.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// List keys in their order
+///
+/// Each key is read at the level when its page is made. A scan is no snapshot.
+#[utoipa::path(get, path = "/v1/kv/{bucket}", tag = "Keys", responses((status = 200, description = "A page.", body = Page)),
+    params(
+        ("bucket" = String, Path, example = "default"),
+        ("prefix" = Option<String>, Query, description = "Only keys that begin so."),
+        ("after" = Option<String>, Query, description = "Only keys above this one."),
+        ("limit" = Option<u16>, Query, description = "Most keys, 100 by default.", minimum = 1, maximum = 1000),
+        ("values" = Option<bool>, Query, description = "`false`: the keys alone."),
+        Named,
+    ),
+)]
+pub(super) async fn scan(asked: Asked) -> Result<Json<Page>, Problem> {
+    asked.head.takes(&["prefix", "after", "limit", "values"])?;
+    let bucket = asked.bucket(&asked.head.place().bucket)?;
+    if asked.head.query("values")?.unwrap_or(true) {
+        page(&asked, bucket.scan(), |read| (Item::from(&read), read.key().clone())).await
+    } else {
+        page(&asked, bucket.keys(), |key| (Item::named(&key), key)).await
+    }
+}
+
+async fn page<T: Send + 'static>(
+    asked: &Asked,
+    scan: Scan<T>,
+    item: fn(T) -> (Item, Bytes),
+) -> Result<Json<Page>, Problem> {
+    let limit = asked.head.query("limit")?.unwrap_or(100);
+    if !(1..=KEYS_MAX).contains(&limit) {
+        return Err(Problem::invalid(format_args!("limit is from 1 to {KEYS_MAX}")));
+    }
+    let scan = scan.prefix(asked.head.query_bytes("prefix").unwrap_or_default()).limit(limit as u64);
+    let mut found = asked.head.query_bytes("after").into_iter().fold(scan, Scan::after).stream();
+    let (mut items, mut held) = (Vec::new(), asked.caller.visit.hold(0));
+    while let Some((item, key)) = found.next().await.transpose()?.map(item) {
+        let bytes = held.grow(item.bytes());
+        items.push(item);
+        if bytes >= PAGE_BYTES || items.len() == limit {
+            return Ok(Json(Page { items, next: Some(percent_encode(&key, NON_ALPHANUMERIC).to_string()) }));
+        }
+    }
+    Ok(Json(Page { items, next: None }))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(example = json!({"operations": [{"op": "put", "key": "a", "value": "1"}, {"op": "get", "key": "b"}]}))]
+struct Batch {
+    #[serde(deserialize_with = "at_most::<_, _, KEYS_MAX>")]
+    #[schema(max_items = 1000)]
+    operations: Vec<Operation>,
+}
+
+#[derive(Clone, Copy, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum Verb {
+    Get,
+    Put,
+    Delete,
+}
+
+/// The fields mean what the headers and parameters of a single request mean.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Operation {
+    op: Verb,
+    /// `default` if absent.
+    bucket: Option<String>,
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+    content_type: Option<String>,
+    level: Option<String>,
+    ttl: Option<String>,
+    context: Option<String>,
+    if_match: Option<String>,
+    if_none_match: Option<String>,
+}
+
+/// An operation that is well formed.
+struct Checked {
+    bucket: String,
+    key: Bytes,
+    level: Option<Level>,
+    write: Option<(Body, Terms)>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Outcomes {
+    /// One for each operation, in their order.
+    results: Vec<Outcome>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Outcome {
+    /// What the operation would have been answered alone.
+    status: u16,
+    #[serde(flatten)]
+    item: Item,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<Problem>,
+}
+
+/// Read and write many keys
+///
+/// This is no transaction: each operation has an outcome of its own. Those on one key run in their order, others side
+/// by side. If one is not well formed, none runs.
+#[utoipa::path(post, path = "/v1/batch", tag = "Keys", params(Named), request_body = Batch,
+    responses((status = 200, description = "What became of each.", body = Outcomes)))]
+pub(super) async fn batch(asked: Asked, body: axum::body::Body) -> Result<Json<Outcomes>, Problem> {
+    let (Batch { operations }, _held) = asked.json(body, BATCH_BYTES_MAX).await?;
+    asked.head.takes(&[])?;
+    asked.head.named()?;
+    let prepare = |operation: Operation| {
+        let checked = operation.check()?;
+        Ok((checked.level.into_iter().fold(asked.bucket(&checked.bucket)?, Bucket::level), checked))
+    };
+    let mut left = operations.into_iter().map(prepare).collect::<Result<Vec<_>, Problem>>()?;
+    let (mut results, mut held) = (Vec::new(), asked.caller.visit.hold(0));
+    while !left.is_empty() {
+        yield_now().await;
+        let mut keys = HashSet::new();
+        let count = left.iter().take(AT_ONCE_MAX).take_while(|(_, operation)| keys.insert(&operation.key)).count();
+        let wave: Vec<_> = left.drain(..count).map(|(bucket, operation)| operation.run(bucket, &asked)).collect();
+        for (mut outcome, _held) in join_all(wave).await {
+            if held.grow(0) > BATCH_BYTES_MAX {
+                outcome.leave_out_values();
+            }
+            held.grow(outcome.bytes());
+            results.push(outcome);
+        }
+    }
+    Ok(Json(Outcomes { results }))
+}
+
+impl Operation {
+    fn check(self) -> Result<Checked, Problem> {
+        let terms = Terms {
+            expect: expected(self.if_match, self.if_none_match)?,
+            context: self.context.map(|context| parsed("context", context.as_bytes())).transpose()?,
+            ttl: ttl(self.ttl)?,
+            op: None,
+        };
+        let body = match self.op {
+            Verb::Get => None,
+            Verb::Delete => Some(Body::Tombstone),
+            Verb::Put => {
+                Some(Body::Value(one_of("value", self.value, self.value_base64)?).typed(media_type(self.content_type)?))
+            }
+        };
+        Ok(Checked {
+            bucket: self.bucket.unwrap_or_else(|| "default".to_owned()),
+            key: one_of("key", self.key, self.key_base64)?,
+            level: self.level.map(|level| parsed("level", level.as_bytes())).transpose()?,
+            write: body.map(|body| (body, terms)),
+        })
+    }
+}
+
+impl Checked {
+    async fn run(self, bucket: Bucket, asked: &Asked) -> (Outcome, Unread) {
+        let mut item = Item::named(&self.key);
+        let status = match self.write {
+            Some((body, terms)) => terms.write(bucket, &self.key, body).await.map(|done| {
+                (item.context, item.token) =
+                    (Some(done.context.to_string()), done.token.map(|token| token.to_string()));
+                StatusCode::NO_CONTENT
+            }),
+            None => bucket.get(&self.key).await.map_err(Problem::from).map(|read| {
+                item = Item::from(&read);
+                [StatusCode::NOT_FOUND, StatusCode::OK, StatusCode::MULTIPLE_CHOICES][read.siblings().len().min(2)]
+            }),
+        };
+        let outcome = match status {
+            Ok(status) => Outcome { status: status.as_u16(), item, problem: None },
+            Err(problem) => Outcome { status: problem.0.status, item, problem: Some(problem) },
+        };
+        let held = asked.caller.visit.hold(outcome.bytes());
+        (outcome, held)
+    }
+}
+
+impl Outcome {
+    fn bytes(&self) -> usize {
+        let current = self.problem.iter().flat_map(|problem| problem.0.current.iter().flatten());
+        self.item.bytes() + current.map(Value::bytes).sum::<usize>()
+    }
+
+    fn leave_out_values(&mut self) {
+        if let Some(problem) = &mut self.problem {
+            problem.0.current = None;
+        } else if matches!(self.status, 200 | 300) {
+            let problem = Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "the answer is full: read this key again");
+            *self = Self { status: problem.0.status, item: Item::default(), problem: Some(problem) };
+        }
+    }
+}
+
+/// How many operations of a batch are well formed.
+pub(super) fn count_valid(json: &[u8]) -> usize {
+    serde_json::from_slice(json)
+        .map_or(0, |Batch { operations }| operations.into_iter().flat_map(Operation::check).count())
+}

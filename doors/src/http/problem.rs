@@ -1,0 +1,129 @@
+//! Errors as `application/problem+json` (RFC 9457): what happened, whether it was applied, and what to do.
+
+use std::fmt::Display;
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::response::{IntoResponse, Response};
+use quorate_client::{Error, Outcome, Reason};
+use serde::Serialize;
+use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
+use utoipa::{Modify, ToSchema};
+
+use super::json::Value;
+use crate::failure::Kind;
+
+const MEDIA_TYPE: &str = "application/problem+json";
+
+/// A request has failed.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Problem(#[schema(inline)] pub(super) Box<Fields>);
+
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub(super) struct Fields {
+    title: &'static str,
+    pub(super) status: u16,
+    /// What happened, for people.
+    detail: String,
+    /// `not_applied`, or `unknown`: it may have been applied.
+    outcome: &'static str,
+    /// What to do about it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    advice: Option<&'static str>,
+    /// If the outcome is unknown: send the request again with this as `Idempotency-Key`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    operation: Option<String>,
+    /// How many replicas the level needs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    needed: Option<u8>,
+    /// How many answered, or were in reach.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    answered: Option<u8>,
+    /// What each home replica did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replicas: Option<Vec<String>>,
+    /// With 412: what the key holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) current: Option<Vec<Value>>,
+    /// With 412: the key's token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) token: Option<String>,
+}
+
+impl Problem {
+    /// Nothing was applied.
+    pub(super) fn new(status: StatusCode, detail: impl Display) -> Self {
+        let (title, detail) = (status.canonical_reason().unwrap_or_default(), detail.to_string());
+        Self(Box::new(Fields { title, status: status.as_u16(), detail, outcome: "not_applied", ..Fields::default() }))
+    }
+
+    pub(super) fn invalid(detail: impl Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, detail)
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        let status = match (Kind::of(&error), error.reason()) {
+            (Kind::Unknown, _) => StatusCode::GATEWAY_TIMEOUT,
+            (Kind::Unavailable | Kind::Overloaded, _) => StatusCode::SERVICE_UNAVAILABLE,
+            (Kind::Conflict, _) => StatusCode::CONFLICT,
+            (Kind::Invalid, Some(Reason::UnknownBucket { .. })) => StatusCode::NOT_FOUND,
+            (Kind::Invalid, _) => StatusCode::BAD_REQUEST,
+        };
+        let Self(mut fields) = Self::new(status, &error);
+        if let Some(
+            Reason::Unavailable { needed, answered }
+            | Reason::TimedOut { needed, answered }
+            | Reason::Unreachable { needed, alive: answered },
+        ) = error.reason()
+        {
+            (fields.needed, fields.answered) = (Some(*needed), Some(*answered));
+            fields.replicas = Some(error.replicas().iter().map(ToString::to_string).collect());
+        }
+        fields.advice = error.advice();
+        if error.outcome() == Outcome::Unknown {
+            (fields.outcome, fields.operation) = ("unknown", error.op().map(|op| op.to_string()));
+            if error.is_retryable() {
+                fields.advice = Some(if error.op().is_some_and(|op| op.is_eventual()) {
+                    "send it again with the operation as Idempotency-Key; if it was applied and has been replaced \
+                     since, it comes back as a sibling"
+                } else {
+                    "send it again with the operation as Idempotency-Key: it is applied once"
+                });
+            }
+        }
+        Self(fields)
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.0.status).expect("it was made of one");
+        let retry = (status == StatusCode::SERVICE_UNAVAILABLE).then_some([(RETRY_AFTER, "1")]);
+        let etag = self.0.token.as_ref().map(|token| [("etag", format!("\"{token}\""))]);
+        (status, retry, etag, [(CONTENT_TYPE, MEDIA_TYPE)], Json(self)).into_response()
+    }
+}
+
+/// Adds to the description the problems that any request can have.
+pub(super) struct Everywhere;
+
+impl Modify for Everywhere {
+    fn modify(&self, api: &mut OpenApi) {
+        let problems = [
+            ("4XX", "The request is wrong, or what it names is not there. Nothing was applied."),
+            ("503", "Too few replicas answered, or the node is overloaded. Nothing was applied."),
+        ];
+        let paths = api.paths.paths.values_mut();
+        let operations = paths.flat_map(|path| [&mut path.get, &mut path.put, &mut path.post, &mut path.delete]);
+        for responses in operations.flatten().map(|operation| &mut operation.responses.responses) {
+            for (status, description) in problems {
+                let content = Content::new(Some(Ref::from_schema_name("Problem")));
+                let response = ResponseBuilder::new().description(description).content(MEDIA_TYPE, content);
+                responses.insert(status.to_owned(), response.into());
+            }
+        }
+    }
+}

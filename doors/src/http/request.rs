@@ -1,0 +1,183 @@
+//! Reading a request: path, query, headers and body. Keys are bytes, so none of it needs to be UTF-8.
+
+use std::borrow::Cow;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use percent_encoding::{percent_decode, percent_decode_str};
+use quorate_client::{Bucket, BucketProperties, Level, Reason};
+use quorate_server::Unread;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+use utoipa::IntoParams;
+
+use super::Door;
+use super::connection::{Caller, TRANSFER_MAX};
+use super::problem::Problem;
+
+/// The head of a request.
+pub(super) struct Head {
+    uri: Uri,
+    headers: HeaderMap,
+}
+
+/// A request, and who has sent it.
+pub(super) struct Asked {
+    pub(super) head: Head,
+    pub(super) caller: Arc<Caller>,
+}
+
+/// Which key a path names.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct Place<'a> {
+    #[param(value_type = String, example = "default")]
+    pub(super) bucket: Cow<'a, str>,
+    /// 1 to 1,024 bytes, percent-encoded. It may contain slashes.
+    #[param(value_type = String, example = "cart:7", min_length = 1)]
+    pub(super) key: Cow<'a, [u8]>,
+}
+
+/// The level that a request names.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct Named {
+    /// `any` (writes only), `one`, `quorum`, `all`, `linearizable`, or counts such as `r2w1`. `?level=` does the same.
+    /// Without either, the level of the listener or of the bucket counts.
+    #[param(rename = "Quorate-Level", value_type = Option<String>, nullable = false)]
+    #[param(pattern = "^(any|one|quorum|all|linearizable|r[1-7]w[1-7])$", example = "quorum")]
+    level: Option<Level>,
+}
+
+impl FromRequestParts<()> for Asked {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, (): &()) -> Result<Self, Infallible> {
+        let head = Head { uri: std::mem::take(&mut parts.uri), headers: std::mem::take(&mut parts.headers) };
+        Ok(Self { head, caller: parts.extensions.remove().expect("the connection has added it") })
+    }
+}
+
+impl Head {
+    /// Of a path like `/v1/kv/BUCKET/KEY`.
+    pub(super) fn place(&self) -> Place<'_> {
+        let mut parts = self.uri.path().splitn(5, '/').skip(3);
+        let mut next = || percent_decode_str(parts.next().unwrap_or_default());
+        Place { bucket: next().decode_utf8_lossy(), key: next().into() }
+    }
+
+    /// Refuses other parameters than these and `level`: a misspelt one must not be ignored.
+    pub(super) fn takes(&self, known: &[&str]) -> Result<(), Problem> {
+        let Some((name, _)) = self.pairs().find(|(name, _)| *name != "level" && !known.contains(name)) else {
+            return Ok(());
+        };
+        let known = [&["level"], known].concat().join(", ");
+        Err(Problem::invalid(format_args!("there is no parameter {name:?} here, only {known}")))
+    }
+
+    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        let pairs = self.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+        pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+    }
+
+    pub(super) fn query_bytes(&self, name: &str) -> Option<Vec<u8>> {
+        let (_, value) = self.pairs().find(|(found, _)| *found == name)?;
+        Some(percent_decode(value.replace('+', " ").as_bytes()).collect())
+    }
+
+    pub(super) fn query<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {
+        self.query_bytes(name).map(|value| parsed(name, &value)).transpose()
+    }
+
+    pub(super) fn header<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {
+        self.headers.get(name).map(|value| parsed(name, value.as_bytes())).transpose()
+    }
+
+    pub(super) fn named(&self) -> Result<Named, Problem> {
+        Ok(Named { level: self.query("level")?.or(self.header("quorate-level")?) })
+    }
+}
+
+pub(super) fn parsed<T: FromStr<Err: Display>>(name: &str, value: &[u8]) -> Result<T, Problem> {
+    let text = std::str::from_utf8(value).map_err(|error| Problem::invalid(format_args!("{name}: {error}")))?;
+    text.parse().map_err(|error| Problem::invalid(format_args!("{name}: {error}")))
+}
+
+impl Asked {
+    pub(super) fn door(&self) -> &Door {
+        &self.caller.door
+    }
+
+    /// A bucket at the level of this request.
+    pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Problem> {
+        let level = self.head.named()?.level.or(self.caller.level);
+        Ok(level.into_iter().fold(self.door().client.bucket(name), Bucket::level))
+    }
+
+    /// The bucket that `?bucket=` names.
+    pub(super) fn bucket_name(&self) -> Result<String, Problem> {
+        Ok(self.head.query("bucket")?.unwrap_or_else(|| "default".to_owned()))
+    }
+
+    /// The whole body, with the memory that it takes.
+    pub(super) async fn read(&self, mut body: Body, bytes_max: usize) -> Result<(Bytes, Unread), Problem> {
+        let too_large =
+            || Problem::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {bytes_max} bytes"));
+        if body.size_hint().lower() > bytes_max as u64 {
+            return Err(too_large());
+        }
+        let read = async {
+            let (mut all, mut held) = (Vec::new(), self.caller.visit.hold(0));
+            while let Some(frame) = body.frame().await {
+                let piece = frame.map_err(Problem::invalid)?.into_data().unwrap_or_default();
+                if held.grow(piece.len()) > bytes_max {
+                    return Err(too_large());
+                }
+                all.extend_from_slice(&piece);
+            }
+            Ok((all.into_boxed_slice().into(), held))
+        };
+        let late = |_elapsed| Problem::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time");
+        timeout(TRANSFER_MAX, read).await.map_err(late)?
+    }
+
+    pub(super) async fn json<T: DeserializeOwned>(&self, body: Body, bytes_max: usize) -> Result<(T, Unread), Problem> {
+        let (bytes, held) = self.read(body, bytes_max).await?;
+        Ok((serde_json::from_slice(&bytes).map_err(Problem::invalid)?, held))
+    }
+}
+
+impl Door {
+    pub(super) fn properties(&self, name: &str) -> Result<BucketProperties, Problem> {
+        let found = self.node.layout().buckets().values().find(|bucket| bucket.name.as_str() == name).cloned();
+        found.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, Reason::UnknownBucket { bucket: name.to_owned() }))
+    }
+}
+
+/// Reads any bytes as all that this door parses by itself: a line with the path, lines with headers, and a last line
+/// with a batch. The fuzz target and a test call it. Returns how many parts were well formed.
+#[doc(hidden)]
+pub fn read_any_request(bytes: &[u8]) -> usize {
+    let mut lines = bytes.split(|byte| *byte == b'\n');
+    let uri = lines.next().and_then(|line| Uri::try_from(line).ok()).unwrap_or_default();
+    let batch = lines.next_back().map_or(0, super::many::count_valid);
+    let header = |line: &[u8]| {
+        let colon = line.iter().position(|byte| *byte == b':')?;
+        Some((line[..colon].try_into().ok()?, HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?))
+    };
+    let head = Head { uri, headers: lines.take(100).filter_map(header).collect() };
+    let parts = [
+        !head.place().key.is_empty(),
+        head.named().is_ok(),
+        super::kv::Terms::of(&head, &quorate_client::Body::Tombstone, 0).is_ok(),
+    ];
+    batch + parts.into_iter().filter(|is_good| *is_good).count()
+}

@@ -1,0 +1,57 @@
+//! Following keys, as server-sent events.
+
+use std::collections::HashSet;
+use std::hash::BuildHasher;
+
+use axum::response::Response;
+use futures::StreamExt;
+use futures::stream::iter;
+use quorate_client::{SESSION_KEYS_MAX, Update};
+
+use super::json::{Item, event, events};
+use super::problem::Problem;
+use super::request::{Asked, Named};
+
+/// What a watch remembers of each key that it has told, beside some copies of the key.
+const KEY_BYTES: usize = 512;
+
+/// Follow a key or a prefix
+///
+/// An event `key` tells what a key holds, first for all that are there and then whenever one changes. The last state
+/// is never missed. `up-to-date` says that all that was there has been told. `problem` ends the stream. After a broken
+/// connection everything is told anew: a key that is not told before `up-to-date` is gone.
+#[utoipa::path(get, path = "/v1/watch", tag = "Keys",
+    params(
+        ("bucket" = Option<String>, Query, example = "default"),
+        ("key" = Option<String>, Query, description = "The key to follow."),
+        ("prefix" = Option<String>, Query, description = "Follow all keys that begin so.", example = "cart:"),
+        Named,
+    ),
+    responses((status = 200, description = "The data of `key` is an Item.", content_type = "text/event-stream")),
+)]
+pub(super) async fn watch(asked: Asked) -> Result<Response, Problem> {
+    asked.head.takes(&["bucket", "key", "prefix"])?;
+    let bucket = asked.bucket(&asked.bucket_name()?)?;
+    let mut updates = match (asked.head.query_bytes("key"), asked.head.query_bytes("prefix")) {
+        (Some(key), None) => bucket.watch(key).stream(),
+        (None, Some(prefix)) => bucket.watch_prefix(prefix).stream(),
+        _ => return Err(Problem::invalid("give exactly one of key and prefix")),
+    };
+    let first = updates.next().await.transpose()?;
+    let (mut told, mut held, mut is_up_to_date) = (HashSet::new(), asked.caller.visit.hold(0), false);
+    Ok(events(iter(first.map(Ok)).chain(updates).map(move |update| match update {
+        Ok(Update::Key(read)) => {
+            if told.len() < SESSION_KEYS_MAX && told.insert(told.hasher().hash_one(read.key())) {
+                held.grow(KEY_BYTES + 2 * read.key().len());
+            }
+            let mut item = Item::from(&read);
+            item.skipped = Some(read.unseen().saturating_sub(1)).filter(|skipped| is_up_to_date && *skipped > 0);
+            event("key", item)
+        }
+        Ok(Update::UpToDate) => {
+            is_up_to_date = true;
+            event("up-to-date", true)
+        }
+        Err(error) => event("problem", Problem::from(error)),
+    })))
+}

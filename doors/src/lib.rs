@@ -1,0 +1,98 @@
+//! Doors: ways into a node for programs in any language. There are two, the Redis protocol and HTTP. The console is a
+//! page that uses the second.
+//!
+//! **Promise.** A door translates. It makes the requests that the Rust client makes, by using that client, so every
+//! level means the same through every door.
+//!
+//! ```text
+//!   Redis client --> redis/ --+
+//!                             +--> quorate_client::Client --(no socket)--> this node's coordinator
+//!   curl, console -> http/ ---+
+//! ```
+//!
+//! The level of a request is its own, else that of its connection, else that of its listener, else that of its bucket.
+//! A door's connections share the places and the memory of the node's other clients ([`Running::accept`]).
+//!
+//! **Deliberately missing.** Users and TLS.
+
+mod cached;
+mod console;
+mod failure;
+mod http;
+mod pace;
+mod redis;
+
+use std::sync::Arc;
+
+use quorate_client::{Client, Doors, Level};
+use quorate_config::{Config, Listener};
+use quorate_server::{Running, ServeError};
+use tokio::net::TcpListener;
+
+pub use http::read_any_request;
+pub use redis::run_any_commands;
+
+/// The addresses of all doors. They are taken before the node starts, so that one in use changes nothing on disk.
+#[derive(Debug)]
+pub struct Listeners {
+    redis: Vec<Bound>,
+    http: Vec<Bound>,
+}
+
+#[derive(Debug)]
+struct Bound {
+    socket: TcpListener,
+    level: Option<Level>,
+    /// Where others reach it.
+    address: String,
+}
+
+impl Listeners {
+    /// Listens where the configuration says.
+    ///
+    /// # Errors
+    /// [`ServeError::Listen`].
+    pub async fn bind(config: &Config) -> Result<Self, ServeError> {
+        Ok(Self {
+            redis: bind(config, &config.redis.listeners).await?,
+            http: bind(config, &config.http.listeners).await?,
+        })
+    }
+
+    /// What the node is to tell whoever asks for its doors.
+    pub fn addresses(&self) -> Doors {
+        Doors {
+            redis: self.redis.iter().map(|bound| (bound.level, bound.address.clone())).collect(),
+            http: self.http.first().map(|bound| bound.address.clone()),
+        }
+    }
+
+    /// Serves in the background until the node stops.
+    pub fn serve(self, node: &Running) {
+        if self.redis.is_empty() && self.http.is_empty() {
+            return;
+        }
+        let client = Client::builder().inside(Arc::new(node.clone())).expect("a running node has a possible topology");
+        for (door, all) in [("redis", &self.redis), ("http", &self.http)] {
+            for Bound { address, level, .. } in all {
+                tracing::info!(door, %address, at = level.map(tracing::field::display), "door is open");
+            }
+        }
+        redis::serve(node, &client, self.redis);
+        http::serve(node, &client, self.http);
+    }
+}
+
+async fn bind(config: &Config, listeners: &[Listener]) -> Result<Vec<Bound>, ServeError> {
+    let mut bound = Vec::new();
+    for Listener { address, level } in listeners {
+        let failed = |source| ServeError::Listen { address: address.clone(), source };
+        let socket = TcpListener::bind(address.to_string()).await.map_err(failed)?;
+        let local = socket.local_addr().map_err(failed)?;
+        let own = config.cluster.node(config.node.id).filter(|_| local.ip().is_unspecified());
+        let named = own.map_or(address, |own| &own.address).to_string();
+        let (host, _) = named.rsplit_once(':').expect("an address has a port");
+        bound.push(Bound { socket, level: *level, address: format!("{host}:{}", local.port()) });
+    }
+    Ok(bound)
+}

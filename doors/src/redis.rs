@@ -1,0 +1,80 @@
+//! The Redis protocol, RESP2 and RESP3.
+//!
+//! **Promise.** A command of the [`table`] answers as Redis does, byte for byte, unless its row says otherwise. One
+//! that only reads or only writes runs at the connection's level. One that reads and then writes is linearizable.
+//!
+//! ```text
+//!   parser --> connection --> table --+--> strings, expiry: what a command makes of one key's `cell`
+//!                  ^                  |        `keys` runs that as a read, a write, or one of the `updates`
+//!   reply ---------+                  +--> session, transaction, scan, cluster, about, extension
+//! ```
+//!
+//! Sources: the Redis protocol specification and command reference. `tests/doors/` compares with a real server.
+
+mod about;
+mod cell;
+mod cluster;
+mod connection;
+mod expiry;
+mod extension;
+mod float;
+mod fuzz;
+mod glob;
+mod keys;
+mod output;
+mod parser;
+mod recent;
+mod reply;
+mod scan;
+mod session;
+mod strings;
+mod table;
+mod transaction;
+mod updates;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+
+use quorate_client::{Client, Doors, NodeId};
+use quorate_server::Running;
+
+use crate::Bound;
+use crate::cached::Cached;
+use crate::pace::Pace;
+
+pub use fuzz::run_any_commands;
+
+/// What all Redis connections of a node share.
+struct Door {
+    node: Running,
+    client: Client,
+    pace: Pace,
+    updates: updates::Updates,
+    recent: recent::Recent,
+    cursors: scan::Cursors,
+    /// Those of all nodes that answer.
+    addresses: Cached<Vec<(NodeId, Doors)>>,
+    /// How many connections there have been.
+    connections: AtomicI64,
+}
+
+/// Serves in the background until the node stops.
+pub(crate) fn serve(node: &Running, client: &Client, listeners: Vec<Bound>) {
+    let door = Arc::new(Door {
+        node: node.clone(),
+        client: client.clone(),
+        pace: Pace::default(),
+        updates: Default::default(),
+        recent: Default::default(),
+        cursors: Default::default(),
+        addresses: Cached::default(),
+        connections: AtomicI64::new(0),
+    });
+    for Bound { socket, level, .. } in listeners {
+        let door = Arc::clone(&door);
+        let serve = move |stream, visit| {
+            door.pace.clone().run(connection::serve(stream, session::Session::new(&door, level, visit)))
+        };
+        tokio::spawn(node.clone().accept(socket, "-ERR max number of clients reached\r\n", serve));
+    }
+}

@@ -1,0 +1,205 @@
+//! One connection: commands in, answers out in the same order.
+//!
+//! **Rules.**
+//! - *Upon a command on one key*: begin it beside those that run, unless one of them has the same key. So a pipeline
+//!   shares syncs, and a command begins when the one before it on its key is answered.
+//! - *Upon any other command*: wait for all that run, then run it alone.
+//! - *Upon a client that sends and does not read*, as many do with a pipeline: go on until [`UNSENT_BYTES_MAX`] wait.
+//! - All that is held counts as the memory of the connection, which the node closes when memory gets scarce.
+
+use std::io;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
+use futures::stream::FuturesOrdered;
+use futures::{FutureExt, StreamExt, poll};
+use quorate_rpc::frame::Watch;
+use quorate_server::Unread;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::keys::{OnKeys, Shape};
+use super::output::Output;
+use super::parser::{Parsed, Parser, WORD_BYTES};
+use super::reply::{Answer, Refusal, Reply};
+use super::session::Session;
+use super::table::{self, Run};
+
+/// Commands of one connection that run at a time.
+const RUNNING_MAX: usize = 64;
+
+/// What a running command takes beside its arguments.
+const RUNNING_BYTES: usize = 4 << 10;
+
+/// With so many bytes of answers unread, no further command is begun.
+const UNSENT_BYTES_MAX: usize = 32 << 20;
+
+/// What is read at a time. A buffer that is much larger than needed is given back.
+const READ_BYTES: usize = 16 << 10;
+
+/// How long a command may take to arrive, and the last answers to leave.
+const TRANSFER_MAX: Duration = Duration::from_secs(30);
+
+const TOO_LARGE: Refusal = Refusal::new("ERR an argument has at most 1 MiB, and a command at most 16 MiB");
+
+struct Connection {
+    session: Session,
+    parser: Parser,
+    input: BytesMut,
+    output: Output,
+    running: FuturesOrdered<BoxFuture<'static, (Answer, Unread)>>,
+    running_keys: Vec<Bytes>,
+    /// By when the command must be there that has arrived in part.
+    due: Option<Instant>,
+}
+
+pub(super) async fn serve(mut stream: TcpStream, session: Session) -> io::Result<()> {
+    let (parser, input, output, running, running_keys, due) = Default::default();
+    let mut connection = Connection { session, parser, input, output, running, running_keys, due };
+    while !connection.session.is_over {
+        connection.transfer(&mut stream).await?;
+        connection.work().await;
+    }
+    timeout(TRANSFER_MAX, close(stream, connection.output)).await?
+}
+
+async fn close(mut stream: TcpStream, mut output: Output) -> io::Result<()> {
+    while !output.next().is_empty() {
+        output.advance(stream.write(output.next()).await?);
+    }
+    stream.shutdown().await?;
+    // Bytes left unread would reset the connection, and the client might not see the last answer.
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.map(drop)
+}
+
+impl Connection {
+    /// Writes answers until there may be something to do.
+    async fn transfer(&mut self, stream: &mut TcpStream) -> io::Result<()> {
+        let (mut reader, mut writer) = stream.split();
+        let was_full = !self.has_room();
+        while !(was_full && self.has_room()) {
+            if self.input.len() < READ_BYTES && self.input.try_reclaim(4 * READ_BYTES) {
+                self.input = BytesMut::from(&self.input[..]);
+            }
+            self.input.reserve(READ_BYTES);
+            self.count_memory();
+            let due = self.due;
+            tokio::select! {
+                biased;
+                written = writer.write(self.output.next()), if !self.output.next().is_empty() => {
+                    self.output.advance(written?);
+                }
+                () = async { sleep_until(due.expect("it is due")).await }, if due.is_some() => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                read = reader.read_buf(&mut self.input), if !was_full => {
+                    self.session.is_over = read? == 0;
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn has_room(&self) -> bool {
+        self.output.bytes() < UNSENT_BYTES_MAX
+    }
+
+    fn count_memory(&self) {
+        let buffers = self.input.capacity() + self.output.bytes();
+        self.session.keys.visit.holds(buffers + self.parser.bytes() + self.session.transaction.bytes);
+    }
+
+    /// Answers all commands that have arrived.
+    async fn work(&mut self) {
+        let mut busy = None;
+        while self.has_room() && !self.session.is_over {
+            let Some(parsed) = self.parser.next(&mut self.input).transpose() else { break };
+            busy.get_or_insert_with(|| self.session.keys.visit.asks());
+            self.due = None;
+            self.session.is_over = parsed.is_err();
+            let begun = match parsed {
+                Ok(Parsed::Command(words)) => self.begin(words).await,
+                Ok(Parsed::TooLarge) => Err(TOO_LARGE),
+                Err(malformed) => Err(format!("ERR Protocol error: {malformed}").into()),
+            };
+            if let Err(refusal) = begun {
+                self.session.transaction.spoil();
+                self.finish().await;
+                self.answer(Err(refusal));
+            }
+            consume_budget().await;
+        }
+        self.finish().await;
+        let due = || self.due.unwrap_or_else(|| Instant::now() + TRANSFER_MAX);
+        self.due = self.parser.is_within_command().then(due);
+    }
+
+    /// Begins a command, or says why it is not even begun.
+    async fn begin(&mut self, words: Vec<Bytes>) -> Result<(), Refusal> {
+        let (command, args) = table::find(words)?;
+        let bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
+        let held = self.session.keys.visit.hold(RUNNING_BYTES + bytes);
+        if self.session.transaction.is_open() && !command.is_never_queued() {
+            let queued = self.session.transaction.queue(self.session.db, command, args)?;
+            self.answer(Ok(queued));
+            return Ok(());
+        }
+        if let Run::Keys(on_keys) = command.run
+            && (on_keys.shape == Shape::One || (on_keys.shape == Shape::Sum && args.len() == 1))
+        {
+            self.begin_beside(on_keys, args, held).await;
+            return Ok(());
+        }
+        self.finish().await;
+        let answer = match command.run {
+            Run::Keys(on_keys) => self.session.keys.run_many(on_keys, &args).boxed().await,
+            Run::Plain(run) => run(&args),
+            Run::Session(run) => run(&mut self.session, &args),
+            Run::Waits(run) => run(&mut self.session, &args).await,
+        };
+        self.answer(answer);
+        Ok(())
+    }
+
+    async fn begin_beside(&mut self, command: OnKeys, args: Vec<Bytes>, held: Unread) {
+        if self.running.len() == RUNNING_MAX || self.running_keys.contains(&args[0]) {
+            self.finish().await;
+        }
+        let (keys, key) = (Arc::clone(&self.session.keys), args[0].clone());
+        let mut run = Box::pin(async move {
+            let _held = held;
+            keys.run_held(command, &args).await
+        });
+        // What this node's own replica can answer is answered at once.
+        if self.running.is_empty()
+            && let Poll::Ready((answer, _held)) = poll!(&mut run)
+        {
+            return self.answer(answer);
+        }
+        self.running.push_back(run);
+        self.running_keys.push(key);
+    }
+
+    /// Waits for all commands that run.
+    async fn finish(&mut self) {
+        while self.running_keys.pop().is_some()
+            && let Some((answer, _held)) = self.running.next().await
+        {
+            self.answer(answer);
+        }
+    }
+
+    fn answer(&mut self, answer: Answer) {
+        let before = self.output.bytes();
+        self.output.push(&answer.unwrap_or_else(Reply::Error), self.session.is_resp3);
+        if self.output.bytes() != before {
+            self.count_memory();
+        }
+    }
+}

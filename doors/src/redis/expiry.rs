@@ -1,0 +1,79 @@
+//! What the commands of expiry do to a key.
+
+use bytes::Bytes;
+
+use super::cell::Cell;
+use super::reply::{Answer, Refusal, Reply, integer, option, shown};
+
+/// How a number says a time.
+#[derive(Clone, Copy)]
+pub(super) struct Unit {
+    ms: i64,
+    is_from_now: bool,
+}
+
+pub(super) const EX: Unit = Unit { ms: 1_000, is_from_now: true };
+pub(super) const PX: Unit = Unit { ms: 1, is_from_now: true };
+pub(super) const EXAT: Unit = Unit { ms: 1_000, is_from_now: false };
+pub(super) const PXAT: Unit = Unit { ms: 1, is_from_now: false };
+
+impl Unit {
+    pub(super) fn named(name: &str) -> Option<Self> {
+        let units = [("ex", EX), ("px", PX), ("exat", EXAT), ("pxat", PXAT)];
+        units.into_iter().find_map(|(known, unit)| (known == name).then_some(unit))
+    }
+
+    /// The time that an argument above zero says, in milliseconds since 1970.
+    pub(super) fn positive(self, cell: &Cell, number: &[u8], command: &str) -> Result<i64, Refusal> {
+        let number = integer(number)?;
+        self.at_ms(cell, number).filter(|_| number > 0).ok_or_else(|| invalid(command))
+    }
+
+    fn at_ms(self, cell: &Cell, number: i64) -> Option<i64> {
+        number.checked_mul(self.ms)?.checked_add(self.origin_ms(cell))
+    }
+
+    fn origin_ms(self, cell: &Cell) -> i64 {
+        if self.is_from_now { cell.now_ms } else { 0 }
+    }
+}
+
+fn invalid(command: &str) -> Refusal {
+    format!("ERR invalid expire time in '{command}' command").into()
+}
+
+pub(super) fn expire(cell: &mut Cell, args: &[Bytes], unit: Unit, command: &str) -> Answer {
+    let mut given = [false; 4];
+    for word in &args[1..] {
+        let place = ["nx", "xx", "gt", "lt"].iter().position(|name| *name == option(word));
+        given[place.ok_or_else(|| format!("ERR Unsupported option {}", shown(word)))?] = true;
+    }
+    let [nx, xx, gt, lt] = given;
+    if nx && (xx || gt || lt) {
+        return Err(Refusal::new("ERR NX and XX, GT or LT options at the same time are not compatible"));
+    }
+    if gt && lt {
+        return Err(Refusal::new("ERR GT and LT options at the same time are not compatible"));
+    }
+    let at_ms = unit.at_ms(cell, integer(&args[0])?).ok_or_else(|| invalid(command))?;
+    let stays = match cell.expires_ms() {
+        Some(old_ms) => nx || (gt && at_ms <= old_ms) || (lt && at_ms >= old_ms),
+        None => xx || gt || cell.value().is_none(),
+    };
+    if !stays {
+        cell.expire(Some(at_ms));
+    }
+    Ok(Reply::count(!stays))
+}
+
+pub(super) fn persist(cell: &mut Cell, _: &[Bytes]) -> Answer {
+    Ok(Reply::count(cell.expires_ms().inspect(|_| cell.expire(None)).is_some()))
+}
+
+pub(super) fn ttl(cell: &mut Cell, unit: Unit) -> Answer {
+    Ok(Reply::Integer(match cell.expires_ms() {
+        Some(at_ms) => (at_ms - unit.origin_ms(cell)).max(0).saturating_add(unit.ms / 2) / unit.ms,
+        None if cell.value().is_some() => -1,
+        None => -2,
+    }))
+}

@@ -1,0 +1,195 @@
+//! Running a command on its keys: as a read, as a write, or linearizably if it is both.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::iter;
+use quorate_client::{Body, Bucket, BucketProperties, Level, Read, Reason};
+use quorate_server::Visit;
+
+use super::Door;
+use super::cell::{Cell, Step};
+use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG};
+use super::strings::amount;
+
+/// Keys of one command that are worked on at a time.
+const AT_ONCE_MAX: usize = 32;
+
+/// A command that does the same to each of its keys.
+#[derive(Clone, Copy)]
+pub(super) struct OnKeys {
+    pub(super) step: Step,
+    pub(super) does: Does,
+    pub(super) shape: Shape,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Does {
+    Read,
+    Write,
+    /// Adds its argument times this. Nodes can do that in one request.
+    Add(i64),
+    /// Appends its argument. Nodes can do that too.
+    Append,
+}
+
+/// Which arguments are keys, and how their answers become one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shape {
+    /// The first.
+    One,
+    /// All; the answer is a list.
+    List,
+    /// All; the answer is a sum.
+    Sum,
+    /// Every second; the answer is OK.
+    Pairs,
+}
+
+impl Shape {
+    /// Each key, followed by its arguments.
+    pub(super) fn split(self, args: &[Bytes]) -> std::slice::Chunks<'_, Bytes> {
+        args.chunks(match self {
+            Self::One => args.len(),
+            Self::List | Self::Sum => 1,
+            Self::Pairs => 2,
+        })
+    }
+
+    fn check(self, args: &[Bytes]) -> Result<(), Refusal> {
+        if self == Self::Pairs && args.len() % 2 == 1 { Err(Refusal::arity("mset")) } else { Ok(()) }
+    }
+
+    fn join(self, mut replies: Vec<Reply>) -> Reply {
+        match self {
+            Self::One => replies.remove(0),
+            Self::List => Reply::Array(replies),
+            Self::Sum => Reply::count(replies.iter().filter(|reply| **reply == Reply::Integer(1)).count()),
+            Self::Pairs => OK,
+        }
+    }
+}
+
+impl OnKeys {
+    /// Applies a command whose keys are all the same.
+    pub(super) fn apply(self, cell: &mut Cell, args: &[Bytes]) -> Answer {
+        self.shape.check(args)?;
+        let replies = self.shape.split(args).map(|part| (self.step)(cell, &part[1..]));
+        Ok(self.shape.join(replies.collect::<Result<_, _>>()?))
+    }
+}
+
+/// Where the commands of a connection go at present.
+pub(super) struct Keys {
+    pub(super) door: Arc<Door>,
+    /// The level in force; that of the bucket if absent.
+    pub(super) level: Option<Level>,
+    /// At that level.
+    pub(super) bucket: Bucket,
+    pub(super) visit: Arc<Visit>,
+}
+
+impl Keys {
+    /// Runs a command with several keys. Each of them is a request of its own.
+    pub(super) async fn run_many(&self, command: OnKeys, args: &[Bytes]) -> Answer {
+        command.shape.check(args)?;
+        let mut parts: Vec<&[Bytes]> = command.shape.split(args).collect();
+        if command.does != Does::Read {
+            // Of a key that is named twice, the last counts.
+            parts.reverse();
+            parts.sort_by_key(|part| &part[0]);
+            parts.dedup_by_key(|part| &part[0]);
+        }
+        let run = |place: usize| self.run_held(command, parts[place]);
+        let mut answers = iter(0..parts.len()).map(run).buffered(AT_ONCE_MAX);
+        let (mut replies, mut held) = (Vec::new(), self.visit.hold(0));
+        while let Some((answer, _held)) = answers.next().await {
+            let may_be_partial = command.does != Does::Read && parts.len() > 1;
+            let reply = answer.map_err(|refusal| if may_be_partial { refusal.of_one_key() } else { refusal })?;
+            if held.grow(reply.bytes()) > REPLY_BYTES_MAX {
+                return Err(TOO_LONG);
+            }
+            replies.push(reply);
+        }
+        Ok(command.shape.join(replies))
+    }
+
+    /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
+    pub(super) async fn run_held(&self, command: OnKeys, args: &[Bytes]) -> (Answer, quorate_server::Unread) {
+        let answer = self.run(command, &args[0], &args[1..]).await;
+        let held = self.visit.hold(answer.as_ref().map_or(0, Reply::bytes));
+        (answer, held)
+    }
+
+    /// At the level at which a key is read now, or all keys are, see [`super::recent`].
+    pub(super) fn bucket_for(&self, key: Option<&[u8]>) -> Cow<'_, Bucket> {
+        let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
+            && self.door.recent.has(key)
+            && self.level.or_else(|| self.door.rule(&self.bucket, |rules| rules.level)) == Some(Level::Quorum);
+        if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
+    }
+
+    async fn run(&self, OnKeys { step, does, .. }: OnKeys, key: &Bytes, args: &[Bytes]) -> Answer {
+        let by_node = match does {
+            Does::Read => {
+                return step(&mut self.door.cell(&self.bucket, &self.bucket_for(Some(key)).get(key).await?)?, args);
+            }
+            Does::Add(sign) => Some(self.bucket.incr(key, amount(sign, args)?).await.map(Reply::Integer)),
+            Does::Append => Some(self.bucket.append(key, args[0].clone()).await.map(Reply::count)),
+            Does::Write => {
+                // A trial shows whether the command depends on what is there.
+                let mut trial = Cell::new(Body::Tombstone, self.door.node.now_ms());
+                let answer = step(&mut trial, args);
+                if !trial.was_read {
+                    if trial.was_written {
+                        let written = self.bucket.write(key, trial.into_body()).await?;
+                        written.token().inspect(|_| self.door.recent.note(key));
+                    }
+                    return answer;
+                }
+                None
+            }
+        };
+        match by_node {
+            Some(Ok(reply)) => {
+                self.door.recent.note(key);
+                Ok(reply)
+            }
+            Some(Err(error)) if !is_inapplicable(&error) => Err(error.into()),
+            // The step deals with siblings, and knows the errors of Redis.
+            Some(Err(_)) | None => {
+                let args = args.to_vec();
+                Box::pin(self.update(key, None, Box::new(move |cell| step(cell, &args)))).await
+            }
+        }
+    }
+}
+
+fn is_inapplicable(error: &quorate_client::Error) -> bool {
+    matches!(error.reason(), Some(Reason::Inapplicable { .. }))
+        && error.outcome() == quorate_client::Outcome::NotApplied
+}
+
+impl Door {
+    /// One of the rules of a bucket, if that exists.
+    pub(super) fn rule<T>(&self, bucket: &Bucket, rule: impl FnOnce(&BucketProperties) -> T) -> Option<T> {
+        self.node.layout().buckets().values().find(|rules| rules.name.as_str() == bucket.name()).map(rule)
+    }
+
+    /// What a read found, as one value.
+    pub(super) fn cell(&self, bucket: &Bucket, read: &Read) -> Result<Cell, Refusal> {
+        let body = match read.siblings() {
+            [_, _, ..] if self.rule(bucket, |rules| rules.show_newest) == Some(false) => {
+                return Err(Refusal::new(
+                    "CONFLICT the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context \
+                     replaces them",
+                ));
+            }
+            [.., newest] => newest.body(),
+            [] => Body::Tombstone,
+        };
+        Ok(Cell::new(body, self.node.now_ms()))
+    }
+}

@@ -1,0 +1,160 @@
+//! What a connection remembers, and the commands that change it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use quorate_client::Level;
+use quorate_server::Visit;
+
+use super::Door;
+use super::about::REDIS_VERSION;
+use super::keys::Keys;
+use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option, shown};
+use super::transaction::Transaction;
+
+/// The longest name of a connection.
+const NAME_BYTES_MAX: usize = 1_024;
+
+pub(super) struct Session {
+    /// Follows from `db`, the levels and the transaction.
+    pub(super) keys: Arc<Keys>,
+    /// The place of its bucket in `redis.buckets`.
+    pub(super) db: usize,
+    pub(super) level: Option<Level>,
+    pub(super) listener_level: Option<Level>,
+    pub(super) transaction: Transaction,
+    pub(super) is_resp3: bool,
+    /// Nothing more is read.
+    pub(super) is_over: bool,
+    id: i64,
+    name: Option<Bytes>,
+}
+
+impl Session {
+    pub(super) fn new(door: &Arc<Door>, level: Option<Level>, visit: Arc<Visit>) -> Self {
+        Self {
+            keys: keys(door, 0, level, visit),
+            db: 0,
+            level,
+            listener_level: level,
+            transaction: Transaction::default(),
+            is_resp3: false,
+            is_over: false,
+            id: door.connections.fetch_add(1, Ordering::Relaxed) + 1,
+            name: None,
+        }
+    }
+
+    /// The bucket or the level may have changed.
+    pub(super) fn renew_keys(&mut self) {
+        let level = self.transaction.watched.map(|_| Level::Linearizable).or(self.level);
+        self.keys = keys(&self.keys.door, self.db, level, Arc::clone(&self.keys.visit));
+    }
+
+    fn protocol(&self) -> u8 {
+        2 + u8::from(self.is_resp3)
+    }
+}
+
+fn keys(door: &Arc<Door>, db: usize, level: Option<Level>, visit: Arc<Visit>) -> Arc<Keys> {
+    let bucket = door.client.bucket(door.node.config().redis.buckets[db].as_str());
+    let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::level);
+    Arc::new(Keys { door: Arc::clone(door), level, bucket, visit })
+}
+
+pub(super) fn ping(args: &[Bytes]) -> Answer {
+    match args {
+        [] => Ok(Reply::Status("PONG")),
+        [text] => Ok(Reply::Bulk(text.clone())),
+        _ => Err(Refusal::arity("ping")),
+    }
+}
+
+/// As a Redis without passwords.
+pub(super) fn auth(args: &[Bytes]) -> Answer {
+    match args {
+        [_] => Err(Refusal::new(
+            "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
+             configuration is correct?",
+        )),
+        [user, _] if user == "default" => Ok(OK),
+        [_, _] => Err(Refusal::new("WRONGPASS invalid username-password pair or user is disabled.")),
+        _ => Err(SYNTAX),
+    }
+}
+
+pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
+    let is_resp3 = match args.first().map(|version| integer(version)) {
+        None => session.is_resp3,
+        Some(Ok(version @ (2 | 3))) => version == 3,
+        Some(Ok(_)) => return Err(Refusal::new("NOPROTO unsupported protocol version")),
+        Some(Err(_)) => return Err(Refusal::new("ERR Protocol version is not an integer or out of range")),
+    };
+    let mut options = args.get(1..).unwrap_or_default();
+    while let [name, rest @ ..] = options {
+        options = match (option(name).as_str(), rest) {
+            ("auth", [_, _, behind @ ..]) => auth(&rest[..2]).map(|_| behind)?,
+            ("setname", [_, behind @ ..]) => set_name(session, rest).map(|_| behind)?,
+            _ => return Err(format!("ERR Syntax error in HELLO option '{}'", shown(name)).into()),
+        };
+    }
+    session.is_resp3 = is_resp3;
+    Ok(Reply::Map(vec![
+        ("server", Reply::bulk("quorate")),
+        ("version", Reply::bulk(REDIS_VERSION)),
+        ("proto", Reply::count(session.protocol())),
+        ("id", Reply::Integer(session.id)),
+        ("mode", Reply::bulk("standalone")),
+        ("role", Reply::bulk("master")),
+        ("modules", Reply::Array(Vec::new())),
+    ]))
+}
+
+pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Answer {
+    let buckets = session.keys.door.node.config().redis.buckets.len();
+    let db = usize::try_from(integer(&args[0])?).ok().filter(|db| *db < buckets);
+    session.db = db.ok_or(Refusal::new("ERR DB index is out of range"))?;
+    session.renew_keys();
+    Ok(OK)
+}
+
+pub(super) fn quit(session: &mut Session, _: &[Bytes]) -> Answer {
+    session.is_over = true;
+    Ok(OK)
+}
+
+pub(super) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
+    let new = Session::new(&session.keys.door, session.listener_level, Arc::clone(&session.keys.visit));
+    *session = Session { id: session.id, ..new };
+    Ok(Reply::Status("RESET"))
+}
+
+pub(super) fn set_name(session: &mut Session, args: &[Bytes]) -> Answer {
+    if !args[0].iter().all(u8::is_ascii_graphic) {
+        return Err(Refusal::new("ERR Client names cannot contain spaces, newlines or special characters."));
+    }
+    if args[0].len() > NAME_BYTES_MAX {
+        return Err(format!("ERR a client name has at most {NAME_BYTES_MAX} bytes").into());
+    }
+    session.name = Some(args[0].clone()).filter(|name| !name.is_empty());
+    Ok(OK)
+}
+
+pub(super) fn name(session: &mut Session, _: &[Bytes]) -> Answer {
+    Ok(Reply::value(session.name.clone()))
+}
+
+pub(super) fn id(session: &mut Session, _: &[Bytes]) -> Answer {
+    Ok(Reply::Integer(session.id))
+}
+
+pub(super) fn info(session: &mut Session, _: &[Bytes]) -> Answer {
+    let name = String::from_utf8_lossy(session.name.as_deref().unwrap_or_default());
+    Ok(Reply::Text(format!(
+        "id={} name={name} db={} user=default resp={}\n",
+        session.id,
+        session.db,
+        session.protocol()
+    )))
+}

@@ -1,0 +1,122 @@
+//! Commands that read a key and then write it.
+//!
+//! **Promise.** Each is linearizable and applied at most once.
+//!
+//! **Rules.**
+//! - *Upon an update*: it waits in the queue of its key, so that the connections of one node do not compete.
+//! - *A turn* takes all that wait: read at `linearizable`, apply them one after the other, compare-and-set with the
+//!   token of the read. If none has changed anything, the read alone answers them.
+//! - *Upon a conflict*: nothing was applied. Wait a moment and begin again, for [`PATIENCE`] at most.
+//! - *Upon any other failure*: all of the turn are told. None is tried again, because the outcome may be unknown.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_client::{Bucket, Level, Token};
+use tokio::sync::oneshot;
+use tokio::task::coop::consume_budget;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep};
+
+use super::Door;
+use super::cell::Cell;
+use super::keys::Keys;
+use super::reply::{Answer, Refusal, Reply};
+use crate::pace::LONG;
+
+/// How long an update goes on that others overtake again and again.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A turn takes no further update once its answers have so many bytes.
+const TURN_BYTES_MAX: usize = 1 << 20;
+
+/// What an update does. It may be called several times.
+pub(super) type Change = Box<dyn Fn(&mut Cell) -> Answer + Send + Sync>;
+
+/// The updates that wait, by bucket and key. Each queue has one task that works on it.
+pub(super) type Updates = Mutex<HashMap<(String, Bytes), Vec<Update>>>;
+
+pub(super) struct Update {
+    change: Change,
+    /// It is to do nothing if the key has another version.
+    watched: Option<Token>,
+    since: Instant,
+    answer: oneshot::Sender<Answer>,
+}
+
+impl Keys {
+    pub(super) async fn update(&self, key: &Bytes, watched: Option<Token>, change: Change) -> Answer {
+        let (answer, answered) = oneshot::channel();
+        let update = Update { change, watched, since: Instant::now(), answer };
+        match self.door.updates.lock().entry((self.bucket.name().to_owned(), key.clone())) {
+            Entry::Occupied(mut queue) => queue.get_mut().push(update),
+            Entry::Vacant(place) => {
+                tokio::spawn(self.door.pace.clone().run(work(Arc::clone(&self.door), place.key().clone())));
+                place.insert(vec![update]);
+            }
+        }
+        answered.await.unwrap_or(Err(Refusal::new("UNKNOWN the node is shutting down")))
+    }
+}
+
+/// Works until the queue is empty.
+async fn work(door: Arc<Door>, name: (String, Bytes)) {
+    let (bucket, mut updates) = (door.client.bucket(&name.0).level(Level::Linearizable), Vec::new());
+    while refill(&door.updates, &name, &mut updates) {
+        let begun = Instant::now();
+        match turn(&door, &bucket, &name.1, &updates).await {
+            Ok(Some(answers)) => {
+                updates.drain(..answers.len()).zip(answers).for_each(|(update, answer)| update.end(answer));
+            }
+            Ok(None) => {
+                let overtaken = Refusal::new("CONFLICT others kept changing the key; not applied");
+                let late = updates.extract_if(.., |update| update.since.elapsed() > PATIENCE);
+                late.for_each(|update| update.end(Err(overtaken.clone())));
+                sleep(begun.elapsed().mul_f64(rand::random())).await;
+            }
+            Err(refusal) => updates.drain(..).for_each(|update| update.end(Err(refusal.clone()))),
+        }
+    }
+}
+
+/// Adds what has come meanwhile. False if nothing is left to do: the queue is gone then.
+fn refill(all: &Updates, name: &(String, Bytes), updates: &mut Vec<Update>) -> bool {
+    let mut all = all.lock();
+    updates.append(all.get_mut(name).expect("only its task removes a queue"));
+    updates.retain(|update| !update.answer.is_closed());
+    if updates.is_empty() {
+        all.remove(name);
+    }
+    !updates.is_empty()
+}
+
+/// The answers of the first updates, at least one; nothing upon a conflict.
+async fn turn(door: &Door, bucket: &Bucket, key: &Bytes, updates: &[Update]) -> Result<Option<Vec<Answer>>, Refusal> {
+    let read = bucket.get(key).await?;
+    let token = read.token().expect("a linearizable read has a token");
+    let (mut cell, mut answers, mut bytes) = (door.cell(bucket, &read)?, Vec::new(), 0);
+    for update in updates {
+        let begun = Instant::now();
+        let is_overtaken = update.watched.is_some_and(|watched| watched != token || cell.was_written);
+        let answer = if is_overtaken { Ok(Reply::NilArray) } else { (update.change)(&mut cell) };
+        bytes += answer.as_ref().map_or(0, Reply::bytes);
+        answers.push(answer);
+        if bytes > TURN_BYTES_MAX {
+            break;
+        }
+        if begun.elapsed() > LONG { yield_now().await } else { consume_budget().await }
+    }
+    let is_done = !cell.was_written || bucket.cas(key).expect(token).write(cell.into_body()).await?.is_applied();
+    door.recent.note(key);
+    Ok(is_done.then_some(answers))
+}
+
+impl Update {
+    fn end(self, answer: Answer) {
+        let _its_client_may_have_left = self.answer.send(answer);
+    }
+}

@@ -1,0 +1,51 @@
+//! Where the nodes of a local cluster listen for Redis clients and HTTP.
+
+use std::io;
+
+use serde::Serialize;
+
+use super::ports::{Ports, Reservation};
+
+/// With this the doors begin in a configuration file. Nothing else follows them.
+const HEADING: &str = "\n[redis]\n";
+
+/// The ports of one node's doors, on loopback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Doors {
+    /// For Redis clients, at the level of each bucket.
+    pub redis: u16,
+    /// For Redis clients, at `one`.
+    pub redis_one: u16,
+    /// For Redis clients, at `linearizable`.
+    pub redis_linearizable: u16,
+    /// For HTTP and the console.
+    pub http: u16,
+}
+
+impl Doors {
+    /// Takes the ports that lie `offset` behind the well-known ones, if they are free; otherwise any.
+    pub(super) fn take(offset: Option<u16>, reserved: &mut Reservation) -> io::Result<Self> {
+        let mut take = |base: u16| {
+            let wish = offset.map_or(Ports::Free, |offset| Ports::PreferredBase(base + offset));
+            let taken = Reservation::take(wish, 1)?;
+            let port = taken.ports()[0];
+            reserved.add(taken);
+            io::Result::Ok(port)
+        };
+        Ok(Self { redis: take(6379)?, redis_one: take(6479)?, redis_linearizable: take(6579)?, http: take(8400)? })
+    }
+
+    pub(super) fn addresses(self) -> [String; 4] {
+        [self.redis, self.redis_one, self.redis_linearizable, self.http].map(|port| format!("127.0.0.1:{port}"))
+    }
+
+    /// A configuration file with these doors in place of those that it had.
+    pub(super) fn written_into(self, config: &str) -> String {
+        let [redis, one, linearizable, http] = self.addresses();
+        let rest = config.split_once(HEADING).map_or(config, |(rest, _)| rest);
+        format!(
+            "{rest}{HEADING}address = \"{redis}\"\nlisteners = [\"one={one}\", \"linearizable={linearizable}\"]\n\n\
+             [http]\naddress = \"{http}\"\n"
+        )
+    }
+}

@@ -1,0 +1,32 @@
+//! What kind a value is, as HTTP's `Content-Type` says it. It is stored with the value, and nodes do not look into it.
+
+use serde::{Deserialize, Serialize};
+
+/// A media type such as `image/png`: a short line of printable ASCII.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct MediaType(Box<str>);
+
+/// The text cannot be a media type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a content type has 1 to {} printable ASCII characters", MediaType::BYTES_MAX)]
+pub struct InvalidMediaType;
+
+impl MediaType {
+    /// Bytes of the longest one.
+    pub const BYTES_MAX: usize = 127;
+
+    /// As it was written.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for MediaType {
+    type Error = InvalidMediaType;
+
+    fn try_from(text: String) -> Result<Self, InvalidMediaType> {
+        let fits = (1..=Self::BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        if fits { Ok(Self(text.into())) } else { Err(InvalidMediaType) }
+    }
+}
