@@ -9,7 +9,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := build
-.PHONY: build install planted report caught demo test model check fix bench doc book help prepare prepare-lints
+.PHONY: build install planted report caught demo test test-doors model check fix bench doc book help prepare prepare-lints
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -54,6 +54,13 @@ demo: prepare ## run a real cluster with a prompt; ARGS='--nodes 5' and the like
 
 test: prepare ## run all tests
 	cargo test --workspace --release $(LOCKED) --no-fail-fast </dev/null
+	@$(MAKE) --no-print-directory test-doors
+
+test-doors: prepare ## test the Redis door, HTTP and the console with real clients; ARGS='-k http' goes to pytest
+	$(build-binary)
+	@scripts/prepare --doors </dev/null
+	QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/doors/node_modules" \
+		"$(CARGO_TARGET_DIR)/doors/venv/bin/python" -B -m pytest tests/doors $(ARGS) </dev/null
 
 model: ## explore every configuration of the linearizable mode, the large ones too; takes many minutes
 	cargo test --release $(LOCKED) --package quorate-node --test model -- --include-ignored </dev/null
@@ -88,7 +95,7 @@ book: ## build the documentation as a site, and print the path of its first page
 	@scripts/build-book "$(CARGO_TARGET_DIR)/mdbook/bin/mdbook" "$(CARGO_TARGET_DIR)/book" </dev/null
 
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.* ## \(.*\)/  \1\t\2/p' Makefile | expand -t 12
+	@sed -n 's/^\([a-z-]*\):.* ## \(.*\)/  \1\t\2/p' Makefile | expand -t 14
 
 prepare:
 	@scripts/prepare </dev/null

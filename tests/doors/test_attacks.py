@@ -1,0 +1,81 @@
+"""What attacks on real nodes once did."""
+
+import contextlib
+import json
+import re
+import socket
+from pathlib import Path
+
+import pytest
+from requests import delete, get, put
+
+from conftest import PATIENCE, demo, eventually
+
+MIB = 1 << 20
+
+
+@contextlib.contextmanager
+def unread(cluster, request, count):
+    """Sends a request on many connections at once, and waits until each is answered or closed."""
+    with contextlib.ExitStack() as stack:
+        address = ("127.0.0.1", cluster.port("http"))
+        sockets = [stack.enter_context(socket.create_connection(address, 3 * PATIENCE)) for _ in range(count)]
+        for step in (lambda each: each.sendall(request.encode()), lambda each: each.recv(1)):
+            for each in sockets:
+                with contextlib.suppress(ConnectionError):
+                    step(each)
+        yield
+
+
+def peak_mib(cluster):
+    states = (Path(f"/proc/{node['process']}/status").read_text() for node in cluster.nodes)
+    return max(int(re.search(r"VmHWM:\s*(\d+)", state)[1]) for state in states) >> 10
+
+
+def test_large_batches_that_nobody_reads_do_not_fill_the_memory():
+    with demo("--nodes", "1", "--set", "node.request_memory=128 MiB") as cluster:
+        for key in range(32):
+            eventually(lambda: put(f"{cluster.url()}/v1/kv/default/{key}", bytes(MIB)).ok)
+        body = json.dumps({"operations": [{"op": "get", "key": str(key)} for key in range(32)]})
+        with unread(cluster, f"POST /v1/batch HTTP/1.1\r\nContent-Length: {len(body)}\r\n\r\n{body}", 60):
+            assert peak_mib(cluster) < 1000
+
+
+def test_a_scan_does_not_unpack_a_large_record_for_each_partition():
+    with demo("--nodes", "1") as cluster:
+        # This key is in one of the last partitions.
+        url = f"{cluster.url()}/v1/kv/default/x"
+        seen = {"Quorate-Context": get(url).headers["Quorate-Context"]}
+        for _ in range(4):
+            eventually(lambda: put(url, bytes(MIB), headers=seen).ok)
+        # A start writes table files.
+        assert cluster.prompt("restart n1")["succeeded"]
+        redis = cluster.connect()
+        cluster.nodes[0]["process"] = int(re.search(r"process_id:(\d+)", str(redis("INFO")))[1])
+        assert eventually(lambda: get(f"{cluster.url()}/v1/kv/default?values=false")).json()["items"] == [{"key": "x"}]
+        assert peak_mib(cluster) < 400
+
+
+def test_streams_do_not_lock_others_out():
+    def served(path):
+        with contextlib.suppress(OSError):
+            return get(f"{cluster.url()}/{path}", stream=True)
+
+    with demo("--nodes", "1", "--set", "node.connections_max=16") as cluster:
+        _streams = [eventually(lambda: served("v1/cluster/events")) for _ in range(16)]
+        eventually(lambda: served("healthz"))
+
+
+def test_an_idempotency_key_that_is_used_again_drops_no_other_write(cluster):
+    url, headers = f"{cluster.url()}/v1/kv/default/again?level=linearizable", {"Idempotency-Key": "again"}
+    assert put(url, "1", headers=headers).ok and put(url, "2", headers=headers).ok and get(url).text == "2"
+    assert delete(url, headers=headers).ok and get(url).status_code == 404
+
+
+def test_a_time_to_live_that_overflows_is_refused(cluster):
+    assert put(f"{cluster.url()}/v1/kv/default/a?ttl=18446744073709551615s1000000000ns", "1").status_code == 400
+
+
+@pytest.mark.parametrize("path", ["v1/kv/default/absent", "v1/cluster", "nowhere"])
+def test_another_site_cannot_tell_answers_apart(cluster, path):
+    assert get(f"{cluster.url()}/{path}").headers["Cross-Origin-Resource-Policy"] == "same-origin"

@@ -1,0 +1,293 @@
+"""The console in headless Chromium, against real clusters. NODE_PATH says where the npm package axe-core is."""
+
+import contextlib
+import http.server
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import threading
+import urllib.parse
+
+import pytest
+import requests
+from conftest import PATIENCE, demo, eventually
+from playwright.sync_api import expect, sync_playwright
+
+HOSTILE = "<img src=x onerror=window.attacked=1>"
+
+expect.set_options(timeout=PATIENCE * 1000)
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"))
+
+
+@pytest.fixture
+def noisy_page(browser):
+    """A page whose requests may fail. Its scripts may not."""
+    with browser.new_context(viewport={"width": 1280, "height": 800}) as context:
+        context.set_default_timeout(PATIENCE * 1000)
+        page, errors = context.new_page(), []
+        page.on("pageerror", lambda error: errors.append(error))
+        yield page
+        assert errors == []
+
+
+@pytest.fixture
+def page(noisy_page, cluster):
+    """The console of a healthy cluster. It must log nothing, and ask no other host."""
+    page, complaints = noisy_page, []
+    heal(cluster)
+    page.on("console", lambda message: complaints.append(message.text))
+    page.on("request", lambda request: request.url.startswith(cluster.url()) or complaints.append(request.url))
+    page.goto(cluster.url())
+    yield page
+    assert complaints == []
+    assert page.get_by_role("alert").inner_text() == ""
+
+
+def call(cluster, method, path, body=None, headers=None):
+    """Tries again while nothing is applied: a node may be taken for down just after a short cut has healed."""
+
+    def answered():
+        response = requests.request(method, cluster.url() + path, data=body, headers=headers, timeout=PATIENCE)
+        return [] if response.status_code == 503 else [response]
+
+    [response] = eventually(answered)
+    assert response.ok, response.text
+    return response
+
+
+def fetch(cluster, path):
+    return call(cluster, "GET", path).json()
+
+
+def put(cluster, key, value, level="all", context=None, media_type="text/plain"):
+    """Returns the context of the write."""
+    path = f"/v1/kv/default/{urllib.parse.quote(key, safe='')}?level={level}"
+    headers = {"Content-Type": media_type, **({"Quorate-Context": context} if context else {})}
+    return call(cluster, "PUT", path, value, headers).headers["Quorate-Context"]
+
+
+def heal(cluster):
+    eventually(lambda: not call(cluster, "DELETE", "/v1/faults").json()["silent"])
+    eventually(lambda: all(cluster.is_ready("all", node) for node in (1, 2, 3)))
+
+
+def click(page, name, role="button"):
+    page.get_by_role(role, name=name).click()
+
+
+def check_looks(page):
+    """Nothing is wider than the window, and axe finds nothing."""
+    if not page.evaluate("'axe' in window"):
+        page.evaluate(pathlib.Path(os.environ["NODE_PATH"], "axe-core/axe.min.js").read_text())
+    # The themes differ in colours only, so the other rules run once.
+    colours = {"runOnly": ["color-contrast", "link-in-text-block"]}
+    for theme, width, rules in [("dark", 1920, colours), ("light", 1280, {})]:
+        page.emulate_media(color_scheme=theme)
+        page.set_viewport_size({"width": width, "height": 800})
+        expect(page.locator("html")).to_have_attribute("data-theme", theme)
+        eventually(lambda: page.locator("html").evaluate("root => root.scrollWidth <= root.clientWidth"))
+        options = {"resultTypes": ["violations"], **rules}
+        violations = page.evaluate("async options => (await axe.run(options)).violations", options)
+        assert [(rule["id"], node["html"]) for rule in violations for node in rule["nodes"]] == []
+
+
+def test_a_cut_shows_on_every_page_and_the_levels_differ(page):
+    expect(page.locator("#health-all")).to_contain_text("All 256 partitions")
+    click(page, "Faults", "link")
+    click(page, "Start workload")
+    story = page.locator("#story")
+    expect(story).to_contain_text("fresh values")
+    page.locator("#link-n1-n3 .disc").click()
+    expect(story).to_contain_text("The link between n1 and n3 is cut.")
+    page.locator("#link-n2-n3 .disc").click()
+    expect(story).to_contain_text(re.compile("n3 is cut off.*one still answers.*linearizable refuses? reads on n3"))
+    expect(page.locator("#lane-one-read-n3 .latest")).to_contain_text("stale")
+    expect(page.locator("#lane-linearizable-read-n3 .latest")).to_have_text("refused")
+    expect(page.locator("#lane-linearizable-read-n2 .latest")).to_contain_text("fresh")
+    check_looks(page)
+
+    click(page, "Overview", "link")
+    expect(page.locator("#health-all")).to_contain_text("0 of 256 partitions: n3 is out of reach")
+    expect(page.locator("#health-quorum")).to_contain_text("All 256 partitions")
+    expect(page.get_by_role("row", name="linearizable")).to_contain_text("≤")
+    check_looks(page)
+
+    click(page, "Ring", "link")
+    expect(page.locator("#partition")).to_contain_text("waits for n3")
+    check_looks(page)
+
+    click(page, "Faults", "link")
+    click(page, "Heal all links")
+    expect(story).to_contain_text("Nothing is broken.")
+    expect(page.locator("#lane-one-read-n3 .latest")).to_contain_text("fresh")
+    click(page, "Stop workload")
+    expect(story).to_contain_text("Start the workload")
+
+
+def test_a_partition_is_chosen_by_pointer_or_keyboard(page):
+    click(page, "Ring", "link")
+    wheel = page.locator("#wheel")
+    side = wheel.bounding_box()["width"]
+    wheel.click(position={"x": side / 2 - 2.5, "y": side * 0.94})
+    expect(page.locator("#partition h2")).to_have_text("Partition 128")
+    page.get_by_role("slider").press("ArrowRight")
+    expect(page.locator("#partition h2")).to_have_text("Partition 129")
+
+
+def test_looking_shows_replicas_that_differ_and_reads_no_key(page, cluster):
+    put(cluster, "split", b"old")
+    click(page, "Faults", "link")
+    click(page, "Node n3")
+    expect(page.locator("h1")).to_contain_text("n3 is cut off")
+    put(cluster, "split", b"new", level="quorum")
+    asked = []
+    page.on("request", lambda request: asked.append(request.url))
+    click(page, "Keys", "link")
+    click(page, "split", "link")
+    expect(page.locator("#replicas pre")).to_have_count(3)
+    expect(page.locator("#copy-n1 pre")).to_have_text("new")
+    expect(page.locator("#copy-n3 pre")).to_have_text("old")
+    expect(page.get_by_text("replicas differ")).to_be_visible()
+    assert not [url for url in asked if "/v1/kv/default/" in url]
+
+
+def test_resolving_replaces_only_the_siblings_that_were_shown(page, cluster):
+    context = put(cluster, "cart", b"empty")
+    put(cluster, "cart", b"milk", context=context)
+    put(cluster, "cart", b"\xff\x00", context=context)
+    click(page, "Keys", "link")
+    page.get_by_label("Key or prefix").fill("cart")
+    click(page, "Open this key")
+    click(page, "Read the key")
+    expect(page.locator("#resolve pre")).to_have_count(2)
+    check_looks(page)
+
+    held, merged = page.locator("#copy-n1 pre"), page.get_by_label("merged value")
+    merged.fill("typed")
+    put(cluster, "cart", b"late", context=context)
+    expect(held).to_have_count(3)
+    expect(merged).to_be_focused()
+    expect(merged).to_have_value("typed")
+    page.locator("#resolve .card", has_text=r"\xff").get_by_role("button").click()
+    expect(held).to_have_text(["late", r"\xff\x00"])
+
+    click(page, "Read the key")
+    merged.fill("both")
+    click(page, "Replace the siblings")
+    expect(held).to_have_text(["both"])
+
+
+def test_hostile_keys_and_values_stay_text(page, cluster):
+    put(cluster, f"{HOSTILE}/../?#%+{'w' * 900}".encode() + b"\xff", f"{HOSTILE}\u202e{'w' * 50_000}".encode())
+    click(page, "Keys", "link")
+    page.get_by_label("Key or prefix").fill("<img ")
+    click(page, "Find")
+    expect(page.locator("#found a")).to_have_count(1)
+    click(page, HOSTILE, "link")
+    expect(page.locator("#copy-n1 pre")).to_contain_text(HOSTILE + r"\u{202e}")
+    assert page.evaluate("[window.attacked, document.images.length]") == [None, 0]
+    check_looks(page)
+
+
+def test_the_api_page_has_a_curl_line_for_each_operation(page, cluster):
+    click(page, "API", "link")
+    expect(page.locator(".curl")).to_have_count(sum(map(len, fetch(cluster, "/openapi.json")["paths"].values())))
+    page.get_by_text("Write a key").click()
+    expect(page.get_by_role("row", name="If-None-Match")).to_be_visible()
+    check_looks(page)
+    for summary in ["/v1/batch", "Write a key", "Read a key"]:
+        line = page.locator(".operation", has_text=summary).locator(".curl").inner_text()
+        answer = subprocess.check_output(f"{line} --silent --fail", shell=True, text=True)
+    assert answer.endswith("hello")
+
+
+def test_the_chosen_theme_is_remembered(page):
+    click(page, "Colours: auto")
+    click(page, "Colours: light")
+    page.reload()
+    expect(page.locator("html")).to_have_attribute("data-theme", "dark")
+
+
+def test_a_hidden_tab_gives_its_connections_back(page):
+    def set_hidden(value):
+        page.evaluate("value => void Object.defineProperty(document, 'hidden', {value, configurable: true})", value)
+        page.dispatch_event("html", "visibilitychange")
+
+    click(page, "Faults", "link")
+    click(page, "Start workload")
+    expect(page.locator("#lanes")).to_be_visible()
+    for hidden, event in [(True, "requestfailed"), (False, "request")]:
+        with page.expect_event(event, lambda request: "/events" in request.url):
+            with page.expect_event(event, lambda request: "/workload" in request.url):
+                set_hidden(hidden)
+
+
+@contextlib.contextmanager
+def other_site(folder):
+    def handler(*arguments):
+        return http.server.SimpleHTTPRequestHandler(*arguments, directory=folder)
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def test_a_page_of_another_origin_cannot_write_a_key(noisy_page, cluster, tmp_path):
+    # The browser sends the POST without asking the node first.
+    attack = """node => Promise.allSettled([
+        fetch(`${node}/v1/kv/default/foreign-put`, {method: "PUT", body: "x"}),
+        fetch(`${node}/v1/batch`, {method: "POST", mode: "no-cors",
+            body: JSON.stringify({operations: [{op: "put", key: "foreign-post", value: "x"}]})}),
+    ])"""
+
+    def keys_written_from(origin):
+        noisy_page.goto(origin)
+        noisy_page.evaluate(attack, cluster.url())
+        return len(fetch(cluster, "/v1/kv/default?prefix=foreign")["items"])
+
+    with other_site(tmp_path) as site:
+        assert keys_written_from(site) == 0
+    assert keys_written_from(cluster.url()) == 2
+
+
+def test_a_stored_page_does_not_run_as_the_console(noisy_page, cluster):
+    put(cluster, "page", b"<h1>stored</h1><script>window.attacked = 1</script>", "quorum", media_type="text/html")
+    noisy_page.goto(f"{cluster.url()}/v1/kv/default/page")
+    assert noisy_page.inner_text("h1") == "stored"
+    assert noisy_page.evaluate("[window.attacked, window.origin]") == [None, "null"]
+
+
+def test_the_keyboard_makes_faults_and_keeps_its_focus(page):
+    page.get_by_role("link", name="Faults").press("Enter")
+    page.get_by_role("button", name="Start workload").press("Enter")
+    page.get_by_role("button", name="Heal all links").press("Tab")
+    for key, state in [("s", "slow, +200 ms"), ("s", "working"), ("Enter", "cut"), ("c", "working")]:
+        page.keyboard.press(key)
+        expect(page.locator(":focus")).to_have_accessible_name(f"Link n1 to n2: {state}")
+    page.get_by_role("button", name="Node n3").press("p")
+    expect(page.locator("h1")).to_contain_text("n3 is paused")
+    expect(page.locator("#lane-one-read-n3 .sign.refused")).to_be_visible()
+    expect(page.locator("#node-n3")).to_be_focused()
+
+
+def test_a_lost_node_is_named_and_found_again_without_faults(noisy_page):
+    page = noisy_page
+    with demo("--nodes", "1") as alone:
+        page.goto(f"{alone.url()}/#faults")
+        expect(page.get_by_text("One node has no links")).to_be_visible()
+        alone.prompt("kill n1")
+        expect(page.get_by_role("alert")).to_contain_text("n1 does not answer")
+        check_looks(page)
+        command = [os.environ["QUORATE"], "server", "--config", alone.nodes[0]["config"], "--exit-with-stdin"]
+        with subprocess.Popen(command, stdin=subprocess.PIPE):
+            expect(page.get_by_text("started without --enable-faults")).to_be_visible()
+            expect(page.get_by_role("alert")).to_be_empty()
+            check_looks(page)

@@ -1,0 +1,167 @@
+"""The same commands go to a real Redis and to Quorate, and the answers are compared. SEED chooses the random ones."""
+
+import itertools
+import os
+import platform
+import random
+
+import pytest
+
+from conftest import eventually
+from resp import PATIENCE, Connection, encode
+from script import Step, sections
+
+SECTIONS = sections()
+SEED = int(os.environ.get("SEED", 1))
+
+# Redis adds floats with the `long double` of its processor. Quorate adds as on x86, everywhere.
+HAS_OUR_FLOATS = platform.machine() == "x86_64"
+
+both_listeners = pytest.mark.parametrize("door", ["redis", "redis_linearizable"])
+
+
+def answers(address, steps, protocol, is_pipelined):
+    first, other = Connection(address), Connection(address)
+    for connection in first, other:
+        connection("HELLO", protocol)
+    if keys := first("KEYS", "*"):
+        assert isinstance(keys, list), keys
+        assert first("DEL", *(key.encode("latin-1") for key in keys)) == len(keys)
+    groups = itertools.groupby(steps, lambda step: step.mark in ("other:", "wait:") and step.mark)
+    for batch in [list(group) for _, group in groups] if is_pipelined else [[step] for step in steps]:
+        connection = other if batch[0].mark == "other:" else first
+        if batch[0].mark == "wait:":
+            eventually(lambda: connection(*batch[0].words) == 0)
+        connection.send(b"".join(encode(*step.words) for step in batch))
+        yield from (connection.read() for _ in batch)
+
+
+def agree(step, theirs, ours):
+    (their_bytes, their_value), (our_bytes, our_value) = theirs, ours
+    name = step.words[0].upper()
+    if step.ours:
+        return our_bytes.replace(b"\r\n", b" ").startswith(step.ours.encode())
+    if step.mark == "about:" and isinstance(our_value, int):
+        return our_value > 0 and abs(their_value - our_value) <= PATIENCE * (1000 if name.startswith(b"P") else 1)
+    if name == b"KEYS" and their_bytes[:1] == our_bytes[:1] == b"*":
+        return sorted(their_value) == sorted(our_value)
+    if name == b"SCAN" and their_bytes[:12] == our_bytes[:12] == b"*2\r\n$1\r\n0\r\n*":
+        return sorted(their_value[1]) == sorted(our_value[1])
+    return their_bytes == our_bytes
+
+
+def compare(real_redis, port, steps, protocol=2, is_pipelined=True):
+    is_redis7 = "redis_version:7.0." in Connection(real_redis)("INFO", "server")
+    steps = [step for step in steps if is_redis7 or step.mark != "redis7:"]
+    both = [list(answers(address, steps, protocol, is_pipelined)) for address in (real_redis, port)]
+    differences = [
+        f"{' ; '.join(step.text for step in steps[max(place - 3, 0):place + 1])}\n"
+        f"    expected {step.ours or theirs[0][:200]}\n    answered {ours[0][:200]}"
+        for place, (step, theirs, ours) in enumerate(zip(steps, *both, strict=True))
+        if not agree(step, theirs, ours)
+    ]
+    if differences:
+        pytest.fail("\n".join(differences[:10]), pytrace=False)
+
+
+def test_the_script_has_hundreds_of_commands():
+    assert sum(not step.ours for steps in SECTIONS.values() for step in steps) >= 400
+
+
+@both_listeners
+@pytest.mark.parametrize("heading", SECTIONS)
+def test_the_script_is_answered_as_by_redis(cluster, real_redis, heading, door):
+    if heading == "floats" and not HAS_OUR_FLOATS:
+        pytest.skip("Redis has other floats on this processor")
+    for protocol, is_pipelined in itertools.product([2, 3], [False, True]):
+        print(f"RESP{protocol}, pipelined: {is_pipelined}")
+        compare(real_redis, cluster.port(door), SECTIONS[heading], protocol, is_pipelined)
+
+
+FRAMES = {
+    "inline": b"PING\r\nSET inline 1\nINCR inline\r\n  GET \t inline  \r\n",
+    "empty commands": b"\r\n\n   \r\n*0\r\n*-1\r\n*-7\r\nPING\r\n",
+    "double quotes": rb'ECHO "a b\x41\xfF\xZZ\n\r\t\a\b\q\"\\"' + b'\nECHO ""\nECHO a"b c"\n',
+    "single quotes": rb"ECHO 'a \' \n \x41'" + b"\nECHO ''\n",
+    "open double quote": b'PING\r\nECHO "a\r\n',
+    "open single quote": b"ECHO 'a\r\n",
+    "text behind a quote": b'ECHO "a"b\r\n',
+    "count is no number": b"SET inline 1\r\n*x\r\n",
+    "count is missing": b"*\r\n",
+    "count has a sign": b"*+1\r\n",
+    "count is too large": b"*2147483648\r\n",
+    "length is no number": b"*1\r\n$x\r\n",
+    "length is negative": b"*1\r\n$-1\r\n",
+    "length is too large": b"*1\r\n$536870913\r\n",
+    "number for a word": b"*1\r\n:1\r\n",
+    "list in a list": b"*1\r\n*1\r\n",
+    "empty line for a word": b"*1\r\n\r\n",
+    "commands behind quit": b"QUIT\r\nPING\r\n",
+}
+
+
+def until_closed(address, sent):
+    connection = Connection(address)
+    connection.send(sent)
+    return connection.input.read()
+
+
+@pytest.mark.parametrize("name", FRAMES)
+def test_inline_commands_and_protocol_errors_are_answered_as_by_redis(cluster, real_redis, name):
+    sent = FRAMES[name] + b"QUIT\r\n"
+    assert until_closed(cluster.port(), sent) == until_closed(real_redis, sent)
+
+
+def test_a_line_without_end_is_refused_as_by_redis(cluster, real_redis):
+    sent = b"a" * (64 * 1024 + 1)
+    assert until_closed(cluster.port(), sent) == until_closed(real_redis, sent)
+
+
+def random_commands(rng):
+    def command(key):
+        value = rng.choice(["0", "7", "-12", "1.5", "abcdef", '""', r'"\xff\r\n"', 2**63 - 2, -(2**63)])
+        at, place = rng.choice([1, 9000000000, 9000000001, 9000000002]), rng.randint(-8, 8)
+        options = " ".join(rng.choices(["NX", "XX", "GET", "KEEPTTL", "EXAT 9000000001"], k=rng.randrange(4)))
+        terms = " ".join(rng.choices(["NX", "XX", "GT", "LT"], k=rng.randrange(3)))
+        return rng.choice([
+            f"{rng.choice(['GET', 'STRLEN', 'EXISTS', 'TYPE', 'PEXPIRETIME'])} {key}",
+            f"{rng.choice(['DEL', 'GETDEL', 'INCR', 'DECR', 'PERSIST'])} {key}",
+            f"{rng.choice(['SET', 'SETNX', 'GETSET', 'APPEND', 'INCRBY', 'DECRBY'])} {key} {value}",
+            f"SET {key} {value} {options}",
+            f"GETEX {key} {rng.choice(['', 'PERSIST', f'EXAT {at}'])}",
+            f"EXPIREAT {key} {at} {terms}",
+            f"GETRANGE {key} {place} {rng.randint(-8, 8)}",
+            f"SETRANGE {key} {place} {value}",
+        ])
+
+    for _ in range(150):
+        yield from (command(rng.choice("abcd")) for _ in range(8))
+        key = rng.choice("abcd")
+        yield from [f"WATCH {key}", f"other: {command(key)}", "MULTI", command(key), command(key), "EXEC"]
+        yield "MGET a b c d"
+
+
+def random_floats(rng):
+    if not HAS_OUR_FLOATS:
+        pytest.skip("Redis has other floats on this processor")
+    for _ in range(1000):
+        whole, decimals = ("".join(rng.choices("0123456789", k=rng.choice([0, 1, 2, 5, 19]))) for _ in range(2))
+        exponent = rng.choice(["", "", "", f"e{rng.randint(-25, 25)}", f"E{rng.randint(-280, 280):+}"])
+        yield f"INCRBYFLOAT f{rng.randrange(300)} {rng.choice(['', '-', '+'])}{whole}.{decimals}{exponent}"
+
+
+def random_patterns(rng):
+    # With a hash tag, each search reads one partition only.
+    def word(letters, length_max):
+        return "{p}" + "".join(rng.choices(letters, k=rng.randint(1, length_max)))
+
+    yield from ("SET " + word("aabbc-^[]*\\", 3) + " 1" for _ in range(100))
+    yield from ("KEYS " + word("abc**?[[]]^-\\", 6) for _ in range(600))
+
+
+@both_listeners
+@pytest.mark.parametrize("commands", [random_commands, random_floats, random_patterns])
+def test_random_commands_are_answered_as_by_redis(cluster, real_redis, commands, door):
+    print(f"SEED={SEED}")
+    rng = random.Random(f"{SEED} {door}")
+    compare(real_redis, cluster.port(door), [Step(text) for text in commands(rng)], rng.choice([2, 3]))

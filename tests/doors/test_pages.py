@@ -1,0 +1,73 @@
+"""`docs/redis.md` and `docs/http.md` tell the truth. With REWRITE=1 the tables of commands are written anew."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from resp import PATIENCE, Connection
+from script import sections
+
+DOCS = Path(__file__).parents[2] / "docs"
+MARK = "<!-- The rest is generated: REWRITE=1 make test-doors ARGS='-k pages' -->\n"
+SAME = "The same as in Redis."
+
+# Of these groups, the page also lists what Quorate lacks.
+COMPLETE = {"string": "Strings", "generic": "Keys", "connection": "Connection", "transactions": "Transactions"}
+HEADINGS = {**COMPLETE, "server": "Server", "cluster": "Cluster", "quorate": "Quorate's own"}
+
+
+def commands(address):
+    """What a server says of each command. One with subcommands is replaced by them."""
+    told = Connection(address).resp3()("COMMAND", "DOCS")
+    flat = (pair for name, docs in told.items() for pair in docs.get("subcommands", {name: docs}).items())
+    return {name.upper().replace("|", " "): docs for name, docs in flat}
+
+
+def tables(theirs, ours):
+    for group, heading in HEADINGS.items():
+        yield f"\n### {heading}\n\n| command | compared with Redis | how |\n|---|---|---|\n"
+        listed = {**theirs, **ours} if group in COMPLETE else ours
+        missing = []
+        for name in sorted(name for name, docs in listed.items() if docs["group"] == group):
+            if name not in ours:
+                missing.append(f"`{name}`")
+            elif ours[name]["summary"] == SAME:
+                yield f"| `{name}` | same | |\n"
+            else:
+                yield f"| `{name}` | {'different' if name in theirs else 'added'} | {ours[name]['summary']} |\n"
+        if missing:
+            yield f"| {', '.join(missing)} | not there | |\n"
+
+
+def test_the_tables_of_commands_are_current(cluster, real_redis):
+    # The page compares with Redis 7.0, also where a later one is installed.
+    theirs = {name: docs for name, docs in commands(real_redis).items() if re.match(r"[1-6]\.|7\.0\.0", docs["since"])}
+    page = DOCS / "redis.md"
+    current = page.read_text().split(MARK)[0] + MARK + "".join(tables(theirs, commands(cluster.port())))
+    if os.environ.get("REWRITE"):
+        page.write_text(current)
+    assert page.read_text() == current, "write it anew with REWRITE=1"
+
+
+def test_each_command_that_is_called_the_same_is_in_the_script(cluster):
+    steps = [step for steps in sections().values() for step in steps if not step.ours]
+    compared = {b" ".join(step.words[:length]).upper() for step in steps for length in (1, 2)}
+    same = {name.encode() for name, docs in commands(cluster.port()).items() if docs["summary"] == SAME}
+    assert same and not same - compared
+
+
+@pytest.mark.parametrize("page", ["redis.md", "http.md"])
+def test_the_commands_of_a_page_print_what_it_shows(cluster, page, tmp_path):
+    """All `console` blocks run in one shell. Two dots in the output stand for anything, and white space is free."""
+    text = "".join(re.findall(r"```console\n(.*?)```", (DOCS / page).read_text(), re.S))
+    ports = {"6379": cluster.port(), "6579": cluster.port("redis_linearizable"), "8400": cluster.port("http")}
+    text = re.sub("|".join(ports), lambda port: str(ports[port[0]]), text)
+    examples = re.findall(r"^\$ (.*\n(?:    .*\n)*)((?:(?!\$ ).*\n)*)", text, re.M)
+    script = "printf '\\0'\n".join(command for command, _ in examples)
+    shell = subprocess.run(["bash", "-c", script], cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=PATIENCE)
+    for (command, shown), printed in zip(examples, shell.stdout.split("\0"), strict=True):
+        pattern = ".*".join(map(re.escape, "".join(shown.split()).split("..")))
+        assert re.fullmatch(pattern, "".join(printed.split())), f"$ {command}{printed}"
