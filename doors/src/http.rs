@@ -81,7 +81,7 @@ pub(crate) fn serve(node: &Running, client: &Client, listeners: Vec<Bound>) {
         workloads: Arc::new(Semaphore::new(workload::WORKLOADS_MAX)),
     });
     for Bound { socket, level, .. } in listeners {
-        let (door, routes, pace) = (Arc::clone(&door), routes(), Pace::default());
+        let (door, routes, pace) = (Arc::clone(&door), routes(), Arc::<Pace>::default());
         let serve = move |stream, visit| {
             let caller = connection::Caller { door: Arc::clone(&door), level, visit };
             pace.clone().run(connection::serve(stream, routes.clone(), caller))

@@ -4,53 +4,67 @@
 //! that the node counts as down. And a connection that was closed for its memory would keep it until its turn. So the
 //! long turns of a door's tasks are added up, and after [`WORK_MAX`] all of them rest for a moment.
 
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Poll, ready};
+use std::task::Poll;
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::{pending, poll};
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::task::coop::consume_budget;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 /// A turn that is shorter is not counted.
-pub(crate) const LONG: Duration = Duration::from_millis(1);
+const LONG: Duration = Duration::from_millis(1);
 
 const WORK_MAX: Duration = Duration::from_millis(50);
 const REST: Duration = Duration::from_millis(2);
 
-/// Microseconds of long turns since the last rest.
-#[derive(Clone, Default)]
-pub(crate) struct Pace(Arc<AtomicU64>);
+#[derive(Default)]
+pub(crate) struct Pace {
+    /// Of long turns since the last rest.
+    worked_micros: AtomicU64,
+    /// After a rest, tasks go on in the order in which they came.
+    queue: Mutex<()>,
+}
 
 impl Pace {
-    pub(crate) async fn run<F: Future>(self, work: F) -> F::Output {
-        let (mut work, mut rest) = (pin!(work), None);
-        poll_fn(|cx| -> Poll<F::Output> {
-            while Duration::from_micros(self.0.load(Ordering::Relaxed)) >= WORK_MAX {
-                ready!(rest.get_or_insert_with(|| Box::pin(sleep(REST))).poll_unpin(cx));
-                rest = None;
-            }
+    pub(crate) async fn run<F: Future>(self: Arc<Self>, work: F) -> F::Output {
+        let mut work = pin!(work);
+        loop {
+            let first_in_queue = if self.must_rest() { Some(self.rest().await) } else { None };
             let begun = Instant::now();
-            let done = work.as_mut().poll(cx);
-            self.count(begun.elapsed());
-            done
-        })
-        .await
+            let done = poll!(&mut work);
+            if let Some(turn) = Some(begun.elapsed()).filter(|turn| *turn >= LONG) {
+                self.worked_micros.fetch_add(turn.as_micros() as u64, Ordering::Relaxed);
+            }
+            drop(first_in_queue);
+            match done {
+                Poll::Ready(output) => return output,
+                Poll::Pending => pending!(),
+            }
+        }
     }
 
-    fn count(&self, turn: Duration) {
-        if turn < LONG {
-            return;
-        }
-        let micros = turn.min(WORK_MAX).as_micros() as u64;
-        let before = Duration::from_micros(self.0.fetch_add(micros, Ordering::Relaxed));
-        if before < WORK_MAX && before + Duration::from_micros(micros) >= WORK_MAX {
-            let worked = Arc::clone(&self.0);
-            tokio::spawn(sleep(REST).map(move |()| worked.store(0, Ordering::Relaxed)));
-        }
+    fn must_rest(&self) -> bool {
+        Duration::from_micros(self.worked_micros.load(Ordering::Relaxed)) >= WORK_MAX
     }
+
+    async fn rest(&self) -> MutexGuard<'_, ()> {
+        let first_in_queue = self.queue.lock().await;
+        if self.must_rest() {
+            sleep(REST).await;
+            self.worked_micros.store(0, Ordering::Relaxed);
+        }
+        first_in_queue
+    }
+}
+
+/// Between two pieces of work, the first of which began then: lets other tasks run if it is time for that.
+pub(crate) async fn give_way(begun: Instant) {
+    if begun.elapsed() > LONG / 10 { yield_now().await } else { consume_budget().await }
 }
 
 #[cfg(test)]
@@ -62,7 +76,7 @@ mod tests {
     /// 200 connections that asked for large answers once kept a node silent for more than ten seconds.
     #[tokio::test]
     async fn other_work_does_not_wait_for_all_long_turns() {
-        let (pace, done) = (Pace::default(), Arc::new(AtomicU64::new(0)));
+        let (pace, done) = (Arc::<Pace>::default(), Arc::new(AtomicU64::new(0)));
         let long = |_| {
             let done = Arc::clone(&done);
             tokio::spawn(pace.clone().run(async move {

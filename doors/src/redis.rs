@@ -48,7 +48,7 @@ pub use fuzz::run_any_commands;
 struct Door {
     node: Running,
     client: Client,
-    pace: Pace,
+    pace: Arc<Pace>,
     updates: updates::Updates,
     recent: recent::Recent,
     cursors: scan::Cursors,
@@ -63,7 +63,7 @@ pub(crate) fn serve(node: &Running, client: &Client, listeners: Vec<Bound>) {
     let door = Arc::new(Door {
         node: node.clone(),
         client: client.clone(),
-        pace: Pace::default(),
+        pace: Arc::default(),
         updates: Default::default(),
         recent: Default::default(),
         cursors: Default::default(),

@@ -15,12 +15,13 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_ring::{PartitionId, SLOTS};
-use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
 
 use super::glob;
 use super::keys::Keys;
 use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer, option};
 use super::session::Session;
+use crate::pace::give_way;
 
 /// Most keys that one call looks at in one partition.
 const COUNT_MAX: usize = 16_384;
@@ -70,8 +71,9 @@ pub(super) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
     let (next, keys) = session.keys.page(cursor, glob::prefix(pattern), count.min(COUNT_MAX)).await?;
     let mut found = Vec::new();
     for key in keys {
+        let begun = Instant::now();
         found.extend((wants_strings && glob::matches(pattern, &key)).then_some(Reply::Bulk(key)));
-        consume_budget().await;
+        give_way(begun).await;
     }
     Ok(Reply::Array(vec![Reply::bulk(next), Reply::Array(found)]))
 }
@@ -124,6 +126,7 @@ pub(super) async fn keys(session: &mut Session, args: &[Bytes]) -> Answer {
     let mut keys = session.keys.bucket_for(None).keys().prefix(glob::prefix(pattern)).stream();
     let (mut found, mut held) = (Vec::new(), session.keys.visit.hold(0));
     while let Some(key) = keys.try_next().await? {
+        let begun = Instant::now();
         if glob::matches(pattern, &key) {
             let key = Reply::Bulk(key);
             if held.grow(key.bytes()) > REPLY_BYTES_MAX {
@@ -131,7 +134,7 @@ pub(super) async fn keys(session: &mut Session, args: &[Bytes]) -> Answer {
             }
             found.push(key);
         }
-        consume_budget().await;
+        give_way(begun).await;
     }
     Ok(Reply::Array(found))
 }

@@ -18,15 +18,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_client::{Bucket, Level, Token};
 use tokio::sync::oneshot;
-use tokio::task::coop::consume_budget;
-use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use super::Door;
 use super::cell::Cell;
 use super::keys::Keys;
 use super::reply::{Answer, Refusal, Reply};
-use crate::pace::LONG;
+use crate::pace::give_way;
 
 /// How long an update goes on that others overtake again and again.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -108,7 +106,7 @@ async fn turn(door: &Door, bucket: &Bucket, key: &Bytes, updates: &[Update]) -> 
         if bytes > TURN_BYTES_MAX {
             break;
         }
-        if begun.elapsed() > LONG { yield_now().await } else { consume_budget().await }
+        give_way(begun).await;
     }
     let is_done = !cell.was_written || bucket.cas(key).expect(token).write(cell.into_body()).await?.is_applied();
     door.recent.note(key);
