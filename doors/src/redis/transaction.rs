@@ -72,6 +72,10 @@ pub(super) async fn watch(session: &mut Session, keys: &[Bytes]) -> Answer {
     if transaction.is_open() {
         return Err(Refusal::new("ERR WATCH inside MULTI is not allowed"));
     }
+    if transaction.watched.is_none() {
+        // An earlier `WATCH` may have failed, and clients send no `UNWATCH` then.
+        *transaction = Transaction::default();
+    }
     // A client that has sent its transaction without waiting for this answer must not have it applied unwatched.
     let was_spoiled = std::mem::replace(&mut transaction.is_spoiled, true);
     keys.iter().try_for_each(|key| transaction.name(session.db, key))?;

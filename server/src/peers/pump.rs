@@ -303,6 +303,18 @@ mod tests {
         Outgoing { call, deadline: node.clock.tick().after(60_000_000), reply: ReplyTo::new(N2, None) }
     }
 
+    /// A read once overtook the news that the write before it was chosen.
+    #[tokio::test]
+    async fn what_was_set_aside_goes_first() {
+        let n1 = TestCluster::of(1, &[]).await.start(N1);
+        let (mut told, mut waiting) = (Told::default(), Vec::new());
+        for deadline in [Tick(1), Tick(2)] {
+            waiting.push(Outgoing { deadline, ..large(&n1.node) });
+            told.set_aside(&mut waiting, 2);
+        }
+        assert!(waiting.iter().map(|outgoing| outgoing.deadline).eq([Tick(1), Tick(2)]));
+    }
+
     /// Large values once kept a healthy peer busy for longer than the time-out. Its answer to the heartbeat was still
     /// to come, behind them, and it was declared down.
     #[tokio::test(start_paused = true)]
