@@ -110,7 +110,8 @@ pub(super) async fn metrics(asked: Asked) -> Result<String, Problem> {
 }
 
 /// Whether the process runs
-#[utoipa::path(get, path = "/healthz", tag = "Node", responses((status = 200, description = "It does.", body = String)))]
+#[utoipa::path(get, path = "/healthz", tag = "Node",
+    responses((status = 200, description = "It does.", body = String)))]
 pub(super) async fn healthz() -> &'static str {
     "ok\n"
 }

@@ -1,8 +1,8 @@
 //! One HTTP connection, and what it may cost.
 //!
-//! **Promise.** A head has [`HEAD_BYTES_MAX`] at most. A head or a body that takes longer than [`TRANSFER_MAX`] ends the
-//! connection. Every byte of an answer counts as the connection's memory until it is written, and the node closes the
-//! connection when memory gets scarce.
+//! **Promise.** A head has [`HEAD_BYTES_MAX`] at most. A head or a body that takes longer than [`TRANSFER_MAX`] ends
+//! the connection. Every byte of an answer counts as the connection's memory until it is written, and the node closes
+//! the connection when memory gets scarce.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -80,7 +80,7 @@ pub(super) struct Done {
 
 /// Read a key
 #[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(Place, Named), responses(
-    (status = 200, description = "The value, with the content type that it was put with.", content_type = "*/*", headers(
+    (status = 200, description = "The value, with its content type.", content_type = "*/*", headers(
         ("Quorate-Context" = String, description = "For the write that replaces this value."),
         ("ETag" = String, description = "At `linearizable`: the token for `If-Match`."),
         ("Quorate-Ttl-Ms" = u64, description = "How long the value is still there, if it expires."),

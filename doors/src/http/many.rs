@@ -42,7 +42,8 @@ pub(super) struct Page {
 /// List keys in their order
 ///
 /// Each key is read at the level when its page is made. A scan is no snapshot.
-#[utoipa::path(get, path = "/v1/kv/{bucket}", tag = "Keys", responses((status = 200, description = "A page.", body = Page)),
+#[utoipa::path(get, path = "/v1/kv/{bucket}", tag = "Keys",
+    responses((status = 200, description = "A page.", body = Page)),
     params(
         ("bucket" = String, Path, example = "default"),
         ("prefix" = Option<String>, Query, description = "Only keys that begin so."),
