@@ -80,7 +80,8 @@ mod tests {
         let long = |_| {
             let done = Arc::clone(&done);
             tokio::spawn(pace.clone().run(async move {
-                std::thread::sleep(WORK_MAX);
+                let begun = Instant::now();
+                while begun.elapsed() < WORK_MAX {}
                 done.fetch_add(1, Ordering::Relaxed);
             }))
         };

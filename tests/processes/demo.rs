@@ -84,13 +84,8 @@ impl Place {
         let mut lines = BufReader::new(demo.stdout.take().expect("stdout is piped")).lines();
         let seed = timeout(PATIENCE, async {
             while let Some(line) = lines.next_line().await.expect("readable") {
-                if let Some(at) = line.find("127.0.0.1:") {
-                    let rest = &line[at..];
-                    return rest
-                        .split(|c: char| !c.is_ascii_digit() && !matches!(c, '.' | ':'))
-                        .next()
-                        .expect("an address")
-                        .to_owned();
+                if let Some(seeds) = line.strip_prefix("export QUORATE_CLUSTER=") {
+                    return seeds.split(',').next().expect("an address").to_owned();
                 }
             }
             panic!("the demo printed no address");
@@ -385,7 +380,8 @@ async fn a_cluster_that_cannot_be_is_a_mistake_on_the_command_line() {
     place.demo_of(&["--latency", "n1-n2=80h"], "").await.exits(2).says("write at most 1m");
     place.assert_nothing_left();
     let one = place.demo_of(&["--nodes", "1"], "put a 1\n").await.exits(0);
-    assert!(one.text().starts_with("# A cluster of 1 node; "), "{one}");
+    assert!(one.text().starts_with("# Console: http://127.0.0.1:"), "{one}");
+    assert!(one.text().contains("\n# A cluster of 1 node; "), "{one}");
 }
 
 /// Each prefers the ports that the others prefer, and may lose them between choosing and listening.

@@ -118,10 +118,9 @@ fn collect(directory: &Path, prefix: &str, texts: &mut Vec<Text>) {
             if !path.join("CACHEDIR.TAG").exists() {
                 collect(&path, &format!("{relative}/"), texts);
             }
-        } else if name != "Cargo.lock"
-            && let Ok(text) = fs::read_to_string(&path)
-        {
-            texts.push(Text { path: relative, text });
+        } else if name != "Cargo.lock" {
+            // A picture has no text, but links may lead to it.
+            texts.push(Text { path: relative, text: fs::read_to_string(&path).unwrap_or_default() });
         }
     }
 }
