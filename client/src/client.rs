@@ -383,14 +383,17 @@ impl Inner {
         self.client
     }
 
-    /// Finds a bucket; learns the topology anew, once, if there seems to be none.
+    /// Finds a bucket; learns the topology anew, once, if there seems to be none, or the node in this process knows
+    /// that it has changed.
     pub(crate) async fn bucket(
         &self,
         name: &Arc<str>,
         budget: Budget,
     ) -> Result<(Arc<Snapshot>, Arc<BucketProperties>), Reason> {
         let snapshot = self.snapshot.load_full();
-        if let Some(info) = snapshot.bucket(name) {
+        if let Some(info) = snapshot.bucket(name)
+            && self.link_settings.local.as_ref().is_none_or(|node| node.is_current(&info))
+        {
             return Ok((snapshot, info));
         }
         // A deadline that passes meanwhile leaves what was known, and the answer is the same.

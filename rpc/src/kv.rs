@@ -589,6 +589,8 @@ pub trait Local: std::fmt::Debug + Send + Sync {
     fn tick(&self) -> u64;
     /// Where things are.
     fn topology(&self) -> Topology;
+    /// Whether a bucket still has these properties.
+    fn is_current(&self, bucket: &BucketProperties) -> bool;
     /// Answers a call.
     fn call(&self, request: KeyValueRequest) -> BoxFuture<'_, Result<KeyValueResponse, tarpc::ServerError>>;
 }

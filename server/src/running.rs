@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quorate_config::Config;
 use quorate_node::layout::Layout;
+use quorate_protocol::BucketProperties;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, Topology};
 use quorate_rpc::tarpc::ServerError;
@@ -115,6 +116,10 @@ impl Local for Running {
 
     fn topology(&self) -> Topology {
         self.0.node.placement.wire()
+    }
+
+    fn is_current(&self, bucket: &BucketProperties) -> bool {
+        self.0.node.placement.bucket(bucket.id).is_some_and(|current| *current == *bucket)
     }
 
     fn call(&self, request: KeyValueRequest) -> BoxFuture<'_, Result<KeyValueResponse, ServerError>> {

@@ -302,3 +302,12 @@ def test_faults_are_refused_unless_they_are_enabled(plain_node):
 def test_a_listener_has_the_level_and_the_names_of_its_configuration(plain_node):
     headers = done(put(f"{plain_node}/v1/kv/default/a", "1", headers={"Host": "kv.example.org"}))
     assert headers["Quorate-Level"] == "linearizable"
+
+
+def test_the_next_write_has_the_new_level_of_its_bucket(cluster):
+    """A door once went on at the old level until an answer told it of the change."""
+    cluster.create_bucket("raised", "--level", "one")
+    url = f"{cluster.url()}/v1/kv/raised/a"
+    assert done(put(url, "1"))["Quorate-Level"] == "one"
+    cluster.cli("bucket", "set", "raised", "--level", "all")
+    assert done(put(url, "2"))["Quorate-Level"] == "all"
