@@ -10,9 +10,9 @@
 //! - *Upon a record*: leave it out if the homes have changed since it was asked for. This node may have left meanwhile
 //!   and come back with nothing, and the record may hold a value that was purged since.
 //! - *Upon the end*: the groups that change hands and of which nothing was left out are taken. A new home drops what
-//!   it got of purged keys before it knew of them. When all that is durable, the driver tells everybody.
+//!   it got of purged keys before it knew of them. When all that is durable, it tells everybody.
 //!
-//! If this node cannot store something, the driver drops the comparison, and nothing counts as taken.
+//! If this node cannot store something, it drops the comparison, and nothing counts as taken.
 
 use std::sync::Arc;
 
@@ -37,11 +37,11 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// What `by` is to take from `from`. `buckets` says in which groups each bucket has its keys.
+    /// What `by` is to take from `from`.
     #[must_use]
-    pub fn new(layout: Arc<Layout>, buckets: Vec<(BucketId, Buckets)>, by: NodeId, from: NodeId) -> Self {
+    pub fn new(layout: Arc<Layout>, by: NodeId, from: NodeId) -> Self {
         let groups = layout.iter().filter(|(_, placed)| takes(placed, by, from)).map(|(group, _)| group).collect();
-        Self { layout, buckets, groups }
+        Self { buckets: layout.groups_by_bucket().collect(), layout, groups }
     }
 
     /// The sum of a part, for the node that takes; none if it is not counted yet.
@@ -175,8 +175,8 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::Siblings;
     use quorate_protocol::chain::Past;
+    use quorate_protocol::{BucketProperties, Siblings};
     use quorate_ring::{PreferenceList, RingEpoch};
 
     use super::*;
@@ -188,8 +188,8 @@ mod tests {
         let groups = [0, 1, 2].map(|partition| Group::keeping(2, PartitionId(partition)));
         let layout = Layout::of_groups(RingEpoch(1), groups.map(|group| (group, homes([1, 2]))));
         let layout = layout.after(|next| groups[..2].iter().all(|group| next.begin(*group, &homes([2, 3]))));
-        let buckets = vec![(BucketId(0), Buckets::Keeping(2))];
-        let scope = Scope::new(Arc::new(layout.expect("two groups move")), buckets, NodeId(2), NodeId(1));
+        let bucket = BucketProperties { id: BucketId(0), replicas: 2, ..register::bucket() };
+        let scope = Scope::new(Arc::new(layout.expect("two groups move").with_bucket(bucket)), NodeId(2), NodeId(1));
         let (mut comparison, _) = Comparison::begin(scope, Options::default());
         assert!(comparison.needs_purged());
         let at = |since| PartitionRecord {

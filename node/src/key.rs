@@ -49,6 +49,12 @@ impl StorageKey {
         ))
     }
 
+    /// Its bucket and partition.
+    #[must_use]
+    pub fn part(&self) -> (BucketId, PartitionId) {
+        (self.bucket(), self.partition())
+    }
+
     /// The bucket it lies in.
     #[must_use]
     pub fn bucket(&self) -> BucketId {

@@ -28,6 +28,9 @@ use quorate_ring::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::register;
+use crate::runtime::StoredPart;
+
 mod change;
 mod damage;
 mod guard;
@@ -233,6 +236,13 @@ impl Layout {
         Layout { epoch, groups, ..Layout::default() }
     }
 
+    /// The same with one more bucket, whose groups it has.
+    #[must_use]
+    pub fn with_bucket(mut self, bucket: BucketProperties) -> Self {
+        self.buckets.insert(bucket.id, bucket);
+        self
+    }
+
     /// Equal in all layouts of one cluster.
     pub fn origin(&self) -> u64 {
         self.origin
@@ -269,6 +279,37 @@ impl Layout {
         let alone = Buckets::Changing(bucket.id);
         let is_alone = self.groups.contains_key(&alone);
         Group { buckets: if is_alone { alone } else { Buckets::Keeping(bucket.replicas) }, partition }
+    }
+
+    /// In which groups each bucket has its keys, that of the register too.
+    pub fn groups_by_bucket(&self) -> impl Iterator<Item = (BucketId, Buckets)> {
+        let of_clients = self.buckets.values().map(|bucket| (bucket.id, self.group(bucket, PartitionId(0)).buckets));
+        of_clients.chain([(register::BUCKET, Group::OF_LAYOUT.buckets)])
+    }
+
+    /// Every part of a partition that a bucket may have records in.
+    #[must_use]
+    pub fn parts(&self) -> Vec<StoredPart> {
+        let parts = |(bucket, buckets)| {
+            (0..).take(self.groups.get(&buckets).map_or(0, Vec::len)).map(move |at| (bucket, PartitionId(at)))
+        };
+        self.groups_by_bucket().flat_map(parts).collect()
+    }
+
+    /// What the buckets have in a group.
+    #[must_use]
+    pub fn parts_of(&self, group: Group) -> Vec<StoredPart> {
+        let buckets = self.groups_by_bucket().filter(|(_, buckets)| *buckets == group.buckets);
+        buckets.map(|(bucket, _)| (bucket, group.partition)).collect()
+    }
+
+    /// Where a part lives. None if there is no such part.
+    #[must_use]
+    pub fn of_part(&self, (bucket, partition): StoredPart) -> Option<&Placed> {
+        self.get(match bucket {
+            register::BUCKET => Group { partition, ..Group::OF_LAYOUT },
+            bucket => self.group(self.buckets.get(&bucket)?, partition),
+        })
     }
 
     /// How many copies there are to be of a group's keys; 0 for the layout itself.

@@ -74,7 +74,8 @@ impl NodeRecord {
     /// The ballot below which a process that finds this record takes part in nothing.
     #[must_use]
     pub fn promise_floor(&self, options: Options) -> Ballot {
-        if options.has(Defect::PromiseNotSynced) { Ballot::ZERO } else { self.promise_ceiling }
+        let forgets = options.has(Defect::PromiseNotSynced) || options.has(Defect::LayoutDroppedWithRegister);
+        if forgets { Ballot::ZERO } else { self.promise_ceiling }
     }
 
     /// The ballots of the process that finds this record: they name its boot.

@@ -4,6 +4,7 @@
 //! that ships.
 //!
 //! - [`coordinator`]: from a [`request`] to its answer; it has a [`driver`] do what it cannot;
+//! - [`tasks`]: healing, moves and scans; they have a [`runtime`] send each [`question`] and read the disk;
 //! - [`range`]: the next page of a bucket's keys, in their order over all partitions;
 //! - [`key`]: where a key's record lies;
 //! - [`records`]: a replica's records, on their way to the disk or in memory;
@@ -34,14 +35,17 @@ pub mod layout;
 pub mod ledger;
 pub mod moves;
 pub mod purged;
+pub mod question;
 pub mod queue;
 pub mod range;
 pub mod records;
 pub mod register;
 pub mod replica;
 pub mod request;
+pub mod runtime;
 pub mod silence;
 mod spread;
+pub mod tasks;
 pub mod undecided;
 pub mod watch;
 

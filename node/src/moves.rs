@@ -191,7 +191,9 @@ impl Moves {
 
     /// Those from whom a node has taken everything since the homes became what they are.
     fn sources(&self, group: Group, placed: &Placed, by: NodeId, options: Options) -> Option<&BTreeSet<NodeId>> {
-        let counts = |taken: &&Taken| taken.since == placed.since || options.has(Defect::TakenCountsAgain);
+        let counts_again =
+            options.has(Defect::TakenCountsAgain) || (options.has(Defect::LeftDuringMove) && !placed.has_newcomers());
+        let counts = |taken: &&Taken| taken.since == placed.since || counts_again;
         self.0.get(&group).filter(counts).and_then(|taken| taken.by.get(&by))
     }
 
@@ -232,6 +234,9 @@ impl Moves {
         let has_taken =
             |node| self.sources(group, placed, node, options).is_some_and(|sources| sources.contains(&leaver));
         let homes = &placed.homes;
+        if options.has(Defect::LeftToOneHome) {
+            return homes.iter().any(has_taken);
+        }
         Needed::majority(homes).is_met(homes, has_taken) || options.has(Defect::LeftUntaken)
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! The newest layout is the value of one key, which lives, moves and is compared like any other. No client reaches its
 //! bucket. Whoever wants another layout makes it of the newest one that it knows, then looks at the register at
-//! `linearizable`, and does what [`step`] says. One node looks now and then although it wants nothing: whoever wrote
+//! `linearizable`, and does what [`step`] says. Each node looks now and then although it wants nothing: whoever wrote
 //! the last one may have died before it could tell.
 //!
 //! **Rules.**
@@ -96,7 +96,7 @@ pub fn layout(state: &ChainState) -> Result<Option<Layout>, postcard::Error> {
 /// Turns of which one is a member's own, whoever else is up.
 const TURNS: u64 = 16;
 
-/// Whether it is up to this node to look at the register, and to want the next layout: to the first member that is up.
+/// Whether it is up to this node to want the next layout: to the first member that is up.
 /// That one may be unable to, because its disk is full or it reaches few others. So each member does it now and then,
 /// as its `turn` counts up. Two at a time do no harm, they only get in each other's way.
 #[must_use]
@@ -104,7 +104,13 @@ pub fn is_to_propose(known: &Layout, me: NodeId, is_up: impl Fn(NodeId) -> bool,
     let is_there =
         |(node, site): &(&NodeId, &Site)| site.membership != Membership::Lost && (**node == me || is_up(**node));
     let first = known.members().iter().find(is_there).map(|(node, _)| *node);
-    first == Some(me) || (turn % TURNS == me.0 % TURNS && known.members().contains_key(&me))
+    first == Some(me) || is_to_look(known, me, turn)
+}
+
+/// Whether this turn is a member's own. Then it looks at the register, also if it wants nothing.
+#[must_use]
+pub fn is_to_look(known: &Layout, me: NodeId, turn: u64) -> bool {
+    turn % TURNS == me.0 % TURNS && known.members().contains_key(&me)
 }
 
 #[cfg(test)]

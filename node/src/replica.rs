@@ -5,7 +5,7 @@
 //!
 //! | answer | waits for |
 //! |---|---|
-//! | a state, shown to an eventual read | nothing: only what is durable is shown; if something was learnt beyond it, that write |
+//! | a state, shown to an eventual read | nothing: it is durable. If more was learnt since, the write of that |
 //! | *stored* | the write, unless the bucket gave that up for its weak levels |
 //! | *promised*, *accepted* | the key's last write: the answer shows it |
 //! | a view, a rejection, *learned* | nothing: nobody counts on them |
@@ -59,6 +59,12 @@ pub struct Served {
 }
 
 impl Served {
+    /// Nothing was done.
+    #[must_use]
+    pub fn refused(refusal: Refusal) -> Self {
+        Self::now(ReplicaReply::Refused(refusal))
+    }
+
     fn now(reply: ReplicaReply) -> Self {
         Self { reply, after: None, is_undecided: None }
     }
@@ -272,7 +278,7 @@ impl Records {
         {
             return Served::now(apply(&mut record, &terms.partition, request, terms.options, &mut Notes::default()));
         }
-        Served::now(ReplicaReply::Refused(refusal))
+        Served::refused(refusal)
     }
 
     /// Gives a write its dot. Returns the write after which this replica, if it is a home of the key, holds it durably:

@@ -219,6 +219,21 @@ pub enum Good {
     Decided(Box<Done>),
 }
 
+impl Good {
+    /// The key's newest chosen state: what a linearizable read has found, or a change has left behind.
+    ///
+    /// # Panics
+    /// If the request was at a weaker level.
+    #[must_use]
+    pub fn into_state(self) -> ChainState {
+        match self {
+            Self::State { state, .. } => state,
+            Self::Decided(done) => done.state,
+            Self::Read(_) | Self::Written(_) => unreachable!("a linearizable operation finds a state"),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_protocol::ClientId;

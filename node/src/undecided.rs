@@ -16,8 +16,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_protocol::chain::volatile::Volatile;
-use quorate_protocol::{BucketId, KeyRecord, Tick};
+use quorate_protocol::{BucketId, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
 
 use crate::key::StorageKey;
@@ -60,16 +59,9 @@ impl Undecided {
         }
     }
 
-    /// Notes a key whose record was found, if it is undecided. `held` is what only memory knows of it.
-    pub fn found(&mut self, key: &StorageKey, record: &KeyRecord, held: Volatile, now: Tick) {
-        if record.chain.accepted_at() > record.chain.decided.max(held.decided) {
-            self.note(key, true, now);
-        }
-    }
-
     /// Forgets the keys of parts whose records were dropped. Nobody would tell this node that they are decided.
     pub fn dropped(&mut self, parts: &[(BucketId, PartitionId)]) {
-        self.since.retain(|key, _| !parts.contains(&(key.bucket(), key.partition())));
+        self.since.retain(|key, _| !parts.contains(&key.part()));
     }
 
     /// The keys that are to be finished now, by this node's [`rank`] for each. A key without one waits.

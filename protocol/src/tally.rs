@@ -170,6 +170,7 @@ impl Tally {
         let is_met_by_half = |half: usize| self.yes.and(self.homes.halves()[half]).count() >= self.needed.0[half];
         if self.needed.is_met_by(&self.homes, self.yes, self.overcount())
             || (self.options.has(Defect::OldMajorityCounts) && is_met_by_half(0))
+            || (self.options.has(Defect::LeftDuringMove) && self.needed.count() == 1 && !self.is_empty())
             || (self.options.has(Defect::NewMajorityCounts) && is_met_by_half(1))
         {
             Verdict::Met

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_node::layout::{Group, Layout, LayoutChange, MemberChange, Membership, Site};
+use quorate_node::question::{Answer, PurgedKeys, Question, Taken};
 use quorate_node::range::{HeldKey, HeldPage, Range};
+use quorate_node::runtime::Page;
 use quorate_node::watch::Followed;
 use quorate_protocol::BucketProperties;
 use quorate_protocol::chain::acceptor::Rejected;
@@ -40,10 +42,7 @@ use quorate_rpc::kv::{
     NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, ReadReply, ReadRequest, ScanReply,
     ScanRequest, ScannedKey, ScannedValue, Sibling, UnknownWhy, WriteContext, WriteReply, WriteRequest,
 };
-use quorate_rpc::peer::{
-    Calls, DeletedKeys, LeavesPage, LeavesRequest, Parts, PeerRequest, PeerResponse, Pong, PurgedKeys, RangeRequest,
-    ReplicaCall, Replies, Taken, Word,
-};
+use quorate_rpc::peer::{Calls, PeerRequest, PeerResponse, Pong, RangeRequest, ReplicaCall, Replies, Word};
 use quorate_rpc::proof::{PeerKey, Side};
 use serde::Serialize;
 
@@ -197,6 +196,14 @@ fn consensus_of_clients(lines: &mut String) {
     }
 }
 
+fn asked(question: Question) -> PeerRequest {
+    PeerRequest::Ask { question, word: word() }
+}
+
+fn told(answer: Answer) -> PeerResponse {
+    PeerResponse::Ask((answer, word()))
+}
+
 fn replica(replies: Vec<ReplicaReply>) -> PeerResponse {
     PeerResponse::Replica(Replies { replies, word: word() })
 }
@@ -324,30 +331,30 @@ fn peer_messages(lines: &mut String) {
         with_values: false,
         keys_max: 300,
     };
-    line(lines, "range", &PeerRequest::Range { request: range });
+    line(lines, "range", &asked(Question::Range(range)));
     let held = HeldKey::new(PartitionId(9), key(), KeyRecord { eventual: delta(), ..KeyRecord::default() }, true, 0);
     let refused = vec![(PartitionId(300), Refusal::NotVouched)];
     let page = HeldPage { keys: vec![held], until: Some(key()), refused };
-    line(lines, "range reply", &PeerResponse::Range(Ok(page)));
+    line(lines, "range reply", &told(Answer::Range(page)));
     let part = Part::Partition { bucket: BucketId(7), partition: PartitionId(9), depth: 3, index: 300 };
-    line(lines, "sums", &PeerRequest::Sums { parts: Parts(vec![Part::Bucket(BucketId(7)), part]) });
-    line(lines, "sums reply", &PeerResponse::Sums(vec![Some(300), None]));
+    line(lines, "sums", &asked(Question::Sums(vec![Part::Bucket(BucketId(7)), part])));
+    line(lines, "sums reply", &told(Answer::Sums(vec![Some(300), None])));
     let leaves = Leaves { bucket: BucketId(7), partition: PartitionId(9), leaves: vec![300] };
-    line(lines, "leaves", &PeerRequest::Leaves { request: LeavesRequest { leaves, after: Some(key()) } });
+    line(lines, "leaves", &asked(Question::Keys(leaves, Some(key()))));
     let keys = vec![Listed { key: key(), print: 300, has_chain: true, bytes: 9 }];
-    line(lines, "leaves reply", &PeerResponse::Leaves(Ok(LeavesPage { keys, more: false })));
-    let deleted = DeletedKeys(vec![(key(), delta().context().clone())]);
-    line(lines, "retire", &PeerRequest::Retire { bucket: BucketId(7), keys: deleted });
-    line(lines, "retire reply", &PeerResponse::Retire(Ok(vec![Retired::No, Retired::Here, Retired::Everywhere])));
-    line(lines, "retire reply, open run", &PeerResponse::Retire(Ok(vec![Retired::EverywhereBut(vec![dot().actor])])));
+    line(lines, "leaves reply", &told(Answer::Keys(Page { entries: keys, more: false })));
+    let deleted = vec![(key(), delta().context().clone())];
+    line(lines, "retire", &asked(Question::Retire(BucketId(7), deleted)));
+    line(lines, "retire reply", &told(Answer::Retire(vec![Retired::No, Retired::Here, Retired::Everywhere])));
+    line(lines, "retire reply, open run", &told(Answer::Retire(vec![Retired::EverywhereBut(vec![dot().actor])])));
     line(lines, "ping", &PeerRequest::Ping { word: Word { layout: Some(Arc::new(layout())), ..word() } });
     line(lines, "pong", &PeerResponse::Ping(Pong { wall_ms: 77, tick: 300, word: word() }));
     let groups = vec![Group::keeping(3, PartitionId(9))];
-    line(lines, "taken", &PeerRequest::Taken { taken: Taken { from: NodeId(2), groups, epoch: RingEpoch(300) } });
-    line(lines, "ready", &PeerRequest::Ready { layout: Arc::new(layout()) });
-    line(lines, "purged", &PeerRequest::Purged {});
+    line(lines, "taken", &asked(Question::Taken(Taken { from: NodeId(2), groups, epoch: RingEpoch(300) })));
+    line(lines, "ready", &asked(Question::Store(Arc::new(layout()))));
+    line(lines, "purged", &asked(Question::Purged));
     let purged = PurgedKeys { past: Past::default(), parts: vec![(NodeId(2), BootId(3), 300, key())] };
-    line(lines, "purged reply", &PeerResponse::Purged(Ok(purged)));
+    line(lines, "purged reply", &told(Answer::Purged(purged)));
 }
 
 fn line(lines: &mut String, name: &str, message: &impl Serialize) {

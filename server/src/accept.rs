@@ -101,7 +101,7 @@ async fn refuse(stream: &mut Connection, refusal: HelloRefusal) -> Result<(), He
 enum Served {
     Client { is_operator: bool },
     Admin,
-    Node { node: NodeId, run: RunId, class: Class },
+    Node { node: NodeId, run: RunId },
 }
 
 /// Reads and answers the hello, and notes which node the caller `claims` to be. `None` when the link to it is cut by a
@@ -126,7 +126,7 @@ async fn greet(
     };
     if let Some(from) = from {
         let run = greet_node(node, &hello, from, stream, place).await?;
-        return Ok(Some(Served::Node { node: from, run, class: hello.class }));
+        return Ok(Some(Served::Node { node: from, run }));
     }
     let guest = if hello.class == Class::Client { Guest::Client } else { Guest::Operator };
     if let Err(refusal) = settle(node, guest, place) {
@@ -201,10 +201,10 @@ fn check(node: &Node, hello: &Hello) -> Result<Option<NodeId>, HelloRefusal> {
 
 async fn serve(node: &Arc<Node>, stream: Connection, served: Served, visit: &Arc<Visit>) {
     match served {
-        Served::Node { node: from, run, class } => {
+        Served::Node { node: from, run } => {
             let transport = framed_under(stream, Arc::clone(visit));
             let transport = Faulty::new(transport, node.faults.link(from), Sent::new(&node.metrics));
-            let service = PeerService { node: Arc::clone(node), from, run, carries_hints: class == Class::Bulk };
+            let service = PeerService { node: Arc::clone(node), from, run };
             tokio::select! {
                 // Looked at first: nothing that is still to be read of an older process may be taken.
                 biased;

@@ -91,3 +91,8 @@ impl Clock {
         Moment { tick: self.tick(), wall_ms: self.wall_ms() }
     }
 }
+
+/// A time as the cores count it.
+pub(crate) fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}

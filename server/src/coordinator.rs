@@ -1,7 +1,7 @@
 //! What clients ask, on its way to this node's [`Coordinator`](quorate_node::Coordinator) and back.
 //!
 //! ```text
-//!   read, write, change, outcome: check, unseal ──> shards ──> Coordinator ──> hands: replica here, peers, store, timers
+//!   read, write, change, outcome: check, unseal ──> shards ──> Coordinator ──> hands: replica, peers, store, timers
 //!                  seal, count <── answer ─────────────────────────┘
 //! ```
 //!
@@ -17,13 +17,11 @@ mod shards;
 mod write;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use quorate_node::request::check_key;
 use quorate_node::{Good, Request, Takes, What};
-use quorate_protocol::chain::ChainState;
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::{BucketId, Context, Level, SealedContext, Tick};
 use quorate_ring::NodeId;
@@ -32,10 +30,11 @@ use tokio::sync::oneshot;
 pub(crate) use change::change;
 pub(crate) use outcome::outcome;
 pub(crate) use read::{copy, read};
-pub(crate) use scan::{range_here, scan};
+pub(crate) use scan::scan;
 pub(crate) use shards::{Asker, Key, Shards};
 pub(crate) use write::{forwarded, write, write_many};
 
+use crate::clock::micros;
 use crate::memory::Room;
 use crate::node::{Admitted, Node};
 
@@ -99,13 +98,11 @@ fn coordinate(
     answer.map(move |told| told.unwrap_or_else(|_the_node_has_stopped| gone()))
 }
 
-/// The key's newest chosen state: what a linearizable read finds, or a change of the node's own leaves behind.
-pub(crate) async fn state(node: &Arc<Node>, request: Request<Key>) -> Result<ChainState, Failure> {
+/// Serves a read, or a change of the node's own.
+pub(crate) async fn own(node: &Arc<Node>, request: Request<Key>) -> Result<Good, Failure> {
     match coordinate(node, request, Share::default(), false).await {
-        Told::Answer(Ok(Good::State { state, .. })) => Ok(state),
-        Told::Answer(Ok(Good::Decided(done))) => Ok(done.state),
-        Told::Answer(Err(failure)) => Err(Failure { outcome: Outcome::NotApplied, ..failure }),
-        Told::Answer(Ok(_)) | Told::Forward(..) => unreachable!("a linearizable read finds a state"),
+        Told::Answer(answer) => answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure }),
+        Told::Forward(..) => unreachable!("only eventual writes are forwarded"),
     }
 }
 
@@ -144,10 +141,6 @@ fn open(node: &Node, key: &Key, sealed: &SealedContext) -> Result<Context, Failu
 /// The tick by which a request must be answered.
 fn deadline(node: &Node, now: Tick, micros_left: u64) -> Tick {
     now.after(micros_left.min(micros(node.config.coordination.deadline_max)))
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// What the client may be told to have seen, and what its session has seen then.

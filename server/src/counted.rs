@@ -5,6 +5,7 @@
 //! an atomic number.
 
 use prometheus_client::metrics::counter::Counter;
+use quorate_node::question::{Answer, Question};
 use quorate_rpc::peer::{PeerRequest, PeerResponse};
 use quorate_rpc::tarpc::{ClientMessage, Response};
 
@@ -20,16 +21,10 @@ impl Message for ClientMessage<PeerRequest> {
     fn kind(&self) -> MessageKind {
         match self {
             Self::Request(request) => match request.message {
-                PeerRequest::Ping { .. }
-                | PeerRequest::Sums { .. }
-                | PeerRequest::Leaves { .. }
-                | PeerRequest::Purged {}
-                | PeerRequest::Taken { .. }
-                | PeerRequest::Ready { .. }
-                | PeerRequest::Retire { .. } => MessageKind::Heartbeat,
-                PeerRequest::Replica { .. } | PeerRequest::Forward { .. } | PeerRequest::Range { .. } => {
-                    MessageKind::Request
-                }
+                PeerRequest::Replica { .. }
+                | PeerRequest::Forward { .. }
+                | PeerRequest::Ask { question: Question::Replica(_) | Question::Range(_), .. } => MessageKind::Request,
+                PeerRequest::Ping { .. } | PeerRequest::Ask { .. } => MessageKind::Heartbeat,
             },
             // tarpc knows one other kind, and keeps the right to more.
             _ => MessageKind::Cancel,
@@ -40,18 +35,10 @@ impl Message for ClientMessage<PeerRequest> {
 impl Message for Response<Unsent<PeerResponse>> {
     fn kind(&self) -> MessageKind {
         match self.message.as_ref().map(Unsent::answer) {
-            Ok(
-                PeerResponse::Ping(_)
-                | PeerResponse::Sums(_)
-                | PeerResponse::Leaves(_)
-                | PeerResponse::Purged(_)
-                | PeerResponse::Taken(())
-                | PeerResponse::Ready(())
-                | PeerResponse::Retire(_),
-            ) => MessageKind::Heartbeat,
-            Ok(PeerResponse::Replica(_) | PeerResponse::Forward(_) | PeerResponse::Range(_)) | Err(_) => {
-                MessageKind::Reply
-            }
+            Ok(PeerResponse::Replica(_) | PeerResponse::Forward(_))
+            | Ok(PeerResponse::Ask((Answer::Replica(_) | Answer::Range(_), _)))
+            | Err(_) => MessageKind::Reply,
+            Ok(PeerResponse::Ping(_) | PeerResponse::Ask(_)) => MessageKind::Heartbeat,
         }
     }
 }

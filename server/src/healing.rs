@@ -6,16 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use quorate_anti_entropy::Hint;
 use quorate_anti_entropy::tree::ToGo;
+use quorate_anti_entropy::{Hint, Removed};
 use quorate_node::layout::Group;
+use quorate_node::runtime::{Event, Storage};
 use quorate_protocol::Tick;
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{PartitionStatus, PeerStatus, PeerTrouble};
 
-use crate::handoff::departed;
 use crate::metrics::Dropped;
 use crate::node::Node;
+use crate::store::HintStats;
 use crate::topology::Map;
 
 /// What has happened since the start.
@@ -58,18 +59,41 @@ impl Healing {
         let pace = self.pace.lock();
         (pace.moved, pace.micros / 1_000)
     }
+}
 
-    /// This node has all that a peer held of these groups at that time.
-    pub(crate) fn compared(&self, groups: &[Group], peer: NodeId, at: Tick) {
-        self.compared.lock().extend(groups.iter().map(|group| ((*group, peer), at)));
+/// Counts what a task has done.
+pub(crate) fn note(node: &Node, event: Event<'_>) {
+    let Node { healing, metrics, .. } = node;
+    match event {
+        Event::Mark(_) | Event::Taken(_) => {}
+        Event::Pulled(peer, partition, bytes) => {
+            let mut pulled = healing.pulled.lock();
+            let sums = pulled.entry(partition).or_default();
+            *sums = (sums.0 + 1, sums.1 + bytes);
+            metrics.keys_pulled.inc();
+            if let Some(peer) = node.peers.peer(peer) {
+                peer.pulled.0.fetch_add(1, Ordering::Relaxed);
+                peer.pulled.1.fetch_add(bytes, Ordering::Relaxed);
+            }
+        }
+        Event::Compared(peer, groups, at) => {
+            healing.compared.lock().extend(groups.iter().map(|group| ((*group, peer), at)));
+        }
+        Event::Purged(.., is_gone) => _ = metrics.keys_purged.inc_by(is_gone.into()),
+        Event::HintsRemoved(_, Removed::Delivered, count) => _ = metrics.hints_replayed.inc_by(count),
+        Event::HintsRemoved(peer, Removed::Expired, count) => node.hints_dropped(peer, Dropped::Expired, count),
+        Event::HintsRemoved(peer, Removed::GivenUp, count) => {
+            tracing::warn!(%peer, count, "hints are given up: the peer will never take them");
+            node.hints_dropped(peer, Dropped::Refused, count);
+        }
+        Event::Finished => _ = metrics.lin_finished.inc(),
     }
+}
 
-    /// A record was taken from a peer.
-    pub(crate) fn pulled(&self, partition: PartitionId, bytes: u64) {
-        let mut pulled = self.pulled.lock();
-        let sums = pulled.entry(partition).or_default();
-        *sums = (sums.0 + 1, sums.1 + bytes);
-    }
+/// The nodes that are no members and have hints kept for them here.
+fn departed(node: &Node) -> impl Iterator<Item = (NodeId, HintStats)> {
+    let layout = node.placement.layout();
+    node.store.all_hint_stats().into_iter().filter(move |(target, _)| !layout.members().contains_key(target))
 }
 
 impl Node {
@@ -162,4 +186,36 @@ fn hint_ms(node: &Node, target: NodeId, after: u64) -> Option<u64> {
 
 fn ms_since(node: &Node, at: Tick) -> u64 {
     node.clock.tick().since(at) / 1_000
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use quorate_protocol::{BucketId, Siblings};
+    use quorate_ring::RingEpoch;
+
+    use super::*;
+    use crate::tests::{N1, TestCluster};
+
+    const GONE: NodeId = NodeId(9);
+
+    async fn keep(node: &Node, kept_ms: u64, only_copy: bool) {
+        let key = Bytes::from_static(b"k");
+        let hint = Hint { bucket: BucketId(0), key, delta: Siblings::empty(), epoch: RingEpoch(1), kept_ms, only_copy };
+        let bytes = Bytes::from(postcard::to_stdvec(&hint).expect("encodes"));
+        node.store.put_hint(GONE, bytes).expect("taken").await.expect("synced");
+    }
+
+    #[tokio::test]
+    async fn hints_for_a_node_that_left_are_shown_until_the_present_homes_have_them() {
+        let n1 = TestCluster::of(1, &[]).await.start(N1);
+        keep(&n1.node, 0, false).await;
+        keep(&n1.node, 0, true).await;
+        keep(&n1.node, n1.node.clock.wall_ms(), false).await;
+        let shown = |count| departed(&n1.node).map(|(node, hints)| (node, hints.count)).eq([(GONE, count)]);
+        assert!(shown(3));
+        assert!(n1.node.render_metrics().contains("quorate_hints_pending{peer=\"n9\"} 3"));
+        quorate_node::tasks::hints::readdress(&*n1.node, GONE).await.expect("handed on");
+        assert_eq!(n1.node.store.hint_targets(), []);
+    }
 }

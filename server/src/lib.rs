@@ -12,6 +12,8 @@
 //!                                          |
 //!                                       store/  group commit, one synced write for all that wait
 //! ```
+//!
+//! Healing, moves and scans are tasks of `quorate-node`; `runtime.rs` runs them.
 
 mod accept;
 mod clock;
@@ -20,8 +22,6 @@ mod coordinator;
 mod counted;
 mod descriptors;
 mod faults;
-mod finisher;
-mod handoff;
 mod healing;
 mod http;
 mod identity;
@@ -31,10 +31,9 @@ mod memory;
 mod metrics;
 mod node;
 mod peers;
-mod pull;
-mod purge;
 mod replica;
 mod running;
+mod runtime;
 mod scrub;
 mod seldom;
 mod server;

@@ -16,6 +16,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate_anti_entropy::Trees;
+use quorate_node::runtime::Storage;
 use quorate_protocol::Level;
 use quorate_protocol::chain::state::Inapplicable;
 use quorate_protocol::outcome::{Failure, Reason};

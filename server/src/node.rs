@@ -1,12 +1,13 @@
 //! Everything that one running node shares between its tasks.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
 use prometheus_client::metrics::gauge::Gauge;
 use quorate_config::Config;
-use quorate_node::{Undecided, register};
+use quorate_node::register;
+use quorate_node::tasks::Tasks;
 use quorate_protocol::bucket::BucketProperties;
 use quorate_protocol::chain::{Ballots, Confirmation, Confirmed};
 use quorate_protocol::outcome::{Failure, Reason};
@@ -18,7 +19,7 @@ use quorate_ring::NodeId;
 use quorate_rpc::kv::Doors;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
-use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -28,7 +29,6 @@ use crate::connections::Connections;
 use crate::coordinator::Shards;
 use crate::faults::FaultTable;
 use crate::healing::Healing;
-use crate::layout::Moving;
 use crate::memory::{Budget, Room};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
@@ -43,6 +43,8 @@ pub(crate) const WALKS_MAX: usize = 16;
 
 /// One node.
 pub(crate) struct Node {
+    /// Itself, for work that outlives a call.
+    pub(crate) this: Weak<Self>,
     pub(crate) config: Config,
     pub(crate) id: NodeId,
     /// How often it was started.
@@ -88,16 +90,14 @@ pub(crate) struct Node {
     pub(crate) ballots: parking_lot::Mutex<Ballots>,
     /// Operations that their clients have confirmed, which keys need not remember.
     pub(crate) confirmed: RwLock<Confirmed>,
-    /// Keys of which this node has accepted a state without knowing that it is chosen.
-    pub(crate) undecided: parking_lot::Mutex<Undecided>,
-    /// Keys that change hands.
-    pub(crate) moving: Moving,
+    /// What its tasks share.
+    pub(crate) tasks: Tasks,
+    /// Tells whenever a newer layout is in force.
+    pub(crate) layout_changed: watch::Sender<()>,
     /// How far healing has come.
     pub(crate) healing: Healing,
     /// When it reads everything that it holds.
     pub(crate) scrub: Scrub,
-    /// Somebody wants it to compare what it holds with its peers.
-    pub(crate) compare_now: Notify,
     /// Set when the node is about to stop: it finishes requests and takes no new ones.
     pub(crate) draining: AtomicBool,
     /// Cancelled when the node stops.

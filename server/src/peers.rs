@@ -22,6 +22,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use quorate_node::Contact;
 use quorate_node::layout::Site;
+use quorate_node::tasks::hints;
 use quorate_protocol::Tick;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::runs::RunId;
@@ -31,7 +32,9 @@ use quorate_rpc::peer::{PeerChannel, PeerClient, ReplicaCall, Word};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use connection::{context, dial};
+#[cfg(test)]
+pub(crate) use connection::dial;
+pub(crate) use connection::{ask, context, no_answer};
 pub(crate) use reply::ReplyTo;
 
 use heartbeat::Signs;
@@ -56,6 +59,8 @@ pub(crate) struct Connection {
     channel: PeerChannel,
     clock: Mutex<FarClock>,
     signs: Arc<Signs>,
+    /// A second one for hints and comparisons, once there were any.
+    bulk: ArcSwapOption<Connection>,
 }
 
 impl Connection {
@@ -220,12 +225,15 @@ impl Peers {
     }
 
     /// Begins to connect to all to whom nobody has yet, and keeps at it until they are no members or the node stops.
-    /// Returns them.
+    /// Their hints are delivered meanwhile. Returns them.
     pub(crate) fn start(node: &Arc<Node>) -> Vec<Arc<Peer>> {
         let mut begun = Vec::new();
         for peer in node.peers.all() {
             if let Some(queue) = peer.waiting.lock().take() {
                 tokio::spawn(connection::keep(Arc::clone(node), Arc::clone(&peer), queue));
+                let (node, to) = (Arc::clone(node), peer.node);
+                let deliver = async move { hints::deliver(&*node, to).await };
+                tokio::spawn(peer.ended.clone().run_until_cancelled_owned(deliver));
                 begun.push(Arc::clone(&peer));
             }
         }

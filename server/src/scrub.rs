@@ -2,18 +2,19 @@
 //!
 //! *Once a week, and when an operator asks*: forget the blocks that memory holds, and count all records anew, a
 //! partition at a time. That reads their table files. Then try whether the store would open again. Whoever meets a
-//! damaged file notes it, and `layout.rs` has it replaced, or the store itself if the file holds what the node knows of
+//! damaged file notes it, and the node has it replaced, or the store itself if the file holds what the node knows of
 //! itself.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_node::tasks::{compare, rest};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::node::Node;
-use crate::pull::{REST, count_part};
+use crate::store::Store;
 
 /// How often everything is read unless somebody asks. A start does so, too.
 const EVERY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -39,19 +40,8 @@ impl Scrub {
     }
 }
 
-/// Begins to read everything now and then, until the node stops.
-pub(crate) fn start(node: &Arc<Node>) {
-    let node = Arc::clone(node);
-    tokio::spawn(async move {
-        let stopping = node.stopping.clone();
-        tokio::select! {
-            () = keep_scrubbing(&node) => {}
-            () = stopping.cancelled() => {}
-        }
-    });
-}
-
-async fn keep_scrubbing(node: &Arc<Node>) {
+/// Reads everything now and then, as long as the node runs.
+pub(crate) async fn run(node: Arc<Node>) {
     loop {
         tokio::select! {
             () = sleep(EVERY) => {}
@@ -59,16 +49,14 @@ async fn keep_scrubbing(node: &Arc<Node>) {
         }
         let began = Instant::now();
         node.store.forget_blocks();
-        for part in node.placement.parts() {
-            let begun = Instant::now();
-            count_part(node, part).await;
-            sleep(begun.elapsed() * REST).await;
+        for part in node.placement.layout().parts() {
+            let began = node.clock.tick();
+            compare::count(&*node, part).await;
+            rest(&*node, began).await;
         }
-        let store = Arc::clone(node);
-        match tokio::task::spawn_blocking(move || store.store.prepare_next_start()).await {
-            Ok(Ok(commit)) => drop(commit.await),
-            Ok(Err(error)) => tracing::warn!(%error, "a damaged file is not replaced yet"),
-            Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
+        match node.blocking(Store::prepare_next_start).await {
+            Ok(commit) => drop(commit.await),
+            Err(error) => tracing::warn!(%error, "a damaged file is not replaced yet"),
         }
         *node.scrub.began.lock() = Some(began);
     }

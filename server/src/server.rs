@@ -16,6 +16,7 @@ use futures::future::join_all;
 use parking_lot::RwLock;
 use quorate_config::{Address, ByteSize, Config};
 use quorate_node::layout::Layout;
+use quorate_node::tasks::Tasks;
 use quorate_protocol::sealed::ContextSeal;
 use quorate_protocol::vouching::Directory;
 use quorate_protocol::{Defect, Options};
@@ -25,7 +26,7 @@ use quorate_rpc::kv::Doors;
 use quorate_rpc::net::{Network, Tcp};
 use quorate_rpc::proof::PeerKey;
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -37,7 +38,6 @@ use crate::descriptors::{Shares, TooFewFiles};
 use crate::faults::FaultTable;
 use crate::healing::{self, Healing};
 use crate::join::JoinError;
-use crate::layout::Moving;
 use crate::memory::Budget;
 use crate::metrics::Metrics;
 use crate::node::{Inspections, Node, WALKS_MAX};
@@ -48,7 +48,7 @@ use crate::seldom::Seldom;
 use crate::store::{Expected, Init, MemoryDisk, OpenError, Opened, Store, StoreError, StoreOptions};
 use crate::topology::Placement;
 use crate::vouching::Vouching;
-use crate::{accept, finisher, handoff, http, join, layout, pull, scrub, vouching, write_back};
+use crate::{accept, http, join, layout, runtime, scrub, vouching, write_back};
 
 /// How often it is written down what peers say that they hold.
 const REMEMBER_EVERY: Duration = Duration::from_secs(1);
@@ -168,7 +168,7 @@ pub async fn start(surroundings: Surroundings, config: Config, options: ServeOpt
     let (node, directory) = open(surroundings, config, options, placement)?;
     layout::compare_file(&node);
     vouching::start(&node, directory);
-    tokio::spawn(remember_peers(Arc::clone(&node)));
+    node.spawn(remember_peers);
     // With port 0 the system chose them.
     let metrics_address = metrics_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let address = listener.local_addr().ok();
@@ -185,12 +185,9 @@ pub async fn start(surroundings: Surroundings, config: Config, options: ServeOpt
         let _some_may_be_down = timeout(CONNECT_WITHIN, are_up).await;
     }
     tokio::spawn(accept::run(Arc::clone(&node), listener));
-    handoff::start(&node);
-    finisher::start(&node);
-    pull::start(&node);
-    scrub::start(&node);
-    write_back::start(&node);
-    tokio::spawn(layout::keep_moving(Arc::clone(&node)));
+    node.start_tasks();
+    node.spawn(scrub::run);
+    node.spawn(write_back::run);
     let (id, boot) = (node.me(), node.boot.0);
     tracing::info!(node = %id, boot, address, metrics_address, "node is listening");
     Ok(Running::new(node))
@@ -230,7 +227,8 @@ pub(crate) fn open(
     peers.set(config.node.id, layout.members(), &memory);
     let metrics =
         Arc::new(Metrics::new(layout.buckets().values().map(|bucket| bucket.level), store.commit_durations()));
-    let node = Node {
+    let node = Arc::new_cyclic(|this| Node {
+        this: this.clone(),
         id: config.node.id,
         boot: opened.boot,
         runs: opened.runs,
@@ -261,11 +259,10 @@ pub(crate) fn open(
         shards: Shards::default(),
         ballots: parking_lot::Mutex::new(opened.last.ballots(config.node.id, protocol)),
         confirmed: RwLock::default(),
-        undecided: parking_lot::Mutex::default(),
-        moving: Moving::default(),
+        tasks: Tasks::new(runtime::timing(&config, protocol)),
+        layout_changed: watch::Sender::default(),
         scrub: Scrub::default(),
         healing: Healing::default(),
-        compare_now: Notify::new(),
         draining: AtomicBool::new(false),
         stopping,
         background: TaskTracker::new(),
@@ -274,8 +271,8 @@ pub(crate) fn open(
         store,
         network,
         peers,
-    };
-    Ok((Arc::new(node), opened.standing))
+    });
+    Ok((node, opened.standing))
 }
 
 /// Goes on by the layout that the process before had learnt last, if there is no newer one. Otherwise keeps the one to
@@ -322,10 +319,7 @@ fn store_options(config: &Config, shares: Shares, rules: Options) -> StoreOption
 /// Keeps on the disk what peers say that they hold.
 async fn remember_peers(node: Arc<Node>) {
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(REMEMBER_EVERY) => {}
-            () = node.stopping.cancelled() => return,
-        }
+        tokio::time::sleep(REMEMBER_EVERY).await;
         if let Err(error) = node.store.write_peers() {
             tracing::debug!(%error, "what peers hold could not be written down");
         }
@@ -362,7 +356,7 @@ impl Node {
     pub(crate) fn render_metrics(&self) -> String {
         let peers = self.peers.all().into_iter().map(|peer| (peer.node, peer.is_up()));
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
-        self.metrics.refresh(&self.store, self.placement.epoch().0, self.undecided.lock().len(), peers);
+        self.metrics.refresh(&self.store, self.placement.epoch().0, self.tasks.undecided().len(), peers);
         self.metrics.render(&healing::peers(self), &healing::partitions(self))
     }
 }

@@ -1,6 +1,6 @@
 //! Where keys live, as far as this node has heard, and which buckets it serves.
 //!
-//! The layout changes while the node runs, see `layout.rs`. Whoever looks up a place and acts on it in the same breath
+//! The layout changes while the node runs, see `runtime.rs`. Whoever looks up a place and acts on it in the same breath
 //! holds a [`Map`] meanwhile, so that a change can wait for them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use quorate_config::Config;
 use quorate_node::layout::{Group, Layout, Placed, possible};
-use quorate_node::moves::{may_purge, role};
+use quorate_node::moves::role;
 use quorate_node::register;
 use quorate_protocol::BucketId;
 use quorate_protocol::bucket::BucketProperties;
@@ -56,26 +56,26 @@ pub(crate) struct Place {
 }
 
 impl Map {
-    /// # Errors
-    /// [`PlacementError`] if a layout has too few members that are to stay.
-    pub(crate) fn new(layout: Layout) -> Result<Self, PlacementError> {
-        let ring = possible(layout.ring())?;
-        Ok(Self::with(layout, Arc::new(ring)))
-    }
-
-    /// The one after this. Keys that move change the layout with every step, the ring changes only with the members.
-    ///
-    /// # Errors
-    /// As for [`Map::new`].
-    pub(crate) fn next(&self, layout: Layout) -> Result<Self, PlacementError> {
-        let spec = RingSpec { epoch: self.ring.epoch(), ..layout.ring() };
-        if spec == *self.ring.spec() { Ok(Self::with(layout, Arc::clone(&self.ring))) } else { Self::new(layout) }
-    }
-
-    fn with(layout: Layout, ring: Arc<Ring>) -> Self {
+    pub(crate) fn new(layout: Arc<Layout>, ring: Arc<Ring>, dropping: &[StoredPart]) -> Self {
         let buckets = layout.buckets().values().cloned().chain([register::bucket()]);
         let buckets = buckets.map(|bucket| (bucket.id, Arc::new(bucket))).collect();
-        Self { layout: Arc::new(layout), ring, buckets, dropping: BTreeSet::new() }
+        Self { layout, ring, buckets, dropping: dropping.iter().copied().collect() }
+    }
+
+    /// # Errors
+    /// [`PlacementError`] if a layout has too few members that are to stay.
+    fn first(layout: Layout) -> Result<Self, PlacementError> {
+        let ring = possible(layout.ring())?;
+        Ok(Self::new(Arc::new(layout), Arc::new(ring), &[]))
+    }
+
+    /// The ring of a later layout. Keys that move change the layout with every step, but only members change the ring.
+    ///
+    /// # Errors
+    /// As for [`Map::first`].
+    pub(crate) fn ring_of(&self, layout: &Layout) -> Result<Arc<Ring>, PlacementError> {
+        let is_same = RingSpec { epoch: self.ring.epoch(), ..layout.ring() } == *self.ring.spec();
+        if is_same { Ok(Arc::clone(&self.ring)) } else { possible(layout.ring()).map(Arc::new) }
     }
 }
 
@@ -92,17 +92,17 @@ impl Placement {
             cluster: config.cluster.id.to_string(),
             promise_floor: Ballot::ZERO,
             acts_by: AtomicU64::new(layout.epoch().0),
-            map: ArcSwap::from_pointee(Map::new(layout)?),
+            map: ArcSwap::from_pointee(Map::first(layout)?),
         })
     }
 
     /// Goes on by the layout that the process before had learnt last.
     ///
     /// # Errors
-    /// As for [`Map::new`].
+    /// As for [`Map::first`].
     pub(crate) fn restore(&self, layout: Layout) -> Result<(), PlacementError> {
         let epoch = layout.epoch();
-        self.set(Map::new(layout)?);
+        self.set(Map::first(layout)?);
         self.settled(epoch);
         Ok(())
     }
@@ -147,11 +147,6 @@ impl Placement {
         self.map().layout.origin()
     }
 
-    /// All buckets, also the one that no client reaches.
-    pub(crate) fn buckets(&self) -> Vec<Arc<BucketProperties>> {
-        self.map().buckets.values().cloned().collect()
-    }
-
     /// A bucket's properties.
     pub(crate) fn bucket(&self, id: BucketId) -> Option<Arc<BucketProperties>> {
         self.map().buckets.get(&id).cloned()
@@ -165,11 +160,6 @@ impl Placement {
     /// The partition of a key.
     pub(crate) fn partition(&self, key: &[u8]) -> PartitionId {
         self.map().ring.partitions().of_key(key)
-    }
-
-    /// All partitions.
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> + use<> {
-        self.map().ring.partitions().iter()
     }
 
     /// Where a bucket's key lives.
@@ -201,24 +191,6 @@ impl Placement {
                 past: Past::of(self.promise_floor),
             },
         })
-    }
-
-    /// Every part of a partition that a bucket may have records in.
-    pub(crate) fn parts(&self) -> Vec<StoredPart> {
-        self.layout().iter().flat_map(|(group, _)| self.parts_of(group)).collect()
-    }
-
-    /// What the buckets have in a group.
-    pub(crate) fn parts_of(&self, group: Group) -> Vec<StoredPart> {
-        let map = self.map();
-        let is_of_group = |bucket: &&Arc<BucketProperties>| map.layout.group(bucket, group.partition) == group;
-        map.buckets.values().filter(is_of_group).map(|bucket| (bucket.id, group.partition)).collect()
-    }
-
-    /// Whether records of deleted keys in a bucket's part of a partition may go now.
-    pub(crate) fn may_purge(&self, bucket: &BucketProperties, partition: PartitionId) -> bool {
-        let layout = self.layout();
-        layout.get(layout.group(bucket, partition)).is_some_and(|placed| may_purge(placed, self.me))
     }
 
     /// Partition copies this node keeps, over all replica counts that buckets have.

@@ -72,13 +72,7 @@ impl Vouching {
 
 /// Begins to wait for the peers.
 pub(crate) fn start(node: &Arc<Node>, directory: Directory) {
-    let waiting = Arc::clone(node);
-    tokio::spawn(async move {
-        tokio::select! {
-            () = wait(&waiting, directory) => {}
-            () = waiting.stopping.cancelled() => {}
-        }
-    });
+    node.spawn(|node| async move { wait(&node, directory).await });
 }
 
 async fn wait(node: &Arc<Node>, directory: Directory) {

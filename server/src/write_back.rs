@@ -30,17 +30,11 @@ const BUSY_MIN: usize = 4;
 /// Most keys of a stripe that one sweep writes: a thousand a second over all stripes.
 const COUNT_MAX: usize = 2;
 
-/// Begins to sweep, until the node stops.
-pub(crate) fn start(node: &Arc<Node>) {
-    tokio::spawn(keep_sweeping(Arc::clone(node)));
-}
-
-async fn keep_sweeping(node: Arc<Node>) {
+/// Sweeps, as long as the node runs.
+pub(crate) async fn run(node: Arc<Node>) {
     loop {
-        tokio::select! {
-            () = sleep(EVERY) => sweep(&node).await,
-            () = node.stopping.cancelled() => return,
-        }
+        sleep(EVERY).await;
+        sweep(&node).await;
     }
 }
 

@@ -24,8 +24,8 @@ use quorate_ring::NodeId;
 
 pub(crate) use self::workload::{Doing, Ended, Intent, Unsettled};
 use self::workload::{Known, LOCK};
+use crate::driver::WALL_BEGIN_MS;
 use crate::message::{Address, Call, Changed, Good, Key, Request};
-use crate::node::WALL_BEGIN_MS;
 use crate::options::{Options, Traffic};
 use crate::random::Random;
 use crate::recorder::{Begun, Index, Put, Recorder};

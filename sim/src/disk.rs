@@ -14,11 +14,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_anti_entropy::{Hint, HintLoad};
+use quorate_anti_entropy::tree::{ToGo, leaf, print};
+use quorate_anti_entropy::{Hint, HintLoad, Trees};
 use quorate_node::layout::Layout;
-use quorate_node::purged::Purge;
 use quorate_node::{Full, Purged, Queue, WriteSeq};
-use quorate_protocol::chain::Past;
 use quorate_protocol::runs::{Position, Runs, Sighting};
 use quorate_protocol::{KeyRecord, Options};
 use quorate_ring::NodeId;
@@ -56,10 +55,8 @@ pub(crate) enum Change {
     Hint(NodeId, u64, Hint),
     HintGone(NodeId, u64),
     Node(NodeRecord),
-    /// All home replicas have seen a key deleted, in whose chain this one has done so much.
-    Purged(Purge, Past),
-    /// What another replica remembers of deleted keys.
-    PurgedElsewhere(Box<Purged>),
+    /// All that is remembered of deleted keys.
+    Purged(Box<Purged>),
 }
 
 impl Image {
@@ -75,12 +72,15 @@ impl Image {
                 self.hints.remove(&(*target, *seq));
             }
             Change::Node(node) => self.node = node.clone(),
-            Change::Purged(purge, past) => {
-                self.purged.add([purge]);
-                self.purged.add_past(*past);
-            }
-            Change::PurgedElsewhere(purged) => self.purged.merge(purged),
+            Change::Purged(purged) => self.purged.clone_from(purged),
         }
+    }
+
+    /// Counts the record of a key into a hash tree of its own.
+    pub(crate) fn count(&self, key: Key, trees: &mut Trees) {
+        let (record, key) = (self.records.get(&key).cloned().unwrap_or_default(), key.stored());
+        trees.begin(key.bucket(), key.partition());
+        trees.counted(key.part(), [(leaf(key.key()), print(key.key(), &record))].into_iter(), ToGo::of(&record));
     }
 
     /// How much is kept for a replica.
@@ -144,11 +144,9 @@ impl<W> Disk<W> {
     }
 
     /// A copy of what is durable, which knows that it is one.
-    pub(crate) fn copy(&self) -> Self
-    where
-        W: Clone,
-    {
-        let mut copy = self.clone();
+    pub(crate) fn copy(&self, options: Options) -> Self {
+        let (durable, empty) = (self.durable.clone(), Self::new(NodeRecord::default(), options));
+        let mut copy = Self { durable, log: self.log, next_hint: self.next_hint, is_full: self.is_full, ..empty };
         copy.durable.node.is_copy = true;
         copy.forget_unsynced();
         copy

@@ -3,10 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_anti_entropy::{Ask, Listed};
+use quorate_anti_entropy::Part;
 use quorate_node::layout::{Group, Layout};
-use quorate_node::purged::Retired;
-use quorate_node::{Purged, StorageKey, What, register};
+use quorate_node::question::{Answer, Calls, Question};
+use quorate_node::runtime::StoredPart;
+use quorate_node::{StorageKey, What, register};
 use quorate_protocol::chain::operation::Decision;
 use quorate_protocol::chain::state::{Expect, Function};
 use quorate_protocol::chain::{self, Confirmation, Token};
@@ -15,10 +16,11 @@ use quorate_protocol::replica::{ReplicaReply, ReplicaRequest, Seen};
 use quorate_protocol::runs::{Position, RunId, Runs};
 use quorate_protocol::session::attempts::Sending;
 use quorate_protocol::{Attempt, Body, BootId, BucketId, ClientId, Context, Siblings, Tick};
-use quorate_ring::{NodeId, PartitionId, RingEpoch};
+use quorate_ring::{NodeId, PartitionId};
 
-use crate::node::{Ranging, Watching};
+use crate::driver::Watching;
 use crate::options::Options;
+use crate::scan::{Page, PageCall};
 
 /// Who sends or receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -81,6 +83,11 @@ impl Key {
         if name == register::KEY { Self::REGISTER } else { Self(name[0]) }
     }
 
+    /// The only key of a part.
+    pub(crate) fn in_part((bucket, partition): StoredPart) -> Self {
+        if bucket == register::BUCKET { Self::REGISTER } else { Self(u8::try_from(partition.0).expect("few keys")) }
+    }
+
     /// The key whose record lies there.
     pub(crate) fn of(stored: &StorageKey) -> Self {
         Self::named(stored.key())
@@ -112,15 +119,6 @@ pub(crate) struct Sender {
     pub(crate) remembers: Option<RunId>,
     /// Where keys live, as far as it has heard. A real node says it only to those that have an older one.
     pub(crate) layout: Arc<Layout>,
-}
-
-/// One comparison with a peer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Round {
-    pub(crate) boot: BootId,
-    pub(crate) number: u64,
-    /// Counts its questions. A real node is told by its connection which answer belongs to which.
-    pub(crate) question: u32,
 }
 
 /// Which request an answer belongs to, as its issuer counts.
@@ -155,6 +153,23 @@ pub(crate) enum Good {
     Changed(Changed),
 }
 
+impl Good {
+    /// As clients are told here: without receipts, and with contexts as they are.
+    pub(crate) fn of(answer: quorate_node::Good) -> Result<Self, Failure> {
+        use quorate_node::Good::{Decided, Read, State, Written};
+        Ok(match answer {
+            Read(read) => Self::Read { siblings: read.siblings, token: None },
+            State { state, .. } => Self::Read { token: Some(state.token()), siblings: state.siblings },
+            Written(written) => Self::Written { context: written.context },
+            Decided(done) => {
+                done.failure().map_or(Ok(()), Err)?;
+                let seen = done.state.siblings.context().clone();
+                Self::Changed(Changed { decision: done.decision, context: done.context, seen })
+            }
+        })
+    }
+}
+
 /// What became of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Changed {
@@ -165,12 +180,11 @@ pub(crate) struct Changed {
     pub(crate) seen: Context,
 }
 
-/// Whom a replica's answer is for, at the node that asked.
+/// Which operation or question an answer is for, at the node that asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Ticket {
-    Operation { boot: BootId, number: u64 },
-    Hint { boot: BootId, seq: u64 },
-    Pull { boot: BootId, number: u64, key: Key },
+pub(crate) struct Ticket {
+    pub(crate) boot: BootId,
+    pub(crate) number: u64,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -208,46 +222,14 @@ pub(crate) enum Payload {
         ticket: Ticket,
         reply: ReplicaReply,
     },
-    /// From a node that compares what it holds.
-    Compare {
-        round: Round,
-        ask: Ask,
-        /// The answer is to bring what the peer remembers of purged keys.
-        wants_purged: bool,
-    },
-    /// `purged`: what the sender remembers of deleted keys, for whoever is new to one of its partitions.
-    Sums {
-        round: Round,
-        sums: Vec<Option<u64>>,
-        purged: Option<Box<Purged>>,
-    },
-    Keys {
-        round: Round,
-        keys: Vec<Listed>,
-    },
-    /// I have taken all that this node holds of these groups.
-    Taken {
-        groups: Vec<Group>,
-        from: NodeId,
-        epoch: RingEpoch,
-    },
-    /// From a node that holds of a key only that it was deleted: do you too?
-    Retire {
-        boot: BootId,
-        key: Key,
-        deleted: Context,
-        again: bool,
-    },
-    /// What I know of it.
-    Retired {
-        boot: BootId,
-        key: Key,
-        deleted: Context,
-        again: bool,
-        retired: Retired,
-    },
-    /// About a scan.
-    Range(Box<Ranging>),
+    /// From a task of a node.
+    Question(Ticket, Question),
+    /// To that task.
+    Told(Ticket, Answer),
+    /// From whoever scans.
+    Scan(Box<PageCall>),
+    /// To whoever scans, see [`PageCall::number`].
+    Page((usize, u64), Result<Page, Failure>),
     /// About keys that somebody follows.
     Watching(Watching),
     /// The connection to the sender broke.
@@ -277,22 +259,21 @@ impl Payload {
 
     /// Whether nodes send it of themselves, so often that no trace shows it.
     pub(crate) fn is_routine(&self) -> bool {
-        matches!(
+        let compares = matches!(
             self,
-            Self::Heartbeat { .. }
-                | Self::Word
-                | Self::Compare { .. }
-                | Self::Sums { .. }
-                | Self::Keys { .. }
-                | Self::Taken { .. }
-        )
+            Self::Question(_, Question::Sums(_) | Question::Keys(..))
+                | Self::Told(_, Answer::Keys(_) | Answer::Refused(_))
+        );
+        compares || matches!(self, Self::Word) || self.repeats_itself()
     }
 
     /// Whether it says nothing new: that a node lives, that two still compare what they hold, or what all are told.
     pub(crate) fn repeats_itself(&self) -> bool {
         match self {
-            Self::Heartbeat { .. } | Self::Taken { .. } => true,
-            Self::Compare { round, .. } | Self::Sums { round, .. } => round.question > 1,
+            Self::Heartbeat { .. }
+            | Self::Question(_, Question::Ping | Question::Purged | Question::Taken(_) | Question::Store(_))
+            | Self::Told(_, Answer::Done | Answer::Sums(_) | Answer::Purged(_)) => true,
+            Self::Question(_, Question::Sums(parts)) => !matches!(parts.first(), Some(Part::Bucket(_))),
             _ => false,
         }
     }
@@ -319,7 +300,8 @@ impl Payload {
 
     /// Whether it asks for an eventual write.
     pub(crate) fn is_eventual_write(&self) -> bool {
-        matches!(self, Self::Call { request, .. } if matches!(request.asked.what, What::Write { begin_by: Some(_), .. }))
+        let Self::Call { request, .. } = self else { return false };
+        matches!(request.asked.what, What::Write { begin_by: Some(_), .. })
     }
 }
 
@@ -352,28 +334,23 @@ impl fmt::Display for Payload {
             }
             Self::NobodyThere { call } => write!(f, "nobody there {call}"),
             Self::CallLost { call } => write!(f, "connection lost {call}"),
-            Self::Replica { ticket, key, request, .. } => write!(f, "{key} {request} {ticket}"),
-            Self::Reply { ticket, reply: ReplicaReply::State { siblings } } => {
-                write!(f, "State {} {ticket}", siblings.context())
-            }
-            Self::Reply { ticket, reply: ReplicaReply::Stored } => write!(f, "Stored {ticket}"),
-            Self::Reply { ticket, reply: ReplicaReply::Chain(reply) } => write!(f, "{reply} {ticket}"),
-            Self::Reply { ticket, reply: ReplicaReply::Refused(refusal) } => write!(f, "{refusal} {ticket}"),
+            Self::Replica { ticket, key, request, .. } => write!(f, "{key} {request} op={}", ticket.number),
+            Self::Reply { ticket, reply } => write!(f, "{} op={}", show_reply(reply), ticket.number),
             Self::Broken => f.write_str("connection broke"),
             Self::Heartbeat { hears_you, .. } => write!(f, "beat{}", if *hears_you { "" } else { ", not hearing you" }),
-            Self::Compare { .. } => f.write_str("compares"),
-            Self::Sums { .. } => f.write_str("sums"),
-            Self::Keys { .. } => f.write_str("keys"),
-            Self::Taken { from, .. } => write!(f, "has taken what {from} holds"),
-            Self::Range(said) => said.fmt(f),
+            Self::Question(_, question) => f.write_str(&show_question(question)),
+            Self::Told(_, answer) => f.write_str(&show_answer(answer)),
+            Self::Scan(call) => {
+                write!(f, "scan from {} at {}", or(call.range.after.as_deref(), "the start"), call.level)
+            }
+            Self::Page(_, Ok(page)) => page.fmt(f),
+            Self::Page(_, Err(failure)) => write!(f, "no page: {failure}"),
             Self::Watching(Watching::Ask(question, since)) => write!(f, "news? {question} since {since:?}"),
             Self::Watching(Watching::News(question, news)) => {
                 write!(f, "news {question}")?;
                 news.keys.iter().try_for_each(|key| write!(f, " {}", Key::named(key)))?;
                 if news.is_all { Ok(()) } else { f.write_str(" and perhaps others") }
             }
-            Self::Retire { key, deleted, .. } => write!(f, "{key} is deleted {deleted}?"),
-            Self::Retired { key, deleted, retired, .. } => write!(f, "{key} deleted {deleted}: {retired:?}"),
             Self::Word => f.write_str("accepts you"),
             Self::NotYou { yours } => write!(f, "you lack what {} had", yours.node),
         }
@@ -386,14 +363,59 @@ impl fmt::Display for Call {
     }
 }
 
-impl fmt::Display for Ticket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Operation { number, .. } => write!(f, "op={number}"),
-            Self::Hint { seq, .. } => write!(f, "hint={seq}"),
-            Self::Pull { .. } => f.write_str("pulled"),
-        }
+fn show_reply(reply: &ReplicaReply) -> String {
+    match reply {
+        ReplicaReply::State { siblings } => format!("State {}", siblings.context()),
+        ReplicaReply::Stored => "Stored".to_owned(),
+        ReplicaReply::Chain(reply) => reply.to_string(),
+        ReplicaReply::Refused(refusal) => refusal.to_string(),
     }
+}
+
+fn show_question(question: &Question) -> String {
+    match question {
+        Question::Ping => "ping".to_owned(),
+        Question::Replica(Calls(calls)) => list(calls, |call| {
+            let why = if matches!(call.request, ReplicaRequest::Replicate { .. }) { "hint" } else { "pulled" };
+            format!("{} {} {why}", Key::named(&call.key), call.request)
+        }),
+        Question::Range(asked) => {
+            let keys = list(&asked.partitions, |partition| format!("k{}", partition.0));
+            format!("range {keys} from {}", or(asked.range.after.as_deref(), "the start"))
+        }
+        Question::Sums(_) => "compares".to_owned(),
+        Question::Keys(..) => "keys?".to_owned(),
+        Question::Purged => "purged keys?".to_owned(),
+        Question::Retire(_, keys) => list(keys, |(key, deleted)| format!("{} is deleted {deleted}?", Key::named(key))),
+        Question::Taken(taken) => format!("has taken what {} holds", taken.from),
+        Question::Store(layout) => format!("store {}", layout.epoch()),
+    }
+}
+
+fn show_answer(answer: &Answer) -> String {
+    match answer {
+        Answer::Done => "done".to_owned(),
+        Answer::Refused(refusal) => refusal.to_string(),
+        Answer::Replica(replies) => list(replies, show_reply),
+        Answer::Range(page) => {
+            let keys = list(&page.keys, |held| format!("{} {}", Key::named(&held.key), held.siblings.context()));
+            let refused = list(&page.refused, |(partition, why)| format!("; k{} {why}", partition.0));
+            format!("holds {keys} up to {}{refused}", or(page.until.as_deref(), "the end"))
+        }
+        Answer::Sums(_) => "sums".to_owned(),
+        Answer::Keys(_) => "keys".to_owned(),
+        Answer::Purged(_) => "purged keys".to_owned(),
+        Answer::Retire(answers) => list(answers, |retired| format!("deleted: {retired:?}")),
+    }
+}
+
+fn list<T>(items: &[T], show: impl Fn(&T) -> String) -> String {
+    items.iter().map(show).collect::<Vec<_>>().join(", ")
+}
+
+/// The name of a key, if there is one.
+fn or(key: Option<&[u8]>, otherwise: &str) -> String {
+    key.map_or(otherwise.to_owned(), |key| Key::named(key).to_string())
 }
 
 impl fmt::Display for Request {

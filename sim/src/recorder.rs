@@ -14,8 +14,8 @@ use quorate_node::Purged;
 use quorate_protocol::chain::{Change, Function, Token};
 use quorate_protocol::{Attempt, Body, Context, Dot, Level, OpId, Siblings, Tick};
 
+use crate::driver::MintRecord;
 use crate::message::Key;
-use crate::node::MintRecord;
 
 /// Index of an operation in the history.
 pub(crate) type Index = usize;

@@ -14,10 +14,10 @@ use quorate_ring::NodeId;
 
 use crate::campaign::Tally;
 use crate::client::{Doing, Intent};
+use crate::driver::{HEARTBEAT_MICROS, WALL_BEGIN_MS};
 use crate::fault::{self, FaultKind};
 use crate::judge::{Violation, judge};
 use crate::message::Key;
-use crate::node::{HEARTBEAT_MICROS, WALL_BEGIN_MS};
 use crate::options::{Options, Traffic};
 use crate::world::World;
 
@@ -340,7 +340,7 @@ fn moved(world: &mut World) -> Option<Violation> {
 
 /// Nodes that compare what they hold bring every home replica up to date, whatever went wrong before.
 fn healed(world: &mut World) -> Option<Violation> {
-    world.nodes.values_mut().for_each(|node| node.compares = true);
+    world.nodes.values_mut().for_each(|node| node.begin_comparing());
     let end = world.now.after(HEAL_MICROS);
     loop {
         let differing = Key::all(&world.options).find(|key| {
@@ -366,7 +366,7 @@ fn healed(world: &mut World) -> Option<Violation> {
     }
     let away = world.away();
     let mut left = world.nodes.values().filter(|node| !away.contains(&node.id));
-    let wrong = left.find(|node| *node.trees() != node.counted(&world.options))?;
+    let wrong = left.find(|node| !node.has_true_trees(&world.options))?;
     let words = format!("the hash trees of {} are not those of what it holds", wrong.id);
     Some(Violation::new("tree-wrong", words))
 }

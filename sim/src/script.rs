@@ -54,10 +54,10 @@ use self::show::{contents, remark, standing, versions};
 pub use self::told::{TOLD, Told};
 pub use self::transcript::{INDENT, MistakeAt, Transcript};
 use crate::client::{Doing, Intent};
+use crate::driver::{State, WALL_BEGIN_MS};
 use crate::fault::{Episode, Fault};
 use crate::judge::{Violation, judge};
 use crate::message::{Address, Key};
-use crate::node::{State, WALL_BEGIN_MS};
 use crate::options::Traffic;
 use crate::run::decided;
 use crate::trace::Line;
@@ -147,7 +147,7 @@ impl Play {
             Command::Settle => self.wait_for(World::is_quiet)?,
             Command::Compare { node, with: None } => {
                 self.must_play(Address::Node(node))?;
-                self.world.node(node).compares = true;
+                self.world.node(node).begin_comparing();
             }
             Command::Compare { node, with: Some(with) } => self.compare(node, with)?,
             Command::Ask { node, key, wish } => self.ask(node, key, wish)?,

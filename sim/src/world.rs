@@ -19,6 +19,8 @@ use std::sync::Arc;
 
 use quorate_node::layout::{Layout, Membership, Site};
 use quorate_node::purged::Purge;
+use quorate_node::register;
+use quorate_node::tasks::compare;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::notes::Notes;
@@ -26,7 +28,7 @@ use quorate_protocol::record::WriteMode;
 use quorate_protocol::runs::{Position, RunId, Sighting};
 use quorate_protocol::session::attempts::Trouble;
 use quorate_protocol::tally::Needed;
-use quorate_protocol::{Level, Tick};
+use quorate_protocol::{BucketProperties, Level, Tick};
 use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, RingEpoch, RingSpec, Weight};
 
 use self::agenda::Agenda;
@@ -38,11 +40,11 @@ use crate::census::{Census, Sight};
 use crate::client::{Client, ClientAction, ClientAlarm, ClientEnv, Ended, Intent};
 use crate::clock::Monotonic;
 use crate::disk::Disk;
+use crate::driver::{Action, Alarm, EPOCH, Env, Node, State, Waiter};
 use crate::fault::{ActiveFault, Episode, FaultKind, Strike, off_ms};
 use crate::judge::expiry::EXPIRY_OFF_MS;
-use crate::message::{Address, Call, Identity, Key, Message, Payload};
+use crate::message::{Address, BUCKET, Call, Identity, Key, Message, Payload};
 use crate::network::Network;
-use crate::node::{Action, Alarm, EPOCH, Env, Node, Ranging, State, Waiter};
 use crate::options::{Options, Traffic};
 use crate::random::Random;
 use crate::recorder::Recorder;
@@ -89,7 +91,7 @@ pub(crate) struct World {
     queue: Agenda<Event>,
     /// Room for what a node does in one step.
     actions: Vec<Action>,
-    pub(crate) nodes: BTreeMap<NodeId, Node>,
+    pub(crate) nodes: BTreeMap<NodeId, Box<Node>>,
     pub(crate) clients: BTreeMap<u8, Client>,
     /// Home replicas by key: what all nodes will hear of in the end.
     pub(crate) homes: Vec<PreferenceList>,
@@ -142,11 +144,11 @@ impl World {
             // Elsewhere there is no register, and so nobody to agree on anything.
             names.iter().for_each(|node| _ = layout.set_member(*node, site(Membership::Stays)));
         }
-        let layout = Arc::new(layout);
+        let layout = Arc::new(layout.with_bucket(BucketProperties { id: BUCKET, replicas: 1, ..register::bucket() }));
         let mut clock = || Monotonic::draw(&mut clock_random, options.node.drift_ppm_max);
         let nodes = names.iter().map(|node| {
             let behaviour = (options.node.compares, options.core);
-            (*node, Node::new(*node, clock(), first_run(*node), known(*node), Arc::clone(&layout), behaviour))
+            (*node, Box::new(Node::new(*node, clock(), first_run(*node), known(*node), Arc::clone(&layout), behaviour)))
         });
         let nodes = nodes.collect();
         // One looks after the run itself, and one follows keys.
@@ -286,10 +288,7 @@ impl World {
             Payload::Answer { call, answer } => (call, answer.map_err(Trouble::Failed)),
             Payload::NobodyThere { call } => (call, Err(Trouble::NotSent)),
             Payload::CallLost { call } => (call, Err(Trouble::Lost)),
-            Payload::Range(said) => {
-                let Ranging::Answer(number, answer) = *said else { return };
-                return self.has_page(number, answer);
-            }
+            Payload::Page(number, answer) => return self.has_page(number, answer),
             Payload::Watching(said) => return self.hear_news(message.from, said),
             _ => return,
         };
@@ -363,6 +362,10 @@ impl World {
             Env { now: clock.shows(self.now), run: self.now, random, options: &self.options, actions: &mut actions };
         act(machine, &mut env);
         let identity = machine.identity();
+        if machine.has_woken() && machine.state == State::Running {
+            let machine = self.nodes.remove(&node).expect("nodes stay");
+            self.nodes.insert(node, machine.poll(&mut env));
+        }
         let reached = self.reached_crash_point(node, &mut actions);
         for action in actions.drain(..) {
             match action {
@@ -504,7 +507,7 @@ impl World {
 
     /// A node compares what it holds with another one, once.
     pub(crate) fn compare(&mut self, node: NodeId, with: NodeId) {
-        self.with_node(node, |node, env| node.compare_with(env, with));
+        self.with_node(node, |node, _| node.spawn(async move |node| _ = compare::with(node, with).await));
     }
 
     /// From now on the link keeps what is sent.
@@ -551,7 +554,7 @@ impl World {
         };
         let is_busy = |node: &Node| node.state == State::Running && node.is_busy();
         self.clients.values().all(Client::is_idle)
-            && !self.nodes.values().any(is_busy)
+            && !self.nodes.values().any(|node| is_busy(node))
             && !self.queue.iter().any(is_under_way)
     }
 

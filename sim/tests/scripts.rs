@@ -170,6 +170,8 @@ fn bugs_that_chance_does_not_come_to_have_their_scripts() {
         assert!(is_planted, "{name}");
         let played = Told::of(bug).map(Told::play).expect("a bug that is told");
         assert!(!played.violations.is_empty() && played.text == script, "{name}");
+        let without = Transcript::perform(&script.replace(&format!(" bug={bug}"), "")).expect("it can be performed");
+        assert!(without.violations.is_empty(), "{name} breaks a promise also without its bug");
     }
 }
 

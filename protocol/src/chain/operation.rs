@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::defect::Defect;
 use crate::ids::{OpId, Tick};
 use crate::options::Options;
-use crate::outcome::{Outcome, Reason, Receipt, ReplicaReport};
+use crate::outcome::{Failure, Outcome, Reason, Receipt, ReplicaReport};
 
 /// How far ahead of a node's clock an operation may have been issued, in milliseconds. A later one would raise the
 /// horizon of the tables that forget it, and have honest operations refused. What is issued right after a horizon may
@@ -122,6 +122,23 @@ impl Done {
     #[must_use]
     pub fn outcome_of_nothing(&self) -> Outcome {
         if self.sent { Outcome::Unknown } else { Outcome::NotApplied }
+    }
+
+    /// What the client is told, unless the change was applied or met a conflict.
+    #[must_use]
+    pub fn failure(&self) -> Option<Failure> {
+        let nothing = self.outcome_of_nothing();
+        let (reason, outcome) = match self.decision {
+            Decision::Applied { .. } | Decision::Conflict { .. } => return None,
+            // Of a retry it was recorded, so it speaks for every attempt.
+            Decision::Inapplicable { why, .. } => (Reason::Inapplicable { why }, Outcome::NotApplied),
+            Decision::Settled => (Reason::Settled, Outcome::NotApplied),
+            Decision::Superseded => (Reason::Superseded, nothing),
+            Decision::TooOld { horizon_ms } => (Reason::OpIdTooOld { horizon_ms }, nothing),
+            Decision::TooNew => (Reason::OpIdTooNew, nothing),
+            Decision::Crowded => (Reason::Overloaded, nothing),
+        };
+        Some(Failure { reason, outcome, replicas: self.receipt.replicas.clone() })
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use quorate_node::{Good, Request, What};
 use quorate_protocol::Level;
 use quorate_protocol::chain::operation::{Decision, Done};
-use quorate_protocol::chain::state::Inapplicable;
 use quorate_protocol::chain::{Change, Token};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Refusal;
@@ -59,24 +58,13 @@ pub(super) async fn decide(node: &Arc<Node>, target: &Target, what: What, admitt
 
 /// What became of a change, and at which version; or why nothing can be said to have become of it.
 pub(super) fn changed(done: &Done) -> Result<(Changed, Token), Failure> {
-    let reason = match &done.decision {
-        Decision::Applied { token, result } => return Ok((Changed::Applied { result: result.clone() }, *token)),
+    match &done.decision {
+        Decision::Applied { token, result } => Ok((Changed::Applied { result: result.clone() }, *token)),
         Decision::Conflict { token, current, recorded } => {
-            return Ok((Changed::Conflict { current: current.clone(), recorded: *recorded }, *token));
+            Ok((Changed::Conflict { current: current.clone(), recorded: *recorded }, *token))
         }
-        Decision::Inapplicable { why, .. } => return Err(inapplicable(*why, done)),
-        Decision::Settled => return Err(failed(Reason::Settled, Outcome::NotApplied, done)),
-        Decision::Superseded => Reason::Superseded,
-        Decision::TooOld { horizon_ms } => Reason::OpIdTooOld { horizon_ms: *horizon_ms },
-        Decision::TooNew => Reason::OpIdTooNew,
-        Decision::Crowded => Reason::Overloaded,
-    };
-    Err(failed(reason, done.outcome_of_nothing(), done))
-}
-
-/// Of a retry it was recorded, so that it speaks for every sending.
-fn inapplicable(why: Inapplicable, done: &Done) -> Failure {
-    failed(Reason::Inapplicable { why }, Outcome::NotApplied, done)
+        _ => Err(done.failure().expect("it was not applied, and met no conflict")),
+    }
 }
 
 pub(super) fn failed(reason: Reason, outcome: Outcome, done: &Done) -> Failure {

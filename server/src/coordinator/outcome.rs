@@ -15,7 +15,7 @@ use quorate_protocol::{Attempt, OpId};
 use quorate_rpc::kv::{NotAppliedWhy, OutcomeReply, OutcomeRequest, UnknownWhy};
 
 use super::change::{decide, failed};
-use super::{Address, Target, state};
+use super::{Address, Target, own};
 use crate::node::{Admitted, Node};
 
 const APPLIED_BENEATH: OutcomeReply = OutcomeReply::Applied { token: None, result: None };
@@ -27,7 +27,7 @@ pub(crate) async fn outcome(node: &Arc<Node>, request: OutcomeRequest) -> Result
     let OutcomeRequest { bucket, key, micros_left, .. } = &request;
     let address = Address { bucket: *bucket, key, session: None, micros_left: *micros_left };
     let (target, _) = address.check(node, begun)?;
-    let state = state(node, Request::look(target.key.clone(), target.deadline)).await?;
+    let state = own(node, Request::look(target.key.clone(), target.deadline)).await?.into_state();
     let found = look(&state, &request.op, node);
     match found {
         OutcomeReply::Unknown(_) if request.op.is_eventual() => Ok(OutcomeReply::Unknown(UnknownWhy::Eventual)),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::tasks::serve;
 use quorate_node::{Good, Request, What};
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
@@ -16,7 +17,6 @@ use super::{Address, Share, Target, Told, coordinate};
 use crate::memory::Room;
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
-use crate::replica;
 
 /// Reads one key for a client.
 pub(crate) async fn read(node: &Arc<Node>, request: ReadRequest) -> Result<ReadReply, Failure> {
@@ -59,7 +59,7 @@ pub(crate) async fn copy(node: &Node, bucket: BucketId, key: Bytes) -> Result<Ve
     let _admitted = node.admit()?;
     node.bucket(bucket)?;
     let call = ReplicaCall { bucket, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
-    let reason = match replica::serve(node, &[call], false).await.pop() {
+    let reason = match serve::replica(node, &[call], false).await.pop() {
         Some(ReplicaReply::State { siblings }) if siblings.bytes() > ANSWER_BYTES_MAX => {
             Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX)
         }

@@ -11,14 +11,13 @@ use quorate_protocol::replica::Seen;
 use quorate_protocol::{Body, Context, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{Changed, WriteContext, WriteReply, WriteRequest};
-use quorate_rpc::tarpc::client::RpcError;
 
 use super::change::{changed, failed};
 use super::{Address, Key, Share, Target, Told, admit, coordinate, open, seal};
 use crate::memory::Room;
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
-use crate::peers::context as call_context;
+use crate::peers::{context as call_context, no_answer};
 
 type Answer = Result<WriteReply, Failure>;
 
@@ -121,13 +120,5 @@ async fn forward(node: &Node, home: NodeId, mut request: WriteRequest, deadline:
     // In the home replica's ticks. If it has passed meanwhile, it has passed there too.
     request.begin_by = request.begin_by.map(|begin_by| connection.tick_at(Tick(begin_by)));
     let context = call_context(Duration::from_micros(request.micros_left));
-    connection.calls.forward(context, request).await.map_err(|error| {
-        tracing::debug!(peer = %home, %error, "forwarded write got no answer");
-        match error {
-            // For the number of calls, before it was looked at.
-            RpcError::Server(_) | RpcError::Send(_) => NoAnswer::Overloaded,
-            RpcError::DeadlineExceeded => NoAnswer::TimedOut,
-            RpcError::Shutdown | RpcError::Channel(_) => NoAnswer::Broken,
-        }
-    })
+    connection.calls.forward(context, request).await.map_err(no_answer)
 }

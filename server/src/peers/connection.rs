@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use parking_lot::Mutex;
+use quorate_node::coordinator::NoAnswer;
+use quorate_node::question::{Answer, Question};
 use quorate_protocol::Tick;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::runs::RunId;
@@ -13,7 +16,7 @@ use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, Host, N
 use quorate_rpc::kv::PeerTrouble;
 use quorate_rpc::net::{Stream, UnknownHost};
 use quorate_rpc::peer::{IN_FLIGHT_MAX, PeerClient};
-use quorate_rpc::tarpc::client;
+use quorate_rpc::tarpc::client::{self, RpcError};
 use quorate_rpc::transport::framed_under;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -22,8 +25,8 @@ use super::heartbeat::Signs;
 use super::{Connection, Outgoing, Peer, pump};
 use crate::counted::Sent;
 use crate::faults::Faulty;
-use crate::identity;
 use crate::node::Node;
+use crate::{identity, layout};
 
 /// Calls that wait to be written to one connection, beside the [`IN_FLIGHT_MAX`] under way. Beyond, callers wait, and
 /// their deadlines decide.
@@ -137,7 +140,14 @@ pub(super) fn connection(node: &Node, to: NodeId, run: RunId, stream: Stream, cl
     config.max_in_flight_requests = IN_FLIGHT_MAX;
     config.pending_request_buffer = WAITING_MAX;
     let channel = client::new(config, transport).spawn();
-    Connection { calls: PeerClient::from(channel.clone()), run, channel, clock: Mutex::new(clock), signs }
+    Connection {
+        calls: PeerClient::from(channel.clone()),
+        run,
+        channel,
+        clock: Mutex::new(clock),
+        signs,
+        bulk: ArcSwapOption::empty(),
+    }
 }
 
 async fn greet(node: &Node, address: &str, hello: &Hello) -> Result<(Stream, Host), NotWelcome> {
@@ -152,4 +162,42 @@ pub(crate) fn context(left: Duration) -> quorate_rpc::tarpc::context::Context {
     let mut context = quorate_rpc::tarpc::context::current();
     context.deadline = std::time::Instant::now() + left;
     context
+}
+
+/// Asks a peer for a task of this node. What is large and can wait travels over a connection of its own, so that
+/// requests do not queue up behind it.
+pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Duration) -> Result<Answer, NoAnswer> {
+    let peer = node.peers.peer(to).ok_or(NoAnswer::NobodyThere)?;
+    let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
+    let is_bulk = !matches!(question, Question::Ping | Question::Range(_) | Question::Taken(_) | Question::Store(_));
+    let connection = match (is_bulk, main.bulk.load_full()) {
+        (false, _) => Arc::clone(&main),
+        (true, Some(bulk)) => bulk,
+        (true, None) => {
+            let dialled = dial(node, to, &peer.address, Class::Bulk).await;
+            let bulk = Arc::new(dialled.map_err(|_trouble| NoAnswer::NobodyThere)?);
+            main.bulk.store(Some(Arc::clone(&bulk)));
+            bulk
+        }
+    };
+    let mut up = peer.watch();
+    let answered = tokio::select! {
+        answered = connection.calls.ask(context(within), question, peer.word(node)) => answered.map_err(no_answer),
+        _ = up.wait_for(|is_up| !is_up) => Err(NoAnswer::Broken),
+    };
+    let (answer, word) = answered.inspect_err(|_| main.bulk.store(None))?;
+    node.store.peer_told(to, connection.run, word.position);
+    layout::hear(node, to, &word).await;
+    Ok(answer)
+}
+
+/// What it means to the node that a call has failed.
+pub(crate) fn no_answer(error: RpcError) -> NoAnswer {
+    tracing::debug!(%error, "a call to a peer got no answer");
+    match error {
+        // For the number of calls, before it was looked at.
+        RpcError::Server(_) | RpcError::Send(_) => NoAnswer::Overloaded,
+        RpcError::DeadlineExceeded => NoAnswer::TimedOut,
+        RpcError::Shutdown | RpcError::Channel(_) => NoAnswer::Broken,
+    }
 }

@@ -20,6 +20,7 @@ use quorate_rpc::peer::{PeerClient, Pong, Word};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::connection::context;
+use crate::clock::micros;
 
 /// Whether a connection's far side has given a sign of life since somebody looked.
 #[derive(Debug)]
@@ -83,10 +84,6 @@ impl Heartbeat {
     pub(super) fn timeout(&self) -> Duration {
         self.timeout
     }
-}
-
-pub(super) fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Sends one heartbeat.

@@ -27,8 +27,9 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::context;
-use super::heartbeat::{Beat, Heartbeat, beat, micros};
+use super::heartbeat::{Beat, Heartbeat, beat};
 use super::{Connection, Outgoing, Peer, ReplyTo};
+use crate::clock::micros;
 use crate::layout;
 use crate::node::Node;
 
@@ -78,7 +79,7 @@ pub(super) async fn run(
     let mut messages = FuturesUnordered::new();
     let mut waiting = Vec::with_capacity(config.batch_max);
     let mut told = Told::default();
-    let mut layouts = node.moving.layouts();
+    let mut layouts = node.layout_changed.subscribe();
     let begin = |batch: Batch| {
         node.metrics.messages.inc();
         node.metrics.replica_requests.inc_by(batch.calls.len() as u64);
@@ -112,7 +113,7 @@ pub(super) async fn run(
             },
             () = heartbeat.due() => {
                 if peer.contact.lock().look(node.clock.tick(), micros(heartbeat.timeout())) {
-                    node.compare_now.notify_one();
+                    node.tasks.compare_now.raise();
                 }
                 if heartbeat.silence.is_long() {
                     peer.went_down(PeerTrouble::Silent, node.clock.tick());
@@ -153,7 +154,7 @@ async fn hear_beat(node: &Arc<Node>, peer: &Peer, connection: &Connection, pong:
     }
     if peer.came_up() {
         // Until then others coordinate the blind writes that come here, see `quorate_node::contact`.
-        node.compare_now.notify_one();
+        node.tasks.compare_now.raise();
     }
 }
 

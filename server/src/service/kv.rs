@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use quorate_anti_entropy::Trees;
 use quorate_node::layout::Layout;
+use quorate_node::runtime::Storage;
 use quorate_protocol::BucketId;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
@@ -127,7 +128,7 @@ impl KeyValue for KvService {
 
     async fn compare(self, _: Context) {
         if self.is_operators {
-            self.node.compare_now.notify_one();
+            self.node.tasks.compare_now.raise();
         }
     }
 

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_node::range::HeldKey;
+use quorate_node::question::Answer;
 use quorate_protocol::SealedContext;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::{Refusal, ReplicaReply};
@@ -124,18 +124,8 @@ impl Weighed for PeerResponse {
     fn bytes(&self) -> usize {
         match self {
             Self::Replica(answer) => answer.replies.iter().map(ReplicaReply::bytes).sum(),
-            Self::Range(Ok(page)) => page.keys.iter().map(HeldKey::bytes).sum(),
-            Self::Leaves(Ok(page)) => page.keys.iter().map(|listed| size_of_val(listed) + listed.key.len()).sum(),
-            Self::Sums(sums) => size_of_val(sums.as_slice()),
-            Self::Purged(Ok(purged)) => purged.parts.iter().map(|(.., runs)| runs.len()).sum(),
-            Self::Range(Err(_))
-            | Self::Leaves(Err(_))
-            | Self::Purged(Err(_))
-            | Self::Taken(())
-            | Self::Ready(())
-            | Self::Retire(_)
-            | Self::Forward(_)
-            | Self::Ping(_) => 0,
+            Self::Ask((answer, _)) => answer.bytes(),
+            Self::Forward(_) | Self::Ping(_) => 0,
         }
     }
 
@@ -146,12 +136,8 @@ impl Weighed for PeerResponse {
                     *state = ReplicaReply::Refused(Refusal::Overloaded);
                 }
             }
-            Self::Range(answer) => *answer = Err(Refusal::Overloaded),
-            Self::Leaves(answer) => *answer = Err(Refusal::Overloaded),
-            Self::Purged(answer) => *answer = Err(Refusal::Overloaded),
-            // As if nothing were counted: it is asked for again with the next comparison.
-            Self::Sums(sums) => sums.clear(),
-            Self::Forward(_) | Self::Ping(_) | Self::Retire(_) | Self::Taken(()) | Self::Ready(()) => {}
+            Self::Ask((answer, _)) => *answer = Answer::Refused(Refusal::Overloaded),
+            Self::Forward(_) | Self::Ping(_) => {}
         }
     }
 }

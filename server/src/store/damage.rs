@@ -20,12 +20,10 @@ use quorate_protocol::BucketId;
 use quorate_ring::PartitionId;
 use rocksdb::LiveFile;
 
+use super::StoredPart;
 use super::lost::LostFile;
 use super::queue::{Change, Commit, Durability};
 use super::{Shared, Store, StoreError, engine};
-
-/// What a bucket has in a partition.
-pub type StoredPart = (BucketId, PartitionId);
 
 /// The damaged table files that were found since the start.
 #[derive(Default)]

@@ -41,7 +41,8 @@ use parking_lot::Mutex;
 use quorate_protocol::runs::Position;
 use rocksdb::LiveFile;
 
-use super::damage::{Damages, StoredPart};
+use super::StoredPart;
+use super::damage::Damages;
 use super::engine::{self, Engine, Own};
 use super::error::StoreError;
 use super::hints::Hints;

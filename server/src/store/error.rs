@@ -72,6 +72,16 @@ impl StoreError {
     }
 }
 
+impl From<StoreError> for Refusal {
+    /// Logs what nobody else has: the refusal does not say it.
+    fn from(error: StoreError) -> Self {
+        if matches!(error, StoreError::DamagedRecord { .. } | StoreError::Engine { .. }) {
+            tracing::error!(%error, "store failed");
+        }
+        error.refusal()
+    }
+}
+
 impl From<RecordError> for StoreError {
     fn from(source: RecordError) -> Self {
         Self::DamagedRecord { source }

@@ -60,6 +60,7 @@ mod record;
 mod runs;
 mod scan;
 mod stall;
+mod storage;
 mod stripes;
 #[cfg(test)]
 mod tests;
@@ -98,7 +99,6 @@ use quorate_rpc::peer::RangeRequest;
 use crate::times;
 
 pub use commit::Counters;
-pub use damage::StoredPart;
 pub use directory::{Expected, Init};
 pub use engine::{PROPERTIES, Property};
 pub use error::StoreError;
@@ -108,10 +108,9 @@ pub use memory::MemoryDisk;
 pub use open_error::OpenError;
 pub use options::StoreOptions;
 pub use peers::{Asked, PEERS_MAX, PeerError};
-pub use purged::Deleted;
 pub use queue::{Commit, Durability, Listener, Pending};
+pub use quorate_node::runtime::{Page, PageLimit, StoredPart, Walk};
 pub use record::RecordError;
-pub use scan::{Page, PageLimit, ScanRange};
 
 /// What a store found and did when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,7 +165,7 @@ impl Committer {
 }
 
 /// What callers and the committing thread share.
-struct Shared {
+pub struct Shared {
     database: database::Database,
     queue: queue::Queue,
     stripes: stripes::Stripes,
@@ -233,10 +232,7 @@ impl Host for &Shared {
     }
 
     fn refusal(error: &StoreError) -> Refusal {
-        if matches!(error, StoreError::DamagedRecord { .. } | StoreError::Engine { .. }) {
-            tracing::error!(%error, "store failed");
-        }
-        error.refusal()
+        error.clone().into()
     }
 }
 
@@ -382,11 +378,6 @@ impl Store {
     /// When what was written up to `seq` is durable.
     pub fn after(&self, seq: WriteSeq) -> Commit {
         self.shared.queue.after(seq)
-    }
-
-    /// When everything that was written so far is durable.
-    pub fn settled(&self) -> Commit {
-        self.after(self.shared.queue.last())
     }
 
     /// Has `listener` told when what was written up to `seq` is durable. True if it is already: then nobody is told.
@@ -624,12 +615,12 @@ impl Store {
     ///
     /// # Errors
     /// `Engine` if RocksDB cannot read, `DamagedRecord` if one on the page is no record.
-    pub fn scan_records(
+    pub fn walk<T>(
         &self,
-        range: &ScanRange<'_>,
-        limit: PageLimit,
-    ) -> Result<Page<(Bytes, KeyRecord)>, StoreError> {
-        scan::page(&self.shared.database, range, limit, scan::with_record)
+        walk: &Walk,
+        pick: impl FnMut(&[u8], KeyRecord) -> Option<(T, usize)>,
+    ) -> Result<Page<T>, StoreError> {
+        scan::page(&self.shared.database, walk, pick)
     }
 
     /// Number of durable keys in a partition. Visits all of them: not for threads that run async tasks.

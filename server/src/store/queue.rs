@@ -26,7 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::coop::consume_budget;
 
-use super::damage::StoredPart;
+use super::StoredPart;
 use super::error::StoreError;
 use super::options::StoreOptions;
 use super::{engine, purged};

@@ -3,46 +3,13 @@
 //! **Promise.** A page shows durable state only. Pages taken one behind the other show every key that was there all the
 //! time exactly once, in byte order; keys that come or go meanwhile may or may not be shown.
 
-use bytes::Bytes;
 use quorate_node::key::{PREFIX_BYTES, after_prefix, prefix};
-use quorate_protocol::{BucketId, KeyRecord};
+use quorate_protocol::KeyRecord;
 use quorate_ring::PartitionId;
 
 use super::database::Database;
 use super::error::StoreError;
-use super::record;
-
-/// Which keys a page shows.
-#[derive(Clone, Copy, Debug)]
-pub struct ScanRange<'a> {
-    /// The partition.
-    pub partition: PartitionId,
-    /// The bucket within it.
-    pub bucket: BucketId,
-    /// The last key of the page before, or `None` for the first page.
-    pub after: Option<&'a [u8]>,
-}
-
-/// How large a page may become. It ends with the entry that reaches a limit, so it always makes progress.
-#[derive(Clone, Copy, Debug)]
-pub struct PageLimit {
-    /// Entries.
-    pub count: usize,
-    /// Bytes of keys, and of records where they are shown.
-    pub bytes: usize,
-}
-
-/// Part of a scan.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page<T> {
-    /// In key order.
-    pub entries: Vec<T>,
-    /// Whether entries follow behind the last one.
-    pub more: bool,
-}
-
-/// An entry of a page with its bytes, if it is shown.
-type Shown<T> = Option<(T, usize)>;
+use super::{Page, Walk, record};
 
 /// Records that a walk passes before other threads have their turn. The system would leave it its core for
 /// milliseconds, which requests on a small machine feel.
@@ -59,21 +26,20 @@ fn giving_way() -> impl FnMut() {
     }
 }
 
-/// Builds a page of what `show` makes of each stored key and value, and leaves out those of which it makes nothing.
+/// Builds a page of what `pick` makes of each stored key and value, and leaves out those of which it makes nothing.
 pub(super) fn page<T>(
     database: &Database,
-    range: &ScanRange<'_>,
-    limit: PageLimit,
-    mut show: impl FnMut(&[u8], &[u8]) -> Result<Shown<T>, StoreError>,
+    wanted @ Walk { part, after, limit, .. }: &Walk,
+    mut pick: impl FnMut(&[u8], KeyRecord) -> Option<(T, usize)>,
 ) -> Result<Page<T>, StoreError> {
-    let prefix = prefix(range.partition, range.bucket);
+    let prefix = prefix(part.1, part.0);
     let mut from = prefix.to_vec();
-    if let Some(after) = range.after {
+    if let Some(after) = after {
         // The least byte string above a key is the key with a zero byte behind it.
         from.extend_from_slice(after);
         from.push(0);
     }
-    let engine = database.open_part((range.bucket, range.partition))?;
+    let engine = database.open_part(*part)?;
     let mut walk = engine.records_between(&from, after_prefix(&prefix));
     let mut page = Page { entries: Vec::new(), more: false };
     let (mut bytes, mut give_way) = (0, giving_way());
@@ -83,7 +49,10 @@ pub(super) fn page<T>(
             page.more = true;
             break;
         }
-        if let Some((entry, entry_bytes)) = show(&key[PREFIX_BYTES..], value)? {
+        let key = &key[PREFIX_BYTES..];
+        if wanted.wants(key)
+            && let Some((entry, entry_bytes)) = pick(key, record::decode(value)?)
+        {
             page.entries.push(entry);
             bytes += entry_bytes;
         }
@@ -91,11 +60,6 @@ pub(super) fn page<T>(
     }
     walk.status().map_err(|error| database.failed(&engine, error))?;
     Ok(page)
-}
-
-/// A page entry that is the key with its record.
-pub(super) fn with_record(key: &[u8], value: &[u8]) -> Result<Shown<(Bytes, KeyRecord)>, StoreError> {
-    Ok(Some(((Bytes::copy_from_slice(key), record::decode(value)?), key.len() + value.len())))
 }
 
 /// Number of keys in a partition, all buckets together.

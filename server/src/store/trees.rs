@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 
 use quorate_anti_entropy::tree::{ToGo, leaf, print};
-use quorate_anti_entropy::{Leaves, Listed, Trees};
 use quorate_node::StorageKey;
 use quorate_node::key::{PREFIX_BYTES, after_prefix, prefix};
 use quorate_protocol::{BucketId, KeyRecord};
 use quorate_ring::PartitionId;
 
 use super::error::StoreError;
-use super::{Page, PageLimit, ScanRange, Store, record, scan};
+use super::{Store, record};
 
 /// What a tree knows of a record.
 #[derive(Clone, Copy)]
@@ -68,38 +67,5 @@ impl Store {
     /// Has whatever is counted or read from now on come from the disk, not from memory.
     pub fn forget_blocks(&self) {
         self.shared.database.forget_blocks();
-    }
-
-    /// Lets somebody look at the trees. Writes wait meanwhile.
-    pub fn with_trees<T>(&self, look: impl FnOnce(&Trees) -> T) -> T {
-        look(&self.shared.trees.lock())
-    }
-
-    /// The print of a key's latest record.
-    ///
-    /// # Errors
-    /// `Engine` if RocksDB cannot read, `DamagedRecord` if the bytes are no record.
-    pub fn print(&self, key: &StorageKey) -> Result<u64, StoreError> {
-        self.with(key, |records, host| records.latest(host, key)).map(|record| print(key.key(), &record))
-    }
-
-    /// The keys of some leaves, one page, as of the last sync. Reads the whole partition if there are few: not for
-    /// threads that run async tasks.
-    ///
-    /// # Errors
-    /// As for [`Store::count_tree`].
-    pub fn list_leaves(
-        &self,
-        leaves: &Leaves,
-        after: Option<&[u8]>,
-        limit: PageLimit,
-    ) -> Result<Page<Listed>, StoreError> {
-        let range = ScanRange { partition: leaves.partition, bucket: leaves.bucket, after };
-        scan::page(&self.shared.database, &range, limit, |key, value| {
-            if leaves.leaves.binary_search(&leaf(key)).is_err() {
-                return Ok(None);
-            }
-            Ok(Some((Listed::new(key, &record::decode(value)?), key.len())))
-        })
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_node::tasks::finish;
 use quorate_protocol::chain::state::{Authorship, Expect, Function};
 use quorate_protocol::chain::{Accepted, Ballot, ChainRequest, ChainState, Change};
 use quorate_protocol::hlc::Hlc;
@@ -16,8 +17,8 @@ use quorate_rpc::kv::{
 use quorate_rpc::peer::ReplicaCall;
 
 use super::{N1, N2, N3, TestCluster, TestNode, put, read};
+use crate::coordinator;
 use crate::node::Node;
-use crate::{coordinator, finisher};
 use quorate_node::StorageKey;
 
 /// Three nodes that see each other.
@@ -273,11 +274,11 @@ pub(super) async fn left_behind(nodes: &[&TestNode], key: &'static str, value: &
 async fn a_coordinator_that_dies_after_accept_leaves_nothing_undecided_for_long() {
     let [n1, n2] = two().await;
     let left = left_behind(&[&n1], "k", "orphan").await;
-    assert_eq!(n1.node.undecided.lock().len(), 1);
-    finisher::finish_due(&n1.node, n1.node.clock.tick()).await;
-    assert_eq!(n1.node.undecided.lock().len(), 1, "its coordinator still has time");
-    finisher::finish_due(&n1.node, n1.node.clock.tick().after(10_000_000)).await;
-    assert_eq!((n1.node.undecided.lock().len(), n1.node.metrics.lin_finished.get()), (0, 1));
+    assert_eq!(n1.node.tasks.undecided().len(), 1);
+    finish::finish_due(&*n1.node, n1.node.clock.tick()).await;
+    assert_eq!(n1.node.tasks.undecided().len(), 1, "its coordinator still has time");
+    finish::finish_due(&*n1.node, n1.node.clock.tick().after(10_000_000)).await;
+    assert_eq!((n1.node.tasks.undecided().len(), n1.node.metrics.lin_finished.get()), (0, 1));
     super::eventually("both replicas know that it is chosen", || {
         [&n1, &n2].iter().all(|node| record(&node.node, "k").is_some_and(|record| record.chain.decided == left.ballot))
     })
@@ -294,14 +295,16 @@ async fn undecided_keys_are_found_again_by_walking() {
     let left = left_behind(&[&n1], "k", "orphan").await;
     left_behind(&[&n1], "other", "orphan").await;
     for key in ["k", "other"] {
-        n1.node.undecided.lock().note(&storage_key(&n1.node, key), false, n1.node.clock.tick());
+        n1.node.tasks.undecided().note(&storage_key(&n1.node, key), false, n1.node.clock.tick());
     }
     let decide = |record: &mut quorate_protocol::KeyRecord| record.chain.decided = left.ballot;
     let ((), commit) =
         n1.node.store.update(&storage_key(&n1.node, "other"), crate::store::Durability::Synced, decide).expect("open");
     commit.await.expect("synced");
-    assert!(finisher::walk(&n1.node).await);
-    assert_eq!(n1.node.undecided.lock().len(), 1);
+    for part in n1.node.placement.layout().parts() {
+        finish::find(&*n1.node, part).await.expect("readable");
+    }
+    assert_eq!(n1.node.tasks.undecided().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -201,5 +201,7 @@ pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
 
 /// What a node's replica answers to one request of another node.
 async fn serve_one(node: &Node, call: &ReplicaCall, is_hint: bool) -> ReplicaReply {
-    crate::replica::serve(node, &[ReplicaCall { micros_left: u64::MAX, ..call.clone() }], is_hint).await.remove(0)
+    quorate_node::tasks::serve::replica(node, &[ReplicaCall { micros_left: u64::MAX, ..call.clone() }], is_hint)
+        .await
+        .remove(0)
 }

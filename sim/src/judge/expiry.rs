@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use quorate_checker::history::{Action, Detail, KeyId, Nanos, Operation, Outcome, ValueId};
 
 use super::Violation;
-use crate::node::WALL_BEGIN_MS;
+use crate::driver::WALL_BEGIN_MS;
 use crate::recorder::Recorder;
 
 /// How far the clocks of this traffic are off, in milliseconds.

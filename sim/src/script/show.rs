@@ -3,7 +3,7 @@
 use quorate_protocol::Siblings;
 use quorate_protocol::chain::ChainRecord;
 
-use crate::node::{Node, State};
+use crate::driver::{Node, State};
 
 pub(super) fn contents(siblings: Option<&Siblings>) -> String {
     match siblings {

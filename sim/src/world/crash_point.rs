@@ -4,8 +4,8 @@ use quorate_ring::NodeId;
 
 use super::World;
 use crate::census::Sight;
+use crate::driver::Action;
 use crate::fault::{Episode, Fault, FaultKind, Strike};
-use crate::node::Action;
 
 /// Upon what a process dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,9 +19,9 @@ use quorate_ring::NodeId;
 
 use super::{CrashPoint, Event, World};
 use crate::disk::Image;
+use crate::driver::{Node, State};
 use crate::fault::{Episode, Fault, FaultKind, Strike};
 use crate::message::{Address, Key, Message, Payload};
-use crate::node::{Node, State};
 use crate::random::Random;
 use crate::recorder::Index;
 
@@ -245,7 +245,7 @@ impl World {
         self.lose(node);
         let known = self.nodes[&node].disk.durable().node.known.clone();
         let fresh = RunId(self.chance(node).next());
-        let Node { clock, compares, .. } = self.nodes[&node];
+        let Node { clock, compares, .. } = *self.nodes[&node];
         let (_, layout) = self.layouts.first_key_value().expect("there is a first one");
         let layout = Arc::clone(layout);
         *self.node(node) = Node::new(node, clock, fresh, known, layout, (compares, self.options.core));
@@ -255,7 +255,7 @@ impl World {
 
     /// Makes a copy of a node's disk, as its file system or a cloud can while the node runs.
     fn copy_disk(&mut self, node: NodeId) -> bool {
-        let copy = self.nodes[&node].disk.copy();
+        let copy = self.nodes[&node].disk.copy(self.options.core);
         self.copies.insert(node, copy);
         true
     }
@@ -267,7 +267,7 @@ impl World {
         let told = |peer: &Node| {
             peer.disk.durable().node.known.get(&node).is_some_and(|known| known.position > copy.position())
         };
-        if !self.is_alive(node) || !self.nodes.values().any(told) || !self.crash(node) {
+        if !self.is_alive(node) || !self.nodes.values().any(|peer| told(peer)) || !self.crash(node) {
             return false;
         }
         self.lose(node);

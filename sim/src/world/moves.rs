@@ -13,10 +13,10 @@ use quorate_protocol::chain::ChainState;
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::{Event, World, site};
+use crate::driver::{Node, State};
 use crate::fault::FaultKind;
 use crate::judge::Violation;
 use crate::message::Key;
-use crate::node::{Node, State};
 use crate::random::Random;
 
 /// Most moves of a run.
@@ -59,9 +59,8 @@ impl World {
         asked.truncate(1 + usize::from(random.chance(TWO_AT_A_TIME_PERMILLE)));
         for node in asked {
             let layout = Arc::clone(self.nodes[&node].layout());
-            let next = self.next(&layout, &mut random);
-            if next.is_some() {
-                self.with_node(node, |node, env| node.agree(env, next));
+            if let Some(next) = self.next(&layout, &mut random) {
+                self.with_node(node, |node, _| node.want(next));
             }
         }
     }
@@ -88,7 +87,7 @@ impl World {
     /// Nodes that can be asked for something.
     pub(super) fn up(&self) -> impl Iterator<Item = NodeId> {
         let is_up = |node: &&Node| node.state == State::Running && node.refusal().is_none();
-        self.nodes.values().filter(is_up).map(|node| node.id)
+        self.nodes.values().map(Box::as_ref).filter(is_up).map(|node| node.id)
     }
 
     /// Other homes for a key: mostly with one node replaced.
@@ -161,12 +160,9 @@ impl World {
 
     /// Somebody asks a node for the next layout. False if that would be no other one.
     pub(crate) fn ask_for(&mut self, node: NodeId, change: impl FnOnce(&mut Layout) -> bool) -> bool {
-        let next = self.nodes[&node].layout().after(change);
-        let is_new = next.is_some();
-        if is_new {
-            self.with_node(node, |node, env| node.agree(env, next));
-        }
-        is_new
+        let Some(next) = self.nodes[&node].layout().after(change) else { return false };
+        self.with_node(node, |node, _| node.want(next));
+        true
     }
 }
 

@@ -7,7 +7,6 @@ use quorate_ring::NodeId;
 use super::{Event, World};
 use crate::judge::Violation;
 use crate::message::{Address, Message, Payload};
-use crate::node::Ranging;
 use crate::scan::{Page, SCANNERS, Scanned, Scanner, judge};
 
 /// Pause after a page that failed, in microseconds.
@@ -48,7 +47,7 @@ impl World {
         }
         let call = machine.ask(scanner, client, now, micros_left);
         let (to, asked) = (Address::Node(machine.pick(&nodes)), call.number.1);
-        let payload = Payload::Range(Box::new(Ranging::Call(call)));
+        let payload = Payload::Scan(Box::new(call));
         self.schedule(now.after(micros_left), Event::Scan { scanner, asked });
         self.post(Message { from: Address::Client(client), to, sender: None, payload });
     }

@@ -9,9 +9,9 @@ use quorate_ring::NodeId;
 
 use super::{Event, World};
 use crate::client::{Doing, Ended, Intent};
+use crate::driver::Watching;
 use crate::judge::Violation;
 use crate::message::{Address, Key, Message, Payload};
-use crate::node::Watching;
 
 /// How long a node is waited for before it is asked again, in microseconds.
 const PATIENCE_MICROS: u64 = 4_000_000;

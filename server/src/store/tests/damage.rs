@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_anti_entropy::Part;
-use quorate_anti_entropy::tree::print;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::chain::volatile::Volatile;
 
@@ -349,7 +348,7 @@ fn memory_forgets_a_part_that_begins_anew() {
     let rest = Rest { sweeps: 0, sweeps_with_room: 0 };
     (0..Store::STRIPES).for_each(|stripe| store.write_back(stripe, rest, KEYS).expect("open"));
     commit.wait().expect("the disk has space");
-    store.settled().wait().expect("the disk has space");
+    store.after(store.last_write()).wait().expect("the disk has space");
     assert_eq!(store.held(&key_in(part, 0)), Volatile::default());
     assert_eq!((counts(&store, part), counts(&store, SHARED[1])), (vec![0; KEYS], vec![1; KEYS]));
     assert_eq!(write(1), 1, "the first one");
@@ -358,11 +357,12 @@ fn memory_forgets_a_part_that_begins_anew() {
     // Somebody looks at a key after the call, before it has had its effect.
     let (store, _) = Store::prepare(place.path(), &expected(), Init::Existing, &small()).expect("whole");
     let commit = store.begin_anew(&SHARED[1..]).expect("open");
-    let (looked_at, nothing) = (key_in(SHARED[1], 2), print(name(2).as_bytes(), &KeyRecord::default()));
-    assert_ne!(store.print(&looked_at).expect("readable"), nothing);
+    let (looked_at, nothing) = (key_in(SHARED[1], 2), KeyRecord::default());
+    let latest = || store.with_record(&looked_at, |records, host| records.latest(host, &looked_at));
+    assert_ne!(latest().expect("readable"), nothing);
     store.begin().expect("a thread");
     commit.wait().expect("the disk has space");
-    assert_eq!(store.print(&looked_at).expect("readable"), nothing);
+    assert_eq!(latest().expect("readable"), nothing);
 }
 
 /// Such a node once did not start any more.

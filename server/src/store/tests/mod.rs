@@ -21,6 +21,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use quorate_node::runtime::Storage;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::record::{OwnDots, WriteMode};
 use quorate_protocol::runs::{Position, RunId, Sighting, Since};

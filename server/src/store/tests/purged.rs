@@ -2,6 +2,7 @@
 
 use quorate_node::purged::{Purge, Retired};
 use quorate_node::replica::Terms;
+use quorate_node::tasks::purge::remove;
 use quorate_protocol::chain::acceptor::Rejected;
 use quorate_protocol::chain::once::Recorded;
 use quorate_protocol::chain::state::Authorship;
@@ -12,7 +13,6 @@ use quorate_protocol::{BootId, ClientId, OpId};
 use quorate_ring::RingEpoch;
 
 use super::*;
-use crate::store::PageLimit;
 
 const PLACE: (BucketId, PartitionId) = (BucketId(0), PartitionId(7));
 
@@ -44,26 +44,31 @@ fn take(store: &Store, delta: Siblings) {
     served.after.map_or(Ok(()), |seq| store.after(seq).wait()).expect("the disk has space");
 }
 
+fn purge(store: &Store, deleted: Context) {
+    let (keys, mut gone) = ([(key(), Purge::whole(deleted))], Vec::new());
+    remove(store, &keys, 0, Options::default(), |_, _, is_gone| gone.push(is_gone)).expect("the store takes writes");
+    assert_eq!(gone, [true]);
+}
+
 #[test]
 fn an_old_value_of_a_purged_key_is_not_taken_after_a_crash_either() {
     let place = Place::new();
     let store = place.init();
     let (old, deleted) = (write(1, Body::Value("old".into())), write(2, Body::Tombstone));
     take(&store, old.clone());
-    let list = |store: &Store| store.list_to_go(PLACE, 0, None, PageLimit { count: 9, bytes: 999 }).expect("readable");
-    assert!(list(&store).entries.is_empty());
-    let retired = || store.retire(&key(), (deleted.context(), 0), true).expect("readable").0;
-    assert_eq!(retired(), Retired::No, "it holds a value");
+    let retire = |is_known| {
+        let (key, deleted) = (key(), (deleted.context(), 0));
+        let retired =
+            store.with_record(&key, |records, host| records.retire(host, &key, deleted, is_known, host.rules));
+        retired.expect("readable").0
+    };
+    assert_eq!(retire(true), Retired::No, "it holds a value");
 
     take(&store, deleted.clone());
-    let listed: Vec<_> =
-        list(&store).entries.into_iter().map(|(key, record)| (key, record.deleted(0, Options::default()))).collect();
-    assert_eq!(listed, [("k".into(), Some(deleted.context().clone()))]);
-    let unknown = store.retire(&key(), (deleted.context(), 0), false).expect("readable").0;
-    assert_eq!(unknown, Retired::No, "somebody may take what an earlier process sent");
-    assert_eq!(retired(), Retired::Here);
-    assert_eq!(store.purge(&[(key(), Purge::whole(deleted.context().clone()))], 0).expect("the store takes writes"), 1);
-    assert_eq!(retired(), Retired::Everywhere);
+    assert_eq!(retire(false), Retired::No, "somebody may take what an earlier process sent");
+    assert_eq!(retire(true), Retired::Here);
+    purge(&store, deleted.context().clone());
+    assert_eq!(retire(true), Retired::Everywhere);
     // Whoever waits for a later write waits for all before it.
     store.put_hint(NodeId(9), "hint".into()).expect("the store takes writes").wait().expect("the disk has space");
 
@@ -105,7 +110,7 @@ fn what_was_done_in_a_purged_chain_is_remembered_after_a_crash() {
     let place = Place::new();
     let store = place.init();
     let context = hold(&store, &ended).expect("its chain has ended");
-    assert_eq!(store.purge(&[(key(), Purge::whole(context))], 0).expect("the store takes writes"), 1);
+    purge(&store, context);
     store.put_hint(NodeId(9), "hint".into()).expect("the store takes writes").wait().expect("the disk has space");
 
     let (killed, _) = place.as_killed().reopen();

@@ -1,11 +1,12 @@
 //! Scans: one bucket in one partition, in order, page by page.
 
+use bytes::Bytes;
 use quorate_node::range::Range;
 use quorate_ring::RingEpoch;
 use quorate_rpc::peer::RangeRequest;
 
 use super::*;
-use crate::store::{PageLimit, ScanRange};
+use crate::store::{Page, PageLimit, Walk};
 
 fn filled(place: &Place) -> Store {
     let store = place.init();
@@ -27,8 +28,9 @@ fn filled(place: &Place) -> Store {
     store
 }
 
-fn range(bucket: u32, after: Option<&[u8]>) -> ScanRange<'_> {
-    ScanRange { partition: PartitionId(7), bucket: BucketId(bucket), after }
+fn page(store: &Store, bucket: u32, after: Option<Bytes>, limit: PageLimit) -> Page<(Bytes, KeyRecord)> {
+    let walk = Walk { after, ..Walk::over((BucketId(bucket), PartitionId(7)), limit) };
+    store.walk(&walk, |key, record| Some(((Bytes::copy_from_slice(key), record), 1))).expect("the store is readable")
 }
 
 #[test]
@@ -36,11 +38,10 @@ fn pages_show_every_key_of_the_bucket_once_and_in_order() {
     let place = Place::new();
     let store = filled(&place);
     for count in 1..6 {
-        let mut seen: Vec<bytes::Bytes> = Vec::new();
+        let mut seen: Vec<Bytes> = Vec::new();
         loop {
             let limit = PageLimit { count, bytes: 1 << 20 };
-            let page =
-                store.scan_records(&range(0, seen.last().map(|key| &key[..])), limit).expect("the store is readable");
+            let page = page(&store, 0, seen.last().cloned(), limit);
             assert!(page.entries.len() <= count);
             seen.extend(page.entries.into_iter().map(|(key, _)| key));
             if !page.more {
@@ -49,7 +50,7 @@ fn pages_show_every_key_of_the_bucket_once_and_in_order() {
         }
         assert_eq!(seen, ["", "a", "a\0", "b"], "in pages of {count}");
     }
-    let last = store.scan_records(&range(u32::MAX, None), PageLimit { count: 9, bytes: 9 }).expect("readable").entries;
+    let last = page(&store, u32::MAX, None, PageLimit { count: 9, bytes: 9 }).entries;
     assert!(matches!(last.as_slice(), [(key, _)] if key == "z"));
 }
 
@@ -57,7 +58,7 @@ fn pages_show_every_key_of_the_bucket_once_and_in_order() {
 fn a_page_ends_at_its_bytes_but_makes_progress() {
     let place = Place::new();
     let store = filled(&place);
-    let page = store.scan_records(&range(0, None), PageLimit { count: 100, bytes: 1 }).expect("the store is readable");
+    let page = page(&store, 0, None, PageLimit { count: 100, bytes: 1 });
     assert_eq!((page.entries.len(), page.more), (1, true));
     assert_eq!(counted(Some(&page.entries[0].1)), 1);
 }

@@ -1,10 +1,7 @@
-//! The linearizable chain on a node: its ballots, what is left undecided, and how proposals are watched.
+//! Watches the linearizable chains on a node for the judge of the run: what is proposed, promised and accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use quorate_node::undecided::{self, FINISH_MICROS};
-use quorate_node::{Request, StorageKey};
 use quorate_protocol::OpId;
 use quorate_protocol::chain::message::{ChainReply, ChainRequest};
 use quorate_protocol::chain::operation::{Decision, Ticket};
@@ -14,7 +11,6 @@ use quorate_protocol::machine::Input;
 use quorate_protocol::replica::ReplicaReply;
 use quorate_ring::NodeId;
 
-use super::coordinator::Caller;
 use super::{Action, Env, Node, State};
 use crate::census::{Applied, Growth, Sight};
 use crate::message::Key;
@@ -26,28 +22,7 @@ impl Node {
         self.state == State::Running && proposer.is_some_and(|proposer| proposer.preparing().is_some())
     }
 
-    /// Finishes what its coordinators have left undecided.
-    pub(super) fn finish_due(&mut self, env: &mut Env<'_>) {
-        if self.refusal().is_some() {
-            return;
-        }
-        let (layout, me) = (Arc::clone(self.layout()), self.id);
-        let rank = |key: &StorageKey| Some(undecided::rank(&layout.of(Key::of(key).group()).homes, me));
-        let due = self.process.undecided.due(env.now, rank);
-        for key in due {
-            let request = Request::look(Key::of(&key), env.now.after(FINISH_MICROS));
-            self.coordinate(env, |coordinator, hands| coordinator.begin(hands, request, Caller::Nobody, false));
-        }
-    }
-
-    /// Notes a key whose record was found on the disk, if it is undecided.
-    fn note_found(&mut self, env: &Env<'_>, key: Key) {
-        let Some(record) = self.disk.durable().records.get(&key) else { return };
-        let (stored, held) = (key.stored(), self.process.records.held(&key.stored()));
-        self.process.undecided.found(&stored, record, held, env.now);
-    }
-
-    /// A process has started: looks for states that are not decided, and for what it has promised.
+    /// A process has started: tells the judge what it has accepted and promised.
     pub(super) fn take_stock(&mut self, env: &mut Env<'_>) {
         let records: Vec<_> =
             self.disk.durable().records.iter().map(|(key, record)| (*key, record.chain.clone())).collect();
@@ -56,7 +31,6 @@ impl Node {
             let purged = self.disk.durable().purged.past();
             chain.promised = chain.promised.max(self.process.promise_floor).max(purged.promised);
             env.actions.push(Action::Chain(key, Sight::Found(Box::new(chain))));
-            self.note_found(env, key);
         }
     }
 
@@ -65,7 +39,6 @@ impl Node {
         let accepted = self.disk.durable().records.iter().map(|(key, record)| (*key, record.chain.accepted_at()));
         for (key, ballot) in accepted.filter(|(_, ballot)| !ballot.is_zero()).collect::<Vec<_>>() {
             env.actions.push(Action::Chain(key, Sight::Voted(ballot)));
-            self.note_found(env, key);
         }
     }
 }

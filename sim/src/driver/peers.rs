@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use quorate_anti_entropy::HandoffInput;
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::{Contact, Silence};
 use quorate_protocol::machine::Input;
@@ -103,10 +102,11 @@ impl Node {
     }
 
     pub(super) fn peer_changed(&mut self, env: &mut Env<'_>, peer: NodeId, is_up: bool) {
-        self.hand_off(env, peer, if is_up { HandoffInput::PeerUp } else { HandoffInput::PeerDown });
+        self.handle().news[&peer].raise();
         if is_up {
-            return;
+            return self.handle().tasks.compare_now.raise();
         }
+        self.give_up(NoAnswer::Broken, |asked| asked.peer == peer);
         if let Some(peer) = self.process.peers.get_mut(&peer) {
             peer.contact.interrupt(env.now);
         }
@@ -123,12 +123,7 @@ impl Node {
     pub(super) fn heartbeat(&mut self, env: &mut Env<'_>) {
         self.look_for_room(env);
         self.write_back(env, HELD_HEARTBEATS);
-        self.finish_due(env);
-        self.readdress_hints(env);
-        self.drop_strange(env);
-        self.compare(env);
-        self.move_on(env);
-        self.purge(env);
+        self.wake(env, Alarm::Question);
         let (mut gone, mut heartbeats) = (Vec::new(), Vec::new());
         for (node, peer) in &mut self.process.peers {
             peer.silence.look(std::mem::take(&mut peer.heard));
@@ -152,6 +147,13 @@ impl Node {
 
     pub(super) fn is_up(&self, node: NodeId) -> bool {
         node == self.id || self.process.peers.get(&node).is_some_and(|peer| peer.up)
+    }
+
+    /// Some nodes in the order in which to ask them: itself, then those that can be reached.
+    pub(super) fn preferred(&self, env: &mut Env<'_>, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
+        env.random.shuffle(&mut nodes);
+        nodes.sort_by_key(|node| (!self.is_up(*node), *node != self.id));
+        nodes
     }
 
     /// The home replicas that cannot be reached.

@@ -1,9 +1,10 @@
-//! What a node's coordinator stands on here: virtual time and network, the simulated disk, and whoever watches the run.
+//! What a node's coordinator sees here: virtual time and network, the simulated disk, and whoever watches the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 
-use quorate_node::layout::Layout;
+use futures::channel::oneshot;
+use quorate_anti_entropy::{Hint, HintLimits};
 use quorate_node::{Coordinator, Driver, Good as Answer, Patience, Place, Purged, Request as Asked, Takes, Task};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket as Turn};
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
@@ -17,23 +18,19 @@ use quorate_protocol::replica::{Mint, Minted, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Context, Options, SealedContext, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
-use super::answer::told;
 use super::chain::Basis;
-use super::{Action, Alarm, Env, Node};
+use super::{Action, Alarm, Env, Node, Waiter};
 use crate::census::Sight;
-use crate::message::{Address, Call, Key, Payload, Request, Ticket};
+use crate::disk::Change;
+use crate::message::{Address, Call, Good, Key, Payload, Request, Ticket};
 
 /// Who wants an answer.
 #[derive(Debug)]
 pub(super) enum Caller {
     /// A client, or a node that forwards its request.
     Remote(Call, Box<Request>),
-    /// The node itself wants the key to be decided.
-    Nobody,
-    /// The node looks at the register, and wants this layout next.
-    Register(Option<Box<Layout>>),
-    /// A page of a scan wants to know what the key holds.
-    Scan(u64, Key),
+    /// A task of the node itself.
+    Task(oneshot::Sender<Result<Answer, Failure>>),
 }
 
 /// What is kept with an operation.
@@ -96,10 +93,6 @@ impl Node {
             coordinator.hear(&mut Hands { node: self, env }, number, input);
         }
         self.process.coordinator = Some(coordinator);
-        while let Some(agreed) = self.process.agreed.pop_front() {
-            self.hear_register(env, agreed);
-        }
-        self.hear_reads(env);
     }
 
     /// Tells an operation something, now or as soon as the coordinator has done with what it is at.
@@ -180,12 +173,8 @@ impl Driver<Key, Caller> for Hands<'_, '_> {
         !self.node.compares || self.node.process.peers.get(&with).is_some_and(|peer| peer.contact.is_made_up())
     }
 
-    /// Those first that can be reached.
     fn preferred(&mut self, homes: &PreferenceList) -> Vec<NodeId> {
-        let mut preferred: Vec<NodeId> = homes.iter().collect();
-        self.env.random.shuffle(&mut preferred);
-        preferred.sort_by_key(|node| (!self.node.is_up(*node), *node != self.node.id));
-        preferred
+        self.node.preferred(self.env, homes.iter().collect())
     }
 
     fn repairs_behind(&mut self) -> bool {
@@ -215,7 +204,7 @@ impl Driver<Key, Caller> for Hands<'_, '_> {
     }
 
     fn accepted(&mut self, key: &Key) -> Option<Accepted> {
-        let accepted = self.node.with_records(self.env, |records, ground| records.accepted(ground, &key.stored()));
+        let accepted = self.node.with_records(self.env, |records, host| records.accepted(host, &key.stored()));
         accepted.expect("a simulated disk can be read")
     }
 
@@ -236,7 +225,7 @@ impl Driver<Key, Caller> for Hands<'_, '_> {
             return false;
         }
         *task.watch.out.entry(to).or_default() += 1;
-        let ticket = Ticket::Operation { boot: self.node.identity().boot, number: task.number };
+        let ticket = Ticket { boot: self.node.identity().boot, number: task.number };
         let is_chain = matches!(request, ReplicaRequest::Chain { .. });
         let deadline = if is_chain { task.deadline.after(self.env.options.node.late_micros) } else { task.deadline };
         self.node.send(self.env, Address::Node(to), Payload::Replica { ticket, key: task.key, deadline, request });
@@ -250,7 +239,19 @@ impl Driver<Key, Caller> for Hands<'_, '_> {
         delta: Siblings,
         only_copy: bool,
     ) -> Option<Input> {
-        self.node.keep_hint(self.env, (task.number, task.key), target, delta, only_copy)
+        let Self { node, env } = self;
+        // Only their number is bounded here: all hints of a run are small.
+        let limits = HintLimits { count_max: env.options.node.hints_max, bytes_max: u64::MAX };
+        if !node.disk.takes_writes() || !limits.admit(node.disk.current().hint_load(target), 0) {
+            // Noted here: the operation may be over before it hears.
+            env.actions.push(Action::Mark(Mark::HintRefused));
+            return Some(Input::HintRefused(target));
+        }
+        let (bucket, key) = (task.key.stored().bucket(), task.key.stored().key().to_vec().into());
+        let hint = Hint { bucket, key, delta, epoch: node.epoch(), kept_ms: node.now_ms(env), only_copy };
+        let change = Change::Hint(target, node.disk.number_hint(), hint);
+        node.write(env, change, Some(Waiter::Hint { number: task.number, target }));
+        None
     }
 
     fn wake(&mut self, task: &mut Task<Key, Watch>, timer: Timer, at: Tick) {
@@ -266,11 +267,9 @@ impl Driver<Key, Caller> for Hands<'_, '_> {
     fn answer(&mut self, caller: Caller, answer: Result<Answer, Failure>) {
         match caller {
             Caller::Remote(call, _) => {
-                self.node.send(self.env, call.issuer, Payload::Answer { call, answer: answer.and_then(told) });
+                self.node.send(self.env, call.issuer, Payload::Answer { call, answer: answer.and_then(Good::of) });
             }
-            Caller::Register(next) => self.node.process.agreed.push_back((next, answer)),
-            Caller::Scan(number, key) => self.node.process.scans.read.push((number, key, answer)),
-            Caller::Nobody => {}
+            Caller::Task(task) => _ = task.send(answer),
         }
     }
 

@@ -32,7 +32,7 @@ impl Node {
         if deadline <= env.now {
             return self.send(env, to, refused(Refusal::Expired));
         }
-        let Served { reply, after, .. } = self.serve(env, key, request, matches!(ticket, Ticket::Hint { .. }));
+        let Served { reply, after, .. } = self.serve(env, key, request, false);
         match after {
             Some(seq) => self.when_durable(env, seq, Waiter::Reply { to, ticket, key, reply }),
             None => {
@@ -61,7 +61,7 @@ impl Node {
 
     pub(super) fn serve(&mut self, env: &mut Env<'_>, key: Key, request: &ReplicaRequest, is_hint: bool) -> Served {
         if let Some(refusal) = self.refusal() {
-            return Served { reply: ReplicaReply::Refused(refusal), after: None, is_undecided: None };
+            return Served::refused(refusal);
         }
         if let Some(sent) = brought(request) {
             let now = self.moment(env);
@@ -72,7 +72,7 @@ impl Node {
         let terms = Terms { partition: self.partition(env, key), syncs_weak, is_hint, options: env.options.core };
         let mut notes = Notes::default();
         let served =
-            self.with_records(env, |records, ground| records.serve(ground, &key.stored(), request, &terms, &mut notes));
+            self.with_records(env, |records, host| records.serve(host, &key.stored(), request, &terms, &mut notes));
         mark(env, notes);
         let after = self.latest(env, key);
         if let ReplicaRequest::Chain { request: ChainRequest::Learn { state: None, .. }, .. } = request
@@ -89,13 +89,13 @@ impl Node {
             note_change(env, key, &before, &after);
         }
         if let Some(is_undecided) = served.is_undecided {
-            self.process.undecided.note(&key.stored(), is_undecided, env.now);
+            self.handle().tasks.undecided().note(&key.stored(), is_undecided, env.now);
         }
         served
     }
 
     pub(super) fn latest(&mut self, env: &mut Env<'_>, key: Key) -> KeyRecord {
-        let latest = self.with_records(env, |records, ground| records.latest(ground, &key.stored()));
+        let latest = self.with_records(env, |records, host| records.latest(host, &key.stored()));
         latest.expect("a simulated disk can be read")
     }
 
@@ -115,8 +115,8 @@ impl Node {
         for key in held {
             let options = env.options.core;
             // Without room memory goes on to hold it.
-            let _ = self
-                .with_records(env, |records, ground| records.change(ground, key, Keeping::OnDisk, options, |_, _| ()));
+            let _ =
+                self.with_records(env, |records, host| records.change(host, key, Keeping::OnDisk, options, |_, _| ()));
         }
     }
 
@@ -136,8 +136,8 @@ impl Node {
         let minter = Minter { me, role, fallback_keys_max, epoch_floor, level, syncs_weak, options };
         let is_late = begin_by.is_some_and(|begin_by| begin_by < env.now);
         let mut notes = Notes::default();
-        let minted = self.with_records(env, |records, ground| {
-            records.mint(ground, &key.stored(), minter, write, || is_late, &mut notes)
+        let minted = self.with_records(env, |records, host| {
+            records.mint(host, &key.stored(), minter, write, || is_late, &mut notes)
         });
         mark(env, notes);
         let (minted, after) = minted?;

@@ -1,4 +1,4 @@
-//! What a simulated node's replica stands on: its disk, and the numbers that it has reserved there.
+//! What a simulated node's replica reads and writes: its disk, and the numbers that it has reserved there.
 
 use std::ops::Deref;
 
@@ -7,12 +7,13 @@ use quorate_node::{Host, Ledger, Purged, Records, StorageKey, WriteSeq};
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{KeyEpoch, KeyRecord, Options};
+use quorate_ring::RingEpoch;
 
 use super::{Env, Node, Process, Waiter};
 use crate::disk::{Change, Disk, NodeRecord};
 use crate::message::Key;
 
-pub(super) struct Ground<'a> {
+pub(crate) struct DiskHost<'a> {
     disk: &'a mut Disk<Waiter>,
     ledger: &'a mut Ledger,
     trees: &'a mut Trees,
@@ -23,7 +24,14 @@ pub(super) struct Ground<'a> {
     shown: Vec<StorageKey>,
 }
 
-impl Host for Ground<'_> {
+impl DiskHost<'_> {
+    /// See [`Ledger::expect_promises`].
+    pub(super) fn expect_promises(&mut self, epoch: RingEpoch) {
+        self.ledger.expect_promises(epoch, |own| note(self.disk, own, &mut self.must_sync));
+    }
+}
+
+impl Host for DiskHost<'_> {
     type Error = Refusal;
 
     fn admit(&self) -> Result<(), Refusal> {
@@ -85,13 +93,13 @@ impl Node {
     pub(super) fn with_records<T>(
         &mut self,
         env: &mut Env<'_>,
-        work: impl FnOnce(&mut Records, &mut Ground<'_>) -> T,
+        work: impl FnOnce(&mut Records, &mut DiskHost<'_>) -> T,
     ) -> T {
         let Process { records, ledger, trees, .. } = &mut self.process;
         let (options, shown) = (env.options.core, Vec::new());
-        let mut ground = Ground { disk: &mut self.disk, ledger, trees, options, must_sync: false, shown };
-        let result = work(records, &mut ground);
-        let Ground { must_sync, shown, .. } = ground;
+        let mut host = DiskHost { disk: &mut self.disk, ledger, trees, options, must_sync: false, shown };
+        let result = work(records, &mut host);
+        let DiskHost { must_sync, shown, .. } = host;
         if must_sync {
             self.schedule_sync(env);
         }

@@ -1,50 +1,46 @@
-//! One simulated node: the driver of the cores under virtual time, network and disk.
+//! Runs `quorate-node` under virtual time, network and disk: what `quorate-server` is to a real node.
 //!
-//! **Promise.** What decides about operations is the code that a real node runs: the read and write machines, the
-//! replica's transitions, the handoff, who accepts whose data directory. This driver does what the real one does
-//! between them, and no more: it loads, applies, persists and only then lets a reply out, and it feeds machines what
-//! comes back.
+//! **Promise.** It implements what the node asks of its surroundings, and tells the judge of the run what happens.
 //!
-//! **Rules.**
-//! - *Upon start*: count the boot, reserve key epochs, synced, before anything is sent.
-//! - *Upon a message of a node whose data directory lacks what it had*: refuse it; whoever is refused so serves nobody
-//!   any more.
-//! - *Upon a start*: serve nobody before enough peers accept the data directory.
-//! - *Upon a sync that finds the disk full*: refuse all that waits for it, and every write until there is room.
-//! - *Upon a peer's silence, or a broken connection*: tell every machine that waits for it.
+//! | here | stands in for |
+//! |---|---|
+//! | `executor`, `runtime` | tokio, under the node's tasks |
+//! | `coordinator`, `forward`, `replica`, `watch` | the calls of clients and peers, and timers |
+//! | `host`, `durable` | RocksDB and the group commit |
+//! | `peers` | connections: their hello and heartbeats |
+//! | `chain` | nothing: it watches proposers for the judge |
 
-mod answer;
 mod chain;
 mod coordinator;
 mod durable;
+mod executor;
 mod forward;
-mod ground;
-mod handoff;
-mod layout;
+mod host;
 mod peers;
-mod pull;
-mod purge;
-mod range;
 mod replica;
+mod runtime;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::task::Waker;
 
-use quorate_anti_entropy::{Handoff, HandoffInput, Trees};
+use futures::channel::oneshot;
+use quorate_anti_entropy::Trees;
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::layout::Layout;
+use quorate_node::layout::{Layout, Placed};
 use quorate_node::ledger::Blocks;
-use quorate_node::purged::Purging;
-use quorate_node::range::ScanInput;
+use quorate_node::question::{Answer, Question, RangeRequest};
+use quorate_node::runtime::StoredPart;
+use quorate_node::tasks::{compare, finish, hints, layouts, scan, serve};
 use quorate_node::watch::Watched;
-use quorate_node::{Clock, Ledger, Moment, Moves, Records, Undecided, WriteSeq};
+use quorate_node::{Clock, Ledger, Moment, Records, WriteSeq, moves};
 use quorate_protocol::chain::message::ChainReply;
 use quorate_protocol::chain::{Ballot, Ballots, Confirmed, Past};
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::record::PartitionRecord;
+use quorate_protocol::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::runs::{Position, Run, RunId, Runs, Sighting};
 use quorate_protocol::vouching::{Directory, PATIENCE_MICROS, Vouching};
@@ -53,20 +49,18 @@ use quorate_ring::{NodeId, RingEpoch};
 
 use self::coordinator::Operations;
 pub(crate) use self::durable::Waiter;
+use self::executor::Executor;
 use self::forward::Forwarded;
-use self::layout::Agreed;
 use self::peers::Peer;
-use self::pull::Pulling;
-pub(crate) use self::range::Ranging;
-use self::range::Scans;
 use self::watch::Listener;
 pub(crate) use self::watch::Watching;
 use crate::census::Sight;
 use crate::clock::Monotonic;
 use crate::disk::{Change, Disk, NodeRecord};
-use crate::message::{Address, Identity, Key, Message, Payload, Sender, Ticket};
+use crate::message::{Address, BUCKET, Identity, Key, Message, Payload, Sender, Ticket};
 use crate::options::Options;
 use crate::random::Random;
+use crate::scan::{Page, PageCall};
 
 /// How often nodes tell each other that they live, in microseconds.
 pub(crate) const HEARTBEAT_MICROS: u64 = 500_000;
@@ -107,7 +101,7 @@ pub(crate) enum Action {
 }
 
 /// What a node wants to be woken for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum Alarm {
     Operation {
         number: u64,
@@ -115,20 +109,23 @@ pub(crate) enum Alarm {
     },
     /// The time of a write that was handed on is up.
     Forwarded(u64),
-    /// The time of a page has come.
-    Scan {
-        number: u64,
-        timer: Timer,
-    },
+    /// A task has slept.
+    Task(Waker),
+    /// The time for the answer to a task's question is up.
+    Question,
     Heartbeat,
     /// The time is over in which all peers are waited for after a start.
     Patience,
     Synced(WriteSeq),
-    Handoff(NodeId),
-    HintSilent {
-        target: NodeId,
-        seq: u64,
-    },
+}
+
+/// A question of a task that has no answer yet.
+#[derive(Debug)]
+struct Asked {
+    ticket: Ticket,
+    peer: NodeId,
+    until: Tick,
+    answer: oneshot::Sender<Result<Answer, NoAnswer>>,
 }
 
 /// A dot that was given out, for the history.
@@ -177,6 +174,8 @@ pub(crate) struct Node {
     pub(crate) compares: bool,
     /// Its disk was lost or damaged: what it alone held is gone.
     pub(crate) has_lost: bool,
+    /// The layout in force, or the last one that was.
+    layout: Arc<Layout>,
     process: Process,
 }
 
@@ -191,29 +190,23 @@ struct Process {
     /// What operations are to hear then.
     inbox: VecDeque<(u64, Input)>,
     forwarded: BTreeMap<u64, Forwarded>,
-    scans: Scans,
     ballots: Option<Ballots>,
     /// Operations that their clients have confirmed.
     confirmed: Confirmed,
     /// Up to this ballot the process before may have promised, for any key.
     promise_floor: Ballot,
-    undecided: Undecided,
     peers: BTreeMap<NodeId, Peer>,
-    handoffs: BTreeMap<NodeId, Handoff>,
     trees: Trees,
-    pulls: BTreeMap<NodeId, Pulling>,
-    /// Counts comparisons.
-    rounds: u64,
-    moves: Moves,
+    executor: Option<Executor>,
+    asked: Vec<Asked>,
+    /// Counts the questions of its tasks.
+    questions: u64,
+    /// The ring epoch that all its operations go by.
+    acts_by: RingEpoch,
+    /// What it takes no part in until that is dropped.
+    dropping: Vec<StoredPart>,
     /// Who follows keys.
     watched: Watched<Listener>,
-    /// It looks at the register, or writes it.
-    is_agreeing: bool,
-    /// What came of that.
-    agreed: VecDeque<Agreed>,
-    purging: BTreeMap<Key, Purging>,
-    /// Hints that are to be removed when there is room on the disk.
-    removals: Vec<(NodeId, u64)>,
     /// The last change that waited for room on the disk, until it is durable.
     resumed_at: Option<WriteSeq>,
     /// What peers say of its data directory; nothing while no process runs.
@@ -231,7 +224,7 @@ impl Node {
         (compares, options): (bool, quorate_protocol::Options),
     ) -> Self {
         let runs = Arc::new(Runs(vec![Run { id: first, began_at: Position::default() }]));
-        let record = NodeRecord { runs, known, layout, ..NodeRecord::default() };
+        let record = NodeRecord { runs, known, layout: Arc::clone(&layout), ..NodeRecord::default() };
         Self {
             id,
             state: State::Dead,
@@ -242,6 +235,7 @@ impl Node {
             is_overloaded: false,
             compares,
             has_lost: false,
+            layout,
             process: Process::default(),
         }
     }
@@ -283,7 +277,7 @@ impl Node {
         self.disk.take_settled();
         let last = self.disk.durable().node.clone();
         let mut ledger = Ledger::start(&last.own, BLOCKS);
-        ledger.expect_promises(EPOCH, |_| Ok::<_, Infallible>(()));
+        ledger.expect_promises(last.layout.epoch(), |_| Ok::<_, Infallible>(()));
         ledger.reserved(ledger.record().reserved());
         let mut runs = Runs::clone(&last.runs);
         // No two processes of a node start at one time, also not on copies of a disk.
@@ -299,15 +293,65 @@ impl Node {
             ballots: Some(last.own.ballots(self.id, env.options.core)),
             promise_floor: last.own.promise_floor(env.options.core),
             words: Some(self.words(env, &last, peers.keys().copied().collect())),
-            handoffs: peers.keys().map(|node| (*node, handoff::fresh(env.options))).collect(),
+            executor: Some(Executor::new(self.id, peers.keys().copied(), env.options)),
+            acts_by: last.layout.epoch(),
             peers,
             watched: Watched::new(self.identity().run.0, env.options.core),
             ..Process::default()
         };
-        self.count(env);
+        self.layout = last.layout;
         self.state = State::Running;
         self.take_stock(env);
         self.heartbeat(env);
+        self.start_tasks(env.options);
+    }
+
+    fn start_tasks(&mut self, options: &Options) {
+        self.spawn(async |node| compare::count_all(node).await);
+        self.spawn(async |node| finish::run(node).await);
+        for peer in self.process.peers.keys().copied().collect::<Vec<_>>() {
+            self.spawn(async move |node| hints::deliver(node, peer).await);
+        }
+        if options.traffic.has_moves() {
+            self.spawn(async |node| hints::keep_readdressing(node).await);
+            self.spawn(async |node| layouts::run(node).await);
+            self.spawn(async |node| layouts::keep_dropping(node).await);
+        }
+        if std::mem::take(&mut self.compares) {
+            self.begin_comparing();
+        }
+    }
+
+    /// From now on it compares what it holds with its peers. A real node always does, which would hide other bugs.
+    pub(crate) fn begin_comparing(&mut self) {
+        if !std::mem::replace(&mut self.compares, true) && self.process.executor.is_some() {
+            self.spawn(async |node| compare::run(node).await);
+        }
+    }
+
+    /// Somebody wants this layout next.
+    pub(crate) fn want(&mut self, next: Layout) {
+        self.spawn(async move |node| drop(layouts::agree(node, Some(&next)).await));
+    }
+
+    pub(crate) fn layout(&self) -> &Arc<Layout> {
+        &self.layout
+    }
+
+    fn epoch(&self) -> RingEpoch {
+        RingEpoch(self.layout.epoch().0 - u64::from(self.lags))
+    }
+
+    /// Where a key lives.
+    fn placed(&self, key: Key) -> &Placed {
+        self.layout.of(key.group())
+    }
+
+    /// Whether its hash trees have followed all that it has written.
+    pub(crate) fn has_true_trees(&self, options: &Options) -> bool {
+        let mut counted = Trees::default();
+        Key::all(options).for_each(|key| self.disk.current().count(key, &mut counted));
+        counted == self.process.trees
     }
 
     /// What peers have to say before a process serves, which has found `last`.
@@ -368,10 +412,11 @@ impl Node {
     }
 
     fn partition(&self, env: &Env<'_>, key: Key) -> PartitionRecord {
+        let is_dropping = self.process.dropping.iter().any(|part| Key::in_part(*part) == key);
         PartitionRecord {
             epoch: self.epoch(),
             since: self.placed(key).since.min(self.epoch()),
-            role: self.role(key),
+            role: if is_dropping { Role::Stranger } else { moves::role(self.placed(key), self.id) },
             write_mode: env.options.write_mode(key),
             past: Past::of(self.process.promise_floor),
         }
@@ -392,24 +437,35 @@ impl Node {
             runs: Arc::clone(&record.runs),
             position: self.disk.position(),
             remembers,
-            layout: Arc::clone(&record.layout),
+            layout: Arc::clone(&self.layout),
         }
     }
 
     /// A message has arrived.
     pub(crate) fn receive(&mut self, env: &mut Env<'_>, message: Message) {
-        if let (Address::Node(from), Some(sender)) = (message.from, &message.sender) {
-            if !matches!(message.payload, Payload::Broken | Payload::NotYou { .. }) {
-                if !self.accepts(env, sender) {
-                    return self.send(env, message.from, Payload::NotYou { yours: sender.identity });
-                }
-                self.hear_word(env, sender);
-                if !self.learn_layout(env, &sender.layout) {
-                    return;
-                }
+        let (Address::Node(from), Some(sender)) = (message.from, &message.sender) else {
+            return self.dispatch(env, message);
+        };
+        let is_greeted = !matches!(message.payload, Payload::Broken | Payload::NotYou { .. });
+        if is_greeted {
+            if !self.accepts(env, sender) {
+                return self.send(env, message.from, Payload::NotYou { yours: sender.identity });
             }
-            self.heard(env, from, &message.payload);
+            self.hear_word(env, sender);
         }
+        self.heard(env, from, &message.payload);
+        if !is_greeted || sender.layout.epoch() <= self.process.acts_by {
+            return self.dispatch(env, message);
+        }
+        let layout = Arc::clone(&sender.layout);
+        self.spawn(async move |node| {
+            if layouts::learn(node, &layout).await.is_ok() {
+                node.with(|node, env| node.dispatch(env, message));
+            }
+        });
+    }
+
+    fn dispatch(&mut self, env: &mut Env<'_>, message: Message) {
         match message.payload {
             Payload::Call { call, request } => self.call(env, call, request, matches!(message.from, Address::Node(_))),
             Payload::Confirmed { client, confirmed } => self.process.confirmed.hear(client, &confirmed),
@@ -421,17 +477,8 @@ impl Node {
             }
             Payload::Reply { ticket, reply } => {
                 let Address::Node(from) = message.from else { return };
-                match ticket {
-                    Ticket::Operation { boot, number } if boot == self.identity().boot => {
-                        self.feed(env, number, Input::Reply { from, reply });
-                    }
-                    Ticket::Hint { boot, seq } if boot == self.identity().boot => {
-                        self.hand_off(env, from, HandoffInput::Answered { seq, reply: Some(reply) });
-                    }
-                    Ticket::Pull { boot, number, key } if boot == self.identity().boot => {
-                        self.pulled(env, from, (number, key), reply);
-                    }
-                    Ticket::Operation { .. } | Ticket::Hint { .. } | Ticket::Pull { .. } => {}
+                if ticket.boot == self.identity().boot {
+                    self.feed(env, ticket.number, Input::Reply { from, reply });
                 }
             }
             Payload::NotYou { yours } if yours == self.identity() => {
@@ -439,28 +486,47 @@ impl Node {
                 self.change_words(env, |words| words.heard(from, false));
             }
             Payload::NotYou { .. } => {}
-            Payload::Compare { round, ask, wants_purged } => {
-                self.compared(env, message.from, round, &ask, wants_purged)
+            Payload::Question(ticket, question) => self.answer(message.from, ticket, question),
+            Payload::Told(ticket, answer) => {
+                if let Some(at) = self.process.asked.iter().position(|asked| asked.ticket == ticket) {
+                    // A scan may have ended without it.
+                    let _ = self.process.asked.remove(at).answer.send(Ok(answer));
+                }
             }
-            Payload::Sums { round, sums, purged } => self.heard_sums(env, (message.from, round), &sums, purged),
-            Payload::Keys { round, keys } => self.heard_keys(env, (message.from, round), keys),
-            Payload::Taken { groups, from, epoch } => {
-                self.heard_taken(env, message.from, &groups, from, epoch);
-            }
-            Payload::Retire { boot, key, deleted, again } => {
-                self.asked_to_retire(env, message.from, (boot, key, again), deleted);
-            }
-            Payload::Retired { boot, key, deleted, again, retired } if boot == self.identity().boot => {
-                self.heard_retired(env, message.from, (key, &deleted, again), retired);
-            }
-            Payload::Retired { .. } => {}
-            Payload::Range(said) => self.hear_of_range(env, message.from, *said),
+            Payload::Scan(call) => self.scan(env, *call),
             Payload::Watching(Watching::Ask(number, since)) => {
                 self.asked_for_news(env, message.from, number, since);
             }
-            Payload::Watching(Watching::News(..)) => {}
+            Payload::Watching(Watching::News(..)) | Payload::Page(..) => {}
             Payload::Broken | Payload::Heartbeat { .. } | Payload::Word => {}
         }
+    }
+
+    fn answer(&mut self, to: Address, ticket: Ticket, question: Question) {
+        let (Address::Node(peer), is_overloaded) = (to, self.is_overloaded) else { return };
+        self.spawn(async move |node| {
+            let answer = match is_overloaded {
+                true => Answer::Refused(Refusal::Overloaded),
+                false => serve::answer(node, peer, question).await,
+            };
+            node.with(|node, env| node.send(env, to, Payload::Told(ticket, answer)));
+        });
+    }
+
+    /// Tells tasks that some of their questions get no answer.
+    fn give_up(&mut self, why: NoAnswer, which: impl Fn(&Asked) -> bool) {
+        self.process.asked.extract_if(.., |asked| which(asked)).for_each(|asked| _ = asked.answer.send(Err(why)));
+    }
+
+    fn scan(&mut self, env: &Env<'_>, call: PageCall) {
+        let PageCall { client, number, level, range, with_values, keys_max, micros_left } = call;
+        let (partitions, deadline) =
+            (Key::of_clients(env.options).map(Key::partition).collect(), env.now.after(micros_left));
+        let request = RangeRequest { epoch: self.epoch(), bucket: BUCKET, partitions, range, with_values, keys_max };
+        self.spawn(async move |node| {
+            let page = scan::page(node, request, (level, deadline), || Ok(())).await.map(Page::of);
+            node.with(|node, env| node.send(env, Address::Client(client), Payload::Page(number, page)));
+        });
     }
 
     /// Something that this node wanted to be woken for.
@@ -468,7 +534,8 @@ impl Node {
         match alarm {
             Alarm::Operation { number, timer } => self.feed(env, number, Input::Timer(timer)),
             Alarm::Forwarded(number) => self.forward_ended(env, number, Err(NoAnswer::TimedOut)),
-            Alarm::Scan { number, timer } => self.scan_on(env, number, ScanInput::Timer(timer)),
+            Alarm::Task(waker) => waker.wake(),
+            Alarm::Question => self.give_up(NoAnswer::TimedOut, |asked| asked.until <= env.now),
             Alarm::Heartbeat => self.heartbeat(env),
             Alarm::Patience => self.change_words(env, Vouching::patience_is_over),
             Alarm::Synced(seq) if self.disk.is_full && self.disk.takes_writes() => {
@@ -483,10 +550,6 @@ impl Node {
                     self.schedule_sync(env);
                 }
                 self.settle(env, told);
-            }
-            Alarm::Handoff(peer) => self.hand_off(env, peer, HandoffInput::Timer),
-            Alarm::HintSilent { target, seq } => {
-                self.hand_off(env, target, HandoffInput::Answered { seq, reply: None })
             }
         }
     }

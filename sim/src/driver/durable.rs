@@ -1,19 +1,19 @@
 //! What a node writes, and who waits until it is durable.
 
-use quorate_anti_entropy::HandoffInput;
+use futures::channel::oneshot;
+use quorate_node::tasks::Signal;
 use quorate_node::{Full, WriteSeq};
 use quorate_protocol::machine::Input;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use super::layout::Taken;
 use super::{Action, Alarm, Env, Node, say};
 use crate::disk::Change;
 use crate::message::{Address, Key, Payload, Ticket};
 
 /// Who waits for the disk.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) enum Waiter {
     Reply {
         to: Address,
@@ -31,18 +31,7 @@ pub(crate) enum Waiter {
         number: u64,
         target: NodeId,
     },
-    /// Whoever asked whether this node has seen a key deleted.
-    Retired {
-        to: Address,
-        answer: Box<Payload>,
-    },
-    /// Whoever compares: what it is told of can then be shown.
-    Listed {
-        to: Address,
-        answer: Box<Payload>,
-    },
-    /// A comparison that this node has made, and all that it took.
-    Taken(Taken),
+    Task(oneshot::Sender<Result<(), Full>>),
 }
 
 impl Node {
@@ -79,16 +68,13 @@ impl Node {
                     }
                 }
                 Change::Node(node) => self.process.ledger.reserved(node.own.reserved()),
-                Change::Hint(..) | Change::HintGone(..) | Change::Purged(..) | Change::PurgedElsewhere(_) => {}
+                Change::Hint(target, ..) => self.handle().news[&target].raise(),
+                Change::HintGone(..) | Change::Purged(_) => {}
             }
         }
         // Whichever sync it was, perhaps that of a later write.
         if self.process.resumed_at.take_if(|at| self.disk.queue().is_durable(*at)).is_some() {
             self.vote_late(env);
-            // Hints that waited for room are kept now.
-            for peer in self.process.handoffs.keys().copied().collect::<Vec<_>>() {
-                self.hand_off(env, peer, HandoffInput::Kept);
-            }
         }
         self.tell(env, told, Ok(()));
     }
@@ -108,13 +94,9 @@ impl Node {
                     say(env, key, &reply);
                     self.feed(env, number, Input::Reply { from: self.id, reply });
                 }
-                Waiter::Retired { to, answer } if settled.is_ok() => self.say_retired(env, to, *answer),
-                Waiter::Listed { to, answer } if settled.is_ok() => self.send(env, to, *answer),
-                Waiter::Taken(taken) if settled.is_ok() => self.say_taken(env, taken),
-                Waiter::Retired { .. } | Waiter::Listed { .. } | Waiter::Taken(_) => {}
+                Waiter::Task(task) => _ = task.send(settled),
                 Waiter::Hint { number, target } if settled.is_ok() => {
                     self.feed(env, number, Input::HintKept(target));
-                    self.hand_off(env, target, HandoffInput::Kept);
                 }
                 Waiter::Hint { number, target } => {
                     env.actions.push(Action::Mark(Mark::HintRefused));
@@ -134,6 +116,6 @@ impl Node {
             self.process.resumed_at = Some(self.disk.queue().last());
             self.schedule_sync(env);
         }
-        self.remove_hints(env);
+        self.handle().news.values().for_each(Signal::raise);
     }
 }

@@ -1,0 +1,206 @@
+//! What the [`tasks`](crate::tasks) of one node ask of another node, and what that answers.
+//!
+//! Every question may be lost or repeated. A list that is too long does not decode.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_anti_entropy::{Leaves, Listed, Part};
+use quorate_protocol::chain::Past;
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
+use quorate_protocol::{BootId, BucketId, Context};
+use quorate_ring::{NodeId, PartitionId, RingEpoch, SLOTS};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::layout::{Group, Layout};
+use crate::range::{HeldKey, HeldPage, Range};
+use crate::runtime::Page;
+
+/// Most requests in one message: as many as `peer.batch_max` and `hints.replay_batch` may be set to. The smallest ones
+/// take a few bytes each, so a frame could hold millions, and hold up a thread for as long as they take.
+pub const CALLS_MAX: usize = 10_000;
+
+/// Most sums that one message asks for: those of all leaves of a partition, or of all partitions of a bucket.
+const PARTS_MAX: usize = 1 << 16;
+/// Most deleted keys that one message asks about.
+pub const RETIRED_MAX: usize = 512;
+
+/// What a task asks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Question {
+    /// Nothing. Both nodes hear of each other's layout.
+    Ping,
+    /// Serve these requests, and sync what they write: they deliver hints, or fetch records.
+    Replica(Calls),
+    /// Which are the first keys of a range that you hold?
+    Range(RangeRequest),
+    /// What are the sums of these parts of your hash trees?
+    Sums(#[serde(deserialize_with = "at_most::<_, _, PARTS_MAX>")] Vec<Part>),
+    /// Which keys do you hold in these leaves, above this key?
+    Keys(Leaves, Option<Bytes>),
+    /// Which deleted keys do you remember without a record?
+    Purged,
+    /// Have you seen these keys deleted? Each comes with all that was ever written to it.
+    Retire(BucketId, #[serde(deserialize_with = "at_most::<_, _, RETIRED_MAX>")] Vec<(Bytes, Context)>),
+    /// I have taken this, and it is durable.
+    Taken(Taken),
+    /// All have agreed on this layout, and nobody acts by it yet. Store it.
+    Store(Arc<Layout>),
+}
+
+/// The answer to the [`Question`] of the same name. Lists are in the order of the question.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// To a question that wants to know nothing.
+    Done,
+    /// To any question.
+    Refused(Refusal),
+    /// What the replica says.
+    Replica(Vec<ReplicaReply>),
+    /// The keys.
+    Range(HeldPage),
+    /// The sums; none where the node has not counted yet.
+    Sums(Vec<Option<u64>>),
+    /// The keys that have a record, deleted ones included.
+    Keys(Page<Listed>),
+    /// What the node remembers.
+    Purged(PurgedKeys),
+    /// What it knows of each key, durably.
+    Retire(Vec<Retired>),
+}
+
+impl Answer {
+    /// Roughly how many bytes it takes, if it can be large.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Replica(replies) => replies.iter().map(ReplicaReply::bytes).sum(),
+            Self::Range(page) => page.keys.iter().map(HeldKey::bytes).sum(),
+            Self::Keys(page) => page.entries.iter().map(|listed| size_of_val(listed) + listed.key.len()).sum(),
+            Self::Sums(sums) => size_of_val(sums.as_slice()),
+            Self::Purged(purged) => purged.parts.iter().map(|(.., runs)| runs.len()).sum(),
+            Self::Done | Self::Refused(_) | Self::Retire(_) => 0,
+        }
+    }
+}
+
+/// One replica request on the wire. Several travel in one message; each has its own deadline.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReplicaCall {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The key; it decides the partition.
+    pub key: Bytes,
+    /// Microseconds that were left of the operation's deadline when this was sent.
+    pub micros_left: u64,
+    /// What is asked.
+    pub request: ReplicaRequest,
+}
+
+impl ReplicaCall {
+    /// Roughly how many bytes it takes on the wire.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        64 + self.key.len() + self.request.bytes()
+    }
+}
+
+/// The requests of one message, at most [`CALLS_MAX`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Calls(#[serde(deserialize_with = "at_most::<_, _, CALLS_MAX>")] pub Vec<ReplicaCall>);
+
+/// The first keys of a range in some partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RangeRequest {
+    /// Answer for a partition only if its keys had the same home replicas at this ring epoch.
+    pub epoch: RingEpoch,
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The partitions.
+    #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
+    pub partitions: Vec<PartitionId>,
+    /// Which keys.
+    pub range: Range,
+    /// Whether their values are wanted.
+    pub with_values: bool,
+    /// Most keys to return.
+    pub keys_max: u32,
+}
+
+/// What a node has taken from another one, of groups that change hands.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Taken {
+    /// All that this node holds of them.
+    pub from: NodeId,
+    /// The groups.
+    pub groups: Vec<Group>,
+    /// The layout that both knew when it began.
+    pub epoch: RingEpoch,
+}
+
+/// Deleted keys whose records are gone, as a node stores what it remembers of them.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PurgedKeys {
+    /// What was done in their chains.
+    pub past: Past,
+    /// Their runs of dots, in parts: of which node, which start of it, and which number, and the runs.
+    pub parts: Vec<(NodeId, BootId, u64, Bytes)>,
+}
+
+/// Decodes a list that is refused if it has more than `MAX` items.
+pub fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
+    deserializer: D,
+) -> Result<Vec<T>, D::Error> {
+    deserializer.deserialize_seq(AtMost::<T, MAX>(PhantomData))
+}
+
+struct AtMost<T, const MAX: usize>(PhantomData<fn() -> T>);
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for AtMost<T, MAX> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a list of at most {MAX}")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
+        let announced = items.size_hint().unwrap_or(0);
+        if announced > MAX {
+            return Err(A::Error::invalid_length(announced, &self));
+        }
+        let mut list = Vec::with_capacity(announced);
+        while let Some(item) = items.next_element()? {
+            if list.len() == MAX {
+                return Err(A::Error::invalid_length(MAX + 1, &self));
+            }
+            list.push(item);
+        }
+        Ok(list)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postcard::from_bytes as decode;
+
+    use super::*;
+
+    fn message(count: usize) -> Vec<u8> {
+        let call = ReplicaCall {
+            bucket: BucketId(0),
+            key: Bytes::new(),
+            micros_left: 0,
+            request: ReplicaRequest::Read { strict: None },
+        };
+        postcard::to_stdvec(&Calls(vec![call; count])).expect("encodes")
+    }
+
+    #[test]
+    fn a_message_of_too_many_requests_does_not_decode() {
+        assert_eq!(decode::<Calls>(&message(CALLS_MAX)).expect("as many as allowed").0.len(), CALLS_MAX);
+        assert!(decode::<Calls>(&message(CALLS_MAX + 1)).is_err());
+    }
+}

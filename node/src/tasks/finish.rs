@@ -1,0 +1,78 @@
+//! Finishing what dead coordinators left undecided. Which keys, and when, is in [`crate::undecided`].
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::{KeyRecord, Tick};
+
+use super::{AT_ONCE_MAX, rest};
+use crate::runtime::{Event, PageLimit, Runtime, Storage, StoredPart, Walk};
+use crate::undecided::{FINISH_MICROS, rank};
+use crate::{Request, StorageKey};
+
+/// How often to look, in microseconds.
+const EVERY: u64 = 500_000;
+/// Undecided keys that are noted in one go.
+const PAGE: PageLimit = PageLimit { count: 256, bytes: 1 << 20 };
+
+/// Finishes keys, as long as the node runs. It looks through the records meanwhile, for one interval at a time.
+pub async fn run(node: &impl Runtime) {
+    let mut unread = node.layout().parts();
+    loop {
+        let due = node.now().after(EVERY);
+        if node.serves().is_ok() {
+            finish_due(node, node.now()).await;
+        }
+        if unread.is_empty() && node.tasks().undecided().take_overflow() {
+            unread = node.layout().parts();
+        }
+        while let Some(part) = unread.pop() {
+            if let Err(refusal) = find(node, part).await {
+                tracing::debug!(%refusal, "records were not searched for undecided keys");
+            }
+            if node.now() >= due {
+                break;
+            }
+        }
+        node.sleep_until(due).await;
+    }
+}
+
+/// Finishes the keys that have waited for long enough at `now`. One that fails stays noted.
+pub async fn finish_due(node: &impl Runtime, now: Tick) {
+    let (layout, me) = (node.layout(), node.me());
+    let due = node.tasks().undecided().due(now, |key| Some(rank(&layout.of_part(key.part())?.homes, me)));
+    if due.is_empty() {
+        return;
+    }
+    let finish = |key| async move {
+        match node.coordinate(Request::look(key, node.now().after(FINISH_MICROS))).await {
+            Ok(_) => node.report(Event::Finished),
+            Err(failure) => tracing::debug!(reason = %failure.reason, "undecided key not finished"),
+        }
+    };
+    stream::iter(due).for_each_concurrent(AT_ONCE_MAX, finish).await;
+}
+
+/// Notes the undecided keys among the records of a part.
+///
+/// # Errors
+/// They cannot be read.
+pub async fn find(node: &impl Runtime, part: StoredPart) -> Result<(), Refusal> {
+    let is_undecided = |record: &KeyRecord| record.chain.accepted_at() > record.chain.decided;
+    let mut walk = Some(Walk::over(part, PAGE));
+    while let Some(from) = walk {
+        let began = node.now();
+        let pick = move |key: &[u8], record| is_undecided(&record).then(|| (Bytes::copy_from_slice(key), key.len()));
+        let mut page = node.walk(from.clone(), pick).await?;
+        for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
+            // That it was chosen may be known in memory only.
+            if is_undecided(&node.storage().with_record(&key, |records, host| records.latest(host, &key))?) {
+                node.tasks().undecided().note(&key, true, began);
+            }
+        }
+        walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });
+        rest(node, began).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,270 @@
+//! From one layout to the next: agreeing on it, putting it in force, and dropping what lives elsewhere.
+//!
+//! **Rules.**
+//! - *Upon a message from a node that acts by a newer layout*: it comes with that layout. [`learn`] it before anything
+//!   else of the message.
+//! - *Upon a newer layout in the register*: have all that are up store it, synced. Then act by it, and tell them.
+//! - *Upon a newer layout*: store it, synced, unless that was done. Put it in force, and wait for those who still act
+//!   by the one before. Then let operations under way go on by it.
+//! - *Upon a damaged part*: have it agreed on that this node begins anew with it.
+//! - *Meanwhile*: whoever is first of the members that are up takes the steps that are due
+//!   ([`Moves::next`](crate::Moves::next)), by the [`register`].
+
+use std::sync::Arc;
+
+use quorate_anti_entropy::Part;
+use quorate_protocol::Defect;
+use quorate_protocol::chain::ChainState;
+use quorate_protocol::outcome::Reason;
+use quorate_protocol::record::Role;
+use quorate_protocol::replica::Refusal;
+use quorate_ring::{NodeId, PlacementError};
+
+use super::compare::{AGAIN, ask_sums, sum};
+use super::{tell_all, wait};
+use crate::layout::{Damage, Group, Layout};
+use crate::moves::{begins_anew, role};
+use crate::question::{Question, Taken};
+use crate::register::{self, Step};
+use crate::runtime::{Runtime, Storage, StoredPart};
+use crate::{Good, Request, StorageKey};
+
+/// Why a layout could not be put in force.
+#[derive(Debug, thiserror::Error)]
+pub enum LearnError {
+    /// The disk did not take it.
+    #[error("it could not be stored: this node {0}")]
+    Store(Refusal),
+    /// It has too few members.
+    #[error("keys cannot be placed by it")]
+    Placement(#[from] PlacementError),
+}
+
+/// Why another layout did not come about. It may still do so.
+#[derive(Debug, thiserror::Error)]
+pub enum AgreeError {
+    /// The register could not be read or written.
+    #[error("the nodes that keep the layout did not agree: {0}")]
+    Failed(Reason),
+    /// It is of another build.
+    #[error("the layout that they keep cannot be read")]
+    Unreadable(#[from] postcard::Error),
+    /// This node cannot act by it.
+    #[error(transparent)]
+    NotLearnt(#[from] LearnError),
+}
+
+/// Takes the steps that are due, as long as the node runs.
+pub async fn run(node: &impl Runtime) {
+    let mut began = node.now();
+    for turn in 1.. {
+        node.sleep_until(began.after(node.tasks().timing.step_every)).await;
+        began = node.now();
+        if node.serves().is_err() {
+            continue;
+        }
+        let next = without_damaged(node).await.or_else(|| next_step(node, turn));
+        if (next.is_some() || register::is_to_look(&node.layout(), node.me(), turn))
+            && let Err(error) = agree(node, next.as_ref()).await
+        {
+            tracing::debug!(%error, "the register of layouts could not be read or written");
+        }
+    }
+}
+
+/// The layout after all steps of moves that are due, if they are up to this node.
+fn next_step(node: &impl Runtime, turn: u64) -> Option<Layout> {
+    let (layout, is_up) = (node.layout(), |other| node.is_up(other));
+    if !register::is_to_propose(&layout, node.me(), is_up, turn) {
+        return None;
+    }
+    let ring = node.ring(&layout);
+    let aim = |group| layout.aim(group, ring.as_deref()?);
+    node.tasks().moves().next(&layout, aim, |group| layout.is_used(group), is_up, node.options())
+}
+
+/// The layout in which this node begins anew with its damaged parts, as far as [`Damage`] allows it.
+async fn without_damaged(node: &impl Runtime) -> Option<Layout> {
+    let layout = node.layout();
+    let mut damaged = layout.parts();
+    damaged.retain(|part| node.storage().is_part_damaged(*part));
+    if damaged.is_empty() {
+        return None;
+    }
+    let is_damaged = |group| layout.parts_of(group).iter().any(|part| damaged.contains(part));
+    let mut damage = Damage::new(&layout, node.me(), is_damaged);
+    for peer in node.peers() {
+        let wholes = |group| layout.parts_of(group).into_iter().map(move |part| (group, Part::whole(part.0, part.1)));
+        let (groups, parts): (Vec<Group>, Vec<Part>) = damage.shared_with(peer).flat_map(wholes).unzip();
+        if !parts.is_empty() {
+            damage.shown(groups, &ask_sums(node, peer, parts).await.unwrap_or_default());
+        }
+    }
+    damage.next()
+}
+
+/// Looks at the register. If this node wants another layout, all are to agree on it. What came of it is in force then.
+///
+/// # Errors
+/// It may yet come about.
+pub async fn agree(node: &impl Runtime, next: Option<&Layout>) -> Result<(), AgreeError> {
+    let key = node.locate(register::BUCKET, register::KEY);
+    let deadline = || node.now().after(node.tasks().timing.agree_within);
+    let held = chosen(node, Request::look(key.clone(), deadline())).await?;
+    let mut step = register::step(&node.layout(), &held, next, node.options())?;
+    if let Step::Write(change) = step {
+        // Nothing could follow a layout that nobody can put in force.
+        next.map_or(Ok(()), |next| node.check_layout(next)).map_err(LearnError::from)?;
+        let written = chosen(node, Request::own(key, deadline(), change)).await?;
+        step = register::step(&node.layout(), &written, None, node.options())?;
+    }
+    if let Step::Learn(newer) = step {
+        let newer = Arc::new(newer);
+        tell_all(node, Question::Store(Arc::clone(&newer))).await;
+        learn(node, &newer).await?;
+        tell(node).await;
+    }
+    Ok(())
+}
+
+async fn chosen(node: &impl Runtime, request: Request<StorageKey>) -> Result<ChainState, AgreeError> {
+    node.coordinate(request).await.map(Good::into_state).map_err(|failure| AgreeError::Failed(failure.reason))
+}
+
+/// Goes on by a layout that the register has not chosen, because most of its homes may be gone for good.
+///
+/// # Errors
+/// The node goes on by the one that it has.
+pub async fn recover(node: &impl Runtime, layout: Layout) -> Result<(), AgreeError> {
+    learn(node, &Arc::new(layout)).await?;
+    if let Err(error) = agree(node, None).await {
+        tracing::debug!(%error, "the register will hold the new layout as soon as it can be written");
+    }
+    Ok(())
+}
+
+/// Tells the layout in force to all members that are up, and waits until they act by it.
+pub async fn tell(node: &impl Runtime) {
+    tell_all(node, Question::Ping).await;
+}
+
+/// Puts a layout in force, if it is a newer one of this cluster.
+///
+/// # Errors
+/// The node goes on by the one that it has, and must not answer whoever acts by the newer one.
+pub async fn learn(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), LearnError> {
+    if layout.epoch() <= node.epoch() || layout.origin() != node.layout().origin() {
+        return Ok(());
+    }
+    node.learn(Arc::clone(layout)).await
+}
+
+/// The steps of [`learn`]. They must not be given up half way.
+///
+/// # Errors
+/// As there.
+pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<(), LearnError> {
+    let mut stored = node.tasks().stored_epoch.lock().await;
+    if layout.epoch() <= node.layout().epoch() {
+        return Ok(());
+    }
+    if *stored != layout.epoch() {
+        node.check_layout(&layout)?;
+        store(node, &layout).await.map_err(LearnError::Store)?;
+        *stored = layout.epoch();
+    }
+    // Somebody may ask for what this node has lost until the layout is in force here.
+    let lost = anew(node, &layout, Role::Refilling);
+    node.switch(&layout, &lost).await;
+    if !lost.is_empty() {
+        if let Err(refusal) = drop_parts(node, &lost).await {
+            tracing::debug!(%refusal, "damaged parts are not dropped yet, and will be found damaged again");
+        }
+        node.switch(&layout, &[]).await;
+    }
+    node.switched();
+    let tasks = node.tasks();
+    [&tasks.compare_now, &tasks.drop_now, &tasks.readdress_now].into_iter().for_each(super::Signal::raise);
+    Ok(())
+}
+
+/// Stores a layout that nobody acts by yet, so that no request has to wait for the disk once somebody does. A node that
+/// has missed the one before learns both in one go, later.
+pub(super) async fn store_ahead(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Refusal> {
+    let mut stored = node.tasks().stored_epoch.lock().await;
+    let known = node.layout();
+    let is_next = layout.epoch().0 == known.epoch().0 + 1 && layout.origin() == known.origin();
+    if is_next && layout.epoch() != *stored && node.check_layout(layout).is_ok() {
+        store(node, layout).await?;
+        *stored = layout.epoch();
+    }
+    Ok(())
+}
+
+/// Stores a layout, durably. First it drops what this node comes back to: nobody asks it for that.
+async fn store(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Refusal> {
+    drop_parts(node, &anew(node, layout, Role::Home)).await?;
+    if !node.options().has(Defect::LayoutNotStored) {
+        node.storage().write_layout(layout)?;
+    }
+    node.storage().sync().await
+}
+
+/// The parts with which this node begins anew by a newer layout, and in which it then has this role.
+fn anew(node: &impl Runtime, next: &Layout, wanted: Role) -> Vec<StoredPart> {
+    let (known, me) = (node.layout(), node.me());
+    let is_new = |part: &StoredPart| {
+        let placed = known.of_part(*part).zip(next.of_part(*part));
+        placed.is_some_and(|(before, after)| role(after, me) == wanted && begins_anew(before, after, me))
+    };
+    known.parts().into_iter().filter(is_new).collect()
+}
+
+/// Drops the records of keys that live elsewhere, as long as the node runs: once nobody can need them, or once damage
+/// keeps this node from showing them.
+pub async fn keep_dropping(node: &impl Runtime) {
+    let first = node.layout();
+    loop {
+        {
+            // A layout that makes this node a home once more waits.
+            let _layout_stays = node.tasks().stored_epoch.lock().await;
+            let parts = left_behind(node);
+            if let Err(refusal) = drop_parts(node, &parts).await {
+                tracing::debug!(%refusal, "records of keys that live elsewhere are not dropped yet");
+            }
+            if parts.iter().any(|(bucket, _)| node.options().has(forgets_layout(*bucket == register::BUCKET))) {
+                let _ = node.storage().write_layout(&first);
+            }
+        }
+        wait(node, node.tasks().drop_now.raised(), node.now().after(AGAIN)).await;
+    }
+}
+
+fn forgets_layout(with_register: bool) -> Defect {
+    if with_register { Defect::LayoutDroppedWithRegister } else { Defect::LayoutDroppedWithRecords }
+}
+
+fn left_behind(node: &impl Runtime) -> Vec<StoredPart> {
+    let layout = node.layout();
+    let is_left = |part: &StoredPart| match layout.of_part(*part).map(|placed| role(placed, node.me())) {
+        Some(Role::Stranger) if sum(node, *part).is_some_and(|sum| sum != 0) => true,
+        Some(Role::Stranger | Role::Leaving) => node.storage().is_part_damaged(*part),
+        Some(Role::Home | Role::Refilling) | None => false,
+    };
+    layout.parts().into_iter().filter(is_left).collect()
+}
+
+/// Nobody else may look at the parts meanwhile.
+async fn drop_parts(node: &impl Runtime, parts: &[StoredPart]) -> Result<(), Refusal> {
+    if !parts.is_empty() {
+        node.drop_parts(parts).await?;
+        node.tasks().undecided().dropped(parts);
+    }
+    Ok(())
+}
+
+/// A node, perhaps this one, says what it has taken.
+pub(super) fn note_taken(node: &impl Runtime, by: NodeId, Taken { from, groups, epoch }: &Taken) {
+    let (layout, mut moves) = (node.layout(), node.tasks().moves());
+    groups.iter().for_each(|group| moves.taken(&layout, *group, *epoch, (by, *from), node.options()));
+}

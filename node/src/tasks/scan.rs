@@ -1,0 +1,169 @@
+//! Reading one page of a scan. Whom to ask, and what the page holds, is in [`crate::range`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quorate_protocol::outcome::{Failure, Reason, ReplicaStatus};
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::{Context, Level, Tick};
+use quorate_ring::NodeId;
+
+use super::down;
+use crate::coordinator::NoAnswer;
+use crate::question::{Answer, Question, RangeRequest};
+use crate::range::{
+    Found, HeldPage, KEYS_MAX, PATIENCE, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan, has_moved, may_list,
+};
+use crate::runtime::Runtime;
+use crate::{Request, What};
+
+/// How long to wait for news of a newer layout, by which the replicas that were asked act already, in microseconds.
+const HEARS_WITHIN: u64 = 50_000;
+
+/// Reads a page. It begins again if keys move meanwhile. `reserve` takes memory for the answer of one node.
+///
+/// # Errors
+/// Why there is no page.
+pub async fn page<M>(
+    node: &impl Runtime,
+    mut request: RangeRequest,
+    (level, deadline): (Level, Tick),
+    reserve: impl Fn() -> Result<M, Failure>,
+) -> Result<ScanPage, Failure> {
+    node.serves().map_err(refused)?;
+    request.range.check().map_err(Failure::refused)?;
+    if request.keys_max == 0 {
+        return Err(Failure::refused(Reason::LimitOfZero));
+    }
+    request.keys_max = request.keys_max.min(KEYS_MAX);
+    loop {
+        let page = attempt(node, &request, plan(node, &request, level, deadline).map_err(refused)?, &reserve).await;
+        if !page.as_ref().is_err_and(has_moved) {
+            return page;
+        }
+        node.sleep_until(deadline.min(node.now().after(HEARS_WITHIN))).await;
+        if node.now() >= deadline {
+            return page;
+        }
+        request.epoch = node.epoch();
+    }
+}
+
+fn refused(refusal: Refusal) -> Failure {
+    Failure::refused(Reason::Refused { refusal })
+}
+
+/// Where the keys of a range live, by the layout in force.
+fn plan(node: &impl Runtime, request: &RangeRequest, level: Level, deadline: Tick) -> Result<ScanPlan, Refusal> {
+    let layout = node.layout();
+    let homes = |partition| Some((partition, layout.of_part((request.bucket, partition))?.homes.clone()));
+    let homes: BTreeMap<_, _> =
+        request.partitions.iter().copied().map(homes).collect::<Option<_>>().ok_or(Refusal::Malformed)?;
+    let nodes: BTreeSet<NodeId> = homes.values().flatten().collect();
+    Ok(ScanPlan {
+        me: node.me(),
+        level,
+        epoch: request.epoch,
+        homes,
+        down: down(node, nodes.iter().copied()),
+        preferred: node.preferred(nodes),
+        keys_max: request.keys_max,
+        hedge_after: node.tasks().timing.hedge_after.saturating_mul(PATIENCE),
+        deadline,
+        options: node.options(),
+    })
+}
+
+async fn attempt<M>(
+    node: &impl Runtime,
+    request: &RangeRequest,
+    plan: ScanPlan,
+    reserve: &impl Fn() -> Result<M, Failure>,
+) -> Result<ScanPage, Failure> {
+    let ScanPlan { level, deadline, .. } = plan;
+    let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
+    let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
+    let mut input = ScanInput::Start;
+    loop {
+        scan.step(node.now(), input, &mut effects);
+        for effect in effects.drain(..) {
+            match effect {
+                ScanEffect::Finish(answer) => return answer,
+                ScanEffect::Ask { .. } => memory.push(reserve()?),
+                ScanEffect::Read(_) | ScanEffect::SetTimer(..) => {}
+            }
+            work.push(carry_out(node, request, (level, deadline), effect));
+        }
+        input = work.next().await.expect("its deadline ends it");
+    }
+}
+
+async fn carry_out(
+    node: &impl Runtime,
+    request: &RangeRequest,
+    (level, deadline): (Level, Tick),
+    effect: ScanEffect,
+) -> ScanInput {
+    match effect {
+        ScanEffect::Ask { question, to, partitions } => {
+            let request = RangeRequest { partitions, range: request.range.clone(), ..*request };
+            // Most effects are reads, which need far less memory than this.
+            ScanInput::Held(question, Box::pin(ask(node, to, request, deadline)).await)
+        }
+        ScanEffect::Read(key) => {
+            let what = What::Read { seen: Context::empty() };
+            let read = Request { key: node.locate(request.bucket, &key), level, deadline, what };
+            let mut found = node.coordinate(read).await.map(Found::by);
+            if let (Ok(found), false) = (&mut found, request.with_values) {
+                found.siblings = found.siblings.outline();
+            }
+            ScanInput::Read(key, found)
+        }
+        ScanEffect::SetTimer(timer, at) => {
+            node.sleep_until(at).await;
+            ScanInput::Timer(timer)
+        }
+        ScanEffect::Finish(_) => unreachable!("it ends the page"),
+    }
+}
+
+async fn ask(
+    node: &impl Runtime,
+    to: NodeId,
+    request: RangeRequest,
+    deadline: Tick,
+) -> Result<HeldPage, ReplicaStatus> {
+    if to == node.me() {
+        return held(node, request).await.map_err(ReplicaStatus::Refused);
+    }
+    match node.ask(to, Question::Range(request), deadline.since(node.now())).await {
+        Ok(Answer::Range(page)) => Ok(page),
+        Ok(Answer::Refused(refusal)) => Err(ReplicaStatus::Refused(refusal)),
+        Ok(_) => Err(ReplicaStatus::Refused(Refusal::Malformed)),
+        Err(NoAnswer::TimedOut) => Err(ReplicaStatus::TimedOut),
+        Err(NoAnswer::Overloaded) => Err(ReplicaStatus::Refused(Refusal::Overloaded)),
+        Err(NoAnswer::NobodyThere | NoAnswer::Broken) => Err(ReplicaStatus::Down),
+    }
+}
+
+/// What this node holds of a range.
+///
+/// # Errors
+/// It shows nothing.
+pub async fn held(node: &impl Runtime, mut request: RangeRequest) -> Result<HeldPage, Refusal> {
+    node.serves()?;
+    request.range.check().map_err(|_too_long| Refusal::Malformed)?;
+    // A newer layout may have these keys dropped.
+    let _layout_stays = node.pin_layout();
+    let mut refused = Vec::new();
+    for partition in std::mem::take(&mut request.partitions) {
+        match may_list(&node.partition((request.bucket, partition)).ok_or(Refusal::UnknownBucket)?, request.epoch) {
+            Ok(()) => request.partitions.push(partition),
+            Err(refusal) => refused.push((partition, refusal)),
+        }
+    }
+    let mut page = node.range(request).await?;
+    page.refused.append(&mut refused);
+    Ok(page)
+}

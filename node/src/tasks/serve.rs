@@ -1,0 +1,112 @@
+//! Answering other nodes. Whoever runs the node has had it learn the sender's layout before.
+
+use quorate_protocol::limits::ANSWER_BYTES_MAX;
+use quorate_protocol::replica::{Refusal, ReplicaReply};
+use quorate_ring::NodeId;
+
+use super::{compare, give_way, layouts, purge, scan};
+use crate::question::{Answer, Calls, Question, ReplicaCall};
+use crate::replica::{Served, brought};
+use crate::runtime::{Runtime, Storage};
+
+/// Requests of clients that are served in a row before others have a turn.
+const IN_A_ROW: usize = 128;
+
+/// Answers what a task of another node asks.
+pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> Answer {
+    let answer = match question {
+        Question::Ping => Ok(Answer::Done),
+        Question::Replica(Calls(calls)) => Ok(Answer::Replica(replica(node, &calls, true).await)),
+        Question::Range(request) => scan::held(node, request).await.map(Answer::Range),
+        Question::Sums(parts) => compare::sums(node, from, &parts).map(Answer::Sums),
+        Question::Keys(leaves, after) => compare::keys(node, leaves, after).await.map(Answer::Keys),
+        Question::Purged => purge::remembered(node).map(Answer::Purged),
+        Question::Retire(bucket, keys) => purge::retire(node, bucket, &keys).await.map(Answer::Retire),
+        Question::Taken(taken) => {
+            layouts::note_taken(node, from, &taken);
+            Ok(Answer::Done)
+        }
+        Question::Store(layout) => layouts::store_ahead(node, &layout).await.map(|()| Answer::Done),
+    };
+    answer.unwrap_or_else(Answer::Refused)
+}
+
+/// Serves the requests of one message, and waits until the replies may leave. What comes from a task (`is_background`)
+/// is synced in any bucket, because the keeper of a hint forgets it upon the reply.
+pub async fn replica(node: &impl Runtime, calls: &[ReplicaCall], is_background: bool) -> Vec<ReplicaReply> {
+    let (began, mut bytes) = (node.now(), 0);
+    let (mut replies, mut waiting) = (Vec::with_capacity(calls.len()), Vec::new());
+    let mut spent = 0;
+    for (place, call) in calls.iter().enumerate() {
+        if is_background || place % IN_A_ROW == IN_A_ROW - 1 {
+            give_way(node, place).await;
+            spent = node.now().since(began);
+        }
+        let Served { reply, after, .. } = if spent >= call.micros_left {
+            Served::refused(Refusal::Expired)
+        } else if bytes > ANSWER_BYTES_MAX && brought(&call.request).is_none() {
+            // The answer is full: what it asks for is not even loaded.
+            Served::refused(Refusal::Overloaded)
+        } else {
+            node.serve(call.bucket, &call.key, &call.request, is_background)
+        };
+        bytes += reply.bytes();
+        replies.push(reply);
+        waiting.extend(after.map(|seq| (seq, place)));
+    }
+    // Writes become durable in their order: once one is, all before it are.
+    waiting.sort_unstable();
+    while let Some((seq, place)) = waiting.pop() {
+        let Err(refusal) = node.storage().durable(seq).await else { break };
+        replies[place] = ReplicaReply::Refused(refusal);
+    }
+    if bytes > ANSWER_BYTES_MAX {
+        keep_within(&mut replies, ANSWER_BYTES_MAX);
+    }
+    replies
+}
+
+/// Refuses the states that would make the answer too long: those that come after others may be asked for again, one
+/// that is too long alone cannot be sent at all.
+fn keep_within(answers: &mut [ReplicaReply], bytes_max: usize) {
+    let mut bytes = 0;
+    for answer in answers {
+        let more = answer.bytes();
+        if more == 0 {
+            continue;
+        }
+        if bytes + more <= bytes_max {
+            bytes += more;
+        } else {
+            let refusal = if more > bytes_max { Refusal::TooLarge } else { Refusal::Overloaded };
+            *answer = ReplicaReply::Refused(refusal);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use quorate_protocol::hlc::Hlc;
+    use quorate_protocol::{Actor, Body, Context, Dot, KeyEpoch, Siblings, Version};
+    use quorate_ring::NodeId;
+
+    use super::*;
+
+    fn state(bytes: usize) -> ReplicaReply {
+        let dot = Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n: 1 };
+        let version = Version { body: Body::Value(Bytes::from(vec![0; bytes])), hlc: Hlc(1), op: None };
+        ReplicaReply::State { siblings: Siblings::delta(Context::empty(), dot, version) }
+    }
+
+    #[test]
+    fn an_answer_that_would_be_too_long_is_cut_and_says_which_kind_of_too_long() {
+        let mut answers = vec![state(600), state(600), ReplicaReply::Stored, state(5_000), state(10)];
+        keep_within(&mut answers, 1_000);
+        let refused = |refusal| ReplicaReply::Refused(refusal);
+        assert_eq!(
+            answers,
+            [state(600), refused(Refusal::Overloaded), ReplicaReply::Stored, refused(Refusal::TooLarge), state(10)]
+        );
+    }
+}
