@@ -204,9 +204,9 @@ impl Bed {
     }
 
     /// One target per worker; the workers take the connections in turn.
-    fn targets(&self, bucket: &str, level: Levels, wants_evidence: bool) -> Vec<ClientTarget> {
+    fn targets(&self, bucket: &str, level: Levels) -> Vec<ClientTarget> {
         let clients = self.clients.iter().cycle().take(usize::from(self.workers));
-        clients.map(|client| ClientTarget::new(client.bucket(bucket), level, wants_evidence)).collect()
+        clients.map(|client| ClientTarget::new(client.bucket(bucket), level)).collect()
     }
 
     /// A ledger for a run of its own, in which as many workers load as measure.
@@ -224,14 +224,7 @@ impl Bed {
         let level = plan.level.for_loading(self.replicas).into();
         let plan = Plan { level, ..plan.clone() };
         output::note(format_args!("loading {} keys at {level}", plan.workload.keys));
-        Ok(load(
-            &plan,
-            self.replicas,
-            self.targets(bucket, level, history.is_some()),
-            ledger,
-            history.map(AsRef::as_ref),
-        )
-        .await?)
+        Ok(load(&plan, self.replicas, self.targets(bucket, level), ledger, history.map(AsRef::as_ref)).await?)
     }
 
     async fn measure(
@@ -241,7 +234,7 @@ impl Bed {
         ledger: &Arc<Ledger>,
         history: Option<&Arc<History>>,
     ) -> Result<Report, BenchError> {
-        let targets = self.targets(bucket, plan.level, history.is_some());
+        let targets = self.targets(bucket, plan.level);
         let report = measure(plan, self.replicas, targets, ledger, history).await;
         match report.operations.iter().find(|(_, tally)| tally.ok == 0) {
             Some((operation, _)) => Err(BenchError::NothingAnswered { operation: *operation, level: plan.level }),

@@ -246,7 +246,7 @@ impl Scene {
         let ms = |moment: std::time::Duration| moment.as_secs_f64() * 1e3 - run.begin.as_secs_f64() * 1e3;
         let operations = run.operations.iter().map(|recorded| {
             let (did, begin_ms, end_ms) = (timeline::label(run, recorded), ms(recorded.call), ms(recorded.end));
-            let operation_id = recorded.op.map(|op| op.to_string());
+            let operation_id = recorded.answer.op.map(|op| op.to_string());
             let client = run.clients[recorded.client].as_str();
             OperationFields {
                 client,
@@ -315,8 +315,8 @@ fn sides(scenes: &[Scene]) -> String {
     for scene in scenes {
         let run = &scene.judged.run;
         let played = run.operations.iter().filter(|operation| operation.end > run.begin);
-        let served = played.map(|operation| match (operation.ending, run.clients[operation.client].as_str()) {
-            (Ending::Ok, "C") => operation.values.join(" + "),
+        let served = played.map(|operation| match (operation.answer.ending, run.clients[operation.client].as_str()) {
+            (Ending::Ok, "C") => operation.answer.texts().join(" + "),
             (Ending::Ok, _) => "served".to_owned(),
             (Ending::NotApplied, _) => "refused".to_owned(),
             (Ending::Unknown | Ending::Conflict, _) => "unknown".to_owned(),

@@ -13,8 +13,8 @@
 //!   Arrivals, in an open loop ^                     `----> History, if wanted
 //! ```
 //!
-//! The generator is meant to share a machine with what it measures, so an operation costs it one small value, two clock
-//! reads, one histogram slot and one atomic word.
+//! The generator is meant to share a machine with what it measures, so an operation costs it one small value, one small
+//! answer, two clock reads, one histogram slot and one atomic word.
 //!
 //! A compare-and-set expects what its worker knows last of the key, by token and by value in turn; a worker that knows
 //! nothing of the key reads it first.
@@ -22,7 +22,6 @@
 //! **Deliberately missing.** Deletes, and writes with a context. Verification judges single reads; orders of several
 //! operations are for a checker of the history.
 
-mod client;
 mod history;
 mod known;
 mod plan;
@@ -32,14 +31,15 @@ mod tally;
 mod target;
 mod verify;
 
-pub use client::ClientTarget;
 pub use history::{History, HistoryError};
 pub use plan::{Pace, Plan, Sharing};
 pub use row::Row;
 pub use run::{LoadError, Report, load, run};
 pub use tally::{Tally, Verdict};
-pub use target::{Answer, Ending, Evidence, Target};
+pub use target::{ClientTarget, Target};
 pub use verify::{Ledger, Violation};
+
+pub use crate::answer::{Answer, Ending};
 
 #[cfg(test)]
 mod tests;

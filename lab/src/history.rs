@@ -3,14 +3,32 @@
 //! `docs/history-format.md` says what each member means. Nothing here judges anything: whoever runs a workload writes
 //! down what was done and seen, and others judge it.
 
-use std::io::Write as _;
-use std::time::Instant;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
 
-use quorate_client::Token;
-use quorate_ring::NodeId;
+use bytes::Bytes;
+use quorate_protocol::outcome::ReplicaStatus;
 use serde::{Serialize, Serializer};
 
-use crate::bench::{Ending, Evidence};
+use crate::answer::{Answer, Ending};
+
+/// What an operation asked for.
+#[derive(Clone, Debug)]
+pub(crate) enum Action {
+    Read,
+    /// `shown`: the values of the read whose context the write used.
+    Write {
+        value: String,
+        shown: Option<Vec<String>>,
+    },
+    /// `by_token`: the store compared the version that `expect` was read with, not the values.
+    Cas {
+        value: String,
+        expect: Vec<String>,
+        by_token: bool,
+    },
+}
 
 /// One operation. Members that are `None`, empty or false are left out; `value` and `return` never are.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -55,37 +73,48 @@ pub(crate) struct Line<'a> {
 }
 
 impl Line<'_> {
-    /// What is told of every operation alike. `begin` is the zero of the history's clock.
-    pub(crate) fn new(
-        begin: Instant,
-        (called, returned): (Instant, Instant),
-        ending: Ending,
-        token: Option<Token>,
-        evidence: &Evidence,
-    ) -> Self {
-        let names = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect();
-        Self {
-            call: nanos(begin, called),
-            returned: (ending != Ending::Unknown).then(|| nanos(begin, returned)),
-            // A compare-and-set that found something else is one that failed, and says what it found.
-            outcome: match ending {
+    /// The line of an operation, without process, key and level. The times count from the begin of the history. `name`
+    /// gives the text for a value of the answer.
+    pub(crate) fn new(action: Action, times: Range<Duration>, answer: &Answer, name: fn(&Bytes) -> String) -> Self {
+        let asked = answer.replicas.iter().filter(|report| report.status != ReplicaStatus::NotAsked);
+        let stale = answer.replicas.iter().filter(|report| report.stale);
+        let line = Self {
+            call: nanos(times.start),
+            returned: (answer.ending != Ending::Unknown).then(|| nanos(times.end)),
+            outcome: match answer.ending {
                 Ending::Ok => "ok",
                 Ending::Conflict | Ending::NotApplied => "fail",
                 Ending::Unknown => "unknown",
             },
-            token: token.map(|token| token.to_string()),
-            op_id: evidence.op_id.map(|op| op.to_string()),
-            node: evidence.coordinator.map(|node| node.to_string()),
-            asked: names(&evidence.asked),
-            stale: names(&evidence.stale),
+            token: answer.token.map(|token| token.to_string()),
+            op_id: answer.op.map(|op| op.to_string()),
+            node: answer.coordinator.map(|node| node.to_string()),
+            asked: asked.map(|report| report.node.to_string()).collect(),
+            stale: stale.map(|report| report.node.to_string()).collect(),
             ..Self::default()
+        };
+        let found = Values(answer.values.iter().map(name).collect());
+        match action {
+            Action::Read => Self { op: "read", value: found, ..line },
+            Action::Write { value, shown } => Self { op: "write", value: Values(vec![value]), shown, ..line },
+            Action::Cas { value, expect, by_token } => {
+                let observed = (answer.ending == Ending::Conflict && !answer.values_omitted).then_some(found);
+                // Refused means: failed without proof that another value was there. A version can change while the
+                // value stays, when an eventual write arrives that was already replaced.
+                let refused = match answer.ending {
+                    Ending::NotApplied => true,
+                    Ending::Conflict => by_token && observed.as_ref().is_none_or(|found| found.0 == expect),
+                    Ending::Ok | Ending::Unknown => false,
+                };
+                Self { op: "cas", value: Values(vec![value]), expect: Some(Values(expect)), observed, refused, ..line }
+            }
         }
     }
 }
 
-/// A moment on a history's clock, which began at `begin`.
-pub(crate) fn nanos(begin: Instant, at: Instant) -> u64 {
-    u64::try_from(at.saturating_duration_since(begin).as_nanos()).unwrap_or(u64::MAX)
+/// A time as histories and reports count it.
+pub(crate) fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// What was written, or what a read returned: null if absent, a list if there are siblings.
@@ -102,19 +131,36 @@ impl Serialize for Values {
     }
 }
 
-/// Whether a compare-and-set failed without proof that another value was there: nobody looked, or only the version had
-/// changed, as happens when an eventual write that was replaced already arrives. `other` tells whether it found
-/// anything else than it expected.
-pub(crate) fn says_nothing(ending: Ending, by_token: bool, other: bool) -> bool {
-    match ending {
-        Ending::NotApplied => true,
-        Ending::Conflict => by_token && !other,
-        Ending::Ok | Ending::Unknown => false,
-    }
+/// The first line of a history, which describes the run.
+pub(crate) fn header_line(header: &impl Serialize) -> Vec<u8> {
+    let mut line = Vec::new();
+    append(&mut line, &BTreeMap::from([("header", header)]));
+    line
 }
 
 /// Adds a line to what is to be written.
 pub(crate) fn append(piece: &mut Vec<u8>, line: &impl Serialize) {
     serde_json::to_writer(&mut *piece, line).expect("plain values go into memory");
-    piece.write_all(b"\n").expect("memory takes everything");
+    piece.push(b'\n');
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use quorate_protocol::outcome::ReplicaReport;
+    use quorate_protocol::{ClientId, OpId};
+    use quorate_ring::NodeId;
+
+    use super::*;
+
+    /// An answer of n1, which asked itself and a stale n2, but not n3.
+    pub(crate) fn acknowledged() -> Answer {
+        let asked =
+            |node, stale| ReplicaReport { status: ReplicaStatus::Answered, stale, ..ReplicaReport::not_asked(node) };
+        Answer {
+            op: Some(OpId { client: ClientId(0xab), lane: 1, seq: 4, issued_ms: 9 }),
+            coordinator: Some(NodeId(1)),
+            replicas: vec![asked(NodeId(1), false), asked(NodeId(2), true), ReplicaReport::not_asked(NodeId(3))],
+            ..Answer::new(Ending::Ok, Vec::new())
+        }
+    }
 }

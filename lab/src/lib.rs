@@ -12,6 +12,7 @@
 //!
 //! Nothing here knows the command line, and nothing prints.
 
+mod answer;
 mod arrivals;
 pub mod bench;
 pub mod cluster;

@@ -7,6 +7,7 @@
 //! | idea | file |
 //! |---|---|
 //! | what is left of a run | `record.rs` |
+//! | a run as a history, for the checker | `history.rs` |
 //! | clients with names, whose operations are written down | `actor.rs` |
 //! | the cluster, its faults, and who looks at each copy | `stage.rs` |
 //! | the stories | a file each |
@@ -20,6 +21,7 @@
 pub mod record;
 
 mod actor;
+mod history;
 mod lost_update;
 mod partition;
 mod paused_client;

@@ -24,7 +24,7 @@ const REPLICAS: u8 = 3;
 async fn work(client: Client, (bucket, level, mix): (&str, Level, &str), file: PathBuf, stop: watch::Receiver<bool>) {
     let history = Arc::new(History::create(&file).expect("a new file"));
     history.header(0, &[level.into()], &client.topology().cluster);
-    let targets = || (0..WORKERS).map(|_| ClientTarget::new(client.bucket(bucket), level.into(), true)).collect();
+    let targets = || (0..WORKERS).map(|_| ClientTarget::new(client.bucket(bucket), level.into())).collect();
     let ledger = Arc::new(Ledger::new(0, KEYS, WORKERS, 2 * WORKERS));
     let plan = |seed, mix| Plan {
         workload: Workload { seed, keys: KEYS, distribution: Distribution::Uniform, mix, value_bytes: 64 },

@@ -2,21 +2,13 @@
 //!
 //! **Promise.** Nothing is judged here. Whether a read was stale, an update lost, or everything linearizable is what
 //! [`mod@quorate_checker::measure`] says of the history; what a single operation was answered, the record says itself.
-//!
-//! - *Upon an operation*: it becomes one of the history, under the number of its client. To ask what became of an
-//!   operation is none, nor is taking a lock.
-//! - *Upon an increment*: the compare-and-set it amounted to. What an increment that nobody answered found is told by a
-//!   later answer under the same name; one that nobody ever answered is left out.
-//! - *Upon a blind write*: where others say what they replace, the first one on a key, which is the story's own,
-//!   covered nothing. Of any other nobody knows.
 
-use quorate_checker::history::{Action, Detail, History, Names, Nanos, Operation, Outcome, Seen};
+use quorate_checker::history::{History, Nanos};
 use quorate_checker::measure::report::{self, Fault, Window};
 use quorate_checker::measure::{LevelName, Subject, measure};
 use quorate_checker::prediction::Delays;
-use quorate_checker::{Limits, Overall};
-use quorate_lab::story::record::{self, Act, Claim, Ending, Run};
-use quorate_protocol::outcome::ReplicaStatus;
+use quorate_checker::{Limits, Overall, format};
+use quorate_lab::story::record::{self, Claim, Ending, Run};
 
 use super::timeline;
 
@@ -96,11 +88,6 @@ fn ending_word(ending: Ending) -> &'static str {
     }
 }
 
-/// The number under which the history has a client.
-fn process(client: usize) -> u64 {
-    client as u64 + 1
-}
-
 fn nanos(moment: std::time::Duration) -> Nanos {
     Nanos::try_from(moment.as_nanos()).unwrap_or(Nanos::MAX)
 }
@@ -131,107 +118,14 @@ fn subject(run: &Run) -> Subject {
 }
 
 fn history(run: &Run) -> History {
-    let mut history = History::default();
-    history.header.insert("replicas".to_owned(), REPLICAS.into());
-    for (at, operation) in run.operations.iter().enumerate() {
-        let is_first =
-            says_covers(run, &operation.key) && !run.operations[..at].iter().any(|other| writes(other, &operation.key));
-        let Some(action) = action(run, operation, &mut history.names) else { continue };
-        let detail = detail(operation, is_first, &mut history.names);
-        let outcome = match operation.ending {
-            Ending::Ok => Outcome::Ok,
-            Ending::Conflict | Ending::NotApplied => Outcome::Fail,
-            Ending::Unknown => Outcome::Unknown,
-        };
-        history.operations.push(Operation {
-            process: process(operation.client),
-            key: history.names.key(&operation.key),
-            action,
-            call: nanos(operation.call),
-            end: (outcome != Outcome::Unknown).then(|| nanos(operation.end)),
-            outcome,
-            level: Some(history.names.word(&operation.level.to_string())),
-            detail: Some(Box::new(detail)),
-        });
-    }
-    history
+    format::read(run.history(REPLICAS).as_slice()).expect("a run makes a valid history")
 }
 
-fn writes(operation: &record::Operation, key: &str) -> bool {
-    operation.key == key && !matches!(operation.act, Act::Read | Act::Ask | Act::Lock)
-}
-
-/// Whether clients said what their writes of a key replace. Where none did, the key is a register like any other
-/// store's.
-fn says_covers(run: &Run, key: &str) -> bool {
-    run.operations
-        .iter()
-        .any(|operation| writes(operation, key) && matches!(operation.act, Act::Write { shown: Some(_), .. }))
-}
-
-fn action(run: &Run, operation: &record::Operation, names: &mut Names) -> Option<Action> {
-    let is_answered = operation.ending == Ending::Ok;
-    Some(match &operation.act {
-        Act::Ask | Act::Lock => return None,
-        Act::Read => {
-            let values = operation.values.iter().map(|value| names.value(value)).collect();
-            Action::Read { seen: is_answered.then(|| Seen::of(values)) }
-        }
-        Act::Write { value, .. } => Action::Write { value: names.value(value) },
-        Act::Cas { expect, value } => Action::Cas {
-            expect: expect.as_ref().map(|expect| names.value(expect)).into(),
-            value: names.value(value),
-            observed: (operation.ending == Ending::Conflict)
-                .then(|| operation.values.first().map(|value| names.value(value)).into()),
-        },
-        Act::Increment { by } => {
-            let same = |other: &&record::Operation| other.op == operation.op && !other.values.is_empty();
-            let sum: i64 = run.operations.iter().find(same)?.values.first()?.parse().ok()?;
-            Action::Cas {
-                expect: Seen::One(names.value(&(sum - by).to_string())),
-                value: names.value(&sum.to_string()),
-                observed: None,
-            }
-        }
-    })
-}
-
-fn detail(operation: &record::Operation, is_first: bool, names: &mut Names) -> Detail {
-    let shown = match &operation.act {
-        Act::Write { shown, .. } => shown.as_ref(),
-        Act::Read | Act::Cas { .. } | Act::Increment { .. } | Act::Ask | Act::Lock => None,
-    };
-    let shown = shown.map(|values| {
-        let mut ids: Vec<_> = values.iter().map(|value| names.value(value)).collect();
-        ids.sort_unstable();
-        ids.into_boxed_slice()
-    });
-    let is_write = matches!(operation.act, Act::Write { .. });
-    let reports = || operation.receipt.iter().flat_map(|receipt| &receipt.replicas);
-    let asked = reports()
-        .filter(|report| report.status != ReplicaStatus::NotAsked)
-        .map(|report| names.word(&report.node.to_string()))
-        .collect();
-    let stale = reports().filter(|report| report.stale).map(|report| names.word(&report.node.to_string())).collect();
-    Detail {
-        covers: shown.clone().or_else(|| (is_write && is_first).then(Box::default)),
-        shown,
-        op_id: operation.op.map(|op| names.word(&op.to_string())),
-        node: operation.receipt.as_ref().map(|receipt| names.word(&receipt.coordinator.to_string())),
-        asked,
-        stale,
-        token: operation.token.as_ref().map(|token| names.word(token)),
-        refused: operation.ending == Ending::NotApplied,
-        ..Detail::default()
-    }
-}
-
-/// Gives the clients their names, which the history has as numbers.
+/// Gives the clients their names, which the history has as numbers from 1.
 fn rename(measured: &mut report::Level, run: &Run) {
     let named = |text: &str| {
         let clients = run.clients.iter().enumerate().rev();
-        clients
-            .fold(text.to_owned(), |text, (client, name)| text.replace(&format!("process {}", process(client)), name))
+        clients.fold(text.to_owned(), |text, (client, name)| text.replace(&format!("process {}", client + 1), name))
     };
     measured.linearizability.words = measured.linearizability.words.as_deref().map(named);
     measured.promise.words.iter_mut().for_each(|words| *words = named(words));
@@ -245,7 +139,9 @@ fn rename(measured: &mut report::Level, run: &Run) {
 mod tests {
     use std::time::Duration;
 
+    use quorate_checker::history::{Action, Outcome, Seen};
     use quorate_client::{ClientId, OpId};
+    use quorate_lab::story::record::{Act, Answer};
     use quorate_protocol::Level;
 
     use super::*;
@@ -262,11 +158,10 @@ mod tests {
             act: act.clone(),
             call: Duration::from_millis(10 * at as u64 + 1),
             end: Duration::from_millis(10 * at as u64 + 5),
-            ending: *ending,
-            values: values.iter().map(|value| (*value).to_owned()).collect(),
-            token: None,
-            op: seq.map(|seq| OpId { client: ClientId(1), lane: 0, seq: seq.into(), issued_ms: 1 }),
-            receipt: None,
+            answer: Answer {
+                op: seq.map(|seq| OpId { client: ClientId(1), lane: 0, seq: seq.into(), issued_ms: 1 }),
+                ..Answer::new(*ending, values.iter().map(|value| (*value).into()).collect())
+            },
             error: None,
         };
         Run {

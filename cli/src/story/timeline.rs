@@ -172,8 +172,10 @@ fn missed_by(example: &CounterExample) -> Option<(usize, usize)> {
 
 /// What an operation did and was told, in a few words.
 pub(super) fn label(run: &Run, operation: &Operation) -> String {
-    let values = || if operation.values.is_empty() { "nothing".to_owned() } else { operation.values.join(" + ") };
-    let did = match (&operation.act, operation.ending) {
+    let values = || {
+        if operation.answer.values.is_empty() { "nothing".to_owned() } else { operation.answer.texts().join(" + ") }
+    };
+    let did = match (&operation.act, operation.answer.ending) {
         (Act::Read, Ending::Ok) => format!("read {}", values()),
         (Act::Read, _) => "read".to_owned(),
         (Act::Write { value, .. }, _) => format!("write {value}"),
@@ -187,9 +189,9 @@ pub(super) fn label(run: &Run, operation: &Operation) -> String {
     let has_others = run.operations.iter().any(|other| other.key != operation.key);
     let key = if has_others { operation.key.rsplit(['/']).next().unwrap_or_default() } else { "" };
     let did = if has_others { format!("{}: {did}", key.split(':').next().unwrap_or_default()) } else { did };
-    match operation.ending {
+    match operation.answer.ending {
         Ending::Ok => {
-            let answered = operation.receipt.iter().flat_map(|receipt| &receipt.replicas);
+            let answered = operation.answer.replicas.iter();
             let mut answered: Vec<_> =
                 answered.filter(|report| report.status == ReplicaStatus::Answered).map(|report| report.node).collect();
             answered.sort_unstable();
@@ -203,7 +205,7 @@ pub(super) fn label(run: &Run, operation: &Operation) -> String {
 }
 
 fn ink(operation: &Operation) -> Ink {
-    match (&operation.act, operation.ending) {
+    match (&operation.act, operation.answer.ending) {
         (_, Ending::NotApplied | Ending::Conflict) => Ink::Fault,
         (_, Ending::Unknown) => Ink::Wrong,
         (Act::Read | Act::Ask, Ending::Ok) => Ink::Read,
@@ -265,7 +267,7 @@ impl Drawing<'_> {
     /// First and last column of an operation's bar, and its words with their column.
     fn place(&self, operation: &Operation, is_wrong: bool) -> (usize, usize, String, usize) {
         let (from, to) = (self.scale.column(operation.call), self.scale.column(operation.end));
-        let to = if operation.ending == Ending::Unknown { self.scale.right } else { to.max(from + 1) };
+        let to = if operation.answer.ending == Ending::Unknown { self.scale.right } else { to.max(from + 1) };
         let words = format!("{}{}", label(&self.judged.run, operation), if is_wrong { " !" } else { "" });
         let length = words.chars().count();
         let column = if to - from >= length + 5 {
@@ -287,7 +289,7 @@ impl Drawing<'_> {
     fn operation(&mut self, row: usize, at: usize, operation: &Operation, is_wrong: bool) {
         let (from, to, words, column) = self.place(operation, is_wrong);
         let ink = if is_wrong { Ink::Wrong } else { ink(operation) };
-        let (inner, close) = match operation.ending {
+        let (inner, close) = match operation.answer.ending {
             Ending::Ok => ("=", "]"),
             Ending::Conflict | Ending::NotApplied => ("-", "]"),
             Ending::Unknown => (".", ">"),

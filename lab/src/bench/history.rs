@@ -7,6 +7,7 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
@@ -14,9 +15,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::plan::Plan;
-use super::target::{Answer, Ending};
-use crate::history::{Line, Values, append, says_nothing};
+use crate::answer::{Answer, text};
+use crate::history::{Action, Line, append, header_line};
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Stamp, Writer};
 
@@ -43,11 +43,6 @@ pub struct History {
 }
 
 #[derive(Serialize)]
-struct HeaderLine<'a> {
-    header: Header<'a>,
-}
-
-#[derive(Serialize)]
 struct Header<'a> {
     seed: u64,
     levels: &'a [String],
@@ -68,9 +63,7 @@ impl History {
     /// Writes the first line, which says what the run was.
     pub fn header(&self, seed: u64, levels: &[Levels], cluster: &str) {
         let levels: Vec<String> = levels.iter().map(Levels::to_string).collect();
-        let mut piece = Vec::new();
-        append(&mut piece, &HeaderLine { header: Header { seed, levels: &levels, faults: [], cluster } });
-        self.write(&piece);
+        self.write(&header_line(&Header { seed, levels: &levels, faults: [], cluster }));
     }
 
     /// Ends the history.
@@ -94,64 +87,32 @@ impl History {
     }
 }
 
-/// One operation of one worker, from call to return.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Span {
-    pub(super) key: KeyNumber,
-    pub(super) called: Instant,
-    pub(super) returned: Instant,
-}
-
-/// What an operation was to do.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Content<'a> {
-    /// Read.
-    Read,
-    /// Write what bears this stamp.
-    Write(&'a Stamp),
-    /// The same, if this value is there, or none; `by_token`: if it is still there unchanged.
-    Cas { expected: Option<&'a Bytes>, by_token: bool, stamp: &'a Stamp },
-}
-
 /// One worker's part of a history.
 #[derive(Debug)]
-pub(super) struct Scribe<'a> {
+pub(super) struct Recorder<'a> {
     history: &'a History,
     process: u16,
     level: String,
     piece: Vec<u8>,
 }
 
-impl<'a> Scribe<'a> {
-    pub(super) fn new(history: &'a History, writer: Writer, plan: &Plan) -> Self {
+impl<'a> Recorder<'a> {
+    pub(super) fn new(history: &'a History, writer: Writer, level: Levels) -> Self {
         let piece = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 8);
-        Self { history, process: writer.0, level: plan.level.to_string(), piece }
+        Self { history, process: writer.0, level: level.to_string(), piece }
     }
 
-    /// Notes an operation.
-    pub(super) fn note(&mut self, span: &Span, content: &Content<'_>, answer: &Answer) {
-        let key = span.key.to_key();
-        let evidence = answer.evidence.clone().unwrap_or_default();
+    /// Adds an operation, which lasted for `times`.
+    pub(super) fn record(&mut self, key: KeyNumber, action: Action, times: Range<Instant>, answer: &Answer) {
+        let (key, begin) = (key.to_key(), self.history.begin);
+        let line = Line::new(action, times.start - begin..times.end - begin, answer, name);
         let line = Line {
             process: u64::from(self.process),
-            op: match content {
-                Content::Read => "read",
-                Content::Write(_) => "write",
-                Content::Cas { .. } => "cas",
-            },
             key: std::str::from_utf8(&key).expect("our keys are text"),
-            expect: match content {
-                Content::Cas { expected, .. } => Some(Values(expected.map(name).into_iter().collect())),
-                Content::Read | Content::Write(_) => None,
-            },
-            value: Values(match content {
-                Content::Read => answer.values.iter().map(name).collect(),
-                Content::Write(stamp) | Content::Cas { stamp, .. } => vec![stamp.to_string()],
-            }),
-            observed: observed(answer),
             level: &self.level,
-            refused: is_refused(content, answer),
-            ..Line::new(self.history.begin, (span.called, span.returned), answer.ending, answer.token, &evidence)
+            // Siblings are left out: a register cannot have them.
+            observed: line.observed.filter(|observed| observed.0.len() <= 1),
+            ..line
         };
         append(&mut self.piece, &line);
         if self.piece.len() >= PIECE_BYTES {
@@ -161,57 +122,24 @@ impl<'a> Scribe<'a> {
     }
 }
 
-impl Drop for Scribe<'_> {
+impl Drop for Recorder<'_> {
     fn drop(&mut self) {
         self.history.write(&self.piece);
     }
 }
 
-/// What a conflict told, as far as a history can say it: one value, or none.
-fn observed(answer: &Answer) -> Option<Values> {
-    match answer.values.as_slice() {
-        _ if answer.ending != Ending::Conflict || answer.untold => None,
-        [] => Some(Values::default()),
-        [only] => Some(Values(vec![name(only)])),
-        [_, _, ..] => None,
-    }
-}
-
-/// Whether a compare-and-set failed without proof that another value was there.
-fn is_refused(content: &Content<'_>, answer: &Answer) -> bool {
-    let Content::Cas { expected, by_token, .. } = content else { return false };
-    says_nothing(answer.ending, *by_token, !answer.untold && !answer.values.iter().eq(*expected))
-}
-
-/// A value as the history names it: by its stamp, or by its bytes if nobody of ours wrote it.
-fn name(value: &Bytes) -> String {
-    Stamp::read(value).map_or_else(|_| value.escape_ascii().to_string(), |stamp| stamp.to_string())
+/// A value as the history names it: by its stamp, or by its bytes if it has no stamp.
+pub(super) fn name(value: &Bytes) -> String {
+    Stamp::read(value).map_or_else(|_| text(value), |stamp| stamp.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
-    use quorate_protocol::{ClientId, OpId};
-    use quorate_ring::NodeId;
-
     use super::*;
-    use crate::bench::{Evidence, Pace, Sharing};
-    use crate::workload::{Distribution, Mix, Workload};
-
-    fn plan() -> Plan {
-        let workload =
-            Workload { seed: 1, keys: 10, distribution: Distribution::Uniform, mix: Mix::READS, value_bytes: 64 };
-        let level = "quorum+session".parse().expect("a level");
-        Plan {
-            workload,
-            level,
-            sharing: Sharing::Shared,
-            pace: Pace::Closed,
-            warm_up: Duration::ZERO,
-            duration: Duration::ZERO,
-        }
-    }
+    use crate::answer::Ending;
+    use crate::history::tests::acknowledged;
 
     fn stamp(sequence: u64) -> Stamp {
         Stamp { run: 1, writer: Writer(2), sequence, key: KeyNumber(7) }
@@ -224,42 +152,36 @@ mod tests {
         let path = dir.path().join("history.jsonl");
         let history = History::create(&path).expect("made");
         let at = |nanos| history.begin + Duration::from_nanos(nanos);
-        let span = |called, returned| Span { key: KeyNumber(7), called: at(called), returned: at(returned) };
-        history.header(5, &[plan().level], "demo");
-        let mut scribe = Scribe::new(&history, Writer(2), &plan());
-        let op_id = OpId { client: ClientId(0xab), lane: 1, seq: 4, issued_ms: 9 };
-        let evidence = Evidence {
-            op_id: Some(op_id),
-            coordinator: Some(NodeId(1)),
-            asked: vec![NodeId(1), NodeId(2)],
-            stale: vec![NodeId(2)],
+        let level = "quorum+session".parse().expect("a level");
+        history.header(5, &[level], "demo");
+        let mut recorder = Recorder::new(&history, Writer(2), level);
+        let answer =
+            |ending, values: &[u64]| Answer::new(ending, values.iter().map(|n| stamp(*n).to_value(64)).collect());
+        let with_token = |answer| Answer { token: "1.5.2.3.4".parse().ok(), ..answer };
+        let omitted = Answer { values_omitted: true, ..answer(Ending::Conflict, &[]) };
+        let write = |n| Action::Write { value: stamp(n).to_string(), shown: None };
+        let cas = |expect: &[u64], by_token| {
+            let expect = expect.iter().map(|n| stamp(*n).to_string()).collect();
+            Action::Cas { value: stamp(3).to_string(), expect, by_token }
         };
-        let answer = |ending, values| Answer { ending, values, untold: false, token: None, evidence: None };
-        let acknowledged = Answer { evidence: Some(evidence), ..answer(Ending::Ok, vec![]) };
-        scribe.note(&span(100, 200), &Content::Write(&stamp(1)), &acknowledged);
-        scribe.note(&span(300, 400), &Content::Write(&stamp(2)), &answer(Ending::Unknown, vec![]));
-        let siblings = vec![stamp(1).to_value(64), stamp(2).to_value(64)];
-        scribe.note(&span(500, 600), &Content::Read, &answer(Ending::Ok, siblings));
-        scribe.note(&span(700, 800), &Content::Read, &answer(Ending::Ok, vec![stamp(2).to_value(64)]));
-        scribe.note(&span(900, 950), &Content::Read, &answer(Ending::NotApplied, vec![]));
-        let expected = stamp(2).to_value(64);
-        let third = stamp(3);
-        let cas = |expected| Content::Cas { expected, by_token: false, stamp: &third };
-        let by_token = Content::Cas { expected: Some(&expected), by_token: true, stamp: &third };
-        let token = "1.5.2.3.4".parse().ok();
-        scribe.note(&span(960, 970), &cas(Some(&expected)), &Answer { token, ..answer(Ending::Ok, vec![]) });
-        scribe.note(
-            &span(980, 990),
-            &cas(None),
-            &Answer { token, ..answer(Ending::Conflict, vec![stamp(3).to_value(64)]) },
-        );
-        scribe.note(&span(980, 990), &cas(Some(&expected)), &answer(Ending::Conflict, vec![]));
-        scribe.note(&span(980, 990), &cas(None), &Answer { untold: true, ..answer(Ending::Conflict, vec![]) });
-        scribe.note(&span(980, 990), &cas(None), &answer(Ending::NotApplied, vec![]));
-        scribe.note(&span(980, 990), &by_token, &Answer { token, ..answer(Ending::Conflict, vec![expected.clone()]) });
-        scribe.note(&span(980, 990), &by_token, &answer(Ending::Conflict, vec![stamp(3).to_value(64)]));
-        scribe.note(&span(980, 990), &by_token, &Answer { untold: true, ..answer(Ending::Conflict, vec![]) });
-        drop(scribe);
+        for (times, action, answer) in [
+            (100..200, write(1), acknowledged()),
+            (300..400, write(2), answer(Ending::Unknown, &[])),
+            (500..600, Action::Read, answer(Ending::Ok, &[1, 2])),
+            (700..800, Action::Read, answer(Ending::Ok, &[2])),
+            (900..950, Action::Read, answer(Ending::NotApplied, &[])),
+            (960..970, cas(&[2], false), with_token(answer(Ending::Ok, &[]))),
+            (980..990, cas(&[], false), with_token(answer(Ending::Conflict, &[3]))),
+            (980..990, cas(&[2], false), answer(Ending::Conflict, &[])),
+            (980..990, cas(&[], false), omitted.clone()),
+            (980..990, cas(&[], false), answer(Ending::NotApplied, &[])),
+            (980..990, cas(&[2], true), with_token(answer(Ending::Conflict, &[2]))),
+            (980..990, cas(&[2], true), answer(Ending::Conflict, &[3])),
+            (980..990, cas(&[2], true), omitted),
+        ] {
+            recorder.record(KeyNumber(7), action, at(times.start)..at(times.end), &answer);
+        }
+        drop(recorder);
         history.finish().expect("written");
         insta::assert_snapshot!(std::fs::read_to_string(&path).expect("read"), @r#"
         {"header":{"seed":5,"levels":["quorum+session"],"faults":[],"cluster":"demo"}}

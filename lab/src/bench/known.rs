@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use quorate_client::{Expect, Token};
 
-use super::target::Answer;
+use crate::answer::Answer;
 
-/// A key as some answer told it. What is known by default is that there is nothing, which is at worst a conflict.
+/// A key as the last answer showed it. The default is an absent key; if that is wrong, the result is a conflict.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Known {
     value: Option<Bytes>,
@@ -13,11 +13,10 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// What a read returned, or a conflict told. Of several values nothing is known: a history names one that was
-    /// expected.
-    pub(super) fn told(answer: &Answer) -> Option<Self> {
+    /// What a read or a conflict found. `None` for siblings: a compare-and-set here expects one value at most.
+    pub(super) fn found(answer: &Answer) -> Option<Self> {
         match answer.values.as_slice() {
-            _ if answer.untold => None,
+            _ if answer.values_omitted => None,
             [] => Some(Self { value: None, token: answer.token }),
             [only] => Some(Self { value: Some(only.clone()), token: answer.token }),
             [_, _, ..] => None,
@@ -46,24 +45,24 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
-    use super::super::target::Ending;
     use super::*;
+    use crate::answer::Ending;
 
-    fn answer(values: &[&'static str], untold: bool) -> Answer {
+    fn answer(values: &[&'static str], values_omitted: bool) -> Answer {
         let values = values.iter().map(|value| Bytes::from_static(value.as_bytes())).collect();
-        Answer { ending: Ending::Ok, values, untold, token: "1.2.3.4.5".parse().ok(), evidence: None }
+        Answer { values_omitted, token: "1.2.3.4.5".parse().ok(), ..Answer::new(Ending::Ok, values) }
     }
 
     #[test]
     fn one_value_is_expected_by_token_and_by_value_in_turn() {
-        let known = Known::told(&answer(&["a"], false)).expect("one value");
+        let known = Known::found(&answer(&["a"], false)).expect("one value");
         assert_eq!(known.expect(0), Expect::Token("1.2.3.4.5".parse().expect("a token")));
         assert_eq!(known.expect(1), Expect::value("a"));
-        assert_eq!(Known::told(&answer(&[], false)).expect("none").expect(0), Expect::Absent);
+        assert_eq!(Known::found(&answer(&[], false)).expect("none").expect(0), Expect::Absent);
     }
 
     #[test]
     fn nothing_is_known_of_siblings_and_of_what_was_not_told() {
-        assert_eq!((Known::told(&answer(&["a", "b"], false)), Known::told(&answer(&[], true))), (None, None));
+        assert_eq!((Known::found(&answer(&["a", "b"], false)), Known::found(&answer(&[], true))), (None, None));
     }
 }

@@ -1,6 +1,7 @@
 //! Running one measurement: workers, each with one operation at a time.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -9,13 +10,15 @@ use futures::future::join_all;
 use quorate_client::Expect;
 use tokio::sync::Barrier;
 
-use super::history::{Content, History, Scribe, Span};
+use super::history::{History, Recorder, name};
 use super::known::Known;
 use super::plan::{Pace, Plan, Sharing};
 use super::tally::{Tally, Verdict};
-use super::target::{Answer, Ending, Target};
+use super::target::Target;
 use super::verify::{Judge, Ledger};
+use crate::answer::{Answer, Ending};
 use crate::arrivals::{Arrivals, Times, Turns};
+use crate::history::Action;
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Operation, Stamp, Writer};
 
@@ -30,7 +33,7 @@ pub struct Report {
     pub duration: Duration,
     /// Per kind of operation that the mix has, what came of it.
     pub operations: Vec<(Operation, Tally)>,
-    /// How reads stood the test.
+    /// The result of checking the reads.
     pub verdict: Verdict,
     /// Operations of an open loop that were due and had not begun when the measurement ended: the store is slower than
     /// the rate.
@@ -208,9 +211,7 @@ impl Part {
             Sharing::Apart => KeyNumber(drawn.0 / of % (keys / of) * of + index),
         }
     }
-}
 
-impl Part {
     /// Every key that is the worker's own.
     fn all(self) -> impl Iterator<Item = KeyNumber> {
         let Self { index, of, keys, .. } = self;
@@ -236,7 +237,7 @@ struct Worker<'a, T> {
     value_bytes: usize,
     ledger: &'a Ledger,
     judge: Judge,
-    scribe: Option<Scribe<'a>>,
+    recorder: Option<Recorder<'a>>,
     /// What is known of each key; kept only where it is needed for compare-and-sets.
     known: Option<HashMap<KeyNumber, Known>>,
     found: Found,
@@ -251,7 +252,7 @@ impl<'a, T: Target> Worker<'a, T> {
         ledger: &'a Ledger,
         history: Option<&'a History>,
     ) -> Self {
-        let scribe = history.map(|history| Scribe::new(history, writer, plan));
+        let recorder = history.map(|history| Recorder::new(history, writer, plan.level));
         let judge = Judge::new(plan.level, replicas);
         let known = plan.workload.mix.has(Operation::Cas).then(HashMap::new);
         Self {
@@ -260,7 +261,7 @@ impl<'a, T: Target> Worker<'a, T> {
             value_bytes: plan.workload.value_bytes,
             ledger,
             judge,
-            scribe,
+            recorder,
             known,
             found: Found::default(),
         }
@@ -310,10 +311,9 @@ impl<'a, T: Target> Worker<'a, T> {
         let returned = Instant::now();
         if answer.ending == Ending::Ok {
             self.found.verdict.count(expected.check(self.ledger, &answer.values));
-            self.learn(key, Known::told(&answer));
+            self.learn(key, Known::found(&answer));
         }
-        self.note(Span { key, called, returned }, Content::Read, &answer);
-        Done { ending: answer.ending, returned }
+        self.finish(key, called..returned, &answer, || Action::Read)
     }
 
     async fn put(&mut self, key: KeyNumber) -> Done {
@@ -323,8 +323,7 @@ impl<'a, T: Target> Worker<'a, T> {
         let answer = self.target.put(key.to_key(), value.clone()).await;
         let returned = Instant::now();
         self.wrote(&stamp, value, &answer);
-        self.note(Span { key, called, returned }, Content::Write(&stamp), &answer);
-        Done { ending: answer.ending, returned }
+        self.finish(key, called..returned, &answer, || Action::Write { value: stamp.to_string(), shown: None })
     }
 
     async fn cas(&mut self, key: KeyNumber) -> Done {
@@ -341,12 +340,10 @@ impl<'a, T: Target> Worker<'a, T> {
         let answer = self.target.cas(key.to_key(), expect, value.clone()).await;
         let returned = Instant::now();
         self.wrote(&stamp, value, &answer);
-        self.note(
-            Span { key, called, returned },
-            Content::Cas { expected: known.value(), by_token, stamp: &stamp },
-            &answer,
-        );
-        Done { ending: answer.ending, returned }
+        self.finish(key, called..returned, &answer, || {
+            let expect = known.value().map(name).into_iter().collect();
+            Action::Cas { value: stamp.to_string(), expect, by_token }
+        })
     }
 
     /// What became of a write.
@@ -358,7 +355,7 @@ impl<'a, T: Target> Worker<'a, T> {
         }
         match answer.ending {
             Ending::Ok => self.learn(stamp.key, Known::written(answer, value)),
-            Ending::Conflict => self.learn(stamp.key, Known::told(answer)),
+            Ending::Conflict => self.learn(stamp.key, Known::found(answer)),
             Ending::NotApplied => {}
             Ending::Unknown => self.learn(stamp.key, None),
         }
@@ -372,9 +369,17 @@ impl<'a, T: Target> Worker<'a, T> {
         }
     }
 
-    fn note(&mut self, span: Span, content: Content<'_>, answer: &Answer) {
-        if let Some(scribe) = &mut self.scribe {
-            scribe.note(&span, &content, answer);
+    /// Ends an operation. `action` is called only if a history is written.
+    fn finish(
+        &mut self,
+        key: KeyNumber,
+        times: Range<Instant>,
+        answer: &Answer,
+        action: impl FnOnce() -> Action,
+    ) -> Done {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.record(key, action(), times.clone(), answer);
         }
+        Done { ending: answer.ending, returned: times.end }
     }
 }

@@ -2,8 +2,8 @@
 
 use hdrhistogram::Histogram;
 
-use super::target::Ending;
 use super::verify::Violation;
+use crate::answer::Ending;
 
 /// Longest latency that is told apart from longer ones, in microseconds.
 const MICROS_MAX: u64 = 120_000_000;
@@ -65,7 +65,7 @@ impl Tally {
     }
 }
 
-/// How reads stood the test.
+/// The result of checking the reads.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
     /// Reads whose answer was checked and right.

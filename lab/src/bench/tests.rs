@@ -35,10 +35,6 @@ struct InMemory {
 }
 
 impl InMemory {
-    fn answer(ending: Ending, values: Vec<Bytes>) -> Answer {
-        Answer { ending, values, untold: false, token: None, evidence: None }
-    }
-
     fn is_tenth(&mut self) -> bool {
         self.operations += 1;
         self.operations.is_multiple_of(10)
@@ -59,7 +55,7 @@ impl Target for InMemory {
     async fn get(&mut self, key: Bytes) -> Answer {
         let tenth = self.is_tenth();
         if let Some(ending) = self.failed().await {
-            return Self::answer(ending, vec![]);
+            return Answer::new(ending, vec![]);
         }
         let values = self.values.lock().expect("no panic");
         let found = if tenth && self.manner == Manner::Confused {
@@ -67,7 +63,7 @@ impl Target for InMemory {
         } else {
             values.get(&key)
         };
-        Self::answer(Ending::Ok, found.cloned().into_iter().collect())
+        Answer::new(Ending::Ok, found.cloned().into_iter().collect())
     }
 
     async fn put(&mut self, key: Bytes, value: Bytes) -> Answer {
@@ -76,7 +72,7 @@ impl Target for InMemory {
         if failed != Some(Ending::NotApplied) && !(tenth && self.manner == Manner::Forgetful) {
             self.values.lock().expect("no panic").insert(key, value);
         }
-        Self::answer(failed.unwrap_or(Ending::Ok), vec![])
+        Answer::new(failed.unwrap_or(Ending::Ok), vec![])
     }
 
     async fn cas(&mut self, key: Bytes, expect: Expect, value: Bytes) -> Answer {
@@ -90,13 +86,13 @@ impl Target for InMemory {
             Expect::Token(token) => panic!("{token}: this store has no tokens"),
         };
         if failed == Some(Ending::NotApplied) {
-            return Self::answer(Ending::NotApplied, vec![]);
+            return Answer::new(Ending::NotApplied, vec![]);
         }
         if !holds {
-            return Self::answer(failed.unwrap_or(Ending::Conflict), current.into_iter().collect());
+            return Answer::new(failed.unwrap_or(Ending::Conflict), current.into_iter().collect());
         }
         values.insert(key, value);
-        Self::answer(failed.unwrap_or(Ending::Ok), vec![])
+        Answer::new(failed.unwrap_or(Ending::Ok), vec![])
     }
 }
 

@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_client::{Bucket, Cas, Context, Current, Error, Expect, Read, Session, Token};
-use quorate_protocol::outcome::Receipt;
+use quorate_client::{Bucket, Context, Error, Expect, Read, Session, Written};
 use quorate_protocol::sealed::ContextSeal;
-use quorate_protocol::{Access, BucketId, Context as Seen, Level, OpId};
+use quorate_protocol::{Access, BucketId, Context as Seen, Level};
 
-use super::note::{Done, Note, Version};
+use super::note::Note;
 use super::progress::Progress;
+use crate::answer::{Answer, text};
 use crate::arrivals::Turns;
-use crate::bench::{Ending, Evidence};
+use crate::history::Action;
 use crate::level::Levels;
 use crate::workload::{KeyNumber, Operation};
 
@@ -94,7 +94,7 @@ impl Worker {
         Self { blind_updates, ..self }
     }
 
-    /// Does all operations that are due, those of `operations` in turn, unless it is `until` before.
+    /// Does the next of `operations` each time one is due. Begins none after `until`.
     pub(super) async fn work(
         mut self,
         mut turns: Turns,
@@ -135,23 +135,10 @@ impl Worker {
         let called = Instant::now();
         let answer = self.bucket.get(self.key(key)).level(self.level.read).await;
         let span = Span { key, due, called, returned: Instant::now() };
-        let (values, dots) = match &answer {
-            Ok(read) => {
-                (read.values().map(text).collect(), read.siblings().iter().map(|sibling| sibling.dot).collect())
-            }
-            Err(_) => (Vec::new(), Vec::new()),
-        };
-        let note = self.note(span, Access::Read, Done::Read { values, dots });
-        match answer {
-            Ok(read) => {
-                self.notes.push(note.answered(None, read.token(), read.receipt()));
-                Some(read)
-            }
-            Err(error) => {
-                self.notes.push(note.failed(&error));
-                None
-            }
-        }
+        let siblings = answer.iter().flat_map(Read::siblings);
+        let dots = siblings.map(|sibling| (text(&sibling.value), sibling.dot)).collect();
+        self.notes.push(Note { dots, ..self.note(span, Action::Read, Answer::of(&answer)) });
+        answer.ok()
     }
 
     /// Puts a value.
@@ -162,27 +149,19 @@ impl Worker {
         let called = Instant::now();
         let answer = put.await;
         let span = Span { key, due, called, returned: Instant::now() };
-        let shown = match how {
-            Put::After(read) => Some(read.values().map(text).collect()),
-            Put::Blind | Put::BlindUpdate => None,
+        let written = answer.as_ref().ok();
+        let (shown, context) = match how {
+            Put::After(read) => (Some(read.values().map(text).collect()), Some(read.context())),
+            Put::Blind | Put::BlindUpdate => (None, written.map(Written::context)),
         };
-        let context = match (how, &answer) {
-            (Put::After(read), _) => Some(read.context()),
-            (Put::Blind | Put::BlindUpdate, Ok(written)) => Some(written.context()),
-            (Put::Blind | Put::BlindUpdate, Err(_)) => None,
-        };
-        // A linearizable write is in the order of all: nobody asks what it covered.
+        // A linearizable write replaces all that is ordered before it, so its context does not matter.
         let context = context.filter(|_| self.level.write != Level::Linearizable);
-        let seen = context.and_then(|context| self.contexts.open(&self.keys[key], context));
-        let (dot, sendings) = answer.as_ref().map_or((None, 0), |written| (written.dot(), written.sendings()));
-        let version = Version { dot, seen, sendings };
-        let note = Note {
+        self.notes.push(Note {
             update: !matches!(how, Put::Blind),
-            ..self.note(span, Access::Write, Done::Put { value, shown, version })
-        };
-        self.notes.push(match &answer {
-            Ok(written) => note.answered(Some(written.op()), written.token(), written.receipt()),
-            Err(error) => note.failed(error),
+            dots: written.and_then(Written::dot).map(|dot| (value.clone(), dot)).into_iter().collect(),
+            seen: context.and_then(|context| self.contexts.open(&self.keys[key], context)),
+            sendings: written.map_or(0, Written::sendings),
+            ..self.note(span, Action::Write { value, shown }, Answer::of(&answer))
         });
         answer.map(drop)
     }
@@ -213,56 +192,25 @@ impl Worker {
         let called = Instant::now();
         let answer = self.bucket.cas(self.key(key)).expect(expect).set(value.clone()).in_full().await;
         let span = Span { key, due, called, returned: Instant::now() };
-        let observed = match &answer {
-            Ok(changed) => match &changed.value {
-                Cas::Conflict { current: Current { values, .. } } => {
-                    values.as_ref().map(|values| values.iter().map(text).collect())
-                }
-                Cas::Applied { .. } => None,
-            },
-            Err(_) => None,
-        };
-        let expect = read.values().map(text).collect();
-        let note =
-            Note { update: true, ..self.note(span, Access::Write, Done::Cas { value, expect, by_token, observed }) };
-        self.notes.push(match &answer {
-            Ok(changed) => {
-                let ending = if changed.value.is_applied() { Ending::Ok } else { Ending::Conflict };
-                Note { ending, ..note.answered(Some(changed.op()), Some(changed.token()), changed.receipt()) }
-            }
-            Err(error) => note.failed(error),
-        });
+        let action = Action::Cas { value, expect: read.values().map(text).collect(), by_token };
+        self.notes.push(Note { update: true, ..self.note(span, action, Answer::of(&answer)) });
     }
 
-    fn note(&self, span: Span, access: Access, done: Done) -> Note {
+    fn note(&self, span: Span, action: Action, answer: Answer) -> Note {
         let Span { key, due, called, returned } = span;
         Note {
             process: self.process,
             key,
-            level: Arc::clone(&self.names[usize::from(access == Access::Write)]),
-            done,
+            level: Arc::clone(&self.names[usize::from(!matches!(action, Action::Read))]),
+            action,
             update: false,
             due,
             called,
             returned,
-            ending: Ending::Ok,
-            token: None,
-            evidence: Evidence::default(),
+            answer,
+            dots: Vec::new(),
+            seen: None,
+            sendings: 0,
         }
     }
-}
-
-impl Note {
-    fn answered(self, op: Option<OpId>, token: Option<Token>, receipt: &Receipt) -> Self {
-        Self { token, evidence: Evidence::of(op, Some(receipt.coordinator), &receipt.replicas), ..self }
-    }
-
-    fn failed(self, error: &Error) -> Self {
-        Self { ending: error.outcome().into(), evidence: Evidence::of(error.op(), None, error.replicas()), ..self }
-    }
-}
-
-/// A value as the history names it.
-fn text(value: &Bytes) -> String {
-    value.escape_ascii().to_string()
 }

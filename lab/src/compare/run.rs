@@ -205,7 +205,7 @@ impl<'a> Bed<'a> {
             return Err(CompareError::Stopped);
         };
         let left_undone = self.mend().await;
-        let quiet = left_undone.is_none().then(|| nanos(zero, Instant::now()));
+        let quiet = left_undone.is_none().then(|| nanos(zero.elapsed()));
         let troubles = plan
             .schedule
             .iter()
@@ -238,7 +238,7 @@ impl<'a> Bed<'a> {
         let faults = plan.schedule.iter().cloned().zip(worked.made);
         Ok(Ran {
             replicas: self.replicas,
-            window: (nanos(zero, worked.begin), nanos(zero, worked.begin + plan.window)),
+            window: (nanos(worked.begin - zero), nanos(worked.begin + plan.window - zero)),
             faults: faults.map(|(planned, made)| Fault::of(planned, made, zero)).collect(),
             counted: worked.counted,
             due: worked.due,
@@ -320,7 +320,7 @@ impl Bed<'_> {
 impl Fault {
     fn of(planned: Planned, made: Made, zero: Instant) -> Self {
         let Made { begin, end, took_effect, effect, .. } = made;
-        let [begin, end] = [begin, end].map(|at| at.map(|at| nanos(zero, at)));
+        let [begin, end] = [begin, end].map(|at| at.map(|at| nanos(at - zero)));
         Self { planned, begin, end, took_effect, effect }
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use quorate_client::Level;
 
 use super::StoryError;
-use super::actor::{Actor, Answer};
+use super::actor::{Actor, Step};
 use super::record::{Claim, Ending, Run};
 use super::stage::{N1, N2, N3, Stage};
 
@@ -54,7 +54,7 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
 }
 
 /// Compares, is told that somebody was faster, and begins anew with what is there.
-async fn sell_again(b: &Actor, read: &Answer) -> Claim {
+async fn sell_again(b: &Actor, read: &Step) -> Claim {
     let beaten = b.cas(Some(read), "8").await;
     let again = b.read(Level::Linearizable).await;
     b.cas(Some(&again), "7").await;

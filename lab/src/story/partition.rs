@@ -16,7 +16,7 @@ use std::time::Duration;
 use quorate_client::Level;
 
 use super::StoryError;
-use super::actor::{Actor, Answer};
+use super::actor::{Actor, Step};
 use super::record::{Claim, Ending, Run};
 use super::stage::{N1, N2, N3, Stage};
 
@@ -38,7 +38,7 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
     // What is left is asked of everybody, since below quorum nothing else sees both sides at once.
     let left = c.read(if level == Level::Linearizable { level } else { Level::All }).await;
     let (serves_alone, serves_together) = (level == Level::One, level != Level::All);
-    let ends = |answers: [Answer; 2], serves: bool| {
+    let ends = |answers: [Step; 2], serves: bool| {
         let ending = if serves { Ending::Ok } else { Ending::NotApplied };
         answers.map(|answer| Claim::Ends { at: answer.at, ending })
     };
@@ -53,10 +53,10 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
 }
 
 /// One side's read, and its write over what it was shown.
-async fn ask(client: &Actor, level: Level, value: &str) -> [Answer; 2] {
+async fn ask(client: &Actor, level: Level, value: &str) -> [Step; 2] {
     let read = client.read(level).await;
     tokio::time::sleep(BETWEEN).await;
-    let written = if level == Level::Linearizable || read.ending != Ending::Ok {
+    let written = if level == Level::Linearizable || read.answer.ending != Ending::Ok {
         client.write(level, value).await
     } else {
         client.replace(level, value, &read).await

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use quorate_client::{Level, NodeId, OpId, Receipt};
+use quorate_client::{Level, NodeId};
 
-pub use crate::bench::Ending;
+pub use crate::answer::{Answer, Ending};
 
 /// One schedule, played once at one level.
 #[derive(Clone, Debug)]
@@ -47,18 +47,10 @@ pub struct Operation {
     pub act: Act,
     /// When it was called.
     pub call: Duration,
-    /// When its client was told how it ended, be it that nobody knows.
+    /// When it returned, also if its outcome is unknown.
     pub end: Duration,
     /// What its client was told.
-    pub ending: Ending,
-    /// The values that were read, found by a compare-and-set that failed, or returned by an increment.
-    pub values: Vec<String>,
-    /// The version that was read or made.
-    pub token: Option<String>,
-    /// Its name.
-    pub op: Option<OpId>,
-    /// Who took part.
-    pub receipt: Option<Receipt>,
+    pub answer: Answer,
     /// What its client was told if it failed.
     pub error: Option<String>,
 }
@@ -147,12 +139,12 @@ impl Run {
     pub fn tells(&self, claim: &Claim) -> Option<bool> {
         match claim {
             Claim::Ends { at, ending } => {
-                Some(self.operations.get(*at).is_some_and(|operation| operation.ending == *ending))
+                Some(self.operations.get(*at).is_some_and(|operation| operation.answer.ending == *ending))
             }
             Claim::Shows { at, values } => Some(self.operations.get(*at).is_some_and(|operation| {
-                let mut shown = operation.values.clone();
+                let mut shown = operation.answer.texts();
                 shown.sort_unstable();
-                operation.ending == Ending::Ok && shown == *values
+                operation.answer.ending == Ending::Ok && shown == *values
             })),
             Claim::Linearizable(_) | Claim::Stale(_) | Claim::LostUpdate(_) | Claim::Siblings(_) => None,
         }

@@ -19,8 +19,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::StoryError;
-use super::actor::{Actor, Recorder, text};
+use super::actor::{Actor, Recorder};
 use super::record::{Claim, Copies, Fault, Run};
+use crate::answer::text;
 use crate::cluster::{BucketSpec, Cluster, ClusterSpec};
 
 pub(super) const N1: NodeId = NodeId(1);
@@ -275,7 +276,7 @@ impl Watch {
             looking.spawn(async move {
                 loop {
                     if let Ok(read) = bucket.get(&key).level(Level::One).deadline(Duration::from_millis(500)).await {
-                        let values: Vec<String> = read.values().map(|value| text(value)).collect();
+                        let values: Vec<String> = read.values().map(text).collect();
                         let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
                         if seen[index].last() != Some(&values) {
                             let now = recorder.now();

@@ -43,7 +43,7 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
     stage.heal().await?;
     let a = a.via(N2);
     let mut claims = vec![Claim::Ends { at: lost.at, ending: Ending::Unknown }, Claim::Linearizable(true)];
-    if let Some(op) = lost.op {
+    if let Some(op) = lost.answer.op {
         let told = a.ask(op).await;
         let again = a.increment(1, Some(op)).await;
         let count = b.read(level).await;

@@ -1,7 +1,7 @@
 //! Drawings of small runs, without their colours.
 
 use quorate_client::NodeId;
-use quorate_lab::story::record::{Copies, Pause};
+use quorate_lab::story::record::{Answer, Copies, Pause};
 use quorate_protocol::Level;
 
 use super::*;
@@ -20,11 +20,7 @@ fn operation(client: usize, act: Act, span: (u64, u64), ending: Ending, values: 
         act,
         call: ms(span.0),
         end: ms(span.1),
-        ending,
-        values: values.iter().map(|value| (*value).to_owned()).collect(),
-        token: None,
-        op: None,
-        receipt: None,
+        answer: Answer::new(ending, values.iter().map(|value| value.to_string().into()).collect()),
         error: None,
     }
 }

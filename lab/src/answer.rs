@@ -1,0 +1,122 @@
+//! What a client was told, in one form for all operations. Benchmarks, comparisons and stories record this.
+
+use bytes::Bytes;
+use quorate_client::{Cas, Changed, Error, Fate, Read, Token, Written};
+use quorate_protocol::outcome::{Receipt, ReplicaReport};
+use quorate_protocol::{OpId, Outcome};
+use quorate_ring::NodeId;
+
+/// How an operation ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Ending {
+    /// It was answered.
+    Ok,
+    /// A compare-and-set was answered that something else is there than it expected. It has no effect.
+    Conflict,
+    /// It failed and has no effect.
+    NotApplied,
+    /// It failed and may have an effect, or may have one yet.
+    Unknown,
+}
+
+impl From<Outcome> for Ending {
+    fn from(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::NotApplied => Self::NotApplied,
+            Outcome::Unknown => Self::Unknown,
+        }
+    }
+}
+
+/// The answer to one operation.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// How it ended.
+    pub ending: Ending,
+    /// What a read or a function returned, or a conflict found. Empty if the key is absent; several are siblings.
+    pub values: Vec<Bytes>,
+    /// True if a conflict did not say what it found.
+    pub values_omitted: bool,
+    /// The version that was read or made, if the level has versions.
+    pub token: Option<Token>,
+    /// The name of the operation, if it was a write.
+    pub op: Option<OpId>,
+    /// The node that answered, unless the operation failed.
+    pub coordinator: Option<NodeId>,
+    /// What each home replica did, if known.
+    pub replicas: Vec<ReplicaReport>,
+}
+
+impl Answer {
+    /// An answer without any details.
+    pub fn new(ending: Ending, values: Vec<Bytes>) -> Self {
+        Self { ending, values, values_omitted: false, token: None, op: None, coordinator: None, replicas: Vec::new() }
+    }
+
+    /// The answer for what a call of the Rust client returned.
+    pub(crate) fn of<'a, T>(result: &'a Result<T, Error>) -> Self
+    where
+        Self: From<&'a T>,
+    {
+        match result {
+            Ok(reply) => reply.into(),
+            Err(error) => {
+                let replicas = error.replicas().to_vec();
+                Self { op: error.op(), replicas, ..Self::new(error.outcome().into(), Vec::new()) }
+            }
+        }
+    }
+
+    fn ok(op: Option<OpId>, token: Option<Token>, receipt: &Receipt) -> Self {
+        let (coordinator, replicas) = (Some(receipt.coordinator), receipt.replicas.clone());
+        Self { op, token, coordinator, replicas, ..Self::new(Ending::Ok, Vec::new()) }
+    }
+
+    /// The values as text.
+    pub fn texts(&self) -> Vec<String> {
+        self.values.iter().map(text).collect()
+    }
+}
+
+impl From<&Read> for Answer {
+    fn from(read: &Read) -> Self {
+        Self { values: read.values().cloned().collect(), ..Self::ok(None, read.token(), read.receipt()) }
+    }
+}
+
+impl From<&Written> for Answer {
+    fn from(written: &Written) -> Self {
+        Self::ok(Some(written.op()), written.token(), written.receipt())
+    }
+}
+
+impl From<&Changed<Cas>> for Answer {
+    fn from(changed: &Changed<Cas>) -> Self {
+        let answer = Self::ok(Some(changed.op()), Some(changed.token()), changed.receipt());
+        let Cas::Conflict { current } = &changed.value else { return answer };
+        let values = current.values.clone().unwrap_or_default();
+        Self { ending: Ending::Conflict, values, values_omitted: current.values.is_none(), ..answer }
+    }
+}
+
+impl From<&Changed<i64>> for Answer {
+    fn from(changed: &Changed<i64>) -> Self {
+        let values = vec![changed.value.to_string().into()];
+        Self { values, ..Self::ok(Some(changed.op()), Some(changed.token()), changed.receipt()) }
+    }
+}
+
+impl From<&Fate> for Answer {
+    fn from(fate: &Fate) -> Self {
+        match fate {
+            Fate::Applied { result, .. } => Self::new(Ending::Ok, result.iter().cloned().collect()),
+            Fate::NotApplied(_) => Self::new(Ending::NotApplied, Vec::new()),
+            Fate::Unknown(_) => Self::new(Ending::Unknown, Vec::new()),
+        }
+    }
+}
+
+/// A value as text. Bytes that cannot be printed are escaped.
+pub(crate) fn text(value: &Bytes) -> String {
+    value.escape_ascii().to_string()
+}

@@ -1,0 +1,53 @@
+//! A run as a history.
+//!
+//! - *Upon an operation*: it becomes a line. Asking for an outcome and taking a lock do not.
+//! - *Upon an increment*: it becomes a compare-and-set from the old number to the new one. If it was not answered, a
+//!   later answer under the same name gives the number. If there is none, it is left out.
+//! - *Upon a blind write*: what it covered is unknown. Only the first write of a key is known to cover nothing. That is
+//!   said if other writes of the key say what they replace; otherwise the key is judged as a plain register.
+
+use super::record::{Act, Operation, Run};
+use crate::answer::text;
+use crate::history::{Action, Line, append, header_line};
+
+impl Run {
+    /// The history as text. Its processes are the clients, counted from 1.
+    pub fn history(&self, replicas: u8) -> Vec<u8> {
+        let mut history = header_line(&serde_json::json!({ "replicas": replicas }));
+        for (at, operation) in self.operations.iter().enumerate() {
+            let Some(action) = self.action(operation) else { continue };
+            let line = Line {
+                process: operation.client as u64 + 1,
+                key: &operation.key,
+                level: &operation.level.to_string(),
+                covers: self.covers(at),
+                ..Line::new(action, operation.call..operation.end, &operation.answer, text)
+            };
+            append(&mut history, &line);
+        }
+        history
+    }
+
+    fn action(&self, operation: &Operation) -> Option<Action> {
+        Some(match operation.act.clone() {
+            Act::Ask | Act::Lock => return None,
+            Act::Read => Action::Read,
+            Act::Write { value, shown } => Action::Write { value, shown },
+            Act::Cas { expect, value } => Action::Cas { value, expect: Vec::from_iter(expect), by_token: false },
+            Act::Increment { by } => {
+                let mut same = self.operations.iter().filter(|other| other.answer.op == operation.answer.op);
+                let sum: i64 = text(same.find_map(|other| other.answer.values.first())?).parse().ok()?;
+                Action::Cas { value: sum.to_string(), expect: vec![(sum - by).to_string()], by_token: false }
+            }
+        })
+    }
+
+    /// The values that the write at this position replaced, if known.
+    fn covers(&self, at: usize) -> Option<Vec<String>> {
+        let Operation { key, act: Act::Write { shown, .. }, .. } = &self.operations[at] else { return None };
+        let writes = |other: &Operation| other.key == *key && !matches!(other.act, Act::Read | Act::Ask | Act::Lock);
+        let replaces = |other: &Operation| other.key == *key && matches!(other.act, Act::Write { shown: Some(_), .. });
+        let covers_nothing = !self.operations[..at].iter().any(writes) && self.operations.iter().any(replaces);
+        shown.clone().or_else(|| covers_nothing.then(Vec::new))
+    }
+}
