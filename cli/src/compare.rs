@@ -12,7 +12,6 @@
 //! - *Upon Ctrl-C or SIGTERM*: no process stays, nor a temporary directory, nor a fault on a cluster that runs anyway;
 //!   what was written before stays.
 
-mod subject;
 mod table;
 
 use std::fs::File;
@@ -23,12 +22,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use quorate_checker::format;
-use quorate_checker::measure::report::{Level, Report, Run, Verdict};
-use quorate_checker::measure::{Subject, measure, report};
+use quorate_checker::measure::report::{Level, PlannedFault, Report, Run, Verdict};
+use quorate_checker::measure::{LevelName, Subject, measure, report};
 use quorate_client::{Client, ConnectError};
 use quorate_lab::cluster::{ClusterError, ClusterSpec};
 use quorate_lab::compare::{
-    CompareError, Faults, Phase, Place, Plan, Progress, ScheduleError, StageError, page, plan as plan_faults,
+    CompareError, Faults, Phase, Place, Plan, Planned, Progress, ScheduleError, StageError, page, plan as plan_faults,
     run as run_level,
 };
 use quorate_lab::level::Levels;
@@ -321,7 +320,7 @@ impl Compare {
             cluster: self.against.clone(),
             started: Some(humantime::format_rfc3339_seconds(started).to_string()),
             levels: measured.iter().map(|level| level.name.clone()).collect(),
-            faults: plan.schedule.iter().map(subject::planned).collect(),
+            faults: plan.schedule.iter().map(planned).collect(),
         };
         report(env!("CARGO_PKG_VERSION"), run, measured)
     }
@@ -359,14 +358,22 @@ async fn measure_level(
     out: &Path,
     stop: &CancellationToken,
 ) -> Result<Level, Failure> {
-    let name = subject::name(level);
-    let path = out.join(name.history());
+    let path = out.join(LevelName::from(level).history());
     let progress = Arc::new(Progress::default());
     let work = run_level(plan, level, place, &path, &progress, stop);
-    let ran = shown(work, plan, level, &progress).await.map_err(|source| Failure::Level { level, source })?;
-    let subject = subject::of(ran, name, plan.seed);
+    let subject = shown(work, plan, level, &progress).await.map_err(|source| Failure::Level { level, source })?;
     let judged = tokio::task::spawn_blocking(move || judge(path, &subject));
     judged.await.expect("judging does not panic")
+}
+
+/// A fault of the schedule, as the report lists it.
+fn planned(fault: &Planned) -> PlannedFault {
+    PlannedFault {
+        kind: fault.kind().to_string(),
+        target: fault.target.to_string(),
+        from_s: fault.from.as_secs_f64(),
+        until_s: fault.until.as_secs_f64(),
+    }
 }
 
 /// Reads a history back, and measures it.

@@ -9,7 +9,7 @@
 //!
 //! ```text
 //!   Plan -> run(): Stage (cluster, faults, evidence) --+
-//!                  Arrivals -> client -> Note ---------+--> history-LEVEL.jsonl, Ran
+//!                  Arrivals -> client -> Note ---------+--> history-LEVEL.jsonl, Subject
 //!                  Meters (messages, fsyncs, delays) --+
 //! ```
 //!
@@ -40,9 +40,8 @@ pub mod sides;
 pub mod stage;
 
 pub use error::CompareError;
-pub use meters::Counted;
 pub use plan::{Place, Plan};
 pub use progress::{Phase, Progress};
-pub use run::{Fault, Ran, run};
+pub use run::run;
 pub use schedule::{FaultKind, Faults, Planned, ScheduleError, plan};
 pub use stage::StageError;

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use quorate_checker::level::split_session;
+use quorate_checker::measure::LevelName;
 use quorate_protocol::{Access, InvalidLevel, Level};
 
 /// Written `quorum`, `one/quorum` for reads and writes, and `+session` behind either.
@@ -50,8 +52,8 @@ impl Levels {
         read.zip(write).is_some_and(|(read, write)| u16::from(read) + u16::from(write) > u16::from(replicas))
     }
 
-    /// The level of the last reads, which see all that there is: every home replica is asked, or the order of all
-    /// operations where writes are in it. What replicas only learn afterwards of that order a read at `all` may miss.
+    /// The level of the last reads, which must see every write: `all`, or `linearizable` if writes are. A read at `all`
+    /// can miss a linearizable write until the replicas learn that it was chosen.
     pub fn for_last_reads(self) -> Level {
         if self.write == Level::Linearizable { Level::Linearizable } else { Level::All }
     }
@@ -72,18 +74,15 @@ impl From<Level> for Levels {
     }
 }
 
-/// A text without `+session`, and whether it had that.
-fn split_session(text: &str) -> (&str, bool) {
-    text.strip_suffix(SESSION).map_or((text, false), |levels| (levels, true))
+impl From<Levels> for LevelName {
+    fn from(Levels { read, write, session }: Levels) -> Self {
+        Self { read: read.to_string(), write: write.to_string(), session }
+    }
 }
 
 impl fmt::Display for Levels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.read)?;
-        if self.read != self.write {
-            write!(f, "/{}", self.write)?;
-        }
-        f.write_str(if self.session { SESSION } else { "" })
+        LevelName::from(*self).fmt(f)
     }
 }
 

@@ -9,8 +9,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quorate_checker::prediction::Delays;
 use quorate_client::Client;
 use quorate_ring::NodeId;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use tokio::time::timeout;
 
 /// Time between two looks.
@@ -28,17 +31,29 @@ const HINTS: &str = "quorate_hints_pending";
 
 /// What was counted, of all nodes together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counted {
+pub(super) struct Counted {
     /// Messages between nodes, without heartbeats.
-    pub messages: Option<u64>,
+    pub(super) messages: Option<u64>,
     /// Fsyncs.
-    pub fsyncs: Option<u64>,
+    pub(super) fsyncs: Option<u64>,
     /// How long messages travelled from a node to another, in nanoseconds, as far as the bounds of a histogram tell.
-    pub out: Vec<u64>,
+    out: Vec<u64>,
     /// The way back.
-    pub back: Vec<u64>,
+    back: Vec<u64>,
     /// How long a replica took to make a write durable.
-    pub commits: Vec<u64>,
+    commits: Vec<u64>,
+}
+
+impl Counted {
+    /// The delays for a prediction. A replica acknowledges after its commit, so a random commit time is added to each
+    /// way back.
+    pub(super) fn delays(&self, seed: u64) -> Delays {
+        let Self { out, back, commits, .. } = self;
+        let mut random = StdRng::seed_from_u64(seed);
+        let ack =
+            back.iter().filter_map(|back| Some(back + commits.get(random.random_range(0..commits.len().max(1)))?));
+        Delays { write: out.clone(), ack: ack.collect(), read: out.clone(), reply: back.clone() }
+    }
 }
 
 /// The counters of all nodes.

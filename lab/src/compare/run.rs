@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_checker::Limits;
+use quorate_checker::measure::Subject;
+use quorate_checker::measure::report::{Fault, Window};
 use quorate_client::{Client, ClientBuilder};
 use quorate_protocol::sealed::ContextSeal;
 use tokio::task::JoinSet;
@@ -39,40 +42,11 @@ const DRAIN_LOOK_EVERY: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(3);
 /// A key that cannot be read at the end is tried so often.
 const LAST_READS_MAX: usize = 5;
+/// Search states per key, for checks of what a level does not promise. Fewer than `quorate check` allows: at weak
+/// levels many keys would use them all.
+const SEARCH_STATES_MAX: u64 = 200_000;
 
-/// What became of one level; its history is in its file.
-#[derive(Clone, Debug)]
-pub struct Ran {
-    /// Home replicas of each key.
-    pub replicas: u8,
-    /// The window in nanoseconds on the history's clock: its begin, and its end.
-    pub window: (u64, u64),
-    /// The faults, in the order of the plan.
-    pub faults: Vec<Fault>,
-    /// What it cost, and delays.
-    pub counted: Counted,
-    /// Operations that were due in the window.
-    pub due: u64,
-    /// What kept the run from being what it was to be, in sentences.
-    pub flaws: Vec<String>,
-}
-
-/// What became of a fault; times in nanoseconds on the history's clock.
-#[derive(Clone, Debug)]
-pub struct Fault {
-    /// What was planned.
-    pub planned: Planned,
-    /// When it was made.
-    pub begin: Option<u64>,
-    /// When it was mended.
-    pub end: Option<u64>,
-    /// Whether it was seen to take effect.
-    pub took_effect: bool,
-    /// What showed that.
-    pub effect: Option<String>,
-}
-
-/// Runs one level, and writes its history to `file`.
+/// Runs one level, and writes its history to `file`. Returns what the checker needs beside that history.
 ///
 /// # Errors
 /// [`CompareError`] when there is no cluster to work on, or the file cannot be written. What clients could not do is no
@@ -85,7 +59,7 @@ pub async fn run(
     file: &Path,
     progress: &Arc<Progress>,
     stop: &CancellationToken,
-) -> Result<Ran, CompareError> {
+) -> Result<Subject, CompareError> {
     progress.enter(Phase::Starting);
     if stop.is_cancelled() {
         return Err(CompareError::Stopped);
@@ -95,9 +69,9 @@ pub async fn run(
             let mut cluster = Cluster::start(spec.clone()).await?;
             let seeds = cluster.seeds();
             let bed = Bed::prepare(plan, level, Some(&mut cluster), &seeds).await?;
-            let ran = bed.run(plan, level, file, progress, stop).await?;
+            let subject = bed.run(plan, level, file, progress, stop).await?;
             cluster.shutdown().await?;
-            Ok(ran)
+            Ok(subject)
         }
         Place::Running { seeds } => {
             Bed::prepare(plan, level, None, seeds).await?.run(plan, level, file, progress, stop).await
@@ -180,7 +154,7 @@ impl<'a> Bed<'a> {
         file: &Path,
         progress: &Arc<Progress>,
         stop: &CancellationToken,
-    ) -> Result<Ran, CompareError> {
+    ) -> Result<Subject, CompareError> {
         let zero = Instant::now();
         progress.enter(Phase::Loading);
         let (last, loading) = (level.for_last_reads(), level.for_loading(self.replicas));
@@ -213,14 +187,7 @@ impl<'a> Bed<'a> {
             .filter_map(|(planned, made)| Some(format!("{planned}: {}", made.trouble.as_ref()?)));
         let flaws = worked.flaws.into_iter().chain(troubles).chain(left_undone).collect::<Vec<_>>();
         progress.enter(Phase::Reading);
-        let mut unread = 0;
-        for key in 0..self.keys.len() {
-            let mut is_read = false;
-            for _ in 0..LAST_READS_MAX {
-                is_read = is_read || keeper.read(key, None).await.is_some();
-            }
-            unread += u64::from(!is_read);
-        }
+        let unread = read_all(&mut keeper, self.keys.len()).await;
         let unread = (unread > 0).then(|| format!("{unread} keys could not be read after all was mended"));
         let header = Header {
             seed: plan.seed,
@@ -235,14 +202,19 @@ impl<'a> Bed<'a> {
         let notes: Vec<Note> = worked.notes.into_iter().chain(keeper.into_notes()).collect();
         let text = history(notes, &self.keys, zero, header);
         std::fs::write(file, text).map_err(|source| CompareError::Write { path: PathBuf::from(file), source })?;
-        let faults = plan.schedule.iter().cloned().zip(worked.made);
-        Ok(Ran {
+        Ok(Subject {
+            level: level.into(),
+            window: Window { begin_ns: nanos(worked.begin - zero), end_ns: nanos(worked.begin + plan.window - zero) },
             replicas: self.replicas,
-            window: (nanos(worked.begin - zero), nanos(worked.begin + plan.window - zero)),
-            faults: faults.map(|(planned, made)| Fault::of(planned, made, zero)).collect(),
-            counted: worked.counted,
-            due: worked.due,
-            flaws: flaws.into_iter().chain(unread).collect(),
+            faults: plan.schedule.iter().zip(worked.made).map(|(planned, made)| fault(planned, made, zero)).collect(),
+            delays: worked.counted.delays(plan.seed),
+            seed: plan.seed,
+            messages: worked.counted.messages,
+            fsyncs: worked.counted.fsyncs,
+            // A run shows nothing if less than a tenth of its operations were answered.
+            ok_min: (worked.due / 10).max(1),
+            invalid: flaws.into_iter().chain(unread).collect(),
+            limits: Limits { states: SEARCH_STATES_MAX, ..Limits::default() },
         })
     }
 }
@@ -317,10 +289,22 @@ impl Bed<'_> {
     }
 }
 
-impl Fault {
-    fn of(planned: Planned, made: Made, zero: Instant) -> Self {
-        let Made { begin, end, took_effect, effect, .. } = made;
-        let [begin, end] = [begin, end].map(|at| at.map(|at| nanos(at - zero)));
-        Self { planned, begin, end, took_effect, effect }
+/// Reads every key for the last time. Returns how many could not be read.
+async fn read_all(reader: &mut Worker, keys: usize) -> u64 {
+    let mut unread = 0;
+    for key in 0..keys {
+        let mut is_read = false;
+        for _ in 0..LAST_READS_MAX {
+            is_read = is_read || reader.read(key, None).await.is_some();
+        }
+        unread += u64::from(!is_read);
     }
+    unread
+}
+
+fn fault(planned: &Planned, made: Made, zero: Instant) -> Fault {
+    let Made { begin, end, took_effect, effect, .. } = made;
+    let [begin_ns, end_ns] = [begin, end].map(|at| at.map(|at| nanos(at - zero)));
+    let (kind, target) = (planned.kind().to_string(), planned.target.to_string());
+    Fault { kind, target, begin_ns, end_ns, took_effect, effect }
 }
