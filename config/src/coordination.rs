@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::reader::{Decoder, Subtable};
+use crate::setting::{MILLISECOND, SECOND};
 
 /// The conduct of coordinated requests. Section `[coordination]`.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,36 +24,21 @@ pub struct Coordination {
     pub deadline_max: Duration,
 }
 
-impl Default for Coordination {
-    fn default() -> Self {
-        Self {
-            hedge_after: Duration::from_millis(30),
-            background_repair_chance: 0.1,
-            hint_after: Duration::from_secs(1),
-            deadline_max: Duration::from_secs(30),
-        }
-    }
-}
-
 impl Coordination {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
-        const SHORTEST: Duration = Duration::from_millis(1);
+        const SHORTEST: Duration = MILLISECOND;
         const LONGEST: Duration = Duration::from_secs(10 * 60);
-        let default = Self::default();
         let mut table = decoder.table("coordination", "[coordination]", subtable);
         let coordination = Self {
-            hedge_after: table.key("hedge_after").within(SHORTEST, LONGEST).or(default.hedge_after),
-            background_repair_chance: table
-                .key("background_repair_chance")
-                .within(0.0, 1.0)
-                .or(default.background_repair_chance),
-            hint_after: table.key("hint_after").within(SHORTEST, LONGEST).or(default.hint_after),
-            deadline_max: table.key("deadline_max").within(SHORTEST, LONGEST).or(default.deadline_max),
+            hedge_after: table.key("hedge_after").within(SHORTEST, LONGEST).or(30 * MILLISECOND),
+            background_repair_chance: table.key("background_repair_chance").within(0.0, 1.0).or(0.1),
+            hint_after: table.key("hint_after").within(SHORTEST, LONGEST).or(SECOND),
+            deadline_max: table.key("deadline_max").within(SHORTEST, LONGEST).or(30 * SECOND),
         };
         table.finish();
         let deadline = ("coordination.deadline_max", &coordination.deadline_max);
-        decoder.ordered(("coordination.hedge_after", &coordination.hedge_after), deadline, true);
-        decoder.ordered(("coordination.hint_after", &coordination.hint_after), deadline, true);
+        decoder.less_than(("coordination.hedge_after", &coordination.hedge_after), deadline);
+        decoder.less_than(("coordination.hint_after", &coordination.hint_after), deadline);
         coordination
     }
 }

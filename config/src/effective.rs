@@ -6,6 +6,7 @@
 use std::fmt;
 
 use crate::origin::Origin;
+use crate::setting::Setting;
 
 /// One table of the effective configuration.
 #[derive(Clone, Debug)]
@@ -33,6 +34,12 @@ pub(crate) enum Effective {
     Hidden,
     /// No value, which is allowed and means something.
     Unset { meaning: &'static str },
+}
+
+impl Effective {
+    pub(crate) fn of<T: Setting>(value: &T) -> Self {
+        if T::SHOWN { Self::Shown(value.show()) } else { Self::Hidden }
+    }
 }
 
 impl EffectiveTable {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 
 use crate::reader::{Decoder, Subtable};
+use crate::setting::{HOUR, MILLISECOND, SECOND};
 
 /// Hinted handoff. Section `[hints]`.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,50 +29,24 @@ pub struct Hints {
     pub replay_backoff_max: Duration,
 }
 
-impl Default for Hints {
-    fn default() -> Self {
-        Self {
-            per_peer_max: 1_000_000,
-            per_peer_bytes_max: ByteSize::gib(1),
-            age_max: Duration::from_secs(3 * 60 * 60),
-            replay_batch: 64,
-            replay_backoff_min: Duration::from_millis(100),
-            replay_backoff_max: Duration::from_secs(30),
-        }
-    }
-}
-
 impl Hints {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
-        const MILLISECOND: Duration = Duration::from_millis(1);
-        const HOUR: Duration = Duration::from_secs(60 * 60);
-        let default = Self::default();
         let mut table = decoder.table("hints", "[hints]", subtable);
         let hints = Self {
-            per_peer_max: table.key("per_peer_max").within(1, 1_000_000_000).or(default.per_peer_max),
+            per_peer_max: table.key("per_peer_max").within(1, 1_000_000_000).or(1_000_000),
             per_peer_bytes_max: table
                 .key("per_peer_bytes_max")
                 .within(ByteSize::mib(1), ByteSize::tib(16))
-                .or(default.per_peer_bytes_max),
-            age_max: table.key("age_max").within(Duration::from_secs(1), 30 * 24 * HOUR).or(default.age_max),
-            replay_batch: table.key("replay_batch").within(1, 10_000).or(default.replay_batch),
-            replay_backoff_min: table
-                .key("replay_backoff_min")
-                .within(MILLISECOND, HOUR)
-                .or(default.replay_backoff_min),
-            replay_backoff_max: table
-                .key("replay_backoff_max")
-                .within(MILLISECOND, HOUR)
-                .or(default.replay_backoff_max),
+                .or(ByteSize::gib(1)),
+            age_max: table.key("age_max").within(SECOND, 30 * 24 * HOUR).or(3 * HOUR),
+            replay_batch: table.key("replay_batch").within(1, 10_000).or(64),
+            replay_backoff_min: table.key("replay_backoff_min").within(MILLISECOND, HOUR).or(100 * MILLISECOND),
+            replay_backoff_max: table.key("replay_backoff_max").within(MILLISECOND, HOUR).or(30 * SECOND),
         };
         table.finish();
         let (min, max) = (&hints.replay_backoff_min, &hints.replay_backoff_max);
-        decoder.ordered(("hints.replay_backoff_min", min), ("hints.replay_backoff_max", max), false);
-        decoder.ordered(
-            ("hints.replay_batch", &hints.replay_batch),
-            ("hints.per_peer_max", &hints.per_peer_max),
-            false,
-        );
+        decoder.at_most(("hints.replay_backoff_min", min), ("hints.replay_backoff_max", max));
+        decoder.at_most(("hints.replay_batch", &hints.replay_batch), ("hints.per_peer_max", &hints.per_peer_max));
         hints
     }
 }

@@ -64,18 +64,13 @@ pub struct InvalidLogFilter {
     pub rule: String,
 }
 
-impl Default for Log {
-    fn default() -> Self {
-        Self { format: LogFormat::Text, filter: LogFilter::default() }
-    }
-}
-
 impl Log {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
-        let default = Self::default();
         let mut table = decoder.table("log", "[log]", subtable);
-        let log =
-            Self { format: table.key("format").or(default.format), filter: table.key("filter").or(default.filter) };
+        let log = Self {
+            format: table.key("format").or(LogFormat::Text),
+            filter: table.key("filter").or(LogFilter::default()),
+        };
         table.finish();
         log
     }

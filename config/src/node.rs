@@ -44,10 +44,6 @@ pub struct Node {
 }
 
 impl Node {
-    const REQUESTS_IN_FLIGHT_MAX: usize = 1024;
-    const CONNECTIONS_MAX: usize = 1024;
-    const REQUEST_MEMORY: ByteSize = ByteSize::mib(512);
-
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable, cluster: &Cluster) -> Self {
         let mut table = decoder.table("node", "[node]", subtable);
         let id = table.key("id").required(NodeId(0));
@@ -58,15 +54,12 @@ impl Node {
             data_dir: table.key("data_dir").required(PathBuf::new()),
             metrics_address: table.key("metrics_address").or_unset("no metrics are served"),
             worker_threads: table.key("worker_threads").within(1, 1024).or_unset("one per core"),
-            requests_in_flight_max: table
-                .key("requests_in_flight_max")
-                .within(1, 1_000_000)
-                .or(Self::REQUESTS_IN_FLIGHT_MAX),
-            connections_max: table.key("connections_max").within(1, 1_000_000).or(Self::CONNECTIONS_MAX),
+            requests_in_flight_max: table.key("requests_in_flight_max").within(1, 1_000_000).or(1024),
+            connections_max: table.key("connections_max").within(1, 1_000_000).or(1024),
             request_memory: table
                 .key("request_memory")
                 .within(ByteSize::mib(128), ByteSize::tib(1))
-                .or(Self::REQUEST_MEMORY),
+                .or(ByteSize::mib(512)),
         };
         table.finish();
         node.check(decoder, cluster);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::reader::{Decoder, Subtable};
+use crate::setting::{HOUR, MILLISECOND, SECOND};
 
 /// Connections to other nodes. Section `[peer]`.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,52 +34,26 @@ pub struct Peer {
     pub compare_every: Duration,
 }
 
-impl Default for Peer {
-    fn default() -> Self {
-        Self {
-            connect_timeout: Duration::from_secs(1),
-            heartbeat_interval: Duration::from_millis(500),
-            heartbeat_timeout: Duration::from_millis(1500),
-            reconnect_min: Duration::from_millis(50),
-            reconnect_max: Duration::from_secs(2),
-            queue_max: 4096,
-            batch_max: 64,
-            compare_every: Duration::from_secs(60),
-        }
-    }
-}
-
 impl Peer {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
-        const SHORTEST: Duration = Duration::from_millis(1);
+        const SHORTEST: Duration = MILLISECOND;
         const LONGEST: Duration = Duration::from_secs(10 * 60);
-        let default = Self::default();
         let mut table = decoder.table("peer", "[peer]", subtable);
         let peer = Self {
-            connect_timeout: table.key("connect_timeout").within(SHORTEST, LONGEST).or(default.connect_timeout),
-            heartbeat_interval: table
-                .key("heartbeat_interval")
-                .within(SHORTEST, LONGEST)
-                .or(default.heartbeat_interval),
-            heartbeat_timeout: table.key("heartbeat_timeout").within(SHORTEST, LONGEST).or(default.heartbeat_timeout),
-            reconnect_min: table.key("reconnect_min").within(SHORTEST, LONGEST).or(default.reconnect_min),
-            reconnect_max: table.key("reconnect_max").within(SHORTEST, LONGEST).or(default.reconnect_max),
-            queue_max: table.key("queue_max").within(1, 1_000_000).or(default.queue_max),
-            batch_max: table.key("batch_max").within(1, 10_000).or(default.batch_max),
-            compare_every: table
-                .key("compare_every")
-                .within(Duration::from_secs(1), Duration::from_secs(86_400))
-                .or(default.compare_every),
+            connect_timeout: table.key("connect_timeout").within(SHORTEST, LONGEST).or(SECOND),
+            heartbeat_interval: table.key("heartbeat_interval").within(SHORTEST, LONGEST).or(500 * MILLISECOND),
+            heartbeat_timeout: table.key("heartbeat_timeout").within(SHORTEST, LONGEST).or(1500 * MILLISECOND),
+            reconnect_min: table.key("reconnect_min").within(SHORTEST, LONGEST).or(50 * MILLISECOND),
+            reconnect_max: table.key("reconnect_max").within(SHORTEST, LONGEST).or(2 * SECOND),
+            queue_max: table.key("queue_max").within(1, 1_000_000).or(4096),
+            batch_max: table.key("batch_max").within(1, 10_000).or(64),
+            compare_every: table.key("compare_every").within(SECOND, 24 * HOUR).or(60 * SECOND),
         };
         table.finish();
         let (interval, timeout) = (&peer.heartbeat_interval, &peer.heartbeat_timeout);
-        decoder.ordered(("peer.heartbeat_interval", interval), ("peer.heartbeat_timeout", timeout), true);
-        decoder.ordered(
-            ("peer.reconnect_min", &peer.reconnect_min),
-            ("peer.reconnect_max", &peer.reconnect_max),
-            false,
-        );
-        decoder.ordered(("peer.batch_max", &peer.batch_max), ("peer.queue_max", &peer.queue_max), false);
+        decoder.less_than(("peer.heartbeat_interval", interval), ("peer.heartbeat_timeout", timeout));
+        decoder.at_most(("peer.reconnect_min", &peer.reconnect_min), ("peer.reconnect_max", &peer.reconnect_max));
+        decoder.at_most(("peer.batch_max", &peer.batch_max), ("peer.queue_max", &peer.queue_max));
         peer
     }
 }

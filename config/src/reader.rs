@@ -105,8 +105,17 @@ impl Decoder {
         paths.iter().map(|path| self.origin(path)).max_by_key(Origin::rank).unwrap_or(Origin::Default)
     }
 
-    /// Refuses values of two keys in the wrong order, at the place of whichever was written.
-    pub(crate) fn ordered<T: Setting + PartialOrd>(&mut self, lesser: (&str, &T), greater: (&str, &T), strict: bool) {
+    /// Refuses two keys, each given as path and value, unless the first is less than the second.
+    pub(crate) fn less_than<T: Setting + PartialOrd>(&mut self, lesser: (&str, &T), greater: (&str, &T)) {
+        self.ordered(lesser, greater, true);
+    }
+
+    /// Like [`Self::less_than`], but equal values pass.
+    pub(crate) fn at_most<T: Setting + PartialOrd>(&mut self, lesser: (&str, &T), greater: (&str, &T)) {
+        self.ordered(lesser, greater, false);
+    }
+
+    fn ordered<T: Setting + PartialOrd>(&mut self, lesser: (&str, &T), greater: (&str, &T), strict: bool) {
         let fine = if strict { lesser.1 < greater.1 } else { lesser.1 <= greater.1 };
         if fine || !self.sound(&[lesser.0, greater.0]) {
             return;
@@ -223,12 +232,7 @@ impl<'d> TableReader<'d> {
         tables
     }
 
-    fn effective<T: Setting>(&mut self, name: &'static str, value: Option<&T>, origin: Origin, meaning: &'static str) {
-        let value = match value {
-            Some(value) if T::SHOWN => Effective::Shown(value.show()),
-            Some(_) => Effective::Hidden,
-            None => Effective::Unset { meaning },
-        };
+    fn effective(&mut self, name: &'static str, value: Effective, origin: Origin) {
         self.lines.push(Line { path: self.path_of(name), key: name, value, origin });
     }
 
@@ -272,52 +276,43 @@ impl<T: Setting> Key<'_, '_, T> {
         self
     }
 
-    /// Reports a value of the wrong type or form. Afterwards the state is absent, wrong or read.
-    fn settle(&mut self) {
-        if let State::Unreadable(item) = &self.state {
-            self.reader.refuse_value(self.name, item, T::EXPECTED, T::SHOWN);
-            self.state = State::Wrong;
-        }
-    }
-
     /// The value written, or `default`.
-    pub(crate) fn or(mut self, default: T) -> T {
-        self.settle();
-        let (value, origin) = match self.state {
-            State::Absent => (default, Origin::Default),
-            State::Read(value, origin) => (value, origin),
-            State::Unreadable(_) | State::Wrong => return default,
-        };
-        self.reader.effective(self.name, Some(&value), origin, "");
-        value
+    pub(crate) fn or(self, default: T) -> T {
+        if matches!(self.state, State::Absent) {
+            self.reader.effective(self.name, Effective::of(&default), Origin::Default);
+        }
+        self.written().unwrap_or(default)
     }
 
     /// The value written, or nothing, which means `meaning`.
-    pub(crate) fn or_unset(mut self, meaning: &'static str) -> Option<T> {
-        self.settle();
-        let (value, origin) = match self.state {
-            State::Absent => (None, Origin::Default),
-            State::Read(value, origin) => (Some(value), origin),
-            State::Unreadable(_) | State::Wrong => return None,
-        };
-        self.reader.effective(self.name, value.as_ref(), origin, meaning);
-        value
+    pub(crate) fn or_unset(self, meaning: &'static str) -> Option<T> {
+        if matches!(self.state, State::Absent) {
+            self.reader.effective(self.name, Effective::Unset { meaning }, Origin::Default);
+        }
+        self.written()
     }
 
     /// The value written; if there is none, that is an error and `stand_in` is returned.
-    pub(crate) fn required(mut self, stand_in: T) -> T {
-        self.settle();
+    pub(crate) fn required(self, stand_in: T) -> T {
+        if matches!(self.state, State::Absent) {
+            let (key, origin) = (self.reader.path_of(self.name), self.reader.origin.clone());
+            self.reader.refuse(self.name, origin, Problem::Missing { key, expected: T::EXPECTED });
+        }
+        self.written().unwrap_or(stand_in)
+    }
+
+    /// The value written, if it is valid. Reports one of the wrong type or form.
+    fn written(self) -> Option<T> {
         match self.state {
-            State::Unreadable(_) | State::Wrong => stand_in,
             State::Read(value, origin) => {
-                self.reader.effective(self.name, Some(&value), origin, "");
-                value
+                self.reader.effective(self.name, Effective::of(&value), origin);
+                Some(value)
             }
-            State::Absent => {
-                let (key, origin) = (self.reader.path_of(self.name), self.reader.origin.clone());
-                self.reader.refuse(self.name, origin, Problem::Missing { key, expected: T::EXPECTED });
-                stand_in
+            State::Unreadable(item) => {
+                self.reader.refuse_value(self.name, &item, T::EXPECTED, T::SHOWN);
+                None
             }
+            State::Absent | State::Wrong => None,
         }
     }
 }

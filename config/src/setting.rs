@@ -17,6 +17,10 @@ use crate::doors::Listener;
 use crate::layer::{Item, Shape};
 use crate::log::{LogFilter, LogFormat};
 
+pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const HOUR: Duration = Duration::from_secs(60 * 60);
+
 /// A type that a key of the configuration can have.
 pub(crate) trait Setting: Sized {
     /// What to write, with an example; completes the sentence "write ..".
@@ -222,8 +226,8 @@ impl Setting for Secret {
     }
 }
 
-/// `amount` in the first of `units` that divides it: rounding would show another value than the one in force. Nothing
-/// is shown in the smallest.
+/// `amount` in the first of `units` that divides it: rounding would show another value than the one in force. Zero is
+/// shown in the smallest unit.
 fn in_largest_unit(amount: u128, units: &[(u128, &str)], space: &str) -> String {
     let fits = |unit: u128| if amount == 0 { unit == 1 } else { amount.is_multiple_of(unit) };
     let (unit, name) = units.iter().find(|(unit, _)| fits(*unit)).expect("the last unit is 1");

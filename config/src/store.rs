@@ -21,33 +21,18 @@ pub struct Store {
     pub commit_batch_max: usize,
 }
 
-impl Default for Store {
-    fn default() -> Self {
-        Self {
-            block_cache: ByteSize::mib(64),
-            write_buffer: ByteSize::mib(32),
-            commit_queue_max: 8192,
-            commit_batch_max: 1024,
-        }
-    }
-}
-
 impl Store {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
-        let default = Self::default();
         let mut table = decoder.table("store", "[store]", subtable);
         let store = Self {
-            block_cache: table.key("block_cache").within(ByteSize::mib(1), ByteSize::tib(1)).or(default.block_cache),
-            write_buffer: table
-                .key("write_buffer")
-                .within(ByteSize::mib(1), ByteSize::gib(16))
-                .or(default.write_buffer),
-            commit_queue_max: table.key("commit_queue_max").within(1, 1_000_000).or(default.commit_queue_max),
-            commit_batch_max: table.key("commit_batch_max").within(1, 1_000_000).or(default.commit_batch_max),
+            block_cache: table.key("block_cache").within(ByteSize::mib(1), ByteSize::tib(1)).or(ByteSize::mib(64)),
+            write_buffer: table.key("write_buffer").within(ByteSize::mib(1), ByteSize::gib(16)).or(ByteSize::mib(32)),
+            commit_queue_max: table.key("commit_queue_max").within(1, 1_000_000).or(8192),
+            commit_batch_max: table.key("commit_batch_max").within(1, 1_000_000).or(1024),
         };
         table.finish();
         let (batch, queue) = (&store.commit_batch_max, &store.commit_queue_max);
-        decoder.ordered(("store.commit_batch_max", batch), ("store.commit_queue_max", queue), false);
+        decoder.at_most(("store.commit_batch_max", batch), ("store.commit_queue_max", queue));
         store
     }
 }
