@@ -27,17 +27,6 @@ pub struct InvalidAddress {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClusterId(String);
 
-/// The text cannot name a cluster.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{text:?} cannot name a cluster; write 1 to {} letters, digits, dots, hyphens or underscores",
-    ClusterId::BYTES_MAX
-)]
-pub struct InvalidClusterId {
-    /// What was written.
-    pub text: String,
-}
-
 /// The key of the tags that protect contexts. Never printed: `Debug` shows its length only.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
@@ -98,14 +87,14 @@ impl ClusterId {
 }
 
 impl FromStr for ClusterId {
-    type Err = InvalidClusterId;
+    type Err = ();
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
         if plain && (1..=Self::BYTES_MAX).contains(&text.len()) {
             return Ok(Self(text.to_owned()));
         }
-        Err(InvalidClusterId { text: text.to_owned() })
+        Err(())
     }
 }
 

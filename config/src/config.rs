@@ -1,8 +1,6 @@
 //! The configuration as a whole: read, checked, queried, shown.
 
-use std::collections::BTreeSet;
-
-use quorate_protocol::{BucketId, BucketProperties};
+use quorate_protocol::BucketProperties;
 use quorate_ring::{Member, RingEpoch, RingSpec};
 
 use crate::bucket;
@@ -101,21 +99,11 @@ impl Config {
         self.buckets.iter().skip(usize::from(adds_default))
     }
 
-    /// The bucket with the number `id`.
-    pub fn bucket_by_id(&self, id: BucketId) -> Option<&BucketProperties> {
-        self.buckets.iter().find(|bucket| bucket.id == id)
-    }
-
     /// What the ring is made of.
     pub fn ring_spec(&self) -> RingSpec {
         let member = |node: &ClusterNode| Member { id: node.id, zone: node.zone.clone(), weight: node.weight };
         let members = self.cluster.nodes.iter().map(member).collect();
         RingSpec { epoch: RingEpoch(self.cluster.epoch.into()), partitions: self.cluster.partitions, members }
-    }
-
-    /// The numbers of replicas that buckets have; the ring needs a table of preference lists for each.
-    pub fn replica_counts(&self) -> BTreeSet<u8> {
-        self.buckets.iter().map(|bucket| bucket.replicas).collect()
     }
 
     /// Who decided the value of a key such as `peer.queue_max` or `cluster.node[0].id`; `None` if there is no such key.

@@ -47,22 +47,19 @@ pub struct ConfigError {
     pub problem: Problem,
 }
 
-/// What can be wrong.
+/// What can be wrong. A `key` is named with its sections.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say what the fields are")]
 pub enum Problem {
     /// The file is not TOML.
     #[error("not valid TOML: {}", error.message())]
-    Syntax {
-        /// What the parser said.
-        error: toml::de::Error,
-    },
+    Syntax { error: toml::de::Error },
     /// A `--set` argument or variable name from which no key can be read.
     #[error("names no key and value")]
     MalformedOverride,
     /// A key that does not exist.
     #[error("unknown key {key}")]
     UnknownKey {
-        /// The key with its sections.
         key: String,
         /// The key that was probably meant.
         suggestion: Option<String>,
@@ -74,7 +71,6 @@ pub enum Problem {
     /// A key without a default was not written.
     #[error("required key {key} is missing")]
     Missing {
-        /// The key with its sections.
         key: String,
         /// A value it could have.
         expected: &'static str,
@@ -82,7 +78,6 @@ pub enum Problem {
     /// A value of another type or form.
     #[error("{key} cannot be {found}")]
     BadValue {
-        /// The key with its sections.
         key: String,
         /// What was written.
         found: Found,
@@ -91,113 +86,47 @@ pub enum Problem {
     },
     /// A value of the right form outside its range.
     #[error("{key} cannot be {value}")]
-    OutOfRange {
-        /// The key with its sections.
-        key: String,
-        /// What was written.
-        value: String,
-        /// The smallest value allowed.
-        least: String,
-        /// The largest value allowed.
-        most: String,
-    },
+    OutOfRange { key: String, value: String, least: String, most: String },
     /// The number of partitions is no power of two.
     #[error("cluster.partitions cannot be {partitions}: not a power of two")]
-    NotPowerOfTwo {
-        /// What was written.
-        partitions: u16,
-    },
+    NotPowerOfTwo { partitions: u16 },
     /// The secret is empty, only white space, or one character repeated.
     #[error("cluster.secret is empty, only white space, or one character repeated: anybody can guess it")]
     TrivialSecret,
     /// Two values whose order is wrong.
     #[error("{lesser} ({lesser_value}) must be {} {greater} \
         ({greater_value})", if *strict { "less than" } else { "at most" })]
-    Disordered {
-        /// The key whose value should be the lesser one.
-        lesser: String,
-        /// Its value.
-        lesser_value: String,
-        /// The key whose value should be the greater one.
-        greater: String,
-        /// Its value.
-        greater_value: String,
-        /// Whether equal values are wrong too.
-        strict: bool,
-    },
+    Disordered { lesser: String, lesser_value: String, greater: String, greater_value: String, strict: bool },
     /// The cluster has no nodes.
     #[error("the cluster has no nodes")]
     NoNodes,
     /// Two nodes of the same name.
     #[error("{id} is declared twice, first at {first}")]
-    DuplicateNode {
-        /// The name.
-        id: NodeId,
-        /// Where it was first.
-        first: Origin,
-    },
+    DuplicateNode { id: NodeId, first: Origin },
     /// Two nodes at the same address.
     #[error("address {address} already belongs to {owner}")]
-    DuplicateAddress {
-        /// The address.
-        address: Address,
-        /// The node that has it.
-        owner: NodeId,
-    },
+    DuplicateAddress { address: Address, owner: NodeId },
     /// More replicas than nodes to hold them.
     #[error("{key} is {replicas}, but the cluster has {}", Nodes(*nodes))]
-    TooManyReplicas {
-        /// The key with its sections.
-        key: String,
-        /// Replicas wanted.
-        replicas: u8,
-        /// Nodes declared.
-        nodes: usize,
-    },
+    TooManyReplicas { key: String, replicas: u8, nodes: usize },
     /// More nodes than a ring can hold.
     #[error("the cluster has {nodes} nodes")]
-    TooManyNodes {
-        /// Nodes declared.
-        nodes: usize,
-    },
+    TooManyNodes { nodes: usize },
     /// This node is not declared in the cluster.
     #[error("node.id is {id}, but no [[cluster.node]] has that id")]
-    NotAMember {
-        /// The name of this node.
-        id: NodeId,
-        /// The names declared.
-        members: Vec<NodeId>,
-    },
+    NotAMember { id: NodeId, members: Vec<NodeId> },
     /// Two services of one node at the same address.
     #[error("node.metrics_address is {address}, where the node itself listens")]
-    AddressTaken {
-        /// The address.
-        address: Address,
-    },
+    AddressTaken { address: Address },
     /// Port 0 where others must find the node.
     #[error("{key} has port 0, which nobody can connect to")]
-    NoPort {
-        /// The key with its sections.
-        key: String,
-    },
+    NoPort { key: String },
     /// Two buckets of the same name.
     #[error("bucket {name} is declared twice, first at {first}")]
-    DuplicateBucket {
-        /// The name.
-        name: BucketName,
-        /// Where it was first.
-        first: Origin,
-    },
+    DuplicateBucket { name: BucketName, first: Origin },
     /// Two bucket names with the same number.
     #[error("buckets {name} and {other} have the same number {id}")]
-    BucketCollision {
-        /// The later name.
-        name: BucketName,
-        /// The earlier name.
-        other: BucketName,
-        /// The number both names hash to.
-        id: BucketId,
-    },
+    BucketCollision { name: BucketName, other: BucketName, id: BucketId },
     /// Properties that contradict each other.
     #[error(transparent)]
     InvalidBucket(InvalidBucket),

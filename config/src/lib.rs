@@ -43,7 +43,7 @@ mod setting;
 mod store;
 mod warning;
 
-pub use address::{Address, ClusterId, InvalidAddress, InvalidClusterId, Secret};
+pub use address::{Address, ClusterId, InvalidAddress, Secret};
 pub use bytesize::ByteSize;
 pub use cluster::{Cluster, ClusterNode};
 pub use config::Config;
@@ -52,7 +52,7 @@ pub use doors::{Http, Listener, Redis};
 pub use error::{ConfigError, ConfigErrors, Found, Problem, ReadError};
 pub use hints::Hints;
 pub use layer::{ENVIRONMENT_PREFIX, Sources};
-pub use log::{InvalidLogFilter, InvalidLogFormat, Log, LogFilter, LogFormat};
+pub use log::{Log, LogFilter, LogFormat};
 pub use node::Node;
 pub use origin::{Origin, Place, SourceFile};
 pub use peer::Peer;

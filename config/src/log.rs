@@ -48,22 +48,6 @@ struct Rule {
 /// How much is logged, from nothing to everything.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// The text names no log format.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a log format; write text or json")]
-pub struct InvalidLogFormat {
-    /// What was written.
-    pub text: String,
-}
-
-/// A part of the text is no rule of a log filter.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{rule:?} is not a rule of a log filter; write a level ({}) or module=level", LEVELS.join(", "))]
-pub struct InvalidLogFilter {
-    /// What stands between two commas.
-    pub rule: String,
-}
-
 impl Log {
     pub(crate) fn read(decoder: &mut Decoder, subtable: Subtable) -> Self {
         let mut table = decoder.table("log", "[log]", subtable);
@@ -77,13 +61,13 @@ impl Log {
 }
 
 impl FromStr for LogFormat {
-    type Err = InvalidLogFormat;
+    type Err = ();
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "text" => Ok(Self::Text),
             "json" => Ok(Self::Json),
-            _ => Err(InvalidLogFormat { text: text.to_owned() }),
+            _ => Err(()),
         }
     }
 }
@@ -106,12 +90,10 @@ impl Default for LogFilter {
 }
 
 impl FromStr for LogFilter {
-    type Err = InvalidLogFilter;
+    type Err = ();
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let rules = text
-            .split(',')
-            .map(|rule| Rule::read(rule.trim()).ok_or_else(|| InvalidLogFilter { rule: rule.to_owned() }));
+        let rules = text.split(',').map(|rule| Rule::read(rule.trim()).ok_or(()));
         Ok(Self { rules: rules.collect::<Result<_, _>>()? })
     }
 }
@@ -171,6 +153,7 @@ mod tests {
     fn a_lone_word_is_a_level() {
         for text in [
             "inof",
+            "info,inof",
             "quorate_server",
             "info,tarpc",
             "INFO",
@@ -186,11 +169,5 @@ mod tests {
         ] {
             assert!(text.parse::<LogFilter>().is_err(), "{text:?} must be refused");
         }
-        let error = "info,inof".parse::<LogFilter>().expect_err("no level");
-        assert_eq!(
-            error.to_string(),
-            "\"inof\" is not a rule of a log filter; write a level (off, error, warn, info, debug, trace) or \
-             module=level"
-        );
     }
 }

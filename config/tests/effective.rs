@@ -171,7 +171,6 @@ fn the_default_bucket_is_first_and_inherits_the_replicas() {
     assert_eq!(config.buckets[0], *default);
     let carts = config.bucket("carts").expect("declared");
     assert_eq!((carts.replicas, carts.level), (2, Level::Counts { r: 2, w: 1 }));
-    assert_eq!(config.bucket_by_id(carts.id), Some(carts));
     assert_eq!(config.bucket("cart"), None);
 }
 
@@ -194,7 +193,8 @@ fn declaring_the_default_bucket_changes_it() {
 #[test]
 fn the_ring_has_every_node_and_every_number_of_replicas() {
     let config = config(FILE, &[], &[]);
-    let ring = Ring::new(config.ring_spec(), config.replica_counts()).expect("a valid configuration makes a ring");
+    let replicas = config.buckets.iter().map(|bucket| bucket.replicas);
+    let ring = Ring::new(config.ring_spec(), replicas).expect("a valid configuration makes a ring");
     assert_eq!(ring.epoch(), RingEpoch(1));
     assert_eq!(ring.members().iter().map(|member| member.id).collect::<Vec<_>>(), [NodeId(1), NodeId(2), NodeId(3)]);
     assert_eq!(ring.tables().map(PlacementTable::replicas).collect::<Vec<_>>(), [2, 3]);
