@@ -6,6 +6,7 @@ use std::str::FromStr;
 use quorate_protocol::{BucketName, Level};
 
 use crate::address::Address;
+use crate::error::Problem;
 use crate::reader::{Decoder, Subtable, TableReader};
 
 /// The door for Redis clients. Section `[redis]`.
@@ -58,9 +59,15 @@ impl Http {
 
 fn listeners(table: &mut TableReader<'_>) -> Vec<Listener> {
     let address = table.key("address").or_unset("not served");
-    let level = table.key("level").or_unset("that of each bucket");
-    let further: Vec<Listener> = table.key("listeners").or_unset("no further ones").unwrap_or_default();
+    let level = table.key("level").check(|level| can_read(Some(*level))).or_unset("that of each bucket");
+    let all_can_read = |all: &Vec<Listener>| all.iter().try_for_each(|listener| can_read(listener.level));
+    let further = table.key("listeners").check(all_can_read).or_unset("no further ones").unwrap_or_default();
     address.map(|address| Listener { address, level }).into_iter().chain(further).collect()
+}
+
+/// Refuses `any`: every read that names no level of its own would fail.
+fn can_read(level: Option<Level>) -> Result<(), Problem> {
+    if level == Some(Level::Any) { Err(Problem::WriteOnlyListener) } else { Ok(()) }
 }
 
 impl FromStr for Listener {

@@ -121,6 +121,9 @@ pub enum Problem {
     /// Port 0 where others must find the node.
     #[error("{key} has port 0, which nobody can connect to")]
     NoPort { key: String },
+    /// An address for Redis or HTTP at a level that reads cannot have.
+    #[error("a listener cannot have the level any, which is for writes only")]
+    WriteOnlyListener,
     /// Two buckets of the same name.
     #[error("bucket {name} is declared twice, first at {first}")]
     DuplicateBucket { name: BucketName, first: Origin },
@@ -216,6 +219,7 @@ impl Problem {
             Self::NotAMember { members, .. } => format!("write {}, or declare this node", one_of(members)),
             Self::AddressTaken { .. } => "write another port".to_owned(),
             Self::NoPort { .. } => "write the port that peers and clients connect to".to_owned(),
+            Self::WriteOnlyListener => "write one: a listener's level serves its reads and its writes".to_owned(),
             Self::DuplicateBucket { .. } => "declare each bucket once".to_owned(),
             Self::BucketCollision { .. } => "rename one of them before it holds data".to_owned(),
             Self::InvalidBucket(InvalidBucket::ImpossibleLevel { error, .. }) => level_help(error),

@@ -276,6 +276,17 @@ impl<T: Setting> Key<'_, '_, T> {
         self
     }
 
+    /// Refuses a value in which `check` finds a problem.
+    pub(crate) fn check(mut self, check: impl FnOnce(&T) -> Result<(), Problem>) -> Self {
+        if let State::Read(value, origin) = &self.state
+            && let Err(problem) = check(value)
+        {
+            self.reader.refuse(self.name, origin.clone(), problem);
+            self.state = State::Wrong;
+        }
+        self
+    }
+
     /// The value written, or `default`.
     pub(crate) fn or(self, default: T) -> T {
         if matches!(self.state, State::Absent) {

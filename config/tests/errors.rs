@@ -289,6 +289,18 @@ fn a_bucket_of_linearizable_writes_has_no_other_level() {
     "#);
 }
 
+/// The node used to start, and then refused every read at that address.
+#[test]
+fn a_listener_cannot_have_a_level_for_writes_only() {
+    let doors = "[redis]\nlevel = 'any'\n[http]\nlisteners = ['one=h:1', 'any=h:2']\n";
+    insta::assert_snapshot!(errors_with(doors), @r"
+    q.toml:16:9: a listener cannot have the level any, which is for writes only
+      write one: a listener's level serves its reads and its writes
+    q.toml:18:13: a listener cannot have the level any, which is for writes only
+      write one: a listener's level serves its reads and its writes
+    ");
+}
+
 #[test]
 fn buckets_are_distinct() {
     insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"carts\"\n[[bucket]]\nname = \"carts\"\n[[bucket]]\nname \
