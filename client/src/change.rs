@@ -199,10 +199,9 @@ impl<T> Change<T> {
     async fn run(self) -> Result<Changed<T>, Error> {
         let Self { target, verb, change, ttl, read } = self;
         let budget = target.inner.clock.budget(target.settings.deadline);
-        let ttl_ms = check(&change).and_then(|()| ttl.map(ttl_ms).transpose()).map_err(|reason| {
-            let operation = target.operation(verb, None, None);
-            Error::Invalid { operation, reason: Box::new(reason) }
-        })?;
+        let ttl_ms = check(&change)
+            .and_then(|()| ttl.map(ttl_ms).transpose())
+            .map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
         let turn = target.turn(verb, &info, budget).await?;
         let session = turn.as_ref().and_then(|turn| turn.seen());

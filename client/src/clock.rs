@@ -80,12 +80,7 @@ impl Budget {
 
 /// Milliseconds since 1970 by the wall clock, zero if it shows an earlier time.
 pub(crate) fn wall_ms() -> u64 {
-    ms_of(SystemTime::now())
-}
-
-/// A time of day in milliseconds since 1970, zero if it is earlier.
-pub(crate) fn ms_of(time: SystemTime) -> u64 {
-    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+    u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn micros(duration: Duration) -> u64 {

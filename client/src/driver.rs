@@ -38,10 +38,13 @@ use crate::clock::{Budget, micros};
 use crate::error::Unreached;
 use crate::link::{Channel, Link, LinkError, call_context};
 
+/// The coordinator's reply or failure, unless the call itself failed.
+pub(crate) type CallResult<R> = Result<Result<R, Failure>, RpcError>;
+
 /// A request as it travels.
 pub(crate) trait Request: Clone + Send + Sync {
     type Reply: Send;
-    /// What the operation is to whoever sends it again.
+    /// The kind of operation, which decides when it may be sent again.
     fn nature(&self) -> Nature;
 
     /// The number of its first sending.
@@ -52,11 +55,7 @@ pub(crate) trait Request: Clone + Send + Sync {
     /// The request with what differs from sending to sending; `begin_by` is in the ticks of the node it goes to.
     fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self;
 
-    fn call(
-        self,
-        channel: &Channel,
-        left: Duration,
-    ) -> impl Future<Output = Result<Result<Self::Reply, Failure>, RpcError>> + Send;
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<Self::Reply>> + Send;
 
     fn receipt(reply: &Self::Reply) -> Option<&Receipt>;
 
@@ -87,11 +86,7 @@ impl Request for ReadRequest {
         Self { micros_left, ..self.clone() }
     }
 
-    fn call(
-        self,
-        channel: &Channel,
-        left: Duration,
-    ) -> impl Future<Output = Result<Result<ReadReply, Failure>, RpcError>> + Send {
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ReadReply>> + Send {
         channel.direct.send(left, KeyValueRequest::Read { request: self }).map(|answer| match answer? {
             KeyValueResponse::Read(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
@@ -124,11 +119,7 @@ impl Request for WriteRequest {
         Self { attempt, begin_by, micros_left, ..self.clone() }
     }
 
-    fn call(
-        self,
-        channel: &Channel,
-        left: Duration,
-    ) -> impl Future<Output = Result<Result<WriteReply, Failure>, RpcError>> + Send {
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<WriteReply>> + Send {
         channel.direct.send(left, KeyValueRequest::Write { request: self }).map(|answer| match answer? {
             KeyValueResponse::Write(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
@@ -164,11 +155,7 @@ impl Request for ChangeRequest {
         Self { attempt, micros_left, ..self.clone() }
     }
 
-    fn call(
-        self,
-        channel: &Channel,
-        left: Duration,
-    ) -> impl Future<Output = Result<Result<ChangeReply, Failure>, RpcError>> + Send {
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ChangeReply>> + Send {
         channel.direct.send(left, KeyValueRequest::Change { request: self }).map(|answer| match answer? {
             KeyValueResponse::Change(answer) => Ok(answer),
             _ => Err(RpcError::Shutdown),
@@ -209,11 +196,7 @@ impl Request for OutcomeRequest {
         Self { micros_left, ..self.clone() }
     }
 
-    fn call(
-        self,
-        channel: &Channel,
-        left: Duration,
-    ) -> impl Future<Output = Result<Result<OutcomeReply, Failure>, RpcError>> + Send {
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<OutcomeReply>> + Send {
         channel.calls.outcome(call_context(left), self)
     }
 
@@ -237,11 +220,7 @@ impl Request for ScanRequest {
         Self { micros_left, ..self.clone() }
     }
 
-    fn call(
-        self,
-        channel: &Channel,
-        left: Duration,
-    ) -> impl Future<Output = Result<Result<ScanReply, Failure>, RpcError>> + Send {
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ScanReply>> + Send {
         channel.calls.scan(call_context(left), self)
     }
 
@@ -250,7 +229,7 @@ impl Request for ScanRequest {
     }
 }
 
-/// How an operation failed, with all that its sendings brought to light.
+/// How an operation failed, with what is known from all its sendings.
 #[derive(Clone, Debug)]
 pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
@@ -260,7 +239,7 @@ pub(crate) struct Ended {
     /// Nodes that it was sent to and that did not answer.
     pub(crate) silent: Vec<NodeId>,
     pub(crate) timed_out: bool,
-    /// The key takes for old what was issued up to then, and so did nothing: a later name helps.
+    /// The key refuses names issued up to this time as too old. Nothing was applied; a later name helps.
     pub(crate) forgotten_until_ms: Option<u64>,
 }
 

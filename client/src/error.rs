@@ -329,15 +329,7 @@ impl Error {
     pub fn replicas(&self) -> &[ReplicaReport] {
         match self {
             Self::Failed { failure, .. } => &failure.replicas,
-            Self::Invalid { .. }
-            | Self::Unreachable { .. }
-            | Self::TimedOut { .. }
-            | Self::Lost { .. }
-            | Self::SessionFull { .. }
-            | Self::TooManyWrites { .. }
-            | Self::TooManyWatches { .. }
-            | Self::Unreadable { .. }
-            | Self::UnknownNode { .. } => &[],
+            _ => &[],
         }
     }
 
@@ -346,14 +338,7 @@ impl Error {
         match self {
             Self::Invalid { reason, .. } => Some(reason),
             Self::Failed { failure, .. } => Some(&failure.reason),
-            Self::Unreachable { .. }
-            | Self::TimedOut { .. }
-            | Self::Lost { .. }
-            | Self::SessionFull { .. }
-            | Self::TooManyWrites { .. }
-            | Self::TooManyWatches { .. }
-            | Self::Unreadable { .. }
-            | Self::UnknownNode { .. } => None,
+            _ => None,
         }
     }
 
@@ -394,14 +379,9 @@ impl Error {
             _ => None,
         }
     }
-
-    /// True when no replica that could be reached has seen all that the session has.
-    pub fn is_session_behind(&self) -> bool {
-        self.reason() == Some(&Reason::Behind)
-    }
 }
 
-/// Why a client did not come to be. Nothing was asked of the cluster but where things are.
+/// Why a client could not connect. It has asked the cluster only for its topology.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {

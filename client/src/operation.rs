@@ -72,6 +72,11 @@ impl Target {
         Box::new(Operation { op: op.or(self.sent_before), was_sent_before: self.sent_before.is_some(), ..operation })
     }
 
+    /// The error for an operation that the client itself refuses.
+    pub(crate) fn invalid(&self, verb: Verb, info: Option<&BucketProperties>, reason: Reason) -> Error {
+        Error::Invalid { operation: self.operation(verb, info, None), reason: Box::new(reason) }
+    }
+
     /// The level of the operation: its own, or the bucket's.
     pub(crate) fn level(&self, info: &BucketProperties) -> Level {
         self.settings.level.unwrap_or(info.level)
@@ -84,8 +89,8 @@ impl Target {
         if is_linearizable { Some(Level::Linearizable) } else { self.settings.level }
     }
 
-    /// Names a mutation and sends it, or sends it again under the name that an earlier call gave it. What its key takes
-    /// for old without having applied it gets a later name.
+    /// Names a mutation and sends it, or sends it again under the name that an earlier call gave it. If the key refuses
+    /// the name as too old and has not applied it, the mutation gets a later name.
     pub(crate) async fn mutate<R: Request>(
         &self,
         verb: Verb,
@@ -134,13 +139,10 @@ impl Target {
         access: Access,
         budget: Budget,
     ) -> Result<(Arc<Snapshot>, Arc<BucketProperties>), Error> {
-        let invalid = |info: Option<&BucketProperties>, reason| Error::Invalid {
-            operation: self.operation(verb, info, None),
-            reason: Box::new(reason),
-        };
-        self.check_key().map_err(|reason| invalid(None, reason))?;
-        let (snapshot, info) = self.inner.bucket(&self.bucket, budget).await.map_err(|reason| invalid(None, reason))?;
-        check_level(self.settings.level, access, &info).map_err(|reason| invalid(Some(&info), reason))?;
+        self.check_key().map_err(|reason| self.invalid(verb, None, reason))?;
+        let (snapshot, info) =
+            self.inner.bucket(&self.bucket, budget).await.map_err(|reason| self.invalid(verb, None, reason))?;
+        check_level(self.settings.level, access, &info).map_err(|reason| self.invalid(verb, Some(&info), reason))?;
         if self.settings.via.is_some_and(|via| !snapshot.links.contains_key(&via)) {
             return Err(Error::UnknownNode { operation: self.operation(verb, Some(&info), None) });
         }

@@ -1,7 +1,7 @@
 //! Writing and deleting one key.
 
 use std::future::IntoFuture;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -12,7 +12,6 @@ use quorate_protocol::{Access, Body, Dot, Level, OpId};
 use quorate_rpc::kv::{WriteContext, WriteReply, WriteRequest};
 
 use crate::change::Changed;
-use crate::clock::ms_of;
 use crate::context::Context;
 use crate::error::{Error, Verb};
 use crate::operation::{Mutated, Target, check_value, ttl_ms};
@@ -57,13 +56,7 @@ impl Write {
         self
     }
 
-    /// Has the value expire at this time of day, by the nodes' clocks.
-    pub fn expires_at(mut self, at: SystemTime) -> Self {
-        self.body = self.body.expiring(Some(ms_of(at)));
-        self
-    }
-
-    /// Does nothing if the key was changed with a greater fencing token: who held the lock has lost it, and a later
+    /// Does nothing if the key was changed with a greater fencing token: this holder has lost the lock, and a later
     /// holder has written. The write is linearizable. Guard a key by one lock: only tokens of the same one compare.
     pub fn fence(mut self, fence: impl Into<Token>) -> Self {
         self.target.settings.fence(fence.into());
@@ -103,15 +96,9 @@ impl Write {
         let Self { target, verb, body, ttl, context } = self;
         let budget = target.inner.clock.budget(target.settings.deadline);
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());
-        let ttl_ms = checked.map_err(|reason| {
-            let operation = target.operation(verb, None, None);
-            Error::Invalid { operation, reason: Box::new(reason) }
-        })?;
+        let ttl_ms = checked.map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
-        check_mode(target.level(&info), &context, &info).map_err(|reason| {
-            let operation = target.operation(verb, Some(&info), None);
-            Error::Invalid { operation, reason: Box::new(reason) }
-        })?;
+        check_mode(target.level(&info), &context, &info).map_err(|reason| target.invalid(verb, Some(&info), reason))?;
         let turn = target.turn(verb, &info, budget).await?;
         let session = turn.as_ref().and_then(|turn| turn.seen());
         let request = |op, attempt| WriteRequest {

@@ -84,7 +84,7 @@ async fn a_failed_operation_leaves_the_session_as_it_was() {
     cluster.script((0..100).map(|_| Script::Fail(Failure::refused(Reason::Behind))));
     let deadline = Duration::from_millis(50);
     let error = client.get("k").session(&session).deadline(deadline).await.expect_err("behind");
-    assert!(error.is_session_behind(), "{error}");
+    assert_eq!(error.reason(), Some(&Reason::Behind), "{error}");
     assert!(client.get("new").session(&session).deadline(deadline).await.is_err());
     assert_eq!(session.to_string(), before);
 }
