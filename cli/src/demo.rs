@@ -184,7 +184,7 @@ pub(crate) async fn run(command: Demo, globals: &Globals) -> Result<Exit, CliErr
         None => Err(process::interrupted("the script")),
         Some(score) => match score? {
             Score { unexpected: 0, .. } => Ok(Exit::Ok),
-            Score { unexpected, commands } => Err(failure(DemoError::Unexpected { unexpected, commands })),
+            Score { unexpected, commands } => Err(CliError::failure(DemoError::Unexpected { unexpected, commands })),
         },
     }
 }
@@ -317,7 +317,7 @@ async fn talk(shell: &mut Shell, input: &mut Input, output: Output) -> Result<Sc
         let line = match input.next(shell.cluster.nodes().map(|node| node.id().to_string()).collect()).await {
             Line::Text(line) => line,
             Line::End => return Ok(score),
-            Line::Broken(error) => return Err(failure(error.into())),
+            Line::Broken(error) => return Err(CliError::failure(DemoError::from(error))),
         };
         for error in shell.ended() {
             output::note(error);
@@ -380,7 +380,7 @@ async fn answer(shell: &mut Shell, command: Result<Command, CommandError>, must_
 }
 
 async fn stopped(cluster: Cluster) -> Result<(), CliError> {
-    let strangers = cluster.shutdown().await.map_err(|source| failure(DemoError::Stop { source }))?;
+    let strangers = cluster.shutdown().await.map_err(|source| CliError::failure(DemoError::Stop { source }))?;
     for Stranger { node, process, data } in strangers {
         let process = process.map_or_else(|| "a process".to_owned(), |id| format!("process {id}"));
         output::note(format_args!(
@@ -401,10 +401,6 @@ fn not_started(source: ClusterError) -> CliError {
         _ => Exit::Failure,
     };
     CliError::new(exit, DemoError::Start { source })
-}
-
-fn failure(error: DemoError) -> CliError {
-    CliError::new(Exit::Failure, error)
 }
 
 #[cfg(test)]

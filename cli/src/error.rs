@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 
-use quorate_client::{ConnectError, Context, Verb};
+use quorate_client::{ConnectError, Verb};
 use quorate_config::{ConfigError, ConfigErrors, ReadError};
 use quorate_protocol::Outcome;
 use quorate_protocol::outcome::Reason;
@@ -121,7 +121,7 @@ impl OperationFields {
             retryable: error.is_retryable(),
             operation_id: error.op().map(|op| op.to_string()),
             advice: error.advice(),
-            context: resolving_context(error).map(|context| context.to_string()),
+            context: error.context().map(|context| context.to_string()),
             replicas: error.replicas().iter().map(ReplicaFields::from).collect(),
         }
     }
@@ -152,14 +152,6 @@ impl From<&ConfigError> for FindingFields {
     }
 }
 
-/// What resolves the siblings of a key that has too many.
-fn resolving_context(error: &quorate_client::Error) -> Option<Context> {
-    match error.reason() {
-        Some(Reason::TooManySiblings { context, .. }) => Some(context.clone().into()),
-        _ => None,
-    }
-}
-
 /// Notes what a person needs to go on after a failed operation of the command that was written so.
 fn note_operation(error: &quorate_client::Error, arguments: &[OsString]) {
     if matches!(error.operation().verb, Verb::Outcome | Verb::Settle) {
@@ -178,7 +170,7 @@ fn note_operation(error: &quorate_client::Error, arguments: &[OsString]) {
     } else if let Some(advice) = error.advice() {
         output::note(format_args!("  {advice}"));
     }
-    if let Some(context) = resolving_context(error) {
+    if let Some(context) = error.context() {
         output::note(format_args!("  a put with --context {context} replaces all of them"));
     }
 }
@@ -213,6 +205,11 @@ impl CliError {
     /// Wraps an error about what the user wrote. Nothing was sent.
     pub(crate) fn usage(error: impl StdError + Send + Sync + 'static) -> Self {
         Self::new(Exit::Usage, error)
+    }
+
+    /// Wraps an error that has no exit code of its own.
+    pub(crate) fn failure(error: impl StdError + Send + Sync + 'static) -> Self {
+        Self::new(Exit::Failure, error)
     }
 
     /// How the process ends.

@@ -8,7 +8,6 @@ use nix::time::ClockId;
 use quorate_lab::stop::StopSignals;
 
 use crate::error::CliError;
-use crate::exit::Exit;
 
 #[derive(Debug, thiserror::Error)]
 enum ProcessError {
@@ -22,17 +21,17 @@ enum ProcessError {
 
 /// The program's own file, to start nodes with.
 pub(crate) fn binary() -> Result<PathBuf, CliError> {
-    std::env::current_exe().map_err(|source| CliError::new(Exit::Failure, ProcessError::Binary { source }))
+    std::env::current_exe().map_err(|source| CliError::failure(ProcessError::Binary { source }))
 }
 
 /// The signals that stop a command, which do nothing else from now on.
 pub(crate) fn signals() -> Result<StopSignals, CliError> {
-    StopSignals::take().map_err(|source| CliError::new(Exit::Failure, ProcessError::Signals { source }))
+    StopSignals::take().map_err(|source| CliError::failure(ProcessError::Signals { source }))
 }
 
 /// The failure of a command that a signal has stopped.
 pub(crate) fn interrupted(what: &'static str) -> CliError {
-    CliError::new(Exit::Failure, ProcessError::Interrupted { what })
+    CliError::failure(ProcessError::Interrupted { what })
 }
 
 /// Processor time used so far, on all cores together: what work costs, also on a machine that does other things. Zero

@@ -96,7 +96,7 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     if let Some(threads) = config.node.worker_threads {
         builder.worker_threads(threads);
     }
-    let runtime = builder.enable_all().build().map_err(|source| failure(SetUpError::Runtime { source }))?;
+    let runtime = builder.enable_all().build().map_err(|source| CliError::failure(SetUpError::Runtime { source }))?;
     runtime.block_on(serve(config, command))?;
     Ok(Exit::Ok)
 }
@@ -121,7 +121,8 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
     let listeners = quorate_doors::Listeners::bind(&config).await?;
     let doors = listeners.addresses();
     let options = quorate_server::ServeOptions { init, join, enable_faults, initial_faults, defect, doors };
-    let shutdown = shutdown(command.exit_with_stdin).map_err(|source| failure(SetUpError::Signals { source }))?;
+    let shutdown =
+        shutdown(command.exit_with_stdin).map_err(|source| CliError::failure(SetUpError::Signals { source }))?;
     let node = quorate_server::start(quorate_server::Surroundings::default(), config, options).await?;
     listeners.serve(&node);
     shutdown.await;
@@ -195,10 +196,6 @@ fn start_logging(log: &Log) -> Result<(), CliError> {
 /// Later directives win, so the filter can name tarpc itself.
 fn filter_over_defaults(filter: &str) -> Result<EnvFilter, ParseError> {
     EnvFilter::builder().parse(format!("tarpc=off,{filter}"))
-}
-
-fn failure(error: SetUpError) -> CliError {
-    CliError::new(Exit::Failure, error)
 }
 
 #[cfg(test)]

@@ -8,8 +8,6 @@
 //! A value is a JSON object of the whole row, all of it texts. Fields in quotes may hold commas, quotes (written twice)
 //! and line breaks.
 
-use std::fmt::Write;
-
 use serde_json::{Map, Value};
 
 /// Why a row is no record.
@@ -35,19 +33,12 @@ pub(crate) struct Columns {
 impl Columns {
     /// Reads the first line. The key is in the column of this name, else in the first one.
     pub(crate) fn of(line: &[u8], key: Option<&str>) -> Result<Self, CsvError> {
-        // Spreadsheets begin a file with a mark that no name has.
+        // Spreadsheets begin a file with a byte order mark.
         let names = fields(line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line))?;
         let place = key.map_or(Some(0), |key| names.iter().position(|name| name == key));
-        let there = || {
-            names.iter().fold(String::new(), |mut there, name| {
-                let comma = if there.is_empty() { "" } else { ", " };
-                write!(there, "{comma}{name}").expect("a text takes text");
-                there
-            })
-        };
         match place {
             Some(key) => Ok(Self { names, key }),
-            None => Err(CsvError::NoColumn { name: key.unwrap_or_default().to_owned(), there: there() }),
+            None => Err(CsvError::NoColumn { name: key.unwrap_or_default().to_owned(), there: names.join(", ") }),
         }
     }
 

@@ -139,8 +139,8 @@ async fn run(command: &LockCommand, lease: &Lease) -> Result<ExitStatus, CliErro
         stop(&mut running, grace).await;
     }
     match ended {
-        Some(ended) => ended.map_err(|source| CliError::new(Exit::Failure, RunError::Wait { source })),
-        None => Err(CliError::new(Exit::Failure, RunError::Lost { name: command.name.clone() })),
+        Some(ended) => ended.map_err(|source| CliError::failure(RunError::Wait { source })),
+        None => Err(CliError::failure(RunError::Lost { name: command.name.clone() })),
     }
 }
 
