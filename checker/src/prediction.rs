@@ -37,6 +37,9 @@
 //! Source: Bailis et al., Probabilistically Bounded Staleness for Practical Partial Quorums (VLDB 2012), sections 4 and
 //! 5.
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
 use crate::history::Nanos;
 
 /// Trials that give a curve no eye can tell from the true one.
@@ -81,7 +84,7 @@ pub(crate) fn predict(delays: &Delays, quorums: Quorums, seed: u64) -> Option<Pr
     if [&delays.write, &delays.ack, &delays.read, &delays.reply].iter().any(|samples| samples.is_empty()) {
         return None;
     }
-    let mut trial = Trial { draws: Draws(seed), arrivals: Vec::new(), acks: Vec::new() };
+    let mut trial = Trial { draws: Draws(SplitMix64::seed_from_u64(seed)), arrivals: Vec::new(), acks: Vec::new() };
     let mut needed: Vec<Nanos> = (0..TRIALS).map(|_| trial.run(delays, quorums)).collect();
     needed.sort_unstable();
     Some(Prediction { needed })
@@ -147,21 +150,13 @@ impl Trial {
     }
 }
 
-/// Numbers from a seed (splitmix64).
-struct Draws(u64);
+/// Random numbers from a seed.
+struct Draws(SplitMix64);
 
 impl Draws {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// A number below `bound`, evenly but for what no report shows.
+    /// A number below `bound`. Its bias is too small to show in a report.
     fn below(&mut self, bound: u64) -> u64 {
-        let wide = u128::from(self.next()) * u128::from(bound);
+        let wide = u128::from(self.0.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).expect("less than the bound")
     }
 

@@ -1,5 +1,8 @@
 //! Histories for tests, written one short line per operation.
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
 use crate::history::{Action, Detail, FinalState, FinalVersion, History, Nanos, Operation, Outcome, Seen, ValueId};
 
 /// Builds a history; every line answers the index of its operation. The key is `k` until [`Script::key`] says
@@ -154,16 +157,16 @@ impl Script {
     }
 }
 
-/// A small generator of random numbers for tests that make their own histories (splitmix64).
-pub(crate) struct Dice(pub(crate) u64);
+/// A small generator of random numbers for tests that make their own histories.
+pub(crate) struct Dice(SplitMix64);
 
 impl Dice {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(SplitMix64::seed_from_u64(seed))
+    }
+
     /// A number below `sides`.
     pub(crate) fn roll(&mut self, sides: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % sides
+        self.0.next_u64() % sides
     }
 }

@@ -210,7 +210,7 @@ mod tests {
         let (mut clean, mut broken) = (0, 0);
         for seed in 0..5_000 {
             println!("seed {seed}");
-            let mut dice = Dice(seed);
+            let mut dice = Dice::new(seed);
             let mut script = Script::new();
             let count = 2 + dice.roll(4);
             for number in 0..count {

@@ -9,20 +9,18 @@ use quorate_checker::overlap::Promise;
 use quorate_checker::{
     Limits, Overall, causality, check_promises, convergence, dots, durability, overlap, sessions, siblings, tokens,
 };
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 const HISTORIES: u64 = 20_000;
 const SEED: u64 = 7_061_122;
 
 /// SplitMix64.
-struct Random(u64);
+struct Random(SplitMix64);
 
 impl Random {
     fn below(&mut self, limit: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % limit
+        self.0.next_u64() % limit
     }
 
     fn chance(&mut self, percent: u64) -> bool {
@@ -126,7 +124,7 @@ fn findings(history: &History) -> Vec<Violation> {
 }
 
 fn run(seed: u64, stale: u64) -> History {
-    let mut random = Random(seed);
+    let mut random = Random(SplitMix64::seed_from_u64(seed));
     let records_all = random.chance(50);
     let mut store = Store::default();
     for number in 0..4 + random.below(9) {

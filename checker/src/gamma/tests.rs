@@ -177,7 +177,7 @@ fn random(dice: &mut Dice) -> Script {
 fn gamma_is_the_least_widening() {
     let (mut zero, mut positive, mut never) = (0, 0, 0);
     for seed in 0..100_000 {
-        let script = random(&mut Dice(seed));
+        let script = random(&mut Dice::new(seed));
         let expected = dumb(&script.history.operations);
         assert_eq!(widening(&script), expected, "seed {seed}: {:#?}", script.history.operations);
         match expected {
@@ -194,7 +194,7 @@ fn gamma_is_the_least_widening() {
 fn many_chains_score_as_all_pairs() {
     let mut positive = 0;
     for seed in 0..2_000 {
-        let mut dice = Dice(seed);
+        let mut dice = Dice::new(seed);
         let mut zone = || Zone { first_end: Time::from(dice.roll(400)), last_call: Time::from(dice.roll(400)) };
         let mut zones: Vec<Zone> = (0..40).map(|_| zone()).collect();
         let pairs = zones.iter().enumerate().flat_map(|(i, a)| zones[..i].iter().map(|b| a.cure(b)));

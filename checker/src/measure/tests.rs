@@ -413,7 +413,7 @@ fn the_documented_example_is_a_report() {
 /// Reads and writes of a register that takes effect somewhere between call and return; with `stale`, some reads show an
 /// older value.
 fn register(seed: u64, level: &str, stale: bool) -> Script {
-    let mut dice = Dice(seed);
+    let mut dice = Dice::new(seed);
     let mut script = script(level);
     let (mut free, mut moment) = ([0_u64; 4], 0);
     let mut written: Vec<String> = Vec::new();

@@ -285,7 +285,7 @@ fn clever(script: &Script, promises: &[Promise]) -> BTreeSet<usize> {
 fn correct_store_is_clean() {
     let mut judged = 0;
     for seed in 0..5_000 {
-        let (script, promises) = run(&mut Dice(seed), false);
+        let (script, promises) = run(&mut Dice::new(seed), false);
         let judgement = check(&script.history, 3, &|index, _| promises[index], &Allowances::NONE);
         assert_eq!(judgement.violations, [], "seed {seed}");
         judged += judgement.judged;
@@ -299,7 +299,7 @@ fn correct_store_is_clean() {
 fn broken_store_is_judged_as_by_the_definition() {
     let mut broken = 0;
     for seed in 0..20_000 {
-        let (script, promises) = run(&mut Dice(seed), true);
+        let (script, promises) = run(&mut Dice::new(seed), true);
         let expected = dumb(&script, &promises);
         broken += expected.len();
         assert_eq!(clever(&script, &promises), expected, "seed {seed}");

@@ -143,7 +143,7 @@ fn order_of_writes_is_not_judged_where_it_cannot_be_seen() {
 fn single_copy_keeps_all_guarantees() {
     let (mut judged, mut stale_found) = (0, 0);
     for seed in 0..6_000 {
-        let mut dice = Dice(seed);
+        let mut dice = Dice::new(seed);
         let (mut script, mut states, stale) = (Script::new(), vec![Vec::<String>::new()], seed % 3 == 0);
         let (listed, siblings) = (seed % 2 == 0, seed % 4 < 2);
         if siblings && !listed {

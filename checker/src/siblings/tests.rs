@@ -201,7 +201,7 @@ fn ends_with(script: &Script, live: &[(String, bool)]) -> Script {
 fn random_merges_are_clean_and_every_tampering_is_found() {
     let (mut losses, mut resurrections) = (0, 0);
     for seed in 0..3_000 {
-        let (mut dice, mut script) = (Dice(seed), Script::new());
+        let (mut dice, mut script) = (Dice::new(seed), Script::new());
         let store = Store::random(&mut dice, &mut script);
         assert_eq!(kinds(&ends_with(&script, &store.live)), [""; 0], "seed {seed}");
         for victim in &store.replaced {

@@ -165,7 +165,7 @@ fn dumb(script: &Script) -> Vec<(u32, Nanos)> {
 fn register_staleness_is_the_definition() {
     let mut stale = 0;
     for seed in 0..20_000 {
-        let (mut dice, mut script, mut written) = (Dice(seed), Script::new(), Vec::<String>::new());
+        let (mut dice, mut script, mut written) = (Dice::new(seed), Script::new(), Vec::<String>::new());
         for step in 0..1 + dice.roll(12) {
             let call = dice.roll(40);
             let end = call + 1 + dice.roll(10);
@@ -253,7 +253,7 @@ fn dumb_listed(script: &Script) -> Vec<(u32, Nanos)> {
 fn staleness_with_covers_is_the_definition() {
     let (mut stale, mut siblings) = (0, 0);
     for seed in 0..20_000 {
-        let (mut dice, mut script, mut written) = (Dice(seed), Script::new(), vec!["v".to_owned()]);
+        let (mut dice, mut script, mut written) = (Dice::new(seed), Script::new(), vec!["v".to_owned()]);
         script.put(0, "v", &[], 0, 1);
         for step in 0..1 + dice.roll(12) {
             let call = step * 10 + dice.roll(10);

@@ -39,7 +39,7 @@ fn the_check_agrees_with_brute_force() {
     println!("seed {SEED}");
     let mut counts = Counts::default();
     for number in 0..HISTORIES {
-        let mut random = Random(SEED + number);
+        let mut random = Random::new(SEED + number);
         let mix = Mix::any(&mut random);
         let history = history(&mut random, mix);
         let expected = brute::explains(&history, false);
@@ -82,7 +82,7 @@ fn the_search_agrees_with_brute_force() {
     println!("seed {SEED}");
     let mut counts = Counts::default();
     for number in 0..HISTORIES / 3 {
-        let mut random = Random(!(SEED + number));
+        let mut random = Random::new(!(SEED + number));
         let mix = Mix::any(&mut random);
         let history = history(&mut random, mix);
         let tasks: Vec<_> = history.operations.iter().filter_map(task).collect();
@@ -143,7 +143,7 @@ fn the_search_agrees_with_brute_force_on_siblings() {
     let mut counts = Counts::default();
     for number in 0..HISTORIES / 6 {
         let seed = SEED + (number << 32);
-        let tasks = siblings(&mut Random(seed));
+        let tasks = siblings(&mut Random::new(seed));
         let expected = brute::has_order(&MultiValue, &tasks);
         let answer = search(&MultiValue, &tasks, &mut Budget { states: 100_000, keep_going: &mut || true });
         assert_eq!(matches!(answer, Answer::Linearizable { .. }), expected, "seed {seed}: {answer:?} {tasks:?}");

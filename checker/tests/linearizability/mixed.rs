@@ -253,7 +253,7 @@ fn the_check_of_mixed_keys_agrees_with_brute_force() {
     let (mut explained, mut broken, mut kinds) = (0, 0, BTreeMap::<&str, u64>::new());
     for number in 0..HISTORIES {
         let seed = SEED + (number << 24);
-        let history = history(&mut Random(seed));
+        let history = history(&mut Random::new(seed));
         let report = check_promises(&history, &Limits::default());
         let Some(key) = report.keys.first() else { continue };
         let expected = explains(&history);

@@ -126,7 +126,7 @@ fn stateright_and_todc_agree_with_us() {
     let (mut linearizable, mut violations) = (0_u64, 0_u64);
     for number in 0..HISTORIES {
         let seed = SEED + number;
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mix = Mix { unknown: 0, silent: true, ..Mix::any(&mut random) };
         let mut history = history(&mut random, mix);
         for operation in &mut history.operations {
