@@ -80,20 +80,20 @@ impl fmt::Debug for Allowances<'_> {
 }
 
 /// One operation in words: who, what, when.
-pub(crate) struct Telling<'a> {
+pub(crate) struct OperationText<'a> {
     pub(crate) history: &'a History,
     pub(crate) index: usize,
 }
 
-pub(crate) fn op(history: &History, index: usize) -> Telling<'_> {
-    Telling { history, index }
+pub(crate) fn op(history: &History, index: usize) -> OperationText<'_> {
+    OperationText { history, index }
 }
 
-impl fmt::Display for Telling<'_> {
+impl fmt::Display for OperationText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operation = &self.history.operations[self.index];
         let text = |value: ValueId| self.history.names.value_text(value);
-        let showing = |seen| Showing { history: self.history, seen };
+        let showing = |seen| SeenText { history: self.history, seen };
         write!(f, "process {} ", operation.process)?;
         match &operation.action {
             Action::Read { seen } => write!(f, "read {}", showing(seen.as_ref()))?,
@@ -118,12 +118,12 @@ impl fmt::Display for Telling<'_> {
 }
 
 /// A result in words.
-pub(crate) struct Showing<'a> {
+pub(crate) struct SeenText<'a> {
     pub(crate) history: &'a History,
     pub(crate) seen: Option<&'a Seen>,
 }
 
-impl fmt::Display for Showing<'_> {
+impl fmt::Display for SeenText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.seen {
             None => write!(f, "nothing"),

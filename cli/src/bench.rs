@@ -178,14 +178,14 @@ pub(crate) async fn run(command: Bench, globals: &Globals) -> Result<Exit, CliEr
     }
 }
 
-/// What is measured through which connections.
-struct Bed {
+/// The connections and workers of a measurement.
+struct Setup {
     clients: Vec<Client>,
     replicas: u8,
     workers: u16,
 }
 
-impl Bed {
+impl Setup {
     async fn connect(seeds: &str, workers: u16, connections: u16, globals: &Globals) -> Result<Self, CliError> {
         let mut clients = Vec::new();
         for _ in 0..connections.min(workers) {
@@ -247,22 +247,22 @@ impl Bed {
 async fn levels(command: &Bench, globals: &Globals) -> Result<Exit, CliError> {
     command.check_levels()?;
     let workers = command.clients.unwrap_or(if command.rate.is_some() { CLIENTS_OPEN } else { CLIENTS_CLOSED });
-    let bed = Bed::connect(&globals.seeds(), workers, command.connections, globals).await?;
+    let setup = Setup::connect(&globals.seeds(), workers, command.connections, globals).await?;
     let seed = command.seed.unwrap_or_else(rand::random);
-    output::note(format_args!("seed {seed}; {workers} clients on {} connections per node", bed.clients.len()));
+    output::note(format_args!("seed {seed}; {workers} clients on {} connections per node", setup.clients.len()));
     let history = command.history.as_deref().map(History::create).transpose().map_err(BenchError::from)?.map(Arc::new);
     if let Some(history) = &history {
-        history.header(seed, &command.level, &bed.clients[0].topology().cluster);
+        history.header(seed, &command.level, &setup.clients[0].topology().cluster);
     }
     let mut verdict = Verdict::default();
     let headings = ["level", "op", "#ops/s", "#p50", "#p99", "#p99.9", "#ok", "#not applied", "#unknown", "#conflicts"];
     let mut table = Columns::new(&headings[..headings.len() - usize::from(!command.mix.has(Operation::Cas))]);
     for level in &command.level {
         let plan = command.plan(seed, *level);
-        let ledger = bed.ledger(command.keys);
-        bed.load(DEFAULT_BUCKET, &plan, &ledger, history.as_ref()).await?;
+        let ledger = setup.ledger(command.keys);
+        setup.load(DEFAULT_BUCKET, &plan, &ledger, history.as_ref()).await?;
         output::note(format_args!("measuring {} at {level} for {}s", command.mix, command.seconds));
-        let report = bed.measure(DEFAULT_BUCKET, &plan, &ledger, history.as_ref()).await?;
+        let report = setup.measure(DEFAULT_BUCKET, &plan, &ledger, history.as_ref()).await?;
         show(&report, &mut table, globals.output)?;
         note_missed(&report);
         let longest = u64::try_from(report.longest_wait.as_micros()).unwrap_or(u64::MAX);
@@ -281,7 +281,7 @@ async fn levels(command: &Bench, globals: &Globals) -> Result<Exit, CliError> {
         output::print(&table)?;
         output::print(format_args!("{} reads verified, {} violations", verdict.verified, verdict.violations))?;
     }
-    clean::up(&bed.clients[0], command).await;
+    clean::up(&setup.clients[0], command).await;
     judged(&verdict)
 }
 

@@ -25,7 +25,7 @@ use clap::Args;
 use quorate_checker::Overall;
 use quorate_checker::measure::report::PromiseVerdict;
 use quorate_lab::story::record::Ending;
-use quorate_lab::story::{Story, StoryError, Theatre};
+use quorate_lab::story::{Story, StoryCluster, StoryError};
 use quorate_protocol::Level;
 use serde::Serialize;
 
@@ -198,10 +198,10 @@ async fn tell(story: Story, binary: &Path, output: Output) -> Result<Vec<Scene>,
     if says {
         output::print(opening(story))?;
     }
-    let mut theatre = Theatre::open(story, binary).await.map_err(TellError::from)?;
+    let mut cluster = StoryCluster::open(story, binary).await.map_err(TellError::from)?;
     let mut scenes = Vec::new();
     for level in story.levels() {
-        let scene = play(&mut theatre, level).await?;
+        let scene = play(&mut cluster, level).await?;
         if says {
             output::print(drawn(&scene))?;
         }
@@ -211,15 +211,15 @@ async fn tell(story: Story, binary: &Path, output: Output) -> Result<Vec<Scene>,
             break;
         }
     }
-    theatre.close().await.map_err(TellError::from)?;
+    cluster.close().await.map_err(TellError::from)?;
     Ok(scenes)
 }
 
-async fn play(theatre: &mut Theatre, level: Level) -> Result<Scene, TellError> {
+async fn play(cluster: &mut StoryCluster, level: Level) -> Result<Scene, TellError> {
     let mut tries = 0;
     loop {
         tries += 1;
-        let judged = Judged::of(theatre.play(level).await?);
+        let judged = Judged::of(cluster.play(level).await?);
         let is_broken = judged.measured.promise.verdict == PromiseVerdict::Violation;
         if judged.is_as_told() || is_broken || tries == TRIES_MAX {
             return Ok(Scene { judged, tries });

@@ -42,14 +42,14 @@ pub(crate) struct ScrubCommand {}
 
 /// What nodes are to do at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Errand {
+pub(crate) enum Job {
     /// Take from each other what they lack.
     Sync,
     /// Read everything.
     Scrub,
 }
 
-impl Errand {
+impl Job {
     async fn ask(self, client: &Client, node: NodeId) -> Result<(), Error> {
         match self {
             Self::Sync => client.compare(node).await,
@@ -127,14 +127,14 @@ impl Progress {
 ///
 /// # Errors
 /// Exit 6 if no node answers; [`CliError::Stdout`].
-pub(crate) async fn run(errand: Errand, globals: &Globals) -> Result<Exit, CliError> {
+pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
     let client = client(globals).operator().connect().await.map_err(CliError::from)?;
     let begun = Instant::now();
     let all: Vec<NodeId> = client.topology().addresses.iter().map(|(node, _)| *node).collect();
     let mut synced = BTreeMap::new();
     let mut down: Vec<NodeId> = Vec::new();
     let mut damaged = BTreeSet::new();
-    let asked = join_all(all.iter().map(|node| errand.ask(&client, *node))).await;
+    let asked = join_all(all.iter().map(|node| job.ask(&client, *node))).await;
     if asked.iter().all(Result::is_err)
         && let Some(Err(error)) = asked.into_iter().next()
     {
@@ -151,21 +151,21 @@ pub(crate) async fn run(errand: Errand, globals: &Globals) -> Result<Exit, CliEr
         for (node, answer) in waiting.into_iter().zip(answers) {
             match answer {
                 Err(_) => {
-                    progress.display.note(format_args!("{node} does not answer: {}", errand.later()));
+                    progress.display.note(format_args!("{node} does not answer: {}", job.later()));
                     down.push(node);
                 }
-                Ok(status) if errand.is_done(&status, &all, &down, times) => {
+                Ok(status) if job.is_done(&status, &all, &down, times) => {
                     let took = begun.elapsed();
-                    progress.display.note(format_args!("{node} {} after {:.1} s", errand.done(), took.as_secs_f64()));
+                    progress.display.note(format_args!("{node} {} after {:.1} s", job.done(), took.as_secs_f64()));
                     synced.insert(node, took);
                 }
                 Ok(status) => {
-                    if errand == Errand::Sync {
+                    if job == Job::Sync {
                         // It may have begun to compare within the moment that this answer took, and would not again
                         // soon.
-                        let _unanswered = errand.ask(&client, node).await;
+                        let _unanswered = job.ask(&client, node).await;
                     }
-                    for file in status.damaged_files.into_iter().filter(|_| errand == Errand::Scrub) {
+                    for file in status.damaged_files.into_iter().filter(|_| job == Job::Scrub) {
                         if damaged.insert((node, file.clone())) {
                             progress.display.note(format_args!(
                                 "{node}: {file} is damaged; what it held is taken from the other replicas"
@@ -178,7 +178,7 @@ pub(crate) async fn run(errand: Errand, globals: &Globals) -> Result<Exit, CliEr
         sleep(LOOK_EVERY).await;
     }
     progress.display.end();
-    if errand == Errand::Scrub && down.is_empty() {
+    if job == Job::Scrub && down.is_empty() {
         until_refilled(&client).await;
     }
     if globals.output == Output::Json {

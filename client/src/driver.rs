@@ -244,7 +244,7 @@ pub(crate) struct Ended {
 }
 
 /// What one sending brought.
-enum Brought<R> {
+enum SendResult<R> {
     Answer(R),
     Failure(Failure),
     Unreached(Arc<LinkError>),
@@ -346,50 +346,50 @@ async fn send<R: Request>(
     lanes: &Mutex<Lanes>,
     (attempt, begin_by): (Attempt, Option<Tick>),
     budget: Budget,
-) -> Brought<R::Reply> {
+) -> SendResult<R::Reply> {
     let channel = match link.live() {
         Some(channel) => channel,
-        None if budget.micros_left() == 0 => return Brought::TooLate,
+        None if budget.micros_left() == 0 => return SendResult::TooLate,
         None => match Box::pin(timeout(budget.time_left(), link.channel())).await {
             Ok(Ok(channel)) => channel,
-            Ok(Err(error)) => return Brought::Unreached(error),
-            Err(_elapsed) => return Brought::TooLate,
+            Ok(Err(error)) => return SendResult::Unreached(error),
+            Err(_elapsed) => return SendResult::TooLate,
         },
     };
     let begin_by = match begin_by {
         Some(tick) => match channel.tick_at(tick, budget.time_left()).await {
             Ok(tick) => Some(tick),
             // Only the time was asked for so far.
-            Err(RpcError::Server(_)) => return Brought::Failure(Failure::refused(Reason::Overloaded)),
+            Err(RpcError::Server(_)) => return SendResult::Failure(Failure::refused(Reason::Overloaded)),
             Err(RpcError::Send(_) | RpcError::Shutdown | RpcError::Channel(_) | RpcError::DeadlineExceeded) => {
-                return Brought::Unreached(Arc::new(LinkError::Broken));
+                return SendResult::Unreached(Arc::new(LinkError::Broken));
             }
         },
         None => None,
     };
     let micros_left = budget.micros_left();
     if micros_left == 0 {
-        return Brought::TooLate;
+        return SendResult::TooLate;
     }
     let started = Instant::now();
     let left = Duration::from_micros(micros_left);
     match request.sent_as(attempt, begin_by, micros_left).taking_along(lanes, link.node).call(&channel, left).await {
         Ok(Ok(reply)) => {
             link.health.succeeded(micros(started.elapsed()));
-            Brought::Answer(reply)
+            SendResult::Answer(reply)
         }
         Ok(Err(failure)) => {
             if failure.reason == (Reason::Refused { refusal: Refusal::Expired }) {
                 channel.came_late();
             }
-            Brought::Failure(failure)
+            SendResult::Failure(failure)
         }
         // So the node refuses requests above the number that one connection may have under way, before it looks at
         // them.
-        Err(RpcError::Server(_)) => Brought::Failure(Failure::refused(Reason::Overloaded)),
+        Err(RpcError::Server(_)) => SendResult::Failure(Failure::refused(Reason::Overloaded)),
         // The frame was never begun.
-        Err(RpcError::Send(_)) => Brought::Unreached(Arc::new(LinkError::Broken)),
-        Err(RpcError::Shutdown | RpcError::Channel(_) | RpcError::DeadlineExceeded) => Brought::Lost,
+        Err(RpcError::Send(_)) => SendResult::Unreached(Arc::new(LinkError::Broken)),
+        Err(RpcError::Shutdown | RpcError::Channel(_) | RpcError::DeadlineExceeded) => SendResult::Lost,
     }
 }
 
@@ -413,14 +413,14 @@ impl Story<'_> {
     fn input<R: Request>(
         &mut self,
         sending: Sending,
-        brought: Brought<R::Reply>,
+        brought: SendResult<R::Reply>,
         budget: Budget,
     ) -> ClientInput<R::Reply> {
         let sent = &mut self.sent[sending.0 as usize];
         sent.is_out = false;
         let (link, node) = (sent.link, sent.link.node);
         let trouble = match brought {
-            Brought::Answer(reply) => {
+            SendResult::Answer(reply) => {
                 self.answered_by = Some(node);
                 let is_provisional = R::is_provisional(&reply);
                 return if is_provisional {
@@ -429,7 +429,7 @@ impl Story<'_> {
                     ClientInput::Answered(sending, reply)
                 };
             }
-            Brought::Failure(failure) => {
+            SendResult::Failure(failure) => {
                 link.health.trust();
                 if failure.reason.is_retryable() && failure.reason != Reason::Behind {
                     link.health.avoid(budget.clock.now());
@@ -439,13 +439,13 @@ impl Story<'_> {
                 }
                 Trouble::Failed(failure)
             }
-            Brought::Unreached(error) => {
+            SendResult::Unreached(error) => {
                 self.unreached.retain(|unreached| unreached.node != node);
                 self.unreached.push(Unreached { node, error });
                 Trouble::NotSent
             }
-            Brought::TooLate => Trouble::NotSent,
-            Brought::Lost => {
+            SendResult::TooLate => Trouble::NotSent,
+            SendResult::Lost => {
                 link.suspect(Arc::new(LinkError::Broken));
                 self.silence_of(node);
                 Trouble::Lost

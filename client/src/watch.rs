@@ -142,7 +142,7 @@ struct Following {
     session: Session,
     machine: Machine<Bytes, Vec<Dot>>,
     effects: Vec<WatchEffect<Bytes>>,
-    work: FuturesUnordered<BoxFuture<'static, Came>>,
+    work: FuturesUnordered<BoxFuture<'static, Event>>,
     ready: VecDeque<Update>,
     /// When values may have expired. Their keys are read then.
     expiries: BTreeMap<Bytes, Instant>,
@@ -154,7 +154,7 @@ struct Following {
 }
 
 /// What was waited for.
-enum Came {
+enum Event {
     /// A node has answered, or has not.
     News(NodeId, Option<News<Bytes>>),
     /// There is no such bucket.
@@ -227,11 +227,11 @@ impl Following {
         self.machine.members(&members, &mut self.effects);
     }
 
-    fn work_of(&mut self, effect: WatchEffect<Bytes>) -> BoxFuture<'static, Came> {
+    fn work_of(&mut self, effect: WatchEffect<Bytes>) -> BoxFuture<'static, Event> {
         match effect {
             WatchEffect::Ask(node, since) => {
                 let asked = ask(self.watch.clone(), node, since);
-                async move { asked.await.map_or_else(Came::Impossible, |news| Came::News(node, news)) }.boxed()
+                async move { asked.await.map_or_else(Event::Impossible, |news| Event::News(node, news)) }.boxed()
             }
             WatchEffect::Read(key) => self.read(key, 0),
             WatchEffect::List => {
@@ -242,37 +242,37 @@ impl Following {
     }
 
     /// Reads a key after so many failures.
-    fn read(&self, key: Bytes, tries: u32) -> BoxFuture<'static, Came> {
+    fn read(&self, key: Bytes, tries: u32) -> BoxFuture<'static, Event> {
         let get = self.watch.bucket.get(&key).session(&self.session);
-        async move { Came::Read(key, tries, get.await) }.boxed()
+        async move { Event::Read(key, tries, get.await) }.boxed()
     }
 
-    fn take(&mut self, came: Came) -> Result<(), Error> {
+    fn take(&mut self, came: Event) -> Result<(), Error> {
         let Self { watch, machine, effects, work, .. } = self;
         match came {
-            Came::News(node, Some(news)) => {
+            Event::News(node, Some(news)) => {
                 if !news.is_all {
                     // Nodes may have come or gone.
                     let inner = Arc::clone(&watch.bucket.inner);
-                    work.push(async move { inner.refresh().map(|_| Came::Topology).await }.boxed());
+                    work.push(async move { inner.refresh().map(|_| Event::Topology).await }.boxed());
                 }
                 machine.heard(node, news, effects);
             }
-            Came::News(node, None) => machine.ask_again(node, effects),
-            Came::Impossible(error) => return Err(error),
-            Came::Topology => self.look_for_members(),
-            Came::Read(_, _, Ok(read)) => self.has_read(read),
-            Came::Read(key, tries, Err(error)) if error.is_retryable() => {
-                work.push(later(AGAIN, Came::Again(key, tries + 1)));
+            Event::News(node, None) => machine.ask_again(node, effects),
+            Event::Impossible(error) => return Err(error),
+            Event::Topology => self.look_for_members(),
+            Event::Read(_, _, Ok(read)) => self.has_read(read),
+            Event::Read(key, tries, Err(error)) if error.is_retryable() => {
+                work.push(later(AGAIN, Event::Again(key, tries + 1)));
             }
-            Came::Again(key, tries) => {
+            Event::Again(key, tries) => {
                 if tries % BEHIND_MAX == 0 {
                     self.session.forget(&self.watch.bucket.name, &key);
                 }
                 let read = self.read(key, tries);
                 self.work.push(read);
             }
-            Came::Found(list, Some(Ok(read))) => {
+            Event::Found(list, Some(Ok(read))) => {
                 work.push(next_of(list));
                 if machine.found(read.key().clone(), shown(&read), effects) {
                     let (name, seen) = (&self.watch.bucket.name, read.context().sealed().clone());
@@ -280,10 +280,10 @@ impl Following {
                     self.tell(read);
                 }
             }
-            Came::Found(_, None) => machine.has_listed(true, effects),
-            Came::Found(_, Some(Err(error))) if error.is_retryable() => work.push(later(AGAIN, Came::ListAgain)),
-            Came::Read(_, _, Err(error)) | Came::Found(_, Some(Err(error))) => return Err(error),
-            Came::ListAgain => machine.has_listed(false, effects),
+            Event::Found(_, None) => machine.has_listed(true, effects),
+            Event::Found(_, Some(Err(error))) if error.is_retryable() => work.push(later(AGAIN, Event::ListAgain)),
+            Event::Read(_, _, Err(error)) | Event::Found(_, Some(Err(error))) => return Err(error),
+            Event::ListAgain => machine.has_listed(false, effects),
         }
         Ok(())
     }
@@ -341,14 +341,14 @@ fn shown(read: &Read) -> Vec<Dot> {
     read.siblings().iter().map(|sibling| sibling.dot).collect()
 }
 
-fn later(pause: Duration, came: Came) -> BoxFuture<'static, Came> {
+fn later(pause: Duration, came: Event) -> BoxFuture<'static, Event> {
     sleep(pause).map(|()| came).boxed()
 }
 
-fn next_of(mut list: Items<Read>) -> BoxFuture<'static, Came> {
+fn next_of(mut list: Items<Read>) -> BoxFuture<'static, Event> {
     async move {
         let next = list.next().await;
-        Came::Found(list, next)
+        Event::Found(list, next)
     }
     .boxed()
 }

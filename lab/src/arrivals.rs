@@ -1,5 +1,5 @@
-//! When each client's operations are due: at random, as of callers who know nothing of each other, and whatever became
-//! of the earlier ones.
+//! When each client's operations are due: at random, like the calls of independent users, and without waiting for
+//! earlier operations.
 //!
 //! **Promise.** The times follow from the seed: as many as the rate says, anywhere in the window, so that operations
 //! meet by chance as they do in a Poisson process. Every client has its own schedule. One that is held up makes up for
@@ -44,8 +44,7 @@ struct Schedule {
 pub(crate) struct Times(Arc<[Duration]>);
 
 impl Times {
-    /// As many as `rate` a second makes in the window. Many take a while: drawn before the window begins, they make
-    /// nobody late.
+    /// Draws `rate` times for each second of the window. That can take a while, so do it before the window begins.
     pub(crate) fn draw(window: Duration, rate: f64, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let mut offsets: Vec<Duration> =

@@ -133,12 +133,12 @@ impl Story {
 
 /// A cluster of three processes on which one story is played.
 #[derive(Debug)]
-pub struct Theatre {
+pub struct StoryCluster {
     story: Story,
     stage: Stage,
 }
 
-impl Theatre {
+impl StoryCluster {
     /// Starts the cluster. `binary` is that of `quorate`.
     ///
     /// # Errors
@@ -170,6 +170,6 @@ impl Theatre {
     /// # Errors
     /// [`StoryError::Cluster`] if its directory cannot be removed. No process remains in any case.
     pub async fn close(self) -> Result<(), StoryError> {
-        self.stage.strike().await
+        self.stage.shutdown().await
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn counter_examples(
     });
     let example = |(number, (breaks, proof)): (usize, &(Breaks, Proof<'_>))| {
         let (lineage, on_key) = &lineages[&proof.key()];
-        let excerpt = Excerpt::of(Ground { history, lineage, on_key, stale }, *proof);
+        let excerpt = Excerpt::of(KeyFacts { history, lineage, on_key, stale }, *proof);
         excerpt.counter_example(format!("{slug}-{}", number + 1), *breaks, *proof)
     };
     proofs.iter().enumerate().map(example).collect()
@@ -55,7 +55,7 @@ pub(super) fn counter_examples(
 
 /// What is known of a key.
 #[derive(Clone, Copy)]
-struct Ground<'a> {
+struct KeyFacts<'a> {
     history: &'a History,
     lineage: &'a Lineage,
     /// All operations on the key, in order of call.
@@ -64,14 +64,14 @@ struct Ground<'a> {
 }
 
 struct Excerpt<'a> {
-    ground: Ground<'a>,
+    ground: KeyFacts<'a>,
     proof: Vec<usize>,
     listed: BTreeSet<usize>,
     missed: BTreeSet<(usize, usize)>,
     left_out: usize,
 }
 
-impl<'a> Ground<'a> {
+impl<'a> KeyFacts<'a> {
     fn operation(self, at: usize) -> &'a history::Operation {
         &self.history.operations[at]
     }
@@ -108,7 +108,7 @@ impl<'a> Ground<'a> {
 }
 
 impl<'a> Excerpt<'a> {
-    fn of(ground: Ground<'a>, proof: Proof<'_>) -> Self {
+    fn of(ground: KeyFacts<'a>, proof: Proof<'_>) -> Self {
         let mut operations = proof.operations();
         operations.sort_by_key(|at| (ground.operation(*at).call, *at));
         let mut operations = operations.split_off(operations.len().saturating_sub(PROOF_MAX));

@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::report::{Check, Keys, Linearizability, Promise, PromiseVerdict, Rate, Verdict};
 use super::{LevelName, Stale, Subject};
-use crate::finding::{self, Showing};
+use crate::finding::{self, SeenText};
 use crate::history::{Action, History, KeyId, Nanos, Operation};
 use crate::level::{self, Access, copies};
 use crate::promises::{self, Facts, Judged};
@@ -292,7 +292,7 @@ impl fmt::Display for StaleRead<'_> {
             Action::Read { seen } | Action::Cas { observed: seen, .. } => seen.as_ref(),
             Action::Write { .. } | Action::Delete => None,
         };
-        write!(f, "process {} read {}", read.process, Showing { history, seen })?;
+        write!(f, "process {} read {}", read.process, SeenText { history, seen })?;
         let Some(missed) = staleness.first_missed.map(|missed| &history.operations[missed]) else { return Ok(()) };
         write!(f, " although process {} had ", missed.process)?;
         match missed.action.written() {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{Link, Order, Rule, Violation};
-use crate::finding::{self, Showing};
+use crate::finding::{self, SeenText};
 use crate::history::{Action, History, Outcome, ValueId};
 
 impl Violation {
@@ -22,7 +22,7 @@ pub(super) struct Sentence<'a> {
 
 impl fmt::Display for Sentence<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let did = |at| Deed { history: self.history, at, tense: Tense::Past };
+        let did = |at| ActionText { history: self.history, at, tense: Tense::Past };
         let who = |at: usize| self.history.operations[at].process;
         match self.rule {
             Rule::NeverWritten { seen_by } => write!(f, "{}, but nobody wrote that", did(*seen_by)),
@@ -33,7 +33,7 @@ impl fmt::Display for Sentence<'_> {
                 write!(f, "{}, and was done before process {} began to write that", did(*seen_by), who(*write))
             }
             Rule::NothingThere { write, seen_by } => {
-                let had = Deed { history: self.history, at: *write, tense: Tense::Perfect };
+                let had = ActionText { history: self.history, at: *write, tense: Tense::Perfect };
                 write!(f, "{} after {had}, and no delete can have come between", did(*seen_by))
             }
             Rule::CasTwice { source, first, second } => {
@@ -54,7 +54,7 @@ impl fmt::Display for Sentence<'_> {
                 write!(f, "a cas of process {} failed although it found {found}, which is what it expected", who(*cas))
             }
             Rule::Backwards { newer, older, links } => {
-                let had = Deed { history: self.history, at: *newer, tense: Tense::Perfect };
+                let had = ActionText { history: self.history, at: *newer, tense: Tense::Perfect };
                 write!(f, "{} after {had}", did(*older))?;
                 self.way(links, f)
             }
@@ -71,9 +71,9 @@ impl fmt::Display for Sentence<'_> {
 
 impl Sentence<'_> {
     fn two_orders(&self, stale: &Order, other: &Order, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let did = |at| Deed { history: self.history, at, tense: Tense::Past };
+        let did = |at| ActionText { history: self.history, at, tense: Tense::Past };
         let ended = other.ended.unwrap_or(other.began);
-        let had = Deed { history: self.history, at: ended, tense: Tense::Perfect };
+        let had = ActionText { history: self.history, at: ended, tense: Tense::Perfect };
         write!(f, "{} after {had}", did(stale.began))?;
         let is_written = Some(other.began) == other.began_put && other.began_put == other.ended_put;
         match stale.ended {
@@ -97,14 +97,14 @@ impl Sentence<'_> {
             return Ok(());
         };
         let steps = links.cas.len() + links.left_out;
-        let from = Showing { history: self.history, seen: Some(expect) };
+        let from = SeenText { history: self.history, seen: Some(expect) };
         write!(f, "; {} came from {from} by {}", self.put(*last), if steps == 1 { "cas" } else { "several cas" })
     }
 
     fn ring(&self, cas: &[usize], f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, at) in cas.iter().enumerate() {
             let comma = if position == 0 { "" } else { ", " };
-            write!(f, "{comma}{}", Deed { history: self.history, at: *at, tense: Tense::Past })?;
+            write!(f, "{comma}{}", ActionText { history: self.history, at: *at, tense: Tense::Past })?;
         }
         write!(f, ": each needs what another put, so none was the first")
     }
@@ -119,12 +119,12 @@ impl Sentence<'_> {
     }
 
     /// What a cas found.
-    fn observed(&self, at: usize) -> Showing<'_> {
+    fn observed(&self, at: usize) -> SeenText<'_> {
         let seen = match &self.history.operations[at].action {
             Action::Cas { observed, .. } => observed.as_ref(),
             _ => None,
         };
-        Showing { history: self.history, seen }
+        SeenText { history: self.history, seen }
     }
 }
 
@@ -136,17 +136,17 @@ enum Tense {
     Perfect,
 }
 
-struct Deed<'a> {
+struct ActionText<'a> {
     history: &'a History,
     at: usize,
     tense: Tense,
 }
 
-impl fmt::Display for Deed<'_> {
+impl fmt::Display for ActionText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operation = &self.history.operations[self.at];
         let text = |value: ValueId| self.history.names.value_text(value);
-        let showing = |seen| Showing { history: self.history, seen };
+        let showing = |seen| SeenText { history: self.history, seen };
         let had = if self.tense == Tense::Past { "" } else { "had already " };
         write!(f, "process {} {had}", operation.process)?;
         match &operation.action {

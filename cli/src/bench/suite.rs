@@ -14,7 +14,7 @@ use quorate_protocol::Level;
 use quorate_protocol::record::WriteMode;
 use serde::Serialize;
 
-use super::{Bed, Bench, BenchError, CLIENTS_CLOSED, DEFAULT_BUCKET, WARM_UP, judged};
+use super::{Bench, BenchError, CLIENTS_CLOSED, DEFAULT_BUCKET, Setup, WARM_UP, judged};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::globals::{Globals, Output};
@@ -112,28 +112,28 @@ pub(super) async fn run(command: &Bench, globals: &Globals) -> Result<Exit, CliE
     let cluster = Cluster::start(spec(command, &binary)).await.map_err(BenchError::from)?;
     output::note(format_args!("{NODES} nodes with their data in {}", cluster.dir().display()));
     let workers = command.clients.unwrap_or(CLIENTS_CLOSED);
-    let bed = Bed::connect(&cluster.seeds(), workers, command.connections, globals).await?;
+    let setup = Setup::connect(&cluster.seeds(), workers, command.connections, globals).await?;
     let seed = command.seed.unwrap_or_else(rand::random);
-    output::note(format_args!("seed {seed}; {workers} clients on {} connections per node", bed.clients.len()));
-    let ledgers = Ledgers { default: bed.ledger(command.keys), lin_only: bed.ledger(command.keys) };
+    output::note(format_args!("seed {seed}; {workers} clients on {} connections per node", setup.clients.len()));
+    let ledgers = Ledgers { default: setup.ledger(command.keys), lin_only: setup.ledger(command.keys) };
     let mut verdict = Verdict::default();
     for keys in [Keys::All, Keys::LinOnly] {
         let (bucket, ledger) = ledgers.of(keys);
         let first = TASKS.into_iter().find(|task| task.keys == keys).expect("each bucket is measured");
-        bed.load(bucket, &plan(command, seed, first), ledger, None).await?;
+        setup.load(bucket, &plan(command, seed, first), ledger, None).await?;
     }
 
-    let mut rounds = vec![round(command, seed, &bed, &ledgers, &mut verdict).await?];
+    let mut rounds = vec![round(command, seed, &setup, &ledgers, &mut verdict).await?];
     let rival = match &command.rival {
         Some(rival) => {
             output::note(format_args!("measuring the rival: {rival}"));
             let rows = rival::measure(rival).await.map_err(BenchError::from)?;
-            rounds.push(round(command, seed.wrapping_add(1), &bed, &ledgers, &mut verdict).await?);
+            rounds.push(round(command, seed.wrapping_add(1), &setup, &ledgers, &mut verdict).await?);
             Some(rows)
         }
         None => None,
     };
-    drop(bed);
+    drop(setup);
     cluster.shutdown().await.map_err(BenchError::from)?;
     print(&rounds, rival.as_deref(), globals.output)?;
     if globals.output != Output::Json {
@@ -162,14 +162,14 @@ fn plan(command: &Bench, seed: u64, task: Task) -> Plan {
 async fn round(
     command: &Bench,
     seed: u64,
-    bed: &Bed,
+    setup: &Setup,
     ledgers: &Ledgers,
     verdict: &mut Verdict,
 ) -> Result<Vec<Row>, BenchError> {
     let mut rows = Vec::new();
     for task in TASKS {
         let (bucket, ledger) = ledgers.of(task.keys);
-        let report = bed.measure(bucket, &plan(command, seed, task), ledger, None).await?;
+        let report = setup.measure(bucket, &plan(command, seed, task), ledger, None).await?;
         rows.extend(Row::of(&report).into_iter().map(|row| Row { keys: task.keys.name(), ..row }));
         verdict.verified += report.verdict.verified;
         verdict.violations += report.verdict.violations;

@@ -18,7 +18,7 @@ use quorate_ring::{NodeId, NodeIdError};
 
 use super::manual::{self, Entry};
 use crate::elsewhere::called_here;
-use crate::kv::{ExpectText, ExpectTextError, Manner, Wanted};
+use crate::kv::{ExpectText, ExpectTextError, Wanted, WriteOptions};
 use crate::refusal::nearest;
 use crate::text::InvalidInput;
 
@@ -60,12 +60,12 @@ In a script, a line that begins with ! must fail, and # begins a comment.";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     Get(Target),
-    Put { target: Target, value: Bytes, manner: Manner },
-    Del { target: Target, manner: Manner },
+    Put { target: Target, value: Bytes, options: WriteOptions },
+    Del { target: Target, options: WriteOptions },
     Mget { target: Target, keys: Vec<String> },
     Mput { target: Target, pairs: Vec<[String; 2]> },
     Siblings(Target),
-    Cas { target: Target, expect: Expect, body: Option<Bytes>, manner: Manner },
+    Cas { target: Target, expect: Expect, body: Option<Bytes>, options: WriteOptions },
     Incr { target: Target, by: i64, op: Option<OpId> },
     Expire { target: Target, ttl: Option<Duration>, op: Option<OpId> },
     Ttl(Target),
@@ -263,7 +263,7 @@ struct Arguments {
     bucket: Option<BucketName>,
     explain: bool,
     via: Option<NodeId>,
-    manner: Manner,
+    options: WriteOptions,
     expect: Option<ExpectText>,
     set: Option<String>,
     delete: bool,
@@ -296,11 +296,11 @@ impl Arguments {
                 "--bucket" => read.bucket = Some(value()?.parse()?),
                 "--explain" => read.explain = true,
                 "--via" => read.via = Some(node(value()?)?),
-                "--context" => read.manner.context = Some(value()?.parse()?),
-                "--concurrent" => read.manner.concurrent = true,
-                "--fence" => read.manner.fence = Some(value()?.parse()?),
-                "--ttl" => read.manner.ttl = Some(time(value()?)?),
-                "--op-id" => read.manner.op_id = Some(value()?.parse::<OpId>()?),
+                "--context" => read.options.context = Some(value()?.parse()?),
+                "--concurrent" => read.options.concurrent = true,
+                "--fence" => read.options.fence = Some(value()?.parse()?),
+                "--ttl" => read.options.ttl = Some(time(value()?)?),
+                "--op-id" => read.options.op_id = Some(value()?.parse::<OpId>()?),
                 "--expect" => read.expect = Some(value()?.parse()?),
                 "--set" => read.set = Some(value()?.to_owned()),
                 "--delete" => read.delete = true,
@@ -322,17 +322,17 @@ impl Arguments {
 
 fn about_a_key(name: &str, words: &[&str]) -> Result<Command, CommandError> {
     let mut arguments = Arguments::read(name, words)?;
-    let (manner, plain) = (std::mem::take(&mut arguments.manner), std::mem::take(&mut arguments.plain));
-    if manner.context.is_some() && manner.concurrent {
+    let (options, plain) = (std::mem::take(&mut arguments.options), std::mem::take(&mut arguments.plain));
+    if options.context.is_some() && options.concurrent {
         return Err(CommandError::Replaces);
     }
     match (name, <[String; 1]>::try_from(plain)) {
         ("get", Ok([key])) => Ok(Command::Get(arguments.target(key))),
         ("ttl", Ok([key])) => Ok(Command::Ttl(arguments.target(key))),
         ("siblings", Ok([key])) => Ok(Command::Siblings(arguments.target(key))),
-        ("del", Ok([key])) => Ok(Command::Del { target: arguments.target(key), manner }),
+        ("del", Ok([key])) => Ok(Command::Del { target: arguments.target(key), options }),
         ("put", Err(plain)) => match <[String; 2]>::try_from(plain) {
-            Ok([key, value]) => Ok(Command::Put { target: arguments.target(key), value: value.into(), manner }),
+            Ok([key, value]) => Ok(Command::Put { target: arguments.target(key), value: value.into(), options }),
             Err(_) => Err(usage("put KEY VALUE")),
         },
         ("put", Ok(_)) => Err(usage("put KEY VALUE")),
@@ -359,17 +359,17 @@ fn cas(words: &[&str]) -> Result<Command, CommandError> {
     let usage = || usage("cas KEY --expect absent|value:V|token:T --set V [--ttl 30s], or --delete,");
     let mut arguments = Arguments::read("cas", words)?;
     let (expect, set, delete) = (arguments.expect.take(), arguments.set.take(), arguments.delete);
-    let manner = std::mem::take(&mut arguments.manner);
+    let options = std::mem::take(&mut arguments.options);
     let [key] = <[String; 1]>::try_from(std::mem::take(&mut arguments.plain)).map_err(|_other_number| usage())?;
     match (expect, set, delete) {
         (Some(expect), Some(set), false) => Ok(Command::Cas {
             target: arguments.target(key),
             expect: expect.expect(false)?,
             body: Some(set.into()),
-            manner,
+            options,
         }),
-        (Some(expect), None, true) if manner.ttl.is_none() => {
-            Ok(Command::Cas { target: arguments.target(key), expect: expect.expect(false)?, body: None, manner })
+        (Some(expect), None, true) if options.ttl.is_none() => {
+            Ok(Command::Cas { target: arguments.target(key), expect: expect.expect(false)?, body: None, options })
         }
         _ => Err(usage()),
     }
@@ -377,7 +377,7 @@ fn cas(words: &[&str]) -> Result<Command, CommandError> {
 
 fn incr(words: &[&str]) -> Result<Command, CommandError> {
     let mut arguments = Arguments::read("incr", words)?;
-    let (op, plain) = (arguments.manner.op_id, std::mem::take(&mut arguments.plain));
+    let (op, plain) = (arguments.options.op_id, std::mem::take(&mut arguments.plain));
     let (key, by) = match plain.as_slice() {
         [key] => (key.clone(), 1),
         [key, by] => (key.clone(), number(by)?),
@@ -388,7 +388,7 @@ fn incr(words: &[&str]) -> Result<Command, CommandError> {
 
 fn expire(name: &str, words: &[&str]) -> Result<Command, CommandError> {
     let mut arguments = Arguments::read(name, words)?;
-    let (op, plain) = (arguments.manner.op_id, std::mem::take(&mut arguments.plain));
+    let (op, plain) = (arguments.options.op_id, std::mem::take(&mut arguments.plain));
     let (key, ttl) = match (name, plain.as_slice()) {
         ("expire", [key, ttl]) => (key.clone(), Some(time(ttl)?)),
         ("persist", [key]) => (key.clone(), None),
@@ -432,7 +432,7 @@ fn watch(words: &[&str]) -> Result<Command, CommandError> {
 
 fn lock(words: &[&str]) -> Result<Command, CommandError> {
     let mut arguments = Arguments::read("lock", words)?;
-    let ttl = arguments.manner.ttl.unwrap_or(LOCK_TTL);
+    let ttl = arguments.options.ttl.unwrap_or(LOCK_TTL);
     let [name] =
         <[String; 1]>::try_from(std::mem::take(&mut arguments.plain)).map_err(|_other_number| usage("lock NAME"))?;
     Ok(Command::Lock { target: arguments.target(name), ttl })
@@ -498,8 +498,11 @@ mod tests {
 
     #[test]
     fn words_are_kept_together_by_quotes() {
-        let value =
-            |text: &'static str| Command::Put { target: target("k"), value: text.into(), manner: Manner::default() };
+        let value = |text: &'static str| Command::Put {
+            target: target("k"),
+            value: text.into(),
+            options: WriteOptions::default(),
+        };
         assert_eq!(read("  put k 'two words' "), value("two words"));
         assert_eq!(read("put k \"it's\""), value("it's"));
         assert_eq!(read("put k \"\""), value(""));
@@ -520,12 +523,12 @@ mod tests {
         let side = || Target { via: Some(NodeId(1)), ..target("a") };
         assert_eq!(read("get a --via n1"), Command::Get(side()));
         assert_eq!(read("siblings --via n1 a"), Command::Siblings(side()));
-        assert_eq!(read("del a --via n1"), Command::Del { target: side(), manner: Manner::default() });
-        let manner = Manner { concurrent: true, ..Manner::default() };
-        let put = Command::Put { target: target("-k"), value: "--x".into(), manner };
+        assert_eq!(read("del a --via n1"), Command::Del { target: side(), options: WriteOptions::default() });
+        let options = WriteOptions { concurrent: true, ..WriteOptions::default() };
+        let put = Command::Put { target: target("-k"), value: "--x".into(), options };
         assert_eq!(read("put --concurrent -k -- --x"), put);
-        let manner = Manner { context: "c1.eA".parse().ok(), ..Manner::default() };
-        assert_eq!(read("del a --context c1.eA"), Command::Del { target: target("a"), manner });
+        let options = WriteOptions { context: "c1.eA".parse().ok(), ..WriteOptions::default() };
+        assert_eq!(read("del a --context c1.eA"), Command::Del { target: target("a"), options });
     }
 
     #[test]
@@ -534,7 +537,7 @@ mod tests {
             target: target("k"),
             expect,
             body: body.map(Bytes::from),
-            manner: Manner::default(),
+            options: WriteOptions::default(),
         };
         assert_eq!(read("cas k --expect absent --set v"), cas(Expect::Absent, Some("v")));
         assert_eq!(read("cas k --expect 'value:a b' --delete"), cas(Expect::value("a b"), None));

@@ -16,7 +16,7 @@ use super::command::{Command, HELP, Shows, Target};
 use super::held::Held;
 use super::view;
 use crate::explain::{self, Request};
-use crate::kv::{Manner, Told, Wanted, expires_in};
+use crate::kv::{Told, Wanted, WriteOptions, expires_in};
 use crate::layout::LayoutError;
 use crate::text::Shown;
 
@@ -124,11 +124,11 @@ impl Shell {
         match command {
             Command::Get(target) => self.read("get", &target, answer::read).await,
             Command::Siblings(target) => self.read("siblings", &target, answer::siblings).await,
-            Command::Put { target, value, manner } => self.write(&target, Some(value), &manner).await,
-            Command::Del { target, manner } => self.write(&target, None, &manner).await,
+            Command::Put { target, value, options } => self.write(&target, Some(value), &options).await,
+            Command::Del { target, options } => self.write(&target, None, &options).await,
             Command::Mget { target, keys } => self.mget(&target, &keys).await,
             Command::Mput { target, pairs } => self.mput(&target, &pairs).await,
-            Command::Cas { target, expect, body, manner } => self.cas(&target, expect, body, &manner).await,
+            Command::Cas { target, expect, body, options } => self.cas(&target, expect, body, &options).await,
             Command::Incr { target, by, op } => self.incr(&target, by, op).await,
             Command::Expire { target, ttl, op } => self.expire(&target, ttl, op).await,
             Command::Ttl(target) => self.read("ttl", &target, answer::ttl).await,
@@ -175,13 +175,13 @@ impl Shell {
         }
     }
 
-    async fn write(&self, target: &Target, value: Option<Bytes>, manner: &Manner) -> Reply {
+    async fn write(&self, target: &Target, value: Option<Bytes>, options: &WriteOptions) -> Reply {
         let bucket = self.bucket(target);
         let (operation, done, write) = match value {
             Some(value) => ("put", "stored", bucket.put(&target.key, value)),
             None => ("del", "deleted", bucket.delete(&target.key)),
         };
-        let written = manner.applied_to(write).await;
+        let written = options.applied_to(write).await;
         let story =
             self.story(operation, Access::Write, target, written.as_ref().map(quorate_client::Written::receipt));
         Reply {
@@ -206,15 +206,15 @@ impl Shell {
         Reply::of_each(lines.collect())
     }
 
-    async fn cas(&self, target: &Target, expect: Expect, body: Option<Bytes>, manner: &Manner) -> Reply {
+    async fn cas(&self, target: &Target, expect: Expect, body: Option<Bytes>, options: &WriteOptions) -> Reply {
         let expecting = self.bucket(target).cas(&target.key).expect(expect);
         let (done, change) = match body {
             Some(value) => ("set", expecting.set(value)),
             None => ("deleted", expecting.delete()),
         };
-        let change = manner.ttl.into_iter().fold(change, Change::ttl);
-        let change = manner.fence.into_iter().fold(change, Change::fence);
-        let changed = manner.op_id.into_iter().fold(change, Change::op_id).in_full().await;
+        let change = options.ttl.into_iter().fold(change, Change::ttl);
+        let change = options.fence.into_iter().fold(change, Change::fence);
+        let changed = options.op_id.into_iter().fold(change, Change::op_id).in_full().await;
         let story = self.story("cas", Access::Write, target, changed.as_ref().map(Changed::receipt));
         let result = match changed {
             Ok(changed) => match &changed.value {

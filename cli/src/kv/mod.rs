@@ -49,7 +49,7 @@ pub(crate) use lock::{LockCommand, lock};
 pub(crate) use read::{Get, Siblings, get, siblings};
 pub(crate) use scan::{CountCommand, Keys, Scan, Wanted, count, keys, scan};
 pub(crate) use watch::{WatchCommand, watch};
-pub(crate) use write::{Del, Manner, Put, del, put};
+pub(crate) use write::{Del, Put, WriteOptions, del, put};
 
 use session::SessionFile;
 

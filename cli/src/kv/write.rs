@@ -39,7 +39,7 @@ pub(crate) struct Put {
     ttl: Option<Duration>,
 
     #[command(flatten)]
-    manner: Manner,
+    options: WriteOptions,
 }
 
 /// Deletes a key.
@@ -51,12 +51,12 @@ pub(crate) struct Del {
     target: Target,
 
     #[command(flatten)]
-    manner: Manner,
+    options: WriteOptions,
 }
 
 /// What a write replaces, and whether it goes on with an earlier one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
-pub(crate) struct Manner {
+pub(crate) struct WriteOptions {
     /// Replace what this context of an earlier answer about the same key has seen, and nothing else.
     #[arg(long, value_name = "CONTEXT", conflicts_with = "concurrent")]
     pub(crate) context: Option<Context>,
@@ -80,7 +80,7 @@ pub(crate) struct Manner {
     pub(crate) ttl: Option<Duration>,
 }
 
-impl Manner {
+impl WriteOptions {
     pub(crate) fn applied_to(&self, mut write: Write) -> Write {
         if let Some(context) = &self.context {
             write = write.context(context);
@@ -104,17 +104,17 @@ impl Manner {
 /// Runs `put`.
 pub(crate) async fn put(command: Put, globals: &Globals) -> Result<Exit, CliError> {
     let value = command.value().map_err(CliError::usage)?;
-    let prepared = command.target.prepare(globals, unsent(command.manner.op_id)).await?;
-    let manner = Manner { ttl: command.ttl, ..command.manner };
-    let put = manner.applied_to(prepared.bucket.put(&prepared.key, value));
+    let prepared = command.target.prepare(globals, unsent(command.options.op_id)).await?;
+    let options = WriteOptions { ttl: command.ttl, ..command.options };
+    let put = options.applied_to(prepared.bucket.put(&prepared.key, value));
     let written = prepared.answer("put", Access::Write, put.await, Written::receipt)?;
     prepared.end("stored", print(&prepared, "stored", &written, globals.output), Exit::Ok).await
 }
 
 /// Runs `del`.
 pub(crate) async fn del(command: &Del, globals: &Globals) -> Result<Exit, CliError> {
-    let prepared = command.target.prepare(globals, unsent(command.manner.op_id)).await?;
-    let delete = command.manner.applied_to(prepared.bucket.delete(&prepared.key));
+    let prepared = command.target.prepare(globals, unsent(command.options.op_id)).await?;
+    let delete = command.options.applied_to(prepared.bucket.delete(&prepared.key));
     let written = prepared.answer("del", Access::Write, delete.await, Written::receipt)?;
     prepared.end("deleted", print(&prepared, "deleted", &written, globals.output), Exit::Ok).await
 }

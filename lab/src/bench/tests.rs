@@ -15,7 +15,7 @@ const REPLICAS: u8 = 3;
 
 /// How a store in memory treats its users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Manner {
+enum Behaviour {
     Honest,
     /// Every tenth write is acknowledged and forgotten.
     Forgetful,
@@ -29,7 +29,7 @@ enum Manner {
 
 #[derive(Clone, Debug)]
 struct InMemory {
-    manner: Manner,
+    behaviour: Behaviour,
     operations: u64,
     values: Arc<Mutex<BTreeMap<Bytes, Bytes>>>,
 }
@@ -42,11 +42,11 @@ impl InMemory {
 
     async fn failed(&self) -> Option<Ending> {
         tokio::task::yield_now().await;
-        if matches!(self.manner, Manner::DownUntil(up) if Instant::now() < up) {
+        if matches!(self.behaviour, Behaviour::DownUntil(up) if Instant::now() < up) {
             return Some(Ending::NotApplied);
         }
         let endings = [Ending::NotApplied, Ending::Unknown];
-        (self.manner == Manner::Failing && self.operations.is_multiple_of(10))
+        (self.behaviour == Behaviour::Failing && self.operations.is_multiple_of(10))
             .then(|| endings[usize::from(self.operations.is_multiple_of(20))])
     }
 }
@@ -58,7 +58,7 @@ impl Target for InMemory {
             return Answer::new(ending, vec![]);
         }
         let values = self.values.lock().expect("no panic");
-        let found = if tenth && self.manner == Manner::Confused {
+        let found = if tenth && self.behaviour == Behaviour::Confused {
             values.iter().find(|(other, _)| **other != key).map(|(_, value)| value)
         } else {
             values.get(&key)
@@ -69,7 +69,7 @@ impl Target for InMemory {
     async fn put(&mut self, key: Bytes, value: Bytes) -> Answer {
         let tenth = self.is_tenth();
         let failed = self.failed().await;
-        if failed != Some(Ending::NotApplied) && !(tenth && self.manner == Manner::Forgetful) {
+        if failed != Some(Ending::NotApplied) && !(tenth && self.behaviour == Behaviour::Forgetful) {
             self.values.lock().expect("no panic").insert(key, value);
         }
         Answer::new(failed.unwrap_or(Ending::Ok), vec![])
@@ -96,20 +96,20 @@ impl Target for InMemory {
     }
 }
 
-async fn measure(manner: Manner, pace: Pace) -> Report {
-    measure_mix("50r50w", Sharing::Shared, manner, pace).await
+async fn measure(behaviour: Behaviour, pace: Pace) -> Report {
+    measure_mix("50r50w", Sharing::Shared, behaviour, pace).await
 }
 
-async fn measure_mix(mix: &str, sharing: Sharing, manner: Manner, pace: Pace) -> Report {
+async fn measure_mix(mix: &str, sharing: Sharing, behaviour: Behaviour, pace: Pace) -> Report {
     let mix = mix.parse().expect("a mix");
     let workload = Workload { seed: 4, keys: 50, distribution: Distribution::Uniform, mix, value_bytes: 64 };
     let level = "quorum".parse().expect("a level");
     let (warm_up, duration) = (Duration::from_millis(20), Duration::from_millis(200));
     let plan = Plan { workload, level, sharing, pace, warm_up, duration };
-    let honest = InMemory { manner: Manner::Honest, operations: 0, values: Arc::default() };
+    let honest = InMemory { behaviour: Behaviour::Honest, operations: 0, values: Arc::default() };
     let ledger = Arc::new(Ledger::new(1, plan.workload.keys, 2, CLIENTS + 2));
     load(&plan, REPLICAS, vec![honest.clone(), honest.clone()], &ledger, None).await.expect("every key is written");
-    let targets = vec![InMemory { manner, ..honest }; usize::from(CLIENTS)];
+    let targets = vec![InMemory { behaviour, ..honest }; usize::from(CLIENTS)];
     run(&plan, REPLICAS, targets, &ledger, None).await
 }
 
@@ -119,7 +119,7 @@ fn total(report: &Report, count: impl Fn(&Tally) -> u64) -> u64 {
 
 #[tokio::test]
 async fn an_honest_store_is_measured_and_stands_the_test() {
-    let report = measure(Manner::Honest, Pace::Closed).await;
+    let report = measure(Behaviour::Honest, Pace::Closed).await;
     assert_eq!((report.verdict.violations, total(&report, Tally::failed)), (0, 0), "{:?}", report.verdict.examples);
     assert!(report.verdict.verified > 100 && report.operations.iter().all(|(_, tally)| tally.ok > 50));
     let rows = Row::of(&report);
@@ -130,7 +130,7 @@ async fn an_honest_store_is_measured_and_stands_the_test() {
 #[tokio::test]
 async fn compare_and_sets_conflict_where_workers_meet_and_nowhere_else() {
     for (mix, sharing) in [("40r40w20c", Sharing::Shared), ("100c", Sharing::Apart)] {
-        let report = measure_mix(mix, sharing, Manner::Honest, Pace::Closed).await;
+        let report = measure_mix(mix, sharing, Behaviour::Honest, Pace::Closed).await;
         assert_eq!((report.verdict.violations, total(&report, Tally::failed)), (0, 0), "{:?}", report.verdict.examples);
         let (_, cas) = report.operations.last().expect("the last of the mix");
         assert!(
@@ -144,20 +144,20 @@ async fn compare_and_sets_conflict_where_workers_meet_and_nowhere_else() {
 
 #[tokio::test]
 async fn a_store_that_forgets_acknowledged_writes_is_found_out() {
-    let report = measure(Manner::Forgetful, Pace::Closed).await;
+    let report = measure(Behaviour::Forgetful, Pace::Closed).await;
     assert!(report.verdict.examples.iter().all(|violation| matches!(violation, Violation::Lost { .. })));
     assert!(report.verdict.violations > 0);
 }
 
 #[tokio::test]
 async fn a_store_that_confuses_keys_is_found_out() {
-    let report = measure(Manner::Confused, Pace::Closed).await;
+    let report = measure(Behaviour::Confused, Pace::Closed).await;
     assert!(report.verdict.examples.iter().any(|violation| matches!(violation, Violation::OtherKey { .. })));
 }
 
 #[tokio::test]
 async fn failures_are_counted_by_their_outcome_and_are_no_violations() {
-    let report = measure(Manner::Failing, Pace::Closed).await;
+    let report = measure(Behaviour::Failing, Pace::Closed).await;
     assert_eq!(report.verdict.violations, 0, "{:?}", report.verdict.examples);
     assert!(total(&report, |tally| tally.not_applied) > 0 && total(&report, |tally| tally.unknown) > 0);
 }
@@ -165,7 +165,7 @@ async fn failures_are_counted_by_their_outcome_and_are_no_violations() {
 /// Each try is over at once; the wait for an answer is not.
 #[tokio::test]
 async fn the_longest_wait_goes_on_over_tries_that_fail() {
-    let report = measure(Manner::DownUntil(Instant::now() + Duration::from_millis(120)), Pace::Closed).await;
+    let report = measure(Behaviour::DownUntil(Instant::now() + Duration::from_millis(120)), Pace::Closed).await;
     assert!(total(&report, |tally| tally.not_applied) > 10 && total(&report, |tally| tally.ok) > 10);
     // What is told begins after 20 ms of warm-up.
     assert!(report.longest_wait > Duration::from_millis(60), "{:?}", report.longest_wait);
@@ -174,7 +174,7 @@ async fn the_longest_wait_goes_on_over_tries_that_fail() {
 
 #[tokio::test]
 async fn an_open_loop_keeps_its_rate() {
-    let report = measure(Manner::Honest, Pace::Open { rate: 2_000.0 }).await;
+    let report = measure(Behaviour::Honest, Pace::Open { rate: 2_000.0 }).await;
     // Of 440 operations at random times, those of the first 20 ms are warm-up and not counted.
     let counted = total(&report, |tally| tally.ok) + report.missed;
     assert!((380..=420).contains(&counted), "{counted}");
@@ -194,13 +194,13 @@ async fn the_same_keys_are_loaded_whatever_the_number_of_loaders() {
         duration: Duration::ZERO,
     };
     for loaders in [1, 3, 10] {
-        let store = InMemory { manner: Manner::Honest, operations: 0, values: Arc::default() };
+        let store = InMemory { behaviour: Behaviour::Honest, operations: 0, values: Arc::default() };
         let ledger = Arc::new(Ledger::new(1, 7, loaders, loaders));
         load(&plan, REPLICAS, vec![store.clone(); usize::from(loaders)], &ledger, None)
             .await
             .expect("every key is written");
         assert_eq!(store.values.lock().expect("no panic").len(), 7);
-        let failing = vec![InMemory { manner: Manner::Failing, operations: 9, ..store }; 1];
+        let failing = vec![InMemory { behaviour: Behaviour::Failing, operations: 9, ..store }; 1];
         let ledger = Arc::new(Ledger::new(1, 7, 1, 1));
         assert_eq!(load(&plan, REPLICAS, failing, &ledger, None).await, Err(LoadError { failed: 1, keys: 7 }));
     }

@@ -34,9 +34,9 @@ const DEFAULT_BUCKET: &str = "default";
 const CALM_BEFORE: Duration = Duration::from_millis(300);
 /// Operations that were due and could not begin within this time after the window never do.
 const LATE_MAX: Duration = Duration::from_secs(10);
-/// Longest wait until what faults left undone is done.
+/// Longest wait until all hints are delivered.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
-/// Pause between two looks whether it is.
+/// Pause between two checks of that.
 const DRAIN_LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Deadline of loading, of the last reads and of looking at metrics.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -68,19 +68,19 @@ pub async fn run(
         Place::Own(spec) => {
             let mut cluster = Cluster::start(spec.clone()).await?;
             let seeds = cluster.seeds();
-            let bed = Bed::prepare(plan, level, Some(&mut cluster), &seeds).await?;
-            let subject = bed.run(plan, level, file, progress, stop).await?;
+            let setup = Setup::prepare(plan, level, Some(&mut cluster), &seeds).await?;
+            let subject = setup.run(plan, level, file, progress, stop).await?;
             cluster.shutdown().await?;
             Ok(subject)
         }
         Place::Running { seeds } => {
-            Bed::prepare(plan, level, None, seeds).await?.run(plan, level, file, progress, stop).await
+            Setup::prepare(plan, level, None, seeds).await?.run(plan, level, file, progress, stop).await
         }
     }
 }
 
 /// Where one level runs.
-struct Bed<'a> {
+struct Setup<'a> {
     stage: Stage<'a>,
     /// The cluster was there before, and stays.
     is_running: bool,
@@ -94,7 +94,7 @@ struct Bed<'a> {
     keys: Arc<[String]>,
 }
 
-impl<'a> Bed<'a> {
+impl<'a> Setup<'a> {
     /// On a cluster of our own, or on the running one at these addresses.
     async fn prepare(
         plan: &Plan,
@@ -141,8 +141,8 @@ impl<'a> Bed<'a> {
         Worker::new(u64::from(process), bucket, level, &self.keys, self.contexts.clone())
     }
 
-    /// The one that loads and that reads at last; it is on nobody's side.
-    fn keeper(&self, plan: &Plan, level: Levels) -> Worker {
+    /// The client that loads the keys and does the last reads. No partition cuts it off.
+    fn loader(&self, plan: &Plan, level: Levels) -> Worker {
         let bucket = self.observer.bucket(DEFAULT_BUCKET);
         Worker::new(u64::from(plan.clients), bucket, level, &self.keys, self.contexts.clone())
     }
@@ -158,9 +158,9 @@ impl<'a> Bed<'a> {
         let zero = Instant::now();
         progress.enter(Phase::Loading);
         let (last, loading) = (level.for_last_reads(), level.for_loading(self.replicas));
-        let mut keeper = self.keeper(plan, Levels { read: last, write: loading, session: false });
+        let mut loader = self.loader(plan, Levels { read: last, write: loading, session: false });
         for key in 0..self.keys.len() {
-            keeper
+            loader
                 .put(key, None, Put::Blind)
                 .await
                 .map_err(|source| CompareError::Load { source: Box::new(source) })?;
@@ -187,7 +187,7 @@ impl<'a> Bed<'a> {
             .filter_map(|(planned, made)| Some(format!("{planned}: {}", made.trouble.as_ref()?)));
         let flaws = worked.flaws.into_iter().chain(troubles).chain(left_undone).collect::<Vec<_>>();
         progress.enter(Phase::Reading);
-        let unread = read_all(&mut keeper, self.keys.len()).await;
+        let unread = read_all(&mut loader, self.keys.len()).await;
         let unread = (unread > 0).then(|| format!("{unread} keys could not be read after all was mended"));
         let header = Header {
             seed: plan.seed,
@@ -199,7 +199,7 @@ impl<'a> Bed<'a> {
             updates: "said",
             repeated: Vec::new(),
         };
-        let notes: Vec<Note> = worked.notes.into_iter().chain(keeper.into_notes()).collect();
+        let notes: Vec<Note> = worked.notes.into_iter().chain(loader.into_notes()).collect();
         let text = history(notes, &self.keys, zero, header);
         std::fs::write(file, text).map_err(|source| CompareError::Write { path: PathBuf::from(file), source })?;
         Ok(Subject {
@@ -229,7 +229,7 @@ struct Worked {
     flaws: Vec<String>,
 }
 
-impl Bed<'_> {
+impl Setup<'_> {
     /// Lets all clients work while the faults are made and counters are read.
     async fn work(&mut self, plan: &Plan, level: Levels, progress: &Arc<Progress>) -> Worked {
         let mut meters = Meters::new(self.observer.clone());
@@ -270,7 +270,7 @@ impl Bed<'_> {
         }
     }
 
-    /// Mends everything, and waits until what faults left undone is done. Returns what kept it from that, such as a
+    /// Mends everything, and waits until all hints are delivered. Returns what kept it from that, such as a
     /// node that ended by itself: what was seen is judged all the same.
     async fn mend(&mut self) -> Option<String> {
         self.sides.join();

@@ -239,7 +239,7 @@ async fn mend_own(cluster: &mut Cluster) -> Result<(), StageError> {
 
 async fn mend_running(running: &mut Running) -> Result<(), StageError> {
     if running.is_healed() {
-        return Ok(()); // whoever does not see whom was so before
+        return Ok(()); // if nodes do not see each other, our faults are not the cause
     }
     running
         .change(|faults| {

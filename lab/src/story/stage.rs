@@ -87,7 +87,7 @@ impl Stage {
     }
 
     /// Ends all processes.
-    pub(super) async fn strike(mut self) -> Result<(), StoryError> {
+    pub(super) async fn shutdown(mut self) -> Result<(), StoryError> {
         self.watch = None;
         self.cluster.shutdown().await?;
         Ok(())

@@ -15,7 +15,7 @@ const ANSWER_MAX: Duration = Duration::from_millis(500);
 
 /// How one node sees another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sight {
+pub(super) struct PeerView {
     /// Whether it counts it as up.
     pub(super) up: bool,
     /// The round trip of the last heartbeat.
@@ -29,7 +29,7 @@ pub(super) struct View {
     pub(super) at: Instant,
     boots: BTreeMap<NodeId, u32>,
     /// By observer and peer.
-    sights: BTreeMap<(NodeId, NodeId), Sight>,
+    sights: BTreeMap<(NodeId, NodeId), PeerView>,
 }
 
 impl View {
@@ -51,7 +51,7 @@ impl View {
     fn add(&mut self, status: &Status) {
         self.boots.insert(status.node, status.boot);
         self.sights.extend(status.peers.iter().map(|peer| {
-            let sight = Sight { up: peer.up, round_trip: peer.rtt_micros.map(Duration::from_micros) };
+            let sight = PeerView { up: peer.up, round_trip: peer.rtt_micros.map(Duration::from_micros) };
             ((status.node, peer.node), sight)
         }));
     }
@@ -67,7 +67,7 @@ impl View {
     }
 
     /// How one node sees another, if it answered.
-    pub(super) fn sight(&self, observer: NodeId, peer: NodeId) -> Option<Sight> {
+    pub(super) fn sight(&self, observer: NodeId, peer: NodeId) -> Option<PeerView> {
         self.sights.get(&(observer, peer)).copied()
     }
 
@@ -100,7 +100,7 @@ impl View {
         self.boots.insert(node, boot);
         self.sights.extend(peers.iter().map(|(peer, up, rtt_ms)| {
             let round_trip = (*rtt_ms > 0).then(|| Duration::from_millis(*rtt_ms));
-            ((node, *peer), Sight { up: *up, round_trip })
+            ((node, *peer), PeerView { up: *up, round_trip })
         }));
         self
     }
