@@ -1,16 +1,21 @@
 //! What each level promises beyond linearizability, and who keeps it.
 //!
-//! | check | judged where |
-//! |---|---|
-//! | `dots` | operations say which versions they became, or there are final states: none is two |
-//! | `overlap` | a read and a write are at levels whose counts add up to more than N; reads at `quorum` and `all` never go back |
-//! | `sessions` | reads at a level with `+session`: read-your-writes, monotonic reads |
-//! | `siblings` | any level below `linearizable`, or final states: nothing invented, lost or back again |
-//! | `causality` | writes below `linearizable` say what they covered: none replaced what had replaced it, nor what its client was not shown |
-//! | `durability`, `convergence` | the history has final states of replicas, or reads after `quiet` |
-//! | `twins` | there are final states, and the header says which writes were `repeated`: no other is there twice |
-//! | `counters` | keys changed by linearizable cas from number to number alone: none counts an increment twice, or not at all |
-//! | `tokens` | linearizable operations say tokens: they only grow |
+//! The checks, and where each applies:
+//!
+//! - `dots`: operations say which versions they became, or there are final states. No dot names two versions.
+//! - `overlap`: a read and a write are at levels whose counts add up to more than N; reads at `quorum` and `all` never
+//!   go back.
+//! - `sessions`: reads at a level with `+session`: read-your-writes, monotonic reads.
+//! - `siblings`: any level below `linearizable`, or final states. Nothing is invented, lost or back again.
+//! - `causality`: writes below `linearizable` say what they covered. None replaced what had replaced it, nor what its
+//!   client was not shown.
+//! - `durability`, `convergence`: the history has final states of replicas, or reads after `quiet`.
+//! - `twins`: there are final states, and the header says which writes were `repeated`. No other is there twice.
+//! - `counters`: keys changed by linearizable cas from number to number alone. None counts an increment twice, or not
+//!   at all.
+//! - `tokens`: linearizable operations say tokens. They only grow.
+//!
+//! **Rules**
 //!
 //! - *Upon a level that is not ours*: it promises nothing here.
 //! - *Upon `linearizable`*: its reads meet what `quorum` and `all` acknowledged. What is owed to its writes is judged

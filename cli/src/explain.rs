@@ -174,15 +174,7 @@ mod tests {
         let stale = ReplicaReport { stale: true, repaired: true, ..report(3, ReplicaStatus::Answered, 1_100) };
         let replicas = vec![stale, report(2, ReplicaStatus::Answered, 210), ReplicaReport::not_asked(NodeId(1))];
         let receipt = Receipt { versions: 2, ..receipt(Level::Quorum, replicas) };
-        insta::assert_snapshot!(answered(&request("get", Access::Read), &receipt), @r#"
-        get "cart:7" at quorum, bucket default: answered after 1.2ms
-          slot 9546, partition p149, home replicas n3 n2 n1 at ring epoch e1; n2 coordinated
-          after  210us  n2 answered
-          after  1.1ms  n3 answered; it was stale; it was sent what it lacked
-                        n1 was not asked
-          2 of 2 needed replicas had answered; they held 2 different states
-          quorum: 2 of 3 home replicas answer: a read sees every acknowledged quorum write, or what replaced it, and repairs before it answers, so reads never go backwards; concurrent writes are kept as siblings
-        "#);
+        insta::assert_snapshot!("quorum", answered(&request("get", Access::Read), &receipt));
     }
 
     #[test]
@@ -190,15 +182,7 @@ mod tests {
         let hinted = ReplicaReport { hinted: true, ..report(1, ReplicaStatus::Down, 0) };
         let replicas = vec![report(2, ReplicaStatus::Answered, 900), hinted, report(3, ReplicaStatus::Waiting, 0)];
         let receipt = Receipt { hint_only: false, needed: 1, ..receipt(Level::One, replicas) };
-        insta::assert_snapshot!(answered(&request("put", Access::Write), &receipt), @r#"
-        put "cart:7" at one, bucket default: answered after 1.2ms
-          slot 9546, partition p149, home replicas n2 n1 n3 at ring epoch e1; n2 coordinated
-          after    0us  n1 is down; a hint is kept for it
-          after  900us  n2 stored the write
-                        n3 had not answered yet
-          1 of 1 needed replicas had answered
-          one: 1 of 3 home replicas answers: reads may be stale and may go backwards, a write survives only as long as that one replica until it has spread
-        "#);
+        insta::assert_snapshot!("one", answered(&request("put", Access::Write), &receipt));
     }
 
     #[test]
@@ -208,7 +192,8 @@ mod tests {
             report(3, ReplicaStatus::TimedOut, 500_000),
             report(1, ReplicaStatus::Refused(Refusal::DiskFull), 1_500),
         ];
-        insta::assert_snapshot!(failed(&request("put", Access::Write), Some(Level::Quorum), Outcome::Unknown, &replicas), @r#"
+        let text = failed(&request("put", Access::Write), Some(Level::Quorum), Outcome::Unknown, &replicas);
+        insta::assert_snapshot!(text, @r#"
         put "cart:7" at quorum, bucket default: failed, outcome unknown
           slot 9546, partition p149, home replicas n2 n3 n1
           after  900us  n2 stored the write

@@ -410,9 +410,12 @@ mod tests {
             rounds: 0,
         };
         let documented = concat!(
-            r#"{"level":"one","coordinator":"n2","epoch":1,"needed":1,"answered":1,"versions":1,"micros":350,"hint_only":false,"rounds":0,"#,
-            r#""replicas":[{"node":"n2","status":"answered","micros":210,"stale":false,"repaired":false,"hinted":false},"#,
-            r#"{"node":"n1","status":"refused","refusal":"has no disk space left","micros":0,"stale":false,"repaired":false,"hinted":false}]}"#
+            r#"{"level":"one","coordinator":"n2","epoch":1,"needed":1,"answered":1,"versions":1,"micros":350,"#,
+            r#""hint_only":false,"rounds":0,"#,
+            r#""replicas":[{"node":"n2","status":"answered","micros":210,"stale":false,"repaired":false,"#,
+            r#""hinted":false},"#,
+            r#"{"node":"n1","status":"refused","refusal":"has no disk space left","micros":0,"stale":false,"#,
+            r#""repaired":false,"hinted":false}]}"#,
         );
         assert_eq!(json(&ReceiptFields::from(&receipt)), documented);
     }

@@ -4,17 +4,19 @@
 //! context or a file is found before anything is sent. How it ended is told three times, alike: by the exit code
 //! (`exit.rs`), by text for people, and with `--output json` by one object (`json.rs`).
 //!
-//! | idea | file |
-//! |---|---|
-//! | the arguments; what all commands share | `args.rs`, `globals.rs`, `level.rs` |
-//! | why a command failed and how the process ends | `error.rs`, `exit.rs`, `refusal.rs`, `elsewhere.rs`, `diagnostics.rs`, `retry.rs` |
-//! | stdout and stderr; bytes as text; JSON; `--explain`; what work costs | `output.rs`, `text.rs`, `json.rs`, `explain.rs`, `process.rs` |
-//! | `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`; `mget`, `mput`, `scan`, `keys`, `count`; `watch`, `lock` | `kv/` |
-//! | `load`, `dump` | `bulk/` |
-//! | `server`, `config`, `status`, `sync` and `scrub`, `ring` | a file each; `planted.rs` for nodes that break a rule on purpose |
-//! | `demo`, `bench` | `demo`, `bench` |
-//! | `story` | `story.rs`, `story/` |
-//! | `sim`; `check` | `sim/`; `check/` |
+//! - the arguments; what all commands share: `args.rs`, `globals.rs`, `level.rs`.
+//! - why a command failed and how the process ends: `error.rs`, `exit.rs`, `refusal.rs`, `elsewhere.rs`,
+//!   `diagnostics.rs`, `retry.rs`.
+//! - stdout and stderr; bytes as text; JSON; `--explain`; what work costs: `output.rs`, `text.rs`, `json.rs`,
+//!   `explain.rs`, `process.rs`.
+//! - `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`; `mget`, `mput`, `scan`,
+//!   `keys`, `count`; `watch`, `lock`: `kv/`.
+//! - `load`, `dump`: `bulk/`.
+//! - `server`, `config`, `status`, `sync` and `scrub`, `ring`: a file each; `planted.rs` for nodes that break a rule on
+//!   purpose.
+//! - `demo`, `bench`: `demo`, `bench`.
+//! - `story`: `story.rs`, `story/`.
+//! - `sim`; `check`: `sim/`; `check/`.
 //!
 //! **Invariants**
 //! - Results go to stdout, everything said about them to stderr.

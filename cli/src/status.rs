@@ -453,11 +453,7 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_answer_is_a_line_of_the_table() {
-        insta::assert_snapshot!(status_table(&nodes()), @r#"
-        node  address         state      boot  up for     partitions  records (estimate)     disk  in flight  hints  compared  peers down
-        n1    127.0.0.1:7400  up            2  1h 1m 40s         256               34924  5.0 MiB          1     12  31s ago   n3 (unreachable)
-        n3    127.0.0.1:7400  no answer
-        "#);
+        insta::assert_snapshot!("table", status_table(&nodes()));
     }
 
     #[test]

@@ -103,7 +103,8 @@ fn secret_value(text: &str) -> Option<usize> {
     const WORD: &str = "secret";
     text.match_indices(WORD).find_map(|(at, _)| {
         let behind = &text[at + WORD.len()..];
-        let behind_word = behind.trim_start_matches(|c: char| c.is_alphanumeric() || "_-".contains(c)); // a misspelt `secrets` too
+        // Also matches a misspelt key such as `secrets`.
+        let behind_word = behind.trim_start_matches(|c: char| c.is_alphanumeric() || "_-".contains(c));
         let trimmed = behind_word.trim_start_matches([' ', '\t', '"', '\'']);
         trimmed.starts_with('=').then(|| at + WORD.len() + (behind.len() - trimmed.len()) + 1)
     })

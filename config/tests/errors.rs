@@ -49,10 +49,7 @@ fn the_good_configuration_is_good() {
 
 #[test]
 fn a_typo_gets_line_column_and_suggestion() {
-    insta::assert_snapshot!(errors_with("[peer]\nheartbeat_intervall = \"1s\"\n"), @r"
-    q.toml:16:1: unknown key peer.heartbeat_intervall
-      did you mean peer.heartbeat_interval? [peer] has connect_timeout, heartbeat_interval, heartbeat_timeout, reconnect_min, reconnect_max, queue_max, batch_max, compare_every
-    ");
+    insta::assert_snapshot!("typo", errors_with("[peer]\nheartbeat_intervall = \"1s\"\n"));
 }
 
 #[test]
@@ -200,10 +197,7 @@ fn advice_about_a_single_node_names_one_thing() {
 
 #[test]
 fn a_log_filter_that_would_log_nothing_is_refused() {
-    insta::assert_snapshot!(errors_with_set(&["log.filter=inof"]), @r#"
-    --set log.filter: log.filter cannot be the text "inof"
-      write a level (off, error, warn, info, debug or trace), or levels per module, in quotes, such as "info" or "info,quorate_server=debug"; a word alone must be a level
-    "#);
+    insta::assert_snapshot!("log_filter", errors_with_set(&["log.filter=inof"]));
     assert!(errors_with_set(&["log.filter=a=b=c,,"]).contains("a word alone must be a level"));
 }
 
@@ -257,18 +251,15 @@ fn a_wrong_value_brings_no_errors_about_its_default() {
 
 #[test]
 fn bucket_levels_must_be_possible() {
-    insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"carts\"\nlevel = \"r5w5\"\n"), @r#"
-    q.toml:17:9: bucket carts: level r5w5 is impossible: each of its counts is from 1 to 3, the home replicas per key in the bucket
-      write one, quorum, all or linearizable, or counts from 1 to 3 such as "r1w3"
-    "#);
+    insta::assert_snapshot!("level_above_cluster", errors_with("[[bucket]]\nname = \"carts\"\nlevel = \"r5w5\"\n"));
     insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"carts\"\nlevel = \"any\"\n"), @r"
     q.toml:17:9: bucket carts: level any is for writes only: a hint answers no read; read at one
       write one: a bucket's level serves its reads and its writes
     ");
-    insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"carts\"\nreplicas = 2\nlevel = \"r1w3\"\n"), @r#"
-    q.toml:18:9: bucket carts: level r1w3 is impossible: each of its counts is from 1 to 2, the home replicas per key in the bucket
-      write one, quorum, all or linearizable, or counts from 1 to 2 such as "r1w2"
-    "#);
+    insta::assert_snapshot!(
+        "level_above_bucket",
+        errors_with("[[bucket]]\nname = \"carts\"\nreplicas = 2\nlevel = \"r1w3\"\n")
+    );
     insta::assert_snapshot!(errors_with("[[bucket]]\nname = \"carts\"\nlevel = \"eventual\"\n"), @r#"
     q.toml:17:9: bucket[0].level cannot be the text "eventual"
       write one, quorum, all, linearizable or rXwY, in quotes, such as "quorum" or "r2w1"
@@ -334,20 +325,7 @@ fn overrides_are_named_by_their_source() {
     let env = [("QUORATE__PEER__QUEUE_MX", "9"), ("QUORATE__HINTS__AGE_MAX", "soon"), ("QUORATE__STORE__", "1")];
     let errors =
         read(GOOD, &env, &["node.worker_threads=0", "verbose", "bucket.carts.level=one"]).expect_err("must be refused");
-    insta::assert_snapshot!(errors.to_string(), @r#"
-    environment variable QUORATE__STORE__: names no key and value
-      write --set section.key=value, or QUORATE__SECTION__KEY=value in the environment
-    environment variable QUORATE__HINTS__AGE_MAX: hints.age_max cannot be the text "soon"
-      write a time with its unit, in quotes, such as "500ms", "2s" or "3h"
-    environment variable QUORATE__PEER__QUEUE_MX: unknown key peer.queue_mx
-      did you mean peer.queue_max? [peer] has connect_timeout, heartbeat_interval, heartbeat_timeout, reconnect_min, reconnect_max, queue_max, batch_max, compare_every
-    --set verbose: names no key and value
-      write --set section.key=value, or QUORATE__SECTION__KEY=value in the environment
-    --set bucket.carts.level: bucket cannot be a table
-      write one table per element: its name in double brackets, then one key = value per line
-    --set node.worker_threads: node.worker_threads cannot be 0
-      write a value from 1 to 1024
-    "#);
+    insta::assert_snapshot!("overrides", errors.to_string());
 }
 
 /// Sixteen blanks were a secret without a warning.

@@ -169,7 +169,8 @@ mod tests {
         "\n",
         r#"{"store":"etcd","op":"get","clients":64,"ops_per_s":10000,"p50_us":6000,"p99_us":9000,"failed":0}"#,
         "\n",
-        r#"{"store":"etcd","op":"serializable-get","clients":64,"ops_per_s":20000,"p50_us":3000,"p99_us":5000,"failed":0}"#,
+        r#"{"store":"etcd","op":"serializable-get","clients":64,"ops_per_s":20000,"p50_us":3000,"#,
+        r#""p99_us":5000,"failed":0}"#,
         "\n",
         r#"{"store":"etcd","op":"cas","clients":64,"ops_per_s":3000,"p50_us":20000,"p99_us":40000,"failed":1}"#,
         "\n",
@@ -246,7 +247,10 @@ mod tests {
     #[test]
     fn our_rows_have_the_shape_of_the_rivals() {
         let text = serde_json::to_string(&ours("put", "quorum", 4_000.0)).expect("serialises");
-        let expected = r#"{"store":"quorate","op":"put","level":"quorum","clients":64,"ops_per_s":4000,"p50_us":1,"p99_us":2,"p999_us":3,"failed":0}"#;
+        let expected = concat!(
+            r#"{"store":"quorate","op":"put","level":"quorum","clients":64,"ops_per_s":4000,"p50_us":1,"#,
+            r#""p99_us":2,"p999_us":3,"failed":0}"#
+        );
         assert_eq!(text, expected);
         assert_eq!(rows(&text), [ours("put", "quorum", 4_000.0)]);
     }

@@ -71,7 +71,12 @@ mod tests {
     proptest! {
         #[test]
         fn interval_holds_the_share_and_stays_within_bounds(judged in 1_u64..100_000, part in 0.0_f64..=1.0) {
-            #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss, reason = "a part of a small number")]
+            #[expect(
+                clippy::cast_possible_truncation,
+                clippy::cast_sign_loss,
+                clippy::cast_precision_loss,
+                reason = "a part of a small number"
+            )]
             let count = (judged as f64 * part) as u64;
             let ((low, high), share) = (wilson(count, judged), percent(count, judged).expect("cases"));
             prop_assert!(0.0 <= low && low <= share && share <= high && high <= 100.0, "{} {} {}", low, share, high);

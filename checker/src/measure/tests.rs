@@ -462,7 +462,8 @@ proptest! {
         percents(&text)?;
         let operations = &level.operations;
         prop_assert_eq!(operations.all.total, operations.read.total + operations.write.total + operations.cas.total);
-        prop_assert_eq!(operations.all.total, level.availability.buckets.iter().map(|bucket| bucket.ok + bucket.refused + bucket.unknown).sum::<u64>());
+        let per_bucket = level.availability.buckets.iter().map(|bucket| bucket.ok + bucket.refused + bucket.unknown);
+        prop_assert_eq!(operations.all.total, per_bucket.sum::<u64>());
         prop_assert_eq!(level.latency.all.count, level.latency.all.histogram.iter().map(|bar| bar.count).sum::<u64>());
         prop_assert!(level.staleness.reads.count <= level.staleness.reads.judged);
         // A stale read, a gamma above zero and a counter-example go together on a register.
@@ -472,7 +473,8 @@ proptest! {
         for example in &level.counter_examples {
             let listed = |at: usize| example.operations.iter().any(|operation| operation.at == at);
             prop_assert!(example.arrows.iter().all(|arrow| listed(arrow.from) && listed(arrow.to)));
-            prop_assert!(example.operations.len() <= LISTED_MAX && example.operations.iter().any(|operation| operation.role == Role::Proof));
+            prop_assert!(example.operations.len() <= LISTED_MAX);
+            prop_assert!(example.operations.iter().any(|operation| operation.role == Role::Proof));
         }
     }
 }

@@ -352,11 +352,5 @@ fn a_report_reads_well() {
       process 4                             |-read v1-|
     ");
     let json = serde_json::to_string(&report.explain(&script.history)).expect("plain data");
-    insta::assert_snapshot!(json.replace("{\"at\"", "\n{\"at\""), @r#"
-    {"verdict":"violation","operations":8,"keys":{"total":1,"linearizable":0,"violated":1,"undecided":0,"searched":0},"violations":[{"key":"k","rule":"two-orders","method":"exact","words":"process 4 read v1 after process 3 had already read v2, which was written later","evidence":[
-    {"at":0,"operation":{"process":1,"op":"write","key":"k","value":"v1","call":100,"return":110,"outcome":"ok"}},
-    {"at":1,"operation":{"process":2,"op":"write","key":"k","value":"v2","call":120,"return":200,"outcome":"ok"}},
-    {"at":2,"operation":{"process":3,"op":"read","key":"k","value":"v2","call":130,"return":140,"outcome":"ok"}},
-    {"at":3,"operation":{"process":4,"op":"read","key":"k","value":"v1","call":150,"return":160,"outcome":"ok"}}]}],"undecided":[]}
-    "#);
+    insta::assert_snapshot!("violation_as_json", json.replace("{\"at\"", "\n{\"at\""));
 }

@@ -258,7 +258,8 @@ mod tests {
 
     fn row(store: &str, op: &str, level: Option<&str>, ops_per_s: u32) -> Row {
         let line = serde_json::json!({
-            "store": store, "op": op, "level": level, "clients": 64, "ops_per_s": ops_per_s, "p50_us": 900, "p99_us": 2_000, "failed": 0
+            "store": store, "op": op, "level": level, "clients": 64,
+            "ops_per_s": ops_per_s, "p50_us": 900, "p99_us": 2_000, "failed": 0
         });
         serde_json::from_value(line).expect("a row")
     }

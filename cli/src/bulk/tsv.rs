@@ -103,7 +103,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_back(key in "[a\\\\\t\nü]{1,8}|\\PC{1,20}", value in "[tn\\\\\t\n\r\u{0}]{0,12}|\\PC*") {
+        fn what_is_written_is_read_back(
+            key in "[a\\\\\t\nü]{1,8}|\\PC{1,20}",
+            value in "[tn\\\\\t\n\r\u{0}]{0,12}|\\PC*",
+        ) {
             let mut line = String::new();
             encode(&key, &value, &mut line);
             let body = line.strip_suffix('\n').expect("a line ends");

@@ -1,13 +1,13 @@
 //! `quorate check`: any history in our format, held to what its levels promise.
 //!
-//! | judged | of which operations | decides the exit code |
-//! |---|---|---|
-//! | linearizability, key by key | those at `linearizable`, and those that name no level | yes |
-//! | X + Y > N, and monotonic reads at `quorum` and `all` | those at levels that we know (`quorate_checker::promises`) | yes |
-//! | read-your-writes and monotonic reads | those at a level with `+session` | yes |
-//! | siblings, causality, durability, dots, convergence | all, where the history has the evidence | yes |
-//! | exactly once, growing tokens | counters made of cas; linearizable operations that say their token | yes |
-//! | staleness, session guarantees at every level | reads | no: measured (`measures.rs`) |
+//! What is judged, and of which operations. All but the last decide the exit code:
+//!
+//! - linearizability, key by key: those at `linearizable`, and those that name no level.
+//! - X + Y > N, and monotonic reads at `quorum` and `all`: those at levels that we know (`quorate_checker::promises`).
+//! - read-your-writes and monotonic reads: those at a level with `+session`.
+//! - siblings, causality, durability, dots, convergence: all, where the history has the evidence.
+//! - exactly once, growing tokens: counters made of cas; linearizable operations that say their token.
+//! - staleness, session guarantees at every level: reads. These are only measured (`measures.rs`).
 //!
 //! *With `--sample`* nothing is checked; a history is made (`sample.rs`).
 //!
@@ -21,15 +21,16 @@
 //!
 //! **Header.** Members of a history's header that a checker cannot find out:
 //!
-//! | member | what | without it |
-//! |---|---|---|
-//! | `replicas` | N | levels such as `r2w1` promise nothing |
-//! | `quiet` | nanoseconds from which on all faults were healed and repairs done | the last reads say nothing of the end |
-//! | `vanished` | positions, from 0, of writes whose every copy went with a lost disk | none did |
-//! | `disks_lost` | how many disks were lost; a write that was acknowledged by more copies did not vanish, whatever is said | 1 |
-//! | `unsynced` | keys whose writes below `quorum` are acknowledged before they are synced, so that none of them is owed | none |
-//! | `repeated` | positions of writes of which more than one try may have been applied | none was |
-//! | `beyond` | what was found broken that no history shows, each in a word | nothing |
+//! - `replicas`: N. Without it: levels such as `r2w1` promise nothing.
+//! - `quiet`: nanoseconds from which on all faults were healed and repairs done. Without it: the last reads say nothing
+//!   of the end.
+//! - `vanished`: positions, from 0, of writes whose every copy went with a lost disk. Without it: none did.
+//! - `disks_lost`: how many disks were lost; a write that was acknowledged by more copies did not vanish, whatever is
+//!   said. Without it: 1.
+//! - `unsynced`: keys whose writes below `quorum` are acknowledged before they are synced, so that none of them is
+//!   owed. Without it: none.
+//! - `repeated`: positions of writes of which more than one try may have been applied. Without it: none was.
+//! - `beyond`: what was found broken that no history shows, each in a word. Without it: nothing.
 //!
 //! The simulator writes them all. A history with something `beyond` in which no other promise is broken is undecided:
 //! this command did not see it.
@@ -92,7 +93,12 @@ pub(crate) struct Check {
 
     /// Check nothing: write a linearizable history of so many operations to FILE, which must not exist, to try the
     /// checker on.
-    #[arg(long, value_name = "OPERATIONS", value_parser = clap::value_parser!(u64).range(1..=u64::from(u32::MAX)), help_heading = "Samples")]
+    #[arg(
+        long,
+        value_name = "OPERATIONS",
+        value_parser = clap::value_parser!(u64).range(1..=u64::from(u32::MAX)),
+        help_heading = "Samples"
+    )]
     sample: Option<u64>,
 
     /// Keys of a sample.

@@ -36,7 +36,8 @@ fn stale_read(level: &str) -> History {
     let level = if level.is_empty() { String::new() } else { format!(r#","level":"{level}""#) };
     let line = |process: u8, op: &str, value: &str, call: u8, end: u8| {
         format!(
-            r#"{{"process":{process},"op":"{op}","key":"k","value":"{value}","call":{call},"return":{end},"outcome":"ok"{level}}}"#
+            "{{\"process\":{process},\"op\":\"{op}\",\"key\":\"k\",\"value\":\"{value}\",\"call\":{call},\
+             \"return\":{end},\"outcome\":\"ok\"{level}}}"
         )
     };
     let lines = [line(1, "write", "v1", 0, 1), line(1, "write", "v2", 2, 3), line(2, "read", "v1", 4, 5)];
@@ -95,7 +96,8 @@ fn nothing_to_judge_and_an_exhausted_search_are_no_pass() {
     let line = |at: u8| {
         let (expect, value) = if at.is_multiple_of(2) && at != 12 { ("b", "a") } else { ("a", "b") };
         format!(
-            r#"{{"process":{at},"op":"cas","key":"k","expect":"{expect}","value":"{value}","call":2,"return":9,"outcome":"ok"}}"#
+            "{{\"process\":{at},\"op\":\"cas\",\"key\":\"k\",\"expect\":\"{expect}\",\"value\":\"{value}\",\
+             \"call\":2,\"return\":9,\"outcome\":\"ok\"}}"
         )
     };
     let first = r#"{"process":0,"op":"write","key":"k","value":"a","call":0,"return":1,"outcome":"ok"}"#.to_owned();
@@ -192,7 +194,8 @@ fn a_header_excuses_no_more_than_its_disks_held() {
     let lost = |level: &str, header: &str| {
         let write = |value: &str, call: u8| {
             format!(
-                r#"{{"process":1,"op":"write","key":"k","value":"{value}","call":{call},"return":{},"outcome":"ok","level":"{level}","covers":[]}}"#,
+                "{{\"process\":1,\"op\":\"write\",\"key\":\"k\",\"value\":\"{value}\",\"call\":{call},\
+                 \"return\":{},\"outcome\":\"ok\",\"level\":\"{level}\",\"covers\":[]}}",
                 call + 1
             )
         };
@@ -224,7 +227,8 @@ fn each_key_is_judged_as_its_operations_want() {
     let line = |key: &str, op: &str, value: &str, (call, end): (u8, u8), level: &str, covers: &str| {
         let covers = if covers.is_empty() { String::new() } else { format!(r#","covers":{covers}"#) };
         format!(
-            r#"{{"process":{call},"op":"{op}","key":"{key}","value":{value},"call":{call},"return":{end},"outcome":"ok","level":"{level}"{covers}}}"#
+            "{{\"process\":{call},\"op\":\"{op}\",\"key\":\"{key}\",\"value\":{value},\"call\":{call},\
+             \"return\":{end},\"outcome\":\"ok\",\"level\":\"{level}\"{covers}}}"
         )
     };
     let mut lines = vec![
@@ -255,7 +259,8 @@ fn in_turn(operations: &[(&str, &str, &str)]) -> History {
         let (call, end) = (10 * at, 10 * at + 5);
         let covers = if *op == "write" && *level != "linearizable" { r#","covers":[]"# } else { "" };
         format!(
-            r#"{{"process":{at},"op":"{op}","key":"k","value":"{value}","call":{call},"return":{end},"outcome":"ok","level":"{level}"{covers}}}"#
+            "{{\"process\":{at},\"op\":\"{op}\",\"key\":\"k\",\"value\":\"{value}\",\"call\":{call},\
+             \"return\":{end},\"outcome\":\"ok\",\"level\":\"{level}\"{covers}}}"
         )
     };
     let lines: Vec<String> = operations.iter().enumerate().map(line).collect();
@@ -289,7 +294,9 @@ fn linearizable_operations_promise_nothing_to_eventual_reads() {
 fn a_lost_increment_and_a_token_that_went_back_are_found() {
     let cas = |expect: &str, value: u8, call: u8, token: &str| {
         format!(
-            r#"{{"process":1,"op":"cas","key":"n","expect":{expect},"value":"{value}","call":{call},"return":{},"outcome":"ok","level":"linearizable","token":"{token}"}}"#,
+            "{{\"process\":1,\"op\":\"cas\",\"key\":\"n\",\"expect\":{expect},\"value\":\"{value}\",\
+             \"call\":{call},\"return\":{},\"outcome\":\"ok\",\"level\":\"linearizable\",\
+             \"token\":\"{token}\"}}",
             call + 1
         )
     };

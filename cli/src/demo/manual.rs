@@ -158,14 +158,7 @@ mod tests {
 
     #[test]
     fn help_of_a_command_tells_its_options() {
-        insta::assert_snapshot!(about("get").expect("described"), @r"
-        get K
-          Shows the value of a key; all of them, if writes did not see each other.
-          --level L       how many replicas must take part: any (writes only), one, quorum, all, linearizable, or rXwY such as r2w1
-          --bucket B      the bucket the key is in
-          --explain       tell what each replica did
-          --via n2        ask that node and no other
-        ");
+        insta::assert_snapshot!("help", about("get").expect("described"));
         assert_eq!(about("heal").expect("described").to_string().lines().next(), Some("heal"));
     }
 }

@@ -1,13 +1,12 @@
 //! `quorate sim`: whole clusters under virtual time, network, disk and faults, each from one seed, and what came of
 //! them.
 //!
-//! | command | what it does | file |
-//! |---|---|---|
-//! | `sim --seeds N` | runs N seeds in parallel, adds them up, stops at the first violation | `campaign.rs` |
-//! | ... upon a violation | makes the run small, writes it down, prints the command that repeats it | `failure.rs` |
-//! | `sim --seed S` | runs one seed and tells what happened | `replay.rs` |
-//! | `sim --bug NAME` of a bug that chance comes to too seldom | plays the script that shows it, if no seed does | `story.rs` |
-//! | `sim --catalogue FILE` | searches for every planted bug and writes how soon each is found | `catalogue.rs` |
+//! - `sim --seeds N`: runs N seeds in parallel, adds them up, stops at the first violation (`campaign.rs`).
+//! - ... upon a violation: makes the run small, writes it down, prints the command that repeats it (`failure.rs`).
+//! - `sim --seed S`: runs one seed and tells what happened (`replay.rs`).
+//! - `sim --bug NAME` of a bug that chance comes to too seldom: plays the script that shows it, if no seed does
+//!   (`story.rs`).
+//! - `sim --catalogue FILE`: searches for every planted bug and writes how soon each is found (`catalogue.rs`).
 //!
 //! **Promises**
 //! - What a seed does is decided by the seed and the limits alone. The command that a failure prints ends with exit 9
@@ -151,11 +150,21 @@ pub(crate) struct Sim {
     out: Option<PathBuf>,
 
     /// Search for every planted bug and write a table of how soon each is found.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["bug", "workload", "nodes", "keys", "clients", "operations", "without", "no_shrink"])]
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with_all = ["bug", "workload", "nodes", "keys", "clients", "operations", "without", "no_shrink"]
+    )]
     catalogue: Option<PathBuf>,
 
     /// How often to search for each bug, in seeds of its own each time.
-    #[arg(long, value_name = "N", default_value_t = 15, requires = "catalogue", value_parser = clap::value_parser!(u64).range(1..=1000))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 15,
+        requires = "catalogue",
+        value_parser = clap::value_parser!(u64).range(1..=1000)
+    )]
     trials: u64,
 }
 

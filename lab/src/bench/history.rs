@@ -183,21 +183,6 @@ mod tests {
         }
         drop(recorder);
         history.finish().expect("written");
-        insta::assert_snapshot!(std::fs::read_to_string(&path).expect("read"), @r#"
-        {"header":{"seed":5,"levels":["quorum+session"],"faults":[],"cluster":"demo"}}
-        {"process":2,"op":"write","key":"bench:000007","value":"00000001.2.1","call":100,"return":200,"outcome":"ok","level":"quorum+session","op_id":"000000000000000000000000000000ab.1.4.9","node":"n1","asked":["n1","n2"],"stale":["n2"]}
-        {"process":2,"op":"write","key":"bench:000007","value":"00000001.2.2","call":300,"return":null,"outcome":"unknown","level":"quorum+session"}
-        {"process":2,"op":"read","key":"bench:000007","value":["00000001.2.1","00000001.2.2"],"call":500,"return":600,"outcome":"ok","level":"quorum+session"}
-        {"process":2,"op":"read","key":"bench:000007","value":"00000001.2.2","call":700,"return":800,"outcome":"ok","level":"quorum+session"}
-        {"process":2,"op":"read","key":"bench:000007","value":null,"call":900,"return":950,"outcome":"fail","level":"quorum+session"}
-        {"process":2,"op":"cas","key":"bench:000007","expect":"00000001.2.2","value":"00000001.2.3","call":960,"return":970,"outcome":"ok","level":"quorum+session","token":"1.5.2.3.4"}
-        {"process":2,"op":"cas","key":"bench:000007","expect":null,"value":"00000001.2.3","observed":"00000001.2.3","call":980,"return":990,"outcome":"fail","level":"quorum+session","token":"1.5.2.3.4"}
-        {"process":2,"op":"cas","key":"bench:000007","expect":"00000001.2.2","value":"00000001.2.3","observed":null,"call":980,"return":990,"outcome":"fail","level":"quorum+session"}
-        {"process":2,"op":"cas","key":"bench:000007","expect":null,"value":"00000001.2.3","call":980,"return":990,"outcome":"fail","level":"quorum+session"}
-        {"process":2,"op":"cas","key":"bench:000007","expect":null,"value":"00000001.2.3","call":980,"return":990,"outcome":"fail","level":"quorum+session","refused":true}
-        {"process":2,"op":"cas","key":"bench:000007","expect":"00000001.2.2","value":"00000001.2.3","observed":"00000001.2.2","call":980,"return":990,"outcome":"fail","level":"quorum+session","token":"1.5.2.3.4","refused":true}
-        {"process":2,"op":"cas","key":"bench:000007","expect":"00000001.2.2","value":"00000001.2.3","observed":"00000001.2.3","call":980,"return":990,"outcome":"fail","level":"quorum+session"}
-        {"process":2,"op":"cas","key":"bench:000007","expect":"00000001.2.2","value":"00000001.2.3","call":980,"return":990,"outcome":"fail","level":"quorum+session","refused":true}
-        "#);
+        insta::assert_snapshot!("history", std::fs::read_to_string(&path).expect("read"));
     }
 }

@@ -158,16 +158,6 @@ mod tests {
             repeated: Vec::new(),
         };
         let text = String::from_utf8(history(notes, &["k0".to_owned()], begin, header)).expect("text");
-        insta::assert_snapshot!(text, @r#"
-        {"header":{"seed":7,"levels":["one"],"faults":["kill n2"],"cluster":"local","replicas":3,"quiet":550,"updates":"said","repeated":[1,2]}}
-        {"process":3,"op":"write","key":"k0","value":"c3.1","due":90,"call":100,"return":150,"outcome":"ok","level":"one","op_id":"000000000000000000000000000000ab.1.4.9","node":"n1","asked":["n1","n2"],"stale":["n2"],"covers":[],"dots":["1@n1.1"]}
-        {"process":3,"op":"write","key":"k0","value":"c3.2","call":300,"return":350,"outcome":"ok","level":"one","covers":["c3.1"],"shown":["c3.1"],"attempts":1,"update":true}
-        {"process":3,"op":"write","key":"k0","value":"c3.3","call":500,"return":null,"outcome":"unknown","level":"one","attempts":31}
-        {"process":3,"op":"read","key":"k0","value":["c3.2","c3.3"],"call":600,"return":650,"outcome":"ok","level":"one"}
-        {"process":3,"op":"read","key":"k0","value":null,"call":700,"return":750,"outcome":"fail","level":"one"}
-        {"process":3,"op":"cas","key":"k0","expect":"c3.2","value":"c3.9","observed":"c3.3","call":800,"return":850,"outcome":"fail","level":"one"}
-        {"process":3,"op":"cas","key":"k0","expect":"c3.2","value":"c3.9","observed":"c3.2","call":900,"return":950,"outcome":"fail","level":"one","refused":true}
-        {"process":3,"op":"cas","key":"k0","expect":"c3.2","value":"c3.9","call":950,"return":1000,"outcome":"fail","level":"one","refused":true}
-        "#);
+        insta::assert_snapshot!("history", text);
     }
 }

@@ -270,14 +270,6 @@ mod tests {
             refused("kill:n2@5s-9s,pause:n2@8s-12s", 3, 20),
             refused("partition@5s-9s,one-way@8s-12s", 3, 20),
         ];
-        insta::assert_snapshot!(shown.join("\n"), @"
-        faults need two nodes or more: another one has to notice; ask for more nodes, or for no faults
-        kill names n4, which is none of the 3 nodes
-        partition names n9, which is none of the 3 nodes
-        9s cannot hold each of these faults once for long enough to be noticed; measure for at least 9s900ms, or ask for fewer faults
-        kill n2 from 5s until 21s ends after the measurement, which lasts 20s; end it earlier, or measure for longer
-        kill n2 from 5s until 9s and pause n2 from 8s until 12s cannot last at the same time: they use the same process; give one of them other times
-        partition n2|n1,n3 from 5s until 9s and one-way n2>n1 from 8s until 12s cannot last at the same time: they both decide which links are cut; give one of them other times
-        ");
+        insta::assert_snapshot!("refusals", shown.join("\n"));
     }
 }

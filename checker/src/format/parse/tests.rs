@@ -5,13 +5,7 @@ use std::fmt::Write as _;
 use super::super::write;
 use super::*;
 
-const WRITTEN: &str = r#"{"header":{"seed":5,"levels":["quorum+session"],"faults":[],"cluster":"demo"}}
-{"process":2,"op":"write","key":"bench:000007","value":"00000001.2.1","call":100,"return":200,"outcome":"ok","level":"quorum+session","op_id":"000000000000000000000000000000ab.1.4","node":"n1","asked":["n1","n2"],"stale":["n2"]}
-{"process":2,"op":"write","key":"bench:000007","value":"00000001.2.2","call":300,"return":null,"outcome":"unknown","level":"quorum+session"}
-{"process":2,"op":"read","key":"bench:000007","value":["00000001.2.1","00000001.2.2"],"call":500,"return":600,"outcome":"ok","level":"quorum+session"}
-{"process":2,"op":"read","key":"bench:000007","value":"00000001.2.2","call":700,"return":800,"outcome":"ok","level":"quorum+session"}
-{"process":2,"op":"read","key":"bench:000007","value":null,"call":900,"return":950,"outcome":"fail","level":"quorum+session"}
-"#;
+const WRITTEN: &str = include_str!("bench.jsonl");
 
 fn text_of(history: &History) -> String {
     let mut bytes = Vec::new();
@@ -44,24 +38,7 @@ fn what_the_bench_writes_is_read_and_written_alike() {
 
 #[test]
 fn cas_delete_and_final_states_come_back() {
-    let text = concat!(
-        r#"{"process":3,"op":"cas","key":"k1","expect":"v17","value":"v20","call":1203400,"return":1209900,"outcome":"ok","observed":"v17","level":"linearizable","token":"9.2.1"}"#,
-        "\n",
-        r#"{"process":3,"op":"cas","key":"k1","expect":null,"value":"v21","call":1,"return":2,"outcome":"fail","observed":null}"#,
-        "\n",
-        r#"{"process":3,"op":"cas","key":"k1","expect":null,"value":"v21","call":1,"return":2,"outcome":"fail","refused":true}"#,
-        "\n",
-        r#"{"process":3,"op":"cas","key":"k1","expect":["v20","v21"],"value":"v22","call":1,"return":2,"outcome":"fail","observed":"v21"}"#,
-        "\n",
-        r#"{"process":3,"op":"delete","key":"k1","call":1,"return":2,"outcome":"ok","covers":["v20","v21"],"shown":["v21"],"dots":["7@n2","8@n1"],"attempts":1}"#,
-        "\n",
-        r#"{"process":3,"op":"read","key":"k1","value":null,"call":1,"return":2,"outcome":"ok"}"#,
-        "\n",
-        r#"{"process":3,"op":"read","key":"k1","value":"v0","due":900,"call":1000,"return":1200,"outcome":"ok"}"#,
-        "\n",
-        r#"{"replica":"n1","key":"k1","versions":[{"dot":"7@n2","value":"v20"},{"dot":"8@n2","value":null}],"digest":"abc"}"#,
-        "\n",
-    );
+    let text = include_str!("all-members.jsonl");
     let history = read(text.as_bytes()).expect("well-formed");
     assert_eq!(text_of(&history), text);
     let Action::Cas { expect, observed, .. } = &history.operations[1].action else { panic!("a cas") };
@@ -74,7 +51,8 @@ fn cas_delete_and_final_states_come_back() {
 
 #[test]
 fn foreign_members_blank_lines_and_escapes_are_no_trouble() {
-    let text = "\n  {\"time\":{\"a\":[1]},\"process\":0,\"op\":\"read\",\"key\":\"a\\nb\",\"value\":[\"x\\u0041\"],\"call\":0,\"return\":0,\"outcome\":\"ok\"}\r\n\n";
+    let text = "\n  {\"time\":{\"a\":[1]},\"process\":0,\"op\":\"read\",\"key\":\"a\\nb\",\"value\":[\"x\\u0041\"],\
+        \"call\":0,\"return\":0,\"outcome\":\"ok\"}\r\n\n";
     let history = read(text.as_bytes()).expect("well-formed");
     let operation = &history.operations[0];
     assert_eq!(history.names.key_text(operation.key), "a\nb");
@@ -115,30 +93,7 @@ fn a_malformed_line_says_what_is_wrong() {
         let line = fine.replacen(from, to, 1);
         writeln!(says, "{}", refused(&line)).expect("memory takes everything");
     }
-    insta::assert_snapshot!(says, @r#"
-    line 2: `process` is missing: a whole number, who did it
-    line 2: `process` must be a whole number from 0 to 2^64 - 1, not such a number
-    line 2: `process` must be a whole number from 0 to 2^64 - 1, not such a text
-    line 2: `op` must be "read", "write", "delete" or "cas", not such a text
-    line 2: `key` must be a text, not a whole number
-    line 2: `value` is missing: a text, what was written
-    line 2: `value` must be a text, what was written, not null
-    line 2: `value` must be a text, what was written, not a list
-    line 2: `value` must be a text, null or a list of texts, not a whole number
-    line 2: `expect` is missing: a text, null or a list of texts, what the cas compared with
-    line 2: `return` is 4, before `call`, which is 5
-    line 2: `return` is missing: nanoseconds; only an unknown outcome has none
-    line 2: `return` must be null for an unknown outcome, not 7
-    line 2: `outcome` must be "ok", "fail" or "unknown", not such a text
-    line 2: `outcome` is missing: "ok", "fail" or "unknown"
-    line 2: `asked` must be a list of texts, not such a list
-    line 2: `versions` is missing: a list of objects with `dot` and `value`
-    line 2: `versions` must be a list of objects with a text `dot` and a `value` (a text, or null for a tombstone), not such a list
-    line 2: `header` must be an object, not such a list
-    line 2: column 68: not a JSON object
-    line 2: column 10: not a JSON object
-    line 2: column 2: not a JSON object
-    "#);
+    insta::assert_snapshot!("malformed_lines", says);
 }
 
 #[test]

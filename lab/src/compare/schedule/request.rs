@@ -302,23 +302,6 @@ mod tests {
             "none,kill",
         ]
         .map(|text| format!("{text:<20} {}", refused(text)));
-        insta::assert_snapshot!(shown.join("\n"), @r#"
-                             a fault is missing; write a list such as kill,partition, or none
-        kill,                a fault is missing; write a list such as kill,partition, or none
-        partitions           there is no fault "partitions"; write kill, pause, partition, one-way, slow or skew
-        kill:2               "2" is no node; write kill:n2
-        partition:n1         "n1" is nothing that partition can be done to; write 'partition:n1|n2+n3', in quotes
-        partition:n1|n2+n1   n1 cannot be on two sides of a partition
-        one-way:n1           "n1" is nothing that one-way can be done to; write 'one-way:n1>n2', in quotes
-        one-way:n1>n1        n1 has no link to itself; name two different nodes
-        slow:n3=fast         "n3=fast" is nothing that slow can be done to; write slow:n3=200ms
-        slow:n3=0            a delay of nothing is no fault; write slow:n3=200ms
-        slow:n3=2h           2h is longer than any request lives; write at most 1m, or cut the link with `partition`
-        skew:n2=+300ms       a clock that is wrong by less than 1s can be followed by the others; write at least that, as in skew:n2=+1s
-        kill@5s              "5s" are no times; write @FROM-UNTIL with times after the begin of the measurement, as in @5s-9s
-        kill@9s-5s           a fault cannot end 5s after the begin of the measurement and begin 9s after it; write the earlier time first
-        kill@5s-9s,slow      kill@5s-9s has times and slow has none; give times to all faults, or to none
-        none,kill            none stands alone; leave it out, or leave out kill
-        "#);
+        insta::assert_snapshot!("refusals", shown.join("\n"));
     }
 }

@@ -4,12 +4,14 @@
 //! fault and counts it as down now, or measured a short round trip before and a long one now. So what an earlier fault
 //! left behind proves nothing.
 //!
-//! | fault | shown by |
-//! |---|---|
-//! | kill, pause | another node counts it as down; the process was seen to be gone, or all its threads to stand still, by whoever did it |
-//! | partition, one-way | all nodes that it parts, as far as they run, count each other as down |
-//! | slow | the round trip of a heartbeat from or to the node takes as long as the delay; or it counts as down, if no heartbeat waits so long |
-//! | skew | the node says that its clock shows what the time here does not explain ([`clock`](super::clock)) |
+//! How each fault shows:
+//!
+//! - kill, pause: another node counts it as down; the process was seen to be gone, or all its threads to stand still,
+//!   by whoever did it.
+//! - partition, one-way: all nodes that it parts, as far as they run, count each other as down.
+//! - slow: the round trip of a heartbeat from or to the node takes as long as the delay; or it counts as down, if no
+//!   heartbeat waits so long.
+//! - skew: the node says that its clock shows what the time here does not explain ([`clock`](super::clock)).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
