@@ -7,8 +7,8 @@ function rem() {
 }
 
 /**
- * A figure whose picture `draw(width, rem)` returns, drawn again whenever its width changes. `summary` is what is read aloud
- * in place of the picture.
+ * A figure whose picture `draw(width, rem)` returns, drawn again whenever its width changes. `summary` is what is read
+ * aloud in place of the picture.
  */
 function figure(summary, draw) {
   const host = html("div", { class: "picture", role: "img", "aria-label": summary });
@@ -57,7 +57,8 @@ function axisBelow(scale, { top, bottom, ticks, text, title, unit }) {
     free = centre + half + unit * 0.6;
     return [rule, label(centre, bottom + unit * 1.15, number, { "text-anchor": "middle", class: "tick" })];
   });
-  const name = title && label((left + right) / 2, bottom + unit * 2.35, title, { "text-anchor": "middle", class: "title" });
+  const name =
+    title && label((left + right) / 2, bottom + unit * 2.35, title, { "text-anchor": "middle", class: "title" });
   return svg("g", {}, numbers, line(left, bottom, right, bottom, { class: "axis" }), name);
 }
 

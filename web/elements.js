@@ -1,4 +1,5 @@
-// Making elements. All text goes through textContent, never through innerHTML: keys and values are whatever clients wrote.
+// Making elements. All text goes through textContent, never through innerHTML: keys and values are whatever clients
+// wrote.
 "use strict";
 
 const SVG_NAMESPACE = "http://www.w3.org/2000/svg";

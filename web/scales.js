@@ -41,11 +41,14 @@ function linearTicks(from, to, count) {
 /** Powers of ten within a domain. */
 function decades([from, to]) {
   const ticks = [];
-  for (let power = Math.ceil(Math.log10(from) - 1e-9); power <= Math.log10(to) + 1e-9; power += 1) ticks.push(10 ** power);
+  for (let power = Math.ceil(Math.log10(from) - 1e-9); power <= Math.log10(to) + 1e-9; power += 1)
+    ticks.push(10 ** power);
   return ticks;
 }
 
-/** The domain that holds all values above 0, from and to 1, 2 or 5 times a power of ten; `fallback` if there is none. */
+/**
+ * The domain that holds all values above 0, from and to 1, 2 or 5 times a power of ten; `fallback` if there is none.
+ */
 function logarithmicAround(values, fallback) {
   let low = Infinity;
   let high = 0;

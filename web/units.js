@@ -10,7 +10,10 @@ const NS = [
 ];
 const GROUPS = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 
-/** Three digits that mean something, without trailing noise: 1.41, 12.3, 870. What is not zero never looks as if it were. */
+/**
+ * Three digits that mean something, without trailing noise: 1.41, 12.3, 870. What is not zero never looks as if it
+ * were.
+ */
 function threeDigits(number) {
   const size = Math.abs(number);
   if (size > 0 && size < 0.1) return size < 0.0001 ? "< 0.0001" : number.toPrecision(2);

@@ -1,10 +1,15 @@
-// Availability over time: one strip per level on one time axis, with what was answered, refused and unknown in each second.
+// Availability over time: one strip per level on one time axis, with what was answered, refused and unknown in each
+// second.
 "use strict";
 
 /** The pattern of outcomes that nobody knows. */
 function hatching() {
   const stroke = svg("path", { d: "M-1 5L5-1M1 7L7 1", class: "hatch" });
-  return svg("defs", {}, svg("pattern", { id: "hatching", width: 6, height: 6, patternUnits: "userSpaceOnUse" }, stroke));
+  return svg(
+    "defs",
+    {},
+    svg("pattern", { id: "hatching", width: 6, height: 6, patternUnits: "userSpaceOnUse" }, stroke),
+  );
 }
 
 function availability(report) {
@@ -15,7 +20,9 @@ function availability(report) {
         `${name}: ${percent(operations.all.ok_percent)} answered, longest gap ${duration(availability.longest_gap.ns)}`,
     )
     .join("; ");
-  const picture = figure(`Answered operations per second over time. ${words}.`, (width, unit) => availabilityChart(levels, width, unit));
+  const picture = figure(`Answered operations per second over time. ${words}.`, (width, unit) =>
+    availabilityChart(levels, width, unit),
+  );
   const swatch = (attributes) =>
     svg("svg", { width: 14, height: 12, "aria-hidden": "true" }, svg("rect", { width: 14, height: 12, ...attributes }));
   const key = html(
@@ -52,7 +59,15 @@ function availabilityChart(levels, width, unit) {
   const bottom = head + levels.length * (strip + space) - space;
   const strips = levels.map((level, index) => {
     const top = head + index * (strip + space);
-    return availabilityStrip(level, index, { x, y: linear([0, most], [top + strip, top]), top, strip, left, right, unit });
+    return availabilityStrip(level, index, {
+      x,
+      y: linear([0, most], [top + strip, top]),
+      top,
+      strip,
+      left,
+      right,
+      unit,
+    });
   });
   const axis = axisBelow(x, {
     top: bottom + unit * 1.1,
@@ -82,7 +97,13 @@ function availabilityStrip(level, index, { x, y, top, strip, left, right, unit }
     label(unit * 1.25, top + unit * 2.3, `${percent(ok)} answered`, { class: "aside" }),
   ];
   const most = y.domain[1];
-  const axis = axisLeft(y, { left, right, ticks: [0, most], text: (rate) => (rate === 0 ? "0" : `${count(rate)}/s`), unit: small });
+  const axis = axisLeft(y, {
+    left,
+    right,
+    ticks: [0, most],
+    text: (rate) => (rate === 0 ? "0" : `${count(rate)}/s`),
+    unit: small,
+  });
   return svg(
     "g",
     {},
@@ -104,7 +125,13 @@ function outcomeColumn(bucket, origin, mark, x, y) {
     if (number === 0) return null;
     const [low, high] = [y(below), y(below + number * scale)];
     below += number * scale;
-    return svg("rect", { x: round(from), y: round(high), width: round(width), height: round(low - high), ...attributes });
+    return svg("rect", {
+      x: round(from),
+      y: round(high),
+      width: round(width),
+      height: round(low - high),
+      ...attributes,
+    });
   };
   const about = `${count(bucket.ok)} answered, ${count(bucket.refused)} refused, ${count(bucket.unknown)} unknown`;
   return svg(
@@ -112,7 +139,8 @@ function outcomeColumn(bucket, origin, mark, x, y) {
     {},
     svg("title", {}, about),
     block(bucket.ok, { fill: mark.colour, opacity: 0.3 }),
-    bucket.ok > 0 && line(from, y(bucket.ok * scale), from + width, y(bucket.ok * scale), { stroke: mark.colour, "stroke-width": 2 }),
+    bucket.ok > 0 &&
+      line(from, y(bucket.ok * scale), from + width, y(bucket.ok * scale), { stroke: mark.colour, "stroke-width": 2 }),
     block(bucket.unknown, { fill: "url(#hatching)", stroke: "var(--doubt)", "stroke-width": 0.75 }),
     block(bucket.refused, { class: "refused" }),
   );
@@ -124,7 +152,10 @@ function gapMark(level, x, bottom, unit) {
   const from = x(gap.begin_ns - level.window.begin_ns);
   const to = Math.max(x(gap.end_ns - level.window.begin_ns), from + 2);
   const y = bottom + unit * 0.45;
-  const bracket = svg("path", { d: `M${round(from)} ${y - 3}v6M${round(from)} ${y}H${round(to)}M${round(to)} ${y - 3}v6`, class: "gap" });
+  const bracket = svg("path", {
+    d: `M${round(from)} ${y - 3}v6M${round(from)} ${y}H${round(to)}M${round(to)} ${y - 3}v6`,
+    class: "gap",
+  });
   const text = `longest gap ${duration(gap.ns)}`;
   const fits = to + unit * 0.4 + text.length * unit * 0.46 < x.range[1];
   const words = label(fits ? to + unit * 0.4 : from - unit * 0.4, y + unit * 0.27, text, {

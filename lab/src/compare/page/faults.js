@@ -1,7 +1,9 @@
 // Bands for the faults, behind whatever is drawn over time.
 "use strict";
 
-/** The faults of a level that were made, in time since its window began. One that never ended lasts to the window's end. */
+/**
+ * The faults of a level that were made, in time since its window began. One that never ended lasts to the window's end.
+ */
 function bandsOf(level) {
   const { begin_ns: origin, end_ns: last } = level.window;
   const made = level.faults.filter((fault) => fault.begin_ns !== null);
@@ -49,6 +51,7 @@ function bandLabels(bands, x, top, unit) {
     });
   return {
     rows: rows.length,
-    draw: () => texts.map(([from, row, text]) => label(from, top + (row + 0.85) * unit * 1.25, text, { class: "band-label" })),
+    draw: () =>
+      texts.map(([from, row, text]) => label(from, top + (row + 0.85) * unit * 1.25, text, { class: "band-label" })),
   };
 }

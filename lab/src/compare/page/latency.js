@@ -1,5 +1,5 @@
-// Latency distributions: the share of operations that took longer, both axes logarithmic, so that the tail is as easy to read
-// as the middle. One panel for each kind of operation, all on the same axes.
+// Latency distributions: the share of operations that took longer, both axes logarithmic, so that the tail is as easy
+// to read as the middle. One panel for each kind of operation, all on the same axes.
 "use strict";
 
 const KINDS = { read: "Reads", write: "Writes and deletes", cas: "Compare-and-sets" };
@@ -61,7 +61,14 @@ function latencyChart(levels, kind, domain, width, unit) {
   ]);
   const minor = x.steps().map((tick) => line(x(tick), top, x(tick), bottom, { class: "minor" }));
   const lines = levels.map((level, index) => tailLine(level.latency[kind], markOf(index), x, y, unit));
-  const axis = axisBelow(x, { top, bottom, ticks: x.ticks(), text: duration, title: "latency from the moment it was due", unit: small });
+  const axis = axisBelow(x, {
+    top,
+    bottom,
+    ticks: x.ticks(),
+    text: duration,
+    title: "latency from the moment it was due",
+    unit: small,
+  });
   return canvas(width, bottom + unit * 2.5, svg("g", {}, minor, axis, shares), lines, names.draw(y));
 }
 
@@ -81,7 +88,10 @@ function tailLine(series, mark, x, y, unit) {
   );
 }
 
-/** The levels' names above the chart in the order of their medians, on as many rows as they need, with thin lines down to them. */
+/**
+ * The levels' names above the chart in the order of their medians, on as many rows as they need, with thin lines down
+ * to them.
+ */
 function namesOver(levels, kind, x, unit) {
   const names = levels
     .map((level, index) => ({ text: level.name, index, ns: level.latency[kind].p50_ns }))
@@ -111,7 +121,11 @@ function namesOver(levels, kind, x, unit) {
           ]),
           class: "leader",
         }),
-        label(centre, base, name.text, { "text-anchor": "middle", class: "strong halo", style: `fill:${markOf(name.index).colour}` }),
+        label(centre, base, name.text, {
+          "text-anchor": "middle",
+          class: "strong halo",
+          style: `fill:${markOf(name.index).colour}`,
+        }),
       );
     });
   };

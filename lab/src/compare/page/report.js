@@ -9,14 +9,17 @@ const SECTIONS = [
     "verdicts",
     "Verdicts",
     "What each level kept",
-    "Every level is held to its own promise: a stale read at a level that promises nothing about it is a datum, not a failure. Γ is by how much all operations would have to be longer for the history to be linearizable.",
+    "Every level is held to its own promise: a stale read at a level that promises nothing about it is a " +
+      "datum, not a failure. Γ is by how much all operations would have to be longer for the history to be " +
+      "linearizable.",
     keptTable,
   ],
   [
     "costs",
     "Cost",
     "What it cost",
-    "Latency is that of all answered operations, from the moment at which each was due. Refused and unknown operations have no latency.",
+    "Latency is that of all answered operations, from the moment at which each was due. Refused and unknown " +
+      "operations have no latency.",
     costs,
   ],
   [
@@ -30,7 +33,8 @@ const SECTIONS = [
     "latency",
     "Latency",
     "Latency",
-    "The share of operations that took longer, both axes logarithmic: further left is faster, and further down is deeper in the tail. The marks are p50, p99 and p99.9.",
+    "The share of operations that took longer, both axes logarithmic: further left is faster, and further " +
+      "down is deeper in the tail. The marks are p50, p99 and p99.9.",
     latencies,
   ],
   [
@@ -44,7 +48,8 @@ const SECTIONS = [
     "counter-examples",
     "Counter-examples",
     "Counter-examples",
-    "Who wrote and read what. Filled: a write; hollow: a read; notched: a compare-and-set; open at the end: outcome unknown.",
+    "Who wrote and read what. Filled: a write; hollow: a read; notched: a compare-and-set; open at the end: " +
+      "outcome unknown.",
     (report) => new Timeline(report.levels).element,
   ],
 ];
@@ -57,23 +62,37 @@ function headline({ levels, verdict }) {
   const invalid = named("invalid");
   if (invalid.length > 0) return `No verdict: the run of ${listed(invalid)} was not what it was to be.`;
   const undecided = named("undecided");
-  if (verdict !== "kept") return `Nobody knows whether ${listed(undecided)} kept ${undecided.length === 1 ? "its" : "their"} own promise.`;
-  return levels.length === 1 ? `${levels[0].name} kept its own promise.` : `All ${levels.length} levels kept their own promise.`;
+  if (verdict !== "kept")
+    return `Nobody knows whether ${listed(undecided)} kept ${undecided.length === 1 ? "its" : "their"} own promise.`;
+  return levels.length === 1
+    ? `${levels[0].name} kept its own promise.`
+    : `All ${levels.length} levels kept their own promise.`;
 }
 
 /** What else is worth knowing before the tables: who was stale, and what linearizability cost here. */
 function lede({ levels, ratios }) {
   const strong = (text) => html("strong", {}, text);
-  const names = (these) => these.map((level, n) => [n === 0 ? "" : n === these.length - 1 ? " and " : ", ", strong(level.name)]);
+  const names = (these) =>
+    these.map((level, n) => [n === 0 ? "" : n === these.length - 1 ? " and " : ", ", strong(level.name)]);
   const judged = levels.filter((level) => level.staleness.reads.judged > 0);
   const stale = judged.filter((level) => level.staleness.reads.count > 0);
   const fresh = judged.filter((level) => level.staleness.reads.count === 0);
-  const shares = stale.map((level, n) => [n > 0 && ", ", strong(percent(level.staleness.reads.percent)), " at ", strong(level.name)]);
+  const shares = stale.map((level, n) => [
+    n > 0 && ", ",
+    strong(percent(level.staleness.reads.percent)),
+    " at ",
+    strong(level.name),
+  ]);
   const price = ratios.find((ratio) => ratio.level === "linearizable" && ratio.p50 !== null);
   return html(
     "p",
     { class: "lede" },
-    stale.length > 0 && ["Of the reads these were stale: ", shares, fresh.length > 0 && ["; none at ", names(fresh)], ". "],
+    stale.length > 0 && [
+      "Of the reads these were stale: ",
+      shares,
+      fresh.length > 0 && ["; none at ", names(fresh)],
+      ". ",
+    ],
     stale.length === 0 && fresh.length > 0 && "No read was stale at any level. ",
     price && [
       "At the median ",
@@ -152,7 +171,10 @@ function histories({ levels }) {
   if (levels.every((level) => level.history === "")) {
     return null;
   }
-  const links = levels.map((level, index) => [index > 0 && ", ", html("a", { href: encodeURIComponent(level.history) }, level.history)]);
+  const links = levels.map((level, index) => [
+    index > 0 && ", ",
+    html("a", { href: encodeURIComponent(level.history) }, level.history),
+  ]);
   return html(
     "footer",
     {},
@@ -169,13 +191,16 @@ function histories({ levels }) {
 /** An error is told in the page too, where a reader sees it. */
 function tellErrors() {
   const tell = (words) =>
-    document.body.prepend(html("p", { class: "alarm", role: "alert", "data-error": true }, `This page could not be drawn whole: ${words}`));
+    document.body.prepend(
+      html("p", { class: "alarm", role: "alert", "data-error": true }, `This page could not be drawn whole: ${words}`),
+    );
   window.addEventListener("error", (event) => tell(event.message));
   window.addEventListener("unhandledrejection", (event) => tell(String(event.reason)));
 }
 
 function draw(report) {
-  if (report.format !== FORMAT) throw new Error(`this page reads format ${FORMAT} of report.json, not ${report.format}`);
+  if (report.format !== FORMAT)
+    throw new Error(`this page reads format ${FORMAT} of report.json, not ${report.format}`);
   document.title = `${headline(report)} quorate compare`;
   const sections = SECTIONS.map(([id, , title, note, content]) =>
     html(

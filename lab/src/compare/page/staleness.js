@@ -1,5 +1,5 @@
-// P(fresh | t): how likely a read saw the newest acknowledged write, by the time since that acknowledgement. One panel per
-// level, all on the same axes, the prediction beside what was measured.
+// P(fresh | t): how likely a read saw the newest acknowledged write, by the time since that acknowledgement. One panel
+// per level, all on the same axes, the prediction beside what was measured.
 "use strict";
 
 /** Where a step without an end, or one that begins at 0, is drawn: as wide as a step of half a decade. */
@@ -13,14 +13,21 @@ function staleness(report) {
   if (steps.length === 0) return html("p", { class: "empty" }, "No read followed an acknowledged write.");
   const times = steps.flatMap((step) => [step.from_ns, step.within_ns ?? step.from_ns * STEP]);
   const domain = logarithmicAround(times, [1e5, 1e9]);
-  const floor = Math.floor(Math.min(...steps.map((step) => step.percent), ...predictedWithin(levels, domain), 90) / 10) * 10;
+  const floor =
+    Math.floor(Math.min(...steps.map((step) => step.percent), ...predictedWithin(levels, domain), 90) / 10) * 10;
   const panels = levels.map((level, index) => {
     const { count: stale, judged } = level.staleness.reads;
     const words = `${level.name}: ${count(stale)} of ${count(judged)} reads were stale.`;
     const picture = figure(`Share of fresh reads by time since the acknowledgement. ${words}`, (width, unit) =>
       freshnessChart(level, index, domain, floor, width, unit),
     );
-    return html("div", { class: "panel" }, html("h3", {}, levelName(level.name, index)), html("p", {}, freshnessWords(level)), picture);
+    return html(
+      "div",
+      { class: "panel" },
+      html("h3", {}, levelName(level.name, index)),
+      html("p", {}, freshnessWords(level)),
+      picture,
+    );
   });
   const key = html(
     "ul",
@@ -39,7 +46,11 @@ function staleness(report) {
     html(
       "li",
       {},
-      svg("svg", { width: 34, height: 14, class: "chart", "aria-hidden": "true" }, line(0, 7, 34, 7, { class: "predicted" })),
+      svg(
+        "svg",
+        { width: 34, height: 14, class: "chart", "aria-hidden": "true" },
+        line(0, 7, 34, 7, { class: "predicted" }),
+      ),
       "predicted from the one-way delays between the nodes, no faults (PBS)",
     ),
     floor > 0 && html("li", {}, html("strong", {}, `The axis begins at ${floor} %.`)),
@@ -48,7 +59,9 @@ function staleness(report) {
 }
 
 function predictedWithin(levels, [from]) {
-  return levels.flatMap(({ freshness: { predicted } }) => (predicted === null ? [] : [predictedAt(predicted.points, from)]));
+  return levels.flatMap(({ freshness: { predicted } }) =>
+    predicted === null ? [] : [predictedAt(predicted.points, from)],
+  );
 }
 
 /** The prediction at a moment: its points are joined by straight lines. */
@@ -63,7 +76,9 @@ function predictedAt(points, t) {
 function freshnessWords({ staleness: { reads }, freshness: { predicted } }) {
   if (reads.judged === 0) return "no read was judged";
   const stale =
-    reads.count === 0 ? `none of ${plural(reads.judged, "read")} stale` : `${count(reads.count)} of ${plural(reads.judged, "read")} stale`;
+    reads.count === 0
+      ? `none of ${plural(reads.judged, "read")} stale`
+      : `${count(reads.count)} of ${plural(reads.judged, "read")} stale`;
   return predicted === null ? `${stale}, no prediction` : stale;
 }
 
@@ -73,7 +88,14 @@ function freshnessChart(level, index, domain, floor, width, unit) {
   const x = logarithmic(domain, [left, right]);
   const y = linear([floor, 100], [bottom, top]);
   const axes = [
-    axisBelow(x, { top, bottom, ticks: x.ticks(), text: duration, title: "since the last acknowledgement", unit: small }),
+    axisBelow(x, {
+      top,
+      bottom,
+      ticks: x.ticks(),
+      text: duration,
+      title: "since the last acknowledgement",
+      unit: small,
+    }),
     axisLeft(y, { left, right, ticks: y.ticks(5), text: (share) => `${share} %`, unit: small }),
   ];
   const { measured, predicted } = level.freshness;
@@ -81,7 +103,12 @@ function freshnessChart(level, index, domain, floor, width, unit) {
   const points = measured.map((step) =>
     measuredPoint(step, domain, x, y, (Math.sqrt(step.reads / most) * 0.3 + 0.16) * unit, markOf(index)),
   );
-  const joined = svg("path", { d: path(points.map(({ place }) => place)), class: "series", stroke: markOf(index).colour, opacity: 0.5 });
+  const joined = svg("path", {
+    d: path(points.map(({ place }) => place)),
+    class: "series",
+    stroke: markOf(index).colour,
+    opacity: 0.5,
+  });
   return canvas(
     width,
     bottom + unit * 2.5,
@@ -93,7 +120,9 @@ function freshnessChart(level, index, domain, floor, width, unit) {
 }
 
 function predictedLine(points, x, y, domain, floor) {
-  const inside = points.filter((point) => point.t_ns > domain[0] && point.t_ns < domain[1]).map((point) => [point.t_ns, point.percent]);
+  const inside = points
+    .filter((point) => point.t_ns > domain[0] && point.t_ns < domain[1])
+    .map((point) => [point.t_ns, point.percent]);
   const all = [[domain[0], predictedAt(points, domain[0])], ...inside, [domain[1], predictedAt(points, domain[1])]];
   return svg("path", { d: path(all.map(([t, share]) => [x(t), y(Math.max(share, floor))])), class: "predicted" });
 }
@@ -104,7 +133,8 @@ function measuredPoint(step, domain, x, y, radius, mark) {
   const at = x(Math.sqrt(from * to));
   const bounds = `${duration(step.from_ns)} to ${step.within_ns === null ? "any time" : duration(step.within_ns)}`;
   const predicted = step.predicted_percent === null ? "" : `, predicted ${percent(step.predicted_percent)}`;
-  const about = `${bounds}: ${count(step.fresh)} of ${plural(step.reads, "read")} fresh, ${percent(step.percent)}${predicted}`;
+  const freshReads = `${count(step.fresh)} of ${plural(step.reads, "read")}`;
+  const about = `${bounds}: ${freshReads} fresh, ${percent(step.percent)}${predicted}`;
   return {
     place: [at, y(step.percent)],
     mark: svg(

@@ -1,7 +1,7 @@
 // The verdicts and the prices: two tables with one row per level, in the order of the report.
 //
-// Every number stands in a <data> element that names its place in report.json (`data-of`) and repeats the number as it is
-// there (`value`), so that scripts/check-report can compare the page with the report.
+// Every number stands in a <data> element that names its place in report.json (`data-of`) and repeats the number as it
+// is there (`value`), so that scripts/check-report can compare the page with the report.
 "use strict";
 
 const VERDICTS = {
@@ -31,7 +31,10 @@ function shown(report, place, text, attributes) {
   return html("data", { value: JSON.stringify(value), "data-of": place, ...attributes }, text(value));
 }
 
-/** The first table: what each level kept. Each column: heads, place, how it is shown, what stands below it in small type. */
+/**
+ * The first table: what each level kept. Each column: heads, place, how it is shown, what stands below it in small
+ * type.
+ */
 const KEPT_COLUMNS = [
   [
     "Stale",
@@ -66,7 +69,9 @@ const KEPT_COLUMNS = [
     "updates",
     [["lost_updates/percent", percent]],
     (level) =>
-      level.lost_updates.judged === 0 ? "none judged" : `${count(level.lost_updates.count)} of ${count(level.lost_updates.judged)}`,
+      level.lost_updates.judged === 0
+        ? "none judged"
+        : `${count(level.lost_updates.count)} of ${count(level.lost_updates.judged)}`,
   ],
   [
     "Writes",
@@ -81,7 +86,12 @@ const KEPT_COLUMNS = [
 
 /** The second table: what it cost. */
 const COST_COLUMNS = [
-  ["Answered", "", [["operations/all/ok_percent", percent]], (level) => plural(level.operations.all.total, "operation")],
+  [
+    "Answered",
+    "",
+    [["operations/all/ok_percent", percent]],
+    (level) => plural(level.operations.all.total, "operation"),
+  ],
   ["Refused", "", [["operations/all/refused_percent", percent]], null],
   ["Unknown", "", [["operations/all/unknown_percent", percent]], null],
   ["Longest gap", "", [["availability/longest_gap/ns", duration]], null],
@@ -94,7 +104,9 @@ const COST_COLUMNS = [
 ];
 
 function headRow(names, columns) {
-  const heads = columns.map(([name, part]) => html("th", { scope: "col", class: "number" }, `${name} `, part && html("small", {}, part)));
+  const heads = columns.map(([name, part]) =>
+    html("th", { scope: "col", class: "number" }, `${name} `, part && html("small", {}, part)),
+  );
   return html(
     "thead",
     {},
@@ -123,19 +135,28 @@ function values(report, base, [[place, text], ...further]) {
 
 function numberCell(report, base, level, [, , parts, below]) {
   const nothing = [0, null].includes(at(report, base + parts[0][0]));
-  return html("td", { class: nothing ? "number none" : "number" }, values(report, base, parts), below && html("small", {}, below(level)));
+  return html(
+    "td",
+    { class: nothing ? "number none" : "number" },
+    values(report, base, parts),
+    below && html("small", {}, below(level)),
+  );
 }
 
 function promiseCell(report, base, level) {
   const [look, word] = VERDICTS[level.verdict] ?? ["doubt", level.verdict];
   const chip = shown(report, `${base}verdict`, () => word, { class: `verdict ${look}` });
-  const promised = level.promise.promised.filter((name) => name !== "every-level").map((name) => name.replaceAll("-", " "));
+  const promised = level.promise.promised
+    .filter((name) => name !== "every-level")
+    .map((name) => name.replaceAll("-", " "));
   return html("td", {}, chip, html("small", {}, promised.join(", ") || "only what every level does"));
 }
 
 function linearizableCell(report, base, level) {
   const { verdict, keys } = level.linearizability;
-  const word = shown(report, `${base}linearizability/verdict`, (verdict) => LINEARIZABLE[verdict] ?? verdict, { class: "plain" });
+  const word = shown(report, `${base}linearizability/verdict`, (verdict) => LINEARIZABLE[verdict] ?? verdict, {
+    class: "plain",
+  });
   const bad = {
     violation: `on ${count(keys.violated)} of ${plural(keys.total, "key")}`,
     undecided: `on ${count(keys.undecided)} of ${plural(keys.total, "key")}`,
@@ -147,13 +168,26 @@ function keptTable(report) {
   const rows = report.levels.map((level, index) => {
     const base = `levels/${index}/`;
     const numbers = KEPT_COLUMNS.map((column) => numberCell(report, base, level, column));
-    return html("tr", {}, levelHead(level, index), promiseCell(report, base, level), linearizableCell(report, base, level), numbers);
+    return html(
+      "tr",
+      {},
+      levelHead(level, index),
+      promiseCell(report, base, level),
+      linearizableCell(report, base, level),
+      numbers,
+    );
   });
   const head = headRow(["Level", "Own promise", "Linearizable"], KEPT_COLUMNS);
   return html(
     "div",
     { class: "scroll" },
-    html("table", { id: "kept" }, html("caption", { class: "unseen" }, "What each level kept"), head, html("tbody", {}, rows)),
+    html(
+      "table",
+      { id: "kept" },
+      html("caption", { class: "unseen" }, "What each level kept"),
+      head,
+      html("tbody", {}, rows),
+    ),
   );
 }
 
@@ -190,7 +224,10 @@ function costs(report) {
   const names = [...new Set(report.ratios.map((ratio) => ratio.against))];
   const table = html("div", {}, costTable(report, names[0]));
   if (names.length === 0) return table;
-  const choice = html("select", { id: "against", onchange: () => table.replaceChildren(costTable(report, choice.value)) });
+  const choice = html("select", {
+    id: "against",
+    onchange: () => table.replaceChildren(costTable(report, choice.value)),
+  });
   choice.append(...names.map((name) => html("option", { value: name }, name)));
   const choose = html(
     "label",

@@ -8,19 +8,33 @@ function arrowHeads() {
   const head = (kind) =>
     svg(
       "marker",
-      { id: `head-${kind}`, viewBox: "0 0 10 10", refX: 8.5, refY: 5, markerWidth: 7, markerHeight: 7, orient: "auto-start-reverse" },
+      {
+        id: `head-${kind}`,
+        viewBox: "0 0 10 10",
+        refX: 8.5,
+        refY: 5,
+        markerWidth: 7,
+        markerHeight: 7,
+        orient: "auto-start-reverse",
+      },
       svg("path", { d: "M1 1L9 5L1 9Z", class: `head ${kind}` }),
     );
   return svg("defs", {}, Object.keys(ARROW_WORDS).map(head));
 }
 
-/** One arrow between two places `{ from, to, top, bottom }` of bars, out of the way of what is in them; `right` is where the lanes end. */
+/**
+ * One arrow between two places `{ from, to, top, bottom }` of bars, out of the way of what is in them; `right` is where
+ * the lanes end.
+ */
 function drawArrow(arrow, later, earlier, { right, unit }) {
   const isBelow = earlier.top > later.top;
   const isSameLane = earlier.top === later.top;
   const start = [Math.max(later.from, 0) + unit * 0.25, isBelow ? later.bottom : later.top];
   // An operation that was still going on is met where it was then, not at its end.
-  const met = Math.min(earlier.to - Math.min(unit * 0.35, (earlier.to - earlier.from) / 2), Math.max(start[0], earlier.from));
+  const met = Math.min(
+    earlier.to - Math.min(unit * 0.35, (earlier.to - earlier.from) / 2),
+    Math.max(start[0], earlier.from),
+  );
   const end = [met, isBelow || isSameLane ? earlier.top - 1 : earlier.bottom + 1];
   const bend = isSameLane ? start[1] - unit * 1.3 : (start[1] + end[1]) / 2;
   const [x1, y1, x2, y2, y] = [...start, ...end, bend].map(round);

@@ -17,12 +17,14 @@ function lanesOf(operations) {
     if (!lanes.has(operation.process)) lanes.set(operation.process, []);
     lanes.get(operation.process).push(operation);
   }
-  return [...lanes].sort(([a], [b]) => a - b).map(([process, inLane]) => ({ process, label: inLane[0].who, operations: inLane }));
+  return [...lanes]
+    .sort(([a], [b]) => a - b)
+    .map(([process, inLane]) => ({ process, label: inLane[0].who, operations: inLane }));
 }
 
 /**
- * What of a lane is seen through a view: `bars` to be drawn one by one, and `crowds` as pairs of pixels. What stands out is
- * never part of a crowd. A bar without an answer ends before the client's next operation.
+ * What of a lane is seen through a view: `bars` to be drawn one by one, and `crowds` as pairs of pixels. What stands
+ * out is never part of a crowd. A bar without an answer ends before the client's next operation.
  */
 function seenThrough(lane, view, scale, standsOut) {
   const bars = [];
@@ -37,7 +39,11 @@ function seenThrough(lane, view, scale, standsOut) {
   for (const [n, operation] of lane.operations.entries()) {
     const end = operation.end ?? Math.min(lane.operations[n + 1]?.call ?? view.to, view.to);
     if ((operation.end ?? view.to) < view.from || operation.call > view.to) continue;
-    const bar = { operation, from: scale(operation.call), to: Math.max(scale(end), scale(operation.call) + BAR_PX_MIN) };
+    const bar = {
+      operation,
+      from: scale(operation.call),
+      to: Math.max(scale(end), scale(operation.call) + BAR_PX_MIN),
+    };
     if (operation.end === null || standsOut(operation) || bar.to - bar.from > BAR_PX_MIN * 2) {
       bars.push(bar);
       continue;
@@ -65,7 +71,10 @@ function barElement({ operation, from, to }, { top, height, role, chosen, room, 
   const text = barText(operation, { from, to, room, left, unit, always: role !== "context" || chosen });
   const words =
     text &&
-    label(text.x, top + height / 2 + unit * 0.3, text.text, { "text-anchor": text.anchor, class: text.inside ? "inside" : "beside halo" });
+    label(text.x, top + height / 2 + unit * 0.3, text.text, {
+      "text-anchor": text.anchor,
+      class: text.inside ? "inside" : "beside halo",
+    });
   const classes = ["op", operation.kind, operation.outcome, role, chosen && "chosen"].filter(Boolean).join(" ");
   const attributes = {
     href: `#${operation.anchor}`,

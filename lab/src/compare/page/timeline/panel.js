@@ -6,10 +6,9 @@ function wordsOfStory(story, position, total) {
     story.breaks === "promise"
       ? html("span", { class: "verdict broken" }, "breaks the level's own promise")
       : html("span", { class: "verdict datum" }, "not linearizable, which this level does not promise");
+  const verb = story.left_out === 1 ? "is" : "are";
   const more =
-    story.left_out > 0
-      ? ` ${plural(story.left_out, "operation")} on this key at this time ${story.left_out === 1 ? "is" : "are"} not drawn.`
-      : "";
+    story.left_out > 0 ? ` ${plural(story.left_out, "operation")} on this key at this time ${verb} not drawn.` : "";
   return [
     html("p", { class: "reason" }, story.words),
     html(
@@ -43,9 +42,12 @@ function detailsOf(operation, role) {
     ["Coordinator", operation.node ?? UNKNOWN],
     [
       "Part",
-      { stale: "the read that shows it", missed: "the write that was missed", proof: "proves it", context: "happened at the same time" }[
-        role ?? "context"
-      ],
+      {
+        stale: "the read that shows it",
+        missed: "the write that was missed",
+        proof: "proves it",
+        context: "happened at the same time",
+      }[role ?? "context"],
     ],
   ];
   const link = html("a", { href: `#${operation.anchor}` }, `#${operation.anchor}`);
@@ -57,7 +59,10 @@ function detailsOf(operation, role) {
   );
 }
 
-/** The operations of a counter-example in order, for reading aloud and for those who like tables. Made when it is opened. */
+/**
+ * The operations of a counter-example in order, for reading aloud and for those who like tables. Made when it is
+ * opened.
+ */
 function tableOfStory(story, operations) {
   const details = html("details", { class: "in-words" }, html("summary", {}, "The same as a table"));
   details.addEventListener("toggle", () => details.append(storyRows(story, operations)), { once: true });
@@ -72,7 +77,14 @@ function storyRows(story, operations) {
         .filter((arrow) => arrow.from === operation.at)
         .map((arrow) => `${ARROW_WORDS[arrow.kind] ?? arrow.kind} #${arrow.to}`);
       const took = operation.end === null ? "unknown" : duration(operation.end - operation.call);
-      const cells = [operation.who, deed(operation), moment(operation.call), took, operation.node ?? UNKNOWN, arrows.join(", ")];
+      const cells = [
+        operation.who,
+        deed(operation),
+        moment(operation.call),
+        took,
+        operation.node ?? UNKNOWN,
+        arrows.join(", "),
+      ];
       const link = html("a", { href: `#${operation.anchor}` }, `#${operation.at}`);
       return html(
         "tr",
@@ -85,5 +97,9 @@ function storyRows(story, operations) {
     html("th", { scope: "col" }, name),
   );
   const caption = html("caption", { class: "unseen" }, story.words);
-  return html("div", { class: "scroll" }, html("table", {}, caption, html("thead", {}, html("tr", {}, heads)), html("tbody", {}, rows)));
+  return html(
+    "div",
+    { class: "scroll" },
+    html("table", {}, caption, html("thead", {}, html("tr", {}, heads)), html("tbody", {}, rows)),
+  );
 }

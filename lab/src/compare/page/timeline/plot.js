@@ -5,8 +5,8 @@
 const LANES_TALL_MAX = 24;
 
 /**
- * Draws what is seen of `lanes` through `view`. `story` is the counter-example that is told, `chosen` the position of the
- * operation that is looked at; both may be null.
+ * Draws what is seen of `lanes` through `view`. `story` is the counter-example that is told, `chosen` the position of
+ * the operation that is looked at; both may be null.
  */
 function drawTimeline({ lanes, view, bands, story, chosen, width, unit }) {
   const small = unit * 0.85;
@@ -18,7 +18,9 @@ function drawTimeline({ lanes, view, bands, story, chosen, width, unit }) {
   const lane = unit * (lanes.length > LANES_TALL_MAX ? 1.15 : 2.7);
   const bottom = head + lanes.length * lane + unit * 0.4;
   const places = new Map();
-  const rows = lanes.map((one, n) => drawLane(one, { view, x, top: head + n * lane, lane, left, right, story, chosen, unit, places }));
+  const rows = lanes.map((one, n) =>
+    drawLane(one, { view, x, top: head + n * lane, lane, left, right, story, chosen, unit, places }),
+  );
   const arrows = (story?.arrows ?? [])
     .map((arrow) => {
       const [later, earlier] = [places.get(arrow.from), places.get(arrow.to)];
@@ -26,7 +28,11 @@ function drawTimeline({ lanes, view, bands, story, chosen, width, unit }) {
     })
     .filter(Boolean)
     .sort((a, b) => (a.arrow.kind === "missed") - (b.arrow.kind === "missed"));
-  const clip = svg("clipPath", { id: "lanes" }, svg("rect", { x: left, y: 0, width: right - left, height: bottom + unit }));
+  const clip = svg(
+    "clipPath",
+    { id: "lanes" },
+    svg("rect", { x: left, y: 0, width: right - left, height: bottom + unit }),
+  );
   return canvas(
     width,
     bottom + unit * 0.2,
@@ -51,7 +57,12 @@ function fading() {
   return svg(
     "defs",
     {},
-    svg("linearGradient", { id: "fading" }, svg("stop", { offset: "0", class: "begin" }), svg("stop", { offset: "1", class: "end" })),
+    svg(
+      "linearGradient",
+      { id: "fading" },
+      svg("stop", { offset: "0", class: "begin" }),
+      svg("stop", { offset: "1", class: "end" }),
+    ),
   );
 }
 
@@ -65,7 +76,8 @@ function timeAxis(x, view, top, bottom, unit) {
     ticks.map((tick) => [
       line(x(tick), top, x(tick), bottom, { class: "grid" }),
       label(x(tick), top - unit * 0.35, moment(tick, step), {
-        "text-anchor": x(tick) - x.range[0] < unit * 2.5 ? "start" : x.range[1] - x(tick) < unit * 2.5 ? "end" : "middle",
+        "text-anchor":
+          x(tick) - x.range[0] < unit * 2.5 ? "start" : x.range[1] - x(tick) < unit * 2.5 ? "end" : "middle",
         class: "tick",
       }),
     ]),

@@ -18,7 +18,9 @@ function storiesOf(level) {
     }
     const roles = rolesIn(example);
     const involved = new Set(
-      example.operations.filter((operation) => roles.get(operation.at) !== "context").map((operation) => operation.process),
+      example.operations
+        .filter((operation) => roles.get(operation.at) !== "context")
+        .map((operation) => operation.process),
     );
     const arrows = example.arrows.filter((arrow) => operations.has(arrow.from) && operations.has(arrow.to));
     return {

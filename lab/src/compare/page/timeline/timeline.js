@@ -1,8 +1,8 @@
 // The timeline of counter-examples: one level at a time, its clients' operations on a real time axis.
 //
-// State is what is looked at (level, key, counter-example, operation, view); whatever changes it calls `show` or `redraw`.
-// A link names an operation by `#SLUG/at` and a counter-example by its id; following one changes the state, and nothing else
-// does anything that a link cannot.
+// State is what is looked at (level, key, counter-example, operation, view); whatever changes it calls `show` or
+// `redraw`. A link names an operation by `#SLUG/at` and a counter-example by its id; following one changes the state,
+// and nothing else does anything that a link cannot.
 "use strict";
 
 /** One step of the zoom. */
@@ -16,7 +16,8 @@ class Timeline {
       tabindex: 0,
       role: "group",
       "aria-label":
-        "Timeline. Plus and minus zoom, shift with an arrow key moves, arrow keys go from operation to operation, 0 shows the whole run, V the first violation.",
+        "Timeline. Plus and minus zoom, shift with an arrow key moves, arrow keys go from operation to operation, " +
+        "0 shows the whole run, V the first violation.",
       onkeydown: (event) => this.key(event),
     });
     this.words = html("div", { "aria-live": "polite" });
@@ -34,13 +35,19 @@ class Timeline {
   }
 
   buildTools() {
-    const button = (id, text, words, onclick) => html("button", { type: "button", id, "aria-label": words, title: words, onclick }, text);
-    this.levelChoice = html("select", { id: "timeline-level", onchange: () => this.goToLevel(Number(this.levelChoice.value)) });
+    const button = (id, text, words, onclick) =>
+      html("button", { type: "button", id, "aria-label": words, title: words, onclick }, text);
+    this.levelChoice = html("select", {
+      id: "timeline-level",
+      onchange: () => this.goToLevel(Number(this.levelChoice.value)),
+    });
     for (const { level, index, stories } of this.levels) {
       this.levelChoice.append(html("option", { value: index }, `${level.name} (${stories.length})`));
     }
     this.keyChoice = html("select", { id: "timeline-key", onchange: () => this.filter(this.keyChoice.value) });
-    this.firstButton = button("first", "First violation", "Jump to the first violation (V)", () => this.tell(firstStory(this.told())));
+    this.firstButton = button("first", "First violation", "Jump to the first violation (V)", () =>
+      this.tell(firstStory(this.told())),
+    );
     this.previous = button("previous", "‹", "Previous counter-example", () => this.step(-1));
     this.next = button("next", "›", "Next counter-example", () => this.step(1));
     this.position = html("output", { id: "position" });
@@ -50,7 +57,8 @@ class Timeline {
       button("zoom-story", "Counter-example", "Zoom to the counter-example", () => this.tell(this.story)),
       button("zoom-fit", "Whole run", "Show the whole run (0)", () => this.fit()),
     ];
-    const group = (name, ...children) => html("div", { class: "group", role: "group", "aria-label": name }, ...children);
+    const group = (name, ...children) =>
+      html("div", { class: "group", role: "group", "aria-label": name }, ...children);
     this.tools = html(
       "div",
       { class: "tools" },
@@ -85,7 +93,9 @@ class Timeline {
     const keys = new Map();
     for (const { key } of operations) keys.set(key, (keys.get(key) ?? 0) + 1);
     this.keyChoice.replaceChildren(html("option", { value: "" }, `all ${plural(keys.size, "key")}`));
-    this.keyChoice.append(...[...keys].sort().map(([key, number]) => html("option", { value: key }, `${key} (${number})`)));
+    this.keyChoice.append(
+      ...[...keys].sort().map(([key, number]) => html("option", { value: key }, `${key} (${number})`)),
+    );
     this.setKey("");
     this.story = null;
     this.chosen = null;
@@ -188,7 +198,8 @@ class Timeline {
       const hint = html(
         "p",
         { class: "note" },
-        "Choose an operation to see all that is known of it and to get its link. Drag to move; the wheel zooms once the timeline has the focus, and with Ctrl at any time.",
+        "Choose an operation to see all that is known of it and to get its link. Drag to move; the wheel zooms " +
+          "once the timeline has the focus, and with Ctrl at any time.",
       );
       this.words.replaceChildren(...wordsOfStory(this.story, at, stories.length));
       this.below.replaceChildren(
@@ -231,12 +242,23 @@ class Timeline {
     if (focused) (this.host.querySelector(".op.chosen") ?? this.host).focus({ preventScroll: true });
   }
 
-  /** The strip above the picture: a new one only if there is something new in it, for a pointer may hold the one that is there. */
+  /**
+   * The strip above the picture: a new one only if there is something new in it, for a pointer may hold the one that is
+   * there.
+   */
   overview(width, unit) {
     const shown = [this.story, this.view, width];
     if (this.strip === undefined || shown.some((one, n) => one !== this.strip.shown[n])) {
       const moments = this.current.stories.map((story) => ({ at: story.first, chosen: story === this.story }));
-      const made = overviewStrip({ view: this.view, bands: this.bands, moments, width, unit, left: this.left, moved: () => this.redraw() });
+      const made = overviewStrip({
+        view: this.view,
+        bands: this.bands,
+        moments,
+        width,
+        unit,
+        left: this.left,
+        moved: () => this.redraw(),
+      });
       this.strip = { ...made, shown };
     }
     this.strip.follow();
@@ -264,7 +286,8 @@ class Timeline {
   walk(by) {
     const operations = this.operations();
     const at = operations.findIndex((operation) => operation.at === this.chosen);
-    const start = this.story === null ? 0 : operations.findIndex((operation) => this.story.roles.get(operation.at) === "stale");
+    const start =
+      this.story === null ? 0 : operations.findIndex((operation) => this.story.roles.get(operation.at) === "stale");
     const next = operations[at < 0 ? Math.max(start, 0) : at + by];
     if (!next) return;
     history.replaceState(null, "", `#${next.anchor}`);
@@ -275,7 +298,11 @@ class Timeline {
 /** Why there is nothing to draw. */
 function nothingFound({ linearizability: { verdict, keys, operations } }) {
   if (verdict === "linearizable")
-    return ` is linearizable: ${plural(operations, "operation")} on ${plural(keys.total, "key")}, and no counter-example.`;
-  if (verdict === "undecided") return ` has no counter-example: ${plural(keys.undecided, "key")} could not be decided within the limit.`;
+    return (
+      ` is linearizable: ${plural(operations, "operation")} on ${plural(keys.total, "key")}, ` +
+      "and no counter-example."
+    );
+  if (verdict === "undecided")
+    return ` has no counter-example: ${plural(keys.undecided, "key")} could not be decided within the limit.`;
   return " has no counter-example to draw.";
 }
