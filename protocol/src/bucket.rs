@@ -202,7 +202,8 @@ mod tests {
     #[test]
     fn bucket_numbers_never_change() {
         let id = |name: &str| name.parse::<BucketName>().expect("a name").id().to_string();
-        insta::assert_snapshot!([id("default"), id("carts"), id("users"), id("a")].join(" "), @"b00000000 bc4c8332b b006bc707 bfaf95c5c");
+        let ids = [id("default"), id("carts"), id("users"), id("a")].join(" ");
+        insta::assert_snapshot!(ids, @"b00000000 bc4c8332b b006bc707 bfaf95c5c");
     }
 
     #[test]

@@ -261,7 +261,10 @@ mod tests {
     proptest! {
         /// The dumb twin remembers, for each replica, whether a yes ever came, else whether a no did.
         #[test]
-        fn verdict_follows_the_last_word_of_each_replica(needed in 1..=5u8, votes in prop::collection::vec((1..=6u64, any::<bool>()), 0..20)) {
+        fn verdict_follows_the_last_word_of_each_replica(
+            needed in 1..=5u8,
+            votes in prop::collection::vec((1..=6u64, any::<bool>()), 0..20),
+        ) {
             let mut tally = tally(homes(5), needed, Options::default());
             for (node, yes) in &votes {
                 if *yes { tally.yes(NodeId(*node)) } else { tally.no(NodeId(*node)) }

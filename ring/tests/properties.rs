@@ -28,7 +28,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn no_node_holds_more_than_a_tenth_above_the_mean(ids in ids(3..=12), replicas in 1u8..=5, partition_bits in 6u32..=10) {
+    fn no_node_holds_more_than_a_tenth_above_the_mean(
+        ids in ids(3..=12),
+        replicas in 1u8..=5,
+        partition_bits in 6u32..=10,
+    ) {
         let replicas = replicas.min(ids.len() as u8);
         let spec = spec(partition_bits, ids.iter().map(|&id| Member::new(NodeId(id))));
         let table = PlacementTable::compute(&spec, replicas).expect("enough members");
@@ -55,7 +59,12 @@ proptest! {
     #[test]
     fn order_of_members_does_not_matter(
         members in proptest::collection::btree_map(any::<u64>(), proptest::option::of(0u8..4), 3..12)
-            .prop_map(|members| members.into_iter().map(|(id, number)| Member { zone: number.map(zone), ..Member::new(NodeId(id)) }).collect::<Vec<_>>())
+            .prop_map(|members| {
+                members
+                    .into_iter()
+                    .map(|(id, number)| Member { zone: number.map(zone), ..Member::new(NodeId(id)) })
+                    .collect::<Vec<_>>()
+            })
             .prop_flat_map(|members| (Just(members.clone()), Just(members).prop_shuffle())),
     ) {
         let (ordered, shuffled) = members;
@@ -65,7 +74,9 @@ proptest! {
 
     #[test]
     fn copies_lie_in_as_many_zones_as_there_are(
-        members in proptest::collection::btree_map(any::<u64>(), 0u8..5, 1..16), replicas in 1u8..=7, partition_bits in 0u32..=8,
+        members in proptest::collection::btree_map(any::<u64>(), 0u8..5, 1..16),
+        replicas in 1u8..=7,
+        partition_bits in 0u32..=8,
     ) {
         let replicas = replicas.min(members.len() as u8);
         let spec = spec(partition_bits, members.iter().map(|(&id, &number)| Member::in_zone(NodeId(id), zone(number))));
@@ -85,7 +96,8 @@ proptest! {
         let members = weights.iter().map(|(&id, &number)| Member { weight: weight(number), ..Member::new(NodeId(id)) });
         let spec = spec(partition_bits, members);
         let table = PlacementTable::compute(&spec, 2).expect("enough members");
-        let (copies, total) = (2 * usize::from(spec.partitions.count()), weights.values().copied().map(usize::from).sum::<usize>());
+        let copies = 2 * usize::from(spec.partitions.count());
+        let total = weights.values().copied().map(usize::from).sum::<usize>();
         for (&id, &number) in &weights {
             // With eight or more of them nobody is so heavy that its share is above one copy of each partition.
             let (load, weight) = (table.load(NodeId(id)), usize::from(number));

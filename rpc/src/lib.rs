@@ -12,7 +12,7 @@
 //!
 //! ```text
 //! hello -> | "QRTE" | version u16 | length u16 | Hello, postcard      |
-//!       <- | "QRTE" | version u16 | length u16 | HelloReply, postcard |  between nodes perhaps once more, see [`hello`]
+//!       <- | "QRTE" | version u16 | length u16 | HelloReply, postcard |  nodes may exchange more, see [`hello`]
 //! then     | length u32 | tarpc message, postcard | ...
 //! ```
 //!

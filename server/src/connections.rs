@@ -4,13 +4,18 @@
 //! of messages that have not arrived whole, and of answers that their reader does not take, is at most half of
 //! `node.request_memory` together.
 //!
-//! | who | places | when all are taken |
-//! |---|---|---|
-//! | somebody who has not introduced itself | [`NEWCOMERS_MAX`] | the oldest goes, of those from the address that most come from |
-//! | a client | `node.connections_max` | whoever has not asked for anything goes, or has been idle for longest; if all are busy, the new one is refused |
-//! | another node that has shown who it is | [`OF_A_NODE_MAX`] for each | the same |
-//! | an operator, who may ask how the node is | [`OPERATORS_MAX`] | the same |
-//! | a scraper, over HTTP | [`SCRAPERS_MAX`] | the same |
+//! | who | places |
+//! |---|---|
+//! | a newcomer, which has not introduced itself | [`NEWCOMERS_MAX`] |
+//! | a client | `node.connections_max` |
+//! | another node that has shown who it is | [`OF_A_NODE_MAX`] for each |
+//! | an operator, who may ask how the node is | [`OPERATORS_MAX`] |
+//! | a scraper, over HTTP | [`SCRAPERS_MAX`] |
+//!
+//! *When all places for newcomers are taken*: close the oldest one from the address that has the most.
+//!
+//! *When all places of another kind are taken*: close a connection that has not asked for anything, or the one that has
+//! been idle longest. If all are busy, refuse the new one.
 //!
 //! *Upon too much memory*: the connection goes whose bytes have waited the longest, bytes times time. An honest one
 //! takes its answers and finishes its requests, so it is not that one.

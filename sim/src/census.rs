@@ -3,13 +3,13 @@
 //! **Promise.** The invariants of the chain are looked at directly, at every step of every node, and not only by what
 //! clients are told of them. Nothing here is known to any node.
 //!
-//! | invariant | looked at |
-//! |---|---|
-//! | one state per ballot | upon every proposal that is sent, whoever sends it |
-//! | a replica's promise and what it accepted only grow, the promise ahead | upon every change of its record, and when it starts again |
-//! | chosen states are one chain: versions, contexts and operations only grow | when a majority has durably accepted a state |
-//! | an operation makes one version | there, too, with the rounds that the chosen state was made in |
-//! | the eventual view shows versions of chosen states only | when a version of a chain appears in it |
+//! - One state per ballot. Checked for every proposal that is sent, whoever sends it.
+//! - A replica's promised and accepted ballots only grow, and the promised one is never lower. Checked at every change
+//!   of its record, and when it starts again.
+//! - Chosen states are one chain: versions, contexts and operations only grow. Checked when a majority has durably
+//!   accepted a state.
+//! - An operation makes one version. Checked then too, with the rounds that made the chosen state.
+//! - The eventual view shows versions of chosen states only. Checked when a version of a chain appears in it.
 //!
 //! **Terms.** A *vote* is a durable acceptance. A state is *chosen* when a majority of the key's homes have voted for
 //! its ballot.

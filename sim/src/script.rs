@@ -3,27 +3,34 @@
 //! **Promise.** Nothing is left to chance: a message takes a millisecond, a sync two, nobody draws anything. The same
 //! script gives the same trace, and goes on doing so while options of random runs change.
 //!
-//! | command | what it does |
-//! |---|---|
-//! | `cluster nodes=3 replicas=3` | comes first; `session=c1` lets a client keep a session, `bug=NAME` plants a defect, `bucket=mixed` or `bucket=lin_only` takes linearizable operations, `state-bytes=900` makes its state no larger, `movable` lets keys get other homes, `fallback-keys=1` lets a fallback go on with its run of dots |
-//! | `put c1 k1 v1 level=quorum via=n1,n2` | lets a client write, at these coordinators first to last, and waits for its end |
-//! | `put .. ttl=500ms` | the same; the value expires after that time |
-//! | `delete c1 k1 ..`, `get c1 k1 ..` | the same for the other operations |
-//! | `begin put ..`, `finish c1` | begins without waiting; waits for the end of what was begun |
-//! | `run 500ms`, `settle` | lets time pass; lets everything end that is under way |
-//! | `compare n1`, `compare n1 n2` | from now on, it compares what it holds with the others, and removes records of deleted keys; it does the first once, and with this one alone |
-//! | `move k1 to n1 n2 n4 via=n1`, `abort k1 via=n1` | asks a node to have the key live elsewhere; to give that up. The nodes end a move by themselves. `register`, by which they agree on it, can stand for the key |
-//! | `refill k1 n3 via=n1` | tells a node that a home replica has lost what it held, so that all agree on it |
-//! | `hold n1 -> n2`, `deliver n1 -> n2` | keeps what is sent from one to the other; sends it on |
-//! | `cut n1 -> n2`, `partition n1 \| n2 n3`, `heal` | loses what is sent between them; ends all of that |
-//! | `crash n1`, `crash n1 on-write`, `crash n1 on-proposal`, `stop n1`, `restart n1` | kills a process, now, right after its next write, or when it is about to send a state to be accepted; stops it; starts it |
-//! | `pause n1`, `resume n1` | lets a process stand still, and go on |
-//! | `fill n1`, `free n1`, `lose-disk n1` | its disk has no room; has room again, which it notices at its next heartbeat; is replaced by an empty one |
-//! | `fall-behind n1`, `catch-up n1` | it acts under the ring epoch before the current one; under the current one |
-//! | `show k1` | what every home replica holds durably, and every former one that may still be needed; the hints kept |
-//! | `judge`, `judge at-rest` | what the checkers say of the history so far; with `at-rest`, also of what replicas hold |
-//! | `cas c1 k1 absent v1 via=n1`, `cas c1 k1 v1 v2 ..`, `cas c1 k1 version v2 ..` | compares with nothing, a value, or the version its client read or wrote last |
-//! | `incr c1 k1 via=n1`, `fence c1 k1 via=n1` | increments; sees to it that the client's last change of unknown outcome is never applied |
+//! - `cluster nodes=3 replicas=3`: comes first; `session=c1` lets a client keep a session, `bug=NAME` plants a defect,
+//!   `bucket=mixed` or `bucket=lin_only` takes linearizable operations, `state-bytes=900` makes its state no larger,
+//!   `movable` lets keys get other homes, `fallback-keys=1` lets a fallback go on with its run of dots.
+//! - `put c1 k1 v1 level=quorum via=n1,n2`: lets a client write, at these coordinators first to last, and waits for its
+//!   end.
+//! - `put .. ttl=500ms`: the same; the value expires after that time.
+//! - `delete c1 k1 ..`, `get c1 k1 ..`: the same for the other operations.
+//! - `begin put ..`, `finish c1`: begins without waiting; waits for the end of what was begun.
+//! - `run 500ms`, `settle`: lets time pass; lets everything end that is under way.
+//! - `compare n1`, `compare n1 n2`: from now on, it compares what it holds with the others, and removes records of
+//!   deleted keys; it does the first once, and with this one alone.
+//! - `move k1 to n1 n2 n4 via=n1`, `abort k1 via=n1`: asks a node to have the key live elsewhere; to give that up. The
+//!   nodes end a move by themselves. `register`, by which they agree on it, can stand for the key.
+//! - `refill k1 n3 via=n1`: tells a node that a home replica has lost what it held, so that all agree on it.
+//! - `hold n1 -> n2`, `deliver n1 -> n2`: keeps what is sent from one to the other; sends it on.
+//! - `cut n1 -> n2`, `partition n1 | n2 n3`, `heal`: loses what is sent between them; ends all of that.
+//! - `crash n1`, `crash n1 on-write`, `crash n1 on-proposal`, `stop n1`, `restart n1`: kills a process, now, right
+//!   after its next write, or when it is about to send a state to be accepted; stops it; starts it.
+//! - `pause n1`, `resume n1`: lets a process stand still, and go on.
+//! - `fill n1`, `free n1`, `lose-disk n1`: its disk has no room; has room again, which it notices at its next
+//!   heartbeat; is replaced by an empty one.
+//! - `fall-behind n1`, `catch-up n1`: it acts under the ring epoch before the current one; under the current one.
+//! - `show k1`: what every home replica holds durably, and every former one that may still be needed; the hints kept.
+//! - `judge`, `judge at-rest`: what the checkers say of the history so far; with `at-rest`, also of what replicas hold.
+//! - `cas c1 k1 absent v1 via=n1`, `cas c1 k1 v1 v2 ..`, `cas c1 k1 version v2 ..`: compares with nothing, a value, or
+//!   the version its client read or wrote last.
+//! - `incr c1 k1 via=n1`, `fence c1 k1 via=n1`: increments; sees to it that the client's last change of unknown outcome
+//!   is never applied.
 //!
 //! A write is blind unless `context` (what its client read or wrote last) or `concurrent` (nothing) follows the value.
 //! There is one key, `k1`, and there are four clients. Every value is written once: that is how a checker knows whose

@@ -113,7 +113,10 @@ pub(crate) fn simulate<F: Future<Output = ()> + 'static>(weather: Weather, test:
         let disk = MemoryDisk::new();
         sim.host(node.to_string(), move || {
             let surroundings = Surroundings { network: Arc::new(Simulated), disk: Some(disk.clone()) };
-            async move { Ok(serve_in(surroundings, config(node), ServeOptions::default(), std::future::pending()).await?) }
+            async move {
+                let options = ServeOptions::default();
+                Ok(serve_in(surroundings, config(node), options, std::future::pending()).await?)
+            }
         });
     }
     let cluster = Cluster { orders: Rc::default() };

@@ -113,10 +113,8 @@ async fn a_bug_that_nobody_planted_is_refused_with_the_names_of_all() {
 #[tokio::test]
 async fn a_stale_read_is_proved_by_the_few_operations_that_make_it_one() {
     let line = |process: u64, op: &str, value: u64, call: u64| {
-        let end = call + 5;
-        format!(
-            r#"{{"process":{process},"op":"{op}","key":"cart","value":"v{value}","call":{call},"return":{end},"outcome":"ok"}}"#
-        )
+        let times = format!(r#""call":{call},"return":{}"#, call + 5);
+        format!(r#"{{"process":{process},"op":"{op}","key":"cart","value":"v{value}",{times},"outcome":"ok"}}"#)
     };
     let writes = (1..=1_000).map(|value| line(1, "write", value, value * 20));
     let reads = (1..=1_000).map(|value| line(2, "read", value, value * 20 + 10));
@@ -180,9 +178,8 @@ async fn nobody_knows_is_no_pass() {
     // One cas from `a` more than `a` was there, all at once: only a search can tell.
     let line = |at: u64| {
         let (expect, value) = if at.is_multiple_of(2) && at != 12 { ("b", "a") } else { ("a", "b") };
-        format!(
-            r#"{{"process":{at},"op":"cas","key":"k","expect":"{expect}","value":"{value}","call":2,"return":9,"outcome":"ok"}}"#
-        )
+        let values = format!(r#""expect":"{expect}","value":"{value}""#);
+        format!(r#"{{"process":{at},"op":"cas","key":"k",{values},"call":2,"return":9,"outcome":"ok"}}"#)
     };
     let first = r#"{"process":0,"op":"write","key":"k","value":"a","call":0,"return":1,"outcome":"ok"}"#.to_owned();
     let lines: Vec<String> = std::iter::once(first).chain((1..14).map(line)).collect();

@@ -23,7 +23,8 @@ pub(crate) fn cover_unseen(seen: &Context, own: Actor) -> Context {
     })
 }
 
-/// [`super::Defect::MergeDropsActor`]: `delta` without an actor that only its context knows and that has nothing live in it.
+/// [`super::Defect::MergeDropsActor`]: `delta` without an actor that only its context knows and that has nothing live
+/// in it.
 pub(crate) fn forget_an_actor(delta: &Siblings, known: &Context) -> Siblings {
     let known = known.actors();
     let is_live = |actor: Actor| delta.live().any(|(dot, _)| dot.actor == actor);

@@ -254,7 +254,8 @@ proptest! {
                 }
                 15..=29 => {
                     let machine = Read::new(replicas.get(me, Level::Quorum), Tick(0));
-                    operations.push(Running::Read { machine, out: Outbox::default(), must_show: acked.clone(), floor: shown.clone() });
+                    let (must_show, floor) = (acked.clone(), shown.clone());
+                    operations.push(Running::Read { machine, out: Outbox::default(), must_show, floor });
                     Some(Input::Start)
                 }
                 _ => None,
@@ -268,7 +269,8 @@ proptest! {
                 match waiting {
                     Waiting::Request { to, request } if kind < 92 => {
                         // The answer travels on its own, so that it can be late or lost too.
-                        in_flight.extend(replicas.deliver(to, &request).into_iter().map(|input| (index, Waiting::Input(input))));
+                        let answers = replicas.deliver(to, &request);
+                        in_flight.extend(answers.into_iter().map(|input| (index, Waiting::Input(input))));
                         (index, Vec::new())
                     }
                     Waiting::Request { to, .. } => (index, vec![Input::PeerDown(to)]),
