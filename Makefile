@@ -1,15 +1,16 @@
 # Builds, runs and checks Quorate. `make help` lists the targets; CONTRIBUTING.md says more.
 #
-# Everything but what is installed is built in one profile, release, with the same features, so that libraries are compiled
-# once. CARGO_TARGET_DIR says where, ./target by default.
+# Everything but what is installed is built in one profile, release, with the same features, so that libraries are
+# compiled once. CARGO_TARGET_DIR says where, ./target by default.
 #
-# Only the last command of `demo` reads stdin. All others get /dev/null, so that a script piped into `make demo` reaches it
-# whole.
+# Only the last command of `demo` reads stdin. All others get /dev/null, so that a script piped into `make demo` reaches
+# it whole.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := build
-.PHONY: build install planted report caught demo test test-doors model check fix bench doc book help prepare prepare-lints
+.PHONY: build install planted report caught demo test test-doors model check fix bench doc book help
+.PHONY: prepare prepare-lints
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -80,14 +81,16 @@ bench: prepare ## measure; RIVAL='command' runs another store's load between our
 report: prepare ## compare three levels under faults, and check the report in a browser; kept in the target directory
 	$(build-binary)
 	@scripts/prepare --browser </dev/null
-	@"$(BINARY)" compare --levels one,r2w2,linearizable --faults slow,partition --seconds 10 --seed 7 --out "$(CARGO_TARGET_DIR)/report" </dev/null
+	@"$(BINARY)" compare --levels one,r2w2,linearizable --faults slow,partition --seconds 10 --seed 7 \
+		--out "$(CARGO_TARGET_DIR)/report" </dev/null
 	@scripts/check-report "$(CARGO_TARGET_DIR)/report/report.html" "$(CARGO_TARGET_DIR)/report/pictures" </dev/null
 
 caught: planted ## compare on nodes that read without repair: the linearizable level must be found broken
 	@scripts/catch-planted-bug "$(BINARY)-planted" "$(CARGO_TARGET_DIR)/caught" </dev/null
 
 doc: prepare ## build the API documentation, links checked
-	RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' cargo doc --workspace --no-deps --document-private-items --release $(LOCKED) $(QUIET) </dev/null
+	RUSTDOCFLAGS='-D warnings -A rustdoc::private-intra-doc-links' \
+		cargo doc --workspace --no-deps --document-private-items --release $(LOCKED) $(QUIET) </dev/null
 	@echo "$(CARGO_TARGET_DIR)/doc/quorate/index.html"
 
 book: ## build the documentation as a site, and print the path of its first page
