@@ -1,4 +1,4 @@
-//! An answer for which all nodes are asked. However many callers want it, they are asked about once a second.
+//! Caches an answer that needs all nodes. They are asked about once a second, however many callers there are.
 
 use std::sync::Arc;
 use std::time::Duration;

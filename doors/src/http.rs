@@ -47,9 +47,9 @@ struct Door {
     client: Client,
     cluster: Cached<cluster::Cluster>,
     repair: Cached<ring::Repair>,
-    /// Whose turn it is to change faults.
+    /// Allows one change of faults at a time.
     breaking: Mutex<()>,
-    /// Room for the workloads of the console.
+    /// Limits the workloads of the console.
     workloads: Arc<Semaphore>,
 }
 

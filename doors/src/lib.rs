@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The level of a request is its own, else that of its connection, else that of its listener, else that of its bucket.
-//! A door's connections share the places and the memory of the node's other clients ([`Running::accept`]).
+//! A door's connections share the connection and memory limits of the node's other clients ([`Running::accept`]).
 //!
 //! **Deliberately missing.** Users and TLS.
 
@@ -32,7 +32,7 @@ use tokio::net::TcpListener;
 pub use http::read_any_request;
 pub use redis::run_any_commands;
 
-/// The addresses of all doors. They are taken before the node starts, so that one in use changes nothing on disk.
+/// The addresses of all doors. They are bound before the node starts: if one is in use, nothing changes on disk.
 #[derive(Debug)]
 pub struct Listeners {
     redis: Vec<Bound>,
@@ -59,7 +59,7 @@ impl Listeners {
         })
     }
 
-    /// What the node is to tell whoever asks for its doors.
+    /// The addresses that the node reports for its doors.
     pub fn addresses(&self) -> Doors {
         Doors {
             redis: self.redis.iter().map(|bound| (bound.level, bound.address.clone())).collect(),

@@ -62,7 +62,7 @@ impl Pace {
     }
 }
 
-/// Between two pieces of work, the first of which began then: lets other tasks run if it is time for that.
+/// Yields to other tasks if that is due. `begun` is when the last piece of work began.
 pub(crate) async fn give_way(begun: Instant) {
     if begun.elapsed() > LONG / 10 { yield_now().await } else { consume_budget().await }
 }

@@ -52,7 +52,7 @@ struct Door {
     updates: updates::Updates,
     recent: recent::Recent,
     cursors: scan::Cursors,
-    /// Those of all nodes that answer.
+    /// The addresses of all nodes that answer.
     addresses: Cached<Vec<(NodeId, Doors)>>,
     /// How many connections there have been.
     connections: AtomicI64,

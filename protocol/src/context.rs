@@ -79,7 +79,7 @@ pub struct Context {
     cloud: BTreeSet<Dot>,
 }
 
-/// A context as bytes claim it to be.
+/// A decoded context, not yet validated.
 #[derive(Deserialize)]
 struct Claimed {
     vector: VersionVector,
@@ -92,7 +92,7 @@ pub const DOT_BYTES: usize = 46;
 /// Highest number of a dot. No actor gives out as many; beyond it arithmetic would not be safe.
 pub const DOT_MAX: u64 = 1 << 48;
 
-/// Bytes claim to be a context and are not in the one form that contexts have.
+/// A decoded context is not in canonical form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a context in canonical form")]
 pub struct NotCanonical;
@@ -303,7 +303,7 @@ mod tests {
     }
 
     proptest! {
-        /// The dumb twin is a plain set of dots.
+        /// The reference model is a plain set of dots.
         #[test]
         fn context_is_a_set_of_dots(a in dots(), b in dots(), probe in (1..4u64, 1..9u64)) {
             let (left, right) = (context(&a), context(&b));

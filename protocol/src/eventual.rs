@@ -1,7 +1,7 @@
 //! The eventual mode: what a coordinator does with reads and writes that need no consensus.
 //!
 //! - [`mod@write`]: give the write a dot, spread it, answer when the level is met, keep hints for those that missed it;
-//! - [`read`]: ask, merge, answer, and repair who was stale, before the answer at strict levels and behind it
+//! - [`read`]: ask, merge, answer, and repair stale replicas, before the answer at strict levels and after it
 //!   otherwise;
 //! - [`repair`]: who is stale and what to send, as a value;
 //! - [`route`]: who coordinates a write;

@@ -3,13 +3,13 @@
 //! **Promise.** [`FarClock::at_least`] is never above what the other clock shows at that moment. A time limit
 //! translated by it may fall due early, never late.
 //!
-//! **How.** A process says what its clock shows; whoever hears it notes what its own clock shows then. The way took
-//! some time, so the other clock showed at least that much at that moment, and has gone on since. How long the way took
-//! need not be known: a slow way only makes the bound lower.
+//! **How.** A process says what its clock shows; whoever hears it notes what its own clock shows then. The message took
+//! some time, so the other clock showed at least that much at that moment, and has gone on since. The delay need not be
+//! known: a long one only makes the bound lower.
 //!
-//! **What it rests on.** Clocks whose rates differ by less than 1 in 100, and that do not stand still while their
-//! process is there. Clocks that a time service steers differ by 1 in 1000 at most. A stopped process is no trouble
-//! (its clock goes on, and it must not know that it was stopped), a suspended machine is: its monotonic clock stands
+//! **Assumptions.** Clocks whose rates differ by less than 1 in 100, and that do not stand still while their
+//! process is there. Clocks that a time service adjusts differ by 1 in 1000 at most. A stopped process is no trouble
+//! (its clock goes on, and it need not know that it was stopped), a suspended machine is: its monotonic clock stands
 //! still with it.
 //!
 //! Source: Cristian, *Probabilistic clock synchronization* (1989), of whose two bounds one is enough here.
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(far.at_least(Tick(SECOND)), Tick(0));
     }
 
-    /// The far clock runs as fast as it may, or as slowly, and the way takes any time: the bound is below what it
+    /// The far clock runs as fast as it may, or as slowly, and the delay is arbitrary: the bound is below what it
     /// shows.
     #[test]
     fn the_bound_is_never_above_what_the_clock_shows() {

@@ -1,13 +1,13 @@
-//! A hybrid logical clock: the time of day that counts within a millisecond, and does not run backwards when it is set
-//! back a little. A node gives it the time of most members for the wall clock below.
+//! A hybrid logical clock: the time of day plus a counter per millisecond. It does not run backwards when it is set
+//! back a little. Its "wall clock" is the median of the members' clocks.
 //!
 //! **Promise.** A stamp is never more than [`AHEAD_MS_MAX`] ahead of the wall clock. While the wall clock runs, or is
 //! set back by less than that, stamps grow strictly, and past every stamp that was followed. No safety argument rests
 //! on them: they order versions for display, and say how old something is.
 //!
-//! So a wrong clock leaves nothing behind. A stamp from further ahead is not followed, be it another node's or one that
-//! this clock itself gave out before it was set back. And one clock that is wrong alone changes nothing while it is: a
-//! node goes by the time that most members' clocks show ([`MajorityTime`]).
+//! So a wrong clock has no lasting effect. A stamp from further ahead is not followed, be it another node's or one that
+//! this clock itself gave out before it was set back. A single wrong clock changes nothing: a node uses the time that
+//! most members' clocks show ([`MajorityTime`]).
 //!
 //! Sources: Kulkarni et al., *Logical Physical Clocks* (2014).
 
@@ -90,8 +90,8 @@ impl HybridClock {
 
 /// The time that most members' wall clocks show, as far as this node has heard.
 ///
-/// What another clock showed is kept against this process's ticks, so that it goes on while nothing is heard, and this
-/// node's own wall clock, which may jump, is one among several.
+/// What another clock showed is stored as an offset to this process's ticks, so that it advances while nothing is
+/// heard, and this node's own wall clock, which may jump, is one among several.
 #[derive(Clone, Debug, Default)]
 pub struct MajorityTime {
     /// What each other member's clock showed, less the ticks of that moment, in milliseconds.

@@ -116,8 +116,7 @@ pub struct OpId {
 }
 
 impl OpId {
-    /// The lane in the names of eventual writes. Keys know those by the versions that bear them and remember nothing
-    /// else, so they occupy none.
+    /// The lane in the ids of eventual writes. A key keeps these ids only in its versions, so they need no real lane.
     pub const EVENTUAL: u16 = u16::MAX;
 
     /// True of an eventual write: nothing can keep a sending of it from being applied.

@@ -87,7 +87,7 @@ impl Level {
 
     /// Number of distinct home replicas that `access` needs, out of `replicas`.
     ///
-    /// For `any` it is 1: one home replica, or a durable hint in its stead.
+    /// For `any` it is 1: one home replica, or a durable hint instead.
     ///
     /// # Errors
     /// [`InvalidLevel`] when the level does not exist for this access or this number of replicas.
@@ -106,7 +106,7 @@ impl Level {
         Ok(count)
     }
 
-    /// The honest sentence that help, docs and reports print for this level, with `replicas` home replicas per key.
+    /// The sentence that help, docs and reports print for this level, with `replicas` home replicas per key.
     pub fn describe(self, replicas: u8) -> String {
         let majority = majority(replicas);
         match self {

@@ -28,7 +28,7 @@ marks! {
     EpochRefused,
     /// A strict read repaired a replica before it answered.
     BlockingRepair,
-    /// A read repaired a replica behind its answer.
+    /// A read repaired a replica after its answer.
     BackgroundRepair,
     /// A read asked a further replica because one was slow or failed.
     Hedged,
@@ -94,7 +94,7 @@ marks! {
     Absorbed,
     /// A round of consensus took out a value that had expired.
     Expired,
-    /// A round was beaten by another proposer and waits for its next try.
+    /// A round was preempted by another proposer and waits for its next try.
     RoundContended,
     /// Several operations shared a round.
     RoundShared,
@@ -104,17 +104,17 @@ marks! {
     StickyRound,
     /// A retried linearizable operation was found in the chain.
     OnceFound,
-    /// A linearizable operation came after its lane had gone on.
+    /// A linearizable operation came after a later one of its lane.
     OnceSuperseded,
     /// An operation that its client had confirmed left the table of its key.
     OnceConfirmed,
     /// A key forgot an operation that nobody had confirmed.
     OnceForgotten,
-    /// A client gave an operation a later name, because its key had forgotten too much to take it for new.
+    /// A client gave an operation a newer id, because the key refused the old one as too old.
     OperationRenamed,
     /// A compare-and-set failed and was recorded.
     CasFailureRecorded,
-    /// A compare-and-set failed without a trace.
+    /// A compare-and-set failed and was not recorded.
     CasFailureUnrecorded,
     /// A message of a round was sent again.
     RoundResent,

@@ -41,7 +41,7 @@ impl fmt::Display for Outcome {
 pub enum ReplicaStatus {
     /// It was not needed and not asked.
     NotAsked,
-    /// It was asked and had not answered when the operation was.
+    /// It was asked and had not answered when the client got its answer.
     Waiting,
     /// It answered a read, or holds the write durably.
     Answered,
@@ -113,7 +113,7 @@ impl fmt::Display for Micros {
     }
 }
 
-/// What an operation reached: the instrument by which a level shows what it gave.
+/// What an operation reached: its level, and what each replica did.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Receipt {
     /// The level that was asked for and met.
@@ -239,8 +239,8 @@ pub enum Reason {
         /// The bucket.
         bucket: String,
     },
-    /// The client has gone on along the lane, or has confirmed that it knows what became of the operation: this sending
-    /// did nothing.
+    /// The client has sent a later operation on the lane, or has confirmed that it knows what became of the operation:
+    /// this sending did nothing.
     #[error("the client has confirmed this operation or gone on to a later one; this sending did nothing")]
     Superseded,
     /// The operation is older than what the key remembers of its clients: this sending did nothing.
@@ -301,7 +301,7 @@ pub enum Reason {
     /// than that.
     #[error("this delete has left no trace, and the key has a value that may be newer than it")]
     NotDeleted,
-    /// Somebody wants no key at all.
+    /// A scan has a limit of 0 keys.
     #[error("a limit of 0 asks for nothing; give at least 1, or no limit to get all keys")]
     LimitOfZero,
 }

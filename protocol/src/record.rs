@@ -72,9 +72,8 @@ impl KeyRecord {
         self.was_used() && !has_value && !self.has_fence()
     }
 
-    /// What was written to the key, if it is gone and nothing but that is left of it: no chain, or one that is
-    /// known to have ended. The place at which it ended is then part of it, as a dot that nobody gives out. So who
-    /// holds the same has promised as much.
+    /// The key's context, if the key is gone and has no chain, or one that is known to have ended. The ballot of that
+    /// end is added as a dot that no write has. So a replica with the same context has promised that ballot too.
     #[must_use]
     pub fn deleted(&self, now_ms: u64, options: Options) -> Option<Context> {
         if !self.is_gone(now_ms) {

@@ -1,13 +1,13 @@
 //! What one replica does with one key's record.
 //!
 //! **Promise.** [`apply`] and [`mint`] are functions of the record and the request alone. The driver loads the record,
-//! calls them, persists the record if it changed, and only then lets the reply out: a reply speaks of durable state
+//! calls them, persists the record if it changed, and only then lets the reply out: a reply describes durable state
 //! only.
 //!
 //! **Rules** (who takes part: a coordinator asks, a home replica answers).
 //! - *Upon any request that names a ring epoch*: act only if the key's home replicas are the same here as at that
 //!   epoch; otherwise say which epoch it is here.
-//! - *Upon any request while not on the key's preference list*: refuse; a stranger's copy counts for nothing.
+//! - *Upon any request while not on the key's preference list*: refuse; such a copy does not count.
 //! - *Upon `Replicate`*: merge the delta, acknowledge. Storing the same delta again changes nothing and is acknowledged
 //!   again.
 //! - *Upon `Read`*: answer with the whole sibling set.
@@ -197,8 +197,8 @@ pub enum Refusal {
     /// The key's bucket takes linearizable writes only.
     #[error("keeps the key in a bucket of linearizable writes only")]
     LinOnly,
-    /// Two states came with one ballot. Some proposer broke the rules: an alarm, and the bug report of its node's
-    /// version.
+    /// Two states came with one ballot. Some proposer broke the rules: this is an alarm, and shows a bug in its
+    /// software.
     #[error("was sent two states at one ballot: a proposer is broken")]
     BallotUsedTwice,
     /// The replica cannot read its record of the key, and so cannot say that it has none.
@@ -328,7 +328,7 @@ pub struct Minted {
     pub dot: Dot,
     /// The write as every replica merges it.
     pub delta: Siblings,
-    /// What its client may be told that it covers: what it had seen, and itself.
+    /// The context for its client: what it had seen, and itself.
     pub context: Context,
     /// Live versions, this one included, that the coordinator holds afterwards.
     pub live: usize,

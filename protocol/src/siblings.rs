@@ -149,14 +149,14 @@ impl Version {
 #[serde(try_from = "Content")]
 pub struct Siblings(Arc<Content>);
 
-/// What a sibling set holds, or what bytes claim it to hold.
+/// What a sibling set holds, possibly not yet validated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Content {
     context: Context,
     live: SortedMap<Dot, Version>,
 }
 
-/// Bytes claim a live version that their context does not cover.
+/// A decoded set has a live version that its context does not cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a live version is not in the context")]
 pub struct NotWellFormed;
@@ -178,7 +178,7 @@ impl Siblings {
     }
 
     /// The delta of one write: it replaces what `context` covers and adds `version` under `dot`, which `context` must
-    /// not cover: a dot that somebody has seen is never new to him again.
+    /// not cover: a dot that was seen cannot be new.
     #[must_use]
     pub fn delta(context: Context, dot: Dot, version: Version) -> Self {
         Self::holding(context.with(dot), SortedMap::of(dot, version))
@@ -290,7 +290,7 @@ impl Siblings {
         self.live().find(|(_, version)| version.op.as_ref() == Some(op)).map(|(dot, _)| dot)
     }
 
-    /// What the write under the live dot `dot` may tell its client to have seen: everything but the other live
+    /// The context for the client of the write with the live dot `dot`: everything but the other live
     /// versions.
     ///
     /// The result is causally closed: a dot whose write had seen one of the removed versions would have replaced it.
@@ -320,7 +320,7 @@ impl Siblings {
         shown
     }
 
-    /// Adds a dot that no version bears: seen, and replaced already.
+    /// Adds a dot that no version has: seen, and replaced already.
     pub(crate) fn cover(&mut self, dot: Dot) {
         Arc::make_mut(&mut self.0).context.insert(dot);
     }

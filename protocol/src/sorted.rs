@@ -1,4 +1,4 @@
-//! Maps of a few entries, kept as one sorted run of memory.
+//! Maps of a few entries, kept as one sorted array.
 //!
 //! Contexts, sibling sets and tables of operations mostly hold one to three entries and are made, copied and compared
 //! with every message: a tree would take a kilobyte or two for the first entry. Here that one needs no allocation.
@@ -11,7 +11,7 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, Visitor};
 use serde::{Serialize, Serializer};
 use smallvec::SmallVec;
 
-/// Most entries that are made room for before they were seen: bytes may claim any number.
+/// Most entries to allocate in advance: the input may claim any length.
 const ROOM_MAX: usize = 64;
 
 /// A map in the order of its keys.
@@ -77,7 +77,7 @@ impl<K, V> Default for SortedMap<K, V> {
 }
 
 impl<K: Clone, V: Clone> Clone for SortedMap<K, V> {
-    /// A derived one would round the room up, and copy entry by entry.
+    /// A derived one would round the capacity up, and copy entry by entry.
     fn clone(&self) -> Self {
         Self(match &self.0[..] {
             [] => SmallVec::new(),

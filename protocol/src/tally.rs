@@ -52,7 +52,7 @@ impl Needed {
         Self([self.0[0].max(other.0[0]), self.0[1].max(other.0[1])])
     }
 
-    /// As people are told.
+    /// The number shown to users.
     #[must_use]
     pub fn count(self) -> u8 {
         self.0[0].max(self.0[1])
@@ -77,7 +77,7 @@ fn places(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> Places
     places
 }
 
-/// How many home replicas take part, as people are told: of the old or of the new preference list, whichever are fewer.
+/// How many home replicas take part, as shown to users: of the old or of the new preference list, whichever are fewer.
 #[must_use]
 pub fn told(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
     fewer(homes, places(homes, takes_part))
@@ -117,7 +117,7 @@ impl Tally {
         Self { homes, needed, yes: Places::default(), no: Places::default(), options, repeated: 0 }
     }
 
-    /// Counts a yes. A yes outlives an earlier no of the same replica; strangers do not count.
+    /// Counts a yes. A yes overrides an earlier no of the same replica; other nodes do not count.
     pub fn yes(&mut self, node: NodeId) {
         if let Some(place) = self.homes.position(node) {
             self.no.remove(place);
@@ -147,7 +147,7 @@ impl Tally {
         self.homes.iter().enumerate().filter(move |(place, _)| is_open(*place)).map(|(_, node)| node)
     }
 
-    /// Number of replicas that said yes, as people are told.
+    /// Number of replicas that said yes, as shown to users.
     #[must_use]
     pub fn count(&self) -> usize {
         fewer(&self.homes, self.yes) + self.overcount()
@@ -259,7 +259,7 @@ mod tests {
     }
 
     proptest! {
-        /// The dumb twin remembers, for each replica, whether a yes ever came, else whether a no did.
+        /// The reference model remembers, for each replica, whether a yes ever came, else whether a no did.
         #[test]
         fn verdict_follows_the_last_word_of_each_replica(
             needed in 1..=5u8,

@@ -5,16 +5,16 @@
 //!
 //! **Rules.**
 //! - *Upon a start*: serve no client and be no replica. Ask every other member ([`crate::runs`]).
-//! - *Upon the word of all others that they accept and remember this run*: serve.
-//! - *Upon some of them being silent for [`PATIENCE_MICROS`]*: the word of fewer is enough, so that a node can start
+//! - *When all others say that they accept and remember this run*: serve.
+//! - *Upon some of them being silent for [`PATIENCE_MICROS`]*: fewer answers are enough, so that a node can start
 //!   while another is down:
 //!   - of a directory that served before: a majority of the members, this node included;
 //!   - of a *new* one: a majority of the others. Any two such majorities share a member, which accepts one new
 //!     directory and refuses another;
 //!   - of one that was *moved*, as every copy made file by file was: all others. Somebody may remember more than the
 //!     rest.
-//! - *Upon other members*: ask them, and wait no more for who has left or was given up as lost.
-//! - *Upon the word of one peer that it refuses*: serve nothing, also later, unless that same peer takes it back.
+//! - *Upon other members*: ask them, and stop waiting for those that left or were given up as lost.
+//! - *Upon a refusal by one peer*: serve nothing, also later, unless that same peer takes it back.
 //!
 //! **What can still be missed.** A copy made block by block looks as if it had never moved. If it returns while the
 //! peer that remembers more is down, it is accepted.
@@ -27,7 +27,7 @@ use crate::defect::Defect;
 use crate::options::Options;
 use crate::replica::Refusal;
 
-/// How long a node that starts waits for the word of all others, in microseconds.
+/// How long a node that starts waits for all others to answer, in microseconds.
 pub const PATIENCE_MICROS: u64 = 1_000_000;
 
 /// What a node knows of its own data directory when it starts.
@@ -80,7 +80,7 @@ impl Vouching {
         members.into_iter().all(has_accepted)
     }
 
-    /// These are the other members from now on. Whoever is none any more is not waited for; what it refused stays
+    /// These are the other members from now on. A former member is not waited for; what it refused stays
     /// refused.
     pub fn members(&mut self, others: BTreeSet<NodeId>) {
         self.words.retain(|member, accepts| !*accepts || others.contains(member));
@@ -135,7 +135,7 @@ mod tests {
         Vouching::new((2..2 + others).map(NodeId).collect(), directory, Options::default())
     }
 
-    /// How many of so many others are needed once patience is over.
+    /// How many of so many others are needed after the time-out.
     fn needed(others: u64, directory: Directory) -> usize {
         let mut vouching = vouching(others, directory);
         assert_eq!(vouching.needed(), usize::try_from(others).expect("few"), "all, at first");

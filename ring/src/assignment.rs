@@ -11,15 +11,15 @@
 //!    shortest chain of exchanges: p takes member m1, who hands a partition to m2, who hands one to m3, ..., who has
 //!    room.
 //!
-//! **Why in step.** Partition after partition, the last ones would find only full nodes, and a node that joins would
-//! upset the order of all that follows. In step, a copy is turned away only by a node that is full of copies *nearer*
+//! **Why in step.** If placed one by one, the last partitions would find only full nodes, and a node that joins would
+//! upset the order of all that follows. In step, a copy is refused only by a node that is full of copies *nearer*
 //! to it: the outcome of stable matching (Gale and Shapley 1962) between partitions and nodes that both prefer the
 //! nearer. A change at one node then reaches others only where a full node must let go its farthest copy, or may take
 //! one more.
 //!
 //! **Why repair always succeeds.** The sets of homes that can still be completed form a matroid for each partition, the
 //! capacities another, and capacities admit a complete assignment (`capacity.rs`): shortest augmenting paths find it.
-//! It is needed where few members share few partitions: with many, somebody whom a partition lacks still has room.
+//! It is needed where few members share few partitions: with many, some member that a partition lacks still has room.
 //!
 //! Sources: Gale and Shapley 1962; Mirrokni et al. 2018 §1 (bounded loads); Lawler 1976 ch. 8 (matroid intersection).
 
@@ -217,8 +217,8 @@ mod tests {
         assignment
     }
 
-    /// The dumb twin of the sweep where there are no zones: partitions propose along their walks one after another, and
-    /// a full member lets go its farthest partition, which walks on.
+    /// The reference model of the sweep where there are no zones: partitions propose along their walks one after
+    /// another, and a full member lets go its farthest partition, which walks on.
     fn propose_and_refuse(case: &Case, replicas: usize) -> Vec<Vec<usize>> {
         let capacities = case.zones.capacities(case.ring.partitions(), replicas);
         let mut held: Vec<Vec<(u32, usize)>> = vec![Vec::new(); case.ring.members()];

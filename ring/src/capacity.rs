@@ -1,8 +1,8 @@
 //! How many copies a node may take, and how copies spread over zones.
 //!
-//! **Promise.** Without zones no node holds more than ceil(1.1 x its share) copies. Shares are as weights are, but no
-//! node can hold a partition twice. With zones the same holds among the nodes of a zone, and among the nodes of all
-//! zones that are free to take their proportional share.
+//! **Promise.** Without zones no node holds more than ceil(1.1 x its share) copies. Shares are proportional to weights,
+//! but no node can hold a partition twice. With zones the same holds among the nodes of a zone, and among the nodes of
+//! all zones that are free to take their proportional share.
 //!
 //! **Rules.** A partition with N copies in a ring of Z zones lies in min(N, Z) of them.
 //! - Without any zone configured every node is a zone of its own, and the rule says no more than *distinct nodes*.
@@ -13,7 +13,7 @@
 //! - A node's capacity is ceil(1.1 x its share).
 //!
 //! **Invariant.** If everybody takes its share, all capacities and the rule are kept by fractions of copies; then,
-//! networks of whole capacities being what they are, whole copies can keep them too.
+//! by the integrality theorem for network flows, whole copies can keep them too.
 //!
 //! Sources: Mirrokni, Thorup, Zadimoghaddam 2018 (consistent hashing with bounded loads).
 
@@ -41,7 +41,7 @@ struct Share {
     of: u64,
 }
 
-/// Somebody who takes a share by weight, within bounds.
+/// A zone or node that takes a share by weight, within bounds.
 struct Taker {
     weight: u64,
     least: u64,
@@ -111,7 +111,7 @@ impl Zones {
     }
 }
 
-/// Divides a share by weight. Who would get more or less than its bounds gets what they say, and the others divide the
+/// Divides a share by weight. A taker whose part is out of bounds gets its bound, and the others divide the
 /// rest. The bounds admit a division.
 fn divide(Share { mut copies, of }: Share, takers: Vec<Taker>) -> Vec<Share> {
     let mut shares = vec![None; takers.len()];

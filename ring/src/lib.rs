@@ -22,7 +22,7 @@
 //! | the result, once per ring epoch and replica count | `placement.rs` |
 //! | all of it as one immutable snapshot | `ring.rs` |
 //!
-//! **Deliberately missing.** Changing the number of partitions of a living cluster (a key never moves between
+//! **Deliberately missing.** Changing the number of partitions of a running cluster (a key never moves between
 //! partitions), and the plan of transfers from one ring epoch to the next: this crate says where copies belong, not how
 //! they get there.
 

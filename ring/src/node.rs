@@ -121,7 +121,7 @@ pub enum ZoneError {
     },
 }
 
-/// How much a node holds beside the others: one with twice the weight gets twice the copies, as far as copies of a
+/// How much a node holds relative to the others: one with twice the weight gets twice the copies, as far as copies of a
 /// partition need different nodes. 1 to 1000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u16", into = "u16")]
@@ -192,9 +192,9 @@ pub struct Member {
     /// The node.
     pub id: NodeId,
     /// Its failure domain. As soon as one member of a ring names a zone, all members without one count as sharing a
-    /// zone: nothing says that they fail apart.
+    /// zone: nothing says that they fail independently.
     pub zone: Option<Zone>,
-    /// How much it holds beside the others.
+    /// How much it holds relative to the others.
     pub weight: Weight,
 }
 

@@ -1,7 +1,7 @@
 //! Preference lists: the N nodes that are home to a partition.
 //!
-//! The order is the order of the ring and the same for everybody; the first node is where operations that want one
-//! place to meet (linearizable ones) go first. A list never names a node twice: two answers of one node would otherwise
+//! The order is the order of the ring and the same for everybody; linearizable operations try the first node first, so
+//! that they share a proposer. A list never names a node twice: two answers of one node would otherwise
 //! count as two of a quorum.
 //!
 //! While a partition moves it has two lists, the old and the new one. They are joined into one that knows which of its
@@ -18,8 +18,8 @@ use thiserror::Error;
 
 use crate::node::NodeId;
 
-/// Most copies of a key. Every write goes to all of them, and seven survive three failures; who needs to read in more
-/// places needs caches, not voters.
+/// Most copies of a key. Every write goes to all of them, and seven survive three failures; to read in more places, use
+/// caches.
 pub const REPLICAS_MAX: u8 = 7;
 
 /// One to [`REPLICAS_MAX`] distinct nodes in ring order, or two such lists joined. Cheap to clone.

@@ -72,7 +72,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
     slot_of_tag(tag(key).unwrap_or(key))
 }
 
-/// The slot of all keys that begin so, if the prefix contains a whole tag.
+/// The slot of all keys with this prefix, if it contains a whole tag.
 pub fn slot_of_prefix(prefix: &[u8]) -> Option<Slot> {
     tag(prefix).map(slot_of_tag)
 }
@@ -95,7 +95,7 @@ mod tests {
 
     use super::*;
 
-    /// CRC16 by the definition, one bit at a time: the dumb twin of the table-driven library.
+    /// CRC16 by the definition, one bit at a time: the reference model of the table-driven library.
     fn crc16_bit_by_bit(bytes: &[u8]) -> u16 {
         let mut crc = 0u16;
         for &byte in bytes {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The longest pause. Nobody can tell a node that stands still to go on.
+/// The longest pause. A paused node cannot be told to resume.
 pub const PAUSE_MS_MAX: u64 = 30_000;
 
 /// What happens to messages from this node to another one, answers included.
@@ -34,6 +34,6 @@ pub trait Admin {
     async fn set_faults(faults: Faults);
     /// The faults in force.
     async fn faults() -> Faults;
-    /// Has the node stand still for so many milliseconds, [`PAUSE_MS_MAX`] at most; returns before it does.
+    /// Pauses the node for so many milliseconds, [`PAUSE_MS_MAX`] at most; returns before the pause.
     async fn pause(ms: u64);
 }

@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Room with which a message is begun, so that it seldom has to grow.
+/// Initial size of a message's buffer, so that it seldom has to grow.
 const ROOM_BYTES_MIN: usize = 512;
 const ROOM_BYTES_MAX: usize = 32 << 10;
 

@@ -1,4 +1,4 @@
-//! How long messages take to another process and back, each way for itself, as far as two clocks can tell.
+//! How long messages take to another process and back, in each direction, as far as two clocks can tell.
 //!
 //! **Promise.** The two delays of an exchange add up to its round trip, and neither is negative. A way that has become
 //! slower than it was within the last [`SPAN`] shows in its own direction, not in the other one.
@@ -17,8 +17,8 @@
 //!
 //! **What it cannot know.** By how much the fastest way out and the fastest way back differ: no exchange of messages
 //! between two clocks tells. Delays are wrong by half that difference, the one by as much too high as the other too
-//! low. So a way that is slow from the first exchange on, or for longer than twice [`SPAN`], passes for half as slow,
-//! and the way back for slow too. Clocks drift apart, which is why old exchanges are forgotten: two that drift by 1 us
+//! low. So a way that is slow from the first exchange on, or for longer than twice [`SPAN`], shows half of its delay in
+//! each direction. Clocks drift apart, which is why old exchanges are forgotten: two that drift by 1 us
 //! in a second make delays wrong by 60 us at most. And what is measured ends where the processes look at their clocks:
 //! time spent in their queues counts as time on the way.
 //!
@@ -30,8 +30,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a fastest way is remembered, at least; at most twice as long. Longer than faults last that one makes on
-/// purpose, short enough for clocks that nobody steers.
+/// How long a fastest way is remembered, at least; at most twice as long. Longer than injected faults last, short
+/// enough for unsynchronised clocks.
 pub const SPAN: Duration = Duration::from_secs(60);
 
 /// A question and its answer.
@@ -78,7 +78,7 @@ impl Ways {
         Self { origin: now, out: Fastest::new(now), back: Fastest::new(now) }
     }
 
-    /// How long an exchange took each way, in the light of it and of those before it. The first is split in halves.
+    /// How long an exchange took each way, estimated from it and those before it. The first is split in halves.
     pub fn measure(&mut self, exchange: &Exchange) -> Delays {
         let Exchange { sent, shown, heard } = *exchange;
         let shown = i128::from(shown) * 1_000;

@@ -4,9 +4,9 @@
 //! | length u32, big-endian | message |
 //! ```
 //!
-//! **Promise.** A length is a claim: memory is taken as bytes arrive, never because somebody announced them. A frame
-//! above the limit ends the connection before any of it is kept. A connection that is idle keeps small buffers only,
-//! however large its last message was.
+//! **Promise.** A length is not trusted: memory is allocated as bytes arrive, never because somebody announced them. A
+//! frame above the limit ends the connection before any of it is kept. A connection that is idle keeps small buffers
+//! only, however large its last message was.
 //!
 //! Whoever wants to know whether the far side lives, and what the connection costs, gives it a [`Watch`].
 
@@ -36,7 +36,7 @@ const LARGE_BYTES: usize = 64 << 10;
 /// Is told what happens on a connection.
 pub trait Watch: Unpin {
     /// More of a large message has arrived, or a socket that was full has taken more bytes. Either shows that the far
-    /// side lives, although answers may be stuck behind what moves.
+    /// side lives, although answers may be stuck behind these bytes.
     fn moved(&self);
     /// The connection's large buffers take so many bytes now: a message that has not arrived whole, or has not been
     /// written whole.

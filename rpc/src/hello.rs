@@ -50,7 +50,7 @@ pub enum Class {
     Bulk,
     /// Fault injection.
     Admin,
-    /// Status and metrics. Operators find a place also where clients find none.
+    /// Status and metrics. Accepted even when the limit for clients is reached.
     Operator,
 }
 
@@ -59,7 +59,7 @@ pub enum Class {
 pub struct Caller {
     /// Who calls.
     pub node: NodeId,
-    /// Whom it means to reach. Whoever else answers is refused, and what was said to him is worth nothing elsewhere.
+    /// Whom it means to reach. Whoever else answers is refused, and cannot reuse these messages elsewhere.
     pub to: NodeId,
     /// The last run of the other node that it accepted.
     pub remembers: Option<RunId>,
@@ -146,7 +146,7 @@ pub struct Host {
     pub remembers: bool,
 }
 
-/// The listener's last word to a node.
+/// The listener's final answer to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Verdict {
     /// Go ahead; or the connection is about to be closed.
@@ -170,7 +170,7 @@ pub enum HelloRefusal {
         /// The listener's cluster.
         theirs: String,
     },
-    /// The two sides are of clusters that were founded otherwise.
+    /// The two sides are of clusters that were founded differently.
     #[error(
         "it was founded with other members, partitions or buckets; give new nodes the same [cluster] and [[bucket]] \
          sections"
@@ -263,7 +263,7 @@ where
     }
 }
 
-/// How a node speaks for itself in a hello.
+/// A node's credentials in a hello.
 pub struct Speaker<'a> {
     /// The key of the cluster's secret, if it has one.
     pub key: Option<&'a PeerKey>,
@@ -289,7 +289,7 @@ pub enum NotWelcome {
     /// Some trouble, or a refusal by somebody who has proven nothing: it says nothing about this node.
     #[error(transparent)]
     Trouble(#[from] HelloError),
-    /// The other node itself, proven where nodes can, refuses this one.
+    /// The other node itself, with a proof if there is a secret, refuses this one.
     #[error(transparent)]
     Refused(HelloRefusal),
 }
@@ -297,7 +297,7 @@ pub enum NotWelcome {
 /// Introduces a node to another one. `standing` says what became of the run of this node that the other one remembers.
 ///
 /// # Errors
-/// [`NotWelcome`] when the other side is not ours, refuses, breaks off, or does not prove its words.
+/// [`NotWelcome`] when the other side is not ours, refuses, breaks off, or gives no valid proof.
 pub async fn introduce_node<S>(
     stream: &mut S,
     hello: &Hello,
@@ -322,8 +322,8 @@ where
     answer.map_err(NotWelcome::Refused)
 }
 
-/// Challenges a node that calls, and returns which process it is, proven where nodes can. Its [`Response`] has not been
-/// answered yet: [`answer_node`] does.
+/// Challenges a node that calls, and returns which process it is, with a proof if there is a secret. Its [`Response`]
+/// has not been answered yet: [`answer_node`] does.
 ///
 /// # Errors
 /// [`HelloError`] when the caller breaks off; `Refused` when it proves nothing.
@@ -364,7 +364,7 @@ impl Said {
     }
 }
 
-/// Gives a node that has responded the last word.
+/// Sends the verdict to a node that has responded.
 ///
 /// # Errors
 /// When the socket fails.
@@ -484,7 +484,7 @@ mod tests {
             answer_node(&mut listener, &hello, &speaker, &said, answer).await?;
             Ok(said.standing)
         };
-        // Whoever gives up hangs up.
+        // A side that fails closes the connection.
         let calling = async move {
             let standing = |remembered| {
                 assert_eq!(remembered, Some(RunId(6)));

@@ -232,7 +232,7 @@ pub struct OutcomeRequest {
     pub key: Bytes,
     /// The operation.
     pub op: OpId,
-    /// If it was not applied so far, see to it that it never is.
+    /// If it was not applied so far, ensure that it never is.
     pub settle: bool,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
@@ -283,7 +283,7 @@ pub enum UnknownWhy {
     /// It is older than what the key remembers.
     #[error("it is older than what the key remembers of its clients")]
     Forgotten,
-    /// It is an eventual write, and no live version bears its name.
+    /// It is an eventual write, and no live version has its id.
     #[error(
         "an eventual write is known by its value only: it was replaced, or has not arrived, and nothing can hold it \
          back"
@@ -368,7 +368,7 @@ pub struct ScannedValue {
 pub struct NewsRequest {
     /// The keys.
     pub followed: Followed,
-    /// Since when; nothing if that is to be told first.
+    /// Since when; absent to get the current position.
     pub since: Option<Position>,
     /// Microseconds until the client stops waiting. If nothing changes, it is told so a little earlier.
     pub micros_left: u64,
@@ -392,21 +392,21 @@ pub struct Topology {
 pub struct LayoutRequest {
     /// What is to change.
     pub change: LayoutChange,
-    /// The ring epoch of the layout that it is to follow: nobody uses the request again.
+    /// The ring epoch of the layout that it is to follow: this prevents a replay.
     pub epoch: RingEpoch,
-    /// That who asks knows the cluster's secret, if there is one, and asks for this.
+    /// Proves that the sender knows the cluster's secret, if there is one, and asks for this.
     pub proof: Option<Proof>,
 }
 
 impl LayoutRequest {
-    /// A request that proves what it must.
+    /// A request with its proof.
     #[must_use]
     pub fn new(change: LayoutChange, epoch: RingEpoch, key: Option<&PeerKey>) -> Self {
         let proof = key.map(|key| key.prove(Side::Caller, &(&change, epoch)));
         Self { change, epoch, proof }
     }
 
-    /// Whether it proves what it must.
+    /// Whether its proof is valid.
     #[must_use]
     pub fn is_proven(&self, key: Option<&PeerKey>) -> bool {
         let said = (&self.change, self.epoch);
@@ -417,10 +417,10 @@ impl LayoutRequest {
 /// Why the layout did not change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum NotChanged {
-    /// It must not be.
+    /// The change is not allowed.
     #[error(transparent)]
     Refused(#[from] LayoutRefusal),
-    /// Who asks does not know the cluster's secret.
+    /// The sender does not know the cluster's secret.
     #[error("this cluster has a secret, and who asks does not know it: name the configuration of a node")]
     NotProven,
     /// There is another layout by now.
@@ -432,7 +432,7 @@ pub enum NotChanged {
         /// The member.
         node: NodeId,
     },
-    /// Those who keep the layout did not agree. It may still come about.
+    /// The layout's replicas did not agree. The change may still be applied.
     #[error("the nodes that keep the layout did not agree: {why}")]
     Disagreed {
         /// In words.
@@ -493,7 +493,7 @@ pub struct PeerStatus {
     pub hint_bytes: u64,
     /// How many milliseconds the oldest of them has been kept.
     pub hint_ms: Option<u64>,
-    /// How many milliseconds ago the other one held nothing that this node does not hold now, if they have compared
+    /// This node has all that the other one held this many milliseconds ago, if they have compared
     /// since either was last away.
     pub compared_ms: Option<u64>,
     /// Records that this node lacked and has taken from the other one since it was started.
@@ -504,12 +504,12 @@ pub struct PeerStatus {
     pub hint_dropped_ms: Option<u64>,
 }
 
-/// How a node's copy of one partition is, over all buckets.
+/// The status of a node's copy of one partition, over all buckets.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PartitionStatus {
     /// The partition.
     pub partition: PartitionId,
-    /// How many milliseconds ago the other replicas held nothing that this one lacks now. None until it has compared
+    /// This replica has all that the others held this many milliseconds ago. None until it has compared
     /// with each of them since it was started.
     pub compared_ms: Option<u64>,
     /// Records that differed and were taken from other replicas since the node was started.
@@ -553,7 +553,7 @@ pub struct Status {
     pub disk_bytes: u64,
     /// Client requests it is working on.
     pub requests_in_flight: u64,
-    /// The other members, and nodes that are none but for which hints are kept.
+    /// The other members, and non-members for which hints are kept.
     pub peers: Vec<PeerStatus>,
     /// Why it serves no client and is no replica at present, if so.
     pub refusal: Option<Refusal>,
@@ -563,8 +563,7 @@ pub struct Status {
     pub wall_ms: u64,
     /// Table files that it has found damaged, and not replaced yet. It leaves keys in them to the other replicas.
     pub damaged_files: Vec<String>,
-    /// How many milliseconds ago it began to read everything that it holds, the last time that it came to the end of
-    /// it.
+    /// How many milliseconds ago its last complete scrub began.
     pub scrubbed_ms: Option<u64>,
     /// How many partitions it has seen arrive since all were last where they belong, or since it started.
     pub moved: u64,
@@ -612,7 +611,7 @@ pub trait KeyValue {
     async fn news(request: NewsRequest) -> Result<News<Bytes>, Failure>;
     /// Where things are.
     async fn topology() -> Topology;
-    /// How the node is.
+    /// The node's status.
     async fn status() -> Status;
     /// The node's metrics, in Prometheus' text format.
     async fn metrics() -> String;
@@ -620,15 +619,15 @@ pub trait KeyValue {
     async fn tick() -> u64;
     /// Lets the node forget operations.
     async fn confirm(request: ConfirmRequest);
-    /// Who is home to what. Only operators may ask.
+    /// The current layout. Only operators may ask.
     async fn layout() -> Option<Arc<Layout>>;
-    /// Changes members or buckets; returns the layout in which they are so. Only operators may ask.
+    /// Changes members or buckets; returns the resulting layout. Only operators may ask.
     async fn change_layout(request: LayoutRequest) -> Result<Arc<Layout>, NotChanged>;
     /// Has the node compare what it holds with its peers at once. Only operators may ask.
     async fn compare();
     /// Has the node read everything that it holds, to find damage. Only operators may ask.
     async fn scrub();
-    /// How each partition is that the node is a home replica of.
+    /// The status of each partition that the node is a home replica of.
     async fn partitions() -> Vec<PartitionStatus>;
     /// Puts or deletes many keys; answers in their order.
     async fn write_many(writes: Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure>;

@@ -1,4 +1,4 @@
-//! Short calls to one node that do not go through the client: how it is, and what is broken, or to be.
+//! Short calls to one node that do not go through the client: its status, and reading or setting faults.
 //!
 //! Each call has a connection of its own, which shows that the node accepts connections now, and leaves nothing behind.
 
@@ -16,8 +16,8 @@ use crate::hello::{Class, Hello, HelloError, introduce};
 use crate::kv::{KeyValueClient, Status};
 use crate::transport;
 
-/// Longest that one call may take, connecting included. A node on a busy machine may be slow, and is not silent for
-/// that.
+/// Longest that one call may take, connecting included. A node on a busy machine may be slow, and must not count as
+/// down.
 const CALL_MAX: Duration = Duration::from_secs(5);
 
 /// A node did not do what it was asked to.
@@ -34,7 +34,7 @@ pub enum LinkError {
     TimedOut { address: String },
 }
 
-/// How the node at `address` is.
+/// The status of the node at `address`.
 pub async fn status(address: &str, cluster: &str) -> Result<Status, LinkError> {
     ask(address, cluster, Class::Operator, async |stream| key_value(stream).status(context::current()).await).await
 }
@@ -57,7 +57,7 @@ pub async fn faults(address: &str, cluster: &str) -> Result<Faults, LinkError> {
     ask(address, cluster, Class::Admin, async |stream| admin(stream).faults(context::current()).await).await
 }
 
-/// Has the node at `address` stand still for so many milliseconds.
+/// Pauses the node at `address` for so many milliseconds.
 pub async fn pause(address: &str, cluster: &str, ms: u64) -> Result<(), LinkError> {
     ask(address, cluster, Class::Admin, async |stream| admin(stream).pause(context::current(), ms).await).await
 }

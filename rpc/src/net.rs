@@ -3,7 +3,7 @@
 //! **Promise.** Whoever speaks this crate's protocol reaches others through a [`Network`] only, so the same drivers run
 //! over TCP and over a simulated network.
 //!
-//! Streams are boxed. Against a message's encoding, and the system call that sends it, an indirect call is nothing.
+//! Streams are boxed. Compared with a message's encoding, and the system call that sends it, an indirect call is cheap.
 //!
 //! **Deliberately missing.** Datagrams, half-closed streams, a choice of socket options: nobody above asks for them.
 //! Metrics over HTTP are not part of the protocol and have a socket of their own.
@@ -26,7 +26,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 /// One side of a connection.
 pub type Stream = Box<dyn Duplex>;
 
-/// Where addresses lead.
+/// Connects and listens.
 pub trait Network: fmt::Debug + Send + Sync {
     /// Connects to an address, `host:port`. How long that may take is the caller's to limit.
     ///
@@ -56,7 +56,7 @@ pub trait Listener: Send + Sync {
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// This machine's TCP. Small messages leave at once, and a far side that vanished without a word breaks its connection.
+/// This machine's TCP. Small messages leave at once, and a far side that vanished silently breaks its connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tcp;
 
@@ -83,7 +83,7 @@ impl Listener for TcpListener {
     }
 }
 
-/// Nobody knows where the host of an address is. Carried by an [`io::Error`].
+/// The host name cannot be resolved. Carried by an [`io::Error`].
 #[derive(Debug, thiserror::Error)]
 #[error("the name {host:?} is not known")]
 pub struct UnknownHost {
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(error.to_string(), "the name \"no-such-host.invalid\" is not known");
     }
 
-    /// A far side that lost its power says nothing when it goes, and must not keep its place.
+    /// A far side that lost its power sends nothing, and must not keep its connection.
     #[tokio::test]
     async fn both_sides_of_a_connection_ask_whether_the_other_is_still_there() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

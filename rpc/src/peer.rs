@@ -136,7 +136,7 @@ pub struct LeavesRequest {
     pub after: Option<Bytes>,
 }
 
-/// Keys in byte order, with what tells whether their records are the same elsewhere.
+/// Keys in byte order, with digests to compare their records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeavesPage {
     /// The keys that have a record, deleted ones included.
@@ -170,7 +170,7 @@ pub struct Word {
     pub layout: Option<Arc<Layout>>,
 }
 
-/// What a node has taken from another one, of groups that change hands.
+/// What a node has taken from another one, of groups that are moving.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Taken {
     /// All that this node holds of them.
@@ -210,7 +210,7 @@ pub struct Replies {
     pub word: Word,
 }
 
-/// Calls between nodes. Those that count for anything come with a word of whoever speaks.
+/// Calls between nodes. Those that the protocol relies on carry the sender's `Word`.
 #[tarpc::service]
 pub trait Peer {
     /// Applies requests to this node's records.

@@ -2,7 +2,7 @@
 //!
 //! **Promise.** A [`Proof`] that [`PeerKey::accepts`] was made by somebody who knows the cluster's secret, on that
 //! side, and covers every word that both sides have said on this connection: who calls whom, for what, and what they
-//! remember of each other. It is worth nothing on another connection or to another node, because each side draws a
+//! remember of each other. It is not valid on another connection or to another node, because each side draws a
 //! number that is used once.
 //!
 //! ```text
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 const KEY_DOMAIN: &str = "quorate 2026 peer proof of a conversation";
 
-/// That its maker knows the cluster's secret.
+/// Shows that its sender knows the cluster's secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Proof([u8; 32]);
 

@@ -1,22 +1,21 @@
 //! Messages that become ready at about the same time leave in one write.
 //!
-//! A write to a socket, and the read on its far side, cost more than what is in a message of ours. So where messages
-//! have lately been leaving together, a flush first lets whatever else is ready have its turn, once: those who are
-//! about to send on this connection then go along. Where they have been leaving one by one nobody waits, so a client
-//! that is alone on its connection has what it always had.
+//! A write to a socket, and the read on its far side, cost more than one of our messages. So if recent flushes carried
+//! several messages, a flush first yields once to other tasks, which may add theirs. Otherwise it does not yield, so a
+//! single client is not delayed.
 //!
 //! **Rules.**
-//! - *Upon a flush of two or more messages*: there is company. The next [`PATIENCE`] flushes that get none wait a turn
-//!   each for it.
-//! - *Upon a flush while there may be company*: ask to be polled again, and flush then. That is behind whoever is ready
-//!   now, unless there is something to receive meanwhile, which the same task goes on with at once.
+//! - *Upon a flush of two or more messages*: yield before later flushes, until [`PATIENCE`] of them in a row have
+//!   carried no second message.
+//! - *To yield*: ask to be polled again, and flush then. That is after all tasks that are ready now, unless there is
+//!   something to receive meanwhile, which the same task goes on with at once.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures::{Sink, Stream};
 
-/// Flushes that wait for company in vain before flushes wait no more.
+/// Yielding stops after this many flushes without a second message.
 const PATIENCE: u32 = 8;
 
 /// A connection whose messages leave together when they come together.
@@ -25,7 +24,7 @@ pub struct SharedFlush<T> {
     inner: T,
     /// Messages since the last flush.
     unflushed: u32,
-    /// Flushes that may still wait in vain.
+    /// Flushes that may still yield without gain.
     patience: u32,
     /// The flush that is under way has waited.
     has_waited: bool,

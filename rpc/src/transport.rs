@@ -1,4 +1,4 @@
-//! A connected, greeted socket as a stream and sink of messages.
+//! A socket, after the hello, as a stream and sink of messages.
 
 use std::io;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::net::Stream;
 use crate::shared_flush::SharedFlush;
 
 /// Longest message of a client, in bytes: the largest value and key, and as much again for contexts, which are far
-/// smaller. A client is a stranger; only nodes send each other several values at a time.
+/// smaller. A client is not trusted; only nodes send each other several values at a time.
 pub const CLIENT_FRAME_BYTES_MAX: usize = 4 << 20;
 
 const _: () = assert!(
@@ -22,20 +22,20 @@ const _: () = assert!(
     "every valid write fits, and some that are too large"
 );
 
-/// Messages over a stream of bytes: receives `In`, sends `Out`, under the eyes of `W`.
+/// Messages over a stream of bytes: receives `In`, sends `Out`, observed by `W`.
 pub type Transport<In, Out, S = Stream, W = ()> =
     SharedFlush<tokio_serde::Framed<Frames<S, W>, In, Out, Postcard<In, Out>>>;
 
-/// How long a connection is idle before the system asks the far side whether it is still there. Whoever vanished
-/// without a word (a machine that lost its power, a cut cable) would otherwise keep one of a node's connections for
+/// How long a connection is idle before the system asks the far side whether it is still there. A peer that vanished
+/// silently (a machine that lost its power, a cut cable) would otherwise keep one of a node's connections for
 /// ever.
 pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 
 /// How long the system waits for the answer before it asks again.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often it asks before it breaks the connection: 30 s after the last sign of life. A process that is stopped
-/// answers, for its system does. What was sent and never acknowledged has a limit of its own, the system's.
+/// How often it asks before it breaks the connection: 30 s after the last sign of life. The kernel also answers for a
+/// stopped process. What was sent and never acknowledged has a limit of its own, the system's.
 pub const KEEPALIVE_PROBES: u32 = 3;
 
 /// Prepares a TCP socket for either side: small messages leave at once, and a far side that vanished is noticed.

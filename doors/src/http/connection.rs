@@ -34,7 +34,7 @@ const SMALL_BYTES: usize = 1 << 10;
 /// What every request of a connection has.
 pub(super) struct Caller {
     pub(super) door: Arc<Door>,
-    /// That of the listener.
+    /// The listener's level.
     pub(super) level: Option<Level>,
     pub(super) visit: Arc<Visit>,
 }
@@ -62,7 +62,7 @@ pub(super) async fn serve(stream: TcpStream, routes: Router, caller: Caller) -> 
                 Ok(routed) => routed.await?,
                 Err(problem) => problem.into_response(),
             };
-            // A stream of events counts as idle: it gives up its place when others need it.
+            // A stream of events counts as idle: it is closed when others need a connection.
             drop(busy);
             origin::mark(response.headers_mut());
             let count = move |bytes: Bytes| match bytes.len() {

@@ -18,7 +18,7 @@ use super::json::{Item, Value};
 use super::problem::Problem;
 use super::request::{Asked, Head, Named, Place, parsed};
 
-/// That of a value whose writer named none.
+/// The content type if the writer gave none.
 const BYTES: &str = "application/octet-stream";
 
 /// A value as it is, of 1 MiB at most.
@@ -224,7 +224,7 @@ fn raw(sibling: &Sibling) -> Response {
     match &sibling.media_type {
         Some(media_type) => {
             headers.insert(CONTENT_TYPE, header(media_type.as_str()));
-            // A value that is a page must not run as the console does.
+            // A stored HTML page must not get the console's origin.
             headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
         }
         None => drop(headers.insert(CONTENT_TYPE, HeaderValue::from_static(BYTES))),

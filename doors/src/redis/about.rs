@@ -10,7 +10,7 @@ use super::reply::{Answer, Refusal, Reply, option};
 use super::session::Session;
 use super::table::{self, Command, Run};
 
-/// The Redis whose answers are given. Clients choose their commands by it.
+/// The Redis version that we imitate. Clients choose their commands by it.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
 
 /// Most names or patterns in one question.

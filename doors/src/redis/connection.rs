@@ -54,7 +54,7 @@ struct Connection {
     output: Output,
     running: FuturesOrdered<BoxFuture<'static, (Answer, Unread)>>,
     running_keys: Vec<Bytes>,
-    /// By when the command must be there that has arrived in part.
+    /// The deadline for the rest of a partly received command.
     due: Option<Instant>,
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::cell::Cell;
 use super::reply::{Answer, Refusal, Reply, integer, option, shown};
 
-/// How a number says a time.
+/// The unit of a time argument.
 #[derive(Clone, Copy)]
 pub(super) struct Unit {
     ms: i64,

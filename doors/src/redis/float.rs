@@ -44,7 +44,7 @@ fn print(number: Extended) -> String {
         return format!("{number:TEXT_BYTES_MAX$.TEXT_BYTES_MAX$}");
     }
     let (scaled, shift) = (significand * SCALE, shift.min(127));
-    // Half goes to the even side.
+    // Round half to even.
     let rounded = (scaled + (1 << (shift - 1)) - 1 + ((scaled >> shift) & 1)) >> shift;
     let text = format!("{}.{:0DECIMALS$}", rounded / SCALE, rounded % SCALE);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

@@ -2,7 +2,7 @@
 
 /// Takes at most as many steps as the product of both lengths.
 pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
-    // What stands behind the last star, and where in the text that was tried.
+    // The pattern after the last star, and where in the text that was tried.
     let mut star = None;
     while let [byte, rest @ ..] = text {
         if let [b'*', behind @ ..] = pattern {
@@ -19,7 +19,7 @@ pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     pattern.iter().all(|byte| *byte == b'*')
 }
 
-/// With what everything begins that matches.
+/// The prefix that all matches have.
 pub(super) fn prefix(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }

@@ -44,7 +44,7 @@ pub(super) enum Shape {
     List,
     /// All; the answer is a sum.
     Sum,
-    /// Every second; the answer is OK.
+    /// Every other argument; the answer is OK.
     Pairs,
 }
 

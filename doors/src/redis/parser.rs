@@ -15,7 +15,7 @@ use quorate_protocol::limits::VALUE_BYTES_MAX;
 /// Most memory of one command, or of all commands of a transaction.
 pub(super) const COMMAND_BYTES_MAX: usize = 16 << 20;
 
-/// What a word takes beside its bytes, from its arrival to its part of the answer.
+/// The memory overhead of a word, from its arrival to its part of the answer.
 pub(super) const WORD_BYTES: usize = 128;
 
 /// The longest inline command, and the greatest lengths that are no protocol error. The same as in Redis.
@@ -159,7 +159,7 @@ fn inline(mut line: &[u8]) -> Result<Vec<Bytes>, Malformed> {
     if words.first().is_some_and(is_http) { Err(Malformed::Http) } else { Ok(words) }
 }
 
-/// Adds to the word what stands before the closing quote, and returns what stands behind it.
+/// Adds to the word the bytes before the closing quote, and returns those after it.
 fn quoted<'a>(quote: u8, mut line: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], Malformed> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16).map_or(0, |digit| digit as u8);
     loop {

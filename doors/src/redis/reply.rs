@@ -42,7 +42,7 @@ impl Refusal {
         Self(Cow::Borrowed(text))
     }
 
-    /// The failure of a write of several keys, one of which failed so.
+    /// The error of a write of several keys, if one key had this error.
     pub(super) fn of_one_key(self) -> Self {
         format!("UNKNOWN some keys may have been written; one failed: {}", self.0).into()
     }

@@ -60,7 +60,7 @@ const fn adds<const SIGN: i64>() -> Run {
     keys(Does::Add(SIGN), Shape::One, strings::add::<SIGN>)
 }
 
-/// Of a command that is nothing without a subcommand.
+/// For a command that needs a subcommand.
 const PARENT: Run = Run::Plain(|_| Err(SYNTAX));
 const NOTHING: Run = Run::Plain(|_| Ok(OK));
 
@@ -210,7 +210,7 @@ fn all() -> impl Iterator<Item = &'static Command> {
     GROUPS.into_iter().flat_map(|(_, commands)| commands)
 }
 
-/// The subcommands of a command, or all that are none.
+/// The subcommands of a command, or all top-level commands.
 pub(super) fn below(parent: Option<&'static str>) -> impl Iterator<Item = &'static Command> {
     all().filter(move |command| command.name.split_once('|').map(|(parent, _)| parent) == parent)
 }

@@ -7,7 +7,7 @@
 //! - *A turn* takes all that wait: read at `linearizable`, apply them one after the other, compare-and-set with the
 //!   token of the read. If none has changed anything, the read alone answers them.
 //! - *Upon a conflict*: nothing was applied. Wait a moment and begin again, for [`PATIENCE`] at most.
-//! - *Upon any other failure*: all of the turn are told. None is tried again, because the outcome may be unknown.
+//! - *Upon any other failure*: all updates of the turn fail. None is tried again, because the outcome may be unknown.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -26,7 +26,7 @@ use super::keys::Keys;
 use super::reply::{Answer, Refusal, Reply};
 use crate::pace::give_way;
 
-/// How long an update goes on that others overtake again and again.
+/// How long an update is retried after conflicts.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A turn takes no further update once its answers have so many bytes.

@@ -64,13 +64,13 @@ pub struct Past {
 }
 
 impl Past {
-    /// That of a process whose predecessors may have promised up to `promised`.
+    /// The past of a process whose predecessors may have promised up to `promised`.
     #[must_use]
     pub fn of(promised: Ballot) -> Self {
         Self { promised, forgotten_ms: 0 }
     }
 
-    /// What two pasts come to.
+    /// The maximum of both, field by field.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self { promised: self.promised.max(other.promised), forgotten_ms: self.forgotten_ms.max(other.forgotten_ms) }
@@ -102,7 +102,7 @@ impl ChainRecord {
         self.accepted.as_ref().map_or(Ballot::ZERO, |accepted| accepted.ballot)
     }
 
-    /// What must be known of it when it is gone.
+    /// What to remember after the record is removed.
     #[must_use]
     pub fn past(&self, options: Options) -> Past {
         let latest_ms = || self.accepted.as_ref().map_or(0, |accepted| accepted.state.once.latest_ms());

@@ -1,12 +1,12 @@
-//! How long a beaten proposer waits.
+//! How long a rejected proposer waits.
 //!
-//! Two proposers on one key can beat each other for ever. Each waits a random time that doubles with every defeat, so
-//! that sooner or later one of them has the key to itself for long enough.
+//! Two proposers on one key can preempt each other for ever. Each waits a random time that doubles with every
+//! rejection, so that sooner or later one of them has the key to itself for long enough.
 
 /// Longest wait, in microseconds.
 pub(super) const BACKOFF_MICROS_MAX: u64 = 50_000;
 
-/// Shortest mean wait, in microseconds. Whoever is rejected by its own replica learns it at once, and must not spin
+/// Shortest mean wait, in microseconds. A proposer rejected by its own replica learns it at once, and must not spin
 /// until its deadline.
 const BACKOFF_MICROS_MIN: u64 = 100;
 

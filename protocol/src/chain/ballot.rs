@@ -60,7 +60,7 @@ impl Ballot {
 /// Whether a state must have been chosen if a majority has accepted it at this ballot. `since` is the ring epoch at
 /// which the key's home replicas became what they are.
 ///
-/// What is left over of an earlier epoch may lie at a majority of the present home replicas although nobody ever chose
+/// A state from an earlier epoch may be held by a majority of the present home replicas although nobody ever chose
 /// it: none of them were asked together. Then another round has to decide.
 #[must_use]
 pub(crate) fn is_proof(ballot: Ballot, since: RingEpoch, options: Options) -> bool {
@@ -102,7 +102,7 @@ impl Ballots {
         Self { node, boot, last: 0 }
     }
 
-    /// The same, beginning above `floor`: nobody who has such a floor takes part in less.
+    /// The same, beginning above `floor`: replicas with this floor reject lower ballots.
     #[must_use]
     pub fn above(self, floor: Ballot) -> Self {
         Self { last: self.last.max(floor.counter), ..self }
@@ -181,7 +181,7 @@ mod tests {
         assert_ne!(before.fresh(EPOCH, Ballot::ZERO), after.fresh(EPOCH, Ballot::ZERO));
     }
 
-    /// A counter of 2^63 in one message must not be the last that anybody can propose above.
+    /// A counter of 2^63 in one message must not use up all counters.
     #[test]
     fn a_counter_far_ahead_is_not_followed() {
         let mut ballots = ballots();

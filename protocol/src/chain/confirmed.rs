@@ -1,7 +1,7 @@
 //! Operations whose clients have confirmed them: they need not be remembered any more.
 //!
 //! **Promise.** What is confirmed cannot be applied again, because no copy of it is under way and nobody will send one.
-//! So its entry can leave the [table](super::once) of its key at once, and nobody else is refused for it.
+//! So its entry can leave the [table](super::once) of its key at once, and that causes no refusals.
 //!
 //! **Rules.**
 //! - *A client confirms an operation of a lane* when it has heard the end of everything that it ever sent along that
@@ -43,7 +43,7 @@ pub struct Confirmed {
 }
 
 impl Confirmed {
-    /// Notes what a client has confirmed. Beyond [`LANES_MAX`], what was heard of first is forgotten.
+    /// Notes what a client has confirmed. Beyond [`LANES_MAX`], the oldest lane is forgotten.
     pub fn hear(&mut self, client: ClientId, confirmations: &[Confirmation]) {
         for Confirmation { lane, seq } in confirmations {
             let lane = (client, *lane);

@@ -6,7 +6,8 @@
 //! **Rules** (upon an operation that is about to be applied):
 //! - *its sequence number is the recorded one of its lane*: do not apply it; answer what is recorded, once the state is
 //!   chosen.
-//! - *it is lower*: [`Verdict::Superseded`]. The client has gone on along the lane, and so has given this one up.
+//! - *it is lower*: [`Verdict::Superseded`]. The client has sent a later operation on the lane, and so has given this
+//!   one up.
 //! - *its lane is not in the table, and it was issued no later than something forgotten*: [`Verdict::TooOld`]. It may
 //!   have been applied and forgotten; nobody can say any more.
 //! - otherwise: apply it, and record the result.
@@ -17,11 +18,11 @@
 //! - Of the others the oldest go as soon as there are more than [`LANES_KEPT`], but none that is younger than
 //!   [`YOUNG_MS`]. They raise the horizon to the latest issue time ever seen on their lanes. That is safe because
 //!   clients make issue times strictly increasing along a lane: clocks can only cause refusals, never a second
-//!   application. Who is refused without having been applied takes another name.
+//!   application. A refused operation that was not applied gets a new id.
 //! - If [`LANES_MAX`] are left, further operations are refused as overload.
 //!
-//! A lane's age is how far its coordinator's clock was from the present one's, in either direction. Of two clocks one
-//! may be wrong; what one has recorded in the future must not be young until that has come.
+//! A lane's age is the distance between its recorded time and this coordinator's clock, in either direction. So an
+//! entry that a wrong clock dated in the future does not stay young until then.
 //!
 //! Sources: Ongaro, *Consensus: Bridging Theory and Practice* (2014) §6.3; Lee et al., *RIFL* (SOSP'15).
 
@@ -90,7 +91,7 @@ pub enum Verdict {
     New,
     /// It is contained; this is what it was answered.
     Known(Recorded),
-    /// The lane has gone on: this sending did nothing.
+    /// The lane has a later operation: this sending did nothing.
     Superseded,
     /// It is older than what is remembered: this sending did nothing.
     TooOld,

@@ -1,4 +1,4 @@
-//! One linearizable operation at its proposer: what was asked, and what it came to.
+//! One linearizable operation at its proposer: what was asked, and the result.
 
 use bytes::Bytes;
 
@@ -12,8 +12,8 @@ use crate::options::Options;
 use crate::outcome::{Outcome, Reason, Receipt, ReplicaReport};
 
 /// How far ahead of a node's clock an operation may have been issued, in milliseconds. A later one would raise the
-/// horizon of the tables that forget it, and have honest operations refused. What is issued right after a horizon may
-/// be: it raises it by next to nothing.
+/// horizon of the tables that forget it, and have honest operations refused. An issue time right after the horizon is
+/// allowed: it hardly raises it.
 pub const ISSUED_AHEAD_MS_MAX: u64 = 60_000;
 
 /// Which operation of a proposer, as its driver numbers them.
@@ -82,7 +82,7 @@ pub struct Done {
     pub decision: Decision,
     /// The state right after it; of one that was found in the state already, the state it was found in.
     pub state: ChainState,
-    /// What its client may be told to have seen. Empty when the state is a later one than the operation's own.
+    /// The context for its client. Empty when the state is a later one than the operation's own.
     pub context: Context,
     /// A state that contains the operation may have been sent to a replica, by this sending of it or by an earlier one.
     /// A decision that says only that this attempt did nothing then leaves its effect unknown.

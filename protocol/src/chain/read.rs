@@ -6,15 +6,15 @@
 //! **Rules.**
 //! - *Upon start*: ask a majority, this node first, one replica for the state and the others for its ballot.
 //! - *Upon a majority of answers*: `m` is the highest ballot accepted among them, `S` its state.
-//!   - An eventual version that `S` has not seen: give way to a round, which takes it into the chain
+//!   - An eventual version that `S` has not seen: fall back to a round, which takes it into the chain
 //!     ([`Found::Round`]).
 //!   - `m` known somewhere to be chosen, or accepted by a majority: answer. One round trip.
-//!   - `m` proposed before the key's home replicas became what they are: give way to a round. That a majority of them
+//!   - `m` proposed before the key's home replicas became what they are: fall back to a round. That a majority of them
 //!     holds such a state does not prove that it was ever chosen.
 //!   - Otherwise *repair*: send the same `m` and `S` to the replicas that lack it, and answer when a majority has
 //!     accepted it. Two round
 //!     trips. It is the message of its own proposer, repeated; that a reader sends it makes no difference.
-//! - *Upon a rejected repair*: somebody proposes. Wait a little and begin again; after two such tries give way to a
+//! - *Upon a rejected repair*: somebody proposes. Wait a little and begin again; after two such tries fall back to a
 //!   round.
 //! - *Upon an answer*: tell the replicas that do not know it yet that `m` is chosen.
 //!
@@ -44,10 +44,10 @@ use crate::outcome::{Reason, Receipt, ReplicaStatus};
 use crate::replica::{ReplicaReply, ReplicaRequest};
 use crate::tally::{Tally, Verdict, told};
 
-/// Rejected repairs after which a read gives way to a round.
+/// Rejected repairs after which a read falls back to a round.
 const REJECTED_MAX: u32 = 2;
 
-/// A read that waits asks again ever more seldom, up to this many doublings.
+/// A read that waits doubles its hedge interval at most this many times.
 const HEDGE_DOUBLINGS_MAX: u32 = 6;
 
 /// What a read found.
@@ -245,8 +245,7 @@ impl ChainRead {
         self.tally.yes(from);
         self.lost.remove(&from);
         if let Some(known) = self.views.get(&from).filter(|known| known.accepted >= view.accepted) {
-            // Said again, or overtaken by a later answer: what it accepted then remains a fact, what it held beside is
-            // in either.
+            // A duplicate or reordered answer. Keep the known view, which stays true, and add the state if it lacks it.
             view = View {
                 state: known.state.clone().or_else(|| view.state.filter(|_| known.accepted == view.accepted)),
                 ..known.clone()
@@ -267,7 +266,7 @@ impl ChainRead {
         let highest = highest(self.views.values().map(|view| view.accepted), self.plan.options);
         let Some(state) = self.state_of(highest) else { return self.fetch(highest, out) };
         if state.siblings.has_expired(self.plan.now_ms) && !self.plan.options.has(Defect::ExpiryNotAgreed) {
-            // By another node's clock it may have some time left: the chain is to say that it is gone.
+            // By another node's clock it may have some time left: a round must agree that it has expired.
             out.sometimes(Mark::ChainReadExpired);
             return self.finish(Found::Round, out);
         }
@@ -305,8 +304,8 @@ impl ChainRead {
             .and_then(|view| view.state.clone())
     }
 
-    /// Asks a replica that holds the state for it. Nothing else need be asked: its answer, or its failure, brings us
-    /// back.
+    /// Asks a replica that holds the state for it. Nothing else need be asked: its answer, or its failure, resumes the
+    /// read.
     fn fetch(&mut self, ballot: Ballot, out: &mut Out) {
         let holders: Vec<NodeId> =
             self.views.iter().filter(|(_, view)| view.accepted == ballot).map(|(node, _)| *node).collect();

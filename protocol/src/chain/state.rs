@@ -112,14 +112,14 @@ pub enum Change {
 }
 
 impl Change {
-    /// What happens if no later holder of a lock stands in the way.
+    /// The change that is applied if the fencing check passes.
     #[must_use]
     pub fn without_fence(&self) -> &Self {
         if let Self::Fenced { change, .. } = self { change } else { self }
     }
 }
 
-/// What an operation came to.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
     /// It changed the state, or had nothing to change; a function's result with it.
@@ -274,7 +274,7 @@ impl ChainState {
     }
 
     /// The same versions and operations without a chain: whatever changes the key next begins another one. The end has
-    /// a dot that no version bears. Whoever has seen it knows that the chain is over.
+    /// a dot that no version has. Whoever has seen it knows that the chain is over.
     fn ended(&self, before_ms: u64, ballot: Ballot) -> Self {
         let mut ended = self.clone();
         let is_needed = self.siblings.has_value() || self.fence.is_some() || self.once.latest_ms() >= before_ms;
@@ -307,7 +307,7 @@ impl ChainState {
         }
     }
 
-    /// The next version. Its dot is in the context whether or not a version bears it, so that the chain's dots stay
+    /// The next version. Its dot is in the context whether or not a version has it, so that the chain's dots stay
     /// contiguous.
     fn grow(&mut self, ballot: Ballot) {
         if self.is_initial() {
@@ -368,7 +368,7 @@ impl Function {
                 number(value).expect("a function of numbers leaves a number").to_string()
             }
             Self::Append(_) => value.len().to_string(),
-            // That there was one.
+            // Says that a value existed.
             Self::Expire(_) => "1".to_owned(),
         };
         Bytes::from(length_or_number)
@@ -553,7 +553,7 @@ mod tests {
     }
 
     /// Found by a model: a chain went on after its end, because two replicas did not tell a proposer of it. One had
-    /// answered before it learnt the end, the other after it had removed its record. Who had done that took no value of
+    /// answered before it learnt the end, the other after it had removed its record. That replica then took no value of
     /// the key any more.
     #[test]
     fn a_chain_is_over_for_whoever_has_seen_its_end() {

@@ -57,7 +57,7 @@ struct Pending {
     tainted: bool,
 }
 
-/// The schedule's dice.
+/// The schedule's random numbers.
 struct Dice(u64);
 
 impl Dice {

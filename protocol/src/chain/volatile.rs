@@ -1,7 +1,7 @@
 //! What a replica may know of a key's chain without having written it: promises under a ceiling, and that a state was
 //! chosen.
 //!
-//! **Promise.** A crash takes nothing away that anybody counts on. A promise that was given from memory is kept after
+//! **Promise.** A crash loses nothing that anybody relies on. A promise that was given from memory is kept after
 //! it by the *floor*: a process that starts promises, for every key at once, nothing below the ceiling that its
 //! predecessor had made durable. That a state was chosen can be found out again by whoever asks a majority.
 //!
@@ -17,10 +17,10 @@
 //! - *Upon a start*: what the predecessor had as its ceiling is the floor. After a clean stop, which writes everything,
 //!   there is none.
 //!
-//! **Invariant.** The record on disk with what is in memory applied to it is what the replica has answered by.
+//! **Invariant.** The record on disk with what is in memory applied to it is the basis of the replica's answers.
 //!
-//! Sources: Boichat, Dutta, Frølund, Guerraoui, *Deconstructing Paxos* (2003) on what must be stable; the promise of
-//! ballots in blocks is that of sequence numbers in databases.
+//! Sources: Boichat, Dutta, Frølund, Guerraoui, *Deconstructing Paxos* (2003) on what must be stable; ballots are
+//! reserved in blocks, like sequence numbers in databases.
 
 use quorate_ring::{NodeId, RingEpoch};
 
@@ -39,7 +39,7 @@ pub struct Volatile {
 }
 
 impl Volatile {
-    /// Makes of the record on disk what the replica acts on.
+    /// Applies what is in memory to the record from disk.
     pub fn apply(self, record: &mut KeyRecord) {
         record.chain.promised = record.chain.promised.max(self.promised);
         if self.shows_more_than(record)
@@ -69,9 +69,8 @@ impl Volatile {
         (is_covered && stored.chain.accepted_at() == after.chain.accepted_at() && stands_for()).then_some(volatile)
     }
 
-    /// What memory must hold, if it holds this, once a `Learn` without a state has said that what was accepted at
-    /// `ballot` is chosen: nothing more if the record on disk says so. `None` if that record did not accept it last,
-    /// and has to be looked at.
+    /// The new state in memory after a `Learn` of `ballot` without a state. Nothing is added if the record on disk
+    /// already has this decision. `None` if that record last accepted another ballot, and must be examined.
     #[must_use]
     pub fn learnt(self, stored: &KeyRecord, ballot: Ballot) -> Option<Self> {
         let decided = if stored.chain.decided < ballot { self.decided.max(ballot) } else { self.decided };
@@ -121,7 +120,7 @@ impl Ceiling {
         self.durable = self.durable.max(upto);
     }
 
-    /// Upon the ceiling asked for not having been taken: the next promise asks again.
+    /// The requested ceiling was not stored: the next promise asks again.
     pub fn refused(&mut self) {
         self.asked = self.durable;
     }
@@ -209,7 +208,7 @@ mod tests {
         );
     }
 
-    /// The short way of a `Learn` leads where the long one does.
+    /// The fast and the slow path of `Learn` agree.
     #[test]
     fn learning_that_what_is_held_was_chosen_needs_no_look_at_it() {
         let (told, ceiling) = (ballot(3), ballot(9));

@@ -11,7 +11,7 @@
 //!   others too, without waiting for them.
 //! - *Upon a refusal or an unreachable replica, and upon the hedge timer*: ask further ones.
 //! - *Upon enough replies* that cover what the session has seen: at levels that are not strict, answer, and send the
-//!   merge to who is stale. At strict levels, send the merge to who is stale first, and answer when enough replicas
+//!   merge to stale replicas. At strict levels, send the merge to stale replicas first, and answer when enough replicas
 //!   hold it.
 //! - *Upon replies that do not cover what the session has seen*: ask further replicas; when none is left, `Behind`.
 //! - *Upon a late reply after the answer*: repair that replica, or the earlier repliers, if they differ.
@@ -58,7 +58,7 @@ pub struct ReadPlan {
     pub down: BTreeSet<NodeId>,
     /// What the session has seen of the key; the answer covers it.
     pub seen: Context,
-    /// Ask the replicas that the level does not need, too, behind the answer.
+    /// Ask the replicas that the level does not need, too, after the answer.
     pub repair_behind: bool,
     /// How long to wait for a replica before asking a further one, in microseconds.
     pub hedge_after_micros: u64,
@@ -73,8 +73,8 @@ pub struct ReadPlan {
 /// A read's good answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadAnswer {
-    /// Everything the repliers held, but for what has expired. Not for replicas: it would end there what may have time
-    /// left by their clocks.
+    /// Everything the repliers held, but for what has expired. Not for replicas: it would remove values that have not
+    /// expired by their clocks.
     pub siblings: Siblings,
     /// What was reached.
     pub receipt: Receipt,
@@ -376,7 +376,7 @@ impl Read {
         self.arm_hedge(now, out);
     }
 
-    /// Sends what all replies add up to, to everybody who answered with less.
+    /// Sends the merge of all replies to each replica that answered with less.
     fn repair_behind(&mut self, out: &mut Out) {
         if self.replies.values().is_sorted_by(|one, next| one == next) {
             return;

@@ -14,8 +14,9 @@
 //!   replaced write back as a visible sibling; it never overwrites. A blind delete that has seen nothing deletes
 //!   nothing: if the key has a value, it fails.
 //! - *Upon the dot*: send the delta to every home replica that can be reached, at once and in parallel with making it
-//!   durable here; a dot that is lost here dies with its key epoch.
-//! - *Upon `Stored`*: count the replica once. *Upon refusal or unreachability*: count it out and keep a hint for it.
+//!   durable here; if the dot is lost here, its key epoch is not used again.
+//! - *Upon `Stored`*: count the replica once. *Upon refusal or unreachability*: count it as failed and keep a hint for
+//!   it.
 //! - *Upon a refusal of the dot* (too many siblings, too long a context, no room, too late to begin): fail;
 //!   nothing is sent.
 //! - *Upon the hint timer*: keep a hint for every replica that has not answered; it may still answer.
@@ -259,8 +260,8 @@ impl Write {
         self.plan.quorum.counts_hints() || self.plan.options.has(Defect::HintCountsTowardQuorum)
     }
 
-    /// True when the hints kept so far meet the level together with the replicas that stored the write. One hint is
-    /// copy enough, but the replica that it is for may be gone for good; of a majority of them one will take it.
+    /// True when the hints kept so far meet the level together with the replicas that stored the write. One hint is a
+    /// durable copy, but its replica may never return. With hints for a majority, one will be delivered.
     fn is_met_with_hints(&self) -> bool {
         let homes = self.plan.quorum.homes();
         let needed = self.plan.quorum.needed().max(Needed::majority(homes));
@@ -271,7 +272,7 @@ impl Write {
         self.plan.quorum.needed().count()
     }
 
-    /// How long to wait for acknowledgements before hints are kept. Where a hint counts, early enough for it to.
+    /// How long to wait for acknowledgements before hints are kept. At `any`, the hint must be in time to count.
     fn hint_after(&self, now: Tick) -> u64 {
         let left = self.plan.deadline.since(now);
         let latest = if self.counts_hints() { left / 4 } else { left };

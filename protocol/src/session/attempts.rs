@@ -6,11 +6,11 @@
 //!
 //! **Rules.**
 //! - *Upon start*: send to the first candidate.
-//! - *Upon a failure that another coordinator or a little time may mend*: send to the next candidate; after the last
-//!   one wait a while (doubling, jittered) and begin again. Failures that nothing mends end the operation.
+//! - *Upon a failure that another coordinator or a little time may fix*: send to the next candidate; after the last
+//!   one wait a while (doubling, jittered) and begin again. Permanent failures end the operation.
 //! - *Upon a whole round* in which coordinators only said that too few replicas can be reached, that the operation was
-//!   issued in the future, or that the bucket is not in order, or were out of reach themselves: end at once. They know,
-//!   and nothing was sent; whoever asks again decides when.
+//!   issued in the future, or that the bucket is not in order, or were out of reach themselves: end at once. Nothing
+//!   was sent; the caller decides when to try again.
 //! - *Upon silence* for the attempt time-out: send to the next candidate as well; the earlier sending stays valid.
 //!   Nobody is sent the operation again while an earlier sending to the same node is unanswered: it would only compete
 //!   with itself.
@@ -22,7 +22,7 @@
 //!   each sending says by when its coordinator must have begun, before the deadline in any case, and none is sent while
 //!   an earlier one may still begin. A coordinator looks at its clock after it has loaded what the write will replace:
 //!   a pause before that look refuses the sending, one after it changes nothing.
-//! - *A failure is told* only when no sending can begin any more. Whoever retries the operation under its name, in this
+//! - *A failure is told* only when no sending can begin any more. Whoever retries the operation under its id, in this
 //!   process or another, need not wait for it.
 //! - *A coordinator that does not know what became of the operation* may have handed it on: what it handed on may still
 //!   begin.
@@ -34,7 +34,7 @@
 //! - *Upon a failure that is recorded under the operation's name*: end, whatever became of other sendings; all are
 //!   answered so.
 //! - *Upon the deadline*: end with the last failure heard of, if any.
-//! - *Upon a refusal for age of an operation that was not applied*: end. Its client gives it a later name and begins
+//! - *Upon a refusal for age of an operation that was not applied*: end. Its client gives it a newer id and begins
 //!   anew.
 //!
 //! The rule on eventual writes rests on clocks that run about equally fast, not on clocks that agree: nodes and clients
@@ -59,8 +59,8 @@ pub struct AttemptOptions {
     /// retried write costs its coordinator a read.
     pub silence_micros: u64,
     /// Time from sending an eventual write within which its coordinator must begin, in microseconds; the deadline ends
-    /// it sooner. Choose above the usual way to a node, or every write is refused once first; and low, because so long
-    /// a retry waits when a coordinator dies.
+    /// it sooner. Choose above the usual way to a node, or every write is refused once first; and low, because a retry
+    /// waits this long when a coordinator dies.
     pub begin_micros: u64,
     /// First wait after all candidates failed, in microseconds.
     pub backoff_micros_min: u64,
@@ -85,7 +85,7 @@ impl Default for AttemptOptions {
     }
 }
 
-/// What an operation is to those who send it again.
+/// The kind of an operation, for the rules of retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Nature {
     /// It has no effect.
@@ -179,7 +179,7 @@ pub struct GaveUp {
 
 impl GaveUp {
     /// Upon an operation that did nothing because its key has forgotten operations as late as it: the latest issue time
-    /// that the key takes for old, in milliseconds since 1970. Its client gives it a later name, and begins anew.
+    /// that the key takes for old, in milliseconds since 1970. Its client gives it a newer id, and begins anew.
     #[must_use]
     pub fn forgotten_until_ms(&self) -> Option<u64> {
         match &self.last {
@@ -191,7 +191,7 @@ impl GaveUp {
     }
 }
 
-/// One sending's fate.
+/// One sending's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Fate {
     Out,
@@ -217,7 +217,7 @@ struct Round {
     /// Some coordinator said that too few replicas can be reached for the level, or that its clock and the client's
     /// disagree.
     hopeless: bool,
-    /// Something went wrong that a little time may mend.
+    /// Something went wrong that a little time may fix.
     hopeful: bool,
 }
 
@@ -407,8 +407,8 @@ impl Attempts {
         }
     }
 
-    /// Whether the last trouble says that the operation does nothing, which another sending may be answered otherwise:
-    /// a further one gets an answer that is recorded.
+    /// Whether the last failure is an unrecorded "did nothing". Another sending may get a different answer; a further
+    /// one gets a recorded answer.
     fn wants_record(&self) -> bool {
         let unrecorded =
             matches!(&self.last, Some((_, Trouble::Failed(Failure { reason: Reason::Inapplicable { .. }, .. }))));
@@ -506,8 +506,8 @@ impl Attempts {
         whole / 2 + (mixed >> 32) % (whole / 2 + 1)
     }
 
-    /// Whether a copy of the operation may still be under way: of some sending no end was heard, or one that says
-    /// nothing of what its coordinator may have handed on. Asked when the operation is over.
+    /// Whether a copy of the operation may still be under way: some sending has no answer, or its coordinator may have
+    /// forwarded it with an unknown result. Asked when the operation is over.
     #[must_use]
     pub fn has_outstanding(&self) -> bool {
         let is_outstanding = |sent: &Sent| matches!(sent.fate, Fate::Out | Fate::Unknown);
@@ -533,7 +533,7 @@ impl Attempts {
 }
 
 /// Whether every sending of the operation is answered so. A function that does not apply is recorded only if the
-/// coordinator had to reckon with other sendings.
+/// coordinator had to expect other sendings.
 fn is_recorded(failure: &Failure, attempt: Attempt) -> bool {
     match failure.reason {
         Reason::Settled => true,

@@ -43,7 +43,7 @@ pub const CONFIRMATIONS_MAX: usize = 1_024;
 /// Lanes that keys are spread over: so many that the few dozen writes a client has in flight seldom want the same one.
 const SPREAD: u16 = 1_024;
 
-/// Lanes behind a busy one that are looked at before one is taken that no key wants.
+/// How many lanes after a busy one are tried before a spare lane is taken.
 const PROBES: u16 = 8;
 
 /// How far a lane's last issue time may be ahead of the clock for it to be used, in milliseconds. The rest of what
@@ -57,11 +57,11 @@ pub struct Lanes {
     options: Options,
     /// Last `(seq, issued_ms)` of every lane ever used.
     last: BTreeMap<u16, (u64, u64)>,
-    /// Of those that keys want, those that are in use or given up.
+    /// Lanes that keys map to and that are in use or given up.
     busy: BTreeSet<u16>,
     /// Of the others, those that were used and are free.
     spare: BTreeSet<u16>,
-    /// The first lane that no key wants and that was never used.
+    /// The first lane that no key maps to and that was never used.
     unused: u16,
     /// Eventual writes so far.
     eventual: u64,
@@ -69,7 +69,7 @@ pub struct Lanes {
     outstanding: BTreeSet<u16>,
     /// How many lanes are given up.
     given_up: usize,
-    /// What is to be confirmed to each node that somebody looks after: the last operation of each lane.
+    /// What is to be confirmed to each node that has a timer running: the last operation of each lane.
     unconfirmed: BTreeMap<NodeId, BTreeMap<u16, u64>>,
 }
 
@@ -158,7 +158,8 @@ impl Lanes {
 
     /// A linearizable operation is over, and the end of every sending of it was heard: of the last one from `node`.
     ///
-    /// Returns true if somebody must look after that node: call [`Lanes::unconfirmed`] after [`CONFIRM_MICROS`].
+    /// Returns true if the caller must start a timer for that node: call [`Lanes::unconfirmed`] after
+    /// [`CONFIRM_MICROS`].
     #[must_use]
     pub fn confirm(&mut self, op: &OpId, node: NodeId) -> bool {
         if op.client != self.client {
@@ -185,13 +186,13 @@ impl Lanes {
         }
     }
 
-    /// What a request to `node` takes along that names this operation. One is enough: there is a request for each.
+    /// The confirmation to send to `node` with this operation. One is enough: there is a request for each.
     pub fn taken_along(&mut self, op: &OpId, node: NodeId) -> Option<Confirmation> {
         let lanes = self.unconfirmed.get_mut(&node).filter(|_| op.client == self.client)?;
         lanes.pop_first().map(confirmation)
     }
 
-    /// What is left to confirm to `node`, and under which client id. Nobody looks after it from now on.
+    /// What is left to confirm to `node`, and under which client id. The node then has no timer.
     pub fn unconfirmed(&mut self, node: NodeId) -> (ClientId, Vec<Confirmation>) {
         let lanes = self.unconfirmed.remove(&node).unwrap_or_default();
         (self.client, lanes.into_iter().map(confirmation).collect())
@@ -256,7 +257,7 @@ mod tests {
         assert_eq!(issue(&mut lanes).lane, first.lane);
     }
 
-    /// All on one key: first those near to its lane, then those that no key wants, and in the end all there are.
+    /// All on one key: first those near to its lane, then those that no key maps to, and in the end all there are.
     #[test]
     fn every_lane_is_used_once_and_more_operations_are_refused() {
         let mut lanes = lanes();

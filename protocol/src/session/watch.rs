@@ -1,9 +1,9 @@
 //! Following some keys: what a client asks of which node, and what it tells its program.
 //!
-//! **Promise.** The last state of every key is told. States in between may be skipped. Reads within one session see to
-//! it that no state is told after a newer one.
+//! **Promise.** The last state of every key is told. States in between may be skipped. Reads within one session ensure
+//! that no state is told after a newer one.
 //!
-//! **How.** Nodes say only *that* a key has changed; what it holds now, a read tells, at whatever level is wanted. So
+//! **How.** Nodes say only *that* a key has changed; a read gets what it holds now, at whatever level is wanted. So
 //! nothing is lost with a node or a connection that breaks, and nobody keeps a log of states.
 //!
 //! **Rules.**
@@ -253,7 +253,7 @@ mod tests {
         assert_eq!(effects(|out| watch.has_read("a", 2, true, out)).1, []);
     }
 
-    /// Its successor does not know what has changed meanwhile; nor does who has joined.
+    /// Its successor does not know what has changed meanwhile; nor does a new member.
     #[test]
     fn all_keys_are_listed_once_somebody_does_not_know_all_changes() {
         let mut watch = following();

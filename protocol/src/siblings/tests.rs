@@ -1,4 +1,4 @@
-//! Merge laws, checked against a twin that keeps the whole history: every write ever seen, with all it had seen.
+//! Merge laws, checked against a model that keeps the whole history: every write ever seen, with all it had seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ fn version(label: u64) -> Version {
     Version { body: Body::Value(Bytes::from(label.to_string())), hlc: Hlc(label), op: None }
 }
 
-/// The dumb twin: which writes a replica knows of, each with the writes that it had seen. Live is what no known write
-/// had seen.
+/// The reference model: which writes a replica knows of, each with the writes that it had seen. Live is what no known
+/// write had seen.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct History(BTreeMap<Dot, BTreeSet<Dot>>);
 
@@ -51,7 +51,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(prop_oneof![write, sync], 0..24)
 }
 
-/// Runs `steps` on three replicas and their twins; a write that has seen a replica's state knows all that the twin
+/// Runs `steps` on three replicas and their models; a write that has seen a replica's state knows all that the model
 /// knows.
 fn run(steps: &[Step]) -> (Vec<Siblings>, Vec<History>) {
     let mut replicas = vec![Siblings::empty(); 3];
@@ -121,7 +121,7 @@ proptest! {
         }
     }
 
-    /// What a write may tell its client to have seen replaces that write and nothing that lives beside it.
+    /// The context that a write returns replaces that write and nothing that lives beside it.
     #[test]
     fn context_of_a_dot_covers_it_and_no_other_live_version(steps in steps()) {
         let (replicas, _) = run(&steps);

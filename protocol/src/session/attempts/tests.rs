@@ -192,7 +192,7 @@ fn an_eventual_write_is_sent_again_only_when_its_first_sending_can_begin_no_more
     assert_eq!(sent(&story.out), Some((NodeId(2), Attempt(1))));
 }
 
-/// A coordinator that is no home replica hands the write on, and may lose the way to who has it.
+/// A coordinator that is no home replica forwards the write, and may then lose that connection.
 #[test]
 fn what_a_coordinator_may_have_handed_on_may_still_begin() {
     let mut story = Story::begin(Nature::Write);
@@ -211,7 +211,7 @@ fn an_eventual_write_can_begin_no_more_when_its_deadline_has_come() {
     assert_eq!(begin_by(&out), Some(Tick(deadline.0 - 1)));
 }
 
-/// Whoever had that name has heard of a failure only once nothing of it could begin any more.
+/// The earlier user of that id got its failure only after no sending could begin any more.
 #[test]
 fn a_write_under_a_known_name_begins_in_time_as_well() {
     let mut machine = Attempts::new(AttemptOptions::default(), vec![NodeId(1)], Nature::Write, Attempt(1), DEADLINE, 7);
@@ -247,7 +247,7 @@ fn a_failure_is_told_only_when_no_sending_can_begin_any_more() {
     }
 }
 
-/// On a way longer than the time to begin, every sending would come too late.
+/// With a delay longer than the time to begin, every sending would come too late.
 #[test]
 fn an_eventual_write_that_came_too_late_is_given_more_time() {
     let mut story = Story::begin(Nature::Write);
@@ -375,7 +375,7 @@ fn sendings_are_bounded() {
     panic!("never gave up");
 }
 
-/// Whoever waits for nothing more may let the nodes forget the operation.
+/// A client with no open sending may let the nodes forget the operation.
 #[test]
 fn a_sending_is_outstanding_until_its_end_is_heard() {
     let mut story = Story::begin(Nature::Change);
