@@ -7,11 +7,11 @@
 //! |---|---|
 //! | who may import whom; which crate may name which library; what a pure crate may never reach | `imports.rs` |
 //! | words: impure calls in pure crates, leftovers, unwraps, sleeping tests | `words.rs` |
-//! | sizes of files and functions, module docs | `sizes.rs` |
+//! | sizes of files, functions and lines, module docs | `sizes.rs` |
 //! | manifests, lint settings, one build for binary and tests | `manifests.rs` |
 //! | pages under `docs/decisions/` | `decisions.rs` |
 //! | links of pages, and the tests that they name | `links.rs` |
-//! | the length of README and of lines, the table of contents | `pages.rs` |
+//! | the length of README, the table of contents | `pages.rs` |
 //! | what all of them read: the files, and Rust without comments and strings | `tree.rs`, `source.rs` |
 //!
 //! The rules read text and `cargo metadata`, not types: a crate can get round them with enough will. Clippy, which
@@ -95,6 +95,11 @@ fn no_file_names_a_machine() {
 #[test]
 fn files_and_functions_are_short() {
     none(&sizes::too_long(&Tree::read().sources));
+}
+
+#[test]
+fn lines_end_at_120_columns() {
+    none(&sizes::too_wide(&Tree::read().texts));
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn broken_in(page: &Text, texts: &[Text]) -> Vec<Violation> {
 }
 
 /// The numbered lines that are not within a block of code.
-pub(super) fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut in_code = false;
     text.lines().enumerate().filter_map(move |(at, line)| {
         let is_fence = line.trim_start().starts_with("```");
@@ -58,7 +58,7 @@ pub(super) fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 /// The label and the address of `[label]: address`. A line may also begin with a link that a colon follows.
-fn definition(line: &str) -> Option<(&str, &str)> {
+pub(super) fn definition(line: &str) -> Option<(&str, &str)> {
     line.strip_prefix('[')?.split_once("]: ").filter(|(label, _)| !label.contains(']'))
 }
 

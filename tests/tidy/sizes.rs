@@ -1,12 +1,15 @@
 //! Sizes: what a reader can hold in mind.
 
+use super::links::definition;
 use super::source::{Source, after_closing, body_or_end, line_of};
-use super::tree::Violation;
+use super::tree::{Text, Violation};
 
 /// Lines of a file, tests apart. Beyond it the file holds two ideas.
 const FILE_LINES_MAX: usize = 800;
 /// Lines of code in a function's body. Aim for 30.
 pub(crate) const FUNCTION_LINES_MAX: usize = 70;
+/// Characters of a line. rustfmt has the same limit, but does not wrap comments, strings and most macros.
+const COLUMNS_MAX: usize = 120;
 
 /// Files and functions that need a split.
 pub(crate) fn too_long(sources: &[Source]) -> Vec<Violation> {
@@ -30,6 +33,56 @@ pub(crate) fn too_long(sources: &[Source]) -> Vec<Violation> {
         }
     }
     violations
+}
+
+/// Lines that are too long, except those that cannot be wrapped: recorded output, table rows, and single links.
+pub(crate) fn too_wide(texts: &[Text]) -> Vec<Violation> {
+    let is_recorded = |path: &str| path.contains("/golden/") || path.ends_with(".example.json");
+    let mut violations = Vec::new();
+    for file in texts.iter().filter(|file| !is_recorded(&file.path)) {
+        let output = recorded_lines(file);
+        for (at, line) in file.text.lines().enumerate() {
+            let columns = line.chars().count();
+            if columns > COLUMNS_MAX && !output[at] && !is_row_or_link(&file.path, line.trim()) {
+                let says = format!("{columns} columns; {COLUMNS_MAX} at most: wrap the line");
+                violations.push(Violation::at(&file.path, at + 1, says));
+            }
+        }
+    }
+    violations
+}
+
+/// For each line, whether a program wrote it: an answer in a script, output in a page, a snapshot or a JSON record.
+fn recorded_lines(file: &Text) -> Vec<bool> {
+    let lines = file.text.lines();
+    let mut inside = false;
+    if file.path.ends_with(".md") {
+        let in_output = |line: &str| {
+            if let Some(language) = line.trim().strip_prefix("```") {
+                inside = ["console", "json"].contains(&language);
+            }
+            inside
+        };
+        lines.map(in_output).collect()
+    } else if file.path.ends_with(".rs") {
+        // Strings are blank in `code`, so the next quote there ends the snapshot.
+        let in_output = |(line, code): (&str, &str)| {
+            let opens = ["@\"", "@r\"", "@r#\""].iter().any(|quote| code.ends_with(quote));
+            inside = opens || (inside && !code.contains('"'));
+            (inside && !opens) || line.trim().trim_start_matches("r#\"").starts_with("{\"")
+        };
+        lines.zip(Source::new(&file.path, &file.text).code.lines()).map(in_output).collect()
+    } else {
+        lines.map(|line| file.path.starts_with("sim/tests/scripts/") && line.starts_with(' ')).collect()
+    }
+}
+
+fn is_row_or_link(path: &str, line: &str) -> bool {
+    if !path.ends_with(".md") {
+        return line.starts_with("//! |") || line.starts_with("/// |");
+    }
+    let link = line.trim_start_matches("- ").strip_prefix('[').and_then(|rest| rest.split_once(']'));
+    line.starts_with('|') || definition(line).is_some() || link.is_some_and(|(_, rest)| !rest.contains(' '))
 }
 
 /// Files that do not begin with a module doc.
@@ -87,6 +140,21 @@ fn a_long_function_is_found() {
     };
     assert_eq!(of(FUNCTION_LINES_MAX), []);
     assert_eq!(of(FUNCTION_LINES_MAX + 1).iter().map(|violation| violation.line).collect::<Vec<_>>(), [2]);
+}
+
+#[test]
+fn a_long_line_is_found_unless_it_cannot_be_wrapped() {
+    let found = |path: &str, text: &str| {
+        let file = Text::new(path, &text.replace("LONG", &"word ".repeat(30)));
+        too_wide(&[file]).iter().map(|violation| violation.line).collect::<Vec<_>>()
+    };
+    assert_eq!(found("a.js", &format!("{}\n{}", "µ".repeat(COLUMNS_MAX), "a".repeat(COLUMNS_MAX + 1))), [2]);
+    assert_eq!(found("a.md", "| LONG |\n[a]: LONG\n- [LONG](b).\n[a](b) LONG\nLONG"), [4, 5]);
+    assert_eq!(found("a.md", "```console\nLONG\n```\nLONG\n```sh\nLONG\n```"), [4, 6]);
+    assert_eq!(found("a.rs", "//! | LONG |\na!(b, @r#\"\n\"LONG\"\n\"#);\n// LONG\n\"LONG\""), [5, 6]);
+    assert_eq!(found("a.rs", "r#\"{\"a\":\"LONG\"}\"#,\nr#\"LONG\"#"), [2]);
+    assert_eq!(found("sim/tests/scripts/a", "# LONG\njudge\n    LONG"), [1]);
+    assert!(found("rpc/tests/golden/a.txt", "LONG").is_empty());
 }
 
 #[test]
