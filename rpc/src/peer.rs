@@ -52,7 +52,7 @@ pub struct Replies {
     pub word: Word,
 }
 
-/// Calls between nodes. Those that count for anything come with a word of whoever speaks.
+/// Calls between nodes. Those that the protocol relies on carry the sender's `Word`.
 #[tarpc::service]
 pub trait Peer {
     /// Applies requests to this node's records.
