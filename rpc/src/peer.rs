@@ -23,7 +23,7 @@ pub type PeerChannel = tarpc::client::Channel<PeerRequest, PeerResponse>;
 
 /// What a node says of itself with messages to another one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Word {
+pub struct Header {
     /// What its data directory holds, as of its last sync.
     pub position: Position,
     /// The ring epoch that it acts under.
@@ -40,7 +40,7 @@ pub struct Pong {
     /// Its monotonic clock, in microseconds.
     pub tick: u64,
     /// What it says of itself.
-    pub word: Word,
+    pub header: Header,
 }
 
 /// What a replica answers to the requests of one message, in their order.
@@ -49,18 +49,18 @@ pub struct Replies {
     /// The answers.
     pub replies: Vec<ReplicaReply>,
     /// What the replica says of itself. Its position covers all that the answers promise to be durable.
-    pub word: Word,
+    pub header: Header,
 }
 
-/// Calls between nodes. Those that the protocol relies on carry the sender's `Word`.
+/// Calls between nodes. Those that the protocol relies on carry the sender's `Header`.
 #[tarpc::service]
 pub trait Peer {
     /// Applies requests to this node's records.
-    async fn replica(calls: Calls, word: Word) -> Replies;
+    async fn replica(calls: Calls, header: Header) -> Replies;
     /// Coordinates a client's write that reached a node which is no home replica.
     async fn forward(request: WriteRequest) -> Result<WriteReply, Failure>;
     /// Shows that both nodes live.
-    async fn ping(word: Word) -> Pong;
+    async fn ping(header: Header) -> Pong;
     /// Answers what another node's task asks.
-    async fn ask(question: Question, word: Word) -> (Answer, Word);
+    async fn ask(question: Question, header: Header) -> (Answer, Header);
 }

@@ -42,7 +42,7 @@ use quorate_rpc::kv::{
     NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, ReadReply, ReadRequest, ScanReply,
     ScanRequest, ScannedKey, ScannedValue, Sibling, UnknownWhy, WriteContext, WriteReply, WriteRequest,
 };
-use quorate_rpc::peer::{Calls, PeerRequest, PeerResponse, Pong, RangeRequest, ReplicaCall, Replies, Word};
+use quorate_rpc::peer::{Calls, Header, PeerRequest, PeerResponse, Pong, RangeRequest, ReplicaCall, Replies};
 use quorate_rpc::proof::{PeerKey, Side};
 use serde::Serialize;
 
@@ -62,8 +62,8 @@ fn op() -> OpId {
     OpId { client: ClientId(0xfeed), lane: 3, seq: 9, issued_ms: 1_700_000_000_000 }
 }
 
-fn word() -> Word {
-    Word { position: Position(6), epoch: RingEpoch(1), layout: None }
+fn header() -> Header {
+    Header { position: Position(6), epoch: RingEpoch(1), layout: None }
 }
 
 fn layout() -> Layout {
@@ -197,22 +197,22 @@ fn consensus_of_clients(lines: &mut String) {
 }
 
 fn asked(question: Question) -> PeerRequest {
-    PeerRequest::Ask { question, word: word() }
+    PeerRequest::Ask { question, header: header() }
 }
 
 fn told(answer: Answer) -> PeerResponse {
-    PeerResponse::Ask((answer, word()))
+    PeerResponse::Ask((answer, header()))
 }
 
 fn replica(replies: Vec<ReplicaReply>) -> PeerResponse {
-    PeerResponse::Replica(Replies { replies, word: word() })
+    PeerResponse::Replica(Replies { replies, header: header() })
 }
 
 fn consensus_of_nodes(lines: &mut String) {
     let call = |request| {
         let request = ReplicaRequest::Chain { epoch: RingEpoch(1), request };
         let call = ReplicaCall { bucket: BucketId(0), key: key(), micros_left: 5, request };
-        PeerRequest::Replica { calls: Calls(vec![call]), word: word() }
+        PeerRequest::Replica { calls: Calls(vec![call]), header: header() }
     };
     line(lines, "chain read", &call(ChainRequest::Read { full: true }));
     line(lines, "prepare", &call(ChainRequest::Prepare { ballot: ballot(), known: Ballot::ZERO }));
@@ -317,7 +317,7 @@ fn peer_messages(lines: &mut String) {
     let call = |request| ReplicaCall { bucket: BucketId(0), key: key(), micros_left: 5, request };
     let read = call(ReplicaRequest::Read { strict: Some(RingEpoch(1)) });
     let replicate = call(ReplicaRequest::Replicate { strict: None, delta: delta() });
-    line(lines, "replica", &PeerRequest::Replica { calls: Calls(vec![read, replicate]), word: word() });
+    line(lines, "replica", &PeerRequest::Replica { calls: Calls(vec![read, replicate]), header: header() });
     let refused = [Refusal::OtherEpoch { here: RingEpoch(4) }, Refusal::NotVouched].map(ReplicaReply::Refused);
     let replies =
         [ReplicaReply::State { siblings: delta() }, ReplicaReply::Stored].into_iter().chain(refused).collect();
@@ -347,8 +347,8 @@ fn peer_messages(lines: &mut String) {
     line(lines, "retire", &asked(Question::Retire(BucketId(7), deleted)));
     line(lines, "retire reply", &told(Answer::Retire(vec![Retired::No, Retired::Here, Retired::Everywhere])));
     line(lines, "retire reply, open run", &told(Answer::Retire(vec![Retired::EverywhereBut(vec![dot().actor])])));
-    line(lines, "ping", &PeerRequest::Ping { word: Word { layout: Some(Arc::new(layout())), ..word() } });
-    line(lines, "pong", &PeerResponse::Ping(Pong { wall_ms: 77, tick: 300, word: word() }));
+    line(lines, "ping", &PeerRequest::Ping { header: Header { layout: Some(Arc::new(layout())), ..header() } });
+    line(lines, "pong", &PeerResponse::Ping(Pong { wall_ms: 77, tick: 300, header: header() }));
     let groups = vec![Group::keeping(3, PartitionId(9))];
     line(lines, "taken", &asked(Question::Taken(Taken { from: NodeId(2), groups, epoch: RingEpoch(300) })));
     line(lines, "ready", &asked(Question::Store(Arc::new(layout()))));

@@ -1,14 +1,14 @@
 //! What clients ask, on its way to this node's [`Coordinator`](quorate_node::Coordinator) and back.
 //!
 //! ```text
-//!   read, write, change, outcome: check, unseal ──> shards ──> Coordinator ──> hands: replica, peers, store, timers
+//!   read, write, change, outcome: check, unseal ──> shards ──> Coordinator ──> driver: replica, peers, store, timers
 //!                  seal, count <── answer ─────────────────────────┘
 //! ```
 //!
 //! A request is checked completely before any replica is asked. What is decided then is decided in `quorate_node`.
 
 mod change;
-mod hands;
+mod driver;
 mod outcome;
 mod read;
 mod repairs;
@@ -91,8 +91,8 @@ fn coordinate(
 ) -> impl Future<Output = Told> + Unpin + use<> {
     let (told, answer) = oneshot::channel();
     let caller = Caller { told, share };
-    Shards::with(node, request.key.shard(), |coordinator, hands| {
-        coordinator.begin(hands, request, caller, was_forwarded)
+    Shards::with(node, request.key.shard(), |coordinator, driver| {
+        coordinator.begin(driver, request, caller, was_forwarded)
     });
     let gone = || Told::Answer(Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) }));
     answer.map(move |told| told.unwrap_or_else(|_the_node_has_stopped| gone()))

@@ -11,15 +11,15 @@ use quorate_protocol::BucketProperties;
 use quorate_ring::{NodeId, RingEpoch};
 use quorate_rpc::hello::{Class, Hello, introduce};
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
-use quorate_rpc::peer::Word;
+use quorate_rpc::peer::Header;
 use tokio::time::timeout;
 
 use crate::node::Node;
 
 /// What this node says of itself to another one, which knows no later layout than that of `known`.
-pub(crate) fn word(node: &Node, known: RingEpoch) -> Word {
+pub(crate) fn header(node: &Node, known: RingEpoch) -> Header {
     let layout = node.placement.layout_after(known);
-    Word { position: node.store.position(), epoch: node.placement.acts_by(), layout }
+    Header { position: node.store.position(), epoch: node.placement.acts_by(), layout }
 }
 
 /// Tells the operator what a newer layout means to this node.
@@ -39,11 +39,11 @@ pub(crate) fn log_change(me: NodeId, before: &Layout, layout: &Layout, dropping:
 
 /// Hears what a peer says of the layout. False if it has a newer one that cannot be put in force: then nothing that it
 /// asks is to be answered.
-pub(crate) async fn hear(node: &Node, peer: NodeId, word: &Word) -> bool {
+pub(crate) async fn hear(node: &Node, peer: NodeId, header: &Header) -> bool {
     if let Some(peer) = node.peers.peer(peer) {
-        peer.acts_by(word.epoch);
+        peer.acts_by(header.epoch);
     }
-    let Some(layout) = &word.layout else { return true };
+    let Some(layout) = &header.layout else { return true };
     // Seldom, and every message would have room for it.
     let learnt = Box::pin(learn(node, layout)).await;
     if let Err(error) = &learnt {

@@ -6,7 +6,7 @@
 //! ```text
 //!                    accept.rs         coordinator/              quorate-node
 //!   client -- kv --> service/kv ----> read, write, change ----> Coordinator
-//!                                          hands.rs <--------------- | what it asks
+//!                                          driver.rs <-------------- | what it asks
 //!                                          |        \
 //!                             replica.rs (here)      peers/ (there) --> other nodes
 //!                                          |

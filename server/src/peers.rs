@@ -28,7 +28,7 @@ use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::runs::RunId;
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use quorate_rpc::kv::PeerTrouble;
-use quorate_rpc::peer::{PeerChannel, PeerClient, ReplicaCall, Word};
+use quorate_rpc::peer::{Header, PeerChannel, PeerClient, ReplicaCall};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -111,8 +111,8 @@ impl Peer {
     }
 
     /// What this node says of itself to the peer.
-    pub(crate) fn word(&self, node: &Node) -> Word {
-        layout::word(node, RingEpoch(self.epoch.load(Ordering::Relaxed)))
+    pub(crate) fn header(&self, node: &Node) -> Header {
+        layout::header(node, RingEpoch(self.epoch.load(Ordering::Relaxed)))
     }
 
     /// Why it does not answer.

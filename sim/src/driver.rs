@@ -210,7 +210,7 @@ struct Process {
     /// The last change that waited for room on the disk, until it is durable.
     resumed_at: Option<WriteSeq>,
     /// What peers say of its data directory; nothing while no process runs.
-    words: Option<Vouching>,
+    vouching: Option<Vouching>,
 }
 
 impl Node {
@@ -254,13 +254,13 @@ impl Node {
 
     /// Why it serves nobody at present, if so.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.process.words.as_ref().and_then(Vouching::refusal)
+        self.process.vouching.as_ref().and_then(Vouching::refusal)
     }
 
     /// Spares a node that has lost nothing the wait for the word of its peers. Stories tell of other things.
     pub(crate) fn trust(&mut self) {
         if !self.has_lost {
-            self.process.words =
+            self.process.vouching =
                 Some(Vouching::new(BTreeSet::new(), Directory::Known, quorate_protocol::Options::default()));
         }
     }
@@ -292,7 +292,7 @@ impl Node {
             ledger,
             ballots: Some(last.own.ballots(self.id, env.options.core)),
             promise_floor: last.own.promise_floor(env.options.core),
-            words: Some(self.words(env, &last, peers.keys().copied().collect())),
+            vouching: Some(self.vouching(env, &last, peers.keys().copied().collect())),
             executor: Some(Executor::new(self.id, peers.keys().copied(), env.options)),
             acts_by: last.layout.epoch(),
             peers,
@@ -355,7 +355,7 @@ impl Node {
     }
 
     /// What peers have to say before a process serves, which has found `last`.
-    fn words(&self, env: &mut Env<'_>, last: &NodeRecord, others: BTreeSet<NodeId>) -> Vouching {
+    fn vouching(&self, env: &mut Env<'_>, last: &NodeRecord, others: BTreeSet<NodeId>) -> Vouching {
         env.actions.push(Action::Alarm(env.now.after(PATIENCE_MICROS), Alarm::Patience));
         // The nodes of a cluster have met before a run begins.
         let is_first = last.own.boot.0 == 0 && !self.has_lost;
@@ -451,7 +451,7 @@ impl Node {
             if !self.accepts(env, sender) {
                 return self.send(env, message.from, Payload::NotYou { yours: sender.identity });
             }
-            self.hear_word(env, sender);
+            self.hear_vouch(env, sender);
         }
         self.heard(env, from, &message.payload);
         if !is_greeted || sender.layout.epoch() <= self.process.acts_by {
@@ -483,7 +483,7 @@ impl Node {
             }
             Payload::NotYou { yours } if yours == self.identity() => {
                 let Address::Node(from) = message.from else { return };
-                self.change_words(env, |words| words.heard(from, false));
+                self.change_vouching(env, |vouching| vouching.heard(from, false));
             }
             Payload::NotYou { .. } => {}
             Payload::Question(ticket, question) => self.answer(message.from, ticket, question),
@@ -498,7 +498,7 @@ impl Node {
                 self.asked_for_news(env, message.from, number, since);
             }
             Payload::Watching(Watching::News(..)) | Payload::Page(..) => {}
-            Payload::Broken | Payload::Heartbeat { .. } | Payload::Word => {}
+            Payload::Broken | Payload::Heartbeat { .. } | Payload::Vouch => {}
         }
     }
 
@@ -537,7 +537,7 @@ impl Node {
             Alarm::Task(waker) => waker.wake(),
             Alarm::Question => self.give_up(NoAnswer::TimedOut, |asked| asked.until <= env.now),
             Alarm::Heartbeat => self.heartbeat(env),
-            Alarm::Patience => self.change_words(env, Vouching::patience_is_over),
+            Alarm::Patience => self.change_vouching(env, Vouching::patience_is_over),
             Alarm::Synced(seq) if self.disk.is_full && self.disk.takes_writes() => {
                 env.actions.push(Action::Mark(Mark::WritesHeldBack));
                 let (told, settled) = self.disk.hold_back(seq);

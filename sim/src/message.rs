@@ -240,7 +240,7 @@ pub(crate) enum Payload {
         wall_ms: u64,
     },
     /// I accept your data directory.
-    Word,
+    Vouch,
     /// Your data directory lacks what I was told it holds.
     NotYou {
         yours: Identity,
@@ -264,7 +264,7 @@ impl Payload {
             Self::Question(_, Question::Sums(_) | Question::Keys(..))
                 | Self::Told(_, Answer::Keys(_) | Answer::Refused(_))
         );
-        compares || matches!(self, Self::Word) || self.repeats_itself()
+        compares || matches!(self, Self::Vouch) || self.repeats_itself()
     }
 
     /// Whether it says nothing new: that a node lives, that two still compare what they hold, or what all are told.
@@ -351,7 +351,7 @@ impl fmt::Display for Payload {
                 news.keys.iter().try_for_each(|key| write!(f, " {}", Key::named(key)))?;
                 if news.is_all { Ok(()) } else { f.write_str(" and perhaps others") }
             }
-            Self::Word => f.write_str("accepts you"),
+            Self::Vouch => f.write_str("accepts you"),
             Self::NotYou { yours } => write!(f, "you lack what {} had", yours.node),
         }
     }

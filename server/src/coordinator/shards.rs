@@ -23,7 +23,7 @@ use tokio::time::sleep_until;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Caller;
-use super::hands::{Hands, Watch};
+use super::driver::{ShardDriver, Watch};
 use crate::node::Node;
 
 /// Locks among which keys are spread: few enough to look at all of them for timers.
@@ -129,12 +129,12 @@ impl Default for Shards {
 
 impl Shards {
     /// Works on the operations of a shard.
-    pub(super) fn with(node: &Arc<Node>, shard: usize, work: impl FnOnce(&mut Operations, &mut Hands<'_>)) {
+    pub(super) fn with(node: &Arc<Node>, shard: usize, work: impl FnOnce(&mut Operations, &mut ShardDriver<'_>)) {
         let mut state = node.shards.shards[shard].lock();
         let Shard { operations, timers } = &mut *state;
-        let mut hands = Hands::new(node, shard, timers);
-        work(operations, &mut hands);
-        let later = hands.done();
+        let mut driver = ShardDriver::new(node, shard, timers);
+        work(operations, &mut driver);
+        let later = driver.done();
         let next = timers.first().map(|(at, ..)| *at);
         drop(state);
         if let Some(at) = next {
@@ -151,7 +151,7 @@ impl Shards {
 
     /// Keys live elsewhere from now on: lets all operations go on there.
     pub(crate) fn moved(node: &Arc<Node>) {
-        (0..COUNT).for_each(|shard| Self::with(node, shard, |operations, hands| operations.moved(hands)));
+        (0..COUNT).for_each(|shard| Self::with(node, shard, |operations, driver| operations.moved(driver)));
     }
 
     /// Tells operations how late it is, until the node stops.
@@ -170,9 +170,9 @@ impl Shards {
             next.store(NEVER, Ordering::Relaxed);
             for shard in 0..shards.len() {
                 if !shards[shard].lock().timers.is_empty() {
-                    Self::with(&node, shard, |operations, hands| {
-                        while let Some((number, timer)) = hands.due() {
-                            operations.hear(hands, number, Input::Timer(timer));
+                    Self::with(&node, shard, |operations, driver| {
+                        while let Some((number, timer)) = driver.due() {
+                            operations.hear(driver, number, Input::Timer(timer));
                         }
                     });
                 }
@@ -200,6 +200,6 @@ pub(crate) struct Asker {
 impl Asker {
     /// Tells it. The caller holds no lock that it could need.
     pub(crate) fn hear(&self, input: Input) {
-        Shards::with(&self.node, self.shard, |operations, hands| operations.hear(hands, self.number, input));
+        Shards::with(&self.node, self.shard, |operations, driver| operations.hear(driver, self.number, input));
     }
 }

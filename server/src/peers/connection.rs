@@ -182,12 +182,12 @@ pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Dur
     };
     let mut up = peer.watch();
     let answered = tokio::select! {
-        answered = connection.calls.ask(context(within), question, peer.word(node)) => answered.map_err(no_answer),
+        answered = connection.calls.ask(context(within), question, peer.header(node)) => answered.map_err(no_answer),
         _ = up.wait_for(|is_up| !is_up) => Err(NoAnswer::Broken),
     };
-    let (answer, word) = answered.inspect_err(|_| main.bulk.store(None))?;
-    node.store.peer_told(to, connection.run, word.position);
-    layout::hear(node, to, &word).await;
+    let (answer, header) = answered.inspect_err(|_| main.bulk.store(None))?;
+    node.store.peer_told(to, connection.run, header.position);
+    layout::hear(node, to, &header).await;
     Ok(answer)
 }
 

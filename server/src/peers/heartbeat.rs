@@ -16,7 +16,7 @@ use std::time::Duration;
 use quorate_node::Silence;
 use quorate_rpc::delay::Exchange;
 use quorate_rpc::frame::Watch;
-use quorate_rpc::peer::{PeerClient, Pong, Word};
+use quorate_rpc::peer::{Header, PeerClient, Pong};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::connection::context;
@@ -87,10 +87,10 @@ impl Heartbeat {
 }
 
 /// Sends one heartbeat.
-pub(super) async fn beat(client: PeerClient, word: Word, timeout: Duration) -> Beat {
+pub(super) async fn beat(client: PeerClient, header: Header, timeout: Duration) -> Beat {
     use quorate_rpc::tarpc::client::RpcError;
     let sent = Instant::now();
-    match client.ping(context(timeout), word).await {
+    match client.ping(context(timeout), header).await {
         Ok(pong) => {
             let exchange = Exchange { sent, shown: pong.tick, heard: Instant::now() };
             Beat::Heard(pong, exchange)

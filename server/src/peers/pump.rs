@@ -123,12 +123,12 @@ pub(super) async fn run(
                     return PeerTrouble::Silent;
                 }
                 if beats.is_empty() {
-                    beats.push(beat(connection.calls.clone(), peer.word(node), heartbeat.timeout()));
+                    beats.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
                 }
             }
             Ok(()) = layouts.changed() => {
                 // Whoever hears of it late turns away nobody meanwhile, and is turned away by others.
-                beats.push(beat(connection.calls.clone(), peer.word(node), heartbeat.timeout()));
+                beats.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
             }
             Some(outcome) = beats.next() => match outcome {
                 Beat::Heard(pong, exchange) => {
@@ -146,8 +146,8 @@ pub(super) async fn run(
 /// A peer has answered a heartbeat.
 async fn hear_beat(node: &Arc<Node>, peer: &Peer, connection: &Connection, pong: &Pong, exchange: &Exchange) {
     peer.rtt_micros.store(exchange.round_trip_micros(), Ordering::Relaxed);
-    node.store.peer_told(peer.node, connection.run, pong.word.position);
-    layout::hear(node, peer.node, &pong.word).await;
+    node.store.peer_told(peer.node, connection.run, pong.header.position);
+    layout::hear(node, peer.node, &pong.header).await;
     connection.clock.lock().hear(Tick(pong.tick), node.clock.tick());
     if exchange.round_trip_micros() <= CLOCK_AGE_MICROS_MAX {
         hear_clock(node, peer, pong.wall_ms);
@@ -249,14 +249,14 @@ fn batches(waiting: &mut Vec<Outgoing>, now: Tick) -> Vec<Batch> {
 
 async fn send(node: &Arc<Node>, peer: &Peer, channel: &PeerChannel, Batch { calls, replies, .. }: Batch) -> Sent {
     let within = Duration::from_micros(calls.iter().map(|call| call.micros_left).max().unwrap_or(0)) + MESSAGE_SLACK;
-    match channel.call(context(within), PeerRequest::Replica { calls: Calls(calls), word: peer.word(node) }).await {
+    match channel.call(context(within), PeerRequest::Replica { calls: Calls(calls), header: peer.header(node) }).await {
         Ok(PeerResponse::Replica(answers)) => {
             // Before the answers: they may be refusals of what was asked by an earlier layout.
-            layout::hear(node, peer.node, &answers.word).await;
+            layout::hear(node, peer.node, &answers.header).await;
             for (reply, answer) in replies.into_iter().zip(answers.replies) {
                 reply.answer(answer);
             }
-            Sent::Answered(answers.word.position)
+            Sent::Answered(answers.header.position)
         }
         // No answer to what was asked.
         Ok(_) => Sent::Broken,

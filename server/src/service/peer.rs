@@ -12,7 +12,7 @@ use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::runs::RunId;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{WriteReply, WriteRequest};
-use quorate_rpc::peer::{Calls, Peer, PeerRequest, PeerResponse, Pong, Replies, Word};
+use quorate_rpc::peer::{Calls, Header, Peer, PeerRequest, PeerResponse, Pong, Replies};
 use quorate_rpc::tarpc::Request;
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
@@ -36,44 +36,44 @@ impl PeerService {
     /// [`KvService::begin`](super::KvService::begin).
     pub(crate) fn begin(&self, Request { context, message, .. }: Request<PeerRequest>) -> Work<'_, PeerResponse> {
         match message {
-            PeerRequest::Replica { calls, word } => {
-                self.clone().replica(context, calls, word).map(|answer| Ok(PeerResponse::Replica(answer))).boxed()
+            PeerRequest::Replica { calls, header } => {
+                self.clone().replica(context, calls, header).map(|answer| Ok(PeerResponse::Replica(answer))).boxed()
             }
             message => self.clone().serve().serve(context, message).boxed(),
         }
     }
 
     /// Hears what the other node says of itself. False if it must not be answered.
-    async fn hear(&self, word: &Word) -> bool {
-        self.node.store.peer_told(self.from, self.run, word.position);
-        layout::hear(&self.node, self.from, word).await
+    async fn hear(&self, header: &Header) -> bool {
+        self.node.store.peer_told(self.from, self.run, header.position);
+        layout::hear(&self.node, self.from, header).await
     }
 }
 
 impl Peer for PeerService {
-    async fn replica(self, _: Context, Calls(calls): Calls, word: Word) -> Replies {
-        let replies = match self.hear(&word).await {
+    async fn replica(self, _: Context, Calls(calls): Calls, header: Header) -> Replies {
+        let replies = match self.hear(&header).await {
             true => serve::replica(&*self.node, &calls, false).await,
             false => vec![ReplicaReply::Refused(Refusal::StoreFailed); calls.len()],
         };
-        Replies { replies, word: layout::word(&self.node, word.epoch) }
+        Replies { replies, header: layout::header(&self.node, header.epoch) }
     }
 
     async fn forward(self, _: Context, request: WriteRequest) -> Result<WriteReply, Failure> {
         Box::pin(coordinator::forwarded(&self.node, request)).await
     }
 
-    async fn ping(self, _: Context, word: Word) -> Pong {
-        self.hear(&word).await;
+    async fn ping(self, _: Context, header: Header) -> Pong {
+        self.hear(&header).await;
         let node = &self.node;
-        Pong { wall_ms: node.clock.wall_ms(), tick: node.clock.tick().0, word: layout::word(node, word.epoch) }
+        Pong { wall_ms: node.clock.wall_ms(), tick: node.clock.tick().0, header: layout::header(node, header.epoch) }
     }
 
-    async fn ask(self, _: Context, question: Question, word: Word) -> (Answer, Word) {
-        let answer = match self.hear(&word).await {
+    async fn ask(self, _: Context, question: Question, header: Header) -> (Answer, Header) {
+        let answer = match self.hear(&header).await {
             true => Box::pin(serve::answer(&*self.node, self.from, question)).await,
             false => Answer::Refused(Refusal::StoreFailed),
         };
-        (answer, layout::word(&self.node, word.epoch))
+        (answer, layout::header(&self.node, header.epoch))
     }
 }

@@ -179,7 +179,7 @@ mod tests {
     use quorate_protocol::runs::Position;
     use quorate_protocol::{Actor, Body, Context as Seen, Dot, KeyEpoch, Siblings, Version};
     use quorate_ring::{NodeId, RingEpoch};
-    use quorate_rpc::peer::{Replies, Word};
+    use quorate_rpc::peer::{Header, Replies};
 
     use super::*;
     use crate::connections::{Connections, Guest, UNSENT_BYTES_MAX};
@@ -195,7 +195,7 @@ mod tests {
     fn replies(replies: Vec<ReplicaReply>) -> PeerResponse {
         PeerResponse::Replica(Replies {
             replies,
-            word: Word { position: Position(1), epoch: RingEpoch(1), layout: None },
+            header: Header { position: Position(1), epoch: RingEpoch(1), layout: None },
         })
     }
 

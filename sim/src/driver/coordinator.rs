@@ -45,7 +45,7 @@ pub(super) struct Watch {
 pub(super) type Operations = Coordinator<Key, Caller, Watch>;
 
 /// A node at a moment, without its coordinator.
-pub(super) struct Hands<'a, 'b> {
+pub(super) struct SimDriver<'a, 'b> {
     node: &'a mut Node,
     env: &'a mut Env<'b>,
 }
@@ -65,8 +65,8 @@ impl Node {
                 return self.send(env, call.issuer, Payload::Answer { call, answer });
             }
         };
-        self.coordinate(env, |coordinator, hands| {
-            coordinator.begin(hands, asked, Caller::Remote(call, Box::new(request)), was_forwarded)
+        self.coordinate(env, |coordinator, driver| {
+            coordinator.begin(driver, asked, Caller::Remote(call, Box::new(request)), was_forwarded)
         });
     }
 
@@ -83,14 +83,14 @@ impl Node {
     }
 
     /// Has the coordinator do something, and tells it what came of it at once.
-    pub(super) fn coordinate(&mut self, env: &mut Env<'_>, work: impl FnOnce(&mut Operations, &mut Hands<'_, '_>)) {
+    pub(super) fn coordinate(&mut self, env: &mut Env<'_>, work: impl FnOnce(&mut Operations, &mut SimDriver<'_, '_>)) {
         let Some(mut coordinator) = self.process.coordinator.take() else {
             unreachable!("what happens meanwhile is told afterwards")
         };
-        work(&mut coordinator, &mut Hands { node: self, env });
+        work(&mut coordinator, &mut SimDriver { node: self, env });
         while let Some((number, input)) = self.process.inbox.pop_front() {
             note_heard(&mut coordinator, number, &input);
-            coordinator.hear(&mut Hands { node: self, env }, number, input);
+            coordinator.hear(&mut SimDriver { node: self, env }, number, input);
         }
         self.process.coordinator = Some(coordinator);
     }
@@ -128,7 +128,7 @@ fn note_heard(coordinator: &mut Operations, number: u64, input: &Input) {
     }
 }
 
-impl Driver<Key, Caller> for Hands<'_, '_> {
+impl Driver<Key, Caller> for SimDriver<'_, '_> {
     type Watch = Watch;
 
     fn now(&self) -> Tick {

@@ -53,25 +53,25 @@ impl Node {
             record.known.insert(*node, Sighting { run: *run, position: *position });
             let told = self.disk.write_synced(Change::Node(record));
             self.settle(env, told);
-            self.send(env, Address::Node(*node), Payload::Word);
+            self.send(env, Address::Node(*node), Payload::Vouch);
         }
         true
     }
 
     /// A peer says which run of this node it has accepted.
-    pub(super) fn hear_word(&mut self, env: &mut Env<'_>, sender: &Sender) {
+    pub(super) fn hear_vouch(&mut self, env: &mut Env<'_>, sender: &Sender) {
         if sender.remembers == Some(self.identity().run) {
-            self.change_words(env, |words| words.heard(sender.identity.node, true));
+            self.change_vouching(env, |vouching| vouching.heard(sender.identity.node, true));
         }
     }
 
     /// Something that bears on whether this node may serve.
-    pub(super) fn change_words(&mut self, env: &mut Env<'_>, change: impl FnOnce(&mut Vouching)) {
-        let Some(words) = &mut self.process.words else { return };
-        change(words);
+    pub(super) fn change_vouching(&mut self, env: &mut Env<'_>, change: impl FnOnce(&mut Vouching)) {
+        let Some(vouching) = &mut self.process.vouching else { return };
+        change(vouching);
         let record = &self.disk.current().node;
         let is_settled = record.own.vouched && !record.is_copy;
-        if !is_settled && words.refusal().is_none() && self.has_room() {
+        if !is_settled && vouching.refusal().is_none() && self.has_room() {
             let record = record.clone();
             let Ok(vouched) = self.process.ledger.vouch(|own| Ok::<_, Infallible>(own.clone()));
             let record = NodeRecord { own: vouched.unwrap_or(record.own), is_copy: false, ..record };

@@ -101,7 +101,7 @@ impl Runtime for Handle {
 
     fn is_accepted_by(&self, nodes: &PreferenceList) -> bool {
         let others = nodes.iter().filter(|node| *node != self.me);
-        self.with(|node, _| node.process.words.as_ref().is_some_and(|words| words.is_accepted_by(others)))
+        self.with(|node, _| node.process.vouching.as_ref().is_some_and(|vouching| vouching.is_accepted_by(others)))
     }
 
     fn peers(&self) -> Vec<NodeId> {
@@ -183,8 +183,8 @@ impl Runtime for Handle {
             env.actions.push(Action::Layout(Arc::clone(&node.layout)));
             let (epoch, others) = (node.layout.epoch(), node.layout.others(node.id));
             node.with_records(env, |_, host| host.expect_promises(epoch));
-            node.change_words(env, |words| words.members(others));
-            node.coordinate(env, |coordinator, hands| coordinator.moved(hands));
+            node.change_vouching(env, |vouching| vouching.members(others));
+            node.coordinate(env, |coordinator, driver| coordinator.moved(driver));
             node.process.acts_by = epoch;
             node.homes_have_moved(env);
         });
@@ -197,7 +197,7 @@ impl Runtime for Handle {
     async fn coordinate(&self, Request { key, level, deadline, what }: Request<StorageKey>) -> Result<Good, Failure> {
         let ((answer, answered), request) = (oneshot::channel(), Request { key: Key::of(&key), level, deadline, what });
         self.with(|node, env| {
-            node.coordinate(env, |coordinator, hands| coordinator.begin(hands, request, Caller::Task(answer), false));
+            node.coordinate(env, |coordinator, driver| coordinator.begin(driver, request, Caller::Task(answer), false));
         });
         answered.await.expect(SAME_PROCESS)
     }

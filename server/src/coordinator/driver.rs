@@ -85,14 +85,14 @@ impl Leaving {
 }
 
 /// Whoever works on a shard's operations.
-pub(super) struct Hands<'a> {
+pub(super) struct ShardDriver<'a> {
     node: &'a Arc<Node>,
     shard: usize,
     timers: &'a mut Timers,
     leaving: Vec<Leaving>,
 }
 
-impl<'a> Hands<'a> {
+impl<'a> ShardDriver<'a> {
     pub(super) fn new(node: &'a Arc<Node>, shard: usize, timers: &'a mut Timers) -> Self {
         Self { node, shard, timers, leaving: Vec::new() }
     }
@@ -159,7 +159,7 @@ fn is_told(request: &ReplicaRequest) -> bool {
     matches!(request, ReplicaRequest::Chain { request: ChainRequest::Learn { state: None, .. }, .. })
 }
 
-impl Driver<Key, Caller> for Hands<'_> {
+impl Driver<Key, Caller> for ShardDriver<'_> {
     type Watch = Watch;
 
     fn now(&self) -> Tick {
