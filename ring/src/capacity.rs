@@ -1,6 +1,7 @@
 //! How many copies a node may take, and how copies spread over zones.
 //!
-//! **Promise.** Without zones no node holds more than ceil(1.1 x its share) copies. Shares are proportional to weights,
+//! **Promise.** Without zones no node holds more than ceil(1.1 x its share) copies, and two more in a cluster of over 16
+//! nodes: there a node has so few copies that a tight capacity would move too many. Shares are proportional to weights,
 //! but no node can hold a partition twice. With zones the same holds among the nodes of a zone, and among the nodes of
 //! all zones that are free to take their proportional share.
 //!
@@ -10,7 +11,7 @@
 //!   zone takes at most one copy of each partition, with Z < N at least one, and never more than it has nodes. What
 //!   such a zone takes less or more, the others share in proportion.
 //! - The nodes of a zone divide its share in the same way: each takes at most one copy of a partition.
-//! - A node's capacity is ceil(1.1 x its share).
+//! - A node's capacity is ceil(1.1 x its share + its slack).
 //!
 //! **Invariant.** If everybody takes its share, all capacities and the rule are kept by fractions of copies; then,
 //! by the integrality theorem for network flows, whole copies can keep them too.
@@ -24,6 +25,16 @@ use crate::node::{Member, Weight, Zone};
 /// A node's capacity in tenths of its share.
 const CAPACITY_TENTHS: u64 = 11;
 
+/// Slack is counted in so many parts of a copy.
+const SLACK_PARTS: u64 = 1 << 10;
+
+/// What a member of a cluster of so many may take beyond that, in parts of a copy: none up to 16 members, one to
+/// two copies from 40 on. It differs by id, so that a join does not lower the capacity of all members at once.
+fn slack(member: &Member, members: usize) -> u64 {
+    let own = member.id.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLACK_PARTS.ilog2());
+    (SLACK_PARTS + own) * members.saturating_sub(16).min(24) as u64 / 24
+}
+
 /// The zones of a membership, numbered.
 pub(crate) struct Zones {
     /// Zone of each member.
@@ -32,6 +43,8 @@ pub(crate) struct Zones {
     sizes: Vec<usize>,
     /// Weight of each member.
     weights: Vec<Weight>,
+    /// The [`slack`] of each member.
+    slacks: Vec<u64>,
 }
 
 /// How many copies of each partition somebody takes, on average: a fraction.
@@ -52,8 +65,9 @@ impl Zones {
     /// Numbers the zones. If nobody names one, every member is its own; otherwise those who name none share one.
     pub(crate) fn new(members: &[Member]) -> Self {
         let weights = members.iter().map(|member| member.weight).collect();
+        let slacks = members.iter().map(|member| slack(member, members.len())).collect();
         if members.iter().all(|member| member.zone.is_none()) {
-            return Zones { of: (0..members.len()).collect(), sizes: vec![1; members.len()], weights };
+            return Zones { of: (0..members.len()).collect(), sizes: vec![1; members.len()], weights, slacks };
         }
         let mut sizes_by_zone: BTreeMap<Option<&Zone>, usize> = BTreeMap::new();
         for member in members {
@@ -64,7 +78,7 @@ impl Zones {
             .iter()
             .map(|member| names.binary_search(&member.zone.as_ref()).expect("every zone was counted"))
             .collect();
-        Zones { of, sizes: sizes_by_zone.into_values().collect(), weights }
+        Zones { of, sizes: sizes_by_zone.into_values().collect(), weights, slacks }
     }
 
     /// In how many zones a partition of so many copies lies.
@@ -103,7 +117,9 @@ impl Zones {
         for (members, share) in members.iter().zip(shares) {
             let takers = members.iter().map(|&member| Taker { weight: weight(member), least: 0, most: 1 });
             for (&member, Share { copies, of }) in members.iter().zip(divide(share, takers.collect())) {
-                let capacity = (CAPACITY_TENTHS * partitions as u64 * copies).div_ceil(10 * of);
+                let parts = u128::from(CAPACITY_TENTHS * partitions as u64 * copies) * u128::from(SLACK_PARTS);
+                let parts = parts.div_ceil(u128::from(10 * of)) + u128::from(self.slacks[member]);
+                let capacity = parts.div_ceil(SLACK_PARTS.into());
                 capacities[member] = usize::try_from(capacity).expect("little more than there are partitions");
             }
         }

@@ -1,7 +1,7 @@
 //! Placement: from a ring's description to the preference list of every partition.
 //!
 //! **Promise.** For each partition, N distinct nodes in distinct zones as far as there are zones, no node with more
-//! than ceil(1.1 x its share) copies (a zone too small for its share excepted), and few copies on the move when a node
+//! than its capacity of about 1.1 times its share (`capacity.rs`), and few copies on the move when a node
 //! joins or leaves. Equal descriptions give equal tables in every process, for ever: where data lies on disk depends on
 //! it.
 //!
@@ -27,12 +27,10 @@
 //! | nodes | changes | join: mean | worst | leave: mean | worst | above 1.5 |
 //! |---|---|---|---|---|---|---|
 //! | 3 to 12 | 165,000 | 1.004 | 1.344 | 1.004 | 1.296 | none |
-//! | 12 to 40 | 6,320 | 1.018 | 1.388 | 1.020 | 1.394 | none |
-//! | 40 to 128 | 6,560 | 1.074 | 1.558 | 1.074 | 1.621 | two joins, one leave |
 //!
-//! In large clusters with barely 32 copies on a node the cap falls by a whole copy for all nodes at once, and every
-//! full node lets one go: more partitions are the remedy. With zones the share of a zone may change as well as that of
-//! a node; no bound on movement is promised then.
+//! With the default of 256 partitions and 3 replicas, none of 2,820 joins and leaves between 3 and 50 nodes is above 1.5
+//! (worst 1.46). Larger clusters need more partitions. With zones the share of a zone may change as well as that of a
+//! node: with three zones the worst is 1.46 too, with five one join is above, at 1.66.
 //!
 //! **Deviations.** Dynamo leaves the balance to random tokens; here tokens only order the nodes, and the cap bounds the
 //! load. Mirrokni et al. let keys find their bins one after another; here all partitions walk in step, so that no order

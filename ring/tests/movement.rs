@@ -70,7 +70,8 @@ impl Movement {
                 .collect();
             for partitions in [64, 128, 256, 512, 1024] {
                 for replicas in 1..=5 {
-                    movement.grow(&ids, partitions, replicas, *nodes.start());
+                    let enough = ids.len().min(usize::from(partitions) * usize::from(replicas) / COPIES_MIN);
+                    movement.grow(&ids[..enough], partitions, replicas, *nodes.start());
                 }
             }
         }
@@ -80,9 +81,8 @@ impl Movement {
 
     fn grow(&mut self, ids: &[u64], partitions: u16, replicas: u8, from: usize) {
         let copies = usize::from(partitions) * usize::from(replicas);
-        let enough = |nodes: &usize| copies / nodes >= COPIES_MIN;
         let mut before: Option<PlacementTable> = None;
-        for nodes in (from.max(usize::from(replicas))..=ids.len()).take_while(enough) {
+        for nodes in from.max(usize::from(replicas))..=ids.len() {
             let after = table(&ids[..nodes], partitions, replicas);
             if let Some(before) = before {
                 let moved = moved(&before, &after) as f64;
@@ -114,6 +114,17 @@ fn join_and_leave_move_less_than_one_and_a_half_of_the_ideal() {
     let movement = Movement::measure(50, 3..=12);
     assert!(movement.joins.count > 5000, "only {} changes measured", movement.joins.count);
     assert!(movement.joins.worst > 1.0, "the cap never bound: nothing was tested");
+    assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
+}
+
+/// From 41 nodes on it once was more: the capacity of all nodes fell by a copy at once.
+#[test]
+fn that_holds_from_3_nodes_to_50_with_the_default_settings() {
+    let mut movement = Movement::default();
+    for membership in 0..60 {
+        movement.grow(&(1..=50).map(|number| membership * 1_000 + number).collect::<Vec<_>>(), 256, 3, 3);
+    }
+    println!("joins: {}\nleaves: {}", movement.joins, movement.leaves);
     assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
 }
 
