@@ -74,9 +74,9 @@ fix: prepare-lints ## format, and apply what Clippy can
 	cargo clippy --workspace --all-targets --release --fix --allow-dirty --allow-staged $(QUIET) </dev/null
 	cargo fmt --all </dev/null
 
-bench: prepare ## measure; RIVAL='command' runs another store's load between our rows and compares
+bench: prepare ## measure; ARGS go to the command; RIVAL='command' runs another store's load in between and compares
 	$(build-binary)
-	@"$(BINARY)" bench --suite $${RIVAL:+--rival "$$RIVAL"} </dev/null
+	@"$(BINARY)" bench --suite $(ARGS) $${RIVAL:+--rival "$$RIVAL"} </dev/null
 
 report: prepare ## compare three levels under faults, and check the report in a browser; kept in the target directory
 	$(build-binary)

@@ -127,6 +127,10 @@ pub(crate) struct Bench {
     /// Where the suite's nodes keep their data [default: a temporary directory, removed at the end].
     #[arg(long, value_name = "DIR", requires = "suite")]
     dir: Option<PathBuf>,
+
+    /// A setting for the suite's nodes, as `server` takes it; may be given several times.
+    #[arg(long, value_name = "SECTION.KEY=VALUE", requires = "suite")]
+    set: Vec<String>,
 }
 
 /// The measurement failed.

@@ -145,7 +145,7 @@ pub(super) async fn run(command: &Bench, globals: &Globals) -> Result<Exit, CliE
 fn spec(command: &Bench, binary: &Path) -> ClusterSpec {
     let lin_only = BucketSpec { write_mode: Some(WriteMode::LinOnly), ..BucketSpec::new(LIN_ONLY_BUCKET) };
     let dir = command.dir.clone().map_or(Dir::Temporary, Dir::Kept);
-    ClusterSpec { dir, buckets: vec![lin_only], ..ClusterSpec::new(binary, NODES) }
+    ClusterSpec { dir, buckets: vec![lin_only], settings: command.set.clone(), ..ClusterSpec::new(binary, NODES) }
 }
 
 fn plan(command: &Bench, seed: u64, task: Task) -> Plan {
