@@ -65,6 +65,12 @@ impl Part {
         Self::Partition { bucket, partition, depth: 0, index: 0 }
     }
 
+    /// One leaf.
+    #[must_use]
+    pub fn leaf(bucket: BucketId, partition: PartitionId, index: u16) -> Self {
+        Self::Partition { bucket, partition, depth: DEPTH, index }
+    }
+
     /// The bucket.
     pub(crate) fn bucket(self) -> BucketId {
         match self {

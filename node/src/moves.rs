@@ -53,10 +53,12 @@ pub fn role(placed: &Placed, node: NodeId) -> Role {
     }
 }
 
-/// Whether a node is to take what another one holds of a partition.
+/// Whether a node is to take what another one holds of a partition. Nobody takes from a new home while the move
+/// lasts: nearly all of it differs, and an old home has every write that was acknowledged.
 #[must_use]
 pub fn takes(placed: &Placed, by: NodeId, from: NodeId) -> bool {
-    by != from && placed.homes.contains(by) && matches!(role(placed, from), Role::Home | Role::Leaving)
+    let is_filling = placed.next.is_some() && placed.homes.contains(from) && !placed.homes.old().contains(from);
+    by != from && !is_filling && placed.homes.contains(by) && matches!(role(placed, from), Role::Home | Role::Leaving)
 }
 
 /// Whether a node that learns a newer layout must first drop what it holds of a partition: it comes back, and the

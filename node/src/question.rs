@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_protocol::chain::Past;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
-use quorate_protocol::{BootId, BucketId, Context};
+use quorate_protocol::{BootId, BucketId, Context, Siblings};
 use quorate_ring::{NodeId, PartitionId, RingEpoch, SLOTS};
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -39,8 +39,8 @@ pub enum Question {
     Range(RangeRequest),
     /// What are the sums of these parts of your hash trees?
     Sums(#[serde(deserialize_with = "at_most::<_, _, PARTS_MAX>")] Vec<Part>),
-    /// Which keys do you hold in these leaves, above this key?
-    Keys(Leaves, Option<Bytes>),
+    /// Which keys do you hold in some leaves?
+    Keys(KeysRequest),
     /// Which deleted keys do you remember without a record?
     Purged,
     /// Have you seen these keys deleted? Each comes with all that was ever written to it.
@@ -64,8 +64,8 @@ pub enum Answer {
     Range(HeldPage),
     /// The sums; none where the node has not counted yet.
     Sums(Vec<Option<u64>>),
-    /// The keys that have a record, deleted ones included.
-    Keys(Page<Listed>),
+    /// The keys that have a record, deleted ones included; some with their versions, if those were wanted.
+    Keys(Page<(Listed, Option<Siblings>)>),
     /// What the node remembers.
     Purged(PurgedKeys),
     /// What it knows of each key, durably.
@@ -79,7 +79,10 @@ impl Answer {
         match self {
             Self::Replica(replies) => replies.iter().map(ReplicaReply::bytes).sum(),
             Self::Range(page) => page.keys.iter().map(HeldKey::bytes).sum(),
-            Self::Keys(page) => page.entries.iter().map(|listed| size_of_val(listed) + listed.key.len()).sum(),
+            Self::Keys(page) => {
+                let versions = page.entries.iter().filter_map(|(_, versions)| versions.as_ref().map(Siblings::bytes));
+                page.entries.iter().map(|entry| size_of_val(entry) + entry.0.key.len()).chain(versions).sum()
+            }
             Self::Sums(sums) => size_of_val(sums.as_slice()),
             Self::Purged(purged) => purged.parts.iter().map(|(.., runs)| runs.len()).sum(),
             Self::Done | Self::Refused(_) | Self::Retire(_) => 0,
@@ -130,7 +133,18 @@ pub struct RangeRequest {
     pub keys_max: u32,
 }
 
-/// What a node has taken from another one, of groups that change hands.
+/// A page of the keys in some leaves of a hash tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeysRequest {
+    /// The leaves.
+    pub leaves: Leaves,
+    /// Only keys above this one.
+    pub after: Option<Bytes>,
+    /// The asker lacks most of the keys: small records are to come along, which spares a lookup of each on both nodes.
+    pub with_versions: bool,
+}
+
+/// What a node has taken from another one, of groups that move.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Taken {
     /// All that this node holds of them.

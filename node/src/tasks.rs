@@ -24,22 +24,31 @@ pub mod serve;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::task::Poll;
 
 use futures::future::{Either, select};
 use futures::task::AtomicWaker;
 use quorate_anti_entropy::HandoffOptions;
-use quorate_protocol::Tick;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::{KeyRecord, Tick};
 use quorate_ring::{NodeId, RingEpoch};
 
 use crate::coordinator::NoAnswer;
 use crate::question::{Answer, Question};
-use crate::runtime::Runtime;
-use crate::{Moves, Undecided};
+use crate::replica::Served;
+use crate::runtime::{Page, Runtime, Walk};
+use crate::{Moves, StorageKey, Undecided, register};
 
+/// How many times as long as it works a task rests, so that clients hardly notice it.
+const REST: u64 = 6;
+/// Work after which a task rests, in microseconds. A request may have to wait so long for a core.
+const BURST: u64 = 250;
+/// How long after a client's last request tasks still rest, in microseconds.
+const BUSY_FOR: u64 = 2_000_000;
+/// Longest rest, in microseconds. Work may seem long only because a process stood still.
+const REST_MAX: u64 = 2_000_000;
 /// Records that a task reads or writes in a row before others have a turn: many more would be felt as latency.
 const IN_A_ROW: usize = 8;
 /// Most operations that a task has the coordinator work on at a time.
@@ -60,8 +69,6 @@ pub struct Timing {
     pub note_within: u64,
     /// For a replica's answer to a read, before a further one is asked.
     pub hedge_after: u64,
-    /// How many times as long as it works a task rests, so that clients hardly notice it.
-    pub rest_factor: u64,
     /// How hints are delivered.
     pub handoff: HandoffOptions,
 }
@@ -78,6 +85,9 @@ pub struct Tasks {
     pub compare_now: Signal,
     drop_now: Signal,
     readdress_now: Signal,
+    /// A client was served since a task looked last; and until which tick tasks rest for that.
+    has_served: AtomicBool,
+    busy_until: AtomicU64,
 }
 
 impl Tasks {
@@ -92,6 +102,26 @@ impl Tasks {
             compare_now: Signal::default(),
             drop_now: Signal::default(),
             readdress_now: Signal::default(),
+            has_served: AtomicBool::new(false),
+            busy_until: AtomicU64::new(0),
+        }
+    }
+
+    /// Notes what the node's replica has done with a request about a key.
+    pub fn served(&self, key: &StorageKey, served: &Served, is_background: bool, now: impl FnOnce() -> Tick) {
+        if let Some(is_undecided) = served.is_undecided {
+            self.undecided().note(key, is_undecided, now());
+        }
+        if !is_background && key.bucket() != register::BUCKET {
+            self.client_came();
+        }
+    }
+
+    /// Notes that the node works for a client.
+    pub fn client_came(&self) {
+        // Reading is cheaper than writing, and nearly always enough.
+        if !self.has_served.load(Ordering::Relaxed) {
+            self.has_served.store(true, Ordering::Relaxed);
         }
     }
 
@@ -176,15 +206,51 @@ async fn wait(node: &impl Runtime, event: impl Future<Output = ()>, until: Tick)
     matches!(select(pin!(event), pin!(node.sleep_until(until))).await, Either::Left(_))
 }
 
-/// Rests after work that began at this time.
-pub async fn rest(node: &impl Runtime, began: Tick) {
-    let now = node.now();
-    node.sleep_until(now.after(now.since(began) * node.tasks().timing.rest_factor)).await;
+/// Rests after work that took so many microseconds, if there are clients who could notice it.
+pub async fn rest(node: &impl Runtime, worked: u64) {
+    let (Tasks { has_served, busy_until, .. }, now) = (node.tasks(), node.now());
+    if has_served.swap(false, Ordering::Relaxed) {
+        busy_until.store(now.after(BUSY_FOR).0, Ordering::Relaxed);
+    }
+    if now.0 < busy_until.load(Ordering::Relaxed) {
+        node.sleep_until(now.after(REST_MAX.min(worked * REST))).await;
+    }
 }
 
-/// Lets others have their turn now and then, in a row of records of which this is the place of one.
-async fn give_way(node: &impl Runtime, place: usize) {
-    if place % IN_A_ROW == IN_A_ROW - 1 {
-        node.give_way().await;
+/// Reads a page of records, and rests for that.
+async fn walk<T: Send + 'static>(
+    node: &impl Runtime,
+    walk: Walk,
+    pick: impl FnMut(&[u8], KeyRecord) -> Option<(T, usize)> + Send + 'static,
+) -> Result<Page<T>, Refusal> {
+    let began = node.now();
+    let page = node.walk(walk, pick).await;
+    rest(node, node.now().since(began)).await;
+    page
+}
+
+/// Spreads the work on a row of records over time. Only the task's own work counts, not what it waits for.
+struct Throttle {
+    records: usize,
+    since: Tick,
+    worked: u64,
+}
+
+impl Throttle {
+    fn new(since: Tick) -> Self {
+        Self { records: 0, since, worked: 0 }
+    }
+
+    /// Before each record. Others have a turn now and then.
+    async fn next(&mut self, node: &impl Runtime) {
+        self.records += 1;
+        if self.records.is_multiple_of(IN_A_ROW) {
+            self.worked += node.now().since(self.since);
+            if self.worked >= BURST {
+                rest(node, std::mem::take(&mut self.worked)).await;
+            }
+            node.give_way().await;
+            self.since = node.now();
+        }
     }
 }

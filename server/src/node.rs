@@ -167,6 +167,7 @@ impl Node {
             return Err(Failure::refused(Reason::Overloaded));
         };
         self.metrics.in_flight.inc();
+        self.tasks.client_came();
         Ok(Admitted { in_flight: self.metrics.in_flight.clone(), _permit: permit })
     }
 

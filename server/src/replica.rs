@@ -32,8 +32,6 @@ pub(crate) fn apply(node: &Node, bucket: BucketId, key: &[u8], request: &Replica
         node.metrics.ballots_used_twice.inc();
         tracing::error!(%bucket, %request, "two states came with one ballot: a proposer is broken");
     }
-    if let Some(is_undecided) = served.is_undecided {
-        node.tasks.undecided().note(&key, is_undecided, node.clock.tick());
-    }
+    node.tasks.served(&key, &served, is_hint, || node.clock.tick());
     served
 }

@@ -45,7 +45,6 @@ pub(crate) fn timing(config: &Config, options: Options) -> Timing {
         agree_within: 5_000_000,
         note_within: micros(config.peer.connect_timeout),
         hedge_after: micros(config.coordination.hedge_after),
-        rest_factor: 4,
         handoff: HandoffOptions {
             batch_max: config.hints.replay_batch,
             backoff_micros_min: micros(config.hints.replay_backoff_min),

@@ -52,7 +52,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         for part in node.placement.layout().parts() {
             let began = node.clock.tick();
             compare::count(&*node, part).await;
-            rest(&*node, began).await;
+            rest(&*node, node.clock.tick().since(began)).await;
         }
         match node.blocking(Store::prepare_next_start).await {
             Ok(commit) => drop(commit.await),

@@ -9,21 +9,19 @@
 //! seed ([`fault`]). A failing run is made small ([`shrink`]); many are added up ([`campaign`]). Single stories are
 //! told by scripts ([`script`]), without any chance.
 //!
-//! Read in this order: [`options`] and [`fault`] (what a seed decides), `world` (what happens next), `node` and
+//! Read in this order: [`options`] and [`fault`] (what a seed decides), `world` (what happens next), `driver` and
 //! `client` (who acts), `disk` and `network` (what can go wrong), `recorder` and [`judge`] (what is known in the end).
 //!
 //! **Not simulated.** Other tests run the real ones, or nothing does:
 //! - the wire's encoding, tarpc, RocksDB, threads. A disk's torn page is a shorter log, because the log's checksums
 //!   make it one;
-//! - `server::coordinator::hands`: what a coordinator's wishes come to on a real node, its timers and its limits;
+//! - the server's side of the traits by which the node asks for time, messages and the disk;
 //! - the hello: who accepts whose data directory is decided by the cores that real nodes run, but each message carries
 //!   what a real node says once for each connection. Nobody lies, and nothing is proven;
-//! - the server's loops for comparing, purging, hints and layouts: their pages, batches, pauses and locks. Here the
-//!   same rules are applied to one key at a time;
+//! - second pages and rests of comparing and purging: a partition has one key here, and work takes no time;
 //! - what an operator asks for: joining, changes of buckets, recovery. All nodes of a run are members of its first
 //!   layout, and the run itself chooses where keys move;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
-//! - a page of a scan that the server begins again because keys have moved;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;
 //! - the context that a refusal for too many siblings carries: clients read again;
 //! - the limits of sizes, but for that of a key's state, which scripts lower; and how queues and memory fill up.

@@ -2,28 +2,28 @@
 //! [`crate::comparison`].
 //!
 //! *Upon start*: count what there is, a partition at a time. *From then on*: compare with one peer after the other, all
-//! of them once in an interval, and then remove the records of deleted keys. All of it rests several times as long as
-//! it works.
+//! of them once in an interval, and then remove the records of deleted keys. While there are clients, both nodes rest
+//! several times as long as they work.
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use quorate_anti_entropy::tree::print;
 use quorate_anti_entropy::{Ask, Leaves, Listed, Part};
+use quorate_protocol::chain::Ballot;
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::notes::Mark;
-use quorate_protocol::record::Role;
+use quorate_protocol::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_protocol::{KeyRecord, Tick};
+use quorate_protocol::{KeyRecord, Siblings};
 use quorate_ring::NodeId;
 
 use super::purge::{self, Purger};
-use super::{Interrupted, WRONG_ANSWER, ask, give_way, layouts, rest, tell_all, wait};
-use crate::StorageKey;
+use super::{Interrupted, Throttle, WRONG_ANSWER, ask, layouts, rest, tell_all, wait, walk};
 use crate::comparison::{Compared, Comparison, Fetched, Scope, offered};
 use crate::moves::role;
-use crate::question::{Answer, Calls, Question, ReplicaCall, Taken};
+use crate::question::{Answer, Calls, KeysRequest, Question, ReplicaCall, Taken};
 use crate::runtime::{Event, Page, PageLimit, Runtime, Storage, StoredPart, Walk};
+use crate::{StorageKey, WriteSeq};
 
 /// When to compare again if something was left out, in microseconds: what is undecided is finished by then.
 pub(super) const AGAIN: u64 = 5_000_000;
@@ -32,8 +32,9 @@ const BATCH_MAX: usize = 64;
 const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// How long to count before a rest, in microseconds: most partitions take far less.
 const COUNT_FOR: u64 = 10_000;
-/// Keys of one page: with the longest ones it fits into a message several times over.
-const PAGE: PageLimit = PageLimit { count: 4_096, bytes: 1 << 20 };
+/// Keys of one page. It is read and decoded in one go, so a larger one would be felt as latency.
+const PAGE: PageLimit = PageLimit { count: 512, bytes: 256 << 10 };
+const PAGE_WITH_VERSIONS: PageLimit = PageLimit { count: 128, ..PAGE };
 
 /// Compares and purges, as long as the node runs.
 pub async fn run(node: &impl Runtime) {
@@ -77,7 +78,7 @@ pub async fn count_all(node: &impl Runtime) {
         if sum(node, part).is_none() {
             count(node, part).await;
             if node.now().since(began) >= COUNT_FOR {
-                rest(node, began).await;
+                rest(node, node.now().since(began)).await;
                 began = node.now();
             }
         }
@@ -105,25 +106,29 @@ async fn pull(node: &impl Runtime, peer: NodeId) -> Result<bool, Interrupted> {
     node.serves()?;
     // The peer learns this layout before it answers. From then on neither acts by an earlier one.
     let (began, epoch) = (node.now(), node.epoch());
-    let (mut comparison, mut next) = Comparison::begin(Scope::new(node.layout(), node.me(), peer), node.options());
+    let (comparison, mut next) = Comparison::begin(Scope::new(node.layout(), node.me(), peer), node.options());
     if comparison.needs_purged() {
         purge::take_remembered(node, peer).await?;
     }
-    let mut working_since = None;
+    let mut taker = Taker { node, peer, comparison, written: None };
     loop {
         next = match next {
             Ask::Sums(parts) => {
                 let theirs = ask_sums(node, peer, parts).await?;
-                node.storage().with_trees(|trees| comparison.after_sums(&theirs, trees))
+                node.storage().with_trees(|trees| taker.comparison.after_sums(&theirs, trees))
             }
             Ask::Keys(leaves) => {
-                take_leaves(node, peer, &mut comparison, leaves, &mut working_since).await?;
-                comparison.after_keys()
+                taker.take_leaves(leaves).await?;
+                taker.comparison.after_keys()
             }
             Ask::Nothing => break,
         }
     }
-    let Compared { is_whole, complete, taken, to_clean, needs_sync } = comparison.end();
+    let Compared { is_whole, complete, taken, to_clean, needs_sync } = taker.comparison.end();
+    // Reads show only what is durable.
+    if let Some(written) = taker.written.filter(|_| needs_sync) {
+        node.storage().durable(written).await?;
+    }
     node.report(Event::Compared(peer, &complete, began));
     if is_whole {
         node.compared(peer, began);
@@ -153,106 +158,119 @@ pub(super) async fn ask_sums(
     Ok(sums)
 }
 
-/// Takes what differs in some leaves, with a rest between any two batches.
-async fn take_leaves(
-    node: &impl Runtime,
+/// Takes records from one peer.
+struct Taker<'a, N> {
+    node: &'a N,
     peer: NodeId,
-    comparison: &mut Comparison,
-    leaves: Leaves,
-    working_since: &mut Option<Tick>,
-) -> Result<(), Interrupted> {
-    let (part, mut after) = ((leaves.bucket, leaves.partition), None);
-    loop {
-        let Answer::Keys(page) = ask(node, peer, Question::Keys(leaves.clone(), after)).await? else {
+    comparison: Comparison,
+    /// The last write of a record that was taken.
+    written: Option<WriteSeq>,
+}
+
+impl<N: Runtime> Taker<'_, N> {
+    /// Takes what differs in some leaves.
+    async fn take_leaves(&mut self, leaves: Leaves) -> Result<(), Interrupted> {
+        let (node, part) = (self.node, (leaves.bucket, leaves.partition));
+        let empty = node.storage().with_trees(|trees| {
+            leaves.leaves.iter().filter(|leaf| trees.sum(Part::leaf(part.0, part.1, **leaf), &[]) == Some(0)).count()
+        });
+        let mut request = KeysRequest { with_versions: 2 * empty > leaves.leaves.len(), leaves, after: None };
+        loop {
+            let asked = self.before_asking(part).await?;
+            let Answer::Keys(page) = ask(node, self.peer, Question::Keys(request.clone())).await? else {
+                return Err(WRONG_ANSWER);
+            };
+            request.after = page.entries.last().map(|(last, _)| last.key.clone());
+            let (mut left, mut throttle) = (VecDeque::new(), Throttle::new(node.now()));
+            for (listed, versions) in page.entries {
+                throttle.next(node).await;
+                match versions {
+                    Some(siblings) => self.take(part, &listed, ReplicaReply::State { siblings }, asked)?,
+                    None => left.extend(self.if_differs(part, listed)),
+                }
+            }
+            while !left.is_empty() {
+                self.fetch(part, &mut left).await?;
+            }
+            if !page.more {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Lets the disk catch up. Returns what this node is to the part then.
+    async fn before_asking(&mut self, part: StoredPart) -> Result<PartitionRecord, Refusal> {
+        if let Some(written) = self.written.take() {
+            self.node.storage().durable(written).await?;
+        }
+        self.node.partition(part).ok_or(Refusal::Stranger)
+    }
+
+    /// A key of the peer, unless its record is the same here.
+    fn if_differs(&mut self, (bucket, partition): StoredPart, listed: Listed) -> Option<Listed> {
+        let key = StorageKey::new(partition, bucket, &listed.key);
+        let ours = latest(self.node, &key).inspect_err(|_unreadable| self.comparison.leave_out(&key)).ok()?;
+        (print(&listed.key, &ours) != listed.print).then_some(listed)
+    }
+
+    /// Takes the records of the next keys. What must be asked for again goes back into `left`.
+    async fn fetch(&mut self, part: StoredPart, left: &mut VecDeque<Listed>) -> Result<(), Interrupted> {
+        const DID_NOT_FIT: ReplicaReply = ReplicaReply::Refused(Refusal::Overloaded);
+        let asked = self.before_asking(part).await?;
+        let (mut batch, mut calls, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while batch.len() < BATCH_MAX
+            && bytes < BATCH_BYTES_MAX
+            && let Some(listed) = left.pop_front()
+        {
+            let (micros_left, request) = (self.node.tasks().timing.answer_within, listed.request(asked.epoch));
+            calls.push(ReplicaCall { bucket: part.0, key: listed.key.clone(), micros_left, request });
+            bytes = listed.bytes.saturating_add(bytes);
+            batch.push(listed);
+        }
+        let Answer::Replica(replies) = ask(self.node, self.peer, Question::Replica(Calls(calls))).await? else {
             return Err(WRONG_ANSWER);
         };
-        after = page.entries.last().map(|last| last.key.clone());
-        let mut left = VecDeque::from(page.entries);
-        while !left.is_empty() {
-            if let Some(since) = *working_since {
-                node.storage().sync().await?;
-                rest(node, since).await;
+        if replies.len() != batch.len() || replies.iter().all(|reply| *reply == DID_NOT_FIT) {
+            return Err(Interrupted::Refused(Refusal::Overloaded));
+        }
+        let mut throttle = Throttle::new(self.node.now());
+        for (listed, reply) in batch.into_iter().zip(replies) {
+            throttle.next(self.node).await;
+            if reply == DID_NOT_FIT {
+                left.push_back(listed);
+            } else {
+                self.take(part, &listed, reply, asked)?;
+                left.extend(listed.rest().and_then(|rest| self.if_differs(part, rest)));
             }
-            *working_since = Some(node.now());
-            take_batch(node, peer, comparison, part, &mut left).await?;
         }
-        if !page.more {
-            return Ok(());
-        }
+        Ok(())
     }
-}
 
-/// Takes the records of the next keys that differ. What must be asked for again goes back into `left`.
-async fn take_batch(
-    node: &impl Runtime,
-    peer: NodeId,
-    comparison: &mut Comparison,
-    part @ (bucket, partition): StoredPart,
-    left: &mut VecDeque<Listed>,
-) -> Result<(), Interrupted> {
-    const DID_NOT_FIT: ReplicaReply = ReplicaReply::Refused(Refusal::Overloaded);
-    let batch = differing(node, comparison, part, left).await;
-    if batch.is_empty() {
-        return Ok(());
-    }
-    let (asked, micros_left) = (node.partition(part).ok_or(Refusal::Stranger)?, node.tasks().timing.answer_within);
-    let call =
-        |key: &Listed| ReplicaCall { bucket, key: key.key.clone(), micros_left, request: key.request(asked.epoch) };
-    let question = Question::Replica(Calls(batch.iter().map(call).collect()));
-    let Answer::Replica(replies) = ask(node, peer, question).await? else { return Err(WRONG_ANSWER) };
-    if replies.len() != batch.len() || replies.iter().all(|reply| *reply == DID_NOT_FIT) {
-        return Err(Interrupted::Refused(Refusal::Overloaded));
-    }
-    for (place, (listed, reply)) in batch.into_iter().zip(replies).enumerate() {
-        give_way(node, place).await;
-        if reply == DID_NOT_FIT {
-            left.push_back(listed);
-            continue;
-        }
-        let key = StorageKey::new(partition, bucket, &listed.key);
-        let accepted = if listed.has_chain { latest(node, &key)?.chain.accepted_at() } else { Default::default() };
+    /// Takes what the peer has shown of a key. `asked` is what this node was to its part when it asked.
+    fn take(
+        &mut self,
+        part @ (bucket, partition): StoredPart,
+        listed: &Listed,
+        reply: ReplicaReply,
+        asked: PartitionRecord,
+    ) -> Result<(), Refusal> {
+        let (node, key) = (self.node, StorageKey::new(partition, bucket, &listed.key));
+        let accepted = if listed.has_chain { latest(node, &key)?.chain.accepted_at() } else { Ballot::ZERO };
         let _layout_stays = node.pin_layout();
         let fetched = Fetched { reply, accepted, asked, now: node.partition(part).ok_or(Refusal::Stranger)? };
-        if let Some(request) = comparison.take(&key, fetched) {
-            node.report(Event::Mark(Mark::Pulled));
-            let served = node.serve(bucket, &listed.key, &request, true);
-            if let ReplicaReply::Refused(refusal) = served.reply {
-                return Err(refusal.into());
-            }
-            // Nothing is written if what the peer has is older.
-            if served.after.is_some() {
-                node.report(Event::Pulled(peer, partition, listed.bytes));
-            }
+        let Some(request) = self.comparison.take(&key, fetched) else { return Ok(()) };
+        node.report(Event::Mark(Mark::Pulled));
+        let served = node.serve(bucket, &listed.key, &request, true);
+        if let ReplicaReply::Refused(refusal) = served.reply {
+            return Err(refusal);
         }
-        left.extend(listed.rest());
-    }
-    Ok(())
-}
-
-/// The next keys whose records are not the same here, as many as one message is to ask for.
-async fn differing(
-    node: &impl Runtime,
-    comparison: &mut Comparison,
-    (bucket, partition): StoredPart,
-    left: &mut VecDeque<Listed>,
-) -> Vec<Listed> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    while batch.len() < BATCH_MAX
-        && bytes < BATCH_BYTES_MAX
-        && let Some(listed) = left.pop_front()
-    {
-        give_way(node, left.len()).await;
-        let key = StorageKey::new(partition, bucket, &listed.key);
-        match latest(node, &key) {
-            Ok(ours) if print(&listed.key, &ours) == listed.print => {}
-            Ok(_) => {
-                bytes += listed.bytes;
-                batch.push(listed);
-            }
-            Err(_unreadable) => comparison.leave_out(&key),
+        // Nothing is written if what the peer has is older.
+        if served.after.is_some() {
+            self.written = self.written.max(served.after);
+            node.report(Event::Pulled(self.peer, partition, listed.bytes));
         }
+        Ok(())
     }
-    batch
 }
 
 fn latest(node: &impl Runtime, key: &StorageKey) -> Result<KeyRecord, Refusal> {
@@ -267,7 +285,10 @@ pub(super) fn sums(node: &impl Runtime, peer: NodeId, parts: &[Part]) -> Result<
 }
 
 /// The keys that a peer asks for.
-pub(super) async fn keys(node: &impl Runtime, leaves: Leaves, after: Option<Bytes>) -> Result<Page<Listed>, Refusal> {
+pub(super) async fn keys(
+    node: &impl Runtime,
+    KeysRequest { leaves, after, with_versions }: KeysRequest,
+) -> Result<Page<(Listed, Option<Siblings>)>, Refusal> {
     node.serves()?;
     if after.as_ref().is_some_and(|after| after.len() > KEY_BYTES_MAX) {
         return Err(Refusal::Malformed);
@@ -276,6 +297,14 @@ pub(super) async fn keys(node: &impl Runtime, leaves: Leaves, after: Option<Byte
     let role = node.partition(part).ok_or(Refusal::UnknownBucket)?.role;
     // Only what is durable is listed, and the sums have counted all that was written.
     node.storage().sync().await?;
-    let walk = Walk { part, after, leaves: Some(leaves.leaves), limit: PAGE };
-    node.walk(walk, move |key, record| Some((offered(Listed::new(key, &record), role), key.len()))).await
+    let with_versions = with_versions && matches!(role, Role::Home | Role::Leaving);
+    let limit = if with_versions { PAGE_WITH_VERSIONS } else { PAGE };
+    let pick = move |key: &[u8], record: KeyRecord| {
+        let listed = Listed::new(key, &record);
+        let comes_along = with_versions && !listed.has_chain && record.eventual.bytes() <= limit.bytes;
+        let versions = comes_along.then_some(record.eventual);
+        let bytes = key.len() + versions.as_ref().map_or(0, Siblings::bytes);
+        Some(((offered(listed, role), versions), bytes))
+    };
+    walk(node, Walk { part, after, leaves: Some(leaves.leaves), limit }, pick).await
 }

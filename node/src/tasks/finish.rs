@@ -5,7 +5,7 @@ use futures::{StreamExt, stream};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{KeyRecord, Tick};
 
-use super::{AT_ONCE_MAX, rest};
+use super::AT_ONCE_MAX;
 use crate::runtime::{Event, PageLimit, Runtime, Storage, StoredPart, Walk};
 use crate::undecided::{FINISH_MICROS, rank};
 use crate::{Request, StorageKey};
@@ -62,17 +62,15 @@ pub async fn find(node: &impl Runtime, part: StoredPart) -> Result<(), Refusal> 
     let is_undecided = |record: &KeyRecord| record.chain.accepted_at() > record.chain.decided;
     let mut walk = Some(Walk::over(part, PAGE));
     while let Some(from) = walk {
-        let began = node.now();
         let pick = move |key: &[u8], record| is_undecided(&record).then(|| (Bytes::copy_from_slice(key), key.len()));
-        let mut page = node.walk(from.clone(), pick).await?;
+        let mut page = super::walk(node, from.clone(), pick).await?;
         for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
             // That it was chosen may be known in memory only.
             if is_undecided(&node.storage().with_record(&key, |records, host| records.latest(host, &key))?) {
-                node.tasks().undecided().note(&key, true, began);
+                node.tasks().undecided().note(&key, true, node.now());
             }
         }
         walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });
-        rest(node, began).await;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use quorate_protocol::{BucketId, Context, KeyRecord, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::compare::{ask_sums, sum};
-use super::{AT_ONCE_MAX, Interrupted, WRONG_ANSWER, ask, down, give_way, rest};
+use super::{AT_ONCE_MAX, Interrupted, Throttle, WRONG_ANSWER, ask, down, rest};
 use crate::layout::Placed;
 use crate::moves::may_purge;
 use crate::purged::{PartId, Purge, Purging, Retired, ends_chains, to_end};
@@ -70,14 +70,15 @@ impl Purger {
         }
         let mut walk = Walk::over(part, PAGE);
         loop {
-            let (began, now_ms, options) = (node.now(), node.earliest_ms(), node.options());
+            let (now_ms, options) = (node.earliest_ms(), node.options());
             let gone = move |key: &[u8], record: KeyRecord| Gone::of(part, key, &record, now_ms, options);
-            let page = node.walk(walk.clone(), gone).await?;
+            let page = super::walk(node, walk.clone(), gone).await?;
             walk.after = page.entries.last().map(|gone| Bytes::copy_from_slice(gone.key.key()));
             if ends_chains(&placed.homes, &down(node, &placed.homes), node.me()) {
                 end_chains(node, &page.entries).await;
             }
             let keys = seen_by_all(node, part.0, &placed.homes, page.entries).await?;
+            let began = node.now();
             {
                 let _layout_stays = node.pin_layout();
                 if purgeable(node, part).as_ref() != Some(&placed) {
@@ -88,7 +89,7 @@ impl Purger {
                     node.report(Event::Purged(key, purge, is_gone));
                 })?;
             }
-            rest(node, began).await;
+            rest(node, node.now().since(began)).await;
             if !page.more {
                 return Ok(());
             }
@@ -213,8 +214,9 @@ pub(super) async fn retire(
     node.serves()?;
     let (now_ms, options) = (node.earliest_ms(), node.options());
     let (mut answers, mut last) = (Vec::with_capacity(keys.len()), None);
+    let mut throttle = Throttle::new(node.now());
     for (key, deleted) in keys {
-        give_way(node, answers.len()).await;
+        throttle.next(node).await;
         check_key(key).map_err(|_too_long| Refusal::Malformed)?;
         let _layout_stays = node.pin_layout();
         let key = node.locate(bucket, key);
@@ -272,7 +274,7 @@ pub(super) async fn clean(node: &impl Runtime, parts: Vec<StoredPart>) -> Result
             let pick = move |key: &[u8], record: KeyRecord| {
                 purged.left_of(&record.eventual).map(|_| (Bytes::copy_from_slice(key), key.len()))
             };
-            let mut page = node.walk(from.clone(), pick).await?;
+            let mut page = super::walk(node, from.clone(), pick).await?;
             for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
                 node.storage().with_record(&key, |records, host| records.drop_purged(host, &key, options))?;
             }

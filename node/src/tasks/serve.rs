@@ -4,7 +4,7 @@ use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use super::{compare, give_way, layouts, purge, scan};
+use super::{Throttle, compare, layouts, purge, scan};
 use crate::question::{Answer, Calls, Question, ReplicaCall};
 use crate::replica::{Served, brought};
 use crate::runtime::{Runtime, Storage};
@@ -19,7 +19,7 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
         Question::Replica(Calls(calls)) => Ok(Answer::Replica(replica(node, &calls, true).await)),
         Question::Range(request) => scan::held(node, request).await.map(Answer::Range),
         Question::Sums(parts) => compare::sums(node, from, &parts).map(Answer::Sums),
-        Question::Keys(leaves, after) => compare::keys(node, leaves, after).await.map(Answer::Keys),
+        Question::Keys(request) => compare::keys(node, request).await.map(Answer::Keys),
         Question::Purged => purge::remembered(node).map(Answer::Purged),
         Question::Retire(bucket, keys) => purge::retire(node, bucket, &keys).await.map(Answer::Retire),
         Question::Taken(taken) => {
@@ -36,10 +36,12 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
 pub async fn replica(node: &impl Runtime, calls: &[ReplicaCall], is_background: bool) -> Vec<ReplicaReply> {
     let (began, mut bytes) = (node.now(), 0);
     let (mut replies, mut waiting) = (Vec::with_capacity(calls.len()), Vec::new());
-    let mut spent = 0;
+    let (mut spent, mut throttle) = (0, Throttle::new(began));
     for (place, call) in calls.iter().enumerate() {
-        if is_background || place % IN_A_ROW == IN_A_ROW - 1 {
-            give_way(node, place).await;
+        if is_background {
+            throttle.next(node).await;
+        } else if place % IN_A_ROW == IN_A_ROW - 1 {
+            node.give_way().await;
             spent = node.now().since(began);
         }
         let Served { reply, after, .. } = if spent >= call.micros_left {

@@ -92,13 +92,12 @@ fn timing(options: &Options) -> Timing {
     let answer_within =
         if options.is_scripted { 3_000_000 } else { HEARTBEAT_MICROS + 3 * options.node.sync_micros_max };
     Timing {
-        compare_every: HEARTBEAT_MICROS,
+        compare_every: HEARTBEAT_MICROS * if options.node.compares || options.is_scripted { 1 } else { 8 },
         step_every: HEARTBEAT_MICROS,
         answer_within,
         agree_within: FINISH_MICROS,
         note_within: 2 * options.network.delay_micros_max + options.node.sync_micros_max / 4,
         hedge_after: options.node.hedge_after_micros,
-        rest_factor: options.seed % 2,
         handoff: HandoffOptions {
             batch_max: options.node.hint_batch_max,
             backoff_micros_min: 100_000,

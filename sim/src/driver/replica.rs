@@ -88,9 +88,7 @@ impl Node {
         if after != before {
             note_change(env, key, &before, &after);
         }
-        if let Some(is_undecided) = served.is_undecided {
-            self.handle().tasks.undecided().note(&key.stored(), is_undecided, env.now);
-        }
+        self.handle().tasks.served(&key.stored(), &served, is_hint, || env.now);
         served
     }
 
