@@ -2,7 +2,7 @@
 //!
 //! **Promise.** A hint is removed only after the replica has acknowledged it durably, or because its age allows it.
 //! Delivery is in the order in which the hints were kept, a bounded number at a time, and backs off while the replica
-//! does not take them; so a replica that comes back overloaded is not buried.
+//! does not take them; so a replica that comes back overloaded is not sent too much.
 //!
 //! **Rules.**
 //! - *Upon the replica being up, or a hint being kept for it while it is*: load a batch, send it.
@@ -226,7 +226,7 @@ impl Handoff {
     }
 
     fn loaded(&mut self, hints: Vec<(u64, Found)>, now_ms: u64, out: &mut Vec<HandoffEffect>, notes: &mut Notes) {
-        // Whatever lies before the page has left the store.
+        // Hints before this page are no longer in the store.
         self.gone = hints.first().map_or_else(BTreeSet::new, |(first, _)| self.gone.split_off(first));
         let Some(last) = hints.last().map(|(last, _)| *last) else {
             self.phase = Phase::Empty;

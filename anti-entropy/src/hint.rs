@@ -3,9 +3,9 @@
 //! **Promise.** A hint is not a replica: it answers no read and counts toward no quorum but `any`. Hints are bounded
 //! per replica; beyond the bound they are refused, and the replica catches up by read repair instead.
 //!
-//! **Age.** A hint older than the limit is dropped: keeping it saves work, nothing rests on it. The exception is a hint
-//! whose write no home replica is known to hold. It may be the only copy of a write at `any`, and stays until it is
-//! delivered.
+//! **Age.** A hint older than the limit is dropped: keeping it saves work, nothing depends on it. The exception is a
+//! hint whose write no home replica is known to hold. It may be the only copy of a write at `any`, and stays until it
+//! is delivered.
 //!
 //! Source: Dynamo (SOSP'07) §4.6.
 

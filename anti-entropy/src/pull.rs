@@ -9,7 +9,7 @@
 //! - *Upon a partition that differs*: compare smaller and smaller parts, down to its leaves. One partition is looked
 //!   into at a time, so that a pull takes little memory however much differs.
 //! - *Upon leaves that differ*: have the other replica list its keys in them, and ask for the record of each whose
-//!   print is another here.
+//!   print differs here.
 //! - *Upon a record*: take its eventual versions as any write, and the state of its chain if that replica knows that it
 //!   was chosen. What is undecided is never copied: it is finished by consensus, see `quorate_node::undecided`, and is
 //!   taken next time.
@@ -71,7 +71,7 @@ pub struct Pull {
     asked: Vec<Part>,
     /// Buckets and partitions that differ and are to be looked into.
     differing: Vec<Part>,
-    /// Of which something was left out.
+    /// Partitions with a skipped part or key.
     left_out: BTreeSet<(BucketId, PartitionId)>,
 }
 
@@ -98,7 +98,7 @@ impl Pull {
         self.left_out.contains(&(bucket, partition))
     }
 
-    /// There was nothing to take of something in a partition, though it differs.
+    /// Something in a partition differs, but could not be taken.
     pub fn leave_out(&mut self, bucket: BucketId, partition: PartitionId) {
         self.left_out.insert((bucket, partition));
     }

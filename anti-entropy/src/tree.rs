@@ -9,7 +9,7 @@
 //!
 //! **What a print covers.** The versions that a record shows once the state that it has accepted is known to be chosen,
 //! and the ballot of that state. So a replica's print does not change when it learns that a state was chosen, which it
-//! may keep in memory. If such a state has seen eventual writes that the replica itself has not, the print is another:
+//! may keep in memory. If such a state has seen eventual writes that the replica itself has not, the print differs:
 //! until it learns that the state was chosen, the replica cannot show them. A state that is accepted somewhere and
 //! undecided makes a difference until it is finished; see `quorate_node::undecided`. Promises and the dots that a node
 //! gives out are its own and not covered.
@@ -145,11 +145,11 @@ pub struct Difference {
     leaf: u16,
     /// The prints before and after.
     prints: [u64; 2],
-    /// Whether it had, and has, something that is to go.
+    /// Whether it had, and has, something to purge.
     to_go: [ToGo; 2],
 }
 
-/// Keys with something that is to go.
+/// Keys with something to purge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ToGo {
     /// Deleted ones that still have a record.
@@ -304,14 +304,14 @@ impl Trees {
         tree.is_counted = true;
     }
 
-    /// How many keys of a partition have something that is to go.
+    /// How many keys of a partition have something to purge.
     #[must_use]
     pub fn to_go(&self, bucket: BucketId, partition: PartitionId) -> ToGo {
         let tree = self.0.get(&(bucket, partition)).filter(|tree| tree.is_counted);
         tree.map_or_else(ToGo::default, |tree| tree.to_go)
     }
 
-    /// How many keys were deleted and still have a record that is to go, as far as they are counted.
+    /// How many keys were deleted and still have a record to purge, as far as they are counted.
     #[must_use]
     pub fn all_deleted(&self) -> u64 {
         self.0.values().filter(|tree| tree.is_counted).map(|tree| tree.to_go.deleted).sum()
