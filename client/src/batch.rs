@@ -43,7 +43,7 @@ const CALLS_MAX: usize = 4;
 /// Keys with their values.
 type Pairs = [(Bytes, Bytes)];
 
-/// What became of the pair at some place.
+/// The position of a pair, and its outcome.
 type Placed = (usize, Result<Written, Error>);
 
 /// Writes all pairs, and returns their outcomes in the same order.

@@ -19,7 +19,7 @@ use crate::error::{ConnectError, FailedSeed, SeedError};
 use crate::link::{Channel, call_context};
 use crate::topology::{InvalidTopology, LinkSettings, Snapshot};
 
-/// Settings of a client to be.
+/// Settings for a new client.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -122,7 +122,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Asks all seeds at once and takes the first that tells where things are.
+    /// Asks all seeds at once and takes the first that returns the topology.
     ///
     /// # Errors
     /// [`ConnectError`] when there is no seed, one is no address, or none of them is of use; it names each with the

@@ -39,7 +39,7 @@ use crate::value::IntoBytes;
 use crate::watch::{WATCHES_MAX, Watch};
 use crate::write::Write;
 
-/// How long a node may take to hear what it need not remember.
+/// Time-out for confirming operations to a node.
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(100);
 
 /// A client of one cluster. Clones share everything: connections, what is known of the nodes, and the name that writes
@@ -89,7 +89,7 @@ impl Client {
     /// Connects to the cluster of the given addresses, separated by commas. One that answers is enough.
     ///
     /// # Errors
-    /// [`ConnectError`] when an address is none, or no node answers.
+    /// [`ConnectError`] when an address is invalid, or no node answers.
     pub async fn connect(seeds: &str) -> Result<Self, ConnectError> {
         Self::builder().seeds(seeds).connect().await
     }
@@ -215,7 +215,7 @@ impl Client {
         self.inner.client()
     }
 
-    /// Where things are, as far as the client knows.
+    /// The topology, as far as the client knows.
     #[must_use]
     pub fn topology(&self) -> Arc<Topology> {
         Arc::clone(&self.inner.snapshot.load().topology)
@@ -291,7 +291,7 @@ impl Client {
     }
 
     /// Has a node compare what it holds with its peers at once, and take what it lacks. Returns before it has:
-    /// [`Client::status_of`] tells. Only a client for operators is heard, see [`crate::ClientBuilder::operator`].
+    /// [`Client::status_of`] tells. Needs an operator client, see [`crate::ClientBuilder::operator`].
     ///
     /// # Errors
     /// As [`Client::status_of`].
@@ -301,7 +301,7 @@ impl Client {
     }
 
     /// Has a node read everything that it holds, to find damage. Returns before it has: [`Client::status_of`] tells.
-    /// Only a client for operators is heard.
+    /// Needs an operator client.
     ///
     /// # Errors
     /// As [`Client::status_of`].
@@ -310,7 +310,7 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Who is home to what, as a node has heard. Only a client for operators is told.
+    /// The layout that a node knows. Needs an operator client.
     ///
     /// # Errors
     /// As [`Client::status_of`].
@@ -319,7 +319,7 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// Asks a node to have members or buckets changed. Only a client for operators is heard.
+    /// Asks a node to have members or buckets changed. Needs an operator client.
     ///
     /// # Errors
     /// As [`Client::status_of`]. The answer may say no, too.
@@ -429,7 +429,7 @@ impl Inner {
         }
     }
 
-    /// Learns the topology anew behind the operation that found a reason to, unless that was done a moment ago.
+    /// Refreshes the topology in the background, unless that was done a moment ago.
     pub(crate) fn refresh_soon(self: &Arc<Self>) {
         let now = self.clock.now().0;
         let last = self.refreshed_at.load(Ordering::Relaxed);

@@ -424,16 +424,16 @@ pub enum SeedError {
     /// No connection.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The connection broke before the node had told where things are.
+    /// The connection broke before the node had sent the topology.
     #[error("its connection broke")]
     Broken,
-    /// It did not tell where things are in time.
+    /// It did not send the topology in time.
     #[error("it was silent for {}", Micros(micros(*after)))]
     Silent {
         /// How long was waited.
         after: Duration,
     },
-    /// It told something impossible.
+    /// Its topology is invalid.
     #[error(transparent)]
     Topology(#[from] crate::topology::InvalidTopology),
 }

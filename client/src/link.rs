@@ -80,7 +80,7 @@ pub enum LinkError {
         /// The node found.
         found: NodeId,
     },
-    /// The connection stands, but nothing comes back.
+    /// The connection is open, but nothing comes back.
     #[error("connected but silent")]
     Silent,
     /// The connection broke a moment ago and is being made again.
@@ -318,7 +318,7 @@ impl Link {
         }
     }
 
-    /// Asks the node where things are, by which it also shows that it answers. A connection that stays silent is given
+    /// Asks the node for the topology, by which it also shows that it answers. A connection that stays silent is given
     /// up: after a partition it may stay silent for longer than a new one takes.
     pub(crate) async fn topology(&self) -> Result<Topology, TopologyError> {
         let channel = self.channel_now().await?;
@@ -337,7 +337,7 @@ impl Link {
     }
 }
 
-/// A node did not tell where things are.
+/// A node did not send the topology.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TopologyError {
     #[error(transparent)]

@@ -1,6 +1,6 @@
 //! Locks: keys that one program at a time holds, for as long as it shows that it lives.
 //!
-//! **Promise.** At most one program holds a lock by the cluster's clocks. A program that stood still may go on as if it
+//! **Promise.** At most one program holds a lock by the cluster's clocks. A program that was paused may go on as if it
 //! held a lock that it has lost: no lock can prevent that. So each holder has a greater *fencing token* than the one
 //! before, and a write that comes with the token ([`crate::Write::fence`]) is refused once a later holder has written
 //! the key.
@@ -43,13 +43,13 @@ use crate::key_text::KeyText;
 use crate::token::Token;
 use crate::value::IntoBytes;
 
-/// How long a lock is held without a word of its holder, unless that says otherwise.
+/// How long a lock is held without renewal, by default.
 const TTL: Duration = Duration::from_secs(10);
 
 /// The shortest and the longest wait before a lock that somebody else holds is looked at again.
 const LOOK_AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// How long whoever waits for a lock bears a cluster that does not answer.
+/// How long a caller waits for a lock while the cluster does not answer.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
 /// A lock to be taken by `.await`, which waits while somebody else holds it.
@@ -69,7 +69,7 @@ pub struct Lock {
 #[non_exhaustive]
 pub enum LockError {
     /// An operation on the store failed. If its outcome is unknown, the lock may be taken, for as long as it would have
-    /// been held without a word.
+    /// been held without renewal.
     #[error(transparent)]
     Operation(#[from] Error),
     /// Somebody else still holds it.
@@ -94,8 +94,8 @@ impl Lock {
         Self { bucket: bucket.level(Level::Linearizable), name, permits: None, holder, ttl: TTL, wait: None }
     }
 
-    /// How long the lock is held without a word of its holder, which renews it three times as often: for so long nobody
-    /// can take it after its holder has died.
+    /// How long the lock is held without renewal by its holder, which renews it three times as often: for so long
+    /// nobody can take it after its holder has died.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self

@@ -8,7 +8,7 @@
 //!   fast share the load by the draw. Once in a while the draw alone decides, or a node that was slow once would never
 //!   be measured again.
 //! - *For linearizable operations* instead: the home replicas that answer, in ring order. All clients then go to the
-//!   same coordinator, which batches what it gets for a key; two of them would only stand in each other's way. Any
+//!   same coordinator, which batches what it gets for a key; two of them would only compete. Any
 //!   other one does as well, only slower.
 //! - *Then* other nodes that answer, in ring order.
 //! - *Then* home replicas that failed lately, then other nodes that did.
@@ -48,7 +48,7 @@ impl Standing {
     }
 }
 
-/// A home replica, and how it stood when it was looked at: other operations may change that at any time, so each is
+/// A home replica, and its health when it was looked at: other operations may change that at any time, so each is
 /// looked at once.
 type Seen<T> = (T, Standing);
 
@@ -129,7 +129,7 @@ mod tests {
         assert!(a == b && b == c, "{a} {b} {c}");
     }
 
-    /// What other operations find out changes how a node stands while it is being looked at. That once ended the
+    /// What other operations find out changes a node's health while it is being looked at. That once ended the
     /// program.
     #[test]
     fn every_home_is_a_candidate_once_however_nodes_stand_from_look_to_look() {

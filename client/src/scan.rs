@@ -31,7 +31,7 @@ use crate::operation::{check_level, operation};
 /// Keys of a page unless told otherwise.
 const PAGE_KEYS: u32 = 1_000;
 
-/// A scan to be: of keys with what they hold ([`Read`]), or of keys alone ([`Bytes`]).
+/// A scan builder: of keys with what they hold ([`Read`]), or of keys alone ([`Bytes`]).
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -189,7 +189,7 @@ impl<T: Send + 'static> Scan<T> {
             level: settings.level,
             micros_left: 0,
         };
-        // Keys with one tag are best read where they live. Others live everywhere: the pages go round.
+        // Keys with one tag are best read where they live. Others live everywhere: nodes take turns.
         let partitions = snapshot.ring.partitions();
         let from = self.range.after.as_ref().unwrap_or(&self.range.prefix);
         let of_one = self.partition.or_else(|| partitions.of_prefix(&self.range.prefix));

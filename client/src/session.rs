@@ -1,4 +1,4 @@
-//! Sessions: one line of events that never loses sight of what it has seen.
+//! Sessions: a sequence of operations that remembers what it has seen.
 //!
 //! **Promise.** Within a session, at any level: a read sees the session's own acknowledged writes of that key, or what
 //! replaced them (read-your-writes), and nothing older than what the session has read of it before (monotonic reads). A

@@ -204,7 +204,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// Sets a value, or deletes the key, if it is as expected.
     ///
     /// # Errors
-    /// [`TypedError`]; ask its outcome. That something else was there is none, unless that is of another type.
+    /// [`TypedError`]; ask its outcome. A conflict is an error only if the value found is of another type.
     pub async fn cas(
         &self,
         key: impl AsRef<[u8]>,
@@ -305,7 +305,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
             let Cas::Conflict { current } = &compared.value else {
                 return Ok(Updated { value, written: Written::by_change(&compared) });
             };
-            // Of a try that the deadline cuts short nobody could say what became of it.
+            // A try that the deadline interrupts would have an unknown outcome.
             if budget.total_left() < begun.elapsed() {
                 return Err(TypedError::Overtaken { key: name, tries });
             }
@@ -318,7 +318,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
         }
     }
 
-    /// Whether operations of this bucket are linearizable. Of a bucket that nobody knows the first operation says so.
+    /// Whether operations of this bucket are linearizable. The first operation reports an unknown bucket.
     async fn is_linearizable(&self, budget: Budget) -> bool {
         let level = match self.bucket.settings.level {
             Some(level) => Some(level),

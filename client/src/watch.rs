@@ -58,7 +58,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// How long to wait before something that failed is tried again.
 const AGAIN: Duration = Duration::from_millis(300);
 
-/// After so many reads in vain it counts no more what the session has seen of a key: all that it knows of may have been
+/// After so many failed reads, forget what the session has seen of a key: all that it knows of may have been
 /// purged.
 const BEHIND_MAX: u32 = 30;
 
@@ -75,7 +75,7 @@ pub struct Watch {
     session: Option<Session>,
 }
 
-/// What whoever follows keys is told.
+/// What a watcher is told.
 #[derive(Clone, Debug)]
 pub enum Update {
     /// What a key holds now; no value if it was deleted or has expired.
@@ -300,7 +300,7 @@ impl Following {
             self.session.forget(&self.watch.bucket.name, &key);
             self.watch.session.iter().for_each(|told| told.forget(&self.watch.bucket.name, &key));
         }
-        // That a key is not there is no news of one that never was. Nobody has to write for a value to expire.
+        // Absence is not reported for a key that never existed. A value can expire without a write.
         if is_there != was_there || (is_there && read.unseen() > 0) {
             self.tell(read);
         } else {
