@@ -437,7 +437,7 @@ impl Cluster {
     /// [`ClusterError::File`] if the directory cannot be removed. None of our processes is left in any case.
     pub async fn shutdown(mut self) -> Result<Vec<Stranger>, ClusterError> {
         let processes = self.nodes.values_mut().filter_map(|node| node.process.as_mut());
-        // Whoever does not obey, or cannot be signalled, is killed by the drop below.
+        // The drop below kills nodes that do not stop or cannot be signalled.
         join_all(processes.map(|process| process.terminate(SHUTDOWN_MAX))).await;
         let Self { nodes, home, .. } = self;
         drop(nodes);

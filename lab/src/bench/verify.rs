@@ -198,7 +198,7 @@ impl Expectation {
         }
         for acknowledged in self.acknowledged.into_iter().flatten() {
             let lost = found.iter().all(|stamp| ledger.is_older(stamp, &acknowledged));
-            // A key that fell into doubt while the read was on its way is not judged.
+            // A key is not judged if a write's outcome became unknown during the read.
             if lost && ledger.acknowledged(key).is_some() {
                 return Err(Violation::Lost { key, acknowledged, found });
             }

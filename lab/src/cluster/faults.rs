@@ -6,7 +6,7 @@
 //! - *Upon a partition*: links between different groups are cut, both ways; earlier cuts are forgotten. A node in no
 //!   group keeps all its links, which makes it a bridge.
 //! - *Upon a one-way cut*: messages of that direction are lost; other cuts stay.
-//! - *Upon heal*: everything is mended except the latencies the cluster was started with, which are its geography.
+//! - *Upon heal*: everything is mended except the latencies the cluster was started with.
 //!
 //! A request needs its answer, so one cut direction is enough to make two nodes count each other as down.
 
@@ -52,7 +52,7 @@ impl fmt::Display for Pair {
     }
 }
 
-/// A fault that cannot be.
+/// An invalid fault.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum InvalidFault {
@@ -69,7 +69,7 @@ pub enum InvalidFault {
     TooSkewed { ms_max: u64 },
 }
 
-/// Reads a time with its unit; nothing needs no unit.
+/// Reads a time with its unit; zero needs no unit.
 pub fn read_time(text: &str) -> Option<Duration> {
     if text == "0" { Some(Duration::ZERO) } else { humantime::parse_duration(text).ok() }
 }
@@ -171,7 +171,7 @@ impl FaultState {
         self.cuts.clear();
     }
 
-    /// Mends everything but the cluster's geography.
+    /// Heals everything but the initial latencies.
     pub fn heal(&mut self) {
         *self = Self::new(std::mem::take(&mut self.geography));
     }
@@ -233,7 +233,7 @@ impl FaultState {
     }
 }
 
-/// Refuses a delay that no request lives to see.
+/// Refuses a delay longer than any request waits.
 pub(super) fn check_delay(delay: Duration) -> Result<(), InvalidFault> {
     if delay > DELAY_MAX { Err(InvalidFault::TooSlow { delay, delay_max: DELAY_MAX }) } else { Ok(()) }
 }

@@ -1,4 +1,4 @@
-//! Waiting until the nodes are as they should be: ask, and ask again, until it is true or the patience is at its end.
+//! Waiting until the nodes are as they should be: ask, and ask again, until it is true or the time-out ends.
 
 use std::time::Duration;
 

@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn only_values_that_nothing_else_replaced_already_are_listed() {
         let [a, b, c, other, late] = [dot(1, 1), dot(1, 2), dot(2, 1), dot(3, 1), dot(3, 2)];
-        // What became of `c` nobody told its writer; a read showed it.
+        // The writer of `c` got no answer; a read showed the value.
         let contexts = [seen(&[a]), seen(&[a, b]), seen(&[a, b]), seen(&[other]), seen(&[a, b, c, other, late])];
         let mut versions = Versions::default();
         for ((value, dot), context) in

@@ -119,7 +119,7 @@ impl Meters {
     }
 }
 
-/// Hints that wait on any node for theirs; `None` if a node did not answer.
+/// Undelivered hints on all nodes; `None` if a node did not answer.
 pub(super) async fn hints_pending(observer: &Client) -> Option<u64> {
     let texts = texts(observer).await;
     let pending = |text: &str| {

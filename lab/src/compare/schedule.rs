@@ -63,7 +63,7 @@ impl fmt::Display for Planned {
     }
 }
 
-/// A schedule that cannot be.
+/// An invalid schedule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
 pub enum ScheduleError {
@@ -123,7 +123,7 @@ fn stated(
     let (named, open): (Vec<&FaultRequest>, Vec<&FaultRequest>) =
         requests.iter().copied().partition(|request| matches!(request.wish, Wish::To(_)));
     let mut planned: Vec<Planned> = Vec::new();
-    // Those that say whom they mean come first: the others find somebody else.
+    // Faults with a named target come first: the rest get other targets.
     for request in named.into_iter().chain(open) {
         let Some(Range { start: from, end: until }) = request.times.clone() else { continue };
         let mut turns = Turns::new(nodes, &mut random);

@@ -77,7 +77,7 @@ impl Sides {
         self.change(numbered.flat_map(|(number, side)| side.iter().map(move |node| (*node, number))).collect());
     }
 
-    /// Everybody is with everybody again.
+    /// Ends the partition.
     pub fn join(&self) {
         self.change(BTreeMap::new());
     }
@@ -97,7 +97,7 @@ impl Sides {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Each change is one assignment: there is no half of it that a panic could leave.
+        // Each change is one assignment: a panic cannot leave it half done.
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -140,7 +140,7 @@ impl Network for Beside {
     }
 }
 
-/// The way between a client's home and a node, for one who waits there at a time.
+/// The way between a client's home and a node, for one waiter at a time.
 struct Gate {
     sides: Sides,
     home: NodeId,
@@ -162,7 +162,7 @@ impl Gate {
             return Poll::Ready(());
         }
         let earlier = state.waiting.insert(self.number, cx.waker().clone());
-        // What the end of a waker sets off is not ours to know, and may come back here.
+        // Dropping a waker runs unknown code, which may call back here.
         drop(state);
         drop(earlier);
         Poll::Pending

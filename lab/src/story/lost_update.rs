@@ -5,7 +5,7 @@
 //! B     [read 10]                     [write 8: two sold]      7 are left, and the store says 8
 //! ```
 //!
-//! Nothing is broken and every read is fresh. Only who says what he has read, and asks the store to compare, is told
+//! Nothing is broken and every read is fresh. Only a client that uses compare-and-set is told
 //! that somebody was faster. B writes once all replicas have A's number, so that a blind write replaces it for certain.
 //!
 //! Source: DDIA chapter 7, "preventing lost updates".

@@ -23,7 +23,7 @@ use super::stage::{DEADLINE, LOCKS, N1, N2, N3, Stage};
 
 /// How long a holder may rely on the lock.
 const LEASE: Duration = Duration::from_millis(300);
-/// How long A stands still.
+/// How long A is paused.
 const PAUSED: Duration = Duration::from_millis(700);
 
 pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryError> {

@@ -34,7 +34,7 @@ pub(super) const LOCKS: &str = "locks";
 
 /// Longest that a client of a story waits for an answer.
 pub(super) const DEADLINE: Duration = Duration::from_secs(8);
-/// Longest wait for something that will surely be.
+/// Longest wait for something that must happen.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Between the preparations and the first operation.
 const CURTAIN: Duration = Duration::from_millis(40);
@@ -167,7 +167,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Mends what is broken; the dead stay dead.
+    /// Heals faults; killed nodes stay down.
     pub(super) async fn heal(&mut self) -> Result<(), StoryError> {
         self.cluster.heal().await?;
         self.ended(|fault| fault.kind != "kill");
@@ -258,7 +258,7 @@ impl Stage {
     }
 }
 
-/// Somebody at every replica who looks at its copy.
+/// Polls the copy at every replica.
 #[derive(Debug)]
 struct Watch {
     seen: Arc<Mutex<Vec<Copies>>>,

@@ -32,7 +32,7 @@ pub struct Stamp {
     pub run: u32,
     /// Who wrote it.
     pub writer: Writer,
-    /// The writer's how-manieth write, from 1.
+    /// The writer's sequence number, from 1.
     pub sequence: u64,
     /// The key it was written to.
     pub key: KeyNumber,

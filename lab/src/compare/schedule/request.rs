@@ -39,7 +39,7 @@ const NONE: &str = "none";
 /// What is to be done, as far as it was said.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wish {
-    /// To whomever the seed says.
+    /// The seed picks the target.
     Any(FaultKind),
     /// To this one.
     To(Target),

@@ -12,9 +12,9 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
-    /// A process dies without a word, and is started again on its data.
+    /// A process is killed, and is started again on its data.
     Kill,
-    /// A process stands still with its connections open, and goes on.
+    /// A process is paused with its connections open, and resumes.
     Pause,
     /// Messages between sides are lost; clients are on the side of the node beside them.
     Partition,
@@ -64,7 +64,7 @@ impl FromStr for FaultKind {
 pub enum Target {
     /// The node whose process dies.
     Kill(NodeId),
-    /// The node whose process stands still.
+    /// The node whose process is paused.
     Pause(NodeId),
     /// The sides, none of which is empty. A node on none of them is with everybody.
     Partition(Vec<BTreeSet<NodeId>>),

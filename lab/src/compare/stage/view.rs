@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::cluster::link;
 
-/// Longest that one node is waited for. Whoever looks has other things to do at their times.
+/// Time-out for one node. The caller has a schedule to keep.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
 /// How one node sees another.
@@ -95,7 +95,7 @@ impl View {
 
 #[cfg(test)]
 impl View {
-    /// A node answered, in its so-manieth boot, and sees others so.
+    /// A node answered, in the given boot, and sees others so.
     pub(super) fn with(mut self, node: NodeId, boot: u32, peers: &[(NodeId, bool, u64)]) -> Self {
         self.boots.insert(node, boot);
         self.sights.extend(peers.iter().map(|(peer, up, rtt_ms)| {
