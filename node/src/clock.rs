@@ -1,7 +1,7 @@
 //! What time of day it is, for whatever needs it: stamps of versions, and how old a hint is.
 //!
 //! **Promise.** One wrong clock among several members changes nothing: a node goes by the time that most of them show.
-//! Nothing of it outlasts the process, so that no wrong clock does.
+//! Nothing is stored, so a wrong time does not survive a restart.
 
 use quorate_protocol::hlc::{AHEAD_MS_MAX, Hlc, HybridClock, MajorityTime};
 use quorate_protocol::{Options, Siblings, Tick};
@@ -10,7 +10,7 @@ use quorate_ring::NodeId;
 /// What the clocks of a machine show at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// The one that is never set.
+    /// The monotonic clock.
     pub tick: Tick,
     /// The one that tells the time of day, in milliseconds since 1970. It may be wrong, and jump.
     pub wall_ms: u64,

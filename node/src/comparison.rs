@@ -9,7 +9,7 @@
 //! - *Upon a question for keys*: only a home offers the state of a chain. The chain goes on with the present homes.
 //! - *Upon a record*: leave it out if the homes have changed since it was asked for. This node may have left meanwhile
 //!   and come back with nothing, and the record may hold a value that was purged since.
-//! - *Upon the end*: the groups that change hands and of which nothing was left out are taken. A new home drops what
+//! - *Upon the end*: the groups that move and of which nothing was left out are taken. A new home drops what
 //!   it got of purged keys before it knew of them. When all that is durable, it tells everybody.
 //!
 //! If this node cannot store something, it drops the comparison, and nothing counts as taken.
@@ -102,7 +102,7 @@ pub struct Compared {
     pub is_whole: bool,
     /// Groups of which nothing was left out.
     pub complete: Vec<Group>,
-    /// Those of them that change hands, for [`crate::Moves::taken`].
+    /// Those of them that move, for [`crate::Moves::taken`].
     pub taken: Vec<Group>,
     /// Those of them whose records need [`crate::Records::drop_purged`] before anybody is told.
     pub to_clean: Vec<Group>,

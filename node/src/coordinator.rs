@@ -1,7 +1,7 @@
 //! Coordinating operations: from a checked request to its answer.
 //!
 //! **Promise.** Every request is answered once, whether or not its caller still waits. What is left to do then, hints
-//! and repairs, is done behind the answer.
+//! and repairs, is done after the answer.
 //!
 //! Each operation is a machine of `quorate_protocol`. The coordinator chooses and feeds it, and has a [`Driver`] carry
 //! out what it asks.
@@ -81,7 +81,7 @@ type Ready = SmallVec<[Input; 2]>;
 struct Operation<K, C, W> {
     task: Task<K, W>,
     machine: Machine<C>,
-    /// It goes on behind its answer.
+    /// It continues after its answer.
     is_behind: bool,
 }
 
@@ -405,7 +405,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             return operation;
         }
         let place = driver.place(key);
-        // Whoever takes it forgets it.
+        // Taking the entry removes it.
         let prepared = self.prepared.remove(key);
         let plan = ProposerPlan {
             me: driver.me(),
@@ -470,7 +470,7 @@ impl<K, C, W> Operation<K, C, W> {
         let down = driver.down(&homes);
         let moved = Moved { homes, down, epoch: partition.epoch, since: partition.since };
         match machine {
-            // Who is new to the key may not know yet that the write was replaced, or its key purged.
+            // A new home may not know yet that the write was replaced, or its key purged.
             Machine::Write(write, ..) if write.delta().is_some_and(|delta| is_replaced(driver, task, delta)) => {}
             // The level was possible with as many replicas; with others it is tried on as it was.
             Machine::Write(write, out, _) => _ = write.moved(driver.now(), moved, out),

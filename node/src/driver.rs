@@ -99,7 +99,7 @@ pub trait Driver<K, C> {
     fn is_made_up(&self, with: NodeId) -> bool;
     /// A key's homes in the order in which to ask them.
     fn preferred(&mut self, homes: &PreferenceList) -> Vec<NodeId>;
-    /// Whether a read that could leave some replicas alone is to look after them behind its answer.
+    /// Whether a read that could leave some replicas alone is to check them after its answer.
     fn repairs_behind(&mut self) -> bool;
     /// About what a message to the slowest home and its answer take, in microseconds.
     fn rtt_micros(&self, homes: &PreferenceList) -> u64;
@@ -135,7 +135,7 @@ pub trait Driver<K, C> {
         delta: Siblings,
         only_copy: bool,
     ) -> Option<Input>;
-    /// Tells the operation when it is so late.
+    /// Wakes the operation at this tick.
     fn wake(&mut self, task: &mut Task<K, Self::Watch>, timer: Timer, at: Tick);
     /// Has a home replica coordinate a write, and answers the caller with what that says. `number` is for this;
     /// `needed` are the replicas that the level needs.

@@ -1,4 +1,4 @@
-//! Who is home to what, while members come and go, and which buckets there are.
+//! The homes of all keys while members change, and the buckets.
 //!
 //! **Promise.** All nodes agree on one layout after the other, and so on the properties of each bucket. A group of keys
 //! whose homes change has both the old and the new ones until the new ones have taken over what the old ones hold, so
@@ -12,7 +12,7 @@
 //! **Rules.**
 //! - A layout never changes: what changes is the one after it, with the next ring epoch.
 //! - A group has one change at a time.
-//! - Who is home no more is *leaving* until the others have taken what it alone may hold. It takes no new writes.
+//! - A former home is *leaving* until the others have taken what it alone may hold. It takes no new writes.
 //! - A bucket that is to keep more copies, or fewer, moves by itself, and joins the others again when it is there.
 //! - A home that has lost what it held is *refilling* until it has taken everything from the others. Nobody counts on
 //!   what it said before that began.
@@ -134,7 +134,7 @@ pub struct Placed {
     pub homes: PreferenceList,
     /// The new ones, if it moves.
     pub next: Option<PreferenceList>,
-    /// Who was a home and may still hold what nobody else does.
+    /// Former homes that may still hold the only copy of a write.
     pub leaving: BTreeSet<NodeId>,
     /// Homes that have lost what they held.
     pub refilling: BTreeSet<NodeId>,
@@ -178,7 +178,7 @@ impl Placed {
         self.next.is_some() || !self.refilling.is_empty()
     }
 
-    /// Gives it other homes. Who was one and is none any more is leaving.
+    /// Gives it other homes. Former homes are leaving.
     fn live_at(&mut self, homes: PreferenceList, next: Option<PreferenceList>, since: RingEpoch) {
         self.leaving.extend(&self.homes);
         self.leaving.retain(|node| !homes.contains(*node));
@@ -400,8 +400,8 @@ impl Layout {
         change(&mut next).then_some(next)
     }
 
-    /// Begins to move a group. False if it moves already, or lives there, or is to live where it is still leaving: who
-    /// comes back begins with nothing, and so must have left.
+    /// Begins to move a group. False if it moves already, or lives there, or is to live where it is still leaving: a
+    /// node that returns begins with nothing, and so must have left.
     pub fn begin(&mut self, group: Group, to: &PreferenceList) -> bool {
         self.change(group, |Placed { homes, next, leaving, .. }| {
             let may_begin = next.is_none() && homes != to && !to.iter().any(|node| leaving.contains(&node));

@@ -7,8 +7,8 @@
 //! always, and takes what it lacks. What is new here is the count of who has done so since the homes changed.
 //!
 //! **Rules.**
-//! - *Upon a group that belongs elsewhere*: it begins to move when all newcomers among its homes to be can be reached,
-//!   and a majority of them. From then on its operations need them.
+//! - *Upon a group that belongs elsewhere*: it begins to move when all added homes and a majority of the new homes can
+//!   be reached. From then on its operations need them.
 //! - *Upon the end of a comparison that left nothing out, and of the sync of all that it took*: tell everybody. It
 //!   counts from the ring epoch at which both nodes knew of the change when it began.
 //! - A new home is *full* once it has taken everything from a majority of the old homes. If it was one itself, it
@@ -72,8 +72,8 @@ pub fn begins_anew(before: &Placed, after: &Placed, node: NodeId) -> bool {
     }
 }
 
-/// Whether a node may remove records of deleted keys, and tell others that it has seen them deleted. While keys change
-/// hands somebody else may hold an old value, and nobody asks that one.
+/// Whether a node may remove records of deleted keys, and tell others that it has seen them deleted. While keys move,
+/// another node may hold an old value, and nobody asks that one.
 #[must_use]
 pub fn may_purge(placed: &Placed, node: NodeId) -> bool {
     placed.homes.contains(node) && placed.is_settled()
@@ -81,7 +81,7 @@ pub fn may_purge(placed: &Placed, node: NodeId) -> bool {
 
 /// For whom to keep a hint instead, if its target is no home of its key any more. One that may be the only copy of its
 /// write is for all present homes. The write of any other is with some home replica, and so with the present ones.
-/// Nobody gets one of a key that was purged. The hint stays until all heirs have it.
+/// Nobody gets one of a key that was purged. The hint stays until all new targets have it.
 #[must_use]
 pub fn heirs(placed: &Placed, target: NodeId, hint: &Hint, purged: &Purged) -> Option<Vec<NodeId>> {
     let is_needed = hint.only_copy && purged.left_of(&hint.delta).is_none();
@@ -89,11 +89,11 @@ pub fn heirs(placed: &Placed, target: NodeId, hint: &Hint, purged: &Purged) -> O
     is_for_nobody.then(|| placed.homes.iter().filter(|_| is_needed).collect())
 }
 
-/// Most groups of the same buckets that change hands at a time. Until its move is over, a group's operations need a
+/// Most groups of the same buckets that move at a time. Until its move is over, a group's operations need a
 /// majority twice.
 pub const MOVING_MAX: usize = 32;
 
-/// Who has taken everything from whom, of groups that are changing hands.
+/// Who has taken everything from whom, of groups that are moving.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Moves(BTreeMap<Group, Taken>);
 
@@ -180,7 +180,7 @@ impl Moves {
         })
     }
 
-    /// Whether a partition that changes hands waits until a node has taken what another one holds.
+    /// Whether a partition that moves waits until a node has taken what another one holds.
     #[must_use]
     pub fn wait_for(&self, layout: &Layout, by: NodeId, from: NodeId) -> bool {
         let has_taken = |group, placed| {

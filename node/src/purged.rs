@@ -15,7 +15,7 @@
 //! - *Upon that question after a restart*: say no until all other home replicas have accepted this run of the node.
 //!   Then they take no write any more that an earlier one sent and has lost.
 //! - *Upon yes from all, twice* ([`Purging`]): note the runs, then remove the record. Each replica does so for
-//!   itself. Who has done so may tell another one, which then need not ask those that are away.
+//!   itself. One that has may tell another one, which then need not ask those that are away.
 //! - *Upon a value whose dot belongs to a noted run*: it was deleted. It is acknowledged and not taken.
 //! - *Upon a session that has seen such dots*: they are not waited for.
 //!
@@ -244,7 +244,7 @@ impl Purged {
         bytes
     }
 
-    /// Takes in a part as it was stored. False if the bytes are none.
+    /// Takes in a part as it was stored. False if the bytes are invalid.
     pub fn load(&mut self, part: PartId, bytes: &[u8]) -> bool {
         parse_part(bytes).is_some_and(|spans| self.runs.insert(part, spans).is_none())
     }

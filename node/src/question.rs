@@ -54,7 +54,7 @@ pub enum Question {
 /// The answer to the [`Question`] of the same name. Lists are in the order of the question.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// To a question that wants to know nothing.
+    /// To a question that asks for no data.
     Done,
     /// To any question.
     Refused(Refusal),

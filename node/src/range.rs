@@ -235,7 +235,7 @@ pub enum ScanInput {
     Held(usize, Result<HeldPage, ReplicaStatus>),
     /// What a read of a key found.
     Read(Bytes, Result<Found, Failure>),
-    /// It is so late.
+    /// A timer fired.
     Timer(Timer),
 }
 
@@ -253,7 +253,7 @@ pub enum ScanEffect {
     },
     /// Read a key at the level.
     Read(Bytes),
-    /// Tell it when it is so late.
+    /// Wake it at this tick.
     SetTimer(Timer, Tick),
     /// Answer. Given once, last.
     Finish(Result<ScanPage, Failure>),

@@ -1,5 +1,4 @@
-//! The records of some of a replica's keys: what is on its way to the disk, what only memory holds, and what is at
-//! hand.
+//! The records of some of a replica's keys: what is on its way to the disk, what only memory holds, and what is cached.
 //!
 //! **Promise.** A change starts from the key's latest record, durable or not. What it changes is written in the order
 //! in which changes were made, or left to memory if no crash can take away what somebody counts on ([`Volatile`]).

@@ -13,7 +13,7 @@
 //! - *Upon an older one than this node knows*: that one was made without the register ([`Loss`](crate::layout::Loss)).
 //!   Write it, if the register is still what was looked at.
 //! - *Upon the layout that this node knows, or none*: write the next one, if the register is still what was looked at.
-//! - *Upon the answer*: the layout in the state that comes with it was chosen, whosever it is. Learn it.
+//! - *Upon the answer*: the layout in the state that comes with it was chosen, whoever wrote it. Learn it.
 //! - *Upon no answer*: look again.
 //!
 //! A second try can do no harm: a version of the register has one successor.
@@ -93,12 +93,12 @@ pub fn layout(state: &ChainState) -> Result<Option<Layout>, postcard::Error> {
     state.values().next().map(|value| postcard::from_bytes(value)).transpose()
 }
 
-/// Turns of which one is a member's own, whoever else is up.
+/// Each member acts at least once in this many turns, whoever else is up.
 const TURNS: u64 = 16;
 
 /// Whether it is up to this node to want the next layout: to the first member that is up.
 /// That one may be unable to, because its disk is full or it reaches few others. So each member does it now and then,
-/// as its `turn` counts up. Two at a time do no harm, they only get in each other's way.
+/// as its `turn` counts up. Two at a time do no harm, they only compete.
 #[must_use]
 pub fn is_to_propose(known: &Layout, me: NodeId, is_up: impl Fn(NodeId) -> bool, turn: u64) -> bool {
     let is_there =

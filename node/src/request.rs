@@ -122,7 +122,7 @@ impl What {
     /// The same, with the value that it puts expiring after `ttl_ms`, if that is given.
     ///
     /// # Errors
-    /// It is no time, or too long.
+    /// It is zero, or too long.
     pub fn expiring(mut self, ttl_ms: Option<u64>, now_ms: impl Fn() -> u64) -> Result<Self, Reason> {
         let Some(ttl_ms) = ttl_ms else { return Ok(self) };
         if !(1..=TTL_MS_MAX).contains(&ttl_ms) {

@@ -36,7 +36,7 @@ impl Silence {
         self.every_micros.saturating_mul(self.looks) >= self.timeout_micros
     }
 
-    /// True when the peer has been silent for so long that a new connection is the better bet.
+    /// True when the peer has been silent for so long that a new connection is worth trying.
     #[must_use]
     pub fn is_in_vain(&self) -> bool {
         self.every_micros.saturating_mul(self.looks) >= self.timeout_micros.saturating_mul(TIMEOUTS_MAX)

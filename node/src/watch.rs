@@ -98,7 +98,7 @@ impl<W> Watched<W> {
     /// Other nodes may have seen changes that this one has not. Returns whom to tell so.
     #[must_use]
     pub fn moved(&mut self) -> Vec<(W, News<Bytes>)> {
-        // Positions of before say nothing any more.
+        // Earlier positions are no longer valid.
         self.run = self.run.wrapping_add(1);
         let news = News { is_all: false, ..self.nothing() };
         self.lengths.clear();
@@ -165,7 +165,7 @@ impl<W> Watched<W> {
         News { position: self.position(), keys: Vec::new(), is_all: true }
     }
 
-    /// What there is to tell since a position; nothing if that is nothing.
+    /// The changes since a position, if there are any.
     fn since(&self, followed: &Followed, since: Option<Position>) -> Option<News<Bytes>> {
         let known =
             since.filter(|since| since.run == self.run).and_then(|since| self.changes.checked_sub(since.changes));

@@ -12,7 +12,7 @@ use super::{Group, Layout, Membership, Placed, Site, possible};
 /// Most buckets of a cluster to which others can be added. All nodes tell each other all of them.
 pub const BUCKETS_MAX: usize = 256;
 
-/// What somebody wants to be otherwise.
+/// A requested change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LayoutChange {
     /// A member comes or goes.
@@ -21,7 +21,7 @@ pub enum LayoutChange {
     CreateBucket(BucketProperties),
     /// A bucket has these properties from now on.
     SetBucket(BucketProperties),
-    /// Whether no more keys are to change hands for now. Those that have begun to go on.
+    /// Whether moves are paused. Those that have begun continue.
     Pause(bool),
     /// The cluster goes on without these members, although most copies of some keys are gone with them.
     Recover {
@@ -30,8 +30,8 @@ pub enum LayoutChange {
         /// By how much the ring epoch jumps: a random number.
         jump: u32,
     },
-    /// The changes of members whose keys still move are taken back, and a pause ends. Who has joined leaves. Who is
-    /// lost or has left stays away, and addresses stay as they are.
+    /// The changes of members whose keys still move are taken back, and a pause ends. New members leave. Lost and
+    /// former members stay away, and addresses stay as they are.
     Abort,
 }
 
@@ -49,7 +49,7 @@ pub enum LayoutRefusal {
 /// What somebody wants of the members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MemberChange {
-    /// A node that was none takes its share of the keys.
+    /// A new member takes its share of the keys.
     Join {
         /// The node.
         node: NodeId,
@@ -80,7 +80,7 @@ pub enum MemberChange {
         /// The member.
         node: NodeId,
     },
-    /// This is otherwise from now on about a member.
+    /// A member's properties change.
     Set {
         /// The member.
         node: NodeId,
@@ -213,7 +213,7 @@ pub enum BucketRefusal {
 }
 
 impl Layout {
-    /// The layout in which this is otherwise. The same one if that is so already.
+    /// The layout with this change. The same one if it has the change already.
     ///
     /// # Errors
     /// [`LayoutRefusal`]: it must not be.

@@ -1,4 +1,4 @@
-//! With which groups a node begins anew when its disk is damaged.
+//! Which groups a node drops and refills when its disk is damaged.
 //!
 //! **Promise.** It gives up a group only if every other home has shown a sum of all that it holds of it. While one of
 //! them is away, or is damaged too, they need each other.

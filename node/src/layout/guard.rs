@@ -7,14 +7,14 @@ use super::{Layout, LayoutChange, MemberChange};
 /// Why a change is not made now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objection {
-    /// Who asks has seen another layout than the one in force.
+    /// The caller saw a layout that is not the current one.
     Outdated,
     /// This member is to be given up as lost, but it answers.
     Answers(NodeId),
 }
 
 impl LayoutChange {
-    /// What speaks against it, if who asks has seen the layout of the ring epoch `seen`.
+    /// Why to refuse it, if the caller saw the layout of the ring epoch `seen`.
     pub fn objection(&self, seen: RingEpoch, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Option<Objection> {
         if seen != layout.epoch() {
             return Some(Objection::Outdated);

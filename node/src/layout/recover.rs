@@ -6,7 +6,7 @@
 //! **Promise.** Every key is served again, by what is left of it. What was acknowledged may be missing.
 //!
 //! **Rules.**
-//! - Homes that are lost are none any more. Those that are left are enough, whatever they hold.
+//! - Lost nodes are no longer homes. Those that are left are enough, whatever they hold.
 //! - Keys of which no copy is left begin empty.
 //! - The ring epoch jumps by a random number. So two nodes that make such a layout without knowing of each other do not
 //!   have the same one, and all go on by the higher one.
@@ -76,7 +76,7 @@ impl Layout {
         let mut next =
             Layout { epoch: RingEpoch(self.epoch.0 + 1 + u64::from(jump)), members_before: None, ..self.clone() };
         for (node, site) in &mut next.members {
-            // Who was to leave is needed.
+            // Leaving members are needed.
             site.membership = if self.is_lost(*node, lost) { Membership::Lost } else { Membership::Stays };
         }
         let since = next.epoch;

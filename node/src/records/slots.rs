@@ -27,7 +27,7 @@ pub(super) struct Held {
     pub(super) since: u32,
 }
 
-/// What is known of one key. One of which nothing is known has none.
+/// What is known of one key. An unknown key has no slot.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) key: StorageKey,
@@ -66,7 +66,7 @@ impl Slot {
         self.held.map_or_else(Volatile::default, |held| held.volatile)
     }
 
-    /// Whether its record is only kept because it may be used again.
+    /// Whether its record is only cached.
     fn is_cached(&self) -> bool {
         self.written.is_some() && self.on_its_way.is_none()
     }
@@ -80,9 +80,9 @@ pub(super) struct Slots {
     slots: Vec<Slot>,
     /// How many have something that only memory holds.
     held: usize,
-    /// How many have a record that could go.
+    /// How many have a record that can be evicted.
     cached: usize,
-    /// Where the search for one that goes has stopped.
+    /// Where the last eviction search stopped.
     hand: usize,
 }
 
@@ -180,7 +180,7 @@ impl Slots {
         result
     }
 
-    /// Lets records go until there is room for another one.
+    /// Evicts records until there is room for another one.
     fn make_room(&mut self) {
         while self.cached >= CACHED_MAX {
             self.hand = (self.hand + 1) % self.slots.len();
