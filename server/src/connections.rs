@@ -1,4 +1,4 @@
-//! Who is connected to this node, and who has to go when places or memory get scarce.
+//! Connections to this node, and which to close when places or memory run low.
 //!
 //! **Promise.** Other nodes and operators always find a place, whatever clients and strangers do. What connections hold
 //! of messages that have not arrived whole, and of answers that their reader does not take, is at most half of
@@ -17,7 +17,7 @@
 //! *When all places of another kind are taken*: close a connection that has not asked for anything, or the one that has
 //! been idle longest. If all are busy, refuse the new one.
 //!
-//! *Upon too much memory*: the connection goes whose bytes have waited the longest, bytes times time. An honest one
+//! *Upon too much memory*: close the connection whose bytes have waited the longest, bytes times time. An honest one
 //! takes its answers and finishes its requests, so it is not that one.
 
 use std::cmp::Reverse;
@@ -40,8 +40,7 @@ use crate::metrics::{Metrics, WhyClosed};
 /// Connections whose caller has not been welcomed yet. Each gets as long as it takes so many others to come.
 pub(crate) const NEWCOMERS_MAX: usize = 128;
 
-/// Connections of one other node: one for requests, one for hints, and what is left of those that broke without its
-/// word.
+/// Connections of one other node: one for requests, one for hints, and what is left of those that broke silently.
 pub(crate) const OF_A_NODE_MAX: usize = 4;
 
 /// Connections of operators, who ask something and leave.
@@ -50,7 +49,7 @@ pub(crate) const OPERATORS_MAX: usize = 16;
 /// Connections over HTTP.
 pub(crate) const SCRAPERS_MAX: usize = 16;
 
-/// Connections that have been told to go and may not have closed yet. Beyond, new ones wait for them.
+/// Connections that have been told to close and may not have done so yet. Beyond, new ones wait for them.
 pub(crate) const LEAVING_MAX: usize = 32;
 
 /// A client that has asked for something keeps its place for so long while it is idle.
@@ -195,7 +194,7 @@ impl Connections {
     /// Has those connections closed whose bytes have waited the longest, until the rest holds no more than allowed.
     fn free_memory(&self) {
         let mut open = self.open.lock();
-        // Whoever has been told to go is not among them any more; its bytes follow it.
+        // Connections told to close are not listed; their bytes are freed soon.
         let mut held: usize = open.visits().map(|(.., visit)| visit.bytes.load(Ordering::Relaxed)).sum();
         while held > self.bytes_max {
             let Some((guest, number, _)) = open.visits().max_by_key(|(.., visit)| visit.burden()) else { return };
@@ -218,7 +217,7 @@ impl Connections {
     }
 }
 
-/// Who may have many addresses counts once: a network of IPv6 has more than anybody can count.
+/// An IPv6 network counts as one address: one caller may own very many addresses in it.
 fn origin(caller: IpAddr) -> IpAddr {
     match caller.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into(),
@@ -226,7 +225,7 @@ fn origin(caller: IpAddr) -> IpAddr {
     }
 }
 
-/// The oldest connection from where most come from. Somebody who calls again and again drives away himself.
+/// The oldest connection of the address that has the most. A caller that floods evicts only its own.
 fn oldest_of_the_crowd(visits: &BTreeMap<u64, Arc<Visit>>) -> Option<u64> {
     let mut crowds: BTreeMap<IpAddr, (usize, Reverse<u64>)> = BTreeMap::new();
     for (number, visit) in visits {
@@ -247,7 +246,7 @@ impl Open {
 }
 
 impl Place {
-    /// The guest has shown who it is.
+    /// The caller has identified itself.
     ///
     /// # Errors
     /// [`Full`]; it stays what it was.

@@ -26,7 +26,7 @@ impl Message for ClientMessage<PeerRequest> {
                 | PeerRequest::Ask { question: Question::Replica(_) | Question::Range(_), .. } => MessageKind::Request,
                 PeerRequest::Ping { .. } | PeerRequest::Ask { .. } => MessageKind::Heartbeat,
             },
-            // tarpc knows one other kind, and keeps the right to more.
+            // tarpc knows one other kind, and may add more.
             _ => MessageKind::Cancel,
         }
     }

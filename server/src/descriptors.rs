@@ -11,7 +11,7 @@ use crate::connections::{LEAVING_MAX, others_max};
 /// Table files that the store keeps open, where there are descriptors enough.
 const TABLES_MAX: usize = 512;
 
-/// Fewest of either that are worth a start.
+/// The minimum of each for a node to start.
 const TABLES_MIN: usize = 32;
 const CLIENTS_MIN: usize = 16;
 

@@ -1,6 +1,6 @@
 //! Joining a cluster that runs: a new node asks any member to be let in, and begins with the layout that it is told.
 //!
-//! It asks with every start with `--join`. Who is a member already is told the newest layout.
+//! It asks with every start with `--join`. An existing member is told the newest layout.
 
 use std::time::Duration;
 

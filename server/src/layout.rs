@@ -44,7 +44,7 @@ pub(crate) async fn hear(node: &Node, peer: NodeId, header: &Header) -> bool {
         peer.acts_by(header.epoch);
     }
     let Some(layout) = &header.layout else { return true };
-    // Seldom, and every message would have room for it.
+    // Boxed: it is rare, and would enlarge every call.
     let learnt = Box::pin(learn(node, layout)).await;
     if let Err(error) = &learnt {
         tracing::warn!(%peer, epoch = %layout.epoch(), %error, "a newer layout is not in force here");
@@ -94,7 +94,7 @@ async fn is_at(node: &Node, member: NodeId, address: &str) -> bool {
     welcome.is_ok_and(|welcome| welcome.is_ok_and(|welcome| welcome.node == member))
 }
 
-/// Says what the configuration file has otherwise than the cluster, which does not go by it any more.
+/// Logs where the configuration file differs from the cluster, which no longer follows it.
 pub(crate) fn compare_file(node: &Node) {
     let layout = node.placement.layout();
     let (configured, fixed) = (node.config.cluster.partitions, layout.ring().partitions);

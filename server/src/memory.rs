@@ -24,7 +24,7 @@ pub(crate) const SMALL_BYTES: usize = 1 << 10;
 pub(crate) struct Budget {
     /// For all requests.
     pub(crate) requests: Arc<Memory>,
-    /// For those of them that go on behind their answer.
+    /// For those of them that continue after their answer.
     pub(crate) background: Arc<Memory>,
     part_bytes_max: usize,
 }

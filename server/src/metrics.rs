@@ -94,7 +94,7 @@ pub(crate) struct Metrics {
     /// Bytes that connections hold.
     pub(crate) connection_bytes: Gauge,
     connections_closed: Family<ClosedLabels, Counter>,
-    /// Operations that had to end at once when they should have gone on behind their answer.
+    /// Operations that had to end at once when they should have continued after their answer.
     pub(crate) cut_short: Counter,
     /// Calls that brought many writes.
     pub(crate) batches: Counter,

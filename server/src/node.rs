@@ -78,7 +78,7 @@ pub(crate) struct Node {
     pub(crate) inspections: Inspections,
     /// Callers that were refused, for the log.
     pub(crate) refusals: Seldom,
-    /// What others have made.
+    /// Incoming connections.
     pub(crate) connections: Arc<Connections>,
     /// For requests under way.
     pub(crate) memory: Budget,
@@ -102,7 +102,7 @@ pub(crate) struct Node {
     pub(crate) draining: AtomicBool,
     /// Cancelled when the node stops.
     pub(crate) stopping: CancellationToken,
-    /// What goes on behind an answer: late acknowledgements, hints, repairs.
+    /// Work after an answer: late acknowledgements, hints, repairs.
     pub(crate) background: TaskTracker,
 }
 

@@ -6,7 +6,7 @@
 //!
 //! A peer is *up* while it is connected, has answered a heartbeat, and gives signs of life; a connection that stays
 //! silent for long is given up and made anew. Requests to it are gathered: whatever waits when the connection's task
-//! has let others go first goes out in one message, reads apart from mutations, so that a read does not wait for a
+//! has yielded goes out in one message, reads apart from mutations, so that a read does not wait for a
 //! sync.
 
 mod connection;

@@ -84,7 +84,7 @@ pub struct ServeOptions {
     pub doors: Doors,
 }
 
-/// What a node stands on: by default this machine's TCP and the data directory of its configuration. Simulations
+/// What a node runs on: by default this machine's TCP and the data directory of its configuration. Simulations
 /// replace both.
 #[derive(Clone)]
 pub struct Surroundings {

@@ -1,6 +1,6 @@
 //! Where keys live, as far as this node has heard, and which buckets it serves.
 //!
-//! The layout changes while the node runs, see `runtime.rs`. Whoever looks up a place and acts on it in the same breath
+//! The layout changes while the node runs, see `runtime.rs`. Code that looks up a place and acts on it at once
 //! holds a [`Map`] meanwhile, so that a change can wait for them.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -98,7 +98,7 @@ impl EncodeLabelValue for Ended {
 pub(crate) enum RepairKind {
     /// Before its answer.
     Blocking,
-    /// Behind its answer.
+    /// After its answer.
     Background,
 }
 

@@ -4,7 +4,7 @@
 //! lives is not taken for dead because it is busy with large messages, nor because this process was held up.
 //!
 //! **Rules.**
-//! - *A heartbeat* makes an idle connection speak. On a busy one the heartbeat and its answer wait behind data.
+//! - *A heartbeat* tests an idle connection. On a busy one the heartbeat and its answer wait behind data.
 //! - *A sign of life* is an answer in time. So is a piece of a large message that arrives, and a full socket that takes
 //!   bytes again: somebody has read what lay before them.
 //! - *Upon a heartbeat that is due*: look whether there was a sign since the last one (`quorate_node::silence`).

@@ -5,7 +5,7 @@
 //! an idle node nothing else is ready, and a request goes at once; the busier the node, the longer a turn, and the more
 //! requests share a message. Answers and heartbeats that come meanwhile end a turn early and are handled after it.
 //!
-//! What is only told, and nobody waits for, goes with the next message for the peer, or after [`TOLD_WITHIN`] alone.
+//! A notification, which nobody waits for, goes with the next message for the peer, or after [`TOLD_WITHIN`] alone.
 //! Requests whose answers wait for the disk go in other messages than those whose answers do not.
 
 use std::sync::Arc;
@@ -44,14 +44,14 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Most messages under way to one peer. Beyond, requests wait in the queue, whose end says `Overloaded`.
 const MESSAGES_MAX: usize = 256;
 
-/// Turns of others that a message waits for at most.
+/// Most yields before a message is sent.
 const TURNS_MAX: usize = 3;
 
-/// How long it may take until something is sent that is only told: that a state was chosen, which eventual reads then
+/// Longest delay of a notification that a state was chosen, which eventual reads then
 /// show.
 const TOLD_WITHIN: Duration = Duration::from_millis(2);
 
-/// What another clock showed is heard if it was not longer on its way: later it would seem to be slow.
+/// A peer's clock reading is ignored if it took longer to arrive: the clock would seem slow.
 const CLOCK_AGE_MICROS_MAX: u64 = AHEAD_MS_MAX * 1_000 / 2;
 
 /// What became of one message.
@@ -158,7 +158,7 @@ async fn hear_beat(node: &Arc<Node>, peer: &Peer, connection: &Connection, pong:
     }
 }
 
-/// Takes along what is asked for while others have their turns.
+/// Yields, and collects the requests that arrive meanwhile.
 async fn gather<T>(queue: &mut mpsc::Receiver<T>, waiting: &mut Vec<T>, count_max: usize) {
     for _ in 0..TURNS_MAX {
         let before = waiting.len();
@@ -187,7 +187,7 @@ fn hear_clock(node: &Node, peer: &Peer, wall_ms: u64) {
     }
 }
 
-/// What is told and waits for company.
+/// Notifications waiting for a message.
 struct Told {
     requests: Vec<Outgoing>,
     /// When the first of them must go.
@@ -201,8 +201,8 @@ impl Default for Told {
 }
 
 impl Told {
-    /// Takes out of `waiting` what is only told, or puts back into it what was set aside, if there is something that is
-    /// not or there are `count_max` of them.
+    /// Takes notifications out of `waiting`. Puts them back if it holds another kind of request, or if there are
+    /// `count_max` of them.
     fn set_aside(&mut self, waiting: &mut Vec<Outgoing>, count_max: usize) {
         let has_company = waiting.iter().any(|outgoing| outgoing.reply.is_awaited());
         if has_company || waiting.len() + self.requests.len() >= count_max {

@@ -2,7 +2,7 @@
 //!
 //! **Promise.** A call is answered once, unless its caller cancels it or leaves. It counts from its arrival until its
 //! answer is written; those above the limit are refused before they are looked at. One that arrives together with its
-//! cancellation, as after a network has stood still, is not begun.
+//! cancellation, as after a network has stalled, is not begun.
 //!
 //! What arrives together is worked on together, and the answers that are ready then leave together. The messages are
 //! tarpc's. Its own server gives each call a span, a timer, a handle to abort it and a place in a channel. Ours need
@@ -62,7 +62,7 @@ where
     ) -> Poll<io::Result<Infallible>> {
         self.send_unsent(cx)?;
         let mut arrived = Vec::new();
-        // A refusal is an answer too: whoever reads none is not listened to.
+        // A refusal is an answer too: stop reading if the caller reads none.
         while (self.has_room(arrived.len()) || self.unsent.is_empty())
             && let Poll::Ready(message) = self.transport.poll_next_unpin(cx)
         {
@@ -79,7 +79,7 @@ where
                     self.under_way.iter_mut().filter(|call| call.id == request_id).for_each(Call::cancel);
                     self.work(cx)?;
                 }
-                // tarpc keeps the right to further kinds.
+                // tarpc may add further kinds.
                 _ => {}
             }
         }

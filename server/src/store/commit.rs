@@ -7,8 +7,8 @@
 //! **Rules.**
 //! - *Upon waking*: take everything queued, up to a batch's limits. What arrives during one sync makes the next batch.
 //! - *Upon a batch that [`SHARED_MIN`] or more waited for*: gather for the next one as long as this one took,
-//!   [`GATHER_MAX`] at most. Those who come in crowds wait a little longer each and all the less for the processor; who
-//!   comes alone waits for nobody.
+//!   [`GATHER_MAX`] at most. Under load, each write waits a little longer for its batch and less for the processor. An
+//!   idle node commits at once.
 //! - *Upon a synced batch*: overlay entries go, then everybody who waits is told. How long records have waited is noted
 //!   after that.
 //! - *Upon a full disk*: the database is opened for reading only, everybody who waits is told that nothing is durable,

@@ -227,7 +227,7 @@ impl Store {
 
     /// Looks for damage that would show at the next start only. Damaged files of what the node knows of itself are gone
     /// once the commit has resolved, and all that they held is in others. Those of hints are gone with their hints:
-    /// whom these were for gets the writes by comparing. Not for threads that run async tasks.
+    /// their targets get the writes by comparing. Not for threads that run async tasks.
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: a damaged file is still there.

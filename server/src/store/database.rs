@@ -164,7 +164,7 @@ impl Database {
     /// `Reopening` for a moment after a failure; `LostTable` if something of the part may be missing.
     pub(super) fn open_part(&self, part: StoredPart) -> Result<Open, StoreError> {
         let engine = self.open()?;
-        // Looked up after: what an engine lacks was noted before it came.
+        // Checked second: lost files are noted before a new engine is used.
         match self.damages.lost(part) {
             Some(file) => Err(StoreError::LostTable { file }),
             None => Ok(engine),

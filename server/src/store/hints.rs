@@ -84,7 +84,7 @@ struct Target {
 
 impl Index {
     fn insert(&mut self, target: NodeId, seq: u64, hint: &[u8]) {
-        // A hint begins with its bucket and key. What is none is dropped when its turn comes.
+        // A hint begins with its bucket and key. An invalid one is dropped when its turn comes.
         let key = postcard::from_bytes::<(BucketId, &[u8])>(hint).map_or(&[][..], |(_, key)| key);
         let target = self.targets.entry(target).or_default();
         target.hints.insert(seq, (length(hint), slot_of(key)));

@@ -5,7 +5,7 @@
 //! **Rules.**
 //! - *Upon one that holds records*: its name and its first and last key are written down beside the database. Then it
 //!   is taken out. It is kept under another name: where there are no replicas, an expert may still read some of it.
-//! - *Upon one of hints*: it is taken out. Whom they were for gets the writes by comparing.
+//! - *Upon one of hints*: it is taken out. Their targets get the writes by comparing.
 //! - *Upon one that holds what the node knows of itself*: it is taken out if the same was kept beside the database
 //!   ([`keep_own`]), as it is when a store is closed. Else the database does not open.
 //! - *Once all that it may have held has begun anew*: the note goes, and what was kept. See [`super::damage`].
@@ -24,10 +24,10 @@ use super::identity::replace_file;
 use super::manifest;
 use super::options::StoreOptions;
 
-/// The note's name differs from that of the database in this.
+/// The file extension of the note.
 const EXTENSION: &str = "lost";
 
-/// That of what the node knows of itself in this.
+/// The extension of the node's own data.
 const OWN: &str = "own";
 
 /// Where RocksDB keeps a database's own random name.

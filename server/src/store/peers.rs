@@ -1,9 +1,9 @@
-//! What this node remembers of its peers, so that none can pass for itself after it lost its disk or went back in time.
+//! What this node remembers of its peers, so that none can reuse its id after its disk was lost or rolled back.
 //!
 //! **Promise.** A run of a peer that was accepted is remembered, synced, before the peer is told so. The position that
 //! it states is remembered at once in memory, and with the next batch after a second at most on the disk.
 //!
-//! Who is accepted is decided by [`quorate_protocol::runs`]. Whoever is refused has no way back but as another node.
+//! Who is accepted is decided by [`quorate_protocol::runs`]. A refused peer can return only as another node.
 //!
 //! Source: the design rests on every acceptor keeping its promises; *Paxos Made Live* (PODC'07) §5.1 tells what a
 //! replica with a corrupted disk may do instead.

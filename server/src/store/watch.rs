@@ -25,7 +25,7 @@ pub(super) fn listeners(options: Options) -> Listeners {
 
 fn tell(told: Vec<(Listener, News<Bytes>)>) {
     for (listener, news) in told {
-        // Who does not listen any more asks another node, or does not care.
+        // A watcher that has left asks another node, or does not care.
         let _ = listener.send(news);
     }
 }

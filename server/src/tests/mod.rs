@@ -186,7 +186,7 @@ pub(crate) fn count(node: &TestNode, sample: &str) -> u64 {
     line.trim().parse().expect("a number")
 }
 
-/// Looks until what it looks for is so.
+/// Polls until the condition holds.
 ///
 /// # Panics
 /// After [`PATIENCE`].
