@@ -14,8 +14,8 @@ use crate::run::Report;
 /// Runs from which on a campaign must have taken every branch and seen every fault.
 pub const ENOUGH_SEEDS: u64 = 2_000;
 
-/// Branches that chance comes to too seldom for a campaign to ask for them, or only where values expire; each is taken
-/// by a script.
+/// Branches that random runs reach too seldom for a campaign to ask for them, or only where values expire; each is
+/// taken by a script.
 pub const RARE: [Mark; 4] = [Mark::AcceptDirty, Mark::StateTooLarge, Mark::Expired, Mark::ChainReadExpired];
 
 /// How often what happened, in one run or in many.
@@ -82,7 +82,7 @@ impl Campaign {
         self.tally.add(&other.tally);
     }
 
-    /// Branches that no run took, although chance comes to them.
+    /// Branches that no run took, although random runs can.
     pub fn missing_marks(&self) -> Vec<Mark> {
         Mark::ALL.iter().copied().filter(|mark| !self.tally.marks.contains_key(mark) && !RARE.contains(mark)).collect()
     }

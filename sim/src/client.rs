@@ -191,7 +191,7 @@ impl Client {
         };
         let hurry = if std::mem::take(&mut self.hurries) { HURRY } else { 1 };
         let deadline = env.now.after(env.options.client.deadline_micros / hurry);
-        // Who looks after the run itself is patient: a round has the time it takes in a healthy cluster.
+        // The run's own client waits longer: a round has the time it takes in a healthy cluster.
         let patience = if self.id > env.options.clients { env.options.client.deadline_micros / 2 } else { 0 };
         let silence_micros = env.options.client.silence_micros.max(patience);
         let attempts = AttemptOptions {
@@ -219,7 +219,7 @@ impl Client {
     }
 
     fn record(&self, env: &mut ClientEnv<'_>, intent: &Intent, op: Option<OpId>) -> Index {
-        // What a version had replaced that a consensus made, no history says: nobody can judge what its context covers.
+        // No history says what a version made by consensus replaced, so its context cannot be judged.
         let shows_all = !env.options.keys[usize::from(intent.key.0)].workload.is_linearizable();
         let put = match (&intent.what, op) {
             (Doing::Write { body, .. }, Some(op)) => Some((op, Put::Eventual(body))),

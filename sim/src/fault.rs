@@ -43,7 +43,7 @@ pub enum FaultKind {
     Blackout,
     /// A process is stopped in an orderly way and started again.
     Restart,
-    /// A process stands still for a while.
+    /// A process pauses for a while.
     Pause,
     /// All messages of a node take long.
     Slow,
@@ -121,14 +121,14 @@ pub(crate) enum Fault {
     CrashOnProposal(NodeId),
     /// All connections of a process break, and the process lives on.
     Reset(NodeId),
-    /// The same when a client's eventual write has just come, and the process stands still for a moment before it looks
+    /// The same when a client's eventual write has just come, and the process pauses for a moment before it looks
     /// at it.
     ResetOnWrite(NodeId),
     /// A process is stopped in an orderly way.
     Stop(NodeId),
     /// A dead process is started.
     Start(NodeId),
-    /// A process stands still.
+    /// A process pauses.
     Pause(NodeId),
     /// A process goes on.
     Resume(NodeId),

@@ -125,7 +125,7 @@ pub(crate) struct Sender {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Call {
     pub(crate) issuer: Address,
-    /// The issuer's boot, if it is a node: answers to a dead process are nobody's.
+    /// The issuer's boot, if it is a node: answers to a dead process are dropped.
     pub(crate) boot: BootId,
     pub(crate) operation: u64,
     pub(crate) sending: Sending,

@@ -4,8 +4,7 @@
 //! calls that nodes forward, arrive once or not at all, as they do over a connection; everything between replicas may
 //! also arrive twice.
 //!
-//! Every link draws from a stream of its own: a client or a node less leaves the fates of what the others send each
-//! other as they were.
+//! Every link draws from a stream of its own: removing a client or a node does not affect messages between the others.
 //!
 //! A message that is too long for a frame does not arrive, however often it is sent.
 //!
@@ -33,7 +32,7 @@ pub(crate) struct Network {
     slow: BTreeMap<NodeId, u64>,
     /// What held links keep, in the order in which it was sent.
     held: BTreeMap<(Address, Address), Vec<Message>>,
-    /// Messages that a fault changed the fate of.
+    /// Messages that a fault affected.
     pub(crate) struck: BTreeMap<FaultKind, u64>,
 }
 
@@ -114,12 +113,12 @@ impl Network {
         }
     }
 
-    /// Decides a message's fate.
+    /// Decides if and when it arrives.
     pub(crate) fn carry(&mut self, now: Tick, message: &Message) -> Arrivals {
         let added = self.added(message.from) + self.added(message.to);
         let options = self.options;
         let random = self.links.get_mut(&link(message.from, message.to)).expect("everybody has a link to everybody");
-        // Drawn for every message alike, so that one fate does not change all later ones.
+        // Drawn for every message alike, so that one result does not change all later ones.
         let draws = [random.below(1000), random.below(1000), random.below(1000)];
         let mut delay = || random.between(options.delay_micros_min, options.delay_micros_max) + added;
         let delays = [delay(), delay()];

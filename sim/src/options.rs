@@ -274,7 +274,7 @@ fn client(seed: u64, traffic: Traffic, node: &NodeOptions) -> ClientOptions {
     // upon another.
     let syncs = if traffic == Traffic::Eventual { 5 } else { 8 };
     let silence_micros = random.pick(&[60_000, 700_000]);
-    // Whoever asks further coordinators before a round can be over lets them compete with each other.
+    // Asking further coordinators before a round can end makes them compete.
     let is_patient = traffic != Traffic::Eventual && !Random::of(seed, "impatience").chance(150);
     ClientOptions {
         deadline_micros: deadline_micros.max(node.sync_micros_max * syncs),

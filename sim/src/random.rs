@@ -4,7 +4,7 @@
 //! or a client, leaves all other streams as they were: that is what makes a failing run small without losing its
 //! failure.
 //!
-//! A story that is told, not searched for, wants no chance at all: its streams draw the [lowest](Random::lowest) number
+//! A scripted run needs no randomness: its streams draw the [lowest](Random::lowest) number
 //! always.
 
 use rand_xoshiro::Xoshiro256PlusPlus;

@@ -316,7 +316,7 @@ fn handed_off(world: &World) -> Option<Violation> {
     None
 }
 
-/// Moves come to their end once nothing is wrong, and whoever is home no more has dropped what it held.
+/// Moves end once all faults are healed, and former homes have dropped what they held.
 fn moved(world: &mut World) -> Option<Violation> {
     let end = world.now.after(HEAL_MICROS);
     loop {

@@ -101,7 +101,7 @@ impl Scanner {
         self.asked == asked
     }
 
-    /// Its last question is answered: a second copy of the answer is nobody's. Returns what its next alarm is for.
+    /// Its last question is answered: a second copy of the answer is ignored. Returns what its next alarm is for.
     pub(crate) fn answered(&mut self) -> u64 {
         self.asked += 1;
         self.asked

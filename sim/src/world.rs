@@ -106,7 +106,7 @@ pub(crate) struct World {
     shaky: BTreeMap<NodeId, Episode>,
     /// Clients that reach one node only.
     isolated: BTreeMap<u8, (Episode, NodeId)>,
-    /// What reached a node that stands still.
+    /// Events for a paused node.
     held: BTreeMap<NodeId, Vec<Event>>,
     /// Copies that were made of disks.
     copies: BTreeMap<NodeId, Disk<Waiter>>,
@@ -405,7 +405,7 @@ impl World {
     /// Something happened to a key's chain at a node.
     fn witness(&mut self, node: NodeId, key: Key, sight: Sight) {
         if matches!(sight, Sight::Found(_)) {
-            // What a replica said before its key's homes changed, nobody counts on.
+            // A replica's answers from before its key's homes changed do not count.
             self.census.forget_before(node, key, self.nodes[&node].layout().of(key.group()).since);
         }
         let layouts = &self.layouts;

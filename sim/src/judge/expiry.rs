@@ -39,7 +39,7 @@ pub(super) fn judge(recorder: &mut Recorder) -> Vec<Violation> {
             ends.push((operation, value, at));
             continue;
         }
-        // Whatever the key holds then may be there until that, and go at that.
+        // The key's value may stay until that time, and expire then.
         keys.entry(operation.key).and_modify(|last| *last = at.max(*last)).or_insert(at);
         let of_key = recorder.history.operations.iter().filter(|other| other.key == operation.key);
         ends.extend(of_key.filter_map(|other| Some((operation, other.action.written()?, at))));

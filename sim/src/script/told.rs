@@ -1,4 +1,4 @@
-//! Planted bugs that chance comes to too seldom, each with the script that tells how it happens: several operations
+//! Planted bugs that random runs find too seldom, each with the script that tells how it happens: several operations
 //! must meet within a few messages, in one order of many.
 
 use quorate_protocol::Defect;

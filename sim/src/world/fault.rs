@@ -28,14 +28,14 @@ use crate::recorder::Index;
 /// Broken connections of 1000 that the other end hears of; the others are silent.
 const HEARD_PERMILLE: u32 = 700;
 
-/// Longest time that a process stands still whose connections broke upon a write, in microseconds.
+/// Longest pause of a process whose connections broke upon a write, in microseconds.
 const SHAKEN_MICROS_MAX: u64 = 400_000;
 
-/// Time within which a process that stood still has read what came meanwhile, in microseconds.
+/// Time within which a process that was paused has read what came meanwhile, in microseconds.
 const CATCH_UP_MICROS: u64 = 50_000;
 
 impl World {
-    /// What chance has in store for a node.
+    /// The random stream for a node's faults.
     pub(super) fn chance(&mut self, node: NodeId) -> &mut Random {
         self.fault_random.get_mut(&node).expect("nodes stay")
     }

@@ -70,7 +70,7 @@ impl World {
         let keys: Vec<Key> = Key::all(&self.options).collect();
         let key = if random.chance(REGISTER_PERMILLE) { Key::REGISTER } else { random.pick(&keys) };
         let Placed { homes, next, .. } = layout.of(key.group());
-        // What one home has lost and another one had on a disk that is gone, nobody has.
+        // Data is gone if one home loses it and the other's disk is lost too.
         let is_lossless = !LOSES_DISKS.iter().any(|kind| self.options.faults.contains(kind));
         if is_lossless && random.chance(LOST_PERMILLE) {
             // Whoever learns this layout drops its record.

@@ -25,7 +25,7 @@ pub(crate) struct Scans {
 }
 
 impl World {
-    /// Lets some scan until `end`. Who is in the middle of a scan then comes to its end.
+    /// Runs scans until `end`. A scan that is under way then still finishes.
     pub(crate) fn scan_until(&mut self, end: Tick) {
         let scanner = |number: usize| Scanner::new(self.options.random_of("scanner", number as u64), &self.options);
         self.scans = Scans { scanners: (0..SCANNERS).map(scanner).collect(), done: Vec::new(), end };
@@ -38,7 +38,7 @@ impl World {
     pub(super) fn scan_on(&mut self, scanner: usize, asked: u64) {
         let (now, micros_left) = (self.now, self.options.client.deadline_micros);
         let client = self.options.clients + 1;
-        // Whoever finds nobody listening asks somebody else at once.
+        // If the node is not listening, ask another one at once.
         let up: Vec<NodeId> = self.up().collect();
         let nodes = if up.is_empty() { self.nodes.keys().copied().collect() } else { up };
         let machine = &mut self.scans.scanners[scanner];
