@@ -53,6 +53,12 @@ pub fn role(placed: &Placed, node: NodeId) -> Role {
     }
 }
 
+/// The same for its replica, which takes no part in what it is about to drop.
+#[must_use]
+pub fn acting_role(placed: &Placed, node: NodeId, is_dropping: bool) -> Role {
+    if is_dropping { Role::Stranger } else { role(placed, node) }
+}
+
 /// Whether a node is to take what another one holds of a partition. Nobody takes from a new home while the move
 /// lasts: nearly all of it differs, and an old home has every write that was acknowledged.
 #[must_use]

@@ -81,6 +81,10 @@ pub struct Tasks {
     undecided: Mutex<Undecided>,
     /// The ring epoch of the last layout that was stored. While this is locked, no other layout is put in force.
     stored_epoch: futures::lock::Mutex<RingEpoch>,
+    /// Held while waiting for that lock, which is not fair: a task that locks it again and again would keep it.
+    next_in_line: futures::lock::Mutex<()>,
+    /// All records were counted once, as far as they can be read.
+    is_counted: AtomicBool,
     /// Has the node compare with all its peers now.
     pub compare_now: Signal,
     drop_now: Signal,
@@ -99,6 +103,8 @@ impl Tasks {
             moves: Mutex::default(),
             undecided: Mutex::default(),
             stored_epoch: futures::lock::Mutex::default(),
+            next_in_line: futures::lock::Mutex::default(),
+            is_counted: AtomicBool::new(false),
             compare_now: Signal::default(),
             drop_now: Signal::default(),
             readdress_now: Signal::default(),
@@ -128,6 +134,11 @@ impl Tasks {
     /// Keys of which this node has accepted a state without knowing that it is chosen.
     pub fn undecided(&self) -> MutexGuard<'_, Undecided> {
         self.undecided.lock().expect("nobody panics while it notes a key")
+    }
+
+    async fn lock_layout(&self) -> futures::lock::MutexGuard<'_, RingEpoch> {
+        let _next = self.next_in_line.lock().await;
+        self.stored_epoch.lock().await
     }
 
     fn moves(&self) -> MutexGuard<'_, Moves> {
@@ -252,5 +263,36 @@ impl Throttle {
             node.give_way().await;
             self.since = node.now();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use quorate_protocol::Options;
+
+    use super::*;
+
+    /// A node that counted its records once learnt no layout until it was done, and was down for its peers so long.
+    #[test]
+    fn a_task_that_locks_the_layout_again_comes_after_one_that_waits() {
+        let options = Options::default();
+        let handoff =
+            HandoffOptions { batch_max: 1, backoff_micros_min: 1, backoff_micros_max: 1, age_ms_max: 1, options };
+        let tasks = Tasks::new(Timing {
+            compare_every: 1,
+            step_every: 1,
+            answer_within: 1,
+            agree_within: 1,
+            note_within: 1,
+            hedge_after: 1,
+            handoff,
+        });
+        let counting = tasks.lock_layout().now_or_never().expect("it is free");
+        let mut learning = pin!(tasks.lock_layout());
+        assert!(learning.as_mut().now_or_never().is_none());
+        drop(counting);
+        assert!(tasks.lock_layout().now_or_never().is_none());
+        assert!(learning.now_or_never().is_some());
     }
 }

@@ -60,7 +60,7 @@ pub(crate) struct Connection {
     clock: Mutex<FarClock>,
     signs: Arc<Signs>,
     /// A second one for hints and comparisons, once there were any.
-    bulk: ArcSwapOption<Connection>,
+    bulk: tokio::sync::Mutex<Option<Arc<Connection>>>,
 }
 
 impl Connection {

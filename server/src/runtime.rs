@@ -189,7 +189,7 @@ impl Runtime for Node {
     }
 
     fn pin_layout(&self) -> impl Sized {
-        Arc::clone(&self.placement.map())
+        self.placement.map()
     }
 
     fn check_layout(&self, layout: &Layout) -> Result<(), PlacementError> {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use quorate_config::Config;
 use quorate_node::layout::{Group, Layout, Placed, possible};
-use quorate_node::moves::role;
+use quorate_node::moves::{acting_role, role};
 use quorate_node::register;
 use quorate_protocol::BucketId;
 use quorate_protocol::bucket::BucketProperties;
@@ -182,11 +182,7 @@ impl Placement {
             record: PartitionRecord {
                 epoch: map.layout.epoch(),
                 since: placed.since,
-                role: if map.dropping.contains(&(bucket.id, partition)) {
-                    Role::Stranger
-                } else {
-                    role(placed, self.me)
-                },
+                role: acting_role(placed, self.me, map.dropping.contains(&(bucket.id, partition))),
                 write_mode: bucket.write_mode,
                 past: Past::of(self.promise_floor),
             },

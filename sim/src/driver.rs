@@ -40,7 +40,7 @@ use quorate_protocol::chain::message::ChainReply;
 use quorate_protocol::chain::{Ballot, Ballots, Confirmed, Past};
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::record::{PartitionRecord, Role};
+use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::runs::{Position, Run, RunId, Runs, Sighting};
 use quorate_protocol::vouching::{Directory, PATIENCE_MICROS, Vouching};
@@ -416,7 +416,7 @@ impl Node {
         PartitionRecord {
             epoch: self.epoch(),
             since: self.placed(key).since.min(self.epoch()),
-            role: if is_dropping { Role::Stranger } else { moves::role(self.placed(key), self.id) },
+            role: moves::acting_role(self.placed(key), self.id, is_dropping),
             write_mode: env.options.write_mode(key),
             past: Past::of(self.process.promise_floor),
         }
@@ -473,7 +473,7 @@ impl Node {
             Payload::NobodyThere { call } => self.forward_answered(env, call, Err(NoAnswer::NobodyThere)),
             Payload::CallLost { call } => self.forward_answered(env, call, Err(NoAnswer::Broken)),
             Payload::Replica { ticket, key, deadline, request } => {
-                self.replica(env, message.from, ticket, key, deadline, &request)
+                self.replica(env, message.from, ticket, key, deadline, request)
             }
             Payload::Reply { ticket, reply } => {
                 let Address::Node(from) = message.from else { return };

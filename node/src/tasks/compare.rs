@@ -6,6 +6,7 @@
 //! several times as long as they work.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 
 use quorate_anti_entropy::tree::print;
 use quorate_anti_entropy::{Ask, Leaves, Listed, Part};
@@ -83,11 +84,12 @@ pub async fn count_all(node: &impl Runtime) {
             }
         }
     }
+    node.tasks().is_counted.store(true, Ordering::Relaxed);
 }
 
 /// Reads and counts one part. Nothing is dropped meanwhile.
 pub async fn count(node: &impl Runtime, part: StoredPart) {
-    let _layout_stays = node.tasks().stored_epoch.lock().await;
+    let _layout_stays = node.tasks().lock_layout().await;
     node.count(part).await;
 }
 

@@ -5,7 +5,7 @@ use futures::{StreamExt, stream};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{KeyRecord, Tick};
 
-use super::AT_ONCE_MAX;
+use super::{AT_ONCE_MAX, Signal};
 use crate::runtime::{Event, PageLimit, Runtime, Storage, StoredPart, Walk};
 use crate::undecided::{FINISH_MICROS, rank};
 use crate::{Request, StorageKey};
@@ -15,27 +15,32 @@ const EVERY: u64 = 500_000;
 /// Undecided keys that are noted in one go.
 const PAGE: PageLimit = PageLimit { count: 256, bytes: 1 << 20 };
 
-/// Finishes keys, as long as the node runs. It looks through the records meanwhile, for one interval at a time.
+/// Finishes keys, as long as the node runs.
 pub async fn run(node: &impl Runtime) {
-    let mut unread = node.layout().parts();
-    loop {
-        let due = node.now().after(EVERY);
-        if node.serves().is_ok() {
-            finish_due(node, node.now()).await;
-        }
-        if unread.is_empty() && node.tasks().undecided().take_overflow() {
-            unread = node.layout().parts();
-        }
-        while let Some(part) = unread.pop() {
-            if let Err(refusal) = find(node, part).await {
-                tracing::debug!(%refusal, "records were not searched for undecided keys");
+    let has_overflowed = Signal::default();
+    let finish = async {
+        loop {
+            let began = node.now();
+            if node.serves().is_ok() {
+                finish_due(node, began).await;
             }
-            if node.now() >= due {
-                break;
+            if node.tasks().undecided().take_overflow() {
+                has_overflowed.raise();
             }
+            node.sleep_until(began.after(EVERY)).await;
         }
-        node.sleep_until(due).await;
-    }
+    };
+    let search = async {
+        loop {
+            for part in node.layout().parts() {
+                if let Err(refusal) = find(node, part).await {
+                    tracing::debug!(%refusal, "records were not searched for undecided keys");
+                }
+            }
+            has_overflowed.raised().await;
+        }
+    };
+    futures::future::join(finish, search).await;
 }
 
 /// Finishes the keys that have waited for long enough at `now`. One that fails stays noted.

@@ -11,6 +11,7 @@
 //!   ([`Moves::next`](crate::Moves::next)), by the [`register`].
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_anti_entropy::Part;
 use quorate_protocol::Defect;
@@ -164,7 +165,7 @@ pub async fn learn(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Lear
 /// # Errors
 /// As there.
 pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<(), LearnError> {
-    let mut stored = node.tasks().stored_epoch.lock().await;
+    let mut stored = node.tasks().lock_layout().await;
     if layout.epoch() <= node.layout().epoch() {
         return Ok(());
     }
@@ -191,7 +192,7 @@ pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<()
 /// Stores a layout that nobody acts by yet, so that no request has to wait for the disk once somebody does. A node that
 /// has missed the one before learns both in one go, later.
 pub(super) async fn store_ahead(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Refusal> {
-    let mut stored = node.tasks().stored_epoch.lock().await;
+    let mut stored = node.tasks().lock_layout().await;
     let known = node.layout();
     let is_next = layout.epoch().0 == known.epoch().0 + 1 && layout.origin() == known.origin();
     if is_next && layout.epoch() != *stored && node.check_layout(layout).is_ok() {
@@ -227,7 +228,7 @@ pub async fn keep_dropping(node: &impl Runtime) {
     loop {
         {
             // A layout that makes this node a home once more waits.
-            let _layout_stays = node.tasks().stored_epoch.lock().await;
+            let _layout_stays = node.tasks().lock_layout().await;
             let parts = left_behind(node);
             if let Err(refusal) = drop_parts(node, &parts).await {
                 tracing::debug!(%refusal, "records of keys that live elsewhere are not dropped yet");
@@ -245,9 +246,9 @@ fn forgets_layout(with_register: bool) -> Defect {
 }
 
 fn left_behind(node: &impl Runtime) -> Vec<StoredPart> {
-    let layout = node.layout();
+    let (layout, is_counted) = (node.layout(), node.tasks().is_counted.load(Ordering::Relaxed));
     let is_left = |part: &StoredPart| match layout.of_part(*part).map(|placed| role(placed, node.me())) {
-        Some(Role::Stranger) if sum(node, *part).is_some_and(|sum| sum != 0) => true,
+        Some(Role::Stranger) if sum(node, *part).map_or(is_counted, |sum| sum != 0) => true,
         Some(Role::Stranger | Role::Leaving) => node.storage().is_part_damaged(*part),
         Some(Role::Home | Role::Refilling) | None => false,
     };
@@ -257,8 +258,8 @@ fn left_behind(node: &impl Runtime) -> Vec<StoredPart> {
 /// Nobody else may look at the parts meanwhile.
 async fn drop_parts(node: &impl Runtime, parts: &[StoredPart]) -> Result<(), Refusal> {
     if !parts.is_empty() {
-        node.drop_parts(parts).await?;
         node.tasks().undecided().dropped(parts);
+        node.drop_parts(parts).await?;
     }
     Ok(())
 }

@@ -53,6 +53,11 @@ impl Purger {
                 && let Err(error) = self.purge_part(node, part).await
             {
                 tracing::debug!(%error, "records of deleted keys stay for now");
+                // Anything else would stop the next part too.
+                if !matches!(error, Interrupted::Refused(Refusal::Damaged) | Interrupted::RefusedHere(Refusal::Damaged))
+                {
+                    break;
+                }
             }
         }
         let is_last = || node.storage().with_trees(Trees::all_deleted) == 0;

@@ -154,16 +154,16 @@ async fn ask(
 pub async fn held(node: &impl Runtime, mut request: RangeRequest) -> Result<HeldPage, Refusal> {
     node.serves()?;
     request.range.check().map_err(|_too_long| Refusal::Malformed)?;
-    // A newer layout may have these keys dropped.
-    let _layout_stays = node.pin_layout();
-    let mut refused = Vec::new();
-    for partition in std::mem::take(&mut request.partitions) {
-        match may_list(&node.partition((request.bucket, partition)).ok_or(Refusal::UnknownBucket)?, request.epoch) {
-            Ok(()) => request.partitions.push(partition),
-            Err(refusal) => refused.push((partition, refusal)),
+    let RangeRequest { bucket, epoch, .. } = request;
+    let check = |partition| may_list(&node.partition((bucket, partition)).ok_or(Refusal::UnknownBucket)?, epoch);
+    let asked: Vec<_> = request.partitions.iter().map(|partition| (*partition, check(*partition))).collect();
+    request.partitions = asked.iter().filter(|(_, before)| before.is_ok()).map(|(partition, _)| *partition).collect();
+    let mut page = node.range(request).await?;
+    for (partition, before) in asked {
+        // Its keys may have been dropped while they were read.
+        if let Err(refusal) = before.and_then(|()| check(partition)) {
+            page.refuse(partition, refusal);
         }
     }
-    let mut page = node.range(request).await?;
-    page.refused.append(&mut refused);
     Ok(page)
 }

@@ -40,6 +40,7 @@ pub async fn replica(node: &impl Runtime, calls: &[ReplicaCall], is_background: 
     for (place, call) in calls.iter().enumerate() {
         if is_background {
             throttle.next(node).await;
+            spent = node.now().since(began);
         } else if place % IN_A_ROW == IN_A_ROW - 1 {
             node.give_way().await;
             spent = node.now().since(began);

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use parking_lot::Mutex;
 use quorate_node::coordinator::NoAnswer;
@@ -146,7 +145,7 @@ pub(super) fn connection(node: &Node, to: NodeId, run: RunId, stream: Stream, cl
         channel,
         clock: Mutex::new(clock),
         signs,
-        bulk: ArcSwapOption::empty(),
+        bulk: None.into(),
     }
 }
 
@@ -170,25 +169,28 @@ pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Dur
     let peer = node.peers.peer(to).ok_or(NoAnswer::NobodyThere)?;
     let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
     let is_bulk = !matches!(question, Question::Ping | Question::Range(_) | Question::Taken(_) | Question::Store(_));
-    let connection = match (is_bulk, main.bulk.load_full()) {
-        (false, _) => Arc::clone(&main),
-        (true, Some(bulk)) => bulk,
-        (true, None) => {
-            let dialled = dial(node, to, &peer.address, Class::Bulk).await;
-            let bulk = Arc::new(dialled.map_err(|_trouble| NoAnswer::NobodyThere)?);
-            main.bulk.store(Some(Arc::clone(&bulk)));
-            bulk
-        }
-    };
+    let connection = if is_bulk { bulk(node, &peer, &main).await? } else { Arc::clone(&main) };
     let mut up = peer.watch();
     let answered = tokio::select! {
         answered = connection.calls.ask(context(within), question, peer.header(node)) => answered.map_err(no_answer),
         _ = up.wait_for(|is_up| !is_up) => Err(NoAnswer::Broken),
     };
-    let (answer, header) = answered.inspect_err(|_| main.bulk.store(None))?;
+    if is_bulk && answered.is_err() {
+        main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));
+    }
+    let (answer, header) = answered?;
     node.store.peer_told(to, connection.run, header.position);
     layout::hear(node, to, &header).await;
     Ok(answer)
+}
+
+/// The second connection to a peer. It is made once, however many tasks want it.
+async fn bulk(node: &Node, peer: &Peer, main: &Connection) -> Result<Arc<Connection>, NoAnswer> {
+    let mut bulk = main.bulk.lock().await;
+    if bulk.is_none() {
+        *bulk = dial(node, peer.node, &peer.address, Class::Bulk).await.ok().map(Arc::new);
+    }
+    bulk.clone().ok_or(NoAnswer::NobodyThere)
 }
 
 /// What it means to the node that a call has failed.

@@ -10,17 +10,11 @@ use quorate_ring::NodeId;
 
 use super::{Action, Alarm, Env, Node, say};
 use crate::disk::Change;
-use crate::message::{Address, Key, Payload, Ticket};
+use crate::message::Key;
 
 /// Who waits for the disk.
 #[derive(Debug)]
 pub(crate) enum Waiter {
-    Reply {
-        to: Address,
-        ticket: Ticket,
-        key: Key,
-        reply: ReplicaReply,
-    },
     /// An operation of this node's own, for what its own replica has to say.
     Here {
         number: u64,
@@ -84,11 +78,6 @@ impl Node {
         let said = |reply| if settled.is_ok() { reply } else { ReplicaReply::Refused(Refusal::DiskFull) };
         for waiter in told {
             match waiter {
-                Waiter::Reply { to, ticket, key, reply } => {
-                    let reply = said(reply);
-                    say(env, key, &reply);
-                    self.send(env, to, Payload::Reply { ticket, reply });
-                }
                 Waiter::Here { number, key, reply } => {
                     let reply = said(reply);
                     say(env, key, &reply);

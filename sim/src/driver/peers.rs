@@ -124,15 +124,18 @@ impl Node {
         self.look_for_room(env);
         self.write_back(env, HELD_HEARTBEATS);
         self.wake(env, Alarm::Question);
-        let (mut gone, mut heartbeats) = (Vec::new(), Vec::new());
+        let (mut gone, mut heartbeats, mut was_paused) = (Vec::new(), Vec::new(), false);
         for (node, peer) in &mut self.process.peers {
             peer.silence.look(std::mem::take(&mut peer.heard));
-            peer.contact.look(env.now, SILENT_MICROS);
+            was_paused |= peer.contact.look(env.now, SILENT_MICROS);
             let is_silent = peer.silence.is_long();
             heartbeats.push((*node, !is_silent));
             if is_silent && std::mem::take(&mut peer.up) {
                 gone.push(*node);
             }
+        }
+        if was_paused {
+            self.handle().tasks.compare_now.raise();
         }
         for node in gone {
             self.peer_changed(env, node, false);

@@ -1,8 +1,10 @@
 //! The node's own replica: requests of other nodes, and dots for its own writes.
 
 use quorate_node::StorageKey;
+use quorate_node::question::ReplicaCall;
 use quorate_node::records::{Keeping, Rest};
 use quorate_node::replica::{Minter, Served, Terms, brought};
+use quorate_node::tasks::serve;
 use quorate_protocol::chain::message::{ChainReply, ChainRequest};
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::Notes;
@@ -23,23 +25,20 @@ impl Node {
         ticket: Ticket,
         key: Key,
         deadline: Tick,
-        request: &ReplicaRequest,
+        request: ReplicaRequest,
     ) {
-        let refused = |refusal| Payload::Reply { ticket, reply: ReplicaReply::Refused(refusal) };
         if self.is_overloaded {
-            return self.send(env, to, refused(Refusal::Overloaded));
+            return self.send(env, to, Payload::Reply { ticket, reply: ReplicaReply::Refused(Refusal::Overloaded) });
         }
-        if deadline <= env.now {
-            return self.send(env, to, refused(Refusal::Expired));
-        }
-        let Served { reply, after, .. } = self.serve(env, key, request, false);
-        match after {
-            Some(seq) => self.when_durable(env, seq, Waiter::Reply { to, ticket, key, reply }),
-            None => {
+        let (stored, micros_left) = (key.stored(), deadline.since(env.now));
+        let calls = [ReplicaCall { bucket: stored.bucket(), key: stored.key().to_vec().into(), micros_left, request }];
+        self.spawn(async move |node| {
+            let reply = serve::replica(node, &calls, false).await.remove(0);
+            node.with(|node, env| {
                 say(env, key, &reply);
-                self.send(env, to, Payload::Reply { ticket, reply });
-            }
-        }
+                node.send(env, to, Payload::Reply { ticket, reply });
+            });
+        });
     }
 
     /// A request of this node's own coordinator: the answer, unless it has to become durable first.
