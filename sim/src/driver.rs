@@ -442,9 +442,9 @@ impl Node {
     }
 
     /// A message has arrived.
-    pub(crate) fn receive(&mut self, env: &mut Env<'_>, message: Message) {
+    pub(crate) fn receive(&mut self, env: &mut Env<'_>, message: Box<Message>) {
         let (Address::Node(from), Some(sender)) = (message.from, &message.sender) else {
-            return self.dispatch(env, message);
+            return self.dispatch(env, *message);
         };
         let is_greeted = !matches!(message.payload, Payload::Broken | Payload::NotYou { .. });
         if is_greeted {
@@ -455,12 +455,12 @@ impl Node {
         }
         self.heard(env, from, &message.payload);
         if !is_greeted || sender.layout.epoch() <= self.process.acts_by {
-            return self.dispatch(env, message);
+            return self.dispatch(env, *message);
         }
         let layout = Arc::clone(&sender.layout);
         self.spawn(async move |node| {
             if layouts::learn(node, &layout).await.is_ok() {
-                node.with(|node, env| node.dispatch(env, message));
+                node.with(|node, env| node.dispatch(env, *message));
             }
         });
     }

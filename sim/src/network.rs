@@ -25,7 +25,9 @@ use crate::random::Random;
 #[derive(Debug)]
 pub(crate) struct Network {
     options: NetworkOptions,
-    links: BTreeMap<u64, Random>,
+    /// By sender, then by receiver: the nodes first, then the clients.
+    links: Vec<Vec<Random>>,
+    nodes: usize,
     /// Pairs of nodes of which the second does not hear the first, by what cut them off.
     cut: BTreeMap<Episode, BTreeSet<(NodeId, NodeId)>>,
     /// Added delay of every message from and to a node, in microseconds.
@@ -43,10 +45,11 @@ impl Network {
     pub(crate) fn new(options: &Options) -> Self {
         let nodes = (1..=u64::from(options.nodes)).map(|node| Address::Node(NodeId(node)));
         let everybody: Vec<Address> = nodes.chain((1..=options.clients + 2).map(Address::Client)).collect();
-        let pairs = everybody.iter().flat_map(|from| everybody.iter().map(move |to| (*from, *to)));
+        let links = |from| everybody.iter().map(|to| options.random_of("network", link(from, *to))).collect();
         Self {
             options: options.network,
-            links: pairs.map(|(from, to)| (link(from, to), options.random_of("network", link(from, to)))).collect(),
+            links: everybody.iter().copied().map(links).collect(),
+            nodes: options.nodes.into(),
             cut: BTreeMap::new(),
             slow: BTreeMap::new(),
             held: BTreeMap::new(),
@@ -117,7 +120,11 @@ impl Network {
     pub(crate) fn carry(&mut self, now: Tick, message: &Message) -> Arrivals {
         let added = self.added(message.from) + self.added(message.to);
         let options = self.options;
-        let random = self.links.get_mut(&link(message.from, message.to)).expect("everybody has a link to everybody");
+        let [from, to] = [message.from, message.to].map(|address| match address {
+            Address::Node(node) => usize::try_from(node.0).expect("few nodes") - 1,
+            Address::Client(client) => self.nodes + usize::from(client) - 1,
+        });
+        let random = &mut self.links[from][to];
         // Drawn for every message alike, so that one result does not change all later ones.
         let draws = [random.below(1000), random.below(1000), random.below(1000)];
         let mut delay = || random.between(options.delay_micros_min, options.delay_micros_max) + added;

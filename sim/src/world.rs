@@ -265,7 +265,7 @@ impl World {
                     } else {
                         self.trace.say(self.now, &message);
                     }
-                    self.with_node(node, |machine, env| machine.receive(env, *message));
+                    self.with_node(node, |machine, env| machine.receive(env, message));
                 }
                 State::Paused => self.hold(node, Event::Arrive(message)),
                 State::Dead | State::Damaged => self.refuse(*message),

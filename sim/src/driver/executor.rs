@@ -23,7 +23,7 @@ use quorate_protocol::Tick;
 use quorate_ring::NodeId;
 
 use super::{Action, Env, HEARTBEAT_MICROS, Node};
-use crate::options::Options;
+use crate::options::{Options, Traffic};
 use crate::random::Random;
 
 /// What a task holds of its node.
@@ -91,8 +91,14 @@ fn timing(options: &Options) -> Timing {
     // A simulated network loses single messages, which a connection does not. A script loses none, but holds some back.
     let answer_within =
         if options.is_scripted { 3_000_000 } else { HEARTBEAT_MICROS + 3 * options.node.sync_micros_max };
+    let heartbeats = match options.traffic {
+        _ if options.is_scripted => 1,
+        _ if !options.node.compares => 8,
+        Traffic::Linearizable | Traffic::Mixed | Traffic::Once => 1 + options.seed % 8,
+        _ => 1,
+    };
     Timing {
-        compare_every: HEARTBEAT_MICROS * if options.node.compares || options.is_scripted { 1 } else { 8 },
+        compare_every: HEARTBEAT_MICROS * heartbeats,
         step_every: HEARTBEAT_MICROS,
         answer_within,
         agree_within: FINISH_MICROS,
