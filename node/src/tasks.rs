@@ -1,6 +1,6 @@
 //! A node's work that takes many steps: healing, moving keys, scans.
 //!
-//! **Promise.** A task is an `async` function that waits only for its [`Runtime`]. So it is as pure as any other machine
+//! **Promise.** A task is an `async` function that waits only for its [`Runtime`]. So it is as pure as any machine
 //! here: tokio polls it in the server, and the simulator polls the same function under virtual time.
 //!
 //! | task | what it does |

@@ -1,6 +1,6 @@
 //! How many copies a node may take, and how copies spread over zones.
 //!
-//! **Promise.** Without zones no node holds more than ceil(1.1 x its share) copies, and two more in a cluster of over 16
+//! **Promise.** Without zones no node holds more than ceil(1.1 x its share) copies, and two more beyond 16
 //! nodes: there a node has so few copies that a tight capacity would move too many. Shares are proportional to weights,
 //! but no node can hold a partition twice. With zones the same holds among the nodes of a zone, and among the nodes of
 //! all zones that are free to take their proportional share.

@@ -28,7 +28,7 @@
 //! |---|---|---|---|---|---|---|
 //! | 3 to 12 | 165,000 | 1.004 | 1.344 | 1.004 | 1.296 | none |
 //!
-//! With the default of 256 partitions and 3 replicas, none of 2,820 joins and leaves between 3 and 50 nodes is above 1.5
+//! With the default of 256 partitions and 3 replicas, none of 2,820 joins and leaves from 3 to 50 nodes is above 1.5
 //! (worst 1.46). Larger clusters need more partitions. With zones the share of a zone may change as well as that of a
 //! node: with three zones the worst is 1.46 too, with five one join is above, at 1.66.
 //!

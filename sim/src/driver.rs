@@ -329,6 +329,11 @@ impl Node {
         }
     }
 
+    /// Compares with one peer, once.
+    pub(crate) fn compare_with(&mut self, peer: NodeId) {
+        self.spawn(async move |node| _ = compare::with(node, peer).await);
+    }
+
     /// Somebody wants this layout next.
     pub(crate) fn want(&mut self, next: Layout) {
         self.spawn(async move |node| drop(layouts::agree(node, Some(&next)).await));

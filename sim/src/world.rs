@@ -20,7 +20,6 @@ use std::sync::Arc;
 use quorate_node::layout::{Layout, Membership, Site};
 use quorate_node::purged::Purge;
 use quorate_node::register;
-use quorate_node::tasks::compare;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::notes::Notes;
@@ -507,7 +506,7 @@ impl World {
 
     /// A node compares what it holds with another one, once.
     pub(crate) fn compare(&mut self, node: NodeId, with: NodeId) {
-        self.with_node(node, |node, _| node.spawn(async move |node| _ = compare::with(node, with).await));
+        self.with_node(node, |node, _| node.compare_with(with));
     }
 
     /// From now on the link keeps what is sent.

@@ -37,7 +37,9 @@ pub(crate) fn too_long(sources: &[Source]) -> Vec<Violation> {
 
 /// Lines that are too long, except those that cannot be wrapped: recorded output, table rows, and single links.
 pub(crate) fn too_wide(texts: &[Text]) -> Vec<Violation> {
-    let is_recorded = |path: &str| path.contains("/golden/") || path.ends_with(".example.json");
+    let is_recorded = |path: &str| {
+        path.contains("/golden/") || [".example.json", ".jsonl", ".snap"].iter().any(|end| path.ends_with(end))
+    };
     let mut violations = Vec::new();
     for file in texts.iter().filter(|file| !is_recorded(&file.path)) {
         let output = recorded_lines(file);

@@ -39,6 +39,13 @@ const IMPURE: &[(&str, &str)] = &[
     ("await", "no runtime: a machine takes a step"),
 ];
 
+/// Where some of that may stand: a task is a machine that the compiler writes, see decision 23.
+const OF_TASKS: &[(&[&str], &str)] = &[
+    (&["async", "await"], "node/src/tasks"),
+    (&["Mutex"], "node/src/tasks.rs"),
+    (&["async", "await"], "sim/src/driver"),
+];
+
 /// What nobody leaves behind in code.
 const LEFTOVERS: &[(&str, &str)] = &[
     ("todo!", "write it, or leave it out"),
@@ -58,7 +65,10 @@ pub(crate) fn impure(sources: &[Source]) -> Vec<Violation> {
     let pure = sources.iter().filter(|source| PURE_FOLDERS.contains(&source.folder()));
     pure.flat_map(|source| {
         let shipped = source.lines().filter(|line| !line.test);
-        shipped.flat_map(|line| found(source, line.number, line.code, IMPURE))
+        let may_say =
+            |word: &str| OF_TASKS.iter().any(|(words, path)| words.contains(&word) && source.path.starts_with(path));
+        let banned: Vec<_> = IMPURE.iter().copied().filter(|(word, _)| !may_say(word)).collect();
+        shipped.flat_map(|line| found(source, line.number, line.code, &banned)).collect::<Vec<_>>()
     })
     .collect()
 }

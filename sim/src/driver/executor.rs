@@ -125,7 +125,7 @@ impl Node {
     }
 
     /// Begins a task.
-    pub(crate) fn spawn(&mut self, task: impl AsyncFnOnce(&Handle) + 'static) {
+    pub(super) fn spawn(&mut self, task: impl AsyncFnOnce(&Handle) + 'static) {
         let Executor { handle, spawned, woken, .. } = self.executor();
         let handle = Rc::clone(handle);
         spawned.push(Box::pin(async move { task(&handle).await }));
