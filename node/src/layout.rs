@@ -77,8 +77,8 @@ pub struct Layout {
     origin: u64,
     epoch: RingEpoch,
     members: BTreeMap<NodeId, Site>,
-    /// Members that were given up as lost, and are forgotten. Others remember what such a node has promised, so nobody
-    /// takes part under its id again.
+    /// Former members. Nobody takes part under such an id again: others remember what that node has promised, and which
+    /// of its dots were deleted. They would take the writes of a new one for these.
     gone: BTreeSet<NodeId>,
     /// By partition.
     groups: BTreeMap<Buckets, Vec<Placed>>,
@@ -504,7 +504,7 @@ impl Layout {
             return false;
         }
         let forgotten = self.members.remove(&node);
-        self.gone.extend(forgotten.iter().filter(|site| site.membership == Membership::Lost).map(|_| node));
+        self.gone.extend(forgotten.iter().map(|_| node));
         forgotten.is_some()
     }
 

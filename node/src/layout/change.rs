@@ -160,6 +160,12 @@ pub enum MemberRefusal {
     /// There is nothing to abort.
     #[error("no change of members is under way")]
     NoChange,
+    /// An id is used once.
+    #[error("{node} was a member before: nobody can take part under this id again, so give the new node another one")]
+    WasMember {
+        /// The id.
+        node: NodeId,
+    },
 }
 
 /// Why buckets do not change.
@@ -324,7 +330,7 @@ impl Layout {
                 return Err(MemberRefusal::Taken { node, address: address.clone() });
             }
             (MemberChange::Join { .. }, None) if self.gone.contains(&node) => {
-                return Err(MemberRefusal::IsLost { node });
+                return Err(MemberRefusal::WasMember { node });
             }
             (MemberChange::Join { address, zone, weight, .. }, None) => {
                 Site::new(address.clone(), zone.clone(), *weight)
@@ -548,6 +554,15 @@ mod tests {
         let add = |layout: Layout, at: usize| layout.with_new_bucket(&bucket(&format!("b{at}"), 3)).expect("room");
         let full = (1..BUCKETS_MAX).fold(founded(3), add);
         assert_eq!(full.with_new_bucket(&bucket("more", 3)), Err(BucketRefusal::TooMany));
+    }
+
+    /// A new node under an old id once gave out the dots of purged keys again. Its writes were acknowledged and dropped.
+    #[test]
+    fn the_id_of_a_node_that_has_left_in_good_order_is_not_used_again() {
+        let node = NodeId(4);
+        let left = founded(4).after(|next| next.forget_member(node, |_| false)).expect("it holds nothing");
+        let join = MemberChange::Join { node, address: String::new(), zone: None, weight: Weight::default() };
+        assert_eq!(left.with_members(&join), Err(MemberRefusal::WasMember { node }));
     }
 
     /// Groups that hold nothing are not waited for when a member leaves: those of four copies stay with it.
