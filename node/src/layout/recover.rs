@@ -6,13 +6,15 @@
 //! **Promise.** Every key is served again, by what is left of it. What was acknowledged may be missing.
 //!
 //! **Rules.**
-//! - Lost nodes are no longer homes. Those that are left are enough, whatever they hold.
+//! - Keys of which a majority is left keep their homes, and lose nothing. They move as when one node is given up.
+//! - Elsewhere lost nodes are no longer homes. Those that are left are enough, whatever they hold.
 //! - Keys of which no copy is left begin empty.
 //! - The ring epoch jumps by a random number. So two nodes that make such a layout without knowing of each other do not
 //!   have the same one, and all go on by the higher one.
 
 use std::collections::BTreeSet;
 
+use quorate_protocol::tally::Needed;
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
 use super::{Group, Layout, MemberRefusal, Membership, Placed, possible};
@@ -45,13 +47,11 @@ impl Layout {
         lost.contains(&node) || self.members.get(&node).is_none_or(|site| site.membership == Membership::Lost)
     }
 
-    /// Whether a majority of the homes is left and holds all that it must, of the old ones and of the new ones.
+    /// Whether a majority of the homes is left and holds all that it must. During a move the old homes count: they have
+    /// all that was acknowledged.
     fn has_majority(&self, placed: &Placed, lost: &BTreeSet<NodeId>) -> bool {
-        let is_whole = |node| !self.is_lost(node, lost) && !placed.refilling.contains(&node);
-        placed.homes.halves().into_iter().all(|half| {
-            let of_half = placed.homes.iter().enumerate().filter(|(at, _)| half.contains(*at));
-            2 * of_half.filter(|(_, node)| is_whole(*node)).count() > usize::from(half.count())
-        })
+        let old = placed.homes.old();
+        Needed::majority(&old).is_met(&old, |node| !self.is_lost(node, lost) && !placed.refilling.contains(&node))
     }
 
     /// Those who are left of its homes; else of those who were to become its homes, or were some and may hold
@@ -70,7 +70,10 @@ impl Layout {
         if let Some(node) = lost.iter().copied().find(|node| !self.members.contains_key(node)) {
             return Err(MemberRefusal::NoMember { node });
         }
-        if self.iter().all(|(group, placed)| !self.is_used(group) || self.has_majority(placed, lost)) {
+        // A move of the register cannot be given up without its new homes.
+        let register = &self.of(Group::OF_LAYOUT).homes;
+        let can_agree = Needed::majority(register).is_met(register, |node| !self.is_lost(node, lost));
+        if can_agree && self.iter().all(|(group, placed)| !self.is_used(group) || self.has_majority(placed, lost)) {
             return Err(MemberRefusal::MostAreLeft);
         }
         let mut next =
@@ -82,14 +85,16 @@ impl Layout {
         let since = next.epoch;
         let ring = possible(next.ring()).map_err(|_nobody| MemberRefusal::NobodyIsLeft)?;
         for (group, placed) in self.iter() {
-            let left = self.left_of(placed, lost);
+            let is_whole = self.is_used(group) && self.has_majority(placed, lost);
+            let left = if is_whole { Some(placed.homes.old()) } else { self.left_of(placed, lost) };
             let nearest = |replicas: u8| Some(ring.nearest_table(replicas)?.preference_list(group.partition).clone());
             let homes = left.or_else(|| nearest(self.replicas(group).max(1)));
             let homes = homes.ok_or(MemberRefusal::NobodyIsLeft)?;
             let holds = |node: &NodeId| !self.is_lost(*node, lost) && !homes.contains(*node);
             let leaving = placed.homes.iter().chain(placed.leaving.iter().copied()).filter(holds).collect();
+            let refilling = placed.refilling.iter().copied().filter(|node| is_whole && homes.contains(*node)).collect();
             if let Some(next) = next.placed(group) {
-                *next = Placed { leaving, ..Placed::at(homes, since) };
+                *next = Placed { leaving, refilling, ..Placed::at(homes, since) };
             }
         }
         Ok(next)
@@ -137,6 +142,11 @@ mod tests {
         assert!(0 < loss.all && loss.all < loss.most && loss.most < loss.partitions, "{loss:?}");
         let left = six.recovered(&lost, JUMP).expect("three are left");
         for (group, placed) in left.iter() {
+            if six.is_used(group) && six.has_majority(six.of(group), &lost) {
+                // Shrunk to two homes, such a group once was moved from the stale one alone.
+                assert_eq!(placed.homes, six.of(group).homes);
+                continue;
+            }
             assert!(placed.homes.iter().all(|home| !lost.contains(&home)));
             let before: Vec<NodeId> = six.of(group).homes.iter().filter(|home| !lost.contains(home)).collect();
             assert!(before.is_empty() || placed.homes.as_slice() == before, "{group:?}");
