@@ -16,6 +16,7 @@
 //! - *Upon a majority of the new homes being full, and all others that can be reached*: the move ends. Waiting for the
 //!   others is not for safety: until then the partition would bear fewer failures than it seems to, and a blind write
 //!   at a home that has nothing yet would replace nothing.
+//! - *Upon too few of the new homes being up*, while enough old ones are: give the move up. That is safe at any time.
 //! - *Upon a majority of the homes having taken everything from a former one, with no move under way*: that one has
 //!   left, and may drop what it holds.
 //! - *Upon a layout that makes a node a home once more*: it drops what it still holds, before it acts by that layout.
@@ -95,6 +96,12 @@ pub fn heirs(placed: &Placed, target: NodeId, hint: &Hint, purged: &Purged) -> O
     is_for_nobody.then(|| placed.homes.iter().filter(|_| is_needed).collect())
 }
 
+/// Whether a move keeps its keys from being served, which the old homes alone could do.
+fn is_stuck(placed: &Placed, to: &PreferenceList, is_up: impl Fn(NodeId) -> bool) -> bool {
+    let has_majority = |homes: &PreferenceList| Needed::majority(homes).is_met(homes, &is_up);
+    !has_majority(to) && has_majority(&placed.homes.old())
+}
+
 /// Most groups of the same buckets that move at a time. Until its move is over, a group's operations need a
 /// majority twice.
 pub const MOVING_MAX: usize = 32;
@@ -154,7 +161,10 @@ impl Moves {
                     continue;
                 }
                 if let Some(to) = &placed.next {
-                    has_changed |= self.is_over(group, placed, to, is_up, options) && next.finish(group);
+                    has_changed |= match is_stuck(placed, to, is_up) {
+                        true => next.abort(group),
+                        false => self.is_over(group, placed, to, is_up, options) && next.finish(group),
+                    };
                     continue;
                 }
                 for node in &placed.refilling {
@@ -298,6 +308,17 @@ mod tests {
         assert_eq!(next(&moves, 5), finished(&layout));
         taken(&mut moves, &layout, &[(5, 1)]);
         assert_eq!(next(&moves, 0), finished(&layout));
+    }
+
+    /// Two nodes that died while they joined once blocked keys whose three old homes were all up.
+    #[test]
+    fn a_move_is_given_up_while_only_its_old_homes_have_a_majority() {
+        let layout = moving(&layout(&[1, 2, 3]), &[3, 4, 5]);
+        let next = |up: &[u64]| {
+            Moves::default().next(&layout, |_| None, |_| true, |node| up.contains(&node.0), Options::default())
+        };
+        assert_eq!(next(&[1, 2, 3]), layout.after(|next| next.abort(MOVED)));
+        assert_eq!((next(&[1, 3, 4]), next(&[3])), (None, None));
     }
 
     /// A cluster founded with four nodes has groups of four replicas, although no bucket does. Its first node to leave
