@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_protocol::chain::Past;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
-use quorate_protocol::{BootId, BucketId, Context, Siblings};
+use quorate_protocol::{BootId, BucketId, Context, Dot, Siblings, Version};
 use quorate_ring::{NodeId, PartitionId, RingEpoch, SLOTS};
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -49,6 +49,8 @@ pub enum Question {
     Taken(Taken),
     /// All have agreed on this layout, and nobody acts by it yet. Store it.
     Store(Arc<Layout>),
+    /// Which versions of this key do you hold, after so many? Together they are too large for one message.
+    Versions(BucketId, Bytes, u32),
 }
 
 /// The answer to the [`Question`] of the same name. Lists are in the order of the question.
@@ -70,6 +72,8 @@ pub enum Answer {
     Purged(PurgedKeys),
     /// What it knows of each key, durably.
     Retire(Vec<Retired>),
+    /// All that the node has seen of the key, how many versions are live, and the next of them.
+    Versions(Context, u64, Vec<(Dot, Version)>),
 }
 
 impl Answer {
@@ -85,6 +89,7 @@ impl Answer {
             }
             Self::Sums(sums) => size_of_val(sums.as_slice()),
             Self::Purged(purged) => purged.parts.iter().map(|(.., runs)| runs.len()).sum(),
+            Self::Versions(.., page) => page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum(),
             Self::Done | Self::Refused(_) | Self::Retire(_) => 0,
         }
     }

@@ -184,6 +184,12 @@ impl Siblings {
         Self::holding(context.with(dot), SortedMap::of(dot, version))
     }
 
+    /// The versions of a key, put together again from its context and all that is live. None if they do not fit.
+    #[must_use]
+    pub fn of(context: Context, live: impl IntoIterator<Item = (Dot, Version)>) -> Option<Self> {
+        Some(Self::holding(context, live.into_iter().collect())).filter(Self::is_well_formed)
+    }
+
     fn holding(context: Context, live: SortedMap<Dot, Version>) -> Self {
         Self(Arc::new(Content { context, live }))
     }

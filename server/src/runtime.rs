@@ -70,6 +70,11 @@ impl Node {
         tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task(self.shared())));
     }
 
+    /// Makes it ready to run.
+    pub(crate) fn into_shared(self) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self { this: this.clone(), ..self })
+    }
+
     fn shared(&self) -> Arc<Self> {
         self.this.upgrade().expect("whoever calls holds the node")
     }

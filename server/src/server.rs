@@ -8,8 +8,8 @@
 
 use std::future::Future;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -166,6 +166,7 @@ pub async fn start(surroundings: Surroundings, config: Config, options: ServeOpt
         placement.restore(layout)?;
     }
     let (node, directory) = open(surroundings, config, options, placement)?;
+    let node = node.into_shared();
     layout::compare_file(&node);
     vouching::start(&node, directory);
     node.spawn(remember_peers);
@@ -203,7 +204,7 @@ pub(crate) fn open(
     config: Config,
     options: ServeOptions,
     placement: Placement,
-) -> Result<(Arc<Node>, Directory), ServeError> {
+) -> Result<(Node, Directory), ServeError> {
     let Surroundings { network, disk } = surroundings;
     if let Some(bug) = options.defect {
         tracing::error!(%bug, does = bug.summary(), "this node has a planted bug and breaks its promises");
@@ -227,8 +228,8 @@ pub(crate) fn open(
     peers.set(config.node.id, layout.members(), &memory);
     let metrics =
         Arc::new(Metrics::new(layout.buckets().values().map(|bucket| bucket.level), store.commit_durations()));
-    let node = Arc::new_cyclic(|this| Node {
-        this: this.clone(),
+    let node = Node {
+        this: Weak::new(),
         id: config.node.id,
         boot: opened.boot,
         runs: opened.runs,
@@ -271,7 +272,7 @@ pub(crate) fn open(
         store,
         network,
         peers,
-    });
+    };
     Ok((node, opened.standing))
 }
 

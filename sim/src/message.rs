@@ -385,6 +385,7 @@ fn show_question(question: &Question) -> String {
         }
         Question::Sums(_) => "compares".to_owned(),
         Question::Keys(..) => "keys?".to_owned(),
+        Question::Versions(..) => "versions?".to_owned(),
         Question::Purged => "purged keys?".to_owned(),
         Question::Retire(_, keys) => list(keys, |(key, deleted)| format!("{} is deleted {deleted}?", Key::named(key))),
         Question::Taken(taken) => format!("has taken what {} holds", taken.from),
@@ -404,6 +405,7 @@ fn show_answer(answer: &Answer) -> String {
         }
         Answer::Sums(_) => "sums".to_owned(),
         Answer::Keys(_) => "keys".to_owned(),
+        Answer::Versions(..) => "versions".to_owned(),
         Answer::Purged(_) => "purged keys".to_owned(),
         Answer::Retire(answers) => list(answers, |retired| format!("deleted: {retired:?}")),
     }

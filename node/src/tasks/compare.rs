@@ -11,11 +11,11 @@ use std::sync::atomic::Ordering;
 use quorate_anti_entropy::tree::print;
 use quorate_anti_entropy::{Ask, Leaves, Listed, Part};
 use quorate_protocol::chain::Ballot;
-use quorate_protocol::limits::KEY_BYTES_MAX;
+use quorate_protocol::limits::{KEY_BYTES_MAX, STATE_BYTES_MAX};
 use quorate_protocol::notes::Mark;
 use quorate_protocol::record::{PartitionRecord, Role};
-use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_protocol::{KeyRecord, Siblings};
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::{BucketId, KeyRecord, Siblings};
 use quorate_ring::NodeId;
 
 use super::purge::{self, Purger};
@@ -31,6 +31,8 @@ pub(super) const AGAIN: u64 = 5_000_000;
 /// Records asked for in one message, and bytes after which none is added: both nodes hold all of them in memory.
 const BATCH_MAX: usize = 64;
 const BATCH_BYTES_MAX: u64 = 2 << 20;
+/// Most messages for the versions of one key. Each carries as much as one coordinator lets a key hold.
+const VERSION_PAGES_MAX: usize = 32;
 /// How long to count before a rest, in microseconds: most partitions take far less.
 const COUNT_FOR: u64 = 10_000;
 /// Keys of one page. It is read and decoded in one go, so a larger one would be felt as latency.
@@ -236,8 +238,14 @@ impl<N: Runtime> Taker<'_, N> {
             return Err(Interrupted::Refused(Refusal::Overloaded));
         }
         let mut throttle = Throttle::new(self.node.now());
-        for (listed, reply) in batch.into_iter().zip(replies) {
+        for (listed, mut reply) in batch.into_iter().zip(replies) {
             throttle.next(self.node).await;
+            if reply == ReplicaReply::Refused(Refusal::TooLarge) && !listed.has_chain {
+                reply = self
+                    .fetch_in_pages(part.0, &listed)
+                    .await?
+                    .map_or(reply, |siblings| ReplicaReply::State { siblings });
+            }
             if reply == DID_NOT_FIT {
                 left.push_back(listed);
             } else {
@@ -246,6 +254,28 @@ impl<N: Runtime> Taker<'_, N> {
             }
         }
         Ok(())
+    }
+
+    /// The versions of a key that do not fit into one message: each side of a partition may have written as many as
+    /// allowed. None if the key changes meanwhile.
+    async fn fetch_in_pages(&self, bucket: BucketId, listed: &Listed) -> Result<Option<Siblings>, Interrupted> {
+        let (mut first, mut live) = (None, Vec::new());
+        for _ in 0..VERSION_PAGES_MAX {
+            let question =
+                Question::Versions(bucket, listed.key.clone(), u32::try_from(live.len()).unwrap_or(u32::MAX));
+            let Answer::Versions(context, count, page) = ask(self.node, self.peer, question).await? else {
+                return Err(WRONG_ANSWER);
+            };
+            // Under one context versions can only become fewer.
+            if *first.get_or_insert_with(|| (context.clone(), count)) != (context.clone(), count) {
+                break;
+            }
+            live.extend(page);
+            if live.len() as u64 == count {
+                return Ok(Siblings::of(context, live));
+            }
+        }
+        Ok(None)
     }
 
     /// Takes what the peer has shown of a key. `asked` is what this node was to its part when it asked.
@@ -309,4 +339,24 @@ pub(super) async fn keys(
         Some(((offered(listed, role), versions), bytes))
     };
     walk(node, Walk { part, after, leaves: Some(leaves.leaves), limit }, pick).await
+}
+
+/// The versions that a peer asks for.
+pub(super) async fn versions(node: &impl Runtime, bucket: BucketId, key: &[u8], after: u32) -> Result<Answer, Refusal> {
+    let served = node.serve(bucket, key, &ReplicaRequest::Read { strict: None }, true);
+    let siblings = match served.reply {
+        ReplicaReply::State { siblings } => siblings,
+        ReplicaReply::Refused(refusal) => return Err(refusal),
+        ReplicaReply::Stored | ReplicaReply::Chain(_) => unreachable!("a read is answered with a state"),
+    };
+    if let Some(written) = served.after {
+        node.storage().durable(written).await?;
+    }
+    let mut bytes = 0;
+    let page = siblings.live().skip(after as usize).take_while(|(_, version)| {
+        bytes += version.value().map_or(0, |value| value.len());
+        bytes <= STATE_BYTES_MAX
+    });
+    let page = page.map(|(dot, version)| (dot, version.clone())).collect();
+    Ok(Answer::Versions(siblings.context().clone(), siblings.live_count() as u64, page))
 }

@@ -20,6 +20,7 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
         Question::Range(request) => scan::held(node, request).await.map(Answer::Range),
         Question::Sums(parts) => compare::sums(node, from, &parts).map(Answer::Sums),
         Question::Keys(request) => compare::keys(node, request).await.map(Answer::Keys),
+        Question::Versions(bucket, key, after) => compare::versions(node, bucket, &key, after).await,
         Question::Purged => purge::remembered(node).map(Answer::Purged),
         Question::Retire(bucket, keys) => purge::retire(node, bucket, &keys).await.map(Answer::Retire),
         Question::Taken(taken) => {

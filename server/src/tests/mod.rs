@@ -3,6 +3,7 @@
 mod background;
 mod buckets;
 mod chain;
+mod comparing;
 mod defects;
 mod dots;
 mod identity;
@@ -109,7 +110,8 @@ impl TestCluster {
         let placement = Placement::new(&config).expect("the members carry all replicas");
         let options = ServeOptions { init: true, ..ServeOptions::default() };
         let (mut node, _) = open(Surroundings::default(), config, options, placement).expect("a new directory");
-        change(Arc::get_mut(&mut node).expect("nobody else has it yet"));
+        change(&mut node);
+        let node = node.into_shared();
         let index = usize::try_from(node.me().0).expect("a small number") - 1;
         let listener = self.listeners[index].take().expect("each node is started once");
         let address = listener.local_addr().expect("bound");
