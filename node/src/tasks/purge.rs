@@ -54,8 +54,7 @@ impl Purger {
             {
                 tracing::debug!(%error, "records of deleted keys stay for now");
                 // Anything else would stop the next part too.
-                if !matches!(error, Interrupted::Refused(Refusal::Damaged) | Interrupted::RefusedHere(Refusal::Damaged))
-                {
+                if !matches!(error, Interrupted::RefusedHere(Refusal::Damaged)) {
                     break;
                 }
             }
@@ -133,9 +132,10 @@ async fn can_succeed(node: &impl Runtime, part: StoredPart, homes: &PreferenceLi
     }
     for home in homes.as_slice().iter().copied() {
         if home != node.me() && node.is_up(home) {
-            let theirs = ask_sums(node, home, vec![Part::whole(part.0, part.1)]).await?;
-            if theirs != [sum(node, part)] {
-                return Ok(true);
+            match ask_sums(node, home, vec![Part::whole(part.0, part.1)]).await {
+                Ok(theirs) if theirs != [sum(node, part)] => return Ok(true),
+                Ok(_) | Err(Interrupted::Refused(_)) => {}
+                Err(error) => return Err(error),
             }
         }
     }
@@ -170,7 +170,11 @@ async fn seen_by_all(
         let answer = if home == node.me() {
             Answer::Retire(retire(node, bucket, &keys).await?)
         } else {
-            ask(node, home, Question::Retire(bucket, keys)).await?
+            match ask(node, home, Question::Retire(bucket, keys)).await {
+                // Another home may have purged the keys already, which is enough.
+                Err(Interrupted::Refused(_)) => continue,
+                answer => answer?,
+            }
         };
         let Answer::Retire(answers) = answer else { return Err(WRONG_ANSWER) };
         open.into_iter().zip(answers).for_each(|((_, purging), answer)| purging.hear(home, answer));
