@@ -42,6 +42,7 @@ const PAGE_WITH_VERSIONS: PageLimit = PageLimit { count: 128, ..PAGE };
 /// Compares and purges, as long as the node runs.
 pub async fn run(node: &impl Runtime) {
     let (timing, mut purger, mut all_due) = (node.tasks().timing, Purger::default(), node.now());
+    let mut again = AGAIN;
     loop {
         count_all(node).await;
         let (began, peers) = (node.now(), node.peers());
@@ -53,13 +54,15 @@ pub async fn run(node: &impl Runtime) {
         }
         purger.purge(node, began).await;
         if is_with_all {
-            let every = timing.compare_every;
-            all_due = began.after(if is_whole && is_settled(node) { every } else { every.min(AGAIN) });
+            let (every, is_settled) = (timing.compare_every, is_settled(node));
+            all_due = began.after(if is_whole && is_settled { every } else { every.min(again) });
+            // Under linearizable load some key is always undecided, and a peer may be down for days.
+            again = if is_whole || !is_settled { AGAIN } else { again.saturating_mul(2) };
         }
         let is_urgent = peers.iter().any(|peer| node.is_up(*peer) && is_awaited(node, *peer));
         let due = if is_urgent { all_due.min(began.after(timing.step_every)) } else { all_due };
         if wait(node, node.tasks().compare_now.raised(), due).await {
-            all_due = node.now();
+            (all_due, again) = (node.now(), AGAIN);
         }
     }
 }
