@@ -556,7 +556,7 @@ mod tests {
         assert_eq!(full.with_new_bucket(&bucket("more", 3)), Err(BucketRefusal::TooMany));
     }
 
-    /// A new node under an old id once gave out the dots of purged keys again. Its writes were acknowledged and dropped.
+    /// A new node under an old id once gave out the dots of purged keys again. Its acknowledged writes were lost.
     #[test]
     fn the_id_of_a_node_that_has_left_in_good_order_is_not_used_again() {
         let node = NodeId(4);
