@@ -23,7 +23,7 @@ macro_rules! told {
 }
 
 /// All of them.
-pub const TOLD: [Told; 29] = [
+pub const TOLD: [Told; 30] = [
     told!(CleanJudgedByReplier, "linearizable/judging_by_what_the_replier_has_accepted_is_caught"),
     told!(StateSizeIgnored, "linearizable/agreeing_on_more_than_a_message_carries_is_caught"),
     told!(OldCopyAccepted, "identity/accepting_an_old_copy_of_a_disk_is_caught"),
@@ -34,6 +34,7 @@ pub const TOLD: [Told; 29] = [
     told!(PurgedOpenRunUntold, "purge/not_telling_which_runs_are_open_is_caught"),
     told!(PurgedFallbackTrusted, "purge/ending_the_run_of_a_fallback_that_became_a_home_is_caught"),
     told!(ExpiredRevived, "expiry/reviving_an_expired_value_by_repair_is_caught"),
+    told!(ExpiryNotAgreed, "expiry/hiding_an_expired_value_without_agreement_is_caught"),
     told!(UndecidedNotTaken, "members/moving_without_what_is_undecided_is_caught"),
     told!(OldEpochServed, "members/serving_an_old_ring_epoch_is_caught"),
     told!(NewMajorityCounts, "members/counting_only_the_new_majority_is_caught"),
