@@ -466,16 +466,15 @@ mod tests {
         assert_eq!(nowhere.members()[&node], Site::new("host4:7400".to_owned(), None, weight));
     }
 
+    /// A new node under an old id once gave out the dots of purged keys again. Its acknowledged writes were lost.
     #[test]
-    fn nobody_joins_under_the_id_of_a_lost_member() {
+    fn nobody_joins_under_the_id_of_a_former_member() {
         let (address, weight) = ("new:7400".to_owned(), Weight::default());
         let join = |id| MemberChange::Join { node: NodeId(id), address: address.clone(), zone: None, weight };
-        for (change, comes_back) in
-            [(MemberChange::Lose { node: NodeId(4) }, false), (MemberChange::Leave { node: NodeId(4) }, true)]
-        {
+        for change in [MemberChange::Lose { node: NodeId(4) }, MemberChange::Leave { node: NodeId(4) }] {
             let mut left = founded(4).with_members(&change).expect("three are left");
             assert!(left.forget_member(NodeId(4), |_| false));
-            assert_eq!(left.with_members(&join(4)).is_ok(), comes_back);
+            assert_eq!(left.with_members(&join(4)), Err(MemberRefusal::WasMember { node: NodeId(4) }));
             assert!(left.with_members(&join(5)).is_ok());
         }
     }
@@ -554,15 +553,6 @@ mod tests {
         let add = |layout: Layout, at: usize| layout.with_new_bucket(&bucket(&format!("b{at}"), 3)).expect("room");
         let full = (1..BUCKETS_MAX).fold(founded(3), add);
         assert_eq!(full.with_new_bucket(&bucket("more", 3)), Err(BucketRefusal::TooMany));
-    }
-
-    /// A new node under an old id once gave out the dots of purged keys again. Its acknowledged writes were lost.
-    #[test]
-    fn the_id_of_a_node_that_has_left_in_good_order_is_not_used_again() {
-        let node = NodeId(4);
-        let left = founded(4).after(|next| next.forget_member(node, |_| false)).expect("it holds nothing");
-        let join = MemberChange::Join { node, address: String::new(), zone: None, weight: Weight::default() };
-        assert_eq!(left.with_members(&join), Err(MemberRefusal::WasMember { node }));
     }
 
     /// Groups that hold nothing are not waited for when a member leaves: those of four copies stay with it.
