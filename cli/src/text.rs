@@ -15,7 +15,9 @@ use std::io;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use quorate_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::limits::VALUE_BYTES_MAX;
+use quorate_protocol::outcome::{Reason, Sized};
+use quorate_protocol::validate::{check_key, check_length};
 
 /// What the tool `base64` puts into longer texts.
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
@@ -23,12 +25,8 @@ const LINE_ENDS: [char; 2] = ['\r', '\n'];
 /// A key or value that cannot be sent. Nothing was.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidInput {
-    #[error("the key is empty; a key has 1 to {KEY_BYTES_MAX} bytes")]
-    EmptyKey,
-    #[error("the key has {bytes} bytes; a key has 1 to {KEY_BYTES_MAX} bytes")]
-    KeyTooLong { bytes: usize },
-    #[error("the value has {bytes} bytes; a value has at most {VALUE_BYTES_MAX} bytes")]
-    ValueTooLong { bytes: usize },
+    #[error(transparent)]
+    Size(Box<Reason>),
     #[error("the value has more than {VALUE_BYTES_MAX} bytes, which is the most a value may have")]
     ValueNotCounted,
     #[error("the {what} is not base64")]
@@ -39,11 +37,8 @@ pub(crate) enum InvalidInput {
 
 /// Checks a key's length.
 pub(crate) fn checked_key(key: Bytes) -> Result<Bytes, InvalidInput> {
-    match key.len() {
-        0 => Err(InvalidInput::EmptyKey),
-        1..=KEY_BYTES_MAX => Ok(key),
-        bytes => Err(InvalidInput::KeyTooLong { bytes }),
-    }
+    check_key(&key).map_err(|reason| InvalidInput::Size(Box::new(reason)))?;
+    Ok(key)
 }
 
 /// A key as it is written, perhaps in base64.
@@ -53,10 +48,13 @@ pub(crate) fn key(text: &str, is_base64: bool) -> Result<Bytes, InvalidInput> {
 
 /// Checks a value's length. A value may be empty.
 pub(crate) fn checked_value(value: Bytes) -> Result<Bytes, InvalidInput> {
-    match value.len() {
-        0..=VALUE_BYTES_MAX => Ok(value),
-        bytes => Err(InvalidInput::ValueTooLong { bytes }),
-    }
+    check_value_length(value.len())?;
+    Ok(value)
+}
+
+/// Refuses a value of so many bytes if that is too long.
+pub(crate) fn check_value_length(bytes: usize) -> Result<(), InvalidInput> {
+    check_length(Sized::Value, bytes).map_err(|reason| InvalidInput::Size(Box::new(reason)))
 }
 
 /// Decodes base64, in the standard alphabet or that of URLs, with or without padding, in one line or in several.
@@ -117,6 +115,8 @@ impl fmt::Display for Shown<'_> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::limits::KEY_BYTES_MAX;
+
     use super::*;
 
     #[test]
@@ -125,7 +125,7 @@ mod tests {
         assert!(key(1).is_ok() && key(KEY_BYTES_MAX).is_ok());
         let empty = key(0).expect_err("no bytes");
         assert_eq!(empty.to_string(), "the key is empty; a key has 1 to 1024 bytes");
-        assert!(matches!(key(KEY_BYTES_MAX + 1), Err(InvalidInput::KeyTooLong { bytes: 1025 })));
+        assert!(key(KEY_BYTES_MAX + 1).is_err());
         let value = |length| checked_value(vec![0; length].into());
         assert!(value(0).is_ok() && value(VALUE_BYTES_MAX).is_ok() && value(VALUE_BYTES_MAX + 1).is_err());
     }

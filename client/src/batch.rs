@@ -17,9 +17,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{StreamExt, iter};
-use quorate_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::outcome::{Failure, Outcome, Receipt};
 use quorate_protocol::session::attempts::Nature;
+use quorate_protocol::validate::{check_key, check_write};
 use quorate_protocol::{Access, Attempt, Body, BucketProperties, Level, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{WRITES_MAX, WriteContext, WriteReply, WriteRequest, Writes};
@@ -32,7 +33,7 @@ use crate::driver::Request;
 use crate::error::{Error, Verb};
 use crate::link::{Channel, call_context};
 use crate::topology::Snapshot;
-use crate::write::{Written, check_mode};
+use crate::write::Written;
 
 /// Most bytes of the values of one call. A larger value goes alone.
 const CALL_BYTES_MAX: usize = VALUE_BYTES_MAX / 4;
@@ -57,7 +58,7 @@ pub(crate) async fn write_many(bucket: &Bucket, pairs: Vec<(Bytes, Bytes)>) -> V
         && level != Level::Linearizable
         && bucket.settings.session.is_none()
         && bucket.settings.fence.is_none()
-        && check_mode(level, &WriteContext::Blind, info).is_ok()
+        && check_write(level, true, info.write_mode, info.name.as_str()).is_ok()
     {
         let batch = &Batch { bucket, snapshot, info, level, pairs };
         let mut calls = iter(batch.calls()).map(|places| batch.send(places)).buffer_unordered(CALLS_MAX);
@@ -85,7 +86,7 @@ impl Batch<'_> {
     fn calls(&self) -> Vec<Vec<usize>> {
         let (mut calls, mut open) = (Vec::new(), BTreeMap::<NodeId, (Vec<usize>, usize)>::new());
         for (place, (key, value)) in self.pairs.iter().enumerate() {
-            if !(1..=KEY_BYTES_MAX).contains(&key.len()) || value.len() > CALL_BYTES_MAX {
+            if check_key(key).is_err() || value.len() > CALL_BYTES_MAX {
                 continue;
             }
             let (homes, _) = self.snapshot.placed(self.info, self.snapshot.ring.partitions().of_key(key));

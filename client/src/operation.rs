@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::BucketProperties;
-use quorate_protocol::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::outcome::{Reason, Sized};
+use quorate_protocol::validate::{check_key, check_length, check_ttl};
 use quorate_protocol::{Access, Attempt, Level, OpId};
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadReply, ReadRequest};
@@ -124,14 +124,6 @@ impl Target {
         }
     }
 
-    /// Refuses a key that no node would take.
-    pub(crate) fn check_key(&self) -> Result<(), Reason> {
-        match self.key.len() {
-            0 => Err(Reason::InvalidKey { bytes_max: u32::try_from(KEY_BYTES_MAX).expect("a kilobyte") }),
-            bytes => check_length(Sized::Key, bytes, KEY_BYTES_MAX),
-        }
-    }
-
     /// Finds the bucket, and refuses a key or level that it cannot serve.
     pub(crate) async fn prepare(
         &self,
@@ -139,7 +131,7 @@ impl Target {
         access: Access,
         budget: Budget,
     ) -> Result<(Arc<Snapshot>, Arc<BucketProperties>), Error> {
-        self.check_key().map_err(|reason| self.invalid(verb, None, reason))?;
+        check_key(&self.key).map_err(|reason| self.invalid(verb, None, reason))?;
         let (snapshot, info) =
             self.inner.bucket(&self.bucket, budget).await.map_err(|reason| self.invalid(verb, None, reason))?;
         check_level(self.settings.level, access, &info).map_err(|reason| self.invalid(verb, Some(&info), reason))?;
@@ -175,26 +167,18 @@ pub(crate) fn operation(verb: Verb, subject: Subject, bucket: &str, level: Optio
 }
 
 pub(crate) fn check_value(value: &Bytes) -> Result<(), Reason> {
-    check_length(Sized::Value, value.len(), VALUE_BYTES_MAX)
+    check_length(Sized::Value, value.len())
 }
 
 /// A time to live in milliseconds.
 pub(crate) fn ttl_ms(ttl: Duration) -> Result<u64, Reason> {
-    let ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-    if (1..=TTL_MS_MAX).contains(&ms) { Ok(ms) } else { Err(Reason::InvalidTtl { ms_max: TTL_MS_MAX }) }
+    check_ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Refuses a level that the bucket's number of home replicas cannot give.
 pub(crate) fn check_level(level: Option<Level>, access: Access, info: &BucketProperties) -> Result<(), Reason> {
     let level = level.unwrap_or(info.level);
     level.needed(access, info.replicas).map(drop).map_err(Reason::InvalidLevel)
-}
-
-fn check_length(what: Sized, bytes: usize, bytes_max: usize) -> Result<(), Reason> {
-    if bytes <= bytes_max {
-        return Ok(());
-    }
-    Err(Reason::TooLarge { what, bytes: bytes as u64, bytes_max: bytes_max as u64 })
 }
 
 impl Inner {

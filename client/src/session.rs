@@ -30,7 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::SealedContext;
-use quorate_protocol::limits::KEY_BYTES_MAX;
+use quorate_protocol::validate::check_key;
 
 use crate::context::{from_text, to_text};
 
@@ -296,7 +296,7 @@ fn parse_line(line: &str) -> Result<(&str, Bytes, SealedContext), LineProblem> {
     if bucket.is_empty() {
         return Err(LineProblem::Parts);
     }
-    let key = from_text(key).ok().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len())).ok_or(LineProblem::Key)?;
+    let key = from_text(key).ok().filter(|key| check_key(key).is_ok()).ok_or(LineProblem::Key)?;
     let seen = from_text(seen).ok().filter(|seen| !seen.is_empty()).ok_or(LineProblem::Context)?;
     Ok((bucket, key, SealedContext::from_bytes(seen)))
 }

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_protocol::BucketProperties;
-use quorate_protocol::outcome::{Reason, Receipt};
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::outcome::Receipt;
+use quorate_protocol::validate::check_write;
 use quorate_protocol::{Access, Body, Dot, Level, OpId};
 use quorate_rpc::kv::{WriteContext, WriteReply, WriteRequest};
 
@@ -98,7 +97,8 @@ impl Write {
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());
         let ttl_ms = checked.map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
-        check_mode(target.level(&info), &context, &info).map_err(|reason| target.invalid(verb, Some(&info), reason))?;
+        check_write(target.level(&info), context == WriteContext::Blind, info.write_mode, info.name.as_str())
+            .map_err(|reason| target.invalid(verb, Some(&info), reason))?;
         let turn = target.turn(verb, &info, budget).await?;
         let session = turn.as_ref().and_then(|turn| turn.seen());
         let request = |op, attempt| WriteRequest {
@@ -123,16 +123,6 @@ impl Write {
             turn.remember(seen, body.value().is_some());
         }
         Ok(Written::new(op, reply, sendings))
-    }
-}
-
-/// Refuses what a linearizable write, or the bucket, does not take.
-pub(crate) fn check_mode(level: Level, context: &WriteContext, info: &BucketProperties) -> Result<(), Reason> {
-    match (level, context) {
-        (Level::Linearizable, WriteContext::Blind) => Ok(()),
-        (Level::Linearizable, WriteContext::Seen(_) | WriteContext::Concurrent) => Err(Reason::ContextAtLinearizable),
-        _ if info.write_mode == WriteMode::LinOnly => Err(Reason::LinOnlyBucket { bucket: info.name.to_string() }),
-        _ => Ok(()),
     }
 }
 

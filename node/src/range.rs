@@ -28,18 +28,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::machine::Timer;
 use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus, Sized};
 use quorate_protocol::quorum::ReadQuorum;
 use quorate_protocol::record::{PartitionRecord, Role};
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::validate::check_length;
 use quorate_protocol::{Defect, InvalidLevel, KeyRecord, Level, Options, Siblings, Tick};
 use quorate_ring::{NodeId, PartitionId, Partitions, PreferenceList, RingEpoch};
 use serde::{Deserialize, Serialize};
 
 use crate::key::after_prefix;
-use crate::request::{Good, check_length};
+use crate::request::Good;
 
 /// How many times longer than for a key a node is waited for: it looks into each of its partitions.
 pub const PATIENCE: u64 = 4;
@@ -71,8 +71,8 @@ impl Range {
     /// # Errors
     /// The prefix is longer than a key, or what it is to begin behind is.
     pub fn check(&self) -> Result<(), Reason> {
-        check_length(Sized::Prefix, self.prefix.len(), KEY_BYTES_MAX)?;
-        check_length(Sized::Key, self.after.as_ref().map_or(0, Bytes::len), KEY_BYTES_MAX)
+        check_length(Sized::Prefix, self.prefix.len())?;
+        check_length(Sized::Key, self.after.as_ref().map_or(0, Bytes::len))
     }
 
     /// The least byte string that can be in it, and the least one above that is not; `None` if all are.

@@ -6,10 +6,10 @@ use quorate_protocol::chain::state::{Expect, Function, Token};
 use quorate_protocol::chain::{self, ChainState};
 use quorate_protocol::eventual::read::ReadAnswer;
 use quorate_protocol::eventual::write::Written;
-use quorate_protocol::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::outcome::{Reason, Receipt, Sized};
 use quorate_protocol::record::WriteMode;
-use quorate_protocol::replica::Seen;
+use quorate_protocol::replica::{Refusal, Seen};
+use quorate_protocol::validate::{check_length, check_ttl, check_write};
 use quorate_protocol::{Attempt, Body, Context, Level, OpId, Tick};
 
 /// A client's request about the key `K`.
@@ -77,6 +77,22 @@ impl<K> Request<K> {
 }
 
 impl What {
+    /// A change that a client asks for.
+    ///
+    /// # Errors
+    /// Only a node may ask for it, or it has a call or a field of its own.
+    pub fn of_client(op: OpId, attempt: Attempt, change: chain::Change) -> Result<Self, Reason> {
+        match change {
+            chain::Change::Identity
+            | chain::Change::Settle
+            | chain::Change::End { .. }
+            | chain::Change::Fenced { .. } => Err(Reason::Refused { refusal: Refusal::Malformed }),
+            chain::Change::Write(_) | chain::Change::Cas { .. } | chain::Change::Modify(_) => {
+                Ok(Self::Change { op, attempt, change })
+            }
+        }
+    }
+
     /// The name of a mutation.
     #[must_use]
     pub fn op(&self) -> Option<OpId> {
@@ -101,20 +117,15 @@ impl What {
     /// A value is too long, or the bucket takes no such write.
     pub fn at(self, level: Level, bucket: Takes<'_>) -> Result<Self, Reason> {
         for value in self.values() {
-            check_length(Sized::Value, value.len(), VALUE_BYTES_MAX)?;
+            check_length(Sized::Value, value.len())?;
         }
         let Self::Write { op, attempt, begin_by, seen, body } = self else { return Ok(self) };
-        if bucket.write_mode == WriteMode::LinOnly && level != Level::Linearizable {
-            return Err(Reason::LinOnlyBucket { bucket: bucket.name.to_owned() });
-        }
+        check_write(level, seen == Seen::Blind, bucket.write_mode, bucket.name)?;
         if seen == Seen::Blind && !bucket.blind_writes {
             return Err(Reason::BlindWriteRefused { bucket: bucket.name.to_owned() });
         }
         if level != Level::Linearizable {
             return Ok(Self::Write { op, attempt, begin_by, seen, body });
-        }
-        if seen != Seen::Blind {
-            return Err(Reason::ContextAtLinearizable);
         }
         Ok(Self::Change { op, attempt, change: chain::Change::Write(body) })
     }
@@ -125,10 +136,7 @@ impl What {
     /// It is zero, or too long.
     pub fn expiring(mut self, ttl_ms: Option<u64>, now_ms: impl Fn() -> u64) -> Result<Self, Reason> {
         let Some(ttl_ms) = ttl_ms else { return Ok(self) };
-        if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
-            return Err(Reason::InvalidTtl { ms_max: TTL_MS_MAX });
-        }
-        let at_ms = now_ms().saturating_add(ttl_ms);
+        let at_ms = now_ms().saturating_add(check_ttl(ttl_ms)?);
         match &mut self {
             Self::Write { body, .. }
             | Self::Change { change: chain::Change::Write(body) | chain::Change::Cas { body, .. }, .. } => {
@@ -183,24 +191,6 @@ pub struct Takes<'a> {
     pub blind_writes: bool,
 }
 
-/// Refuses a key that is empty or too long.
-///
-/// # Errors
-/// It says which.
-pub fn check_key(key: &[u8]) -> Result<(), Reason> {
-    if key.is_empty() {
-        return Err(Reason::InvalidKey { bytes_max: KEY_BYTES_MAX as u32 });
-    }
-    check_length(Sized::Key, key.len(), KEY_BYTES_MAX)
-}
-
-pub(crate) fn check_length(what: Sized, bytes: usize, bytes_max: usize) -> Result<(), Reason> {
-    if bytes > bytes_max {
-        return Err(Reason::TooLarge { what, bytes: bytes as u64, bytes_max: bytes_max as u64 });
-    }
-    Ok(())
-}
-
 /// A good answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Good {
@@ -237,6 +227,7 @@ impl Good {
 #[cfg(test)]
 mod tests {
     use quorate_protocol::ClientId;
+    use quorate_protocol::limits::TTL_MS_MAX;
 
     use super::*;
 

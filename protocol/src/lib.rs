@@ -35,6 +35,7 @@ pub mod session;
 pub mod siblings;
 mod sorted;
 pub mod tally;
+pub mod validate;
 pub mod vouching;
 
 pub use bucket::{BucketName, BucketProperties};

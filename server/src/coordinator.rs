@@ -20,9 +20,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use quorate_node::request::check_key;
 use quorate_node::{Good, Request, Takes, What};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
+use quorate_protocol::validate::check_key;
 use quorate_protocol::{BucketId, Context, Level, SealedContext, Tick};
 use quorate_ring::NodeId;
 use tokio::sync::oneshot;

@@ -3,9 +3,9 @@
 
 use quorate_node::StorageKey;
 use quorate_node::replica::{Served, Terms, brought};
-use quorate_node::request::check_key;
 use quorate_protocol::BucketId;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::validate::check_key;
 
 use crate::node::Node;
 

@@ -149,7 +149,7 @@ fn read_value(input: impl Read, is_base64: bool) -> Result<Bytes, InvalidInput> 
         bytes if bytes <= bytes_max => Ok(value.into()),
         COUNTED_BYTES_MAX => Err(InvalidInput::ValueNotCounted),
         _ if is_base64 => Err(InvalidInput::ValueNotCounted),
-        bytes => Err(InvalidInput::ValueTooLong { bytes }),
+        bytes => crate::text::check_value_length(bytes).map(|()| value.into()),
     }
 }
 
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn a_value_that_is_too_long_is_counted_to_its_end() {
         let refused = read_value(io::repeat(0).take(3_000_000), false).expect_err("too much");
-        assert_eq!(refused.to_string(), "the value has 3000000 bytes; a value has at most 1048576 bytes");
+        assert_eq!(refused.to_string(), "the value has 3000000 bytes; at most 1048576 are allowed");
         assert_eq!(read_value(io::repeat(b'A').take(1_400_000), true).expect("a megabyte in base64").len(), 1_400_000);
         assert!(read_value(io::repeat(b'A').take(3_000_000), true).is_err());
     }

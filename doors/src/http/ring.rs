@@ -7,7 +7,7 @@ use axum::Json;
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_client::{BucketProperties, NodeId, PartitionStatus};
-use quorate_node::request::check_key;
+use quorate_protocol::validate::check_key;
 use quorate_ring::PartitionId;
 use serde::Serialize;
 use utoipa::ToSchema;

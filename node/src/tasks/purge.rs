@@ -7,6 +7,7 @@ use futures::{StreamExt, stream};
 use quorate_anti_entropy::{Part, Trees};
 use quorate_protocol::chain::Past;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::validate::check_key;
 use quorate_protocol::{BucketId, Context, KeyRecord, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
@@ -16,7 +17,6 @@ use crate::layout::Placed;
 use crate::moves::may_purge;
 use crate::purged::{PartId, Purge, Purging, Retired, ends_chains, to_end};
 use crate::question::{Answer, PurgedKeys, Question, RETIRED_MAX};
-use crate::request::check_key;
 use crate::runtime::{Event, PageLimit, Runtime, Storage, StoredPart, Walk};
 use crate::undecided::FINISH_MICROS;
 use crate::{Purged, Request, StorageKey};

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use quorate_node::{Good, Request, What};
 use quorate_protocol::Level;
+use quorate_protocol::chain::Token;
 use quorate_protocol::chain::operation::{Decision, Done};
-use quorate_protocol::chain::{Change, Token};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::replica::Refusal;
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed};
 
 use super::{Address, Share, Target, Told, admit, coordinate, seal};
@@ -22,14 +21,11 @@ pub(crate) async fn change(node: &Arc<Node>, request: ChangeRequest) -> Result<C
     let ChangeRequest { op, attempt, change, ttl_ms, fence, bucket, key, session, micros_left, .. } = request;
     let refused = |failure: Failure| failure.of(attempt);
     let admitted = node.admit().map_err(refused)?;
-    if matches!(change, Change::Identity | Change::Settle | Change::End { .. } | Change::Fenced { .. }) {
-        return Err(refused(Failure::refused(Reason::Refused { refusal: Refusal::Malformed })));
-    }
     let address = Address { bucket, key: &key, session: session.as_ref(), micros_left };
     let (target, session) = address.check(node, begun).map_err(refused)?;
     let kind = Op::of(&change);
-    let what = What::Change { op, attempt, change };
-    let what = what.expiring(ttl_ms, || node.clock.latest_ms()).and_then(|what| what.fenced(fence));
+    let what = What::of_client(op, attempt, change);
+    let what = what.and_then(|what| what.expiring(ttl_ms, || node.clock.latest_ms())?.fenced(fence));
     let what = what.map_err(|reason| refused(Failure::refused(reason)))?;
     let decided = decide(node, &target, what, admitted).await;
     let decided = decided.and_then(|done| Ok((changed(&done)?, done)));

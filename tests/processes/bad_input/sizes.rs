@@ -30,7 +30,7 @@ async fn an_empty_key_is_refused_before_anything_is_sent() {
 async fn a_key_over_one_kibibyte_is_refused_with_the_limit_and_one_of_that_length_is_taken() {
     let cluster = TestCluster::start(spec(3)).await;
     let (longest, too_long) = ("k".repeat(KEY_BYTES_MAX), "k".repeat(KEY_BYTES_MAX + 1));
-    cluster.cli(&["put", &too_long, "x"]).await.exits(2).says("the key has 1025 bytes; a key has 1 to 1024 bytes");
+    cluster.cli(&["put", &too_long, "x"]).await.exits(2).says("the key has 1025 bytes; at most 1024 are allowed");
     cluster.cli(&["get", &too_long]).await.exits(2);
     let reason = Reason::TooLarge { what: Sized::Key, bytes: 1025, bytes_max: 1024 };
     let error = cluster.client().await.put(&too_long, "x").await.expect_err("the key is too long");
@@ -48,7 +48,7 @@ async fn a_value_over_one_mebibyte_is_refused_with_the_limit_and_one_of_that_len
     let cluster = TestCluster::start(spec(3)).await;
     let (longest, too_long) = (vec![b'v'; VALUE_BYTES_MAX], vec![b'v'; VALUE_BYTES_MAX + 1]);
     let ran = cluster.cli_with(&["put", "k", "-"], &too_long).await;
-    ran.exits(2).says("the value has 1048577 bytes; a value has at most 1048576 bytes");
+    ran.exits(2).says("the value has 1048577 bytes; at most 1048576 are allowed");
     let reason = Reason::TooLarge { what: Sized::Value, bytes: 1_048_577, bytes_max: 1_048_576 };
     let error = cluster.client().await.put("k", too_long.clone()).await.expect_err("the value is too long");
     assert_eq!((error.reason(), error.outcome()), (Some(&reason), Outcome::NotApplied), "{error}");
