@@ -4,6 +4,7 @@
 //! that ships.
 //!
 //! - [`coordinator`]: from a [`request`] to its answer; it has a [`driver`] do what it cannot;
+//! - [`outcome`]: what became of an operation whose client does not know;
 //! - [`tasks`]: healing, moves and scans; they have a [`runtime`] send each [`question`] and read the disk;
 //! - [`range`]: the next page of a bucket's keys, in their order over all partitions;
 //! - [`key`]: where a key's record lies;
@@ -34,6 +35,7 @@ pub mod key;
 pub mod layout;
 pub mod ledger;
 pub mod moves;
+pub mod outcome;
 pub mod purged;
 pub mod question;
 pub mod queue;

@@ -7,7 +7,6 @@ use futures::future::BoxFuture;
 use quorate_node::layout::{Layout, LayoutChange, LayoutRefusal};
 use quorate_node::range::Range;
 use quorate_node::watch::Followed;
-use quorate_protocol::chain::state::Inapplicable;
 use quorate_protocol::chain::{Change, Confirmation, Token};
 use quorate_protocol::context::DOT_BYTES;
 use quorate_protocol::hlc::Hlc;
@@ -25,6 +24,8 @@ use serde::{Deserialize, Serialize};
 use crate::hello::HelloRefusal;
 use crate::peer::at_most;
 use crate::proof::{PeerKey, Proof, Side};
+
+pub use quorate_node::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 
 /// A client's requests under way on one connection, counted until their answers are written. The client lets further
 /// ones wait, the node refuses them: more would only wait for each other.
@@ -236,59 +237,6 @@ pub struct OutcomeRequest {
     pub settle: bool,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
-}
-
-/// What became of an operation.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum OutcomeReply {
-    /// It was applied.
-    Applied {
-        /// The key's version right after it, if it was linearizable.
-        token: Option<Token>,
-        /// What its function returned.
-        result: Option<Bytes>,
-    },
-    /// It had no effect and never will.
-    NotApplied(NotAppliedWhy),
-    /// Nobody can say yet, or any more.
-    Unknown(UnknownWhy),
-}
-
-/// Why an operation had no effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-pub enum NotAppliedWhy {
-    /// It was settled as never to be applied.
-    #[error("it was settled as never to be applied")]
-    Settled,
-    /// Its expectation did not hold.
-    #[error("its expectation did not hold")]
-    Conflict,
-    /// Its function did not apply to what was there.
-    #[error("{0}")]
-    Inapplicable(Inapplicable),
-}
-
-/// Why an operation's outcome is unknown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-pub enum UnknownWhy {
-    /// The key does not contain it. A sending of it may still be under way.
-    #[error(
-        "the key does not contain it, and a sending of it may still be under way; settle it, or retry it under the \
-         same name"
-    )]
-    NotContained,
-    /// A later operation of its lane has been applied: it happened before that, or never will.
-    #[error("a later operation of the same client has been applied: it happened before that one, or never will")]
-    Superseded,
-    /// It is older than what the key remembers.
-    #[error("it is older than what the key remembers of its clients")]
-    Forgotten,
-    /// It is an eventual write, and no live version has its id.
-    #[error(
-        "an eventual write is known by its value only: it was replaced, or has not arrived, and nothing can hold it \
-         back"
-    )]
-    Eventual,
 }
 
 /// Operations that need not be remembered any more, told without a request that could take them along.
