@@ -90,6 +90,42 @@ pub struct Sighting {
     pub position: Position,
 }
 
+/// What a peer was asked about its past, and what it answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Asked {
+    /// The run that was remembered then.
+    pub run: Option<RunId>,
+    /// What became of it.
+    pub since: Since,
+}
+
+/// What a node makes of a peer's hello.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Meeting {
+    /// Its run is the one that was accepted last.
+    Known,
+    /// Its run is accepted. That must be remembered before the peer is told so.
+    New,
+    /// Another run was accepted since it was asked for its past. It must be asked again.
+    Overtaken,
+    /// Its data directory lacks what this node was told it holds.
+    Copied,
+}
+
+impl Meeting {
+    /// A run of a peer has said hello. `known` is what is remembered of the peer now.
+    #[must_use]
+    pub fn with(run: RunId, asked: Asked, known: Option<Sighting>, options: Options) -> Self {
+        match known {
+            // Two connections to one process are made at the same time, one from either side.
+            Some(known) if known.run == run => Self::Known,
+            Some(known) if asked.run != Some(known.run) => Self::Overtaken,
+            Some(known) if !known.accepts(asked.since, options) => Self::Copied,
+            Some(_) | None => Self::New,
+        }
+    }
+}
+
 impl Sighting {
     /// Whether the peer comes with a directory that holds all that this node was told of.
     #[must_use]

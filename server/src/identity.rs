@@ -1,11 +1,11 @@
 //! Which process of a node this is, and whether another one is the node it says it is; see [`quorate_protocol::runs`].
 
-use quorate_protocol::runs::{RunId, Sighting, Since};
+use quorate_protocol::runs::{Asked, RunId, Sighting, Since};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{HelloRefusal, Once, Speaker, Standing};
 
 use crate::node::Node;
-use crate::store::{Asked, PeerError, StoreError};
+use crate::store::{PeerError, StoreError};
 
 /// What this node says of itself to a peer that remembers one of its runs.
 pub(crate) fn standing(node: &Node, remembered: Option<RunId>) -> Standing {

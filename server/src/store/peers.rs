@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quorate_node::WriteSeq;
 use quorate_node::key::after_prefix;
 use quorate_protocol::Options;
-use quorate_protocol::runs::{Position, RunId, Sighting, Since};
+use quorate_protocol::runs::{Asked, Meeting, Position, RunId, Sighting};
 use quorate_ring::NodeId;
 
 use super::engine::{Engine, PEER_PREFIX};
@@ -48,15 +48,6 @@ pub enum PeerError {
     /// It could not be remembered; nothing was changed.
     #[error(transparent)]
     Store(#[from] StoreError),
-}
-
-/// What a peer was asked about its past, and what it answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asked {
-    /// The run that was remembered then.
-    pub run: Option<RunId>,
-    /// What became of it.
-    pub since: Since,
 }
 
 /// One remembered peer.
@@ -105,13 +96,14 @@ impl Peers {
         queue: &Queue,
     ) -> Result<Commit, PeerError> {
         let mut peers = self.0.lock();
-        match peers.get(&node).map(|known| (known.sighting, known.accepted_by)) {
-            // Two connections to one process are made at the same time, one from either side.
-            Some((known, accepted_by)) if known.run == now.run => return Ok(queue.after(accepted_by)),
-            Some((known, _)) if asked.run != Some(known.run) => return Err(PeerError::Overtaken { node }),
-            Some((known, _)) if !known.accepts(asked.since, options) => return Err(PeerError::Copied { node }),
-            None if peers.len() >= PEERS_MAX => return Err(PeerError::TooMany { node }),
-            Some(_) | None => {}
+        match Meeting::with(now.run, asked, peers.get(&node).map(|known| known.sighting), options) {
+            Meeting::Known => return Ok(queue.after(peers[&node].accepted_by)),
+            Meeting::Overtaken => return Err(PeerError::Overtaken { node }),
+            Meeting::Copied => return Err(PeerError::Copied { node }),
+            Meeting::New if peers.len() >= PEERS_MAX && !peers.contains_key(&node) => {
+                return Err(PeerError::TooMany { node });
+            }
+            Meeting::New => {}
         }
         let (accepted_by, commit) = queue.push(change(node, now), Durability::Synced)?;
         peers.insert(node, Peer { sighting: now, written: now, accepted_by });

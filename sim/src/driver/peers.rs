@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::{Contact, Silence};
 use quorate_protocol::machine::Input;
-use quorate_protocol::runs::Sighting;
+use quorate_protocol::runs::{Asked, Meeting, Sighting, Since};
 use quorate_protocol::vouching::Vouching;
 use quorate_ring::{NodeId, PreferenceList};
 
@@ -41,19 +41,20 @@ impl Node {
     pub(super) fn accepts(&mut self, env: &mut Env<'_>, sender: &Sender) -> bool {
         let Sender { identity: Identity { node, run, .. }, runs, position, .. } = sender;
         let record = &self.disk.current().node;
-        let known = record.known.get(node);
-        if known.is_some_and(|known| !known.accepts(runs.since(known.run), env.options.core)) {
-            return false;
-        }
-        if known.is_some_and(|known| known.run == *run) {
-            self.disk.told(*node, *position);
-        } else if self.has_room() {
+        let known = record.known.get(node).copied();
+        let since = known.map_or(Since::Same, |known| runs.since(known.run));
+        match Meeting::with(*run, Asked { run: known.map(|known| known.run), since }, known, env.options.core) {
+            Meeting::Overtaken | Meeting::Copied => return false,
+            Meeting::Known => self.disk.told(*node, *position),
+            Meeting::New if self.has_room() => {
+                let mut record = record.clone();
+                record.known.insert(*node, Sighting { run: *run, position: *position });
+                let told = self.disk.write_synced(Change::Node(record));
+                self.settle(env, told);
+                self.send(env, Address::Node(*node), Payload::Vouch);
+            }
             // Without room it acknowledges no write, so it may go on without this memory.
-            let mut record = record.clone();
-            record.known.insert(*node, Sighting { run: *run, position: *position });
-            let told = self.disk.write_synced(Change::Node(record));
-            self.settle(env, told);
-            self.send(env, Address::Node(*node), Payload::Vouch);
+            Meeting::New => {}
         }
         true
     }
