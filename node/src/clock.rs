@@ -7,6 +7,9 @@ use quorate_protocol::hlc::{AHEAD_MS_MAX, Hlc, HybridClock, MajorityTime};
 use quorate_protocol::{Options, Siblings, Tick};
 use quorate_ring::NodeId;
 
+/// A peer's clock reading is ignored if it took longer to arrive: the clock would seem slow.
+const AGE_MICROS_MAX: u64 = AHEAD_MS_MAX * 1_000 / 2;
+
 /// What the clocks of a machine show at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
@@ -51,9 +54,12 @@ impl Clock {
         self.majority.bounds_ms(now.tick, now.wall_ms).1
     }
 
-    /// A peer's wall clock has shown `shown_ms` a moment ago. Returns how far ahead this machine's own is, in
-    /// milliseconds, when it has turned out to disagree with most members'.
-    pub fn hear(&mut self, peer: NodeId, shown_ms: u64, now: Moment) -> Option<i64> {
+    /// A peer's wall clock has shown `shown_ms`, at most `age_micros` ago. Returns how far ahead this machine's own is,
+    /// in milliseconds, when it has turned out to disagree with most members'.
+    pub fn hear(&mut self, peer: NodeId, shown_ms: u64, age_micros: u64, now: Moment) -> Option<i64> {
+        if age_micros > AGE_MICROS_MAX {
+            return None;
+        }
         self.majority.hear(peer, shown_ms, now.tick);
         let ahead_ms = now.wall_ms.cast_signed().saturating_sub(self.now_ms(now).cast_signed());
         let is_off = ahead_ms.unsigned_abs() > AHEAD_MS_MAX;

@@ -1,20 +1,35 @@
-//! Whether this node has what a peer was told while the two had no contact.
+//! Whether a peer is up, and whether this node has what the peer was told while the two had no contact.
 //!
-//! A blind write replaces what its coordinator has. A home replica that was away lacks writes that the others have
-//! acknowledged: a delete that it coordinated would leave them alive.
-//!
-//! **Rule.** After an absence a home replica leaves blind writes to another one, until it has compared with so many
-//! that every majority includes one of them or itself alone.
+//! **Rules.**
+//! - *Upon an answer of the peer*: it is up. If it was not, compare with it at once.
+//! - *Upon a heartbeat that is due*: look whether there was a sign of life since the last one. After so many looks
+//!   without one as the time-out has intervals, the peer is down. Looks are counted, not time: while this process does
+//!   not run, it cannot see a sign either.
+//! - *Upon a broken connection*: the peer is down.
+//! - *After an absence*, of either node: a home replica leaves blind writes to another one, until it has compared with
+//!   so many that every majority includes one of them or itself alone. A blind write replaces what its coordinator has.
+//!   A delete coordinated by a replica that lacks acknowledged writes would leave them alive.
 
 use quorate_protocol::Tick;
 use quorate_protocol::level::majority;
 use quorate_ring::{NodeId, PreferenceList};
 
+use crate::tasks::Signal;
+
+/// Silence, in time-outs, after which a connection is given up and made anew. When a partition ends, TCP may stay
+/// silent for as long again as the partition has lasted, since it tries ever more seldom; a new connection does not.
+const TIMEOUTS_MAX: u64 = 4;
+
 /// Contact with one peer.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct Contact {
-    /// When it was last looked after.
-    looked: Option<Tick>,
+    every_micros: u64,
+    timeout_micros: u64,
+    is_up: bool,
+    /// Heartbeats since the last sign of life.
+    silent_beats: u64,
+    /// When the last heartbeat was due.
+    last_beat: Option<Tick>,
     /// When it was last known to be interrupted.
     interrupted: Option<Tick>,
     /// When the last comparison began after which this node had all that the peer held.
@@ -22,18 +37,54 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// A heartbeat is due. If none was for as long as a peer may be silent, this process did not run: true.
-    pub fn look(&mut self, now: Tick, timeout_micros: u64) -> bool {
-        let did_not_run = self.looked.replace(now).is_some_and(|looked| now.since(looked) >= timeout_micros);
-        if did_not_run {
-            self.interrupt(now);
+    /// With a peer that has not answered yet. A heartbeat is due every so often.
+    #[must_use]
+    pub fn new(every_micros: u64, timeout_micros: u64) -> Self {
+        let (last_beat, interrupted, compared) = (None, None, None);
+        Self { every_micros, timeout_micros, is_up: false, silent_beats: 0, last_beat, interrupted, compared }
+    }
+
+    /// The peer has answered.
+    pub fn answered(&mut self, compare_now: &Signal) {
+        if !std::mem::replace(&mut self.is_up, true) {
+            compare_now.raise();
         }
-        did_not_run
+    }
+
+    /// A heartbeat is due. The peer has given a sign of life since the last one, or not.
+    pub fn beat(&mut self, now: Tick, had_sign: bool, compare_now: &Signal) {
+        self.silent_beats = if had_sign { 0 } else { self.silent_beats.saturating_add(1) };
+        let was_paused = self.last_beat.replace(now).is_some_and(|last| now.since(last) >= self.timeout_micros);
+        if was_paused {
+            self.interrupted = Some(now);
+            compare_now.raise();
+        }
+        if self.is_silent() && self.is_up {
+            self.lost(now);
+        }
     }
 
     /// The peer does not answer.
-    pub fn interrupt(&mut self, now: Tick) {
-        self.interrupted = Some(now);
+    pub fn lost(&mut self, now: Tick) {
+        (self.is_up, self.interrupted) = (false, Some(now));
+    }
+
+    /// Whether the peer answers.
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        self.is_up
+    }
+
+    /// Whether it has given no sign of life for the time-out.
+    #[must_use]
+    pub fn is_silent(&self) -> bool {
+        self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros
+    }
+
+    /// Whether it has given none for so long that a new connection is worth trying.
+    #[must_use]
+    pub fn needs_new_connection(&self) -> bool {
+        self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros.saturating_mul(TIMEOUTS_MAX)
     }
 
     /// This node has all that the peer held at this time.
@@ -65,23 +116,43 @@ pub fn may_lack_writes(me: NodeId, homes: &PreferenceList, is_made_up: impl Fn(N
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
     #[test]
     fn an_interruption_is_made_up_for_by_a_comparison_that_began_after_it() {
-        let mut contact = Contact::default();
+        let (mut contact, compare) = (Contact::new(50, 100), Signal::default());
         let mut after = |change: &dyn Fn(&mut Contact)| {
             change(&mut contact);
             contact.is_made_up()
         };
         assert!(!after(&|_| {}), "this process has only begun");
         assert!(after(&|contact| contact.compared(Tick(10))));
-        assert!(!after(&|contact| contact.interrupt(Tick(20))));
+        assert!(!after(&|contact| contact.lost(Tick(20))));
         assert!(!after(&|contact| contact.compared(Tick(15))));
         assert!(after(&|contact| contact.compared(Tick(25))));
-        assert!(after(&|contact| assert!(!contact.look(Tick(30), 100))));
-        assert!(after(&|contact| assert!(!contact.look(Tick(129), 100))));
-        assert!(!after(&|contact| assert!(contact.look(Tick(229), 100), "this process did not run")));
+        assert!(after(&|contact| contact.beat(Tick(30), true, &compare)));
+        assert!(after(&|contact| contact.beat(Tick(129), true, &compare)));
+        assert!(!after(&|contact| contact.beat(Tick(229), true, &compare)), "this process did not run");
+        assert!(compare.raised().now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_peer_is_up_from_its_answer_until_it_has_been_silent_for_the_time_out() {
+        let (mut contact, compare) = (Contact::new(50, 100), Signal::default());
+        assert!(!contact.is_up());
+        contact.answered(&compare);
+        assert!(contact.is_up() && compare.raised().now_or_never().is_some());
+        let silent = (1..=8).map(|beat| {
+            contact.beat(Tick(beat * 50), false, &compare);
+            (contact.is_up(), contact.needs_new_connection())
+        });
+        let silent: Vec<_> = silent.collect();
+        assert_eq!(
+            [silent[0], silent[1], silent[6], silent[7]],
+            [(true, false), (false, false), (false, false), (false, true)]
+        );
     }
 
     #[test]

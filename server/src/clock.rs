@@ -59,10 +59,9 @@ impl Clock {
         self.time.lock().latest_ms(self.moment())
     }
 
-    /// A peer's wall clock has shown `shown_ms` a moment ago. Returns how far ahead this machine's own is, in
-    /// milliseconds, when it has turned out to disagree with most members'.
-    pub(crate) fn hear(&self, peer: NodeId, shown_ms: u64) -> Option<i64> {
-        self.time.lock().hear(peer, shown_ms, self.moment())
+    /// See [`quorate_node::Clock::hear`].
+    pub(crate) fn hear(&self, peer: NodeId, shown_ms: u64, age_micros: u64) -> Option<i64> {
+        self.time.lock().hear(peer, shown_ms, age_micros, self.moment())
     }
 
     /// Milliseconds since 1970 by this machine's clock, wrong by the skew.

@@ -16,13 +16,13 @@ mod reply;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use quorate_node::Contact;
 use quorate_node::layout::Site;
-use quorate_node::tasks::hints;
+use quorate_node::tasks::{Tasks, hints};
 use quorate_protocol::Tick;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::runs::RunId;
@@ -39,6 +39,7 @@ pub(crate) use reply::ReplyTo;
 
 use heartbeat::Signs;
 
+use crate::clock::micros;
 use crate::layout;
 use crate::memory::{Budget, Memory};
 use crate::node::Node;
@@ -74,6 +75,8 @@ impl Connection {
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     pub(crate) address: String,
+    /// What `contact` says. Asked for every request, so it has no lock.
+    is_up: AtomicBool,
     up: watch::Sender<bool>,
     trouble: Mutex<Option<PeerTrouble>>,
     rtt_micros: AtomicU64,
@@ -97,7 +100,7 @@ pub(crate) struct Peer {
 impl Peer {
     /// Whether it answers.
     pub(crate) fn is_up(&self) -> bool {
-        *self.up.borrow()
+        self.is_up.load(Ordering::Relaxed)
     }
 
     /// Tells whenever it begins or ceases to answer, and not at every sign of life.
@@ -154,22 +157,30 @@ impl Peer {
         self.met.subscribe()
     }
 
-    /// It answers. True if it did not before.
-    pub(crate) fn came_up(&self) -> bool {
-        *self.trouble.lock() = None;
-        let is_back = self.up.send_if_modified(|up| !std::mem::replace(up, true));
-        if is_back {
-            tracing::info!(peer = %self.node, "peer is up");
-        }
-        is_back
+    /// It has answered a heartbeat.
+    pub(crate) fn answered(&self, tasks: &Tasks) {
+        self.change(None, |contact| contact.answered(&tasks.compare_now));
     }
 
     fn went_down(&self, trouble: PeerTrouble, now: Tick) {
-        self.contact.lock().interrupt(now);
-        if self.up.send_if_modified(|up| std::mem::replace(up, false)) {
-            tracing::warn!(peer = %self.node, reason = %trouble, "peer is down");
-        }
+        self.change(Some(trouble.clone()), |contact| contact.lost(now));
         *self.trouble.lock() = Some(trouble);
+    }
+
+    /// Changes what is known of the contact, and tells everybody if the peer has come up or gone down by that.
+    /// `trouble` says why it would be down.
+    fn change(&self, trouble: Option<PeerTrouble>, change: impl FnOnce(&mut Contact)) -> Contact {
+        let mut contact = self.contact.lock();
+        change(&mut contact);
+        if self.is_up.swap(contact.is_up(), Ordering::Relaxed) != contact.is_up() {
+            match &trouble {
+                Some(reason) => tracing::warn!(peer = %self.node, %reason, "peer is down"),
+                None => tracing::info!(peer = %self.node, "peer is up"),
+            }
+            *self.trouble.lock() = trouble;
+            self.up.send_replace(contact.is_up());
+        }
+        *contact
     }
 }
 
@@ -178,13 +189,16 @@ pub(crate) struct Peers {
     by_node: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
     /// Most requests that wait for one of them.
     queue_max: usize,
+    /// What is known of a new one.
+    no_contact: Contact,
     stopping: CancellationToken,
 }
 
 impl Peers {
     /// None yet.
-    pub(crate) fn new(queue_max: usize, stopping: CancellationToken) -> Self {
-        Self { by_node: ArcSwap::default(), queue_max, stopping }
+    pub(crate) fn new(config: &quorate_config::Peer, stopping: CancellationToken) -> Self {
+        let no_contact = Contact::new(micros(config.heartbeat_interval), micros(config.heartbeat_timeout));
+        Self { by_node: ArcSwap::default(), queue_max: config.queue_max, no_contact, stopping }
     }
 
     /// The members are these now, beside `me`. Those that are new are not connected.
@@ -209,6 +223,7 @@ impl Peers {
         Peer {
             node,
             address,
+            is_up: AtomicBool::new(false),
             up: watch::Sender::new(false),
             trouble: Mutex::new(Some(PeerTrouble::NotYetConnected)),
             rtt_micros: AtomicU64::new(0),
@@ -219,7 +234,7 @@ impl Peers {
             memory: memory.for_one_peer(),
             connection: ArcSwapOption::empty(),
             met: watch::Sender::default(),
-            contact: Mutex::default(),
+            contact: Mutex::new(self.no_contact),
             pulled: Default::default(),
         }
     }

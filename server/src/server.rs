@@ -224,7 +224,7 @@ pub(crate) fn open(
     let request_memory = bytes(config.node.request_memory);
     let memory = Budget::new(request_memory);
     let stopping = CancellationToken::new();
-    let peers = Peers::new(config.peer.queue_max, stopping.clone());
+    let peers = Peers::new(&config.peer, stopping.clone());
     peers.set(config.node.id, layout.members(), &memory);
     let metrics =
         Arc::new(Metrics::new(layout.buckets().values().map(|bucket| bucket.level), store.commit_durations()));

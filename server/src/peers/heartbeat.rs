@@ -7,20 +7,18 @@
 //! - *A heartbeat* tests an idle connection. On a busy one the heartbeat and its answer wait behind data.
 //! - *A sign of life* is an answer in time. So is a piece of a large message that arrives, and a full socket that takes
 //!   bytes again: somebody has read what lay before them.
-//! - *Upon a heartbeat that is due*: look whether there was a sign since the last one (`quorate_node::silence`).
+//! - *Upon a heartbeat that is due*: look whether there was a sign since the last one (`quorate_node::contact`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_node::Silence;
 use quorate_rpc::delay::Exchange;
 use quorate_rpc::frame::Watch;
 use quorate_rpc::peer::{Header, PeerClient, Pong};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::connection::context;
-use crate::clock::micros;
 
 /// Whether a connection's far side has given a sign of life since somebody looked.
 #[derive(Debug)]
@@ -49,7 +47,6 @@ pub(super) struct Heartbeat {
     interval: Interval,
     timeout: Duration,
     signs: Arc<Signs>,
-    pub(super) silence: Silence,
 }
 
 /// What one heartbeat brought.
@@ -66,13 +63,13 @@ impl Heartbeat {
     pub(super) fn new(every: Duration, timeout: Duration, signs: Arc<Signs>) -> Self {
         let mut interval = interval(every);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { interval, timeout, signs, silence: Silence::new(micros(every), micros(timeout)) }
+        Self { interval, timeout, signs }
     }
 
-    /// Waits until the next heartbeat is due, and looks for signs of life.
-    pub(super) async fn due(&mut self) {
+    /// Waits until the next heartbeat is due. Returns whether there was a sign of life since the last one.
+    pub(super) async fn due(&mut self) -> bool {
         self.interval.tick().await;
-        self.silence.look(self.signs.0.swap(false, Ordering::Relaxed));
+        self.signs.0.swap(false, Ordering::Relaxed)
     }
 
     /// The peer has answered something.

@@ -15,7 +15,6 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_protocol::Tick;
-use quorate_protocol::hlc::AHEAD_MS_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::runs::Position;
 use quorate_rpc::delay::{Exchange, Ways};
@@ -29,7 +28,6 @@ use tokio::time::{Instant, sleep_until};
 use super::connection::context;
 use super::heartbeat::{Beat, Heartbeat, beat};
 use super::{Connection, Outgoing, Peer, ReplyTo};
-use crate::clock::micros;
 use crate::layout;
 use crate::node::Node;
 
@@ -50,9 +48,6 @@ const TURNS_MAX: usize = 3;
 /// Longest delay of a notification that a state was chosen, which eventual reads then
 /// show.
 const TOLD_WITHIN: Duration = Duration::from_millis(2);
-
-/// A peer's clock reading is ignored if it took longer to arrive: the clock would seem slow.
-const CLOCK_AGE_MICROS_MAX: u64 = AHEAD_MS_MAX * 1_000 / 2;
 
 /// What became of one message.
 enum Sent {
@@ -111,15 +106,13 @@ pub(super) async fn run(
                 Sent::Settled => {}
                 Sent::Broken => return PeerTrouble::Broken,
             },
-            () = heartbeat.due() => {
-                if peer.contact.lock().look(node.clock.tick(), micros(heartbeat.timeout())) {
-                    node.tasks.compare_now.raise();
-                }
-                if heartbeat.silence.is_long() {
-                    peer.went_down(PeerTrouble::Silent, node.clock.tick());
+            had_sign = heartbeat.due() => {
+                let now = node.clock.tick();
+                let contact = peer.change(Some(PeerTrouble::Silent), |contact| contact.beat(now, had_sign, &node.tasks.compare_now));
+                if contact.is_silent() {
                     messages.clear();
                 }
-                if heartbeat.silence.is_in_vain() {
+                if contact.needs_new_connection() {
                     return PeerTrouble::Silent;
                 }
                 if beats.is_empty() {
@@ -149,13 +142,13 @@ async fn hear_beat(node: &Arc<Node>, peer: &Peer, connection: &Connection, pong:
     node.store.peer_told(peer.node, connection.run, pong.header.position);
     layout::hear(node, peer.node, &pong.header).await;
     connection.clock.lock().hear(Tick(pong.tick), node.clock.tick());
-    if exchange.round_trip_micros() <= CLOCK_AGE_MICROS_MAX {
-        hear_clock(node, peer, pong.wall_ms);
+    if let Some(ahead_ms) = node.clock.hear(peer.node, pong.wall_ms, exchange.round_trip_micros()) {
+        tracing::warn!(
+            ahead_ms,
+            "the clock of this machine disagrees with those of most nodes, whose time is used: set it"
+        );
     }
-    if peer.came_up() {
-        // Until then others coordinate the blind writes that come here, see `quorate_node::contact`.
-        node.tasks.compare_now.raise();
-    }
+    peer.answered(&node.tasks);
 }
 
 /// Yields, and collects the requests that arrive meanwhile.
@@ -174,16 +167,6 @@ async fn gather<T>(queue: &mut mpsc::Receiver<T>, waiting: &mut Vec<T>, count_ma
         if waiting.len() == before {
             return;
         }
-    }
-}
-
-/// Notes what a peer's clock shows, and tells the operator when this machine's turns out to be the wrong one.
-fn hear_clock(node: &Node, peer: &Peer, wall_ms: u64) {
-    if let Some(ahead_ms) = node.clock.hear(peer.node, wall_ms) {
-        tracing::warn!(
-            ahead_ms,
-            "the clock of this machine disagrees with those of most nodes, whose time is used: set it"
-        );
     }
 }
 
@@ -325,7 +308,7 @@ mod tests {
         let n1 = cluster.start(N1);
         let node = &n1.node;
         let peer = node.peers.peer(N2).expect("a member");
-        peer.came_up();
+        peer.answered(&node.tasks);
         let (near, mut far) = duplex(PIECE_BYTES);
         let connection = connection(node, N2, RunId(1), Box::new(near), FarClock::new(Tick(0), node.clock.tick()));
         let (sender, mut queue) = mpsc::channel(8);

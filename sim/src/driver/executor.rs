@@ -120,7 +120,7 @@ impl Node {
     }
 
     /// What the tasks of its process share.
-    pub(super) fn handle(&mut self) -> &Handle {
+    pub(super) fn handle(&mut self) -> &Rc<Handle> {
         &self.executor().handle
     }
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::rc::Rc;
 
+use quorate_node::Contact;
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::{Contact, Silence};
 use quorate_protocol::machine::Input;
 use quorate_protocol::runs::{Asked, Meeting, Sighting, Since};
 use quorate_protocol::vouching::Vouching;
@@ -18,21 +19,13 @@ use crate::message::{Address, Identity, Payload, Sender};
 pub(super) struct Peer {
     /// It was heard since the last heartbeat.
     pub(super) heard: bool,
-    pub(super) silence: Silence,
-    /// It was heard lately, and says that it has heard this node.
-    pub(super) up: bool,
     pub(super) contact: Contact,
 }
 
 impl Default for Peer {
     /// One that the node has just begun to look for.
     fn default() -> Self {
-        Self {
-            heard: true,
-            silence: Silence::new(HEARTBEAT_MICROS, SILENT_MICROS),
-            up: false,
-            contact: Contact::default(),
-        }
+        Self { heard: true, contact: Contact::new(HEARTBEAT_MICROS, SILENT_MICROS) }
     }
 }
 
@@ -82,35 +75,36 @@ impl Node {
     }
 
     pub(super) fn heard(&mut self, env: &mut Env<'_>, from: NodeId, payload: &Payload) {
-        let now = self.moment(env);
+        let (now, handle) = (self.moment(env), Rc::clone(self.handle()));
         let Some(peer) = self.process.peers.get_mut(&from) else { return };
-        let was_up = peer.up;
+        let was_up = peer.contact.is_up();
+        peer.heard |= *payload != Payload::Broken;
         match payload {
-            Payload::Broken => peer.up = false,
-            Payload::Heartbeat { hears_you, wall_ms } => {
-                *peer = Peer { heard: true, up: *hears_you, ..*peer };
-                // That this node's own clock is wrong is for an operator to hear.
-                let _ = self.process.clock.hear(from, *wall_ms, now);
-            }
             // Whoever answers has heard this node.
-            Payload::Reply { .. } | Payload::Answer { .. } => *peer = Peer { heard: true, up: true, ..*peer },
-            _ => peer.heard = true,
+            Payload::Heartbeat { hears_you: true, .. } | Payload::Reply { .. } | Payload::Answer { .. } => {
+                peer.contact.answered(&handle.tasks.compare_now);
+            }
+            Payload::Heartbeat { .. } if was_up => peer.contact.lost(env.now),
+            Payload::Broken => peer.contact.lost(env.now),
+            _ => {}
         }
-        let is_up = peer.up;
+        let is_up = peer.contact.is_up();
+        if let Payload::Heartbeat { wall_ms, .. } = payload {
+            // Every reading counts here, however old. That this node's own clock is wrong is for an operator to hear.
+            let _ = self.process.clock.hear(from, *wall_ms, 0, now);
+        }
         if was_up != is_up || *payload == Payload::Broken {
             self.peer_changed(env, from, is_up);
         }
     }
 
-    pub(super) fn peer_changed(&mut self, env: &mut Env<'_>, peer: NodeId, is_up: bool) {
+    /// Tells whoever waits for a peer.
+    fn peer_changed(&mut self, env: &mut Env<'_>, peer: NodeId, is_up: bool) {
         self.handle().news[&peer].raise();
         if is_up {
-            return self.handle().tasks.compare_now.raise();
+            return;
         }
         self.give_up(NoAnswer::Broken, |asked| asked.peer == peer);
-        if let Some(peer) = self.process.peers.get_mut(&peer) {
-            peer.contact.interrupt(env.now);
-        }
         for number in self.waiting_for(peer) {
             self.feed(env, number, Input::PeerDown(peer));
         }
@@ -125,18 +119,12 @@ impl Node {
         self.look_for_room(env);
         self.write_back(env, HELD_HEARTBEATS);
         self.wake(env, Alarm::Question);
-        let (mut gone, mut heartbeats, mut was_paused) = (Vec::new(), Vec::new(), false);
-        for (node, peer) in &mut self.process.peers {
-            peer.silence.look(std::mem::take(&mut peer.heard));
-            was_paused |= peer.contact.look(env.now, SILENT_MICROS);
-            let is_silent = peer.silence.is_long();
-            heartbeats.push((*node, !is_silent));
-            if is_silent && std::mem::take(&mut peer.up) {
-                gone.push(*node);
-            }
-        }
-        if was_paused {
-            self.handle().tasks.compare_now.raise();
+        let (mut gone, mut heartbeats, handle) = (Vec::new(), Vec::new(), Rc::clone(self.handle()));
+        for (node, Peer { heard, contact }) in &mut self.process.peers {
+            let was_up = contact.is_up();
+            contact.beat(env.now, std::mem::take(heard), &handle.tasks.compare_now);
+            heartbeats.push((*node, !contact.is_silent()));
+            gone.extend((was_up && !contact.is_up()).then_some(*node));
         }
         for node in gone {
             self.peer_changed(env, node, false);
@@ -150,7 +138,7 @@ impl Node {
     }
 
     pub(super) fn is_up(&self, node: NodeId) -> bool {
-        node == self.id || self.process.peers.get(&node).is_some_and(|peer| peer.up)
+        node == self.id || self.process.peers.get(&node).is_some_and(|peer| peer.contact.is_up())
     }
 
     /// Some nodes in the order in which to ask them: itself, then those that can be reached.

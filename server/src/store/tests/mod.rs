@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use quorate_node::runtime::Storage;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::record::{OwnDots, WriteMode};
+use quorate_protocol::runs::Asked;
 use quorate_protocol::runs::{Position, RunId, Sighting, Since};
 use quorate_protocol::vouching::Directory;
 use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, KeyRecord, Options, Siblings, Version};
@@ -35,7 +36,7 @@ use quorate_node::records::{Keeping, Rest};
 use quorate_node::{Records, StorageKey};
 
 use super::{
-    Asked, Commit, Durability, Expected, Init, OpenError, Opened, PeerError, Shared, Store, StoreError, StoreOptions,
+    Commit, Durability, Expected, Init, OpenError, Opened, PeerError, Shared, Store, StoreError, StoreOptions,
 };
 
 /// What only tests ask of a store.
