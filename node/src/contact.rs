@@ -10,6 +10,8 @@
 //!   so many that every majority includes one of them or itself alone. A blind write replaces what its coordinator has.
 //!   A delete coordinated by a replica that lacks acknowledged writes would leave them alive.
 
+use std::collections::BTreeSet;
+
 use quorate_protocol::Tick;
 use quorate_protocol::level::majority;
 use quorate_ring::{NodeId, PreferenceList};
@@ -103,6 +105,11 @@ impl Contact {
     pub fn is_made_up(&self) -> bool {
         self.compared_at().is_some()
     }
+}
+
+/// Those of some nodes that are not up.
+pub fn down(nodes: impl IntoIterator<Item = NodeId>, is_up: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+    nodes.into_iter().filter(|node| !is_up(*node)).collect()
 }
 
 /// Whether a home replica may lack writes that a majority has acknowledged. `is_made_up` says so of its contact with

@@ -24,25 +24,28 @@
 //! - *Upon a read that needs a round*: propose a change that does nothing. If the session has seen more than the state
 //!   that comes of it, try again a few times: a write at a weaker level may be on its way.
 
+mod effects;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_protocol::chain;
 use quorate_protocol::chain::operation::{Answer, Done, NotDone, Operation as Wish, Ticket};
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::chain::read::{ChainRead, Found};
-use quorate_protocol::chain::{self, Ballot};
 use quorate_protocol::eventual::read::{Read, ReadAnswer, ReadFailure, ReadPlan};
 use quorate_protocol::eventual::route::{Route, route};
 use quorate_protocol::eventual::write::{Write, WriteFailure, WriteFailureCause, WritePlan, Written};
-use quorate_protocol::machine::{Drawn, Effect, Input, Moved, Outbox, Timer};
+use quorate_protocol::machine::{Effect, Input, Moved, Outbox, Timer};
 use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
 use quorate_protocol::quorum::{ReadQuorum, WriteQuorum};
 use quorate_protocol::replica::{Mint, Refusal, ReplicaReply, ReplicaRequest, Seen};
 use quorate_protocol::{Context, Defect, Dot, Level, OpId, Options, Siblings, Tick};
-use quorate_ring::{NodeId, PreferenceList, RingEpoch};
-use smallvec::SmallVec;
+use quorate_ring::{NodeId, PreferenceList};
 
+use self::effects::{Ready, ask, down};
 use crate::contact::may_lack_writes;
 use crate::driver::{Driver, Kind, Place, Task};
+use crate::replica::Served;
 use crate::request::{Good, Request, What};
 use crate::spread::Spread;
 
@@ -72,9 +75,6 @@ impl<K, C, W> Default for Coordinator<K, C, W> {
         Self { operations: BTreeMap::new(), proposers: BTreeMap::new(), prepared: BTreeMap::new(), last: 0 }
     }
 }
-
-/// What an operation hears next.
-type Ready = SmallVec<[Input; 2]>;
 
 /// One operation under way.
 #[derive(Debug)]
@@ -375,7 +375,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                 }
                 while let Some((target, delta)) = spread.take_hint() {
                     // Nobody waits to hear what becomes of it.
-                    driver.keep_hint(task, target, delta, false);
+                    driver.write_hint(task, target, delta, false);
                 }
                 driver.rests(task, proposer);
             }
@@ -467,7 +467,7 @@ impl<K, C, W> Operation<K, C, W> {
     fn moved<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D) {
         let Self { task, machine, .. } = self;
         let Place { homes, partition, .. } = task.place.clone();
-        let down = driver.down(&homes);
+        let down = down(driver, &homes);
         let moved = Moved { homes, down, epoch: partition.epoch, since: partition.since };
         match machine {
             // A new home may not know yet that the write was replaced, or its key purged.
@@ -524,7 +524,7 @@ fn is_replaced<K, C, W, D: Driver<K, C, Watch = W>>(driver: &mut D, task: &mut T
         return true;
     }
     let held = driver.serve(task, &ReplicaRequest::Read { strict: None });
-    let Some(ReplicaReply::State { siblings: held }) = held else { return false };
+    let Served { reply: ReplicaReply::State { siblings: held }, after: None, .. } = held else { return false };
     let is_live = |dot: Dot| held.live().any(|(live, _)| live == dot);
     delta.live().all(|(dot, _)| held.context().covers(dot) && !is_live(dot))
 }
@@ -552,7 +552,7 @@ fn plan<K, C, D: Driver<K, C>>(
                 since: place.partition.since,
                 quorum,
                 preferred,
-                down: driver.down(&place.homes),
+                down: down(driver, &place.homes),
                 seen: seen.clone(),
                 repair_behind: !is_linearizable && spares_some && driver.repairs_behind(),
                 hedge_after_micros: patience.hedge_after,
@@ -564,7 +564,7 @@ fn plan<K, C, D: Driver<K, C>>(
         }
         What::Write { op, attempt, seen, body, .. } => {
             let quorum = WriteQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
-            let down = driver.down(&place.homes);
+            let down = down(driver, &place.homes);
             let lacks_writes =
                 *seen == Seen::Blind && may_lack_writes(me, &place.homes, |home| driver.is_made_up(home));
             match route((me, place.partition.role), lacks_writes, &quorum, &down, was_forwarded) {
@@ -680,7 +680,7 @@ fn submit<K, C, D: Driver<K, C>>(
     askers.insert(ticket, asker);
     driver.takes(task, proposer, ticket);
     task.deadline = task.deadline.max(wish.deadline);
-    let down = driver.down(&task.place.homes);
+    let down = down(driver, &task.place.homes);
     proposer.submit(driver.now(), ticket, wish, down, out);
 }
 
@@ -688,50 +688,6 @@ fn submit<K, C, D: Driver<K, C>>(
 fn drain<K, C, D: Driver<K, C>, A>(driver: &mut D, out: &mut Outbox<A>) -> Vec<Effect<A>> {
     out.marks().into_iter().for_each(|mark| driver.mark(mark));
     out.drain()
-}
-
-/// Has one effect carried out. What comes of it at once is what the machine hears next. Returns its answer, if the
-/// effect is one.
-fn ask<K, C, D: Driver<K, C>, A>(
-    driver: &mut D,
-    task: &mut Task<K, D::Watch>,
-    ready: &mut Ready,
-    proposer: Option<&Proposer>,
-    effect: Effect<A>,
-) -> Option<A> {
-    let me = driver.me();
-    match effect {
-        Effect::Send { to, request } => {
-            driver.asks(task, proposer, to, &request);
-            if to == me {
-                ready.extend(driver.serve(task, &request).map(|reply| Input::Reply { from: me, reply }));
-            } else if !driver.send(task, to, request) {
-                ready.push(Input::PeerDown(to));
-            }
-        }
-        Effect::Mint { mint, role } => match driver.mint(task, &mint, role) {
-            Ok((minted, is_stored)) => {
-                // Whatever the store answers comes after the dot.
-                ready.insert(0, Input::Minted(minted));
-                ready.extend(is_stored.then_some(Input::Reply { from: me, reply: ReplicaReply::Stored }));
-            }
-            Err(refusal) => ready.push(Input::MintRefused(refusal)),
-        },
-        Effect::KeepHint { target, delta, only_copy } => {
-            ready.extend(driver.keep_hint(task, target, delta, only_copy));
-        }
-        Effect::SetTimer { timer, at } => driver.wake(task, timer, at),
-        Effect::DrawBallot { seen } => ready.push(drawn(driver, task.place.partition.epoch, seen)),
-        Effect::Finish(answer) => return Some(answer),
-    }
-    None
-}
-
-fn drawn<K, C, D: Driver<K, C>>(driver: &mut D, epoch: RingEpoch, seen: Ballot) -> Input {
-    let drawn = driver.ballots().fresh_two(epoch, seen);
-    drawn.map_or(Input::BallotRefused, |(ballot, next)| {
-        Input::Drawn(Drawn { now_ms: driver.now_ms(), ballot, next, hlc: driver.stamp() })
-    })
 }
 
 fn reply<K, C, D: Driver<K, C>>(driver: &mut D, caller: Option<C>, answer: Result<Good, Failure>) {

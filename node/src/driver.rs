@@ -1,6 +1,5 @@
 //! What a coordinator asks of whoever runs it: the server, or the simulator.
 
-use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
@@ -11,11 +10,13 @@ use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::{PartitionRecord, Role};
-use quorate_protocol::replica::{Mint, Minted, ReplicaReply, ReplicaRequest};
+use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Context, Level, Options, SealedContext, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
+use crate::host::WriteSeq;
 use crate::purged::Purged;
+use crate::replica::Served;
 use crate::request::{Good, Request};
 
 /// Where a key lives, and what its bucket allows.
@@ -74,6 +75,48 @@ pub struct Task<K, W> {
     pub watch: W,
 }
 
+impl<K, W> Task<K, W> {
+    /// Whether it is too late for the write to begin.
+    pub fn is_late(&self, now: impl FnOnce() -> Tick) -> bool {
+        self.begin_by.is_some_and(|begin_by| begin_by < now())
+    }
+}
+
+/// What an operation hears once a write of this node is durable.
+#[derive(Debug)]
+pub enum AfterSync {
+    /// The answer of this node's replica.
+    Reply(ReplicaReply),
+    /// That a hint for this node is kept.
+    Hint(NodeId),
+}
+
+impl AfterSync {
+    /// What the operation hears on the node `me`, now that the write is durable or is known not to be.
+    #[must_use]
+    pub fn input(self, me: NodeId, synced: Result<(), Refusal>) -> Input {
+        match (self, synced) {
+            (Self::Reply(reply), Ok(())) => Input::Reply { from: me, reply },
+            (Self::Reply(_), Err(refusal)) => Input::Reply { from: me, reply: ReplicaReply::Refused(refusal) },
+            (Self::Hint(target), Ok(())) => Input::HintKept(target),
+            (Self::Hint(target), Err(_)) => Input::HintRefused(target),
+        }
+    }
+}
+
+/// A request to the replica of another node.
+#[derive(Debug)]
+pub struct Outgoing {
+    /// The node.
+    pub to: NodeId,
+    /// What it is asked.
+    pub request: ReplicaRequest,
+    /// When serving it is of no use any more.
+    pub deadline: Tick,
+    /// Whether the operation is to hear the answer, or that there will be none.
+    pub is_awaited: bool,
+}
+
 /// Carries out what a coordinator of keys `K` asks, for callers `C`.
 ///
 /// None of its methods may call the coordinator: what comes of them later is told to it later.
@@ -93,8 +136,8 @@ pub trait Driver<K, C> {
     fn patience(&self) -> Patience;
     /// Where a key lives.
     fn place(&self, key: &K) -> Place;
-    /// Those of a key's homes that cannot be reached.
-    fn down(&self, homes: &PreferenceList) -> BTreeSet<NodeId>;
+    /// Whether a node answers. This one always does.
+    fn is_up(&self, node: NodeId) -> bool;
     /// Whether this node has all that another one was told while they had no contact, see [`contact`](crate::contact).
     fn is_made_up(&self, with: NodeId) -> bool;
     /// A key's homes in the order in which to ask them.
@@ -116,25 +159,30 @@ pub trait Driver<K, C> {
     /// The ballots of this process.
     fn ballots(&mut self) -> impl DerefMut<Target = Ballots>;
 
-    /// Asks this node's own replica. Nothing if the answer has to wait for the disk.
-    fn serve(&mut self, task: &mut Task<K, Self::Watch>, request: &ReplicaRequest) -> Option<ReplicaReply>;
-    /// Gives a write its dot. As a home replica, *stored* from this node follows when the write is durable; true if it
-    /// is at once.
+    /// Asks this node's own replica.
+    fn serve(&mut self, task: &mut Task<K, Self::Watch>, request: &ReplicaRequest) -> Served;
+    /// Gives a write its dot, see [`Records::mint`](crate::Records::mint).
     ///
     /// # Errors
     /// It got no dot.
-    fn mint(&mut self, task: &mut Task<K, Self::Watch>, mint: &Mint, role: Role)
-    -> Result<(Minted, bool), MintRefusal>;
-    /// Asks another node's replica. False if it cannot be reached.
-    fn send(&mut self, task: &mut Task<K, Self::Watch>, to: NodeId, request: ReplicaRequest) -> bool;
-    /// Keeps a hint. What came of it, unless that has to wait for the disk.
-    fn keep_hint(
+    fn mint(
+        &mut self,
+        task: &mut Task<K, Self::Watch>,
+        mint: &Mint,
+        role: Role,
+    ) -> Result<(Minted, Option<WriteSeq>), MintRefusal>;
+    /// Writes a hint. Nothing if there is no room for it.
+    fn write_hint(
         &mut self,
         task: &mut Task<K, Self::Watch>,
         target: NodeId,
         delta: Siblings,
         only_copy: bool,
-    ) -> Option<Input>;
+    ) -> Option<WriteSeq>;
+    /// Tells the operation what becomes of a write. If that is known already, it may be returned instead.
+    fn after_sync(&mut self, task: &mut Task<K, Self::Watch>, seq: WriteSeq, then: AfterSync) -> Option<Input>;
+    /// Sends a request to a node that is up.
+    fn send(&mut self, task: &mut Task<K, Self::Watch>, outgoing: Outgoing);
     /// Wakes the operation at this tick.
     fn wake(&mut self, task: &mut Task<K, Self::Watch>, timer: Timer, at: Tick);
     /// Has a home replica coordinate a write, and answers the caller with what that says. `number` is for this;

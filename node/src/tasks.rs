@@ -208,8 +208,8 @@ async fn tell_all(node: &impl Runtime, question: Question) {
 }
 
 /// Those of some nodes that do not answer.
-fn down(node: &impl Runtime, nodes: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
-    nodes.into_iter().filter(|other| !node.is_up(*other)).collect()
+pub fn down(node: &impl Runtime, nodes: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
+    crate::contact::down(nodes, |other| node.is_up(other))
 }
 
 /// Waits for an event, but not beyond `until`. True if it came.

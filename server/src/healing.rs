@@ -153,7 +153,7 @@ pub(crate) fn partitions(node: &Node) -> Vec<PartitionStatus> {
         for (bucket, group) in groups.filter(|(_, group)| layout.of(*group).homes.contains(node.me())) {
             let homes = &layout.of(group).homes;
             to_go = to_go.and(node.store.with_trees(|trees| trees.to_go(bucket, partition)));
-            down.extend(node.peers.down(homes));
+            down.extend(quorate_node::tasks::down(node, homes.iter()));
             let known = node.healing.compared.lock();
             let at =
                 |home| if home == node.me() { Some(node.clock.tick()) } else { known.get(&(group, home)).copied() };

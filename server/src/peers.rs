@@ -14,7 +14,7 @@ mod heartbeat;
 mod pump;
 mod reply;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -45,7 +45,7 @@ use crate::memory::{Budget, Memory};
 use crate::node::Node;
 
 /// A request on its way to a peer.
-pub(crate) struct Outgoing {
+pub(crate) struct Queued {
     pub(crate) call: ReplicaCall,
     pub(crate) deadline: Tick,
     pub(crate) reply: ReplyTo,
@@ -80,9 +80,9 @@ pub(crate) struct Peer {
     up: watch::Sender<bool>,
     trouble: Mutex<Option<PeerTrouble>>,
     rtt_micros: AtomicU64,
-    queue: mpsc::Sender<Outgoing>,
+    queue: mpsc::Sender<Queued>,
     /// The other end, until somebody connects to the peer.
-    waiting: Mutex<Option<mpsc::Receiver<Outgoing>>>,
+    waiting: Mutex<Option<mpsc::Receiver<Queued>>>,
     /// The newest ring epoch that it is known to have heard of.
     epoch: AtomicU64,
     /// Cancelled when it is no member any more, or has another address, or this node stops.
@@ -134,14 +134,14 @@ impl Peer {
     }
 
     /// Sends a request, or answers it at once with `PeerDown` or `Overloaded`.
-    pub(crate) fn send(&self, outgoing: Outgoing) {
+    pub(crate) fn send(&self, outgoing: Queued) {
         if !self.is_up() {
             return outgoing.reply.down();
         }
         let Some(room) = self.memory.take(outgoing.call.bytes()) else {
             return outgoing.reply.overloaded();
         };
-        let outgoing = Outgoing { reply: outgoing.reply.holding(room), ..outgoing };
+        let outgoing = Queued { reply: outgoing.reply.holding(room), ..outgoing };
         if let Err(mpsc::error::TrySendError::Full(outgoing)) = self.queue.try_send(outgoing) {
             outgoing.reply.overloaded();
         }
@@ -265,10 +265,9 @@ impl Peers {
         self.by_node.load().values().cloned().collect()
     }
 
-    /// Those of `homes` that do not answer.
-    pub(crate) fn down(&self, homes: &PreferenceList) -> BTreeSet<NodeId> {
-        let by_node = self.by_node.load();
-        homes.iter().filter(|node| by_node.get(node).is_some_and(|peer| !peer.is_up())).collect()
+    /// Whether one of them answers.
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        self.by_node.load().get(&node).is_some_and(|peer| peer.is_up())
     }
 
     /// About how long the slowest of `homes` that answers takes to do so, in microseconds; zero if that is not known.
@@ -278,7 +277,7 @@ impl Peers {
         peers.map(|peer| peer.rtt_micros()).max().unwrap_or(0)
     }
 
-    /// `homes` in the order in which to ask them: `me` first, then those that answer fastest.
+    /// `homes` in the order in which to ask them: `me` first, then by how fast they answered last.
     pub(crate) fn preferred(&self, me: NodeId, homes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
         let by_node = self.by_node.load();
         let mut order: Vec<NodeId> = homes.into_iter().collect();

@@ -3,35 +3,35 @@
 
 use quorate_node::StorageKey;
 use quorate_node::replica::{Served, Terms, brought};
-use quorate_protocol::BucketId;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::validate::check_key;
 
 use crate::node::Node;
 
 /// Applies one request, of this node's own coordinator or of another node's.
-pub(crate) fn apply(node: &Node, bucket: BucketId, key: &[u8], request: &ReplicaRequest, is_hint: bool) -> Served {
+pub(crate) fn apply(node: &Node, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served {
     if let Some(refusal) = node.refusal() {
         return Served::refused(refusal);
     }
     // A newer layout waits until what is done by this one is done.
-    let acting = node.placement.map();
-    if check_key(key).is_err() {
+    let (acting, bucket) = (node.placement.map(), key.bucket());
+    if check_key(key.key()).is_err() {
         return Served::refused(Refusal::Malformed);
     }
     let Some(properties) = acting.buckets.get(&bucket) else { return Served::refused(Refusal::UnknownBucket) };
     if let Some(sent) = brought(request) {
         node.clock.follow(sent);
     }
-    let place = node.placement.place(properties, key);
-    let key = StorageKey::new(place.partition, bucket, key);
+    let Some(place) = node.placement.place_in(&acting, properties, key.partition()) else {
+        return Served::refused(Refusal::Malformed);
+    };
     let terms =
-        Terms { partition: place.record, syncs_weak: properties.fsync_before_ack, is_hint, options: node.options };
-    let served = node.store.serve(&key, request, &terms);
+        Terms { partition: place.partition, syncs_weak: properties.fsync_before_ack, is_hint, options: node.options };
+    let served = node.store.serve(key, request, &terms);
     if let ReplicaReply::Refused(Refusal::BallotUsedTwice) = &served.reply {
         node.metrics.ballots_used_twice.inc();
         tracing::error!(%bucket, %request, "two states came with one ballot: a proposer is broken");
     }
-    node.tasks.served(&key, &served, is_hint, || node.clock.tick());
+    node.tasks.served(key, &served, is_hint, || node.clock.tick());
     served
 }

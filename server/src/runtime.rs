@@ -145,7 +145,7 @@ impl Runtime for Node {
     }
 
     fn is_up(&self, node: NodeId) -> bool {
-        node == self.id || self.peers.peer(node).is_some_and(|peer| peer.is_up())
+        node == self.id || self.peers.is_up(node)
     }
 
     fn preferred(&self, nodes: BTreeSet<NodeId>) -> Vec<NodeId> {
@@ -190,7 +190,7 @@ impl Runtime for Node {
     }
 
     fn partition(&self, (bucket, partition): StoredPart) -> Option<PartitionRecord> {
-        Some(self.placement.place_partition(&*self.placement.bucket(bucket)?, partition)?.record)
+        Some(self.placement.place_partition(&*self.placement.bucket(bucket)?, partition)?.partition)
     }
 
     fn pin_layout(&self) -> impl Sized {
@@ -230,7 +230,7 @@ impl Runtime for Node {
     }
 
     fn serve(&self, bucket: BucketId, key: &[u8], request: &ReplicaRequest, is_hint: bool) -> Served {
-        crate::replica::apply(self, bucket, key, request, is_hint)
+        crate::replica::apply(self, &self.locate(bucket, key), request, is_hint)
     }
 
     async fn coordinate(&self, Request { key, level, deadline, what }: Request<StorageKey>) -> Result<Good, Failure> {

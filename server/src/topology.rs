@@ -11,12 +11,12 @@ use arc_swap::{ArcSwap, Guard};
 use quorate_config::Config;
 use quorate_node::layout::{Group, Layout, Placed, possible};
 use quorate_node::moves::{acting_role, role};
-use quorate_node::register;
+use quorate_node::{Place, register};
 use quorate_protocol::BucketId;
 use quorate_protocol::bucket::BucketProperties;
 use quorate_protocol::chain::{Ballot, Past};
 use quorate_protocol::record::{PartitionRecord, Role};
-use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring, RingEpoch, RingSpec};
+use quorate_ring::{NodeId, PartitionId, PlacementError, Ring, RingEpoch, RingSpec};
 use quorate_rpc::kv::Topology;
 
 use crate::store::StoredPart;
@@ -43,16 +43,6 @@ pub(crate) struct Map {
     pub(crate) buckets: BTreeMap<BucketId, Arc<BucketProperties>>,
     /// What this node is about to drop, and so takes no part in: it begins anew there.
     pub(crate) dropping: BTreeSet<StoredPart>,
-}
-
-/// Where a key lives, by the layout that was in force when it was looked up.
-pub(crate) struct Place {
-    /// The home replicas.
-    pub(crate) homes: PreferenceList,
-    /// The key's partition.
-    pub(crate) partition: PartitionId,
-    /// What this node is to the partition.
-    pub(crate) record: PartitionRecord,
 }
 
 impl Map {
@@ -174,12 +164,13 @@ impl Placement {
         self.place_in(&self.map(), bucket, partition)
     }
 
-    fn place_in(&self, map: &Map, bucket: &BucketProperties, partition: PartitionId) -> Option<Place> {
+    /// The same by a layout that the caller holds.
+    pub(crate) fn place_in(&self, map: &Map, bucket: &BucketProperties, partition: PartitionId) -> Option<Place> {
         let placed = map.layout.get(map.layout.group(bucket, partition))?;
         Some(Place {
             homes: placed.homes.clone(),
-            partition,
-            record: PartitionRecord {
+            siblings_max: bucket.siblings_max,
+            partition: PartitionRecord {
                 epoch: map.layout.epoch(),
                 since: placed.since,
                 role: acting_role(placed, self.me, map.dropping.contains(&(bucket.id, partition))),

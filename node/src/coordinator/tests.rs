@@ -5,21 +5,23 @@ use std::ops::{Deref, DerefMut};
 use quorate_protocol::BootId;
 use quorate_protocol::chain::acceptor::Rejected;
 use quorate_protocol::chain::message::{ChainReply, ChainRequest};
-use quorate_protocol::chain::{Accepted, Ballots, Change, Confirmed, Past};
+use quorate_protocol::chain::{Accepted, Ballot, Ballots, Change, Confirmed, Past};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::record::{PartitionRecord, Role, WriteMode};
 use quorate_protocol::replica::{Minted, ReplicaRequest};
 use quorate_protocol::{SealedContext, Siblings};
+use quorate_ring::RingEpoch;
 
 use super::*;
-use crate::driver::Patience;
+use crate::driver::{AfterSync, Outgoing, Patience};
+use crate::host::WriteSeq;
 use crate::purged::Purged;
 
 const KEY: u8 = 7;
 
 /// A node of three that is no home of the key, and notes which ballots it asks for.
-struct Hands {
+struct Stub {
     epoch: RingEpoch,
     ballots: Ballots,
     purged: Purged,
@@ -27,7 +29,7 @@ struct Hands {
     prepared: Vec<Ballot>,
 }
 
-impl Driver<u8, ()> for Hands {
+impl Driver<u8, ()> for Stub {
     type Watch = ();
 
     fn now(&self) -> Tick {
@@ -56,8 +58,8 @@ impl Driver<u8, ()> for Hands {
         };
         Place { homes, partition, siblings_max: 8 }
     }
-    fn down(&self, _: &PreferenceList) -> BTreeSet<NodeId> {
-        BTreeSet::new()
+    fn is_up(&self, _: NodeId) -> bool {
+        true
     }
     fn is_made_up(&self, _: NodeId) -> bool {
         true
@@ -89,20 +91,22 @@ impl Driver<u8, ()> for Hands {
     fn ballots(&mut self) -> impl DerefMut<Target = Ballots> {
         &mut self.ballots
     }
-    fn serve(&mut self, _: &mut Task<u8, ()>, _: &ReplicaRequest) -> Option<ReplicaReply> {
+    fn serve(&mut self, _: &mut Task<u8, ()>, _: &ReplicaRequest) -> Served {
         unreachable!("it is no home")
     }
-    fn mint(&mut self, _: &mut Task<u8, ()>, _: &Mint, _: Role) -> Result<(Minted, bool), MintRefusal> {
+    fn mint(&mut self, _: &mut Task<u8, ()>, _: &Mint, _: Role) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
         unreachable!("a chain makes its dots itself")
     }
-    fn send(&mut self, _: &mut Task<u8, ()>, _: NodeId, request: ReplicaRequest) -> bool {
-        if let ReplicaRequest::Chain { request: ChainRequest::Prepare { ballot, .. }, .. } = request {
+    fn send(&mut self, _: &mut Task<u8, ()>, outgoing: Outgoing) {
+        if let ReplicaRequest::Chain { request: ChainRequest::Prepare { ballot, .. }, .. } = outgoing.request {
             self.prepared.push(ballot);
         }
-        true
     }
-    fn keep_hint(&mut self, _: &mut Task<u8, ()>, _: NodeId, _: Siblings, _: bool) -> Option<Input> {
+    fn write_hint(&mut self, _: &mut Task<u8, ()>, _: NodeId, _: Siblings, _: bool) -> Option<WriteSeq> {
         None
+    }
+    fn after_sync(&mut self, _: &mut Task<u8, ()>, _: WriteSeq, _: AfterSync) -> Option<Input> {
+        unreachable!("it writes nothing")
     }
     fn wake(&mut self, _: &mut Task<u8, ()>, _: Timer, _: Tick) {}
     fn forward(&mut self, _: u64, (): (), _: Request<u8>, _: NodeId, _: u8) {}
@@ -113,7 +117,7 @@ impl Driver<u8, ()> for Hands {
 /// ballots were below those of nodes that had proposed since.
 #[test]
 fn a_proposer_under_way_draws_its_ballots_of_the_newest_ring_epoch() {
-    let mut hands = Hands {
+    let mut driver = Stub {
         epoch: RingEpoch(1),
         ballots: Ballots::new(NodeId(9), BootId(1)),
         purged: Purged::default(),
@@ -121,16 +125,16 @@ fn a_proposer_under_way_draws_its_ballots_of_the_newest_ring_epoch() {
         prepared: Vec::new(),
     };
     let mut coordinator = Coordinator::default();
-    coordinator.begin(&mut hands, Request::own(KEY, Tick(1_000_000), Change::Identity), (), false);
-    let (ballot, number) = (hands.prepared[0], coordinator.tasks().next().expect("it is under way").number);
-    hands.epoch = RingEpoch(2);
-    coordinator.moved(&mut hands);
-    assert_eq!(hands.prepared, [ballot; 3], "it goes on as it is");
+    coordinator.begin(&mut driver, Request::own(KEY, Tick(1_000_000), Change::Identity), (), false);
+    let (ballot, number) = (driver.prepared[0], coordinator.tasks().next().expect("it is under way").number);
+    driver.epoch = RingEpoch(2);
+    coordinator.moved(&mut driver);
+    assert_eq!(driver.prepared, [ballot; 3], "it goes on as it is");
     let limit = Ballot { epoch: RingEpoch(2), counter: 5, node: NodeId(1), boot: BootId(1) };
     for from in [1, 2].map(NodeId) {
         let reply = ReplicaReply::Chain(Box::new(ChainReply::Rejected(Rejected { ballot, limit })));
-        coordinator.hear(&mut hands, number, Input::Reply { from, reply });
+        coordinator.hear(&mut driver, number, Input::Reply { from, reply });
     }
-    coordinator.hear(&mut hands, number, Input::Timer(Timer::Retry));
-    assert!(hands.prepared[3] > limit, "{} is not above {limit}", hands.prepared[3]);
+    coordinator.hear(&mut driver, number, Input::Timer(Timer::Retry));
+    assert!(driver.prepared[3] > limit, "{} is not above {limit}", driver.prepared[3]);
 }

@@ -4,17 +4,17 @@
 //! goes on behind an answer takes room in a part of it. Where there is none an operation ends at once, as at its
 //! deadline: a write keeps its hints now rather than later, a read leaves the repair to the next one.
 
-use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
-use quorate_node::replica::{FALLBACK_KEYS_MAX, Minter};
-use quorate_node::{Driver, Good, Kind, Patience, Place, Purged, Request, Task, WriteSeq};
+use quorate_node::replica::{FALLBACK_KEYS_MAX, Minter, Served};
+use quorate_node::runtime::Runtime;
+use quorate_node::{AfterSync, Driver, Good, Kind, Outgoing, Patience, Place, Purged, Request, Task, WriteSeq};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
-use quorate_protocol::chain::{Accepted, Ballots, ChainRequest, Confirmed};
+use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
@@ -33,15 +33,11 @@ use super::{Caller, Told, micros};
 use crate::memory::Room;
 use crate::metrics::Dropped;
 use crate::node::Node;
-use crate::peers::{Outgoing, ReplyTo};
+use crate::peers::{Queued, ReplyTo};
 use crate::replica;
-use crate::store::StoreError;
 
 /// What an operation holds beside its values, roughly, in bytes.
 const OPERATION_BYTES: usize = 4 << 10;
-
-/// How long the message may take that tells replicas what was chosen, in microseconds.
-const TELL_MICROS: u64 = 1_000_000;
 
 /// How long to wait for an answer before a proposer's message is sent again, in microseconds. Messages are lost with
 /// their connection only, which is noticed; this is for what is lost otherwise.
@@ -78,7 +74,7 @@ impl Leaving {
         let Self { to, call, deadline, asker } = self;
         let reply = ReplyTo::new(to, asker);
         match node.peers.peer(to) {
-            Some(peer) => peer.send(Outgoing { call, deadline, reply }),
+            Some(peer) => peer.send(Queued { call, deadline, reply }),
             None => reply.down(),
         }
     }
@@ -113,22 +109,6 @@ impl<'a> ShardDriver<'a> {
         Asker { node: Arc::clone(self.node), shard: self.shard, number }
     }
 
-    /// Tells an operation when a write is durable, or why it is not. True if it is already: then nothing follows.
-    fn when_durable(
-        &self,
-        number: u64,
-        seq: WriteSeq,
-        durable: impl FnOnce() -> Input,
-        failed: impl FnOnce(Refusal) -> Input + Send + 'static,
-    ) -> Result<bool, StoreError> {
-        self.node.store.listen(seq, || {
-            let (asker, durable) = (self.asker(number), durable());
-            Box::new(move |settled| {
-                asker.hear(settled.map_or_else(|error: StoreError| failed(error.refusal()), |()| durable))
-            })
-        })
-    }
-
     fn hint(&self, task: &Task<Key, Watch>, target: NodeId, delta: Siblings, only_copy: bool) -> Option<WriteSeq> {
         let hint = Hint {
             bucket: task.key.bucket().id,
@@ -148,15 +128,6 @@ impl<'a> ShardDriver<'a> {
         }
         self.node.store.keep_hint(target, bytes).ok()
     }
-}
-
-fn refused(from: NodeId) -> impl FnOnce(Refusal) -> Input + Send + 'static {
-    move |refusal| Input::Reply { from, reply: ReplicaReply::Refused(refusal) }
-}
-
-/// Whether nobody waits for the answer: it says nothing that its sender does not know.
-fn is_told(request: &ReplicaRequest) -> bool {
-    matches!(request, ReplicaRequest::Chain { request: ChainRequest::Learn { state: None, .. }, .. })
 }
 
 impl Driver<Key, Caller> for ShardDriver<'_> {
@@ -186,16 +157,15 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
 
     fn place(&self, key: &Key) -> Place {
         let place = self.node.placement.place_partition(key.bucket(), key.stored().partition());
-        let place = place.expect("there are groups for every possible replica count");
-        Place { homes: place.homes, partition: place.record, siblings_max: key.bucket().siblings_max }
+        place.expect("there are groups for every possible replica count")
     }
 
-    fn down(&self, homes: &PreferenceList) -> BTreeSet<NodeId> {
-        self.node.peers.down(homes)
+    fn is_up(&self, node: NodeId) -> bool {
+        self.node.is_up(node)
     }
 
     fn is_made_up(&self, with: NodeId) -> bool {
-        self.node.peers.peer(with).is_some_and(|peer| peer.contact.lock().is_made_up())
+        self.node.is_made_up(with)
     }
 
     fn preferred(&mut self, homes: &PreferenceList) -> Vec<NodeId> {
@@ -235,66 +205,52 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         self.node.ballots.lock()
     }
 
-    fn serve(&mut self, task: &mut Task<Key, Watch>, request: &ReplicaRequest) -> Option<ReplicaReply> {
-        let (me, served) =
-            (self.node.me(), replica::apply(self.node, task.key.bucket().id, task.key.key(), request, false));
-        let Some(seq) = served.after else { return Some(served.reply) };
-        let mut reply = Some(served.reply);
-        let durable = || Input::Reply { from: me, reply: reply.take().expect("asked once") };
-        match self.when_durable(task.number, seq, durable, refused(me)) {
-            Ok(true) => reply,
-            Ok(false) => None,
-            Err(error) => Some(ReplicaReply::Refused(error.refusal())),
-        }
+    fn serve(&mut self, task: &mut Task<Key, Watch>, request: &ReplicaRequest) -> Served {
+        replica::apply(self.node, task.key.stored(), request, false)
     }
 
-    fn mint(&mut self, task: &mut Task<Key, Watch>, mint: &Mint, role: Role) -> Result<(Minted, bool), MintRefusal> {
+    fn mint(
+        &mut self,
+        task: &mut Task<Key, Watch>,
+        mint: &Mint,
+        role: Role,
+    ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
         let node = self.node;
         task.watch.held_bytes += mint.body.value().map_or(0, Bytes::len);
         let (me, epoch_floor, options) = (node.me(), node.epoch_floor, node.options);
         let (level, syncs_weak) = (task.level, task.key.bucket().fsync_before_ack);
-        let fallback_keys_max = FALLBACK_KEYS_MAX;
-        let minter = Minter { me, role, fallback_keys_max, epoch_floor, level, syncs_weak, options };
-        let is_late = || task.begin_by.is_some_and(|begin_by| begin_by < node.clock.tick());
-        let (minted, after) = node.store.mint(task.key.stored(), minter, mint, is_late)?;
-        let Some(seq) = after else { return Ok((minted, role == Role::Home)) };
-        let stored = || Input::Reply { from: me, reply: ReplicaReply::Stored };
-        // What was not written stays queued: the replica says later that it has it, or this operation gives up.
-        let is_stored = self.when_durable(task.number, seq, stored, refused(me)).unwrap_or(false);
-        Ok((minted, is_stored))
+        let minter = Minter { me, role, fallback_keys_max: FALLBACK_KEYS_MAX, epoch_floor, level, syncs_weak, options };
+        node.store.mint(task.key.stored(), minter, mint, || task.is_late(|| node.clock.tick()))
     }
 
-    fn send(&mut self, task: &mut Task<Key, Watch>, to: NodeId, request: ReplicaRequest) -> bool {
-        if !self.node.peers.peer(to).is_some_and(|peer| peer.is_up()) {
-            return false;
-        }
-        let asker = (!is_told(&request)).then(|| self.asker(task.number));
-        let tells = task.kind == Kind::Propose;
-        let deadline = if tells { task.deadline.max(self.node.clock.tick().after(TELL_MICROS)) } else { task.deadline };
-        let call = ReplicaCall { bucket: task.key.bucket().id, key: task.key.key().clone(), micros_left: 0, request };
-        self.leaving.push(Leaving { to, call, deadline, asker });
-        true
-    }
-
-    fn keep_hint(
+    fn write_hint(
         &mut self,
         task: &mut Task<Key, Watch>,
         target: NodeId,
         delta: Siblings,
         only_copy: bool,
-    ) -> Option<Input> {
-        let kept = self.hint(task, target, delta, only_copy);
-        let refused = move |_| Input::HintRefused(target);
-        match kept.map(|seq| self.when_durable(task.number, seq, || Input::HintKept(target), refused)) {
-            Some(Ok(is_durable)) => {
-                self.node.metrics.hint_stored(task.level);
-                is_durable.then_some(Input::HintKept(target))
-            }
-            Some(Err(_)) | None => {
-                self.node.hints_dropped(target, Dropped::Full, 1);
-                Some(Input::HintRefused(target))
-            }
+    ) -> Option<WriteSeq> {
+        let written = self.hint(task, target, delta, only_copy);
+        match written {
+            Some(_) => self.node.metrics.hint_stored(task.level),
+            None => self.node.hints_dropped(target, Dropped::Full, 1),
         }
+        written
+    }
+
+    fn after_sync(&mut self, task: &mut Task<Key, Watch>, seq: WriteSeq, then: AfterSync) -> Option<Input> {
+        let (me, mut then) = (self.node.me(), Some(then));
+        let is_durable = self.node.store.listen(seq, || {
+            let (asker, then) = (self.asker(task.number), then.take().expect("asked once"));
+            Box::new(move |synced| asker.hear(then.input(me, synced.map_err(Refusal::from))))
+        });
+        then.map(|then| then.input(me, is_durable.map(drop).map_err(Refusal::from)))
+    }
+
+    fn send(&mut self, task: &mut Task<Key, Watch>, Outgoing { to, request, deadline, is_awaited }: Outgoing) {
+        let asker = is_awaited.then(|| self.asker(task.number));
+        let call = ReplicaCall { bucket: task.key.bucket().id, key: task.key.key().clone(), micros_left: 0, request };
+        self.leaving.push(Leaving { to, call, deadline, asker });
     }
 
     fn wake(&mut self, task: &mut Task<Key, Watch>, timer: Timer, at: Tick) {

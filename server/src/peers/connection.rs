@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::heartbeat::Signs;
-use super::{Connection, Outgoing, Peer, pump};
+use super::{Connection, Peer, Queued, pump};
 use crate::counted::Sent;
 use crate::faults::Faulty;
 use crate::node::Node;
@@ -32,7 +32,7 @@ use crate::{identity, layout};
 const WAITING_MAX: usize = 4_096;
 
 /// Keeps a peer connected until the node stops.
-pub(super) async fn keep(node: Arc<Node>, peer: Arc<Peer>, mut queue: mpsc::Receiver<Outgoing>) {
+pub(super) async fn keep(node: Arc<Node>, peer: Arc<Peer>, mut queue: mpsc::Receiver<Queued>) {
     loop {
         let connection = tokio::select! {
             connection = dial_until_welcome(&node, &peer) => Arc::new(connection),
@@ -54,7 +54,7 @@ pub(super) async fn keep(node: Arc<Node>, peer: Arc<Peer>, mut queue: mpsc::Rece
 }
 
 /// Answers with `PeerDown` whatever is still queued, or is put there yet by somebody who saw the peer up a moment ago.
-async fn turn_away(queue: &mut mpsc::Receiver<Outgoing>) {
+async fn turn_away(queue: &mut mpsc::Receiver<Queued>) {
     while let Some(outgoing) = queue.recv().await {
         outgoing.reply.down();
     }

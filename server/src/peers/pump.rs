@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::connection::context;
 use super::heartbeat::{Beat, Heartbeat, beat};
-use super::{Connection, Outgoing, Peer, ReplyTo};
+use super::{Connection, Peer, Queued, ReplyTo};
 use crate::layout;
 use crate::node::Node;
 
@@ -64,7 +64,7 @@ pub(super) async fn run(
     node: &Arc<Node>,
     peer: &Peer,
     connection: &Connection,
-    queue: &mut mpsc::Receiver<Outgoing>,
+    queue: &mut mpsc::Receiver<Queued>,
 ) -> PeerTrouble {
     let config = &node.config.peer;
     let mut heartbeat =
@@ -172,7 +172,7 @@ async fn gather<T>(queue: &mut mpsc::Receiver<T>, waiting: &mut Vec<T>, count_ma
 
 /// Notifications waiting for a message.
 struct Told {
-    requests: Vec<Outgoing>,
+    requests: Vec<Queued>,
     /// When the first of them must go.
     due: Instant,
 }
@@ -186,7 +186,7 @@ impl Default for Told {
 impl Told {
     /// Takes notifications out of `waiting`. Puts them back if it holds another kind of request, or if there are
     /// `count_max` of them.
-    fn set_aside(&mut self, waiting: &mut Vec<Outgoing>, count_max: usize) {
+    fn set_aside(&mut self, waiting: &mut Vec<Queued>, count_max: usize) {
         let has_company = waiting.iter().any(|outgoing| outgoing.reply.is_awaited());
         if has_company || waiting.len() + self.requests.len() >= count_max {
             // Ahead of the others: a read that comes after a write finds it chosen.
@@ -210,10 +210,10 @@ struct Batch {
 
 /// Splits what waits into messages of requests whose answers wait for the disk and messages of others, none above
 /// [`MESSAGE_BYTES_MAX`] unless it holds one request.
-fn batches(waiting: &mut Vec<Outgoing>, now: Tick) -> Vec<Batch> {
+fn batches(waiting: &mut Vec<Queued>, now: Tick) -> Vec<Batch> {
     let (mut batches, mut quick_and_slow) = (Vec::new(), [Batch::default(), Batch::default()]);
     let count = waiting.len();
-    for (place, Outgoing { mut call, deadline, reply }) in waiting.drain(..).enumerate() {
+    for (place, Queued { mut call, deadline, reply }) in waiting.drain(..).enumerate() {
         let (batch, more) = (&mut quick_and_slow[usize::from(call.request.is_slow())], call.bytes());
         if !batch.calls.is_empty() && (batch.bytes + more > MESSAGE_BYTES_MAX || batch.calls.len() == CALLS_MAX) {
             batches.push(std::mem::take(batch));
@@ -278,13 +278,13 @@ mod tests {
     use crate::tests::{N1, N2, TestCluster};
 
     /// A write of one of the largest values.
-    fn large(node: &Node) -> Outgoing {
+    fn large(node: &Node) -> Queued {
         let dot = Dot { actor: Actor::Node { node: N1, epoch: KeyEpoch(1) }, n: 1 };
         let version = Version { body: Body::Value(vec![0; VALUE_BYTES_MAX].into()), hlc: Hlc(1), op: None };
         let request =
             ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
         let call = ReplicaCall { bucket: BucketId(0), key: "k".into(), micros_left: 0, request };
-        Outgoing { call, deadline: node.clock.tick().after(60_000_000), reply: ReplyTo::new(N2, None) }
+        Queued { call, deadline: node.clock.tick().after(60_000_000), reply: ReplyTo::new(N2, None) }
     }
 
     /// A read once overtook the news that the write before it was chosen.
@@ -293,7 +293,7 @@ mod tests {
         let n1 = TestCluster::of(1, &[]).await.start(N1);
         let (mut told, mut waiting) = (Told::default(), Vec::new());
         for deadline in [Tick(1), Tick(2)] {
-            waiting.push(Outgoing { deadline, ..large(&n1.node) });
+            waiting.push(Queued { deadline, ..large(&n1.node) });
             told.set_aside(&mut waiting, 2);
         }
         assert!(waiting.iter().map(|outgoing| outgoing.deadline).eq([Tick(1), Tick(2)]));

@@ -125,8 +125,7 @@ async fn reading_a_missing_key_writes_nothing() {
 }
 
 fn storage_key(node: &Node, key: &str) -> StorageKey {
-    let place = node.placement.place(&node.config.buckets[0], key.as_bytes());
-    StorageKey::new(place.partition, BucketId(0), key.as_bytes())
+    StorageKey::new(node.placement.partition(key.as_bytes()), BucketId(0), key.as_bytes())
 }
 
 fn record(node: &Node, key: &str) -> Option<quorate_protocol::KeyRecord> {

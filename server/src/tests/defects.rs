@@ -29,8 +29,7 @@ async fn read_of_undecided(nodes: [TestNode; 2]) -> (bool, bool) {
     let found = coordinator::read(&nodes[0].node, read("k", Level::Linearizable)).await.expect("a majority is there");
     let (bucket, key) = (BucketId(0), b"k");
     let n2 = &nodes[1].node;
-    let place = n2.placement.place(&n2.bucket(bucket).expect("the default one"), key);
-    let accepted = n2.store.accepted(&StorageKey::new(place.partition, bucket, key)).expect("it reads");
+    let accepted = n2.store.accepted(&StorageKey::new(n2.placement.partition(key), bucket, key)).expect("it reads");
     (found.siblings.len() == 1, accepted.is_some())
 }
 

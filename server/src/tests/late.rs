@@ -26,8 +26,10 @@ fn due(node: &TestNode, request: WriteRequest, micros: i64) -> WriteRequest {
 }
 
 fn record(node: &TestNode, key: &'static str) -> Option<KeyRecord> {
-    let place = node.node.placement.place(&node.node.config.buckets[0], key.as_bytes());
-    node.node.store.read(&StorageKey::new(place.partition, BucketId(0), key.as_bytes())).expect("readable")
+    node.node
+        .store
+        .read(&StorageKey::new(node.node.placement.partition(key.as_bytes()), BucketId(0), key.as_bytes()))
+        .expect("readable")
 }
 
 fn too_late() -> Failure {
@@ -79,7 +81,7 @@ async fn retries_and_writes_with_a_context_can_come_too_late_as_well() {
 /// A node that is no home replica of `key`, and a request for it. Three of four nodes are.
 fn key_away_from(node: &TestNode) -> Bytes {
     let mut keys = (0..).map(|number| Bytes::from(format!("key{number}")));
-    keys.find(|key| node.node.placement.place(&node.node.config.buckets[0], key).record.role == Role::Stranger)
+    keys.find(|key| node.node.placement.place(&node.node.config.buckets[0], key).partition.role == Role::Stranger)
         .expect("most nodes are home to most keys")
 }
 

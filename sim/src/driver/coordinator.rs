@@ -1,11 +1,15 @@
 //! What a node's coordinator sees here: virtual time and network, the simulated disk, and whoever watches the run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 use futures::channel::oneshot;
 use quorate_anti_entropy::{Hint, HintLimits};
-use quorate_node::{Coordinator, Driver, Good as Answer, Patience, Place, Purged, Request as Asked, Takes, Task};
+use quorate_node::replica::Served;
+use quorate_node::{
+    AfterSync, Coordinator, Driver, Good as Answer, Outgoing, Patience, Place, Purged, Request as Asked, Takes, Task,
+    WriteSeq,
+};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket as Turn};
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
@@ -14,12 +18,12 @@ use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::record::Role;
-use quorate_protocol::replica::{Mint, Minted, ReplicaReply, ReplicaRequest};
+use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
 use quorate_protocol::{Context, Options, SealedContext, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::chain::Basis;
-use super::{Action, Alarm, Env, Node, Waiter};
+use super::{Action, Alarm, Env, Node, Waiter, say};
 use crate::census::Sight;
 use crate::disk::Change;
 use crate::message::{Address, Call, Good, Key, Payload, Request, Ticket};
@@ -164,8 +168,8 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         }
     }
 
-    fn down(&self, homes: &PreferenceList) -> BTreeSet<NodeId> {
-        self.node.down(homes)
+    fn is_up(&self, node: NodeId) -> bool {
+        self.node.is_up(node)
     }
 
     /// While nodes do not compare, each coordinates what comes to it.
@@ -212,46 +216,60 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         self.node.process.ballots.as_mut().expect("a process runs")
     }
 
-    fn serve(&mut self, task: &mut Task<Key, Watch>, request: &ReplicaRequest) -> Option<ReplicaReply> {
-        self.node.replica_here(self.env, task.number, task.key, request)
-    }
-
-    fn mint(&mut self, task: &mut Task<Key, Watch>, mint: &Mint, role: Role) -> Result<(Minted, bool), MintRefusal> {
-        self.node.mint(self.env, (task.number, task.key, task.level), mint, role, task.begin_by)
-    }
-
-    fn send(&mut self, task: &mut Task<Key, Watch>, to: NodeId, request: ReplicaRequest) -> bool {
-        if !self.node.is_up(to) {
-            return false;
+    fn serve(&mut self, task: &mut Task<Key, Watch>, request: &ReplicaRequest) -> Served {
+        let served = self.node.serve(self.env, task.key, request, false);
+        if served.after.is_none() {
+            say(self.env, task.key, &served.reply);
         }
-        *task.watch.out.entry(to).or_default() += 1;
-        let ticket = Ticket { boot: self.node.identity().boot, number: task.number };
-        let is_chain = matches!(request, ReplicaRequest::Chain { .. });
-        let deadline = if is_chain { task.deadline.after(self.env.options.node.late_micros) } else { task.deadline };
-        self.node.send(self.env, Address::Node(to), Payload::Replica { ticket, key: task.key, deadline, request });
-        true
+        served
     }
 
-    fn keep_hint(
+    fn mint(
+        &mut self,
+        task: &mut Task<Key, Watch>,
+        mint: &Mint,
+        role: Role,
+    ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
+        self.node.mint(self.env, task, mint, role)
+    }
+
+    fn after_sync(&mut self, task: &mut Task<Key, Watch>, seq: WriteSeq, then: AfterSync) -> Option<Input> {
+        self.node.when_durable(self.env, seq, Waiter::Operation { number: task.number, key: task.key, then });
+        None
+    }
+
+    fn send(&mut self, task: &mut Task<Key, Watch>, Outgoing { to, request, deadline, is_awaited }: Outgoing) {
+        if is_awaited {
+            *task.watch.out.entry(to).or_default() += 1;
+        }
+        // No operation has the number 0, so nobody hears that answer.
+        let ticket = Ticket { boot: self.node.identity().boot, number: if is_awaited { task.number } else { 0 } };
+        // A deadline travels as the time that is left, so a message that was held up is served however late.
+        let is_chain = matches!(request, ReplicaRequest::Chain { .. });
+        let deadline = if is_chain { deadline.after(self.env.options.node.late_micros) } else { deadline };
+        self.node.send(self.env, Address::Node(to), Payload::Replica { ticket, key: task.key, deadline, request });
+    }
+
+    fn write_hint(
         &mut self,
         task: &mut Task<Key, Watch>,
         target: NodeId,
         delta: Siblings,
         only_copy: bool,
-    ) -> Option<Input> {
+    ) -> Option<WriteSeq> {
         let Self { node, env } = self;
         // Only their number is bounded here: all hints of a run are small.
         let limits = HintLimits { count_max: env.options.node.hints_max, bytes_max: u64::MAX };
         if !node.disk.takes_writes() || !limits.admit(node.disk.current().hint_load(target), 0) {
             // Noted here: the operation may be over before it hears.
             env.actions.push(Action::Mark(Mark::HintRefused));
-            return Some(Input::HintRefused(target));
+            return None;
         }
         let (bucket, key) = (task.key.stored().bucket(), task.key.stored().key().to_vec().into());
         let hint = Hint { bucket, key, delta, epoch: node.epoch(), kept_ms: node.now_ms(env), only_copy };
         let change = Change::Hint(target, node.disk.number_hint(), hint);
-        node.write(env, change, Some(Waiter::Hint { number: task.number, target }));
-        None
+        node.write(env, change);
+        Some(node.disk.queue().last())
     }
 
     fn wake(&mut self, task: &mut Task<Key, Watch>, timer: Timer, at: Tick) {

@@ -2,11 +2,10 @@
 
 use futures::channel::oneshot;
 use quorate_node::tasks::Signal;
-use quorate_node::{Full, WriteSeq};
+use quorate_node::{AfterSync, Full, WriteSeq};
 use quorate_protocol::machine::Input;
 use quorate_protocol::notes::Mark;
-use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_ring::NodeId;
+use quorate_protocol::replica::Refusal;
 
 use super::{Action, Alarm, Env, Node, say};
 use crate::disk::Change;
@@ -15,15 +14,11 @@ use crate::message::Key;
 /// Who waits for the disk.
 #[derive(Debug)]
 pub(crate) enum Waiter {
-    /// An operation of this node's own, for what its own replica has to say.
-    Here {
+    /// An operation that this node coordinates.
+    Operation {
         number: u64,
         key: Key,
-        reply: ReplicaReply,
-    },
-    Hint {
-        number: u64,
-        target: NodeId,
+        then: AfterSync,
     },
     Task(oneshot::Sender<Result<(), Full>>),
 }
@@ -34,13 +29,10 @@ impl Node {
         env.actions.push(Action::Alarm(env.now.after(took), Alarm::Synced(self.disk.queue().last())));
     }
 
-    /// Writes a change; the waiter is told what becomes of it.
-    pub(super) fn write(&mut self, env: &mut Env<'_>, change: Change, waiter: Option<Waiter>) {
+    /// Writes a change.
+    pub(super) fn write(&mut self, env: &mut Env<'_>, change: Change) {
         if self.disk.write(change) {
             self.schedule_sync(env);
-        }
-        if let Some(waiter) = waiter {
-            self.when_durable(env, self.disk.queue().last(), waiter);
         }
     }
 
@@ -75,22 +67,18 @@ impl Node {
 
     /// Tells those who waited for the disk what became of their writes.
     pub(super) fn tell(&mut self, env: &mut Env<'_>, told: Vec<Waiter>, settled: Result<(), Full>) {
-        let said = |reply| if settled.is_ok() { reply } else { ReplicaReply::Refused(Refusal::DiskFull) };
         for waiter in told {
             match waiter {
-                Waiter::Here { number, key, reply } => {
-                    let reply = said(reply);
-                    say(env, key, &reply);
-                    self.feed(env, number, Input::Reply { from: self.id, reply });
+                Waiter::Operation { number, key, then } => {
+                    let input = then.input(self.id, settled.map_err(|Full| Refusal::DiskFull));
+                    match &input {
+                        Input::Reply { reply, .. } => say(env, key, reply),
+                        Input::HintRefused(_) => env.actions.push(Action::Mark(Mark::HintRefused)),
+                        _ => {}
+                    }
+                    self.feed(env, number, input);
                 }
                 Waiter::Task(task) => _ = task.send(settled),
-                Waiter::Hint { number, target } if settled.is_ok() => {
-                    self.feed(env, number, Input::HintKept(target));
-                }
-                Waiter::Hint { number, target } => {
-                    env.actions.push(Action::Mark(Mark::HintRefused));
-                    self.feed(env, number, Input::HintRefused(target));
-                }
             }
         }
     }

@@ -1,6 +1,5 @@
 //! Whom a node hears, and whose data directory it accepts.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::rc::Rc;
 
@@ -9,7 +8,7 @@ use quorate_node::coordinator::NoAnswer;
 use quorate_protocol::machine::Input;
 use quorate_protocol::runs::{Asked, Meeting, Sighting, Since};
 use quorate_protocol::vouching::Vouching;
-use quorate_ring::{NodeId, PreferenceList};
+use quorate_ring::NodeId;
 
 use super::{Action, Alarm, Env, HEARTBEAT_MICROS, HELD_HEARTBEATS, Node, SILENT_MICROS};
 use crate::disk::{Change, NodeRecord};
@@ -146,10 +145,5 @@ impl Node {
         env.random.shuffle(&mut nodes);
         nodes.sort_by_key(|node| (!self.is_up(*node), *node != self.id));
         nodes
-    }
-
-    /// The home replicas that cannot be reached.
-    pub(super) fn down(&self, homes: &PreferenceList) -> BTreeSet<NodeId> {
-        homes.iter().filter(|node| !self.is_up(*node)).collect()
     }
 }

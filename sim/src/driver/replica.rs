@@ -1,18 +1,19 @@
 //! The node's own replica: requests of other nodes, and dots for its own writes.
 
-use quorate_node::StorageKey;
 use quorate_node::question::ReplicaCall;
 use quorate_node::records::{Keeping, Rest};
 use quorate_node::replica::{Minter, Served, Terms, brought};
 use quorate_node::tasks::serve;
+use quorate_node::{StorageKey, Task, WriteSeq};
 use quorate_protocol::chain::message::{ChainReply, ChainRequest};
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::record::{KeyRecord, Role};
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, apply};
-use quorate_protocol::{Actor, Level, Tick};
+use quorate_protocol::{Actor, Tick};
 
-use super::{Action, Env, MintRecord, Node, Waiter, mark, say};
+use super::coordinator::Watch;
+use super::{Action, Env, MintRecord, Node, mark, say};
 use crate::census::{Place, Sight};
 use crate::message::{Address, Key, Payload, Ticket};
 
@@ -39,23 +40,6 @@ impl Node {
                 node.send(env, to, Payload::Reply { ticket, reply });
             });
         });
-    }
-
-    /// A request of this node's own coordinator: the answer, unless it has to become durable first.
-    pub(super) fn replica_here(
-        &mut self,
-        env: &mut Env<'_>,
-        number: u64,
-        key: Key,
-        request: &ReplicaRequest,
-    ) -> Option<ReplicaReply> {
-        let Served { reply, after, .. } = self.serve(env, key, request, false);
-        if let Some(seq) = after {
-            self.when_durable(env, seq, Waiter::Here { number, key, reply });
-            return None;
-        }
-        say(env, key, &reply);
-        Some(reply)
     }
 
     pub(super) fn serve(&mut self, env: &mut Env<'_>, key: Key, request: &ReplicaRequest, is_hint: bool) -> Served {
@@ -117,31 +101,26 @@ impl Node {
         }
     }
 
-    /// Gives a write its dot. As a home replica, `Stored` from this node follows when it is durable; true if it is at
-    /// once.
+    /// Gives a write its dot, see [`Records::mint`](quorate_node::Records::mint).
     pub(super) fn mint(
         &mut self,
         env: &mut Env<'_>,
-        (number, key, level): (u64, Key, Level),
+        task: &Task<Key, Watch>,
         write: &Mint,
         role: Role,
-        begin_by: Option<Tick>,
-    ) -> Result<(Minted, bool), MintRefusal> {
+    ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
+        let (key, level) = (task.key, task.level);
         let (me, epoch_floor, options) = (self.id, self.disk.durable().node.own.epoch_floor, env.options.core);
         let fallback_keys_max = env.options.node.fallback_keys_max;
         let syncs_weak = env.options.syncs_weak(key);
         let minter = Minter { me, role, fallback_keys_max, epoch_floor, level, syncs_weak, options };
-        let is_late = begin_by.is_some_and(|begin_by| begin_by < env.now);
+        let is_late = task.is_late(|| env.now);
         let mut notes = Notes::default();
         let minted = self.with_records(env, |records, host| {
             records.mint(host, &key.stored(), minter, write, || is_late, &mut notes)
         });
         mark(env, notes);
         let (minted, after) = minted?;
-        let is_stored = after.is_none() && role == Role::Home;
-        if let Some(seq) = after {
-            self.when_durable(env, seq, Waiter::Here { number, key, reply: ReplicaReply::Stored });
-        }
         let covers = minted.delta.context().clone();
         env.actions.push(Action::Minted(MintRecord {
             key,
@@ -150,7 +129,7 @@ impl Node {
             body: write.body.clone(),
             covers,
         }));
-        Ok((minted, is_stored))
+        Ok((minted, after))
     }
 }
 

@@ -255,7 +255,7 @@ impl Handle {
     fn write(&self, change: impl FnOnce(&mut Node) -> Change) -> Result<(), Refusal> {
         self.with(|node: &mut Node, env: &mut Env<'_>| {
             let change = node.disk.takes_writes().then(|| change(node)).ok_or(Refusal::DiskFull)?;
-            node.write(env, change, None);
+            node.write(env, change);
             Ok(())
         })
     }
