@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use self::promise::Judgement;
-use self::report::{Cost, Fault, Level, Report, Run, Verdict, Window};
+use self::report::{Cost, Fault, Grade, Level, Report, Run, Window};
 use crate::gamma::{self, Score};
 use crate::history::{History, Nanos, Operation};
 use crate::prediction::Delays;
@@ -177,7 +177,7 @@ pub fn measure(history: &History, subject: &Subject) -> Level {
 
 /// A whole report from its levels, in the order in which they ran.
 pub fn report(version: &str, run: Run, levels: Vec<Level>) -> Report {
-    let verdict = levels.iter().map(|level| level.verdict).max().unwrap_or(Verdict::Kept);
+    let verdict = levels.iter().map(|level| level.verdict).max().unwrap_or(Grade::Kept);
     let ratios = ratios::of(&levels);
     Report { format: report::FORMAT, version: version.to_owned(), run, verdict, exit: verdict.exit(), levels, ratios }
 }

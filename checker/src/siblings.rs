@@ -39,14 +39,14 @@ use crate::lineage::{Lineage, Writer};
 
 /// Where a value was seen.
 #[derive(Clone, Copy)]
-enum Place {
+enum SeenAt {
     /// In the final state of this replica.
     Replica(WordId),
     /// In the result of this operation.
     Read(usize),
 }
 
-impl Place {
+impl SeenAt {
     /// Some operations, with the read if it is one.
     fn after<const N: usize>(self, operations: [usize; N]) -> Vec<usize> {
         operations.into_iter().chain(if let Self::Read(read) = self { Some(read) } else { None }).collect()
@@ -85,7 +85,7 @@ pub fn check(history: &History, quiet: Option<Nanos>, allow: &Allowances<'_>) ->
 /// Each wrong value is reported once, where it was first seen; values written after they were read likewise.
 fn check_origins(key: &KeyHistory<'_>, lineage: &Lineage, judgement: &mut Judgement) {
     let mut reported: BTreeSet<ValueId> = BTreeSet::new();
-    let mut check = |value: ValueId, place: Place, end: Nanos| {
+    let mut check = |value: ValueId, place: SeenAt, end: Nanos| {
         judgement.judged += 1;
         let (kind, write) = match lineage.writer(value) {
             Writer::Failed(write) => ("failed-but-applied", Some(write)),
@@ -107,29 +107,29 @@ fn check_origins(key: &KeyHistory<'_>, lineage: &Lineage, judgement: &mut Judgem
     };
     for (index, operation) in key.operations() {
         if let (Some(seen), Some(end)) = (KeyHistory::seen(operation), operation.end) {
-            seen.values().iter().for_each(|value| check(*value, Place::Read(index), end));
+            seen.values().iter().for_each(|value| check(*value, SeenAt::Read(index), end));
         }
     }
     for state in key.finals() {
         let live = state.versions.iter().filter_map(|version| version.value);
-        live.for_each(|value| check(value, Place::Replica(state.replica), Nanos::MAX));
+        live.for_each(|value| check(value, SeenAt::Replica(state.replica), Nanos::MAX));
     }
 }
 
 /// A state at the end: live values, ascending, and the first place that has them.
 struct View {
     live: Vec<ValueId>,
-    place: Place,
+    place: SeenAt,
 }
 
 fn views(key: &KeyHistory<'_>, quiet: Option<Nanos>) -> Vec<View> {
     let mut views: Vec<View> = Vec::new();
     for state in key.finals() {
         let live = state.versions.iter().filter_map(|version| version.value).collect();
-        views.push(View { live, place: Place::Replica(state.replica) });
+        views.push(View { live, place: SeenAt::Replica(state.replica) });
     }
     for (index, seen) in key.last_reads(quiet) {
-        views.push(View { live: seen.values().to_vec(), place: Place::Read(index) });
+        views.push(View { live: seen.values().to_vec(), place: SeenAt::Read(index) });
     }
     for view in &mut views {
         view.live.sort_unstable();
@@ -179,10 +179,10 @@ fn check_view(
             judgement.judged += 1;
             if !replaceable[node as usize] && !opaque {
                 let place = match view.place {
-                    Place::Replica(replica) => {
+                    SeenAt::Replica(replica) => {
                         format!("at the end, {} does not hold it, nor", history.names.word_text(replica))
                     }
-                    Place::Read(read) => {
+                    SeenAt::Read(read) => {
                         format!("after all was quiet, {}, which has neither it nor", op(history, read))
                     }
                 };

@@ -19,7 +19,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_client::Client;
 use quorate_lab::bench::{
-    ClientTarget, History, HistoryError, Ledger, LoadError, Pace, Plan, Report, Row, Sharing, Verdict, load,
+    ClientTarget, History, HistoryError, Ledger, LoadError, Pace, Plan, ReadCheck, Report, Row, Sharing, load,
     run as measure,
 };
 use quorate_lab::cluster::ClusterError;
@@ -258,7 +258,7 @@ async fn levels(command: &Bench, globals: &Globals) -> Result<Exit, CliError> {
     if let Some(history) = &history {
         history.header(seed, &command.level, &setup.clients[0].topology().cluster);
     }
-    let mut verdict = Verdict::default();
+    let mut verdict = ReadCheck::default();
     let headings = ["level", "op", "#ops/s", "#p50", "#p99", "#p99.9", "#ok", "#not applied", "#unknown", "#conflicts"];
     let mut table = Columns::new(&headings[..headings.len() - usize::from(!command.mix.has(Operation::Cas))]);
     for level in &command.level {
@@ -356,7 +356,7 @@ fn note_missed(report: &Report) {
 }
 
 /// Ends well unless an answer was wrong.
-fn judged(verdict: &Verdict) -> Result<Exit, CliError> {
+fn judged(verdict: &ReadCheck) -> Result<Exit, CliError> {
     if verdict.violations == 0 {
         return Ok(Exit::Ok);
     }

@@ -22,13 +22,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use quorate_checker::format;
-use quorate_checker::measure::report::{Level, PlannedFault, Report, Run, Verdict};
+use quorate_checker::measure::report::{Grade, Level, PlannedFault, Report, Run};
 use quorate_checker::measure::{LevelName, Subject, measure, report};
 use quorate_client::{Client, ConnectError};
 use quorate_lab::cluster::{ClusterError, ClusterSpec};
 use quorate_lab::compare::{
-    CompareError, Faults, Phase, Place, Plan, Planned, Progress, ScheduleError, StageError, page, plan as plan_faults,
-    run as run_level,
+    CompareError, Faults, Phase, Plan, Planned, Progress, ScheduleError, StageError, WhichCluster, page,
+    plan as plan_faults, run as run_level,
 };
 use quorate_lab::level::Levels;
 use quorate_lab::workload::{Distribution, Mix};
@@ -184,7 +184,7 @@ impl From<Failure> for CliError {
 struct ReportFields<'a> {
     outcome: &'static str,
     exit: Exit,
-    verdict: Verdict,
+    verdict: Grade,
     seed: u64,
     report: String,
     levels: Vec<LevelFields<'a>>,
@@ -193,7 +193,7 @@ struct ReportFields<'a> {
 #[derive(Serialize)]
 struct LevelFields<'a> {
     level: &'a str,
-    verdict: Verdict,
+    verdict: Grade,
     history: String,
 }
 
@@ -256,7 +256,7 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
         return Ok(exit(report.verdict));
     };
     // What was measured before is not thrown away; and a broken promise is one, whatever failed later.
-    let is_broken = measured.iter().any(|level: &Level| level.verdict == Verdict::Violation);
+    let is_broken = measured.iter().any(|level: &Level| level.verdict == Grade::Violation);
     if !measured.is_empty() {
         let page = write(&command.report(&plan, &found, started, measured), &command.out)?;
         output::note(format_args!("the levels before are reported in {}", page.display()));
@@ -265,7 +265,7 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
 }
 
 impl Compare {
-    fn place(&self) -> Result<Place, CliError> {
+    fn place(&self) -> Result<WhichCluster, CliError> {
         let mut seen = Vec::new();
         for level in &self.levels {
             if seen.contains(level) {
@@ -274,14 +274,14 @@ impl Compare {
             seen.push(*level);
         }
         match &self.against {
-            Some(seeds) => Ok(Place::Running { seeds: seeds.clone() }),
+            Some(seeds) => Ok(WhichCluster::Running { seeds: seeds.clone() }),
             None if self.nodes == 0 => Err(Failure::Nodes { nodes: self.nodes }.into()),
             None => {
                 let binary = process::binary()?;
                 let mut settings = vec![format!("peer.heartbeat_interval={}ms", HEARTBEAT_INTERVAL.as_millis())];
                 settings.extend_from_slice(&self.set);
                 let spec = ClusterSpec::new(binary, self.nodes);
-                Ok(Place::Own(ClusterSpec { enable_faults: true, bug: self.planted.bug(), settings, ..spec }))
+                Ok(WhichCluster::Own(ClusterSpec { enable_faults: true, bug: self.planted.bug(), settings, ..spec }))
             }
         }
     }
@@ -334,12 +334,12 @@ struct Found {
 }
 
 impl Found {
-    async fn at(place: &Place) -> Result<Self, Failure> {
+    async fn at(place: &WhichCluster) -> Result<Self, Failure> {
         match place {
-            Place::Own(spec) => {
+            WhichCluster::Own(spec) => {
                 Ok(Self { nodes: (1..=u64::from(spec.nodes)).map(NodeId).collect(), replicas: spec.replicas() })
             }
-            Place::Running { seeds } => {
+            WhichCluster::Running { seeds } => {
                 let client =
                     Client::connect(seeds).await.map_err(|source| Failure::Connect { seeds: seeds.clone(), source })?;
                 let topology = client.topology();
@@ -354,7 +354,7 @@ impl Found {
 async fn measure_level(
     plan: &Plan,
     level: Levels,
-    place: &Place,
+    place: &WhichCluster,
     out: &Path,
     stop: &CancellationToken,
 ) -> Result<Level, Failure> {
@@ -451,12 +451,12 @@ fn show(report: &Report, seed: u64, page: &Path, format: Output) -> Result<(), C
     }
 }
 
-fn exit(verdict: Verdict) -> Exit {
+fn exit(verdict: Grade) -> Exit {
     match verdict {
-        Verdict::Kept => Exit::Ok,
-        Verdict::Undecided => Exit::Undecided,
-        Verdict::Invalid => Exit::Failure,
-        Verdict::Violation => Exit::CheckFailed,
+        Grade::Kept => Exit::Ok,
+        Grade::Undecided => Exit::Undecided,
+        Grade::Invalid => Exit::Failure,
+        Grade::Violation => Exit::CheckFailed,
     }
 }
 

@@ -127,7 +127,7 @@ struct NodeFields {
 
 /// One line of a script with its answer, for `--output json`.
 #[derive(Serialize)]
-struct Told<'a> {
+struct ScriptLine<'a> {
     line: &'a str,
     succeeded: bool,
     expected: bool,
@@ -348,7 +348,7 @@ async fn talk(shell: &mut Shell, input: &mut Input, output: Output) -> Result<Sc
         match (output, input.is_terminal()) {
             (Output::Json, _) => {
                 let cluster = cluster.map(ClusterFields::of);
-                output::print_json(&Told { line: &line, succeeded, expected, answer, cluster })?
+                output::print_json(&ScriptLine { line: &line, succeeded, expected, answer, cluster })?
             }
             (Output::Table | Output::Raw, true) => output::print(answer)?,
             (Output::Table | Output::Raw, false) => {

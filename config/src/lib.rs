@@ -54,7 +54,7 @@ pub use hints::Hints;
 pub use layer::{ENVIRONMENT_PREFIX, Sources};
 pub use log::{Log, LogFilter, LogFormat};
 pub use node::Node;
-pub use origin::{Origin, Place, SourceFile};
+pub use origin::{FileSpan, Origin, SourceFile};
 pub use peer::Peer;
 pub use store::Store;
 pub use warning::Warning;

@@ -20,7 +20,7 @@ pub struct SourceFile {
 
 /// A stretch of a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct FileSpan {
     /// The file.
     pub path: PathBuf,
     /// The line of the first character, counted from 1.
@@ -37,7 +37,7 @@ pub enum Origin {
     /// Nobody wrote it; the built-in default holds.
     Default,
     /// The configuration file.
-    File(Place),
+    File(FileSpan),
     /// An environment variable.
     Environment {
         /// Its name, with the prefix.
@@ -66,11 +66,11 @@ impl SourceFile {
     }
 
     /// The place of the bytes `span` of this file, which may begin at its very end.
-    pub(crate) fn place(&self, line_ends: &[usize], span: Range<usize>) -> Place {
+    pub(crate) fn place(&self, line_ends: &[usize], span: Range<usize>) -> FileSpan {
         let lines_before = line_ends.partition_point(|end| *end < span.start);
         let line_start = line_ends[..lines_before].last().map_or(0, |end| end + 1);
         let before = self.text.get(line_start..span.start).unwrap_or_default();
-        Place { path: self.path.clone(), line: lines_before + 1, column: before.chars().count() + 1, span }
+        FileSpan { path: self.path.clone(), line: lines_before + 1, column: before.chars().count() + 1, span }
     }
 
     /// The text with the value of every `secret = ..` overwritten by asterisks, byte for byte, so that spans still fit.
@@ -93,7 +93,7 @@ impl SourceFile {
     }
 
     /// The place before the first character, to which errors about absent sections point.
-    pub(crate) fn beginning(&self) -> Place {
+    pub(crate) fn beginning(&self) -> FileSpan {
         self.place(&[], 0..0)
     }
 }
@@ -112,7 +112,7 @@ fn secret_value(text: &str) -> Option<usize> {
 
 impl Origin {
     /// The place in the file, if the value was written there.
-    pub fn place(&self) -> Option<&Place> {
+    pub fn place(&self) -> Option<&FileSpan> {
         match self {
             Self::File(place) => Some(place),
             Self::Default | Self::Environment { .. } | Self::Set { .. } => None,
@@ -131,7 +131,7 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for FileSpan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}:{}", self.path.display(), self.line, self.column)
     }

@@ -35,7 +35,7 @@ pub use history::{History, HistoryError};
 pub use plan::{Pace, Plan, Sharing};
 pub use row::Row;
 pub use run::{LoadError, Report, load, run};
-pub use tally::{Tally, Verdict};
+pub use tally::{ReadCheck, Tally};
 pub use target::{ClientTarget, Target};
 pub use verify::{Ledger, Violation};
 

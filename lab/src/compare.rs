@@ -40,7 +40,7 @@ pub mod sides;
 pub mod stage;
 
 pub use error::CompareError;
-pub use plan::{Place, Plan};
+pub use plan::{Plan, WhichCluster};
 pub use progress::{Phase, Progress};
 pub use run::run;
 pub use schedule::{FaultKind, Faults, Planned, ScheduleError, plan};

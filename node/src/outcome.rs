@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use quorate_protocol::OpId;
-use quorate_protocol::chain::once::{Recorded, Verdict};
+use quorate_protocol::chain::once::{Lookup, Recorded};
 use quorate_protocol::chain::operation::{Decision, Done};
 use quorate_protocol::chain::state::Inapplicable;
 use quorate_protocol::chain::{ChainState, Confirmed, Token};
@@ -74,17 +74,17 @@ impl OutcomeReply {
     #[must_use]
     pub fn found(state: &ChainState, op: &OpId, confirmed: &Confirmed) -> Self {
         match state.once.look(op) {
-            Verdict::Known(Recorded::Applied { token, result }) => Self::Applied { token: Some(token), result },
-            Verdict::Known(Recorded::CasFailed { .. }) => Self::NotApplied(NotAppliedWhy::Conflict),
-            Verdict::Known(Recorded::Inapplicable(why)) => Self::NotApplied(NotAppliedWhy::Inapplicable(why)),
-            Verdict::Known(Recorded::Settled) => Self::NotApplied(NotAppliedWhy::Settled),
+            Lookup::Known(Recorded::Applied { token, result }) => Self::Applied { token: Some(token), result },
+            Lookup::Known(Recorded::CasFailed { .. }) => Self::NotApplied(NotAppliedWhy::Conflict),
+            Lookup::Known(Recorded::Inapplicable(why)) => Self::NotApplied(NotAppliedWhy::Inapplicable(why)),
+            Lookup::Known(Recorded::Settled) => Self::NotApplied(NotAppliedWhy::Settled),
             _ if state.siblings.dot_of(op).is_some() => APPLIED_EVENTUALLY,
             _ if op.is_eventual() => Self::Unknown(UnknownWhy::Eventual),
             // Whoever took it for not applied might ask for it again.
-            Verdict::New if confirmed.covers(op) => Self::Unknown(UnknownWhy::Superseded),
-            Verdict::New => Self::Unknown(UnknownWhy::NotContained),
-            Verdict::Superseded => Self::Unknown(UnknownWhy::Superseded),
-            Verdict::TooOld => Self::Unknown(UnknownWhy::Forgotten),
+            Lookup::New if confirmed.covers(op) => Self::Unknown(UnknownWhy::Superseded),
+            Lookup::New => Self::Unknown(UnknownWhy::NotContained),
+            Lookup::Superseded => Self::Unknown(UnknownWhy::Superseded),
+            Lookup::TooOld => Self::Unknown(UnknownWhy::Forgotten),
         }
     }
 

@@ -90,7 +90,7 @@ fn fewer(homes: &PreferenceList, places: Places) -> usize {
 
 /// Where a count stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum Progress {
     /// Neither reached nor out of reach.
     Pending,
     /// Enough replicas said yes.
@@ -166,18 +166,18 @@ impl Tally {
 
     /// Where the count stands.
     #[must_use]
-    pub fn verdict(&self) -> Verdict {
+    pub fn progress(&self) -> Progress {
         let is_met_by_half = |half: usize| self.yes.and(self.homes.halves()[half]).count() >= self.needed.0[half];
         if self.needed.is_met_by(&self.homes, self.yes, self.overcount())
             || (self.options.has(Defect::OldMajorityCounts) && is_met_by_half(0))
             || (self.options.has(Defect::LeftDuringMove) && self.needed.count() == 1 && !self.is_empty())
             || (self.options.has(Defect::NewMajorityCounts) && is_met_by_half(1))
         {
-            Verdict::Met
+            Progress::Met
         } else if !self.needed.is_met(&self.homes, |node| !self.has_refused(node)) {
-            Verdict::Lost
+            Progress::Lost
         } else {
-            Verdict::Pending
+            Progress::Pending
         }
     }
 
@@ -209,10 +209,10 @@ mod tests {
         tally.yes(NodeId(1));
         tally.yes(NodeId(1));
         tally.yes(NodeId(9));
-        assert_eq!((tally.count(), tally.verdict()), (1, Verdict::Pending));
+        assert_eq!((tally.count(), tally.progress()), (1, Progress::Pending));
         tally.no(NodeId(1));
         tally.yes(NodeId(3));
-        assert_eq!(tally.verdict(), Verdict::Met);
+        assert_eq!(tally.progress(), Progress::Met);
     }
 
     #[test]
@@ -220,12 +220,12 @@ mod tests {
         let votes = |defect, nodes: &[u64]| {
             let mut tally = tally(homes(3), 2, Options { defect, ..Options::default() });
             nodes.iter().for_each(|node| tally.yes(NodeId(*node)));
-            tally.verdict()
+            tally.progress()
         };
-        assert_eq!(votes(None, &[1, 1]), Verdict::Pending);
-        assert_eq!(votes(Some(Defect::QuorumCountedByMessages), &[2, 2]), Verdict::Met);
-        assert_eq!(votes(Some(Defect::NodeTwiceOnPreferenceList), &[1]), Verdict::Met);
-        assert_eq!(votes(Some(Defect::NodeTwiceOnPreferenceList), &[2]), Verdict::Pending);
+        assert_eq!(votes(None, &[1, 1]), Progress::Pending);
+        assert_eq!(votes(Some(Defect::QuorumCountedByMessages), &[2, 2]), Progress::Met);
+        assert_eq!(votes(Some(Defect::NodeTwiceOnPreferenceList), &[1]), Progress::Met);
+        assert_eq!(votes(Some(Defect::NodeTwiceOnPreferenceList), &[2]), Progress::Pending);
     }
 
     /// GU2: while a key moves, a majority of one list alone proves nothing.
@@ -237,13 +237,13 @@ mod tests {
             let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), Options::default());
             yes.iter().for_each(|node| tally.yes(NodeId(*node)));
             no.iter().for_each(|node| tally.no(NodeId(*node)));
-            tally.verdict()
+            tally.progress()
         };
-        assert_eq!(verdict(&[1, 2], &[]), Verdict::Pending);
-        assert_eq!(verdict(&[3, 4, 5], &[]), Verdict::Pending);
-        assert_eq!(verdict(&[1, 3, 4], &[]), Verdict::Met);
-        assert_eq!(verdict(&[1, 2, 3], &[4, 5]), Verdict::Lost);
-        assert_eq!(verdict(&[], &[1, 5]), Verdict::Pending);
+        assert_eq!(verdict(&[1, 2], &[]), Progress::Pending);
+        assert_eq!(verdict(&[3, 4, 5], &[]), Progress::Pending);
+        assert_eq!(verdict(&[1, 3, 4], &[]), Progress::Met);
+        assert_eq!(verdict(&[1, 2, 3], &[4, 5]), Progress::Lost);
+        assert_eq!(verdict(&[], &[1, 5]), Progress::Pending);
     }
 
     /// Once a client read "2 of 2 needed replicas answered" of an operation that had failed.
@@ -273,13 +273,13 @@ mod tests {
             let said_yes = (1..=5).filter(|n| votes.contains(&(*n, true))).count();
             let said_no = (1..=5).filter(|n| votes.contains(&(*n, false)) && !votes.contains(&(*n, true))).count();
             let expected = if said_yes >= usize::from(needed) {
-                Verdict::Met
+                Progress::Met
             } else if 5 - said_no < usize::from(needed) {
-                Verdict::Lost
+                Progress::Lost
             } else {
-                Verdict::Pending
+                Progress::Pending
             };
-            prop_assert_eq!(tally.verdict(), expected);
+            prop_assert_eq!(tally.progress(), expected);
         }
     }
 }

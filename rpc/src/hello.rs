@@ -148,7 +148,7 @@ pub struct Host {
 
 /// The listener's final answer to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct NodeWelcome {
     /// Go ahead; or the connection is about to be closed.
     pub answer: Result<Host, HelloRefusal>,
     /// That the listener said all this, if it knows a secret.
@@ -317,7 +317,7 @@ where
     let (once, standing) = (speaker.once, standing(challenge.remembers));
     let said = (hello, challenge, once, standing);
     send(stream, &Response { once, standing, proof: speaker.prove(Side::Caller, &said) }).await?;
-    let Verdict { answer, proof } = receive(stream).await?;
+    let NodeWelcome { answer, proof } = receive(stream).await?;
     speaker.believes(proof, Side::Listener, &(said, &answer))?;
     answer.map_err(NotWelcome::Refused)
 }
@@ -376,7 +376,7 @@ pub async fn answer_node<S: AsyncWriteExt + Unpin>(
     answer: Result<Host, HelloRefusal>,
 ) -> Result<(), HelloError> {
     let proof = speaker.prove(Side::Listener, &(said.with(hello), &answer));
-    send(stream, &Verdict { answer, proof }).await
+    send(stream, &NodeWelcome { answer, proof }).await
 }
 
 /// Reads the caller's hello. When its version is another one, the refusal has already been sent.

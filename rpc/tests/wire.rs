@@ -35,7 +35,7 @@ use quorate_protocol::{
 use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch, Weight};
 use quorate_rpc::admin::{Faults, LinkFault};
 use quorate_rpc::hello::{
-    self, Caller, Challenge, Class, Hello, HelloRefusal, HelloReply, Host, Standing, Verdict, Welcome,
+    self, Caller, Challenge, Class, Hello, HelloRefusal, HelloReply, Host, NodeWelcome, Standing, Welcome,
 };
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, ConfirmRequest, Expiry, KeyValueRequest, KeyValueResponse, LayoutRequest,
@@ -242,8 +242,12 @@ fn introductions(lines: &mut String) {
     line(lines, "challenge", &HelloReply::Challenge(Challenge { once: [7; 16], remembers: None }));
     let standing = Standing { run: RunId(301), since: Since::NextBeganAt(Position(302)), position: Position(303) };
     line(lines, "response", &hello::Response { once: [8; 16], standing, proof });
-    line(lines, "verdict", &Verdict { answer: Ok(Host { standing, tick: 300, remembers: true }), proof });
-    line(lines, "refusing verdict", &Verdict { answer: Err(HelloRefusal::Copied { node: NodeId(2) }), proof: None });
+    line(lines, "verdict", &NodeWelcome { answer: Ok(Host { standing, tick: 300, remembers: true }), proof });
+    line(
+        lines,
+        "refusing verdict",
+        &NodeWelcome { answer: Err(HelloRefusal::Copied { node: NodeId(2) }), proof: None },
+    );
     line(lines, "welcome", &HelloReply::Welcome(Welcome { cluster: "shop".to_owned(), node: NodeId(1), tick: 300 }));
     line(lines, "refused", &HelloReply::Refused(HelloRefusal::NotRemembered));
 }

@@ -25,7 +25,7 @@ use quorate_rpc::tarpc::server::Serve;
 use quorate_rpc::transport::{framed_for_client, framed_under};
 use tokio::time::timeout;
 
-use crate::connections::{Full, Guest, Place, Visit};
+use crate::connections::{Full, Guest, Permit, Visit};
 use crate::counted::Sent;
 use crate::faults::Faulty;
 use crate::identity;
@@ -62,7 +62,7 @@ pub(crate) async fn run(node: Arc<Node>, listener: Box<dyn Listener>) {
     }
 }
 
-async fn connection(node: Arc<Node>, stream: Connection, caller: SocketAddr, place: Place) {
+async fn connection(node: Arc<Node>, stream: Connection, caller: SocketAddr, place: Permit) {
     let visit = Arc::clone(place.visit());
     tokio::select! {
         () = attend(&node, stream, caller, place) => {}
@@ -71,7 +71,7 @@ async fn connection(node: Arc<Node>, stream: Connection, caller: SocketAddr, pla
     }
 }
 
-async fn attend(node: &Arc<Node>, mut stream: Connection, caller: SocketAddr, mut place: Place) {
+async fn attend(node: &Arc<Node>, mut stream: Connection, caller: SocketAddr, mut place: Permit) {
     let mut claims = None;
     match timeout(HELLO_TIMEOUT, greet(node, &mut stream, &mut place, &mut claims)).await {
         Ok(Ok(Some(served))) => serve(node, stream, served, place.visit()).await,
@@ -109,7 +109,7 @@ enum Served {
 async fn greet(
     node: &Node,
     stream: &mut Connection,
-    place: &mut Place,
+    place: &mut Permit,
     claims: &mut Option<NodeId>,
 ) -> Result<Option<Served>, HelloError> {
     let hello = receive_hello(stream).await?;
@@ -129,7 +129,7 @@ async fn greet(
         return Ok(Some(Served::Node { node: from, run }));
     }
     let guest = if hello.class == Class::Client { Guest::Client } else { Guest::Operator };
-    if let Err(refusal) = settle(node, guest, place) {
+    if let Err(refusal) = take_permit(node, guest, place) {
         refuse(stream, refusal.clone()).await?;
         return Err(HelloError::Refused(refusal));
     }
@@ -143,8 +143,8 @@ async fn greet(
 }
 
 /// Gives a caller who has shown who it is its place.
-pub(crate) fn settle(node: &Node, guest: Guest, place: &mut Place) -> Result<(), HelloRefusal> {
-    place.settle(guest).map_err(|Full| {
+pub(crate) fn take_permit(node: &Node, guest: Guest, place: &mut Permit) -> Result<(), HelloRefusal> {
+    place.assign(guest).map_err(|Full| {
         node.metrics.connection_closed(WhyClosed::Full);
         HelloRefusal::TooManyConnections
     })
@@ -157,12 +157,12 @@ async fn greet_node(
     hello: &Hello,
     from: NodeId,
     stream: &mut Connection,
-    place: &mut Place,
+    place: &mut Permit,
 ) -> Result<RunId, HelloError> {
     let speaker = identity::speaker(node);
     let asked = node.store.peer_run(from);
     let said = challenge_node(stream, hello, &speaker, asked).await?;
-    let accepted = match settle(node, Guest::Node(from), place) {
+    let accepted = match take_permit(node, Guest::Node(from), place) {
         Ok(()) => identity::accept(node, from, asked, said.standing).await,
         Err(refusal) => Err(refusal),
     };

@@ -117,7 +117,7 @@ pub struct Visit {
 }
 
 /// A connection's place, until it is dropped.
-pub(crate) struct Place {
+pub(crate) struct Permit {
     visit: Arc<Visit>,
     guest: Guest,
     number: u64,
@@ -143,7 +143,7 @@ impl Connections {
     ///
     /// # Panics
     /// For a client: it was a newcomer first.
-    pub(crate) async fn enter(self: &Arc<Self>, guest: Guest, caller: SocketAddr) -> Place {
+    pub(crate) async fn enter(self: &Arc<Self>, guest: Guest, caller: SocketAddr) -> Permit {
         let socket = Arc::clone(&self.sockets).acquire_owned().await.expect("the semaphore is never closed");
         let visit = Arc::new(Visit {
             connections: Arc::clone(self),
@@ -161,7 +161,7 @@ impl Connections {
         let number = open.entered;
         open.by_guest.entry(guest).or_default().insert(number, Arc::clone(&visit));
         drop(open);
-        Place { visit, guest, number, _socket: socket }
+        Permit { visit, guest, number, _socket: socket }
     }
 
     /// Sees to it that there is a place for one more.
@@ -245,12 +245,12 @@ impl Open {
     }
 }
 
-impl Place {
+impl Permit {
     /// The caller has identified itself.
     ///
     /// # Errors
     /// [`Full`]; it stays what it was.
-    pub(crate) fn settle(&mut self, guest: Guest) -> Result<(), Full> {
+    pub(crate) fn assign(&mut self, guest: Guest) -> Result<(), Full> {
         let connections = &self.visit.connections;
         let mut open = connections.open.lock();
         connections.make_place(&mut open, guest)?;
@@ -268,7 +268,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         if let Some(visits) = self.visit.connections.open.lock().by_guest.get_mut(&self.guest) {
             visits.remove(&self.number);
@@ -395,12 +395,12 @@ mod tests {
         (address, 7400).into()
     }
 
-    async fn guest(connections: &Arc<Connections>, guest: Guest) -> Result<Place, Full> {
+    async fn guest(connections: &Arc<Connections>, guest: Guest) -> Result<Permit, Full> {
         let mut place = connections.enter(Guest::Newcomer, from([10, 0, 0, 1])).await;
-        place.settle(guest).map(|()| place)
+        place.assign(guest).map(|()| place)
     }
 
-    fn must_leave(place: &Place) -> bool {
+    fn must_leave(place: &Permit) -> bool {
         place.visit().told_to_leave().now_or_never().is_some()
     }
 
@@ -455,7 +455,7 @@ mod tests {
             silent.push(connections.enter(Guest::Newcomer, stranger).await);
         }
         assert!(!must_leave(&node), "a stranger who calls again and again drives away himself");
-        node.settle(Guest::Node(NodeId(2))).expect("always");
+        node.assign(Guest::Node(NodeId(2))).expect("always");
         drop(silent);
         assert_eq!(connections.open.lock().visits().count(), 1);
     }

@@ -48,7 +48,7 @@ pub(crate) struct Target {
 /// Who waits for a coordinator.
 #[derive(Debug)]
 pub(crate) struct Caller {
-    told: oneshot::Sender<Told>,
+    told: oneshot::Sender<Coordinated>,
     share: Share,
 }
 
@@ -67,13 +67,13 @@ impl Share {
 }
 
 /// What a caller is told.
-enum Told {
+enum Coordinated {
     Answer(Result<Good, Failure>),
     /// This home replica is to coordinate the write. The level needs so many.
     Forward(NodeId, u8, Share),
 }
 
-impl std::fmt::Debug for Told {
+impl std::fmt::Debug for Coordinated {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Answer(_) => "Answer",
@@ -88,21 +88,22 @@ fn coordinate(
     request: Request<Key>,
     share: Share,
     was_forwarded: bool,
-) -> impl Future<Output = Told> + Unpin + use<> {
+) -> impl Future<Output = Coordinated> + Unpin + use<> {
     let (told, answer) = oneshot::channel();
     let caller = Caller { told, share };
     Shards::with(node, request.key.shard(), |coordinator, driver| {
         coordinator.begin(driver, request, caller, was_forwarded)
     });
-    let gone = || Told::Answer(Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) }));
+    let gone =
+        || Coordinated::Answer(Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) }));
     answer.map(move |told| told.unwrap_or_else(|_the_node_has_stopped| gone()))
 }
 
 /// Serves a read, or a change of the node's own.
 pub(crate) async fn own(node: &Arc<Node>, request: Request<Key>) -> Result<Good, Failure> {
     match coordinate(node, request, Share::default(), false).await {
-        Told::Answer(answer) => answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure }),
-        Told::Forward(..) => unreachable!("only eventual writes are forwarded"),
+        Coordinated::Answer(answer) => answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure }),
+        Coordinated::Forward(..) => unreachable!("only eventual writes are forwarded"),
     }
 }
 

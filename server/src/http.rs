@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::accept::ACCEPT_PAUSE;
-use crate::connections::{Guest, Place};
+use crate::connections::{Guest, Permit};
 use crate::node::Node;
 
 /// Serves until the node stops.
@@ -87,7 +87,7 @@ impl axum::serve::Listener for Scrapers {
 struct Scraper {
     stream: TcpStream,
     told_to_leave: Fuse<BoxFuture<'static, ()>>,
-    _place: Place,
+    _place: Permit,
 }
 
 impl Scraper {

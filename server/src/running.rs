@@ -14,7 +14,7 @@ use quorate_rpc::tarpc::ServerError;
 use quorate_rpc::transport;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::accept::{ACCEPT_PAUSE, settle};
+use crate::accept::{ACCEPT_PAUSE, take_permit};
 use crate::connections::{Guest, Visit};
 use crate::node::Node;
 use crate::server::{ServeError, stop};
@@ -79,7 +79,7 @@ impl Running {
                 continue;
             };
             let mut place = node.connections.enter(Guest::Newcomer, caller).await;
-            if settle(node, Guest::Client, &mut place).is_err() {
+            if take_permit(node, Guest::Client, &mut place).is_err() {
                 let _it_may_have_left = stream.into_std().and_then(|mut stream| stream.write(when_full.as_bytes()));
                 continue;
             }

@@ -37,7 +37,7 @@ pub(crate) enum Sight {
     /// This node says what it has promised.
     Promised(Ballot),
     /// This node's part in the chain changed.
-    Moved { before: Place, after: Place },
+    Moved { before: ChainPosition, after: ChainPosition },
     /// Versions of the chain appeared in this node's eventual view.
     Shown(Vec<(Dot, Version)>),
     /// A process starts and finds this.
@@ -68,13 +68,13 @@ pub(crate) struct Applied {
 
 /// Where a replica stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct ChainPosition {
     pub(crate) promised: Ballot,
     pub(crate) accepted: Ballot,
     pub(crate) decided: Ballot,
 }
 
-impl Place {
+impl ChainPosition {
     pub(crate) fn of(record: &ChainRecord) -> Self {
         Self { promised: record.promised, accepted: record.accepted_at(), decided: record.decided }
     }
@@ -323,7 +323,7 @@ fn diverge(lower: Ballot, earlier: &ChainState, higher: Ballot, later: &ChainSta
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::chain::once::{Recorded, Verdict};
+    use quorate_protocol::chain::once::{Lookup, Recorded};
     use quorate_protocol::chain::state::{Authorship, Change, Effect, Function};
     use quorate_protocol::hlc::Hlc;
     use quorate_protocol::{BootId, ClientId};
@@ -384,7 +384,7 @@ mod tests {
         let adopted = round(2, (0, &nothing), &[op(1), op(2)]);
         let state = adopted.0.state.clone();
         assert!(
-            matches!(state.once.look(&op(1)), Verdict::Superseded),
+            matches!(state.once.look(&op(1)), Lookup::Superseded),
             "its table says only that the client has gone on"
         );
         propose(&mut census, adopted, &[1]);

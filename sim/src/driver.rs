@@ -492,7 +492,7 @@ impl Node {
             }
             Payload::NotYou { .. } => {}
             Payload::Question(ticket, question) => self.answer(message.from, ticket, question),
-            Payload::Told(ticket, answer) => {
+            Payload::Response(ticket, answer) => {
                 if let Some(at) = self.process.asked.iter().position(|asked| asked.ticket == ticket) {
                     // A scan may have ended without it.
                     let _ = self.process.asked.remove(at).answer.send(Ok(answer));
@@ -514,7 +514,7 @@ impl Node {
                 true => Answer::Refused(Refusal::Overloaded),
                 false => serve::answer(node, peer, question).await,
             };
-            node.with(|node, env| node.send(env, to, Payload::Told(ticket, answer)));
+            node.with(|node, env| node.send(env, to, Payload::Response(ticket, answer)));
         });
     }
 
@@ -554,7 +554,7 @@ impl Node {
                 if more {
                     self.schedule_sync(env);
                 }
-                self.settle(env, told);
+                self.after_sync(env, told);
             }
         }
     }

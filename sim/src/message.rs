@@ -225,7 +225,7 @@ pub(crate) enum Payload {
     /// From a task of a node.
     Question(Ticket, Question),
     /// To that task.
-    Told(Ticket, Answer),
+    Response(Ticket, Answer),
     /// From whoever scans.
     Scan(Box<PageCall>),
     /// To whoever scans, see [`PageCall::number`].
@@ -262,7 +262,7 @@ impl Payload {
         let compares = matches!(
             self,
             Self::Question(_, Question::Sums(_) | Question::Keys(..))
-                | Self::Told(_, Answer::Keys(_) | Answer::Refused(_))
+                | Self::Response(_, Answer::Keys(_) | Answer::Refused(_))
         );
         compares || matches!(self, Self::Vouch) || self.repeats_itself()
     }
@@ -272,7 +272,7 @@ impl Payload {
         match self {
             Self::Heartbeat { .. }
             | Self::Question(_, Question::Ping | Question::Purged | Question::Taken(_) | Question::Store(_))
-            | Self::Told(_, Answer::Done | Answer::Sums(_) | Answer::Purged(_)) => true,
+            | Self::Response(_, Answer::Done | Answer::Sums(_) | Answer::Purged(_)) => true,
             Self::Question(_, Question::Sums(parts)) => !matches!(parts.first(), Some(Part::Bucket(_))),
             _ => false,
         }
@@ -326,7 +326,7 @@ impl fmt::Display for Payload {
             Self::Call { call, request } => write!(f, "{request} {call}"),
             Self::Confirmed { confirmed, .. } => {
                 f.write_str("confirmed")?;
-                confirmed.iter().try_for_each(|confirmation| write!(f, " {}", Place(*confirmation)))
+                confirmed.iter().try_for_each(|confirmation| write!(f, " {}", ShownConfirmation(*confirmation)))
             }
             Self::Answer { call, answer: Ok(good) } => write!(f, "{good} {call}"),
             Self::Answer { call, answer: Err(failure) } => {
@@ -339,7 +339,7 @@ impl fmt::Display for Payload {
             Self::Broken => f.write_str("connection broke"),
             Self::Heartbeat { hears_you, .. } => write!(f, "beat{}", if *hears_you { "" } else { ", not hearing you" }),
             Self::Question(_, question) => f.write_str(&show_question(question)),
-            Self::Told(_, answer) => f.write_str(&show_answer(answer)),
+            Self::Response(_, answer) => f.write_str(&show_answer(answer)),
             Self::Scan(call) => {
                 write!(f, "scan from {} at {}", or(call.range.after.as_deref(), "the start"), call.level)
             }
@@ -424,7 +424,7 @@ impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { asked: quorate_node::Request { key, level, what, .. }, confirmed } = self;
         if let Some(confirmation) = confirmed {
-            write!(f, "confirmed {}, ", Place(*confirmation))?;
+            write!(f, "confirmed {}, ", ShownConfirmation(*confirmation))?;
         }
         match what {
             What::Read { .. } => write!(f, "get {key} at {level}"),
@@ -441,9 +441,9 @@ impl fmt::Display for Request {
 }
 
 /// An operation's place on its lane.
-struct Place(Confirmation);
+struct ShownConfirmation(Confirmation);
 
-impl fmt::Display for Place {
+impl fmt::Display for ShownConfirmation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.0.lane, self.0.seq)
     }

@@ -38,11 +38,11 @@
 //!
 //! Each command answers with the trace lines that it caused, each with its milliseconds since the cluster was ready.
 
+mod bugs;
 mod cluster;
 mod command;
 mod mistake;
 mod show;
-mod told;
 mod transcript;
 
 use std::collections::BTreeSet;
@@ -54,11 +54,11 @@ use quorate_protocol::replica::Seen;
 use quorate_protocol::{Body, Level, Tick};
 use quorate_ring::NodeId;
 
+pub use self::bugs::{BUG_SCRIPTS, BugScript};
 use self::cluster::options;
 use self::command::{Cast, Command, Deed, Expected, Sight, What, Wish};
 use self::mistake::Mistake;
 use self::show::{contents, remark, standing, versions};
-pub use self::told::{TOLD, Told};
 pub use self::transcript::{INDENT, MistakeAt, Transcript};
 use crate::client::{Doing, Intent};
 use crate::driver::{State, WALL_BEGIN_MS};

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_protocol::notes::Mark;
 use quorate_sim::campaign::RARE;
-use quorate_sim::script::{INDENT, MistakeAt, TOLD, Told, Transcript};
+use quorate_sim::script::{BUG_SCRIPTS, BugScript, INDENT, MistakeAt, Transcript};
 
 /// Lines shown of either side of a difference.
 const SHOWN: usize = 6;
@@ -164,11 +164,11 @@ fn every_planted_bug_is_caught_and_nothing_else_is() {
 
 #[test]
 fn bugs_that_chance_does_not_come_to_have_their_scripts() {
-    for Told { bug, name, script } in TOLD {
+    for BugScript { bug, name, script } in BUG_SCRIPTS {
         let is_planted =
             script.lines().any(|line| line.starts_with("cluster ") && line.ends_with(&format!(" bug={bug}")));
         assert!(is_planted, "{name}");
-        let played = Told::of(bug).map(Told::play).expect("a bug that is told");
+        let played = BugScript::of(bug).map(BugScript::play).expect("a bug that is told");
         assert!(!played.violations.is_empty() && played.text == script, "{name}");
         let without = Transcript::perform(&script.replace(&format!(" bug={bug}"), "")).expect("it can be performed");
         assert!(without.violations.is_empty(), "{name} breaks a promise also without its bug");

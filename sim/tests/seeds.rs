@@ -7,7 +7,7 @@ use quorate_protocol::Defect;
 use quorate_sim::campaign::Campaign;
 use quorate_sim::options::{Limits, Options, Traffic};
 use quorate_sim::run::{Report, simulate};
-use quorate_sim::script::Told;
+use quorate_sim::script::BugScript;
 use quorate_sim::shrink::shrink;
 
 /// Seeds of the campaign. The command `quorate sim --seeds N` runs more.
@@ -130,7 +130,7 @@ fn keeping_the_trace_changes_nothing() {
 #[test]
 fn every_planted_bug_is_found() {
     let half = |thread: usize| {
-        let bugs = Defect::ALL.iter().filter(|bug| Told::of(**bug).is_none()).skip(thread).step_by(2);
+        let bugs = Defect::ALL.iter().filter(|bug| BugScript::of(**bug).is_none()).skip(thread).step_by(2);
         bugs.filter(|bug| first_failing(**bug).is_none()).map(ToString::to_string).collect::<Vec<_>>()
     };
     let missed = thread::scope(|scope| {

@@ -20,12 +20,12 @@ use crate::support::wait::{PATIENCE, eventually, seen};
 static ONE: Semaphore = Semaphore::const_new(1);
 
 /// A place for temporary directories that nobody else uses, so that what is left behind can be found.
-struct Place {
+struct TempRoot {
     directory: TempDir,
     _turn: SemaphorePermit<'static>,
 }
 
-impl Place {
+impl TempRoot {
     async fn new() -> Self {
         let turn = ONE.acquire().await.expect("the semaphore is never closed");
         Self { directory: tempfile::tempdir().expect("a temporary directory"), _turn: turn }
@@ -116,7 +116,7 @@ async fn the_commands_of_the_readme_go_as_it_says() {
         pages.iter().flat_map(|page| page.split("```text\n").skip(1)).filter_map(|rest| rest.split("```").next());
     let scripts: Vec<&str> = scripts.collect();
     assert_eq!(scripts.len(), 4, "the pages show commands of the demo");
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     for script in scripts {
         place.demo(script).await.exits(0);
     }
@@ -126,7 +126,7 @@ async fn the_commands_of_the_readme_go_as_it_says() {
 /// The one with the partition, whose moments do not depend on how busy the machine is.
 #[tokio::test]
 async fn a_linearizable_read_is_fresh_where_a_read_at_one_is_stale() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let script = "\
 put stock 5 --level all
 partition n1>n3
@@ -161,7 +161,7 @@ get stock --level linearizable
 
 #[tokio::test]
 async fn the_script_of_a_killed_node_succeeds_and_leaves_nothing() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let script = "put a 1\nget a\nkill n2\nput a 2 --level quorum\n!get a --level all\nget a --level one\nrestart \
         n2\nget a --level all\nstatus\nquit\n";
     let ran = place.demo(script).await.exits(0);
@@ -175,7 +175,7 @@ async fn the_script_of_a_killed_node_succeeds_and_leaves_nothing() {
 
 #[tokio::test]
 async fn the_prompt_reads_and_writes_many_keys_at_once() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let ran = place.demo("!mput a\n!mput '' 0 a 1\nmput b 2 c 3\nmget a c d\n").await.exits(0);
     assert!(ran.text().contains("a    1\nc    3\nd has no value"), "{ran}");
 }
@@ -183,7 +183,7 @@ async fn the_prompt_reads_and_writes_many_keys_at_once() {
 /// The news stand behind the command that has brought them about.
 #[tokio::test]
 async fn the_prompt_follows_keys_and_holds_locks() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let script = "\
 watch cart
 put cart milk
@@ -210,7 +210,7 @@ lock job
 
 #[tokio::test]
 async fn a_script_whose_command_fails_or_must_fail_and_does_not_ends_with_a_failure() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     for script in ["kill n2\nget a --level all\nput b 1\n", "put a 1\n!get a\n", "put a 1\nfrobnicate\n"] {
         let ran = place.demo(script).await;
         assert!(ran.code.is_some_and(|code| code != 0), "{ran}");
@@ -220,7 +220,7 @@ async fn a_script_whose_command_fails_or_must_fail_and_does_not_ends_with_a_fail
 
 #[tokio::test]
 async fn faults_of_the_prompt_take_effect() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let script = "\
 # a key that is not there is no failure
 get nothing
@@ -254,7 +254,7 @@ help
 
 #[tokio::test]
 async fn a_partition_is_seen_from_both_of_its_sides() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let script = "\
 put a before --level all
 partition n1|n2,n3
@@ -280,7 +280,7 @@ siblings a --level all
 
 #[tokio::test]
 async fn nodes_come_and_go_at_the_prompt_and_everything_knows_them() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let script = "\
 put a 1 --level all
 !remove n1
@@ -330,7 +330,7 @@ status
 
 #[tokio::test]
 async fn the_prompt_says_what_is_true() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let script = "\
 resume n1
 restart n2
@@ -373,7 +373,7 @@ pause n2
 
 #[tokio::test]
 async fn a_cluster_that_cannot_be_is_a_mistake_on_the_command_line() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     place.demo_of(&["--nodes", "0"], "").await.exits(2).says("1 to 32 nodes, not 0");
     place.demo_of(&["--nodes", "2", "--replicas", "3"], "").await.exits(2).says("1 to 2 replicas of a key, not 3");
     place.demo_of(&["--latency", "n1-n4=80ms"], "").await.exits(2).says("there is no n4");
@@ -387,7 +387,7 @@ async fn a_cluster_that_cannot_be_is_a_mistake_on_the_command_line() {
 /// Each prefers the ports that the others prefer, and may lose them between choosing and listening.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demos_that_start_at_the_same_moment_all_come_up() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     for _ in 0..3 {
         let demo = || place.demo("put a 1 --level all\nget a --level all\n");
         for ran in <[Ran; 4]>::from(tokio::join!(demo(), demo(), demo(), demo())) {
@@ -399,7 +399,7 @@ async fn demos_that_start_at_the_same_moment_all_come_up() {
 
 #[tokio::test]
 async fn a_node_that_was_started_again_by_hand_survives_the_demo_with_its_data() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let (mut demo, _) = place.hold().await;
     let directory = place.path().join(place.entries().first().expect("the cluster's directory"));
     let data = directory.join("n2/data");
@@ -445,7 +445,7 @@ async fn a_node_that_was_started_again_by_hand_survives_the_demo_with_its_data()
 
 #[tokio::test]
 async fn what_a_killed_demo_left_behind_goes_with_the_next_one() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let (mut demo, _) = place.hold().await;
     place.kill(&mut demo).await;
     assert_eq!(place.entries().len(), 1);
@@ -456,7 +456,7 @@ async fn what_a_killed_demo_left_behind_goes_with_the_next_one() {
 #[tokio::test]
 async fn signals_end_a_held_cluster_and_leave_nothing() {
     for name in ["-TERM", "-INT", "-HUP"] {
-        let place = Place::new().await;
+        let place = TempRoot::new().await;
         let (mut demo, seed) = place.hold().await;
         signal(&demo, name);
         timeout(PATIENCE, demo.wait()).await.expect("it ends").expect("its status can be read");
@@ -467,14 +467,14 @@ async fn signals_end_a_held_cluster_and_leave_nothing() {
 
 #[tokio::test]
 async fn the_nodes_do_not_outlive_a_demo_that_was_killed() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let (mut demo, _) = place.hold().await;
     place.kill(&mut demo).await;
 }
 
 #[tokio::test]
 async fn a_demo_in_a_directory_keeps_its_data() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let directory = place.path().join("kept");
     let directory = directory.to_str().expect("a path in UTF-8");
     let demo = async |script: &'static str| finish(quorate(&["demo", "--dir", directory]), script.as_bytes()).await;
@@ -491,7 +491,7 @@ async fn a_demo_in_a_directory_keeps_its_data() {
 /// Ctrl-C once ended the cluster and deleted its data, whatever was on the line.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn at_a_terminal_ctrl_c_clears_the_line_and_asks_before_it_ends_the_cluster() {
-    let place = Place::new().await;
+    let place = TempRoot::new().await;
     let home = tempfile::tempdir().expect("a temporary directory");
     let mut command = quorate(&["demo", "--timeout", "20s"]);
     command.env("TMPDIR", place.path()).env("XDG_STATE_HOME", home.path());

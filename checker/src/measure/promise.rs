@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::report::{Check, Keys, Linearizability, Promise, PromiseVerdict, Rate, Verdict};
+use super::report::{Check, Grade, Keys, Linearizability, Promise, PromiseVerdict, Rate};
 use super::{LevelName, Stale, Subject};
 use crate::finding::{self, SeenText};
 use crate::history::{Action, History, KeyId, Nanos, Operation};
@@ -41,14 +41,14 @@ pub(super) enum Proof<'a> {
 }
 
 /// What became of a level.
-pub(super) fn verdict(promise: PromiseVerdict, invalid: &[String]) -> Verdict {
+pub(super) fn verdict(promise: PromiseVerdict, invalid: &[String]) -> Grade {
     match promise {
-        PromiseVerdict::Violation => Verdict::Violation,
+        PromiseVerdict::Violation => Grade::Violation,
         PromiseVerdict::Kept | PromiseVerdict::Undecided | PromiseVerdict::Empty if !invalid.is_empty() => {
-            Verdict::Invalid
+            Grade::Invalid
         }
-        PromiseVerdict::Undecided | PromiseVerdict::Empty => Verdict::Undecided,
-        PromiseVerdict::Kept => Verdict::Kept,
+        PromiseVerdict::Undecided | PromiseVerdict::Empty => Grade::Undecided,
+        PromiseVerdict::Kept => Grade::Kept,
     }
 }
 

@@ -21,7 +21,7 @@ pub struct Report {
     pub format: u32,
     pub version: String,
     pub run: Run,
-    pub verdict: Verdict,
+    pub verdict: Grade,
     pub exit: u8,
     pub levels: Vec<Level>,
     pub ratios: Vec<Ratio>,
@@ -56,14 +56,14 @@ pub struct PlannedFault {
 /// A level, or the whole report, in a word: from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verdict {
+pub enum Grade {
     Kept,
     Undecided,
     Invalid,
     Violation,
 }
 
-impl Verdict {
+impl Grade {
     /// The exit code of a run: 0, 8, 1, 9.
     pub fn exit(self) -> u8 {
         match self {
@@ -84,7 +84,7 @@ pub struct Level {
     pub write: String,
     pub session: bool,
     pub history: String,
-    pub verdict: Verdict,
+    pub verdict: Grade,
     pub invalid: Vec<String>,
     pub window: Window,
     pub faults: Vec<Fault>,

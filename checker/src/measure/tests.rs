@@ -94,18 +94,18 @@ fn a_stale_read_has_its_age_and_its_versions() {
 #[test]
 fn a_stale_read_is_a_datum_at_one_and_a_violation_at_quorum_and_linearizable() {
     let table = [
-        ("one", Verdict::Kept, Breaks::Linearizability),
-        ("quorum", Verdict::Violation, Breaks::Promise),
-        ("all", Verdict::Violation, Breaks::Promise),
-        ("r2w2", Verdict::Violation, Breaks::Promise),
-        ("r1w2", Verdict::Kept, Breaks::Linearizability),
-        ("linearizable", Verdict::Violation, Breaks::Promise),
+        ("one", Grade::Kept, Breaks::Linearizability),
+        ("quorum", Grade::Violation, Breaks::Promise),
+        ("all", Grade::Violation, Breaks::Promise),
+        ("r2w2", Grade::Violation, Breaks::Promise),
+        ("r1w2", Grade::Kept, Breaks::Linearizability),
+        ("linearizable", Grade::Violation, Breaks::Promise),
     ];
     for (name, verdict, breaks) in table {
         let level = measure(&stale_read(name).history, &subject(name, SECOND));
         assert_eq!((level.verdict, level.counter_examples[0].breaks), (verdict, breaks), "{name}");
         assert_eq!(level.linearizability.verdict, Overall::Violation, "{name}");
-        assert_eq!(level.promise.words.is_empty(), verdict == Verdict::Kept, "{name}");
+        assert_eq!(level.promise.words.is_empty(), verdict == Grade::Kept, "{name}");
         assert!(level.linearizability.words.is_some_and(|words| words.contains("v0")), "{name}");
     }
 }
@@ -213,7 +213,7 @@ fn sessions_are_measured_whether_promised_or_not() {
     let level = measure(&script.history, &subject("one", SECOND));
     assert_eq!(counts(level.sessions.monotonic_reads), (1, 1));
     assert_eq!(counts(level.sessions.read_your_writes), (1, 1));
-    assert_eq!(level.verdict, Verdict::Kept);
+    assert_eq!(level.verdict, Grade::Kept);
     let outside =
         measure(&script.history, &Subject { window: Window { begin_ns: 0, end_ns: 30 }, ..subject("one", 0) });
     assert_eq!((counts(outside.sessions.monotonic_reads), counts(outside.staleness.reads)), ((0, 0), (0, 1)));
@@ -268,10 +268,10 @@ fn a_compare_and_set_loses_nothing_unless_it_is_broken() {
     fine.cas(2, Some("2"), "3", 6, 7);
     fine.failed_cas(1, Some("2"), Some("3"), 8, 9);
     let level = measure(&fine.history, &subject("linearizable", SECOND));
-    assert_eq!((counts(level.lost_updates), counts(level.conflicts), level.verdict), ((0, 3), (1, 4), Verdict::Kept));
+    assert_eq!((counts(level.lost_updates), counts(level.conflicts), level.verdict), ((0, 3), (1, 4), Grade::Kept));
     fine.cas(1, Some("2"), "4", 10, 11);
     let level = measure(&fine.history, &subject("linearizable", SECOND));
-    assert_eq!((counts(level.lost_updates), level.verdict), ((1, 4), Verdict::Violation));
+    assert_eq!((counts(level.lost_updates), level.verdict), ((1, 4), Grade::Violation));
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn an_acknowledged_write_that_nobody_holds_is_a_lost_write() {
     assert_eq!(counts(before.lost_writes), (0, 0));
     script.holds("n1", &[("1@n2", Some("b"))]);
     let level = measure(&script.history, &subject("one", SECOND));
-    assert_eq!((counts(level.lost_writes), level.verdict), ((1, 2), Verdict::Violation));
+    assert_eq!((counts(level.lost_writes), level.verdict), ((1, 2), Grade::Violation));
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn a_run_that_did_not_do_what_it_was_to_is_invalid() {
         effect: None,
     };
     let level = measure(&script.history, &Subject { faults: vec![idle], ok_min: 2, ..subject("one", SECOND) });
-    assert_eq!((level.verdict, level.promise.verdict), (Verdict::Invalid, PromiseVerdict::Kept));
+    assert_eq!((level.verdict, level.promise.verdict), (Grade::Invalid, PromiseVerdict::Kept));
     assert_eq!(level.invalid, ["the fault kill n2 never took effect", "1 operations were acknowledged, fewer than 2"]);
 }
 
@@ -340,7 +340,7 @@ fn what_lies_beyond_the_history_is_not_kept() {
     script.write(1, "a", 0, 1);
     script.history.header.insert("beyond".to_owned(), serde_json::json!(["liveness"]));
     let level = measure(&script.history, &subject("one", SECOND));
-    assert_eq!((level.verdict, level.promise.verdict), (Verdict::Undecided, PromiseVerdict::Undecided));
+    assert_eq!((level.verdict, level.promise.verdict), (Grade::Undecided, PromiseVerdict::Undecided));
     assert!(level.promise.words[0].ends_with("liveness"), "{:?}", level.promise.words);
 }
 
@@ -358,7 +358,7 @@ fn the_report_takes_the_worst_verdict_and_sets_later_levels_against_earlier_ones
         measure(&stale_read("linearizable").history, &subject("linearizable", SECOND)),
     ];
     let whole = report("0.0.0", run(&levels), levels);
-    assert_eq!((whole.verdict, whole.exit), (Verdict::Violation, 9));
+    assert_eq!((whole.verdict, whole.exit), (Grade::Violation, 9));
     let pairs: Vec<_> = whole.ratios.iter().map(|ratio| (ratio.level.as_str(), ratio.against.as_str())).collect();
     assert_eq!(pairs, [("quorum", "one"), ("linearizable", "one"), ("linearizable", "quorum")]);
     assert_eq!((whole.ratios[0].p50, whole.ratios[0].messages, whole.ratios[0].fsyncs), (Some(2.0), Some(1.5), None));
@@ -446,7 +446,7 @@ proptest! {
     fn a_linearizable_history_is_fresh_at_all_times(seed: u64) {
         let script = register(seed, "linearizable", false);
         let level = measure(&script.history, &subject("linearizable", SECOND));
-        prop_assert_eq!(level.verdict, Verdict::Kept);
+        prop_assert_eq!(level.verdict, Grade::Kept);
         prop_assert!(level.freshness.measured.iter().all(|step| step.fresh == step.reads && step.percent >= 100.0));
         prop_assert_eq!((level.staleness.reads.count, level.gamma.above_zero, level.gamma.never), (0, 0, 0));
         prop_assert_eq!((level.sessions.read_your_writes.count, level.sessions.monotonic_reads.count), (0, 0));

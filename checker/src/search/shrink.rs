@@ -46,12 +46,12 @@ where
         while begin < kept.len() {
             let trial = Trial { specification, tasks, reached, kept: &kept };
             match trial.without(begin..(begin + piece).min(kept.len()), budget) {
-                Verdict::Smaller(rest) => {
+                Removal::Smaller(rest) => {
                     kept = rest;
                     smaller = true;
                 }
-                Verdict::Needed => begin += piece,
-                Verdict::OutOfBudget => return Evidence { tasks: kept, least: false },
+                Removal::Needed => begin += piece,
+                Removal::OutOfBudget => return Evidence { tasks: kept, least: false },
             }
         }
         if piece == 1 && !smaller {
@@ -61,7 +61,7 @@ where
     }
 }
 
-enum Verdict {
+enum Removal {
     /// These still have no order.
     Smaller(Vec<usize>),
     Needed,
@@ -101,16 +101,16 @@ where
     }
 
     /// Tries without what nobody notices in a range of `kept`.
-    fn without(&self, range: Range<usize>, budget: &mut Budget<'_>) -> Verdict {
+    fn without(&self, range: Range<usize>, budget: &mut Budget<'_>) -> Removal {
         let rest = self.unnoticed(range);
         if rest.len() == self.kept.len() {
-            return Verdict::Needed;
+            return Removal::Needed;
         }
         let few: Vec<Task<S::Operation>> = rest.iter().map(|&at| until(&self.tasks[at], self.reached)).collect();
         match Search::new(self.specification, &few).run(budget) {
-            Ok(Answer::Violation { .. }) => Verdict::Smaller(rest),
-            Ok(Answer::Linearizable { .. } | Answer::Undecided(_)) => Verdict::Needed,
-            Err(_) => Verdict::OutOfBudget,
+            Ok(Answer::Violation { .. }) => Removal::Smaller(rest),
+            Ok(Answer::Linearizable { .. } | Answer::Undecided(_)) => Removal::Needed,
+            Err(_) => Removal::OutOfBudget,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_lab::bench::{Ledger, Pace, Plan, Row, Sharing, Verdict};
+use quorate_lab::bench::{Ledger, Pace, Plan, ReadCheck, Row, Sharing};
 use quorate_lab::cluster::{BucketSpec, Cluster, ClusterSpec, Dir};
 use quorate_lab::rival::{self, Comparison};
 use quorate_lab::workload::{Distribution, Mix, Workload};
@@ -116,7 +116,7 @@ pub(super) async fn run(command: &Bench, globals: &Globals) -> Result<Exit, CliE
     let seed = command.seed.unwrap_or_else(rand::random);
     output::note(format_args!("seed {seed}; {workers} clients on {} connections per node", setup.clients.len()));
     let ledgers = Ledgers { default: setup.ledger(command.keys), lin_only: setup.ledger(command.keys) };
-    let mut verdict = Verdict::default();
+    let mut verdict = ReadCheck::default();
     for keys in [Keys::All, Keys::LinOnly] {
         let (bucket, ledger) = ledgers.of(keys);
         let first = TASKS.into_iter().find(|task| task.keys == keys).expect("each bucket is measured");
@@ -164,7 +164,7 @@ async fn round(
     seed: u64,
     setup: &Setup,
     ledgers: &Ledgers,
-    verdict: &mut Verdict,
+    verdict: &mut ReadCheck,
 ) -> Result<Vec<Row>, BenchError> {
     let mut rows = Vec::new();
     for task in TASKS {

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::Record;
-use super::source::{Place, Placed, Records, SourceError};
+use super::source::{FileOffset, Placed, Records, SourceError};
 
 /// Lanes, as a rule: while one waits for the disks, the others keep the nodes busy.
 const LANES: usize = 4;
@@ -44,7 +44,7 @@ const SORTED_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug)]
 pub(crate) struct Done<T> {
     /// Where the record ends in the file.
-    pub(crate) end: Place,
+    pub(crate) end: FileOffset,
     /// What the work made of it.
     pub(crate) result: T,
 }
@@ -55,7 +55,7 @@ pub(crate) type Results<T> = mpsc::Receiver<Result<Vec<Done<T>>, SourceError>>;
 #[derive(Default)]
 struct Batch {
     records: Vec<Record>,
-    ends: Vec<Place>,
+    ends: Vec<FileOffset>,
     /// Hashes of the keys.
     keys: HashSet<u64>,
     bytes: usize,
@@ -198,7 +198,7 @@ mod tests {
             }
         };
         let mut results = run(
-            source.records(Place::default()).expect("opens"),
+            source.records(FileOffset::default()).expect("opens"),
             Partitions::default(),
             50,
             &CancellationToken::new(),
@@ -217,7 +217,7 @@ mod tests {
     async fn a_line_that_is_no_record_ends_the_work_with_an_error() {
         let (_file, source) = source("a\t1\nb\n");
         let mut results = run(
-            source.records(Place::default()).expect("opens"),
+            source.records(FileOffset::default()).expect("opens"),
             Partitions::default(),
             2,
             &CancellationToken::new(),
@@ -247,7 +247,8 @@ mod tests {
                 }
             }
         };
-        let mut results = run(source.records(Place::default()).expect("opens"), Partitions::default(), 4, &stop, work);
+        let mut results =
+            run(source.records(FileOffset::default()).expect("opens"), Partitions::default(), 4, &stop, work);
         let mut told = 0;
         while results.recv().await.is_some() {
             told += 1;

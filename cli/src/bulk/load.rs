@@ -31,7 +31,7 @@ use super::Format;
 use super::lanes::{self, Done, Results};
 use super::put::{Failed, Putter, Retries};
 use super::resume::{Progress, ResumeError, Watermark};
-use super::source::{Place, Source, SourceError, progress_path};
+use super::source::{FileOffset, Source, SourceError, progress_path};
 use super::tally::{Stopped, Tally};
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -102,12 +102,12 @@ struct LoadFields {
 /// Gathers what became of the records, shows it and keeps it.
 struct Collector {
     tally: Tally,
-    start: Place,
-    end: Place,
+    start: FileOffset,
+    end: FileOffset,
     watermark: Watermark,
     display: Display,
     progress: Option<Progress>,
-    saved: Place,
+    saved: FileOffset,
     was_unsaved: bool,
     broken: Option<SourceError>,
 }
@@ -116,8 +116,8 @@ struct Collector {
 struct Begun {
     source: Source,
     putter: Putter,
-    start: Place,
-    end: Place,
+    start: FileOffset,
+    end: FileOffset,
     progress: Option<Progress>,
 }
 
@@ -127,7 +127,7 @@ struct Summary {
     /// Records that there were to put.
     records: u64,
     /// Where another load can go on; none if all is stored, or the progress could not be kept.
-    resume: Option<Place>,
+    resume: Option<FileOffset>,
     /// The file was sound when the load began, and is no more.
     broken: Option<SourceError>,
 }
@@ -168,7 +168,7 @@ impl Load {
         }
         let (source, end) = self.read().await?;
         let progress = Progress::new(progress_path(&source.path), end);
-        let start = if self.resume { progress.start().map_err(CliError::usage)? } else { Place::default() };
+        let start = if self.resume { progress.start().map_err(CliError::usage)? } else { FileOffset::default() };
         let putter = Putter {
             client: connect(globals, Some(Outcome::NotApplied)).await?,
             bucket: Arc::from(self.bucket.as_str()),
@@ -189,7 +189,7 @@ impl Load {
     }
 
     /// Reads the file to its end, beside the runtime.
-    async fn read(&self) -> Result<(Source, Place), CliError> {
+    async fn read(&self) -> Result<(Source, FileOffset), CliError> {
         let (path, format, column) = (self.file.clone(), self.format, self.key_column.clone());
         let read = move || {
             let source = Source::open(&path, format)?.keyed_by(column.as_deref())?;
@@ -207,7 +207,7 @@ fn note_unsaved(error: &ResumeError) {
 }
 
 impl Collector {
-    fn new(start: Place, end: Place, progress: Option<Progress>) -> Self {
+    fn new(start: FileOffset, end: FileOffset, progress: Option<Progress>) -> Self {
         Self {
             tally: Tally::new(Instant::now()),
             start,

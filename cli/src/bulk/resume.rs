@@ -19,14 +19,14 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::source::Place;
+use super::source::FileOffset;
 
 /// Moves on over records that are stored, and never over one that is not.
 #[derive(Debug)]
 pub(crate) struct Watermark {
-    place: Place,
+    place: FileOffset,
     /// Stored records with one before them that is not, by line, with their end.
-    ahead: BTreeMap<u64, Place>,
+    ahead: BTreeMap<u64, FileOffset>,
 }
 
 /// The contents of a progress file.
@@ -45,7 +45,7 @@ struct Saved {
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     path: PathBuf,
-    end: Place,
+    end: FileOffset,
 }
 
 /// Why a load cannot be resumed or its progress not be kept.
@@ -63,12 +63,12 @@ pub(crate) enum ResumeError {
 
 impl Watermark {
     /// Everything before `start` is stored.
-    pub(crate) fn new(start: Place) -> Self {
+    pub(crate) fn new(start: FileOffset) -> Self {
         Self { place: start, ahead: BTreeMap::new() }
     }
 
     /// A record that ends at `end` is stored.
-    pub(crate) fn stored(&mut self, end: Place) {
+    pub(crate) fn stored(&mut self, end: FileOffset) {
         self.ahead.insert(end.lines, end);
         while let Some(next) = self.ahead.remove(&(self.place.lines + 1)) {
             self.place = next;
@@ -76,14 +76,14 @@ impl Watermark {
     }
 
     /// The place before which every record is stored.
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> FileOffset {
         self.place
     }
 }
 
 impl Progress {
     /// The progress of a record file that ends at `end`, kept in `path`.
-    pub(crate) fn new(path: PathBuf, end: Place) -> Self {
+    pub(crate) fn new(path: PathBuf, end: FileOffset) -> Self {
         Self { path, end }
     }
 
@@ -91,10 +91,10 @@ impl Progress {
     ///
     /// # Errors
     /// [`ResumeError`] if there is a progress file that cannot be used.
-    pub(crate) fn start(&self) -> Result<Place, ResumeError> {
+    pub(crate) fn start(&self) -> Result<FileOffset, ResumeError> {
         let text = match fs::read(&self.path) {
             Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Place::default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(FileOffset::default()),
             Err(source) => return Err(ResumeError::Read { path: self.path.clone(), source }),
         };
         let saved: Saved =
@@ -106,14 +106,14 @@ impl Progress {
                 now: self.end.bytes,
             });
         }
-        Ok(Place { lines: saved.lines, bytes: saved.bytes })
+        Ok(FileOffset { lines: saved.lines, bytes: saved.bytes })
     }
 
     /// Saves a place.
     ///
     /// # Errors
     /// [`ResumeError::Write`]; an earlier saved place is still there then.
-    pub(crate) fn save(&self, place: Place) -> Result<(), ResumeError> {
+    pub(crate) fn save(&self, place: FileOffset) -> Result<(), ResumeError> {
         let saved = Saved { lines: place.lines, bytes: place.bytes, file_bytes: self.end.bytes };
         let text = serde_json::to_vec(&saved).expect("numbers always serialise");
         replace(&self.path, &text).map_err(|source| ResumeError::Write { path: self.path.clone(), source })
@@ -146,8 +146,8 @@ pub(crate) fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn end(line: u64) -> Place {
-        Place { lines: line, bytes: line * 10 }
+    fn end(line: u64) -> FileOffset {
+        FileOffset { lines: line, bytes: line * 10 }
     }
 
     #[test]
@@ -167,7 +167,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("records.tsv.progress");
         let progress = Progress::new(path.clone(), end(9));
-        assert_eq!(progress.start().expect("none saved"), Place::default());
+        assert_eq!(progress.start().expect("none saved"), FileOffset::default());
         progress.save(end(4)).expect("writable");
         assert_eq!(progress.start().expect("saved"), end(4));
         let grown = Progress::new(path.clone(), end(10));

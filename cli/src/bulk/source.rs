@@ -36,7 +36,7 @@ pub(crate) struct Source {
 
 /// A place in a file: how much of it lies before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct FileOffset {
     /// Records before it.
     pub(crate) lines: u64,
     /// Bytes before it.
@@ -47,7 +47,7 @@ pub(crate) struct Place {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Placed {
     /// The place behind its line.
-    pub(crate) end: Place,
+    pub(crate) end: FileOffset,
     /// The record.
     pub(crate) record: Record,
 }
@@ -84,7 +84,7 @@ pub(crate) enum LineError {
 pub(crate) struct Records {
     source: Source,
     reader: BufReader<File>,
-    place: Place,
+    place: FileOffset,
     line: Vec<u8>,
 }
 
@@ -146,10 +146,10 @@ impl Source {
     }
 
     /// Opens the file at `start`.
-    pub(crate) fn records(&self, start: Place) -> Result<Records, SourceError> {
+    pub(crate) fn records(&self, start: FileOffset) -> Result<Records, SourceError> {
         // The names of the columns are no record.
         let names = if self.format == Format::Csv && start.bytes == 0 { self.first_line()?.len() as u64 } else { 0 };
-        let place = Place { bytes: start.bytes + names, ..start };
+        let place = FileOffset { bytes: start.bytes + names, ..start };
         let file = self.reader(place.bytes).map_err(|source| self.unreadable(source))?;
         Ok(Records { source: self.clone(), reader: BufReader::new(file), place, line: Vec::new() })
     }
@@ -168,8 +168,8 @@ impl Source {
     ///
     /// # Errors
     /// [`SourceError`] for the first line that is no record.
-    pub(crate) fn check(&self) -> Result<Place, SourceError> {
-        let mut end = Place::default();
+    pub(crate) fn check(&self) -> Result<FileOffset, SourceError> {
+        let mut end = FileOffset::default();
         for placed in self.records(end)? {
             end = placed?.end;
         }
@@ -217,7 +217,7 @@ impl Records {
         if bytes == 0 {
             return Ok(None);
         }
-        self.place = Place { lines: self.place.lines + 1, bytes: self.place.bytes + bytes as u64 };
+        self.place = FileOffset { lines: self.place.lines + 1, bytes: self.place.bytes + bytes as u64 };
         let body = self.line.strip_suffix(b"\n").unwrap_or(&self.line);
         let decoded =
             if body.len() as u64 == LINE_BYTES_MAX { Err(LineError::TooLong) } else { self.source.decode(body) };
@@ -265,12 +265,12 @@ mod tests {
     fn reading_goes_on_where_it_stopped() {
         let (_file, source) = file("a\t1\nü\t2\nc\t3".as_bytes());
         let all: Vec<Placed> =
-            source.records(Place::default()).expect("opens").map(|placed| placed.expect("a record")).collect();
+            source.records(FileOffset::default()).expect("opens").map(|placed| placed.expect("a record")).collect();
         assert_eq!(all.iter().map(|placed| placed.end.bytes).collect::<Vec<_>>(), [4, 9, 12]);
         let rest: Vec<Placed> =
             source.records(all[0].end).expect("opens").map(|placed| placed.expect("a record")).collect();
         assert_eq!(rest, all[1..]);
-        assert_eq!(source.check().expect("sound"), Place { lines: 3, bytes: 12 });
+        assert_eq!(source.check().expect("sound"), FileOffset { lines: 3, bytes: 12 });
     }
 
     #[test]
@@ -278,7 +278,7 @@ mod tests {
         let source = Source::copy_of(&b"{\"key\":\"a\",\"siblings\":[{\"value\":\"1\"}]}\n"[..], None).expect("copied");
         assert_eq!(source.check().expect("sound").lines, 1);
         let records: Vec<Placed> =
-            source.records(Place::default()).expect("opens").map(|placed| placed.expect("a record")).collect();
+            source.records(FileOffset::default()).expect("opens").map(|placed| placed.expect("a record")).collect();
         assert_eq!((records.len(), &records[0].record.key[..]), (1, &b"a"[..]));
         let wrong = Source::copy_of(&b"a\t1\nb\n"[..], None).expect("copied").check().expect_err("no tab");
         assert_eq!(wrong.to_string(), "stdin:2: no tab between key and value");
@@ -301,7 +301,7 @@ mod tests {
     fn a_wrong_row_of_csv_is_named_by_its_first_line() {
         let (_file, source) = file(b"id,name\n1,5\" pipe\n2,\"two\nlines\"\n3,\"open\n4,four\n");
         let source = Source { format: Format::Csv, ..source }.keyed_by(None).expect("two names");
-        let mut records = source.records(Place::default()).expect("readable");
+        let mut records = source.records(FileOffset::default()).expect("readable");
         assert_eq!(records.by_ref().take_while(Result::is_ok).count(), 2);
         assert!(source.check().expect_err("a quote is open").to_string().ends_with(":5: a quote does not end"));
     }

@@ -56,7 +56,7 @@ use quorate_checker::{Limits, Overall, Report, Scope, check_with};
 use serde::Serialize;
 
 use self::measures::{Measures, MeasuresFields};
-use self::promises::{CheckFields, Told};
+use self::promises::{CheckFields, Findings};
 use self::sample::Sample;
 use crate::error::CliError;
 use crate::exit::Exit;
@@ -149,7 +149,7 @@ struct Seconds {
 /// A history in a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Verdict {
+enum HistoryResult {
     Kept,
     Violation,
     Undecided,
@@ -159,7 +159,7 @@ enum Verdict {
     Empty,
 }
 
-impl Verdict {
+impl HistoryResult {
     fn exit(self) -> Exit {
         match self {
             Self::Kept => Exit::Ok,
@@ -185,7 +185,7 @@ struct Examined {
 struct ReportFields<'a> {
     outcome: &'static str,
     exit: Exit,
-    verdict: Verdict,
+    verdict: HistoryResult,
     file: &'a Path,
     held_to: HoldTo,
     operations: usize,
@@ -254,20 +254,20 @@ fn examine(history: &History, command: &Check) -> Examined {
 }
 
 impl Examined {
-    fn verdict(&self) -> Verdict {
+    fn verdict(&self) -> HistoryResult {
         let judged = self.linearizability.operations() > 0 || self.promises.iter().any(|check| check.judged > 0);
         let broken = self.promises.iter().any(|check| !check.violations.is_empty());
         match self.linearizability.overall() {
-            _ if broken => Verdict::Violation,
-            Overall::Violation => Verdict::Violation,
-            Overall::Undecided => Verdict::Undecided,
-            Overall::Linearizable if !self.beyond.is_empty() => Verdict::Beyond,
-            Overall::Linearizable if judged => Verdict::Kept,
-            Overall::Linearizable => Verdict::Empty,
+            _ if broken => HistoryResult::Violation,
+            Overall::Violation => HistoryResult::Violation,
+            Overall::Undecided => HistoryResult::Undecided,
+            Overall::Linearizable if !self.beyond.is_empty() => HistoryResult::Beyond,
+            Overall::Linearizable if judged => HistoryResult::Kept,
+            Overall::Linearizable => HistoryResult::Empty,
         }
     }
 
-    fn fields<'a>(&'a self, history: &'a History, command: &'a Check, verdict: Verdict) -> ReportFields<'a> {
+    fn fields<'a>(&'a self, history: &'a History, command: &'a Check, verdict: HistoryResult) -> ReportFields<'a> {
         ReportFields {
             outcome: "ok",
             exit: verdict.exit(),
@@ -284,7 +284,7 @@ impl Examined {
         }
     }
 
-    fn told(&self, history: &History, command: &Check, verdict: Verdict) -> String {
+    fn told(&self, history: &History, command: &Check, verdict: HistoryResult) -> String {
         let Seconds { read, linearizability, promises, measures, wall } = self.seconds;
         let (operations, keys) =
             (Count(history.operations.len() as u64, "operation"), Count(history.names.key_count() as u64, "key"));
@@ -303,7 +303,7 @@ impl Examined {
             }
             sections.push(table.to_string());
         }
-        sections.extend(self.promises.iter().map(|judged| Told { judged, history }.to_string()));
+        sections.extend(self.promises.iter().map(|judged| Findings { judged, history }.to_string()));
         sections.extend(self.measures.told(history));
         sections.push(self.conclusion(verdict, command.hold_to));
         let sections: Vec<&str> =
@@ -311,18 +311,18 @@ impl Examined {
         sections.join("\n\n")
     }
 
-    fn conclusion(&self, verdict: Verdict, held_to: HoldTo) -> String {
+    fn conclusion(&self, verdict: HistoryResult, held_to: HoldTo) -> String {
         let words = match (verdict, held_to) {
-            (Verdict::Kept, HoldTo::Levels) => "kept: every operation got what its level promises",
-            (Verdict::Kept, HoldTo::Linearizable) => "kept: the history is linearizable",
-            (Verdict::Violation, _) => "broken: see above",
-            (Verdict::Undecided, _) => {
+            (HistoryResult::Kept, HoldTo::Levels) => "kept: every operation got what its level promises",
+            (HistoryResult::Kept, HoldTo::Linearizable) => "kept: the history is linearizable",
+            (HistoryResult::Violation, _) => "broken: see above",
+            (HistoryResult::Undecided, _) => {
                 "undecided: see above; where the search reached its limit, a larger --limit may help"
             }
-            (Verdict::Beyond, _) => {
+            (HistoryResult::Beyond, _) => {
                 "undecided: every operation got what its level promises, and yet something was broken"
             }
-            (Verdict::Empty, _) => "undecided: the history has nothing to judge",
+            (HistoryResult::Empty, _) => "undecided: the history has nothing to judge",
         };
         match self.beyond.as_slice() {
             [] => words.to_owned(),

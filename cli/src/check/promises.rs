@@ -44,12 +44,12 @@ impl<'a> CheckFields<'a> {
 }
 
 /// The first findings of a check in words, drawn.
-pub(super) struct Told<'a> {
+pub(super) struct Findings<'a> {
     pub(super) judged: &'a Judged,
     pub(super) history: &'a History,
 }
 
-impl fmt::Display for Told<'_> {
+impl fmt::Display for Findings<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { judged, history } = self;
         for finding in judged.violations.iter().take(TOLD_MAX) {

@@ -8,7 +8,7 @@ use quorate_protocol::Defect;
 use quorate_sim::judge::Violation as SimViolation;
 use quorate_sim::options::{Limits as SimLimits, Options, Traffic};
 use quorate_sim::run::{Report as SimReport, simulate};
-use quorate_sim::script::Told;
+use quorate_sim::script::BugScript;
 
 use super::*;
 
@@ -27,7 +27,7 @@ fn history(lines: &[&str]) -> History {
     format::read(lines.join("\n").as_bytes()).expect("a history")
 }
 
-fn verdict(history: &History, arguments: &str) -> Verdict {
+fn verdict(history: &History, arguments: &str) -> HistoryResult {
     examine(history, &command(arguments)).verdict()
 }
 
@@ -47,8 +47,8 @@ fn stale_read(level: &str) -> History {
 #[test]
 fn without_levels_linearizability_decides() {
     let stale = stale_read("");
-    assert_eq!(verdict(&stale, ""), Verdict::Violation);
-    let told = examine(&stale, &command("")).told(&stale, &command(""), Verdict::Violation);
+    assert_eq!(verdict(&stale, ""), HistoryResult::Violation);
+    let told = examine(&stale, &command("")).told(&stale, &command(""), HistoryResult::Violation);
     assert!(told.contains("not linearizable: 3 operations") && told.contains("|-write v2-|"), "{told}");
     assert!(!told.contains("overlap"), "{told}");
 }
@@ -56,15 +56,15 @@ fn without_levels_linearizability_decides() {
 #[test]
 fn each_level_is_held_to_its_own_promise() {
     let table = [
-        ("one", "", Verdict::Kept),
-        ("one", "--hold-to linearizable", Verdict::Violation),
-        ("quorum", "", Verdict::Violation),
-        ("all", "", Verdict::Violation),
-        ("linearizable", "", Verdict::Violation),
-        ("r2w2", "", Verdict::Kept),
-        ("r2w2", "--replicas 3", Verdict::Violation),
-        ("r2w2", "--replicas 5", Verdict::Kept),
-        ("eventual", "", Verdict::Kept),
+        ("one", "", HistoryResult::Kept),
+        ("one", "--hold-to linearizable", HistoryResult::Violation),
+        ("quorum", "", HistoryResult::Violation),
+        ("all", "", HistoryResult::Violation),
+        ("linearizable", "", HistoryResult::Violation),
+        ("r2w2", "", HistoryResult::Kept),
+        ("r2w2", "--replicas 3", HistoryResult::Violation),
+        ("r2w2", "--replicas 5", HistoryResult::Kept),
+        ("eventual", "", HistoryResult::Kept),
     ];
     for (level, arguments, expected) in table {
         assert_eq!(verdict(&stale_read(level), arguments), expected, "{level} {arguments}");
@@ -78,20 +78,23 @@ fn a_session_must_see_what_it_wrote() {
         history.operations.iter_mut().for_each(|operation| operation.process = 1);
         history
     };
-    assert_eq!((verdict(&own("one"), ""), verdict(&own("one+session"), "")), (Verdict::Kept, Verdict::Violation));
+    assert_eq!(
+        (verdict(&own("one"), ""), verdict(&own("one+session"), "")),
+        (HistoryResult::Kept, HistoryResult::Violation)
+    );
 }
 
 #[test]
 fn a_value_that_nobody_wrote_is_wrong_at_every_level() {
     let read =
         r#"{"process":1,"op":"read","key":"k","value":"ghost","call":0,"return":1,"outcome":"ok","level":"one"}"#;
-    assert_eq!(verdict(&history(&[read]), ""), Verdict::Violation);
+    assert_eq!(verdict(&history(&[read]), ""), HistoryResult::Violation);
 }
 
 #[test]
 fn nothing_to_judge_and_an_exhausted_search_are_no_pass() {
-    assert_eq!(verdict(&history(&[]), ""), Verdict::Empty);
-    assert_eq!(Verdict::Empty.exit(), Exit::Undecided);
+    assert_eq!(verdict(&history(&[]), ""), HistoryResult::Empty);
+    assert_eq!(HistoryResult::Empty.exit(), Exit::Undecided);
     // One cas from `a` more than `a` was there, all at once: only a search can tell.
     let line = |at: u8| {
         let (expect, value) = if at.is_multiple_of(2) && at != 12 { ("b", "a") } else { ("a", "b") };
@@ -103,7 +106,7 @@ fn nothing_to_judge_and_an_exhausted_search_are_no_pass() {
     let first = r#"{"process":0,"op":"write","key":"k","value":"a","call":0,"return":1,"outcome":"ok"}"#.to_owned();
     let lines: Vec<String> = std::iter::once(first).chain((1..14).map(line)).collect();
     let hard = history(&lines.iter().map(String::as_str).collect::<Vec<_>>());
-    assert_eq!((verdict(&hard, ""), verdict(&hard, "--limit 1")), (Verdict::Violation, Verdict::Undecided));
+    assert_eq!((verdict(&hard, ""), verdict(&hard, "--limit 1")), (HistoryResult::Violation, HistoryResult::Undecided));
 }
 
 #[test]
@@ -116,9 +119,9 @@ fn the_header_says_what_a_checker_cannot_know() {
     });
     let mut stale = stale_read("r2w2");
     stale.header = history(&[r#"{"header":{"replicas":3}}"#]).header;
-    assert_eq!((verdict(&stale, ""), verdict(&stale, "--replicas 5")), (Verdict::Violation, Verdict::Kept));
+    assert_eq!((verdict(&stale, ""), verdict(&stale, "--replicas 5")), (HistoryResult::Violation, HistoryResult::Kept));
     stale.header = history(&[r#"{"header":{"replicas":3,"unsynced":["k"]}}"#]).header;
-    assert_eq!(verdict(&stale, ""), Verdict::Kept);
+    assert_eq!(verdict(&stale, ""), HistoryResult::Kept);
 }
 
 /// What the simulator writes down says all that is needed to judge it again.
@@ -131,9 +134,9 @@ fn histories_of_clean_simulations_keep_their_promises() {
         let examined = examine(&again, &command(""));
         assert_eq!(
             examined.verdict(),
-            Verdict::Kept,
+            HistoryResult::Kept,
             "seed {seed}: {}",
-            examined.told(&again, &command(""), Verdict::Kept)
+            examined.told(&again, &command(""), HistoryResult::Kept)
         );
     }
 }
@@ -154,7 +157,7 @@ fn broken_by(defect: Defect) -> SimReport {
 fn every_planted_bug_shows_in_the_history_alone_or_is_said_to_lie_beyond() {
     thread::scope(|scope| {
         for half in 0..2 {
-            let searched = Defect::ALL.iter().copied().filter(|bug| Told::of(*bug).is_none());
+            let searched = Defect::ALL.iter().copied().filter(|bug| BugScript::of(*bug).is_none());
             scope.spawn(move || searched.skip(half).step_by(2).for_each(shows_or_lies_beyond));
         }
     });
@@ -162,8 +165,11 @@ fn every_planted_bug_shows_in_the_history_alone_or_is_said_to_lie_beyond() {
 
 fn shows_or_lies_beyond(defect: Defect) {
     let report = broken_by(defect);
-    let expected =
-        if report.violations.iter().any(SimViolation::is_in_history) { Verdict::Violation } else { Verdict::Beyond };
+    let expected = if report.violations.iter().any(SimViolation::is_in_history) {
+        HistoryResult::Violation
+    } else {
+        HistoryResult::Beyond
+    };
     let history = written(&report);
     let examined = examine(&history, &command(""));
     let (seed, found) = (report.options.seed, &report.violations);
@@ -180,12 +186,12 @@ fn what_lies_beyond_a_history_is_no_pass_and_is_said() {
     let mut history = stale_read("one");
     history.header.insert("beyond".to_owned(), serde_json::json!(["liveness"]));
     let examined = examine(&history, &command(""));
-    assert_eq!((examined.verdict(), examined.verdict().exit()), (Verdict::Beyond, Exit::Undecided));
-    let told = examined.told(&history, &command(""), Verdict::Beyond);
+    assert_eq!((examined.verdict(), examined.verdict().exit()), (HistoryResult::Beyond, Exit::Undecided));
+    let told = examined.told(&history, &command(""), HistoryResult::Beyond);
     assert!(told.trim_end().ends_with("was broken: liveness"), "{told}");
     history = stale_read("quorum");
     history.header.insert("beyond".to_owned(), serde_json::json!(["liveness"]));
-    assert_eq!(verdict(&history, ""), Verdict::Violation, "what is proved counts for more");
+    assert_eq!(verdict(&history, ""), HistoryResult::Violation, "what is proved counts for more");
 }
 
 /// A write at `all` cannot have vanished with one disk, whatever a header says.
@@ -207,18 +213,22 @@ fn a_header_excuses_no_more_than_its_disks_held() {
     };
     let vanished = r#"{"header":{"replicas":3,"vanished":[0]}}"#;
     let table = [
-        ("any", Verdict::Kept),
-        ("one", Verdict::Kept),
-        ("quorum", Verdict::Violation),
-        ("all", Verdict::Violation),
-        ("linearizable", Verdict::Violation),
+        ("any", HistoryResult::Kept),
+        ("one", HistoryResult::Kept),
+        ("quorum", HistoryResult::Violation),
+        ("all", HistoryResult::Violation),
+        ("linearizable", HistoryResult::Violation),
     ];
     for (level, expected) in table {
         assert_eq!(lost(level, vanished), expected, "{level}");
-        assert_eq!(lost(level, r#"{"header":{"replicas":3}}"#), Verdict::Violation, "{level}, and nothing vanished");
+        assert_eq!(
+            lost(level, r#"{"header":{"replicas":3}}"#),
+            HistoryResult::Violation,
+            "{level}, and nothing vanished"
+        );
     }
     let two_disks = r#"{"header":{"replicas":3,"vanished":[0],"disks_lost":2}}"#;
-    assert_eq!((lost("quorum", two_disks), lost("all", two_disks)), (Verdict::Kept, Verdict::Violation));
+    assert_eq!((lost("quorum", two_disks), lost("all", two_disks)), (HistoryResult::Kept, HistoryResult::Violation));
 }
 
 /// One key takes linearizable operations alone, another eventual writes too, a third eventual operations alone.
@@ -243,13 +253,13 @@ fn each_key_is_judged_as_its_operations_want() {
     let of = |lines: &[String]| history(&lines.iter().map(String::as_str).collect::<Vec<_>>());
     let fine = examine(&of(&lines), &command(""));
     let methods: Vec<Method> = fine.linearizability.keys.iter().map(|key| key.method).collect();
-    assert_eq!((fine.verdict(), methods), (Verdict::Kept, vec![Method::Exact, Method::MultiValueSearch]));
+    assert_eq!((fine.verdict(), methods), (HistoryResult::Kept, vec![Method::Exact, Method::MultiValueSearch]));
     // A linearizable read that misses the eventual write which was acknowledged before it.
     lines.push(line("mixed", "read", r#""a""#, (8, 9), "linearizable", ""));
     let stale = of(&lines);
     let examined = examine(&stale, &command(""));
     assert_eq!(examined.verdict().exit(), Exit::CheckFailed);
-    let told = examined.told(&stale, &command(""), Verdict::Violation);
+    let told = examined.told(&stale, &command(""), HistoryResult::Violation);
     assert!(told.contains("key mixed:") && told.contains("|-read a-|"), "{told}");
 }
 
@@ -274,13 +284,13 @@ fn linearizable_operations_promise_nothing_to_eventual_reads() {
     let (old, new) = (("write", "v1", "quorum"), ("write", "v2", "linearizable"));
     let read = |value: &'static str, level: &'static str| ("read", value, level);
     let table = [
-        (vec![old, new, read("v1", "quorum")], Verdict::Kept),
-        (vec![old, new, read("v1", "all")], Verdict::Kept),
-        (vec![old, new, read("v2", "linearizable"), read("v1", "quorum")], Verdict::Kept),
-        (vec![old, new, read("v2", "quorum"), read("v1", "quorum")], Verdict::Violation),
-        (vec![old, new, read("v1", "linearizable")], Verdict::Violation),
-        (vec![new, old, read("v2", "linearizable")], Verdict::Violation),
-        (vec![new, old, read("v2", "quorum")], Verdict::Violation),
+        (vec![old, new, read("v1", "quorum")], HistoryResult::Kept),
+        (vec![old, new, read("v1", "all")], HistoryResult::Kept),
+        (vec![old, new, read("v2", "linearizable"), read("v1", "quorum")], HistoryResult::Kept),
+        (vec![old, new, read("v2", "quorum"), read("v1", "quorum")], HistoryResult::Violation),
+        (vec![old, new, read("v1", "linearizable")], HistoryResult::Violation),
+        (vec![new, old, read("v2", "linearizable")], HistoryResult::Violation),
+        (vec![new, old, read("v2", "quorum")], HistoryResult::Violation),
     ];
     for (operations, expected) in table {
         let history = in_turn(&operations);

@@ -1,7 +1,7 @@
 //! A report in twelve lines: a row per question, a column per level. Below it, why a level was judged as it was.
 
 use quorate_checker::Overall;
-use quorate_checker::measure::report::{Level, Quantiles, Rate, Report, Verdict};
+use quorate_checker::measure::report::{Grade, Level, Quantiles, Rate, Report};
 use quorate_protocol::outcome::Micros;
 
 use crate::output::Columns;
@@ -57,17 +57,17 @@ pub(super) fn line(level: &Level) -> String {
 /// Why a level was judged as it was; nothing if all is well.
 fn sentences(level: &Level) -> Vec<String> {
     let name = &level.name;
-    let broken = level.verdict == Verdict::Violation;
+    let broken = level.verdict == Grade::Violation;
     let words = level.promise.words.iter().filter(|_| broken).map(|words| format!("{name} broke its promise: {words}"));
     words.chain(level.invalid.iter().map(|why| format!("{name}: this run shows nothing: {why}"))).collect()
 }
 
-fn promise(verdict: Verdict) -> &'static str {
+fn promise(verdict: Grade) -> &'static str {
     match verdict {
-        Verdict::Kept => "kept",
-        Verdict::Undecided => "undecided",
-        Verdict::Invalid => "invalid run",
-        Verdict::Violation => "BROKEN",
+        Grade::Kept => "kept",
+        Grade::Undecided => "undecided",
+        Grade::Invalid => "invalid run",
+        Grade::Violation => "BROKEN",
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
         let mut report = example();
         report.levels.truncate(2);
         for level in &mut report.levels {
-            (level.verdict, level.invalid) = (Verdict::Kept, Vec::new());
+            (level.verdict, level.invalid) = (Grade::Kept, Vec::new());
         }
         let text = of(&report);
         assert_eq!(text.lines().count(), 12);
@@ -159,7 +159,7 @@ mod tests {
         let mut report = example();
         report.levels.truncate(1);
         let level = &mut report.levels[0];
-        (level.verdict, level.invalid) = (Verdict::Violation, vec!["the fault kill n2 never took effect".to_owned()]);
+        (level.verdict, level.invalid) = (Grade::Violation, vec!["the fault kill n2 never took effect".to_owned()]);
         level.promise.words = vec!["it went back".to_owned()];
         let name = level.name.clone();
         let text = of(&report);

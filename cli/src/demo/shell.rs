@@ -16,7 +16,7 @@ use super::command::{Command, HELP, Shows, Target};
 use super::held::Held;
 use super::view;
 use crate::explain::{self, Request};
-use crate::kv::{Told, Wanted, WriteOptions, expires_in};
+use crate::kv::{FateInWords, Wanted, WriteOptions, expires_in};
 use crate::layout::LayoutError;
 use crate::text::Shown;
 
@@ -251,7 +251,7 @@ impl Shell {
     async fn outcome(&self, target: &Target, op: OpId, settle: bool) -> Reply {
         let ask = self.bucket(target).outcome(&target.key, op);
         let fate = if settle { ask.settle().await } else { ask.await };
-        let result = fate.map(|fate| Told(&fate).to_string());
+        let result = fate.map(|fate| FateInWords(&fate).to_string());
         Reply { story: None, result: result.map_err(|error| self.failed(error, Access::Read, target.via)) }
     }
 

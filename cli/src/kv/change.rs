@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_client::{Cas, Change, Changed, Current, Expect, KeyText, OpId, Token, TokenTextError};
 use quorate_protocol::Access;
 
-use super::{Place, Prepared, unsent};
+use super::{KeyOptions, Prepared, unsent};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::globals::{Globals, Output};
@@ -24,7 +24,7 @@ use crate::text::{InvalidInput, checked_value, from_base64};
 #[command(group = clap::ArgGroup::new("body").required(true))]
 pub(crate) struct CasCommand {
     #[command(flatten)]
-    place: Place,
+    place: KeyOptions,
 
     /// What must hold: `absent`; `value:TEXT`, that this is the only value; or `token:TOKEN`, that nothing has changed
     /// since the linearizable answer that told the token.
@@ -63,7 +63,7 @@ pub(crate) struct CasCommand {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct IncrCommand {
     #[command(flatten)]
-    place: Place,
+    place: KeyOptions,
 
     /// What to add; may be negative.
     #[arg(default_value_t = 1, allow_negative_numbers = true)]

@@ -6,7 +6,7 @@ use clap::Args;
 use quorate_client::{Change, Changed, KeyText, OpId, Read};
 use quorate_protocol::Access;
 
-use super::{Place, Prepared, Target, read, unsent};
+use super::{KeyOptions, Prepared, Target, read, unsent};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::globals::{Globals, Output};
@@ -19,7 +19,7 @@ use crate::output;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExpireCommand {
     #[command(flatten)]
-    place: Place,
+    place: KeyOptions,
 
     /// How long the value is still there, such as 30s, 15min or 2days.
     #[arg(value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -36,7 +36,7 @@ pub(crate) struct ExpireCommand {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PersistCommand {
     #[command(flatten)]
-    place: Place,
+    place: KeyOptions,
 
     /// Retry the persist that an error with an unknown outcome named so.
     #[arg(long, value_name = "OP-ID")]

@@ -54,7 +54,7 @@ pub(crate) async fn outcome(command: &OutcomeCommand, globals: &Globals) -> Resu
     let fate = if command.settle { ask.settle().await? } else { ask.await? };
     match globals.output {
         Output::Json => output::print_json(&FateFields::new(command.bucket.as_str(), &key, command.op, &fate))?,
-        Output::Table | Output::Raw => output::print(Told(&fate))?,
+        Output::Table | Output::Raw => output::print(FateInWords(&fate))?,
     }
     Ok(exit(&fate))
 }
@@ -70,9 +70,9 @@ fn exit(fate: &Fate) -> Exit {
 }
 
 /// What became of an operation, in words.
-pub(crate) struct Told<'a>(pub(crate) &'a Fate);
+pub(crate) struct FateInWords<'a>(pub(crate) &'a Fate);
 
-impl std::fmt::Display for Told<'_> {
+impl std::fmt::Display for FateInWords<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {
             Fate::Applied { token, result } => {
@@ -115,7 +115,7 @@ mod tests {
             ),
         ];
         for (fate, words, code) in told {
-            assert_eq!((Told(&fate).to_string().as_str(), exit(&fate)), (words, code));
+            assert_eq!((FateInWords(&fate).to_string().as_str(), exit(&fate)), (words, code));
         }
     }
 }

@@ -44,7 +44,7 @@ mod write;
 pub(crate) use batch::{Mget, Mput, mget, mput};
 pub(crate) use change::{CasCommand, ExpectText, ExpectTextError, Found, IncrCommand, cas, incr};
 pub(crate) use expiry::{ExpireCommand, PersistCommand, TtlCommand, expire, expires_in, left, persist, ttl};
-pub(crate) use fate::{OutcomeCommand, Told, outcome};
+pub(crate) use fate::{FateInWords, OutcomeCommand, outcome};
 pub(crate) use lock::{LockCommand, lock};
 pub(crate) use read::{Get, Siblings, get, siblings};
 pub(crate) use scan::{CountCommand, Keys, Scan, Wanted, count, keys, scan};
@@ -57,7 +57,7 @@ use session::SessionFile;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Target {
     #[command(flatten)]
-    place: Place,
+    place: KeyOptions,
 
     /// How many replicas must take part [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
@@ -66,7 +66,7 @@ pub(crate) struct Target {
 
 /// What all requests about a key can be told.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct KeyOptions {
     /// The key: 1 to 1024 bytes, as text.
     key: String,
 
@@ -110,7 +110,7 @@ impl Target {
     }
 }
 
-impl Place {
+impl KeyOptions {
     /// Checks everything that can be checked here, then connects; `outcome` is as [`connect`] has it.
     async fn prepare(
         &self,

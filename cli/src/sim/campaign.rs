@@ -108,7 +108,7 @@ impl Plan {
 struct CampaignFields<'a> {
     outcome: &'static str,
     exit: Exit,
-    verdict: Verdict,
+    verdict: CampaignResult,
     from: u64,
     seeds: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -130,7 +130,7 @@ struct CampaignFields<'a> {
 /// A campaign in a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Verdict {
+enum CampaignResult {
     /// No promise was broken.
     Clean,
     /// One was.
@@ -141,7 +141,7 @@ enum Verdict {
     BugNotFound,
 }
 
-impl Verdict {
+impl CampaignResult {
     fn exit(self) -> Exit {
         match self {
             Self::Clean | Self::BugNotFound => Exit::Ok,
@@ -158,11 +158,11 @@ pub(super) fn run(command: &Sim, output: Output) -> Result<Exit, CliError> {
     let script = command.told().filter(|_| failed.is_none());
     let story = script.map(|told| Story::play(told, command.out.as_deref())).transpose()?;
     let verdict = match (&failed, plan.limits.defect) {
-        (Some(_), _) => Verdict::Violation,
-        (None, Some(_)) if story.as_ref().is_some_and(Story::is_violation) => Verdict::Violation,
-        (None, Some(_)) => Verdict::BugNotFound,
-        (None, None) if doubts.is_empty() => Verdict::Clean,
-        (None, None) => Verdict::Untested,
+        (Some(_), _) => CampaignResult::Violation,
+        (None, Some(_)) if story.as_ref().is_some_and(Story::is_violation) => CampaignResult::Violation,
+        (None, Some(_)) => CampaignResult::BugNotFound,
+        (None, None) if doubts.is_empty() => CampaignResult::Clean,
+        (None, None) => CampaignResult::Untested,
     };
     let failure = failed.map(|report| Failure::examine(report, command)).transpose()?;
     match output {
@@ -187,7 +187,7 @@ fn fields<'a>(
     plan: &Plan,
     campaign: &Campaign,
     took: Took,
-    verdict: Verdict,
+    verdict: CampaignResult,
     doubts: Vec<String>,
 ) -> CampaignFields<'a> {
     CampaignFields {
@@ -241,15 +241,17 @@ fn told(plan: &Plan, campaign: &Campaign, took: Took) -> String {
     text
 }
 
-fn conclusion(plan: &Plan, verdict: Verdict, doubts: &[String], failure: Option<&Failure>) -> String {
+fn conclusion(plan: &Plan, verdict: CampaignResult, doubts: &[String], failure: Option<&Failure>) -> String {
     match (verdict, failure) {
         (_, Some(failure)) => failure.told(),
-        (Verdict::BugNotFound, None) => {
+        (CampaignResult::BugNotFound, None) => {
             let bug = plan.limits.defect.map_or("", quorate_protocol::Defect::name);
             format!("the bug {bug} was not found in {}", Count(plan.seeds, "seed"))
         }
-        (Verdict::Untested, None) => format!("no violation, but not everything was tested:\n  {}", doubts.join("\n  ")),
-        (Verdict::Clean | Verdict::Violation, None) => "no violation".to_owned(),
+        (CampaignResult::Untested, None) => {
+            format!("no violation, but not everything was tested:\n  {}", doubts.join("\n  "))
+        }
+        (CampaignResult::Clean | CampaignResult::Violation, None) => "no violation".to_owned(),
     }
 }
 
@@ -377,7 +379,7 @@ mod tests {
         assert_eq!(everything.doubts(&few), Vec::<String>::new());
         let limited = plan(Limits { without: [FaultKind::Skew].into(), ..Limits::default() });
         assert_eq!(limited.doubts(&poor), Vec::<String>::new());
-        assert_eq!(Verdict::Untested.exit(), Exit::CheckFailed);
+        assert_eq!(CampaignResult::Untested.exit(), Exit::CheckFailed);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use std::path::Path;
 use quorate_protocol::Defect;
 use quorate_sim::options::{Limits, Options, Traffic};
 use quorate_sim::run::simulate;
-use quorate_sim::script::{TOLD, Told};
+use quorate_sim::script::{BUG_SCRIPTS, BugScript};
 use serde::Serialize;
 
 use super::campaign::Plan;
@@ -46,7 +46,7 @@ struct Entry {
 enum Evidence {
     Searched(Vec<Trial>),
     /// A script, and the check that saw it there.
-    Told(&'static Told, Option<&'static str>),
+    Script(&'static BugScript, Option<&'static str>),
 }
 
 /// What was searched.
@@ -130,7 +130,7 @@ pub(super) fn run(command: &Sim, file: &Path, output: Output) -> Result<Exit, Cl
 
 impl Search {
     fn run(&self) -> Vec<Entry> {
-        let searched: Vec<Defect> = Defect::ALL.iter().copied().filter(|bug| Told::of(*bug).is_none()).collect();
+        let searched: Vec<Defect> = Defect::ALL.iter().copied().filter(|bug| BugScript::of(*bug).is_none()).collect();
         let (trials, all) = (self.trials, self.trials * searched.len() as u64);
         let mut progress = Display::new("searches", Some(all));
         let mut results: BTreeMap<u64, Trial> = BTreeMap::new();
@@ -147,8 +147,8 @@ impl Search {
             found.entry(defect(number)).or_default().push(trial);
         }
         let entry = |defect: &Defect| {
-            let told = Told::of(*defect)
-                .map(|told| Evidence::Told(told, told.play().violations.first().map(|violation| violation.kind)));
+            let told = BugScript::of(*defect)
+                .map(|told| Evidence::Script(told, told.play().violations.first().map(|violation| violation.kind)));
             let searched = || Evidence::Searched(found.remove(defect).unwrap_or_default());
             Entry { defect: *defect, evidence: told.unwrap_or_else(searched) }
         };
@@ -205,7 +205,7 @@ impl Search {
              |---|---|---|---:|---:|---:|\n",
             from + seeds,
             Defect::ALL[0],
-            TOLD[0].bug,
+            BUG_SCRIPTS[0].bug,
             seeds / 3,
         );
         for entry in entries {
@@ -219,7 +219,7 @@ impl Entry {
     fn trials(&self) -> &[Trial] {
         match &self.evidence {
             Evidence::Searched(trials) => trials,
-            Evidence::Told(..) => &[],
+            Evidence::Script(..) => &[],
         }
     }
 
@@ -244,7 +244,7 @@ impl Entry {
     /// How often which check told it first.
     fn checks(&self) -> BTreeMap<&'static str, usize> {
         let mut checks = BTreeMap::new();
-        let told = if let Evidence::Told(_, kind) = self.evidence { kind } else { None };
+        let told = if let Evidence::Script(_, kind) = self.evidence { kind } else { None };
         for kind in self.trials().iter().flatten().map(|(_, kind)| *kind).chain(told) {
             *checks.entry(kind).or_default() += 1;
         }
@@ -261,7 +261,7 @@ impl Entry {
             Evidence::Searched(trials) => {
                 format!("{} | {} | {} of {}", number(self.median()), number(self.most()), self.found(), trials.len())
             }
-            Evidence::Told(told, _) => format!("– | – | [script](../{SCRIPTS}/{})", told.name),
+            Evidence::Script(told, _) => format!("– | – | [script](../{SCRIPTS}/{})", told.name),
         };
         let (defect, summary, checks) = (self.defect, self.defect.summary(), checks.join(", "));
         writeln!(page, "| `{defect}` | {summary} | {checks} | {how} |").expect("memory takes text");
@@ -269,7 +269,7 @@ impl Entry {
 
     fn fields(&self) -> BugFields {
         let (found, seeds_median, seeds_max) = (self.found(), self.median(), self.most());
-        let script = if let Evidence::Told(told, _) = self.evidence { Some(told.name) } else { None };
+        let script = if let Evidence::Script(told, _) = self.evidence { Some(told.name) } else { None };
         BugFields { bug: self.defect.name(), found, seeds_median, seeds_max, checks: self.checks(), script }
     }
 }
@@ -301,8 +301,8 @@ mod tests {
         assert_eq!(page, format!("| `repair-overwrites` | {summary} | b (2), a (1) | 4 | 8 | 3 of 3 |\n"));
         entry(&[None]).row(100, &mut page);
         assert!(page.ends_with("|  | over 100 | over 100 | 0 of 1 |\n"), "{page}");
-        let told = &TOLD[0];
-        Entry { defect: told.bug, evidence: Evidence::Told(told, Some("a")) }.row(100, &mut page);
+        let told = &BUG_SCRIPTS[0];
+        Entry { defect: told.bug, evidence: Evidence::Script(told, Some("a")) }.row(100, &mut page);
         assert!(
             page.ends_with(&format!("| a (1) | – | – | [script](../sim/tests/scripts/{}) |\n", told.name)),
             "{page}"
@@ -327,7 +327,7 @@ mod tests {
             assert!(row.starts_with(&format!("| `{defect}` | {} | ", defect.summary())), "write it anew: {row}");
             assert!(!row.contains(" | 0 of "), "{row}");
             assert!(
-                Told::of(*defect)
+                BugScript::of(*defect)
                     .is_none_or(|told| row.ends_with(&format!(" | [script](../{SCRIPTS}/{}) |", told.name))),
                 "{row}"
             );

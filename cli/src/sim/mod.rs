@@ -35,7 +35,7 @@ use quorate_sim::campaign::ENOUGH_SEEDS;
 use quorate_sim::fault::FaultKind;
 use quorate_sim::options::{Limits, Traffic};
 use quorate_sim::run::Report;
-use quorate_sim::script::Told;
+use quorate_sim::script::BugScript;
 
 use crate::args::one_of;
 use crate::error::CliError;
@@ -197,8 +197,8 @@ impl Sim {
     }
 
     /// The script that shows the planted bug, if chance does so too seldom.
-    fn told(&self) -> Option<&'static Told> {
-        self.bug.and_then(Told::of)
+    fn told(&self) -> Option<&'static BugScript> {
+        self.bug.and_then(BugScript::of)
     }
 
     /// The first seed of a campaign, another one each time that none is given.

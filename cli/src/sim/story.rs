@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate_sim::judge::Violation;
-use quorate_sim::script::{Told, Transcript};
+use quorate_sim::script::{BugScript, Transcript};
 use serde::Serialize;
 
 use crate::error::CliError;
@@ -20,7 +20,7 @@ const FILE: &str = "script.txt";
 /// A script that was played.
 #[derive(Debug)]
 pub(super) struct Story {
-    told: &'static Told,
+    told: &'static BugScript,
     transcript: Transcript,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct StoryFields<'a> {
 
 impl Story {
     /// Plays a script, and writes it down if there is a place for it.
-    pub(super) fn play(told: &'static Told, directory: Option<&Path>) -> Result<Self, CliError> {
+    pub(super) fn play(told: &'static BugScript, directory: Option<&Path>) -> Result<Self, CliError> {
         let transcript = told.play();
         if let Some(directory) = directory {
             let path = directory.join(FILE);
@@ -79,13 +79,13 @@ impl Story {
 
 #[cfg(test)]
 mod tests {
-    use quorate_sim::script::TOLD;
+    use quorate_sim::script::BUG_SCRIPTS;
 
     use super::*;
 
     #[test]
     fn every_script_breaks_a_promise_and_says_so_again_wherever_it_is_played() {
-        for told in &TOLD {
+        for told in &BUG_SCRIPTS {
             let story = Story::play(told, None).expect("nothing is written");
             assert!(story.is_violation(), "{}", told.bug);
             let text = story.told();

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use quorate_client::{Client, ClientBuilder, Level, NodeId, OpId, Outcome, Receipt, Sibling, Status, Topology};
 use quorate_node::layout::Layout;
 use quorate_protocol::BucketProperties;
-use quorate_protocol::chain::once::{Recorded, Verdict};
+use quorate_protocol::chain::once::{Lookup, Recorded};
 use quorate_protocol::chain::state::{Authorship, Effect};
 use quorate_protocol::chain::{Ballot, ChainState, Change, Token};
 use quorate_protocol::hlc::Hlc;
@@ -536,15 +536,15 @@ impl Store {
         };
         let state = self.chains.entry((bucket, key.clone())).or_default();
         let recorded = match state.once.look(&op) {
-            Verdict::Known(recorded) => recorded,
-            Verdict::Superseded => {
+            Lookup::Known(recorded) => recorded,
+            Lookup::Superseded => {
                 return Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::Superseded) });
             }
-            Verdict::TooOld => {
+            Lookup::TooOld => {
                 let reason = Reason::OpIdTooOld { horizon_ms: state.once.horizon_ms() };
                 return Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(reason) });
             }
-            Verdict::New => {
+            Lookup::New => {
                 let (next, effect) = state.begun(author.ballot).apply(change, author);
                 let (token, current) = (next.token(), next.values().cloned().collect());
                 let (recorded, told) = match effect {
@@ -578,17 +578,17 @@ impl Store {
         let OutcomeRequest { bucket, key, op, settle, .. } = request;
         let state = self.chains.entry((*bucket, key.clone())).or_default();
         match state.once.look(op) {
-            Verdict::Known(Recorded::Applied { token, result }) => OutcomeReply::Applied { token: Some(token), result },
-            Verdict::Known(Recorded::CasFailed { .. }) => OutcomeReply::NotApplied(NotAppliedWhy::Conflict),
-            Verdict::Known(Recorded::Inapplicable(why)) => OutcomeReply::NotApplied(NotAppliedWhy::Inapplicable(why)),
-            Verdict::Known(Recorded::Settled) => OutcomeReply::NotApplied(NotAppliedWhy::Settled),
-            Verdict::Superseded => OutcomeReply::Unknown(UnknownWhy::Superseded),
-            Verdict::TooOld => OutcomeReply::Unknown(UnknownWhy::Forgotten),
-            Verdict::New if *settle => {
+            Lookup::Known(Recorded::Applied { token, result }) => OutcomeReply::Applied { token: Some(token), result },
+            Lookup::Known(Recorded::CasFailed { .. }) => OutcomeReply::NotApplied(NotAppliedWhy::Conflict),
+            Lookup::Known(Recorded::Inapplicable(why)) => OutcomeReply::NotApplied(NotAppliedWhy::Inapplicable(why)),
+            Lookup::Known(Recorded::Settled) => OutcomeReply::NotApplied(NotAppliedWhy::Settled),
+            Lookup::Superseded => OutcomeReply::Unknown(UnknownWhy::Superseded),
+            Lookup::TooOld => OutcomeReply::Unknown(UnknownWhy::Forgotten),
+            Lookup::New if *settle => {
                 state.once.record(op, Recorded::Settled, 1).expect("few clients");
                 OutcomeReply::NotApplied(NotAppliedWhy::Settled)
             }
-            Verdict::New => OutcomeReply::Unknown(UnknownWhy::NotContained),
+            Lookup::New => OutcomeReply::Unknown(UnknownWhy::NotContained),
         }
     }
 

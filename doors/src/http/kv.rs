@@ -16,7 +16,7 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::json::{Item, Value};
 use super::problem::Problem;
-use super::request::{Asked, Head, Named, Place, parsed};
+use super::request::{Asked, Head, KeyPath, Named, parsed};
 
 /// The content type if the writer gave none.
 const BYTES: &str = "application/octet-stream";
@@ -79,7 +79,7 @@ pub(super) struct Done {
 }
 
 /// Read a key
-#[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(Place, Named), responses(
+#[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(KeyPath, Named), responses(
     (status = 200, description = "The value, with its content type.", content_type = "*/*", headers(
         ("Quorate-Context" = String, description = "For the write that replaces this value."),
         ("ETag" = String, description = "At `linearizable`: the token for `If-Match`."),
@@ -92,7 +92,7 @@ pub(super) struct Done {
 ))]
 pub(super) async fn get(asked: Asked) -> Result<Response, Problem> {
     asked.head.takes(&[])?;
-    let Place { bucket, key } = asked.head.place();
+    let KeyPath { bucket, key } = asked.head.place();
     let read = asked.bucket(&bucket)?.get(key).await?;
     let wants_parts = || {
         asked.head.header::<String>("accept").is_ok_and(|all| all.is_some_and(|all| all.contains("multipart/mixed")))
@@ -109,7 +109,7 @@ pub(super) async fn get(asked: Asked) -> Result<Response, Problem> {
 
 /// Write a key
 #[utoipa::path(put, path = "/v1/kv/{bucket}/{key}", tag = "Keys", responses(Answers),
-    params(Place, Named, Conditions,
+    params(KeyPath, Named, Conditions,
         ("ttl" = Option<String>, Query, description = "The value expires after this time.", example = "30s")),
     request_body(content = Raw, content_type = "application/octet-stream",
         description = "The value. Any content type is taken, and stored with it."),
@@ -125,7 +125,7 @@ pub(super) async fn put(asked: Asked, body: axum::body::Body) -> Result<Response
     delete,
     path = "/v1/kv/{bucket}/{key}",
     tag = "Keys",
-    params(Place, Named, Conditions),
+    params(KeyPath, Named, Conditions),
     responses(Answers)
 )]
 pub(super) async fn delete(asked: Asked) -> Result<Response, Problem> {
@@ -134,7 +134,7 @@ pub(super) async fn delete(asked: Asked) -> Result<Response, Problem> {
 }
 
 async fn write(asked: &Asked, body: Body) -> Result<Response, Problem> {
-    let (Place { bucket, key }, terms) =
+    let (KeyPath { bucket, key }, terms) =
         (asked.head.place(), Terms::of(&asked.head, &body, asked.door().node.now_ms())?);
     let Done { context, token, receipt } = terms.write(asked.bucket(&bucket)?, &key, body).await?;
     let mut response = StatusCode::NO_CONTENT.into_response();

@@ -38,7 +38,7 @@ pub(super) struct Asked {
 /// Which key a path names.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
-pub(super) struct Place<'a> {
+pub(super) struct KeyPath<'a> {
     #[param(value_type = String, example = "default")]
     pub(super) bucket: Cow<'a, str>,
     /// 1 to 1,024 bytes, percent-encoded. It may contain slashes.
@@ -68,10 +68,10 @@ impl FromRequestParts<()> for Asked {
 
 impl Head {
     /// Of a path like `/v1/kv/BUCKET/KEY`.
-    pub(super) fn place(&self) -> Place<'_> {
+    pub(super) fn place(&self) -> KeyPath<'_> {
         let mut parts = self.uri.path().splitn(5, '/').skip(3);
         let mut next = || percent_decode_str(parts.next().unwrap_or_default());
-        Place { bucket: next().decode_utf8_lossy(), key: next().into() }
+        KeyPath { bucket: next().decode_utf8_lossy(), key: next().into() }
     }
 
     /// Refuses other parameters than these and `level`: a misspelt one must not be ignored.

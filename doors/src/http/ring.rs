@@ -16,7 +16,7 @@ use super::Door;
 use super::cluster::names;
 use super::json::Value;
 use super::problem::Problem;
-use super::request::{Asked, Place};
+use super::request::{Asked, KeyPath};
 use crate::cached::soon;
 
 #[derive(Serialize, ToSchema)]
@@ -130,10 +130,10 @@ struct Replica {
 /// What each replica holds of a key right now
 ///
 /// Nothing is repaired by looking.
-#[utoipa::path(get, path = "/v1/replicas/{bucket}/{key}", tag = "Keys", params(Place),
+#[utoipa::path(get, path = "/v1/replicas/{bucket}/{key}", tag = "Keys", params(KeyPath),
     responses((status = 200, description = "One entry for each home replica.", body = Replicas)))]
 pub(super) async fn replicas(asked: Asked) -> Result<Json<Replicas>, Problem> {
-    let (door, visit, Place { bucket, key }) = (asked.door(), &asked.caller.visit, asked.head.place());
+    let (door, visit, KeyPath { bucket, key }) = (asked.door(), &asked.caller.visit, asked.head.place());
     check_key(&key).map_err(Problem::invalid)?;
     let (bucket, key) = (door.properties(&bucket)?, &Bytes::copy_from_slice(&key));
     door.client.refresh().await;

@@ -13,7 +13,7 @@ use tokio::sync::Barrier;
 use super::history::{History, Recorder, name};
 use super::known::Known;
 use super::plan::{Pace, Plan, Sharing};
-use super::tally::{Tally, Verdict};
+use super::tally::{ReadCheck, Tally};
 use super::target::Target;
 use super::verify::{Judge, Ledger};
 use crate::answer::{Answer, Ending};
@@ -34,7 +34,7 @@ pub struct Report {
     /// Per kind of operation that the mix has, what came of it.
     pub operations: Vec<(Operation, Tally)>,
     /// The result of checking the reads.
-    pub verdict: Verdict,
+    pub verdict: ReadCheck,
     /// Operations of an open loop that were due and had not begun when the measurement ended: the store is slower than
     /// the rate.
     pub missed: u64,
@@ -177,7 +177,7 @@ impl Start {
 struct Found {
     begun: u64,
     tallies: BTreeMap<Operation, Tally>,
-    verdict: Verdict,
+    verdict: ReadCheck,
     longest_wait: Duration,
 }
 

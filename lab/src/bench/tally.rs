@@ -67,7 +67,7 @@ impl Tally {
 
 /// The result of checking the reads.
 #[derive(Clone, Debug, Default)]
-pub struct Verdict {
+pub struct ReadCheck {
     /// Reads whose answer was checked and right.
     pub verified: u64,
     /// Reads whose answer breaks a promise.
@@ -76,7 +76,7 @@ pub struct Verdict {
     pub examples: Vec<Violation>,
 }
 
-impl Verdict {
+impl ReadCheck {
     pub(super) fn count(&mut self, checked: Result<(), Violation>) {
         match checked {
             Ok(()) => self.verified += 1,

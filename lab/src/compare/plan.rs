@@ -35,7 +35,7 @@ pub struct Plan {
 /// What the levels are compared on.
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "the variants say what their fields are")]
-pub enum Place {
+pub enum WhichCluster {
     /// A new cluster of local processes for each level, whose nodes take faults.
     Own(ClusterSpec),
     /// A cluster that runs already, at these addresses. All levels use it, on keys of their own.

@@ -18,7 +18,7 @@ use super::client::{Contexts, Put, Worker};
 use super::error::CompareError;
 use super::meters::{Counted, LOOK_EVERY, Meters, hints_pending};
 use super::note::{Header, Note, history};
-use super::plan::{Place, Plan};
+use super::plan::{Plan, WhichCluster};
 use super::progress::{Phase, Progress};
 use super::schedule::Planned;
 use super::sides::Sides;
@@ -55,7 +55,7 @@ const SEARCH_STATES_MAX: u64 = 200_000;
 pub async fn run(
     plan: &Plan,
     level: Levels,
-    place: &Place,
+    place: &WhichCluster,
     file: &Path,
     progress: &Arc<Progress>,
     stop: &CancellationToken,
@@ -65,7 +65,7 @@ pub async fn run(
         return Err(CompareError::Stopped);
     }
     match place {
-        Place::Own(spec) => {
+        WhichCluster::Own(spec) => {
             let mut cluster = Cluster::start(spec.clone()).await?;
             let seeds = cluster.seeds();
             let setup = Setup::prepare(plan, level, Some(&mut cluster), &seeds).await?;
@@ -73,7 +73,7 @@ pub async fn run(
             cluster.shutdown().await?;
             Ok(subject)
         }
-        Place::Running { seeds } => {
+        WhichCluster::Running { seeds } => {
             Setup::prepare(plan, level, None, seeds).await?.run(plan, level, file, progress, stop).await
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::KeyRecord;
-use quorate_protocol::chain::once::Verdict;
+use quorate_protocol::chain::once::Lookup;
 use quorate_protocol::chain::{Ballot, ChainState};
 use quorate_protocol::context::Actor;
 use quorate_protocol::ids::OpId;
@@ -178,11 +178,11 @@ fn remembers(lower: &ChainState, higher: &ChainState, watched: &Watched) -> bool
     let is_of_other_chain = lower.inc != higher.inc;
     watched.ops.iter().all(|op| {
         let later = higher.once.look(op);
-        let is_forgotten = later == Verdict::TooOld && is_of_other_chain;
+        let is_forgotten = later == Lookup::TooOld && is_of_other_chain;
         match lower.once.look(op) {
-            Verdict::New | Verdict::TooOld => true,
-            known @ Verdict::Known(_) => [known, Verdict::Superseded].contains(&later) || is_forgotten,
-            Verdict::Superseded => later == Verdict::Superseded || is_forgotten,
+            Lookup::New | Lookup::TooOld => true,
+            known @ Lookup::Known(_) => [known, Lookup::Superseded].contains(&later) || is_forgotten,
+            Lookup::Superseded => later == Lookup::Superseded || is_forgotten,
         }
     })
 }

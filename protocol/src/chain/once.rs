@@ -6,9 +6,9 @@
 //! **Rules** (upon an operation that is about to be applied):
 //! - *its sequence number is the recorded one of its lane*: do not apply it; answer what is recorded, once the state is
 //!   chosen.
-//! - *it is lower*: [`Verdict::Superseded`]. The client has sent a later operation on the lane, and so has given this
+//! - *it is lower*: [`Lookup::Superseded`]. The client has sent a later operation on the lane, and so has given this
 //!   one up.
-//! - *its lane is not in the table, and it was issued no later than something forgotten*: [`Verdict::TooOld`]. It may
+//! - *its lane is not in the table, and it was issued no later than something forgotten*: [`Lookup::TooOld`]. It may
 //!   have been applied and forgotten; nobody can say any more.
 //! - otherwise: apply it, and record the result.
 //!
@@ -86,7 +86,7 @@ struct Entry {
 
 /// What is to be done with an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum Lookup {
     /// It is not contained: apply it.
     New,
     /// It is contained; this is what it was answered.
@@ -152,13 +152,13 @@ impl OnceTable {
 
     /// What is to be done with an operation.
     #[must_use]
-    pub fn look(&self, op: &OpId) -> Verdict {
+    pub fn look(&self, op: &OpId) -> Lookup {
         match self.lanes.get(&(op.client, op.lane)) {
-            Some(entry) if op.seq == entry.seq => Verdict::Known(entry.recorded.clone()),
-            Some(entry) if op.seq < entry.seq => Verdict::Superseded,
-            Some(_) => Verdict::New,
-            None if op.issued_ms <= self.horizon_ms => Verdict::TooOld,
-            None => Verdict::New,
+            Some(entry) if op.seq == entry.seq => Lookup::Known(entry.recorded.clone()),
+            Some(entry) if op.seq < entry.seq => Lookup::Superseded,
+            Some(_) => Lookup::New,
+            None if op.issued_ms <= self.horizon_ms => Lookup::TooOld,
+            None => Lookup::New,
         }
     }
 
@@ -237,9 +237,9 @@ mod tests {
     fn a_retry_is_answered_what_was_recorded_and_an_older_one_is_superseded() {
         let mut table = OnceTable::default();
         table.record(&op(1, 5, 100), applied(1), 1_000).expect("room");
-        assert_eq!(table.look(&op(1, 5, 100)), Verdict::Known(applied(1)));
-        assert_eq!(table.look(&op(1, 4, 90)), Verdict::Superseded);
-        assert_eq!(table.look(&op(1, 6, 110)), Verdict::New);
+        assert_eq!(table.look(&op(1, 5, 100)), Lookup::Known(applied(1)));
+        assert_eq!(table.look(&op(1, 4, 90)), Lookup::Superseded);
+        assert_eq!(table.look(&op(1, 6, 110)), Lookup::New);
     }
 
     fn table(clients: std::ops::Range<u128>, now_ms: u64) -> OnceTable {
@@ -266,9 +266,9 @@ mod tests {
         let mut table = table(1..2, 0);
         make_room(&mut table, AGE_MS_MAX + 1);
         assert!(table.is_empty());
-        assert_eq!(table.look(&op(1, 1, 100)), Verdict::TooOld);
-        assert_eq!(table.look(&op(3, 1, 99)), Verdict::TooOld, "clocks cause refusals only");
-        assert_eq!(table.look(&op(3, 1, table.horizon_ms() + 1)), Verdict::New);
+        assert_eq!(table.look(&op(1, 1, 100)), Lookup::TooOld);
+        assert_eq!(table.look(&op(3, 1, 99)), Lookup::TooOld, "clocks cause refusals only");
+        assert_eq!(table.look(&op(3, 1, table.horizon_ms() + 1)), Lookup::New);
     }
 
     #[test]
@@ -276,8 +276,8 @@ mod tests {
         let mut table = table(0..2, 1_000);
         table.make_room(1_000, &confirmed(1, 1), Options::default());
         assert_eq!((table.len(), table.horizon_ms()), (1, 0));
-        assert_eq!(table.look(&op(0, 1, 100)), Verdict::Known(applied(1)));
-        assert_eq!(table.look(&op(3, 1, 1)), Verdict::New);
+        assert_eq!(table.look(&op(0, 1, 100)), Lookup::Known(applied(1)));
+        assert_eq!(table.look(&op(3, 1, 1)), Lookup::New);
     }
 
     /// The client has gone on along the lane when its confirmation arrives.
@@ -286,7 +286,7 @@ mod tests {
         let mut table = table(0..1, 1_000);
         table.record(&op(0, 2, 200), applied(2), 1_000).expect("room");
         table.make_room(1_000, &confirmed(0, 1), Options::default());
-        assert_eq!(table.look(&op(0, 2, 200)), Verdict::Known(applied(2)));
+        assert_eq!(table.look(&op(0, 2, 200)), Lookup::Known(applied(2)));
     }
 
     #[test]
@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(table.len(), 30, "all are young");
         make_room(&mut table, YOUNG_MS);
         assert_eq!((table.len(), table.horizon_ms()), (LANES_KEPT, 100));
-        assert_eq!(table.look(&op(100, 1, 300)), Verdict::Known(applied(1)));
+        assert_eq!(table.look(&op(100, 1, 300)), Lookup::Known(applied(1)));
         make_room(&mut table, 2 * YOUNG_MS);
         assert_eq!(table.len(), LANES_KEPT, "so many are kept");
     }
@@ -328,6 +328,6 @@ mod tests {
         table.record(&op(1, 1, 500), applied(1), 0).expect("room");
         table.record(&op(1, 2, 400), applied(2), 1).expect("room");
         make_room(&mut table, AGE_MS_MAX + 10);
-        assert_eq!(table.look(&op(1, 1, 450)), Verdict::TooOld);
+        assert_eq!(table.look(&op(1, 1, 450)), Lookup::TooOld);
     }
 }

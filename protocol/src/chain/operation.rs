@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::confirmed::Confirmed;
-use super::once::{OnceTable, Recorded, Verdict};
+use super::once::{Lookup, OnceTable, Recorded};
 use super::state::{Authorship, ChainState, Change, Effect, Inapplicable, Token};
 use crate::context::Context;
 use crate::defect::Defect;
@@ -156,13 +156,13 @@ impl Operation {
         let nothing =
             |decision, next| Step { decision, next, context: Context::empty(), is_failure: false, is_found: false };
         match look(&state.once, op, confirmed, options) {
-            Verdict::Known(recorded) => return Step { is_found: true, ..nothing(decision_of(recorded), state) },
-            Verdict::Superseded => return nothing(Decision::Superseded, state),
-            Verdict::TooOld => return nothing(Decision::TooOld { horizon_ms }, state),
-            Verdict::New if op.issued_ms > author.hlc.ms().max(horizon_ms).saturating_add(ISSUED_AHEAD_MS_MAX) => {
+            Lookup::Known(recorded) => return Step { is_found: true, ..nothing(decision_of(recorded), state) },
+            Lookup::Superseded => return nothing(Decision::Superseded, state),
+            Lookup::TooOld => return nothing(Decision::TooOld { horizon_ms }, state),
+            Lookup::New if op.issued_ms > author.hlc.ms().max(horizon_ms).saturating_add(ISSUED_AHEAD_MS_MAX) => {
                 return nothing(Decision::TooNew, state);
             }
-            Verdict::New => {}
+            Lookup::New => {}
         }
         let author = Authorship { op: Some(*op), ..author };
         // Only one state has the table, or it would be copied for each operation.
@@ -217,11 +217,11 @@ impl Operation {
     }
 }
 
-fn look(once: &OnceTable, op: &OpId, confirmed: &Confirmed, options: Options) -> Verdict {
+fn look(once: &OnceTable, op: &OpId, confirmed: &Confirmed, options: Options) -> Lookup {
     match once.look(op) {
-        _ if options.has(Defect::RetryAppliedTwice) => Verdict::New,
+        _ if options.has(Defect::RetryAppliedTwice) => Lookup::New,
         // Its client has said that it would not come any more.
-        Verdict::New if confirmed.covers(op) => Verdict::Superseded,
+        Lookup::New if confirmed.covers(op) => Lookup::Superseded,
         verdict => verdict,
     }
 }

@@ -42,7 +42,7 @@ use crate::machine::{Effect, Input, Outbox, Timer};
 use crate::notes::Mark;
 use crate::outcome::{Reason, Receipt, ReplicaStatus};
 use crate::replica::{ReplicaReply, ReplicaRequest};
-use crate::tally::{Tally, Verdict, told};
+use crate::tally::{Progress, Tally, told};
 
 /// Rejected repairs after which a read falls back to a round.
 const REJECTED_MAX: u32 = 2;
@@ -158,7 +158,7 @@ impl ChainRead {
             self.tally.no(node);
             self.lost.insert(node);
         }
-        if self.tally.verdict() == Verdict::Lost {
+        if self.tally.progress() == Progress::Lost {
             out.sometimes(Mark::Unreachable);
             let alive = small(told(self.plan.quorum.homes(), |node| !self.plan.down.contains(&node)));
             return self.fail(Reason::Unreachable { needed: self.needed(), alive }, out);
@@ -225,9 +225,9 @@ impl ChainRead {
             open.into_iter().for_each(|node| self.send(node, accept.clone(), out));
         } else if self.repair.is_some() {
             // Begins again by itself.
-        } else if self.tally.verdict() == Verdict::Met {
+        } else if self.tally.progress() == Progress::Met {
             self.asked_full.clear();
-            self.settle(now, out);
+            self.advance(now, out);
         } else {
             let silent: Vec<NodeId> =
                 self.plan.quorum.homes().iter().filter(|node| self.reports.is_waiting(*node)).collect();
@@ -253,15 +253,15 @@ impl ChainRead {
         }
         self.views.insert(from, view);
         if self.repair.is_none() {
-            self.settle(now, out);
+            self.advance(now, out);
         }
     }
 
-    fn settle(&mut self, now: Tick, out: &mut Out) {
-        match self.tally.verdict() {
-            Verdict::Pending => return,
-            Verdict::Lost => return self.unavailable(self.tally.count(), out),
-            Verdict::Met => {}
+    fn advance(&mut self, now: Tick, out: &mut Out) {
+        match self.tally.progress() {
+            Progress::Pending => return,
+            Progress::Lost => return self.unavailable(self.tally.count(), out),
+            Progress::Met => {}
         }
         let highest = highest(self.views.values().map(|view| view.accepted), self.plan.options);
         let Some(state) = self.state_of(highest) else { return self.fetch(highest, out) };
@@ -287,7 +287,7 @@ impl ChainRead {
             return self.finish(Found::Round, out);
         }
         let chosen = Accepted { ballot: highest, state };
-        if decided || holders.verdict() == Verdict::Met || self.plan.options.has(Defect::ChainReadUnrepaired) {
+        if decided || holders.progress() == Progress::Met || self.plan.options.has(Defect::ChainReadUnrepaired) {
             out.sometimes(Mark::ChainReadFast);
             return self.succeed(now, &chosen, out);
         }
@@ -366,18 +366,18 @@ impl ChainRead {
 
     fn conclude(&mut self, now: Tick, out: &mut Out) {
         let Some(repair) = self.repair.as_mut().filter(|repair| !repair.over) else { return };
-        match repair.holders.verdict() {
-            Verdict::Pending => {}
-            Verdict::Met => {
+        match repair.holders.progress() {
+            Progress::Pending => {}
+            Progress::Met => {
                 let chosen = repair.chosen.clone();
                 out.sometimes(Mark::ChainReadRepaired);
                 self.succeed(now, &chosen, out);
             }
-            Verdict::Lost if repair.beaten => {
+            Progress::Lost if repair.beaten => {
                 repair.over = true;
                 self.beaten(now, out);
             }
-            Verdict::Lost => {
+            Progress::Lost => {
                 let answered = repair.holders.count();
                 self.unavailable(answered, out);
             }
@@ -407,7 +407,7 @@ impl ChainRead {
         self.recount();
         let homes: Vec<NodeId> = self.plan.preferred.iter().copied().filter(|node| !self.lost.contains(node)).collect();
         homes.into_iter().for_each(|node| self.ask_one(node, true, out));
-        self.settle(now, out);
+        self.advance(now, out);
     }
 
     fn lost(&mut self, now: Tick, node: NodeId, out: &mut Out) {
@@ -423,7 +423,7 @@ impl ChainRead {
         if self.has_unasked() {
             self.ask(1, out);
         }
-        self.settle(now, out);
+        self.advance(now, out);
     }
 
     fn recount(&mut self) {

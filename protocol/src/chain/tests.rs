@@ -40,7 +40,7 @@ enum Event {
 
 /// What somebody was told, and when.
 #[derive(Clone, Debug)]
-struct Told {
+struct Answered {
     called: usize,
     returned: usize,
     token: Token,
@@ -80,7 +80,7 @@ struct World {
     tickets: BTreeMap<(u64, Ticket), Pending>,
     next_ticket: u64,
     seqs: BTreeMap<u128, u64>,
-    told: Vec<Told>,
+    told: Vec<Answered>,
     unknown: usize,
     /// An answer that no increment can have.
     odd: Option<String>,
@@ -235,7 +235,7 @@ impl World {
             Ok(done) => match done.decision {
                 Decision::Applied { token, result: Some(result) } => {
                     let count = std::str::from_utf8(&result).expect("digits").parse().expect("a number");
-                    self.told.push(Told {
+                    self.told.push(Answered {
                         called: pending.called,
                         returned: self.step,
                         token,
@@ -273,7 +273,7 @@ impl World {
                         .next()
                         .map_or(0, |value| std::str::from_utf8(value).expect("digits").parse().expect("a number"));
                     let called = self.readers[index].1;
-                    self.told.push(Told {
+                    self.told.push(Answered {
                         called,
                         returned: self.step,
                         token: state.token(),
@@ -293,7 +293,7 @@ impl World {
         if let Some(odd) = &self.odd {
             return Err(odd.clone());
         }
-        let increments: Vec<&Told> = self.told.iter().filter(|told| told.is_increment).collect();
+        let increments: Vec<&Answered> = self.told.iter().filter(|told| told.is_increment).collect();
         let counts: BTreeSet<i64> = increments.iter().map(|told| told.count).collect();
         if counts.len() < increments.len() {
             return Err("two increments were given one result".to_owned());

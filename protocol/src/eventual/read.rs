@@ -37,7 +37,7 @@ use crate::outcome::{Reason, Receipt, ReplicaReport, ReplicaStatus};
 use crate::quorum::ReadQuorum;
 use crate::replica::{ReplicaReply, ReplicaRequest};
 use crate::siblings::Siblings;
-use crate::tally::{Nodes, Tally, Verdict, told};
+use crate::tally::{Nodes, Progress, Tally, told};
 
 /// Everything a coordinator needs to know before it starts a read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -171,7 +171,7 @@ impl Read {
             self.reports.down(node, now);
             self.tally.no(node);
         }
-        if self.tally.verdict() == Verdict::Lost {
+        if self.tally.progress() == Progress::Lost {
             out.sometimes(Mark::Unreachable);
             let alive = told(self.plan.quorum.homes(), |node| !self.plan.down.contains(&node));
             let reason = Reason::Unreachable { needed: self.needed(), alive: small(alive) };
@@ -238,7 +238,7 @@ impl Read {
         if self.answered {
             return self.repair_behind(out);
         }
-        if self.holders.is_some() { self.offer(now, from, out) } else { self.settle(now, out) }
+        if self.holders.is_some() { self.offer(now, from, out) } else { self.advance(now, out) }
     }
 
     /// A further reply while a strict read is repairing: that replica holds the merge already, or is sent it.
@@ -262,14 +262,14 @@ impl Read {
     }
 
     /// Looks whether the replies suffice, and goes on to answer or repair.
-    fn settle(&mut self, now: Tick, out: &mut Out) {
-        match self.tally.verdict() {
-            Verdict::Pending => return,
-            Verdict::Lost => {
+    fn advance(&mut self, now: Tick, out: &mut Out) {
+        match self.tally.progress() {
+            Progress::Pending => return,
+            Progress::Lost => {
                 let reason = Reason::Unavailable { needed: self.needed(), answered: small(self.tally.count()) };
                 return self.fail(reason, out);
             }
-            Verdict::Met => {}
+            Progress::Met => {}
         }
         let repair = Repair::decide(&self.replies);
         if !repair.merged.context().includes(&self.plan.seen) && !self.plan.options.has(Defect::SessionNotAwaited) {
@@ -320,11 +320,11 @@ impl Read {
 
     fn conclude(&mut self, now: Tick, out: &mut Out) {
         let Some(holders) = &self.holders else { return };
-        match holders.tally.verdict() {
-            Verdict::Pending => {}
-            Verdict::Met if self.repairs_all_first() && !self.repairing.is_empty() => {}
-            Verdict::Met => self.succeed_with_merge(now, out),
-            Verdict::Lost => {
+        match holders.tally.progress() {
+            Progress::Pending => {}
+            Progress::Met if self.repairs_all_first() && !self.repairing.is_empty() => {}
+            Progress::Met => self.succeed_with_merge(now, out),
+            Progress::Lost => {
                 let reason = Reason::Unavailable { needed: self.needed(), answered: small(holders.tally.count()) };
                 self.fail(reason, out);
             }
@@ -362,7 +362,7 @@ impl Read {
             return;
         }
         self.ask(1, out);
-        if self.holders.is_some() { self.conclude(now, out) } else { self.settle(now, out) }
+        if self.holders.is_some() { self.conclude(now, out) } else { self.advance(now, out) }
     }
 
     fn hedge(&mut self, now: Tick, out: &mut Out) {
@@ -413,12 +413,12 @@ impl Read {
 
     fn deadline(&mut self, now: Tick, out: &mut Out) {
         self.reports.deadline(now);
-        let is_held = self.holders.as_ref().is_some_and(|holders| holders.tally.verdict() == Verdict::Met);
+        let is_held = self.holders.as_ref().is_some_and(|holders| holders.tally.progress() == Progress::Met);
         if is_held && !self.answered {
             self.succeed_with_merge(now, out);
         }
         if !self.answered {
-            let behind = self.holders.is_none() && self.tally.verdict() == Verdict::Met;
+            let behind = self.holders.is_none() && self.tally.progress() == Progress::Met;
             let answered = self.holders.as_ref().map_or(self.tally.count(), |holders| holders.tally.count());
             let timed_out = Reason::TimedOut { needed: self.needed(), answered: small(answered) };
             self.fail(if behind { Reason::Behind } else { timed_out }, out);

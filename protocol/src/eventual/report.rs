@@ -55,24 +55,24 @@ impl Reports {
 
     /// The replica answered or stored. Later answers of the same replica keep the first one's time.
     pub fn answered(&mut self, node: NodeId, now: Tick) {
-        self.settle(node, ReplicaStatus::Answered, now);
+        self.set_status(node, ReplicaStatus::Answered, now);
     }
 
     /// The replica cannot be reached.
     pub fn down(&mut self, node: NodeId, now: Tick) {
-        self.settle(node, ReplicaStatus::Down, now);
+        self.set_status(node, ReplicaStatus::Down, now);
     }
 
     /// The replica did nothing and said why.
     pub fn refused(&mut self, node: NodeId, refusal: Refusal, now: Tick) {
-        self.settle(node, ReplicaStatus::Refused(refusal), now);
+        self.set_status(node, ReplicaStatus::Refused(refusal), now);
     }
 
     /// Everybody still waited for has run out of time.
     pub fn deadline(&mut self, now: Tick) {
         for node in self.homes.clone().iter() {
             if self.status(node) == Some(&ReplicaStatus::Waiting) {
-                self.settle(node, ReplicaStatus::TimedOut, now);
+                self.set_status(node, ReplicaStatus::TimedOut, now);
             }
         }
     }
@@ -120,7 +120,7 @@ impl Reports {
         self.all.iter().find(|report| report.node == node)
     }
 
-    fn settle(&mut self, node: NodeId, status: ReplicaStatus, now: Tick) {
+    fn set_status(&mut self, node: NodeId, status: ReplicaStatus, now: Tick) {
         let micros = self.elapsed(now);
         self.change(node, |report| {
             if report.status != ReplicaStatus::Answered {

@@ -47,7 +47,7 @@ use crate::quorum::WriteQuorum;
 use crate::record::Role;
 use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, TooManySiblings};
 use crate::siblings::{Body, Siblings};
-use crate::tally::{Needed, Nodes, Tally, Verdict, told};
+use crate::tally::{Needed, Nodes, Progress, Tally, told};
 
 /// Everything a coordinator needs to know before it starts a write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -301,15 +301,15 @@ impl Write {
     /// Decides what a retry does, once a majority has answered or cannot any more.
     fn looked(&mut self, now: Tick, out: &mut Out) {
         let Phase::Looking { replies, tally } = &self.phase else { return };
-        match tally.verdict() {
-            Verdict::Pending => {}
-            Verdict::Lost => {
+        match tally.progress() {
+            Progress::Pending => {}
+            Progress::Lost => {
                 let answered = small(tally.count());
                 let needed = Needed::majority(self.plan.quorum.homes()).count();
                 self.phase = Phase::Refused;
                 self.fail(WriteFailureCause::Reason(Reason::Unavailable { needed, answered }), Outcome::Unknown, out);
             }
-            Verdict::Met => {
+            Progress::Met => {
                 let repair = Repair::decide(replies);
                 let found = self.plan.mint.op.and_then(|op| repair.merged.dot_of(&op));
                 match found {
@@ -420,7 +420,7 @@ impl Write {
             sent.push(node);
             self.send_delta(node, out);
         }
-        self.settle(now, out);
+        self.advance(now, out);
     }
 
     fn send_delta(&mut self, node: NodeId, out: &mut Out) {
@@ -442,7 +442,7 @@ impl Write {
             (ReplicaReply::Stored, Phase::Spreading { .. }) => {
                 self.acks.yes(from);
                 self.reports.answered(from, now);
-                self.settle(now, out);
+                self.advance(now, out);
             }
             (ReplicaReply::Refused(refusal), _) if Moved::is_past(self.plan.since, self.plan.epoch, &refusal) => {}
             (ReplicaReply::Refused(refusal), Phase::Looking { .. } | Phase::Spreading { .. }) => {
@@ -472,7 +472,7 @@ impl Write {
                 if let Some(next) = self.held_back.pop_first() {
                     self.send_delta(next, out);
                 }
-                self.settle(now, out);
+                self.advance(now, out);
             }
             Phase::Planned | Phase::Minting | Phase::Refused => {}
         }
@@ -503,38 +503,38 @@ impl Write {
         self.hints_kept.insert(node);
         self.reports.hinted(node);
         out.sometimes(Mark::HintKept);
-        self.settle(now, out);
+        self.advance(now, out);
     }
 
     fn hint_refused(&mut self, now: Tick, node: NodeId, out: &mut Out) {
         self.hints_asked.remove(&node);
         self.hints_refused.insert(node);
         out.sometimes(Mark::HintRefused);
-        self.settle(now, out);
+        self.advance(now, out);
     }
 
     /// Answers as soon as the level is met or out of reach.
-    fn settle(&mut self, now: Tick, out: &mut Out) {
+    fn advance(&mut self, now: Tick, out: &mut Out) {
         let Phase::Spreading { context, .. } = &self.phase else { return };
         if self.answered {
             return;
         }
-        match self.acks.verdict() {
-            Verdict::Met => {
+        match self.acks.progress() {
+            Progress::Met => {
                 let context = context.clone();
                 self.succeed(now, context, false, out);
             }
-            Verdict::Pending | Verdict::Lost if self.hints_asked.is_empty() && self.is_met_with_hints() => {
+            Progress::Pending | Progress::Lost if self.hints_asked.is_empty() && self.is_met_with_hints() => {
                 out.sometimes(Mark::HintCounted);
                 let context = context.clone();
                 self.succeed(now, context, true, out);
             }
             // At `any` a hint may still be kept.
-            Verdict::Lost if !self.counts_hints() || self.hints_asked.is_empty() => {
+            Progress::Lost if !self.counts_hints() || self.hints_asked.is_empty() => {
                 let reason = Reason::Unavailable { needed: self.needed(), answered: small(self.acks.count()) };
                 self.fail(WriteFailureCause::Reason(reason), self.begun(), out);
             }
-            Verdict::Pending | Verdict::Lost => {}
+            Progress::Pending | Progress::Lost => {}
         }
     }
 

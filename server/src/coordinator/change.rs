@@ -10,7 +10,7 @@ use quorate_protocol::chain::operation::{Decision, Done};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed};
 
-use super::{Address, Share, Target, Told, admit, coordinate, seal};
+use super::{Address, Coordinated, Share, Target, admit, coordinate, seal};
 use crate::metrics::{Ended, Op};
 use crate::node::{Admitted, Node};
 
@@ -46,9 +46,9 @@ pub(super) async fn decide(node: &Arc<Node>, target: &Target, what: What, admitt
     let (what, room) = admit(node, target, level, what).map_err(|failure| failure.of(attempt))?;
     let Target { key, deadline } = target.clone();
     match coordinate(node, Request { key, level, deadline, what }, Share::new(admitted, room), false).await {
-        Told::Answer(Ok(Good::Decided(done))) => Ok(*done),
-        Told::Answer(Err(failure)) => Err(failure),
-        Told::Answer(Ok(_)) | Told::Forward(..) => unreachable!("a change is decided"),
+        Coordinated::Answer(Ok(Good::Decided(done))) => Ok(*done),
+        Coordinated::Answer(Err(failure)) => Err(failure),
+        Coordinated::Answer(Ok(_)) | Coordinated::Forward(..) => unreachable!("a change is decided"),
     }
 }
 

@@ -29,7 +29,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::repairs::Repairs;
 use super::shards::{Asker, Key, Timers};
-use super::{Caller, Told, micros};
+use super::{Caller, Coordinated, micros};
 use crate::memory::Room;
 use crate::metrics::Dropped;
 use crate::node::Node;
@@ -260,13 +260,13 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
 
     fn forward(&mut self, _: u64, caller: Caller, _: Request<Key>, home: NodeId, needed: u8) {
         // Whoever has given up waiting gets nothing forwarded.
-        let _ = caller.told.send(Told::Forward(home, needed, caller.share));
+        let _ = caller.told.send(Coordinated::Forward(home, needed, caller.share));
     }
 
     fn answer(&mut self, caller: Caller, answer: Result<Good, Failure>) {
         drop(caller.share);
         // Whoever has given up waiting may still ask what became of it.
-        let _ = caller.told.send(Told::Answer(answer));
+        let _ = caller.told.send(Coordinated::Answer(answer));
     }
 
     fn mark(&mut self, mark: Mark) {

@@ -13,7 +13,7 @@ use quorate_ring::NodeId;
 use quorate_rpc::kv::{Changed, WriteContext, WriteReply, WriteRequest};
 
 use super::change::{changed, failed};
-use super::{Address, Key, Share, Target, Told, admit, coordinate, open, seal};
+use super::{Address, Coordinated, Key, Share, Target, admit, coordinate, open, seal};
 use crate::memory::Room;
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
@@ -55,8 +55,8 @@ async fn serve(node: &Arc<Node>, request: &WriteRequest, was_forwarded: bool) ->
         )
     };
     let result = match told.await {
-        Told::Answer(answer) => answer.and_then(|good| reply(node, &key, good, session)),
-        Told::Forward(home, needed, _share) => {
+        Coordinated::Answer(answer) => answer.and_then(|good| reply(node, &key, good, session)),
+        Coordinated::Forward(home, needed, _share) => {
             let (sent, retry) = (node.clock.tick(), request.attempt.is_retry());
             match Box::pin(forward(node, home, request.clone(), deadline)).await {
                 // The home replica has counted it.

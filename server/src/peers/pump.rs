@@ -73,7 +73,7 @@ pub(super) async fn run(
     let mut ways = Ways::new(Instant::now());
     let mut messages = FuturesUnordered::new();
     let mut waiting = Vec::with_capacity(config.batch_max);
-    let mut told = Told::default();
+    let mut told = Notifications::default();
     let mut layouts = node.layout_changed.subscribe();
     let begin = |batch: Batch| {
         node.metrics.messages.inc();
@@ -171,19 +171,19 @@ async fn gather<T>(queue: &mut mpsc::Receiver<T>, waiting: &mut Vec<T>, count_ma
 }
 
 /// Notifications waiting for a message.
-struct Told {
+struct Notifications {
     requests: Vec<Queued>,
     /// When the first of them must go.
     due: Instant,
 }
 
-impl Default for Told {
+impl Default for Notifications {
     fn default() -> Self {
         Self { requests: Vec::new(), due: Instant::now() }
     }
 }
 
-impl Told {
+impl Notifications {
     /// Takes notifications out of `waiting`. Puts them back if it holds another kind of request, or if there are
     /// `count_max` of them.
     fn set_aside(&mut self, waiting: &mut Vec<Queued>, count_max: usize) {
@@ -291,7 +291,7 @@ mod tests {
     #[tokio::test]
     async fn what_was_set_aside_goes_first() {
         let n1 = TestCluster::of(1, &[]).await.start(N1);
-        let (mut told, mut waiting) = (Told::default(), Vec::new());
+        let (mut told, mut waiting) = (Notifications::default(), Vec::new());
         for deadline in [Tick(1), Tick(2)] {
             waiting.push(Queued { deadline, ..large(&n1.node) });
             told.set_aside(&mut waiting, 2);

@@ -164,7 +164,7 @@ pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
             shared.database.note_own(batch.writes.iter().filter_map(|(_, write)| write.change.own()));
             note_position(shared, &batch);
             let waiters = shared.queue.synced(&batch);
-            batch.writes.iter().for_each(|(seq, write)| settle(shared, *seq, write));
+            batch.writes.iter().for_each(|(seq, write)| after_sync(shared, *seq, write));
             queue::tell(waiters, Ok(()));
             note_waits(&shared.durations, &batch);
             true
@@ -280,7 +280,7 @@ fn note_waits(durations: &Histogram, batch: &Batch) {
     }
 }
 
-fn settle(shared: &Shared, seq: WriteSeq, write: &Write) {
+fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
     match &write.change {
         Change::Record { key, .. } => {
             if shared.stripes.synced(key, seq, shared.rules) {

@@ -41,7 +41,7 @@ impl fmt::Display for Nonce {
 
 /// Which file the database's `place` is, as its file system tells files apart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct FileId {
     inode: u64,
     /// Nanoseconds since 1970; none where the file system does not know.
     born: Option<u64>,
@@ -49,7 +49,7 @@ pub(super) struct Place {
     changed: (i64, i64),
 }
 
-impl Place {
+impl FileId {
     fn of(file: &Metadata) -> Self {
         let born = file.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
         let born = born.and_then(|born| u64::try_from(born.as_nanos()).ok());
@@ -64,7 +64,7 @@ pub(super) struct Identity {
     pub(super) node: NodeId,
     pub(super) nonce: Nonce,
     /// Where it was when the node last knew that no other directory is its own.
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<FileId>,
 }
 
 /// An identity file that cannot be used.
@@ -108,7 +108,7 @@ struct Content {
     cluster: String,
     node: u64,
     nonce: String,
-    place: Option<Place>,
+    place: Option<FileId>,
     crc32c: u32,
 }
 
@@ -141,7 +141,7 @@ impl Identity {
     pub(super) fn write_here(&mut self, directory: &Path, database: &Path) -> io::Result<()> {
         let place = File::options().create(true).append(true).open(database.join(PLACE))?;
         sync_directory(database)?;
-        self.place = Some(Place::of(&place.metadata()?));
+        self.place = Some(FileId::of(&place.metadata()?));
         self.write(directory)
     }
 
@@ -153,7 +153,7 @@ impl Identity {
     /// Whether the database is in another place than when this was written.
     pub(super) fn is_moved(&self, database: &Path) -> io::Result<bool> {
         let here = match fs::metadata(database.join(PLACE)) {
-            Ok(file) => Some(Place::of(&file)),
+            Ok(file) => Some(FileId::of(&file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     fn sample() -> Identity {
-        let place = Some(Place { inode: 7, born: Some(9), changed: (10, 11) });
+        let place = Some(FileId { inode: 7, born: Some(9), changed: (10, 11) });
         Identity { cluster: "reef".to_owned(), node: NodeId(3), nonce: Nonce(0xfeed), place }
     }
 

@@ -58,14 +58,14 @@ pub struct Commit(Waiting);
 #[derive(Debug)]
 enum Waiting {
     Durable,
-    For(oneshot::Receiver<Verdict>),
+    For(oneshot::Receiver<Synced>),
 }
 
 /// Somebody who wants to be told, once, whether a write is durable.
 pub type Listener = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 /// What became of the writes up to one that somebody waits for.
-type Verdict = Result<(), Full>;
+type Synced = Result<(), Full>;
 
 impl Commit {
     pub(super) fn durable() -> Self {
@@ -104,7 +104,7 @@ impl Future for Commit {
     }
 }
 
-fn judge(received: Result<Verdict, oneshot::error::RecvError>) -> Result<(), StoreError> {
+fn judge(received: Result<Synced, oneshot::error::RecvError>) -> Result<(), StoreError> {
     match received {
         Ok(Ok(())) => Ok(()),
         Ok(Err(Full)) => Err(StoreError::DiskFull),
@@ -197,12 +197,12 @@ pub(super) struct Batch {
 
 /// Who wants to know what becomes of a write.
 pub(super) enum Waiter {
-    Awaits(oneshot::Sender<Verdict>),
+    Awaits(oneshot::Sender<Synced>),
     Listens(Listener, Handle),
 }
 
 /// Tells them. Listeners have a lot to do then, so one task does it for all of them.
-pub(super) fn tell(waiters: Vec<Waiter>, verdict: Verdict) {
+pub(super) fn tell(waiters: Vec<Waiter>, verdict: Synced) {
     let (mut listeners, mut runtime) = (Vec::new(), None);
     for waiter in waiters {
         match waiter {

@@ -44,7 +44,7 @@ impl Node {
     }
 
     /// Something has become durable: tells those who waited for it.
-    pub(super) fn settle(&mut self, env: &mut Env<'_>, told: Vec<Waiter>) {
+    pub(super) fn after_sync(&mut self, env: &mut Env<'_>, told: Vec<Waiter>) {
         for (seq, change) in self.disk.take_settled() {
             match change {
                 Change::Record(key, _) => {

@@ -42,7 +42,7 @@ impl Node {
                 let mut record = record.clone();
                 record.known.insert(*node, Sighting { run: *run, position: *position });
                 let told = self.disk.write_synced(Change::Node(record));
-                self.settle(env, told);
+                self.after_sync(env, told);
                 self.send(env, Address::Node(*node), Payload::Vouch);
             }
             // Without room it acknowledges no write, so it may go on without this memory.
@@ -69,7 +69,7 @@ impl Node {
             let Ok(vouched) = self.process.ledger.vouch(|own| Ok::<_, Infallible>(own.clone()));
             let record = NodeRecord { own: vouched.unwrap_or(record.own), is_copy: false, ..record };
             let told = self.disk.write_synced(Change::Node(record));
-            self.settle(env, told);
+            self.after_sync(env, told);
         }
     }
 

@@ -14,7 +14,7 @@ use quorate_protocol::{Actor, Tick};
 
 use super::coordinator::Watch;
 use super::{Action, Env, MintRecord, Node, mark, say};
-use crate::census::{Place, Sight};
+use crate::census::{ChainPosition, Sight};
 use crate::message::{Address, Key, Payload, Ticket};
 
 impl Node {
@@ -135,7 +135,7 @@ impl Node {
 
 /// Notes how a record changed, as far as its chain is concerned.
 fn note_change(env: &mut Env<'_>, key: Key, before: &KeyRecord, after: &KeyRecord) {
-    let (from, to) = (Place::of(&before.chain), Place::of(&after.chain));
+    let (from, to) = (ChainPosition::of(&before.chain), ChainPosition::of(&after.chain));
     if from != to {
         env.actions.push(Action::Chain(key, Sight::Moved { before: from, after: to }));
     }

@@ -16,8 +16,8 @@ use super::*;
 const WRITES: u64 = 40;
 
 /// A store that was killed after some acknowledged writes, each synced alone.
-fn killed() -> Place {
-    let place = Place::new();
+fn killed() -> TestStore {
+    let place = TestStore::new();
     let store = place.init();
     (0..WRITES).for_each(|index| assert_eq!(bump(&store, &format!("k{index}")), 1));
     place.as_killed()
@@ -59,7 +59,7 @@ fn a_kill_loses_no_promise_and_no_accepted_state() {
             state: ChainState::default().apply(&Change::Write(Body::Value(value.into())), author).0,
         }
     };
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let act = |transition: &dyn Fn(&mut ChainRecord)| {
         let ((), commit) =
@@ -85,7 +85,7 @@ fn a_kill_loses_no_promise_and_no_accepted_state() {
 #[test]
 fn what_was_left_to_memory_is_gone_after_a_kill_below_the_floor_and_written_by_a_clean_stop() {
     let ballot = |counter| Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) };
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let promise = |counter| {
         let act = |record: &mut KeyRecord| record.chain.prepare(ballot(counter), Ballot::ZERO).expect("higher");
@@ -111,7 +111,7 @@ fn what_was_left_to_memory_is_gone_after_a_kill_below_the_floor_and_written_by_a
 fn what_rests_in_memory_is_written_back() {
     const REST: Rest = Rest { sweeps: 3, sweeps_with_room: 3 };
     let ballot = |counter| Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) };
-    let store = Place::new().init();
+    let store = TestStore::new().init();
     for counter in [5, 7] {
         let act = |record: &mut KeyRecord| record.chain.prepare(ballot(counter), Ballot::ZERO).expect("higher");
         let ((), commit) = store.update_lightly(&key("k"), act).expect("open");
@@ -130,7 +130,7 @@ fn what_rests_in_memory_is_written_back() {
 #[test]
 fn what_was_learnt_is_held_once_until_it_is_written_and_not_again() {
     let ballot = |counter| Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) };
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let author = Authorship { ballot: ballot(5), hlc: Hlc(1), op: None };
     let (state, _) = ChainState::default().apply(&Change::Write(Body::Value("a".into())), author);
@@ -151,7 +151,7 @@ fn what_was_learnt_is_held_once_until_it_is_written_and_not_again() {
 
 #[test]
 fn a_torn_last_write_is_forgiven() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     (0..WRITES).for_each(|index| assert_eq!(bump(&store, &format!("k{index}")), 1));
     let acknowledged = length(&place.log());
@@ -171,7 +171,7 @@ fn a_torn_last_write_is_forgiven() {
 #[test]
 fn a_last_write_of_which_any_pages_are_missing_is_forgiven() {
     const PAGE_BYTES: usize = 4 << 10;
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     (0..WRITES).for_each(|index| assert_eq!(bump(&store, &format!("k{index}")), 1));
     let acknowledged = usize::try_from(length(&place.log())).expect("short");
@@ -198,7 +198,7 @@ fn a_last_write_of_which_any_pages_are_missing_is_forgiven() {
 
 #[test]
 fn a_log_that_was_just_begun_may_be_empty_cut_or_zeros() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     (0..WRITES).for_each(|index| assert_eq!(bump(&store, &format!("k{index}")), 1));
     store.close().expect("the disk has space");
@@ -251,7 +251,7 @@ fn any_flipped_bit_in_the_manifest_is_refused() {
 }
 
 /// Flips a bit of every byte up to the last record, in which damage cannot always be told from a torn write.
-fn refuses_every_flip(place: &Place, file: &Path) {
+fn refuses_every_flip(place: &TestStore, file: &Path) {
     let whole = fs::read(file).expect("the file is readable");
     let end = last_record(&whole);
     assert!(end > 100, "there are records before the last");
@@ -290,7 +290,7 @@ fn a_missing_log_is_refused() {
 /// can be missed.
 #[test]
 fn after_a_crash_a_start_is_refused_if_a_missing_or_damaged_table_file_holds_what_the_node_knows_of_itself() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     bump(&store, "a");
     store.close().expect("the disk has space");
@@ -324,7 +324,7 @@ fn after_a_crash_a_start_is_refused_if_a_missing_or_damaged_table_file_holds_wha
 
 #[test]
 fn a_damaged_record_is_an_error_of_its_key_and_not_a_panic() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     bump(&store, "good");
     let mut changes = rocksdb::WriteBatch::default();
@@ -355,7 +355,7 @@ fn long_name(index: u64) -> String {
 #[test]
 fn kills_during_flushes_lose_no_acknowledged_write() {
     const KILLS: u32 = 5;
-    let place = Place::new();
+    let place = TestStore::new();
     let mut acknowledged = 0;
     for kill in 1..=KILLS {
         let mut writer = in_a_process("", "crash::writes_until_it_is_killed");

@@ -16,8 +16,8 @@ fn name(index: usize) -> String {
 }
 
 /// The directory of a stopped store whose table of records has a flipped bit in one of some dozen blocks.
-fn damaged() -> Place {
-    let place = Place::new();
+fn damaged() -> TestStore {
+    let place = TestStore::new();
     let store = place.init();
     let queue = |index| queue_large(&store, &name(index), 500).expect("the store takes writes").1;
     let commits: Vec<Commit> = (0..RECORDS).map(queue).collect();
@@ -126,8 +126,8 @@ fn stop(store: Store) {
 }
 
 /// The directory of a stopped store, and its table file of the shared parts: one of the newest, or in the last level.
-fn place_of_two_files(is_deep: bool) -> (Place, PathBuf) {
-    let place = Place::new();
+fn place_of_two_files(is_deep: bool) -> (TestStore, PathBuf) {
+    let place = TestStore::new();
     let store = place.init();
     fill(&store, &SHARED);
     if is_deep {
@@ -332,7 +332,7 @@ fn other_keys_are_written_meanwhile_and_then_table_files_are_compacted_again() {
 
 #[test]
 fn memory_forgets_a_part_that_begins_anew() {
-    let place = Place::new();
+    let place = TestStore::new();
     let (store, part) = (place.init(), SHARED[0]);
     fill(&store, &SHARED);
     let ballot = |counter| Ballot { counter, node: NodeId(1), ..Ballot::ZERO };
@@ -369,7 +369,7 @@ fn memory_forgets_a_part_that_begins_anew() {
 #[test]
 fn a_damaged_table_file_of_hints_is_removed_by_the_next_start() {
     const TARGET: NodeId = NodeId(5);
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     fill(&store, &OTHERS);
     let put = |store: &Store, seed| {
@@ -395,7 +395,7 @@ fn a_damaged_table_file_of_hints_is_removed_by_the_next_start() {
 #[test]
 fn a_damaged_table_file_of_hints_goes_while_the_store_runs_and_later_hints_stay() {
     const TARGET: NodeId = NodeId(5);
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let put = |store: &Store, seed| store.put_hint(TARGET, noise(seed, 10_000).into()).expect("the store takes writes");
     let last = (0..50).map(|seed| put(&store, seed)).last().expect("a hint");
@@ -430,7 +430,7 @@ fn damage_to_a_block_that_memory_holds_is_found_once_it_forgets_that() {
 /// Its data are read at a start only, so the running store must find out by itself, and write them anew.
 #[test]
 fn a_damaged_file_of_what_the_node_knows_of_itself_is_replaced_before_the_next_start() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     bump(&store, "a");
     store.close().expect("the disk has space");

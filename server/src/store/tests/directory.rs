@@ -4,31 +4,31 @@ use super::*;
 use crate::store::IdentityError;
 
 /// A directory whose node wrote something and stopped cleanly.
-fn stopped() -> Place {
-    let place = Place::new();
+fn stopped() -> TestStore {
+    let place = TestStore::new();
     let store = place.init();
     bump(&store, "a");
     store.close().expect("the disk has space");
     place
 }
 
-fn open_as(place: &Place, expected: &Expected) -> OpenError {
+fn open_as(place: &TestStore, expected: &Expected) -> OpenError {
     Store::open(place.path(), expected, Init::Existing, &small()).err().expect("the directory is refused")
 }
 
-fn says(error: &OpenError, place: &Place, words: &[&str]) {
+fn says(error: &OpenError, place: &TestStore, words: &[&str]) {
     let text = error.to_string();
     assert!(text.contains(&place.path().display().to_string()), "{text:?} names the directory");
     words.iter().for_each(|word| assert!(text.contains(word), "{text:?} says {word:?}"));
 }
 
-fn still_opens(place: &Place) {
+fn still_opens(place: &TestStore) {
     assert_eq!(durable_count(&place.reopen().0, "a"), 1, "nothing was changed");
 }
 
 #[test]
 fn an_empty_or_missing_directory_needs_init() {
-    let place = Place::new();
+    let place = TestStore::new();
     let refusal = place.refusal();
     assert!(matches!(refusal, OpenError::NoNode { .. }));
     says(&refusal, &place, &["--init", "leave this node stopped"]);
@@ -52,7 +52,7 @@ fn init_refuses_a_directory_that_holds_a_node() {
 
 #[test]
 fn init_refuses_a_directory_that_holds_something_else_and_ignores_lost_and_found() {
-    let place = Place::new();
+    let place = TestStore::new();
     fs::create_dir(place.path().join("lost+found")).expect("writable");
     fs::write(place.path().join("thesis.tex"), "").expect("writable");
     for init in [Init::Fresh, Init::Existing] {
@@ -67,7 +67,7 @@ fn init_refuses_a_directory_that_holds_something_else_and_ignores_lost_and_found
 
 #[test]
 fn two_directories_have_different_nonces() {
-    let nonce = || Place::new().open(Init::Fresh).expect("an empty directory becomes a node").1.nonce;
+    let nonce = || TestStore::new().open(Init::Fresh).expect("an empty directory becomes a node").1.nonce;
     assert_ne!(nonce(), nonce());
 }
 
@@ -104,7 +104,7 @@ fn a_directory_that_was_copied_says_so_until_it_is_settled() {
 
 #[test]
 fn a_directory_in_use_is_refused_and_the_process_named() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let refusal = place.refusal();
     assert!(matches!(refusal, OpenError::Locked { process: Some(_), .. }));
@@ -184,16 +184,16 @@ fn what_the_system_refuses_is_not_called_damage() {
 /// Every point at which `--init` can be interrupted, remade by hand from a finished one.
 #[test]
 fn an_interrupted_init_is_retried_or_finished() {
-    let finished = Place::new();
+    let finished = TestStore::new();
     let store = stalled(&finished, &small());
     let (identity, database) = (Path::new("identity"), Path::new("db"));
 
-    let empty = Place::new();
+    let empty = TestStore::new();
     fs::write(empty.path().join("lock"), "").expect("writable");
     assert!(matches!(empty.refusal(), OpenError::NoNode { .. }));
     empty.init();
 
-    let database_only = Place::new();
+    let database_only = TestStore::new();
     fs::create_dir(database_only.path().join("db.new")).expect("writable");
     copy_into(&finished.path().join(database), &database_only.path().join("db.new")).expect("readable");
     fs::write(database_only.path().join("identity.new"), "half").expect("writable");
@@ -203,7 +203,7 @@ fn an_interrupted_init_is_retried_or_finished() {
 
     drop(store);
     for init in [Init::Fresh, Init::Existing] {
-        let before_rename = Place::new();
+        let before_rename = TestStore::new();
         fs::copy(finished.path().join(identity), before_rename.path().join(identity)).expect("readable");
         fs::create_dir(before_rename.path().join("db.new")).expect("writable");
         copy_into(&finished.path().join(database), &before_rename.path().join("db.new")).expect("readable");

@@ -242,7 +242,7 @@ fn a_failed_log_write_aborts_the_process() {
 #[test]
 #[ignore = "ends its process; run by a_failed_log_write_aborts_the_process"]
 fn writes_until_its_log_fails() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     for index in 0..100 {
         match put_large(&store, &format!("k{index}"), 100 << 10) {

@@ -7,7 +7,7 @@ use crate::store::Pending;
 
 #[test]
 fn waiting_writers_share_syncs() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &small());
     let commits: Vec<Commit> =
         (0..500).map(|index| queue_bump(&store, &format!("k{index}")).expect("the store takes writes").1).collect();
@@ -20,7 +20,7 @@ fn waiting_writers_share_syncs() {
 
 #[test]
 fn a_batch_ends_at_its_limits() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &StoreOptions { batch_writes_max: 10, ..small() });
     let commits: Vec<Commit> =
         (0..35).map(|index| queue_bump(&store, &format!("k{index}")).expect("the store takes writes").1).collect();
@@ -28,7 +28,7 @@ fn a_batch_ends_at_its_limits() {
     commits.into_iter().for_each(|commit| commit.wait().expect("the disk has space"));
     assert_eq!(store.counters().fsyncs, 4);
 
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &StoreOptions { batch_bytes_max: 1, ..small() });
     let commits = ["a", "b", "c"].map(|name| queue_bump(&store, name).expect("the store takes writes").1);
     store.begin().expect("a thread can be started");
@@ -38,7 +38,7 @@ fn a_batch_ends_at_its_limits() {
 
 #[test]
 fn nothing_is_shown_or_acknowledged_before_its_sync() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &small());
     let (first, commit) = queue_bump(&store, "a").expect("the store takes writes");
     assert!(!commit.is_durable());
@@ -55,7 +55,7 @@ fn nothing_is_shown_or_acknowledged_before_its_sync() {
 
 #[test]
 fn an_unchanged_record_is_acknowledged_with_its_last_write() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &small());
     let unchanged = |store: &Store| store.update(&key("a"), Durability::Synced, |record| counted(Some(record)));
     let (seen, commit) = unchanged(&store).expect("the store takes updates");
@@ -73,7 +73,7 @@ fn an_unchanged_record_is_acknowledged_with_its_last_write() {
 
 #[test]
 fn a_write_beyond_the_limit_is_refused_without_effect() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &StoreOptions { pending_writes_max: 3, ..small() });
     let commits = ["a", "b", "a"].map(|name| queue_bump(&store, name).expect("below the limit").1);
     let refused = queue_bump(&store, "a").expect_err("above the limit");
@@ -83,7 +83,7 @@ fn a_write_beyond_the_limit_is_refused_without_effect() {
     assert_eq!((durable_count(&store, "a"), durable_count(&store, "b")), (2, 1));
     assert_eq!(bump(&store, "a"), 3, "it recovers");
 
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &StoreOptions { pending_bytes_max: 1, ..small() });
     let (_, _commit) = queue_bump(&store, "a").expect("one write always fits");
     assert!(matches!(queue_bump(&store, "b"), Err(StoreError::Overloaded { .. })));
@@ -91,7 +91,7 @@ fn a_write_beyond_the_limit_is_refused_without_effect() {
 
 #[test]
 fn a_buffered_write_is_ready_at_once_and_shown_only_when_synced() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &small());
     let (_, commit) = store.update(&key("a"), Durability::Buffered, count_up).expect("the store takes writes");
     assert!(commit.is_durable(), "its caller waits for nothing");
@@ -107,7 +107,7 @@ fn a_buffered_write_is_ready_at_once_and_shown_only_when_synced() {
 fn concurrent_transitions_of_a_key_are_applied_one_by_one_and_stay_in_order() {
     const THREADS: u64 = 8;
     const ROUNDS: u64 = 200;
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     thread::scope(|scope| {
         for thread in 0..THREADS {
@@ -135,7 +135,7 @@ fn concurrent_transitions_of_a_key_are_applied_one_by_one_and_stay_in_order() {
 
 #[test]
 fn a_commit_can_be_awaited_and_dropped() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     runtime.block_on(async {
@@ -149,7 +149,7 @@ fn a_commit_can_be_awaited_and_dropped() {
 
 #[test]
 fn a_record_that_becomes_the_default_is_removed() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     bump(&store, "a");
     let (_, commit) = store
@@ -162,7 +162,7 @@ fn a_record_that_becomes_the_default_is_removed() {
 
 #[test]
 fn a_closed_store_refuses_writes_and_still_reads() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     bump(&store, "a");
     store.close().expect("the disk has space");

@@ -18,7 +18,7 @@ fn held(store: &Store, target: NodeId) -> Vec<Bytes> {
 
 #[test]
 fn hints_are_paged_in_the_order_they_came_and_by_target() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     for hint in ["one", "two", "three"] {
         put(&store, TARGET, hint);
@@ -37,7 +37,7 @@ fn hints_are_paged_in_the_order_they_came_and_by_target() {
 #[test]
 fn a_page_of_long_hints_has_few_of_them() {
     const LENGTH: usize = 1 << 20;
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     for _ in 0..10 {
         store
@@ -56,7 +56,7 @@ fn a_page_of_long_hints_has_few_of_them() {
 
 #[test]
 fn a_hint_is_shown_once_durable_and_counted_at_once() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &small());
     let commit = store.put_hint(TARGET, Bytes::from_static(b"hint")).expect("the store takes writes");
     assert!(held(&store, TARGET).is_empty());
@@ -68,7 +68,7 @@ fn a_hint_is_shown_once_durable_and_counted_at_once() {
 
 #[test]
 fn hints_and_their_counts_survive_a_kill_and_numbers_are_not_reused() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     put(&store, TARGET, "one");
     put(&store, TARGET, "three");
@@ -82,7 +82,7 @@ fn hints_and_their_counts_survive_a_kill_and_numbers_are_not_reused() {
 
 #[test]
 fn removed_hints_are_gone_and_removing_twice_counts_once() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     for hint in ["one", "two", "three"] {
         put(&store, TARGET, hint);

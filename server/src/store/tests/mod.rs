@@ -74,11 +74,11 @@ impl Store {
 }
 
 /// A store in a directory of its own, removed with it.
-struct Place {
+struct TestStore {
     directory: TempDir,
 }
 
-impl Place {
+impl TestStore {
     fn new() -> Self {
         Self { directory: tempfile::tempdir().expect("a temporary directory") }
     }
@@ -195,7 +195,7 @@ fn small() -> StoreOptions {
 }
 
 /// A store whose commits stand still until it is begun.
-fn stalled(place: &Place, options: &StoreOptions) -> Store {
+fn stalled(place: &TestStore, options: &StoreOptions) -> Store {
     Store::prepare(place.path(), &expected(), Init::Fresh, options).expect("an empty directory becomes a node").0
 }
 

@@ -13,7 +13,7 @@ fn epoch(store: &Store) -> KeyEpoch {
 
 #[test]
 fn after_a_clean_stop_everything_goes_on_where_it_was() {
-    let place = Place::new();
+    let place = TestStore::new();
     let (store, first) = place.open(Init::Fresh).expect("an empty directory becomes a node");
     assert_eq!((first.boot, first.clean, first.epoch_floor), (BootId(1), true, KeyEpoch(1)));
     assert_eq!([epoch(&store), epoch(&store)], [KeyEpoch(1), KeyEpoch(2)]);
@@ -27,7 +27,7 @@ fn after_a_clean_stop_everything_goes_on_where_it_was() {
 
 #[test]
 fn after_a_kill_the_boot_is_higher_and_the_floor_above_every_epoch_given_out() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let given = [epoch(&store), epoch(&store)];
     let killed = place.as_killed();
@@ -43,7 +43,7 @@ fn after_a_kill_the_boot_is_higher_and_the_floor_above_every_epoch_given_out() {
 /// A dropped store has written what was queued, but nobody vouches for a clean stop.
 #[test]
 fn a_store_dropped_without_closing_did_not_stop_cleanly() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let (_, commit) = queue_bump(&store, "a").expect("the store takes writes");
     drop(store);
@@ -55,7 +55,7 @@ fn a_store_dropped_without_closing_did_not_stop_cleanly() {
 
 #[test]
 fn epochs_are_unique_across_threads_blocks_and_a_kill() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let draw = || -> Vec<KeyEpoch> {
         let mut drawn = Vec::new();
@@ -82,7 +82,7 @@ fn epochs_are_unique_across_threads_blocks_and_a_kill() {
 
 #[test]
 fn epochs_run_out_rather_than_outrun_their_reservation() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &small());
     let drawn = std::iter::from_fn(|| store.next_key_epoch().ok()).take(1_000_000).count();
     assert_eq!(drawn, 65_536);
@@ -93,7 +93,7 @@ fn epochs_run_out_rather_than_outrun_their_reservation() {
 
 #[test]
 fn a_new_directory_is_not_vouched_for_and_stays_so_until_it_is_marked() {
-    let place = Place::new();
+    let place = TestStore::new();
     let (store, opened) = place.open(Init::Fresh).expect("an empty directory becomes a node");
     assert_eq!(opened.standing, Directory::New);
     store.close().expect("the disk has space");
@@ -111,7 +111,7 @@ fn a_new_directory_is_not_vouched_for_and_stays_so_until_it_is_marked() {
 /// Of each start the directory knows with how much it began, and that is never less than what was told before it.
 #[test]
 fn a_start_finds_all_that_was_synced_before_it() {
-    let place = Place::new();
+    let place = TestStore::new();
     let (store, first) = place.open(Init::Fresh).expect("an empty directory becomes a node");
     let begun = store.position();
     bump(&store, "a");
@@ -134,7 +134,7 @@ fn a_start_finds_all_that_was_synced_before_it() {
 
 #[test]
 fn a_peer_that_lacks_what_it_had_is_refused_for_ever() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let peer = NodeId(9);
     let meet = |store: &Store, run, position, since| {
@@ -167,7 +167,7 @@ fn a_peer_that_lacks_what_it_had_is_refused_for_ever() {
 /// has replaced, and the node was taken for a copy for a moment.
 #[test]
 fn a_peer_that_is_met_from_both_sides_at_once_is_no_copy() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let peer = NodeId(9);
     let meet = |run, asked| {
@@ -195,7 +195,7 @@ fn a_peer_that_is_met_from_both_sides_at_once_is_no_copy() {
 /// A second hello of the same start must not be trusted before the first one's memory is durable.
 #[test]
 fn a_peer_met_twice_is_trusted_when_it_is_remembered() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &small());
     let meet = || {
         let now = Sighting { run: RunId(1), position: Position(1) };

@@ -52,7 +52,7 @@ fn purge(store: &Store, deleted: Context) {
 
 #[test]
 fn an_old_value_of_a_purged_key_is_not_taken_after_a_crash_either() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let (old, deleted) = (write(1, Body::Value("old".into())), write(2, Body::Tombstone));
     take(&store, old.clone());
@@ -105,9 +105,9 @@ fn what_was_done_in_a_purged_chain_is_remembered_after_a_crash() {
         store.update(&key(), Durability::Synced, learn).expect("open").1.wait().expect("the disk has space");
         store.read(&key()).expect("readable").expect("written").deleted(0, Options::default())
     };
-    let place = Place::new();
+    let place = TestStore::new();
     assert_eq!(hold(&place.init(), &deleted), None, "its chain goes on");
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let context = hold(&store, &ended).expect("its chain has ended");
     purge(&store, context);

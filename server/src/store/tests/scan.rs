@@ -8,7 +8,7 @@ use quorate_rpc::peer::RangeRequest;
 use super::*;
 use crate::store::{Page, PageLimit, Walk};
 
-fn filled(place: &Place) -> Store {
+fn filled(place: &TestStore) -> Store {
     let store = place.init();
     let keys = [
         (1, 0, "x"),
@@ -35,7 +35,7 @@ fn page(store: &Store, bucket: u32, after: Option<Bytes>, limit: PageLimit) -> P
 
 #[test]
 fn pages_show_every_key_of_the_bucket_once_and_in_order() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = filled(&place);
     for count in 1..6 {
         let mut seen: Vec<Bytes> = Vec::new();
@@ -56,7 +56,7 @@ fn pages_show_every_key_of_the_bucket_once_and_in_order() {
 
 #[test]
 fn a_page_ends_at_its_bytes_but_makes_progress() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = filled(&place);
     let page = page(&store, 0, None, PageLimit { count: 100, bytes: 1 });
     assert_eq!((page.entries.len(), page.more), (1, true));
@@ -66,7 +66,7 @@ fn a_page_ends_at_its_bytes_but_makes_progress() {
 /// Keys of 600 partitions, more than are walked over at a time.
 #[test]
 fn a_range_has_the_keys_of_many_partitions_in_one_order() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let mut all = Vec::new();
     for number in 0..1_200_u16 {
@@ -102,7 +102,7 @@ fn a_range_has_the_keys_of_many_partitions_in_one_order() {
 
 #[test]
 fn a_partition_is_counted_over_all_its_buckets() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = filled(&place);
     let count = |partition| store.partition_count(PartitionId(partition)).expect("the store is readable");
     assert_eq!([0, 1, 7, 8, u16::MAX].map(count), [0, 1, 6, 1, 0]);

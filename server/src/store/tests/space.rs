@@ -30,7 +30,7 @@ fn typical(index: u64) -> KeyRecord {
 
 #[test]
 fn a_small_record_takes_at_most_400_bytes_of_disk_after_compaction() {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = place.init();
     let mut commits = Vec::new();
     for index in 0..RECORDS {

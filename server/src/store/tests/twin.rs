@@ -63,7 +63,7 @@ impl Twin {
 }
 
 fn check(steps: &[Step]) -> Result<(), TestCaseError> {
-    let place = Place::new();
+    let place = TestStore::new();
     let store = stalled(&place, &StoreOptions { batch_writes_max: BATCH, ..small() });
     let mut twin = Twin::default();
     for step in steps {

@@ -7,7 +7,7 @@ use super::Transcript;
 
 /// A planted bug, and the script that shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct BugScript {
     /// The bug.
     pub bug: Defect,
     /// The script's path below `sim/tests/scripts/`.
@@ -18,12 +18,12 @@ pub struct Told {
 
 macro_rules! told {
     ($bug:ident, $name:literal) => {
-        Told { bug: Defect::$bug, name: $name, script: include_str!(concat!("../../tests/scripts/", $name)) }
+        BugScript { bug: Defect::$bug, name: $name, script: include_str!(concat!("../../tests/scripts/", $name)) }
     };
 }
 
 /// All of them.
-pub const TOLD: [Told; 30] = [
+pub const BUG_SCRIPTS: [BugScript; 30] = [
     told!(CleanJudgedByReplier, "linearizable/judging_by_what_the_replier_has_accepted_is_caught"),
     told!(StateSizeIgnored, "linearizable/agreeing_on_more_than_a_message_carries_is_caught"),
     told!(OldCopyAccepted, "identity/accepting_an_old_copy_of_a_disk_is_caught"),
@@ -56,10 +56,10 @@ pub const TOLD: [Told; 30] = [
     told!(BallotReusedAfterRestart, "linearizable/counting_ballots_from_the_start_again_is_caught"),
 ];
 
-impl Told {
+impl BugScript {
     /// The script of a bug, if it has one here.
     pub fn of(bug: Defect) -> Option<&'static Self> {
-        TOLD.iter().find(|told| told.bug == bug)
+        BUG_SCRIPTS.iter().find(|told| told.bug == bug)
     }
 
     /// Performs the script.
