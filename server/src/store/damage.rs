@@ -8,6 +8,7 @@
 //!   Nothing is read. Memory forgets the part.
 //! - *Upon a damaged file all of whose parts have begun anew since it was found*: it is taken out of the database
 //!   unread ([`Store::remove_damaged`]), and compactions begin again if no other file is damaged.
+//! - *Upon a record that cannot be decoded*: the same as for a file that holds only this key.
 //! - *Upon a crash between the two*: the file is still there and is found again; its parts begin anew once more.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,11 @@ use rocksdb::LiveFile;
 use super::StoredPart;
 use super::lost::LostFile;
 use super::queue::{Change, Commit, Durability};
+use super::record::RecordError;
 use super::{Shared, Store, StoreError, engine};
+
+/// With so much damage known, no further record is noted. It is found again when the rest has healed.
+const RECORDS_NOTED_MAX: usize = 64;
 
 /// The damaged table files that were found since the start.
 #[derive(Default)]
@@ -87,6 +92,21 @@ impl Damages {
             "a table file is damaged: some of these keys cannot be read or written on this node and are left to the \
              other replicas; check the disk"
         );
+    }
+
+    /// Notes bytes that are no record, although their block is whole. They count as a file with this one key.
+    pub(super) fn note_record(&self, key: &[u8], error: &RecordError) {
+        let name = format!("record {}", shown(key));
+        let mut files = self.files.lock();
+        if files.len() < RECORDS_NOTED_MAX && !files.contains_key(&name) {
+            tracing::error!(key = shown(key), %error, "a record is damaged: this key is left to the other replicas");
+            let keys = Some((key.to_vec(), key.to_vec()));
+            files.insert(
+                name,
+                Damage { is_of_records: true, is_own: false, is_lost: false, keys, anew: BTreeSet::new() },
+            );
+            self.count(&files);
+        }
     }
 
     /// Notes files that could not be opened.

@@ -38,6 +38,7 @@ use arc_swap::{ArcSwapOption, Guard};
 use bytes::Bytes;
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
+use quorate_protocol::KeyRecord;
 use quorate_protocol::runs::Position;
 use rocksdb::LiveFile;
 
@@ -49,6 +50,7 @@ use super::hints::Hints;
 use super::lost;
 use super::manifest;
 use super::options::StoreOptions;
+use super::record;
 use super::wal;
 
 /// What must be free beyond what the log takes, which becomes table files when the database is opened: less would be
@@ -169,6 +171,11 @@ impl Database {
             Some(file) => Err(StoreError::LostTable { file }),
             None => Ok(engine),
         }
+    }
+
+    /// The record that is stored under `key` as these bytes. If they are none, that is noted as damage.
+    pub(super) fn decode(&self, key: &[u8], bytes: &[u8]) -> Result<KeyRecord, StoreError> {
+        Ok(record::decode(bytes).inspect_err(|error| self.damages.note_record(key, error))?)
     }
 
     /// What a failed read from `engine` means. A damaged table file is noted.

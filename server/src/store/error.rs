@@ -75,7 +75,7 @@ impl StoreError {
 impl From<StoreError> for Refusal {
     /// Logs what nobody else has: the refusal does not say it.
     fn from(error: StoreError) -> Self {
-        if matches!(error, StoreError::DamagedRecord { .. } | StoreError::Engine { .. }) {
+        if matches!(error, StoreError::Engine { .. }) {
             tracing::error!(%error, "store failed");
         }
         error.refusal()

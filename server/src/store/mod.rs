@@ -195,7 +195,8 @@ impl Host for &Shared {
     fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), StoreError> {
         let database = self.database.open_part((key.bucket(), key.partition()))?;
         let stored = database.record(key.as_bytes()).map_err(|error| self.database.failed(&database, error))?;
-        let record = stored.as_deref().map(record::decode).transpose()?.unwrap_or_default();
+        let record =
+            stored.as_deref().map(|bytes| self.database.decode(key.as_bytes(), bytes)).transpose()?.unwrap_or_default();
         Ok((record, stored.map_or(0, |bytes| bytes.len())))
     }
 

@@ -11,8 +11,9 @@ use quorate_ring::NodeId;
 use super::identity::IdentityError;
 
 /// What to do without a node whose data is lost.
-const LEAVE_OUT: &str = "leave this node stopped: the others have its data and serve on without it; to have all \
-    replicas again, start a new node and let it take the place of this one with `quorate node replace`";
+const LEAVE_OUT: &str = "leave this node stopped: the others have its data and serve on without it; lost are only its \
+    hints, and writes at `any` or `one` that had reached no other node; to have all replicas again, start a new node \
+    and let it take the place of this one with `quorate node replace`";
 
 /// A data directory was not opened.
 #[derive(Debug, thiserror::Error)]

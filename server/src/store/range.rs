@@ -19,7 +19,6 @@ use quorate_rpc::peer::RangeRequest;
 
 use super::database::Database;
 use super::error::StoreError;
-use super::record;
 
 /// Most partitions that are walked over at a time: a walk holds on to a block of each table file that it is in.
 const WALKS_MAX: usize = 256;
@@ -65,7 +64,7 @@ fn first_of(
             break;
         }
         let (partition, walk) = &mut walks[place];
-        let record = record::decode(walk.value().unwrap_or_default())?;
+        let record = database.decode(walk.key().unwrap_or_default(), walk.value().unwrap_or_default())?;
         let goes_on =
             page.push(HeldKey::new(*partition, key, record, request.with_values, now_ms), &mut bytes, request.keys_max);
         walk.next();

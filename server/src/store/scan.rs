@@ -9,7 +9,7 @@ use quorate_ring::PartitionId;
 
 use super::database::Database;
 use super::error::StoreError;
-use super::{Page, Walk, record};
+use super::{Page, Walk};
 
 /// Records that a walk passes before other threads have their turn. The system would leave it its core for
 /// milliseconds, which requests on a small machine feel.
@@ -43,15 +43,15 @@ pub(super) fn page<T>(
     let mut walk = engine.records_between(&from, after_prefix(&prefix));
     let mut page = Page { entries: Vec::new(), more: false };
     let (mut bytes, mut give_way) = (0, giving_way());
-    while let Some((key, value)) = walk.item() {
+    while let Some((stored, value)) = walk.item() {
         give_way();
         if page.entries.len() >= limit.count || bytes >= limit.bytes {
             page.more = true;
             break;
         }
-        let key = &key[PREFIX_BYTES..];
+        let key = &stored[PREFIX_BYTES..];
         if wanted.wants(key)
-            && let Some((entry, entry_bytes)) = pick(key, record::decode(value)?)
+            && let Some((entry, entry_bytes)) = pick(key, database.decode(stored, value)?)
         {
             page.entries.push(entry);
             bytes += entry_bytes;

@@ -11,8 +11,8 @@ use quorate_node::key::{PREFIX_BYTES, after_prefix, prefix};
 use quorate_protocol::{BucketId, KeyRecord};
 use quorate_ring::PartitionId;
 
+use super::Store;
 use super::error::StoreError;
-use super::{Store, record};
 
 /// What a tree knows of a record.
 #[derive(Clone, Copy)]
@@ -54,7 +54,7 @@ impl Store {
             let key = &stored[PREFIX_BYTES..];
             match ahead.remove(&StorageKey::new(partition, bucket, key)) {
                 Some(counted) => add(key, counted),
-                None => add(key, Counted::of(key, &record::decode(value)?)),
+                None => add(key, Counted::of(key, &self.shared.database.decode(stored, value)?)),
             }
             walk.next();
         }

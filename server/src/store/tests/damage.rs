@@ -459,3 +459,20 @@ fn a_damaged_file_of_what_the_node_knows_of_itself_is_replaced_before_the_next_s
     }
     assert!(replaced == 2 * (tables.len() - 1) && replaced > 0, "{replaced} of {} tables", tables.len());
 }
+
+/// Such bytes pass their block's checksum: they were wrong before they were written.
+#[test]
+fn bytes_that_are_no_record_are_named_and_go_when_their_part_begins_anew() {
+    let place = TestStore::new();
+    let (store, part) = (place.init(), SHARED[0]);
+    let key = key_in(part, 0);
+    let garbage = super::super::queue::Change::Record { key: key.clone(), value: Some(vec![9]) };
+    let (_, written) = store.shared.queue.push(garbage, super::Durability::Synced).expect("there is room");
+    written.wait().expect("there is room");
+    assert!(matches!(store.read(&key), Err(StoreError::DamagedRecord { .. })));
+    assert!(store.is_damaged(part.0, part.1) && !store.is_damaged(OTHERS[0].0, OTHERS[0].1));
+    assert!(matches!(&store.damaged_files()[..], [name] if name.starts_with("record ")));
+    store.begin_anew(&[part]).and_then(super::Commit::wait).expect("there is room");
+    store.remove_damaged(&[part]).and_then(super::Commit::wait).expect("there is room");
+    assert!(store.damaged_files().is_empty() && store.read(&key).is_ok_and(|record| record.is_none()));
+}
