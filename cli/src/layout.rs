@@ -1,6 +1,7 @@
 //! Looking at the layout, changing members or buckets, and waiting until keys have moved: for `quorate node`,
 //! `quorate bucket` and the demo.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +10,14 @@ use clap::Args;
 use futures::future::join_all;
 use quorate_client::Client;
 use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal, Membership, Site, possible};
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
 use quorate_rpc::proof::PeerKey;
 use tokio::time::{Instant, sleep};
 
 use crate::error::CliError;
 use crate::exit::Exit;
+use crate::json;
 use crate::output;
 use crate::progress::Display;
 use crate::settings::Settings;
@@ -50,6 +52,13 @@ pub(crate) enum LayoutError {
     Waits { left: usize, down: NodeId },
     #[error("{left} partitions wait until `quorate node resume` lets them move")]
     Paused { left: usize },
+    #[error(
+        "too many copies of partitions {partitions} are damaged, on {}: they cannot heal, and a write that only these \
+         nodes hold may be lost. To go on from the other copies, stop these nodes, run `quorate node recover \
+         --accept-data-loss`, and let new nodes join",
+        json::nodes(nodes.iter().copied()).join(", ")
+    )]
+    Damaged { partitions: String, nodes: BTreeSet<NodeId> },
     #[error("no node tells where keys live")]
     Untold,
 }
@@ -65,9 +74,10 @@ impl From<LayoutError> for CliError {
         match error {
             LayoutError::Refused(_) => Self::usage(error),
             LayoutError::Unanswered(error) => error.into(),
-            LayoutError::Waits { .. } | LayoutError::Paused { .. } | LayoutError::Untold => {
-                Self::new(Exit::Unavailable, error)
-            }
+            LayoutError::Waits { .. }
+            | LayoutError::Damaged { .. }
+            | LayoutError::Paused { .. }
+            | LayoutError::Untold => Self::new(Exit::Unavailable, error),
         }
     }
 }
@@ -119,8 +129,9 @@ pub(crate) async fn change(
 pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
     let all = left(&newest(client).await?.1);
     let mut display = Display::new("partitions have moved", Some(all as u64));
-    let (mut least, mut since) = (all, Instant::now());
+    let (mut least, mut since, mut damage) = (all, Instant::now(), DamageWatch::new());
     loop {
+        damage.check(client).await?;
         let (_, layout) = newest(client).await?;
         let left = left(&layout);
         let is_going = |site: &Site| matches!(site.membership, Membership::Leaves | Membership::Lost);
@@ -141,6 +152,51 @@ pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
         }
         sleep(LOOK_EVERY).await;
     }
+}
+
+/// Ends a wait for the cluster that cannot end by itself, because too many copies of some keys are damaged.
+pub(crate) struct DamageWatch {
+    looked: Instant,
+    /// What could not heal at that look. Once is not enough: a node shows no sum of what it is just reading.
+    found: BTreeSet<Group>,
+}
+
+impl DamageWatch {
+    pub(crate) fn new() -> Self {
+        Self { looked: Instant::now(), found: BTreeSet::new() }
+    }
+
+    /// Asks the nodes now and then.
+    pub(crate) async fn check(&mut self, client: &Client) -> Result<(), LayoutError> {
+        if self.looked.elapsed() < STALLED_AFTER {
+            return Ok(());
+        }
+        let (_, layout) = newest(client).await?;
+        let answers = join_all(layout.members().keys().map(|node| client.status_of(*node))).await;
+        let is_unreadable = |node, group| {
+            answers.iter().flatten().any(|status| status.node == node && status.unreadable.contains(&group))
+        };
+        let mut stuck = layout.beyond_healing(is_unreadable);
+        let before = std::mem::replace(self, Self { looked: Instant::now(), found: stuck.keys().copied().collect() });
+        stuck.retain(|group, _| before.found.contains(group));
+        if stuck.is_empty() {
+            return Ok(());
+        }
+        Err(LayoutError::Damaged {
+            partitions: ranges(stuck.keys().map(|group| group.partition)),
+            nodes: stuck.into_values().flatten().collect(),
+        })
+    }
+}
+
+/// Partitions as in `1-3 7`.
+pub(crate) fn ranges(partitions: impl IntoIterator<Item = PartitionId>) -> String {
+    let numbers: BTreeSet<u16> = partitions.into_iter().map(|partition| partition.0).collect();
+    let range = |run: &[u16]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    Vec::from_iter(numbers).chunk_by(|one, next| one + 1 == *next).map(range).collect::<Vec<_>>().join(" ")
 }
 
 /// A member that another one does not reach, and that was not given up.

@@ -279,7 +279,13 @@ fn print_status(
                 if let Some(error) = error {
                     output::note(error);
                 }
-                let Some(NodeFields { refusal, bug, .. }) = answer else { continue };
+                let Some(NodeFields { refusal, bug, damaged_files, .. }) = answer else { continue };
+                if !damaged_files.is_empty() {
+                    output::note(format_args!(
+                        "{node} cannot read {}; `quorate scrub` waits until that has healed, or says why it cannot",
+                        damaged_files.join(", ")
+                    ));
+                }
                 if let Some(refusal) = refusal {
                     output::note(format_args!("{node} {refusal}"));
                 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::globals::{Globals, Output, client};
-use crate::layout::newest;
+use crate::layout::{DamageWatch, LayoutError, newest};
 use crate::output;
 use crate::progress::Display;
 
@@ -126,7 +126,7 @@ impl Progress {
 /// Runs one of the commands.
 ///
 /// # Errors
-/// Exit 6 if no node answers; [`CliError::Stdout`].
+/// Exit 6 if no node answers, or damage cannot heal; [`CliError::Stdout`].
 pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
     let client = client(globals).operator().connect().await.map_err(CliError::from)?;
     let begun = Instant::now();
@@ -140,8 +140,9 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
     {
         return Err(error.into());
     }
-    let mut progress = Progress::new(all.len());
+    let (mut progress, mut damage) = (Progress::new(all.len()), DamageWatch::new());
     while synced.len() + down.len() < all.len() {
+        damage.check(&client).await?;
         let waiting: Vec<NodeId> =
             all.iter().copied().filter(|node| !synced.contains_key(node) && !down.contains(node)).collect();
         let looked = begun.elapsed();
@@ -179,7 +180,7 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
     }
     progress.display.end();
     if job == Job::Scrub && down.is_empty() {
-        until_refilled(&client).await;
+        until_refilled(&client, damage).await?;
     }
     if globals.output == Output::Json {
         let nodes =
@@ -191,15 +192,17 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
 }
 
 /// Waits until no node lacks any more what a damaged file held: only then can another one bear damage.
-async fn until_refilled(client: &Client) {
+async fn until_refilled(client: &Client, mut damage: DamageWatch) -> Result<(), LayoutError> {
     let mut is_told = false;
     let refills = |layout: &Layout| layout.iter().any(|(_, placed)| !placed.refilling.is_empty());
     while newest(client).await.is_ok_and(|(_, layout)| refills(&layout)) {
         if !std::mem::replace(&mut is_told, true) {
             output::note("what was lost is taken from the other replicas");
         }
+        damage.check(client).await?;
         sleep(LOOK_EVERY).await;
     }
+    Ok(())
 }
 
 /// Whether a node holds everything that the others, but for those that are `down`, held when the command began, so long

@@ -27,6 +27,7 @@ use quorate_ring::{NodeId, PartitionId};
 use crate::key::StorageKey;
 use crate::layout::{Buckets, Group, Layout};
 use crate::moves::takes;
+use crate::runtime::StoredPart;
 
 /// What one node is to take from another one.
 #[derive(Debug)]
@@ -146,14 +147,14 @@ impl Comparison {
         match taking {
             Taking::Apply(request) => return Some(request),
             Taking::Nothing => {}
-            Taking::LeftOut => self.leave_out(key),
+            Taking::LeftOut => self.leave_out(key.part()),
         }
         None
     }
 
-    /// This node may lack what the peer holds of a key: it cannot read its own record, say.
-    pub fn leave_out(&mut self, key: &StorageKey) {
-        self.pull.leave_out(key.bucket(), key.partition());
+    /// This node may lack what the peer holds of a part: it cannot read its own records, say.
+    pub fn leave_out(&mut self, (bucket, partition): StoredPart) {
+        self.pull.leave_out(bucket, partition);
     }
 
     /// The result, when nothing is left to ask and every record that was asked for has come.

@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{BucketId, BucketProperties};
 use quorate_ring::{
-    Member, NodeId, PartitionId, Partitions, PlacementError, PlacementTable, Places, PreferenceList,
-    PreferenceListError, REPLICAS_MAX, Ring, RingEpoch, RingSpec, Weight, Zone,
+    Member, NodeId, PartitionId, Partitions, PlacementError, PlacementTable, PreferenceList, PreferenceListError,
+    REPLICAS_MAX, Ring, RingEpoch, RingSpec, Weight, Zone,
 };
 use serde::{Deserialize, Serialize};
 
@@ -176,6 +176,19 @@ impl Placed {
     /// Whether one of its homes may have begun with nothing.
     pub fn has_newcomers(&self) -> bool {
         self.next.is_some() || !self.refilling.is_empty()
+    }
+
+    /// Whether homes can be refilled although some have lost what they held: the others know everything that a majority
+    /// has acknowledged. They must be a majority, too: without one nothing is decided that was left undecided, and so a
+    /// home could never count again. Of two homes only one can be left. That is enough unless a key is undecided, but
+    /// not for the layout itself: no other one could follow.
+    fn can_refill(&self, group: Group, has_lost: impl Fn(NodeId) -> bool) -> bool {
+        let is_left = |home: NodeId| !has_lost(home) && !self.refilling.contains(&home);
+        self.homes.halves().into_iter().all(|half| {
+            let left = self.homes.iter().enumerate().filter(|(at, home)| half.contains(*at) && is_left(*home)).count();
+            let homes = usize::from(half.count());
+            if homes == 2 && group != Group::OF_LAYOUT { left > 0 } else { 2 * left > homes }
+        })
     }
 
     /// Gives it other homes. Former homes are leaving.
@@ -435,20 +448,11 @@ impl Layout {
         self.placed(group).is_some_and(|placed| placed.leaving.remove(&node))
     }
 
-    /// A home has lost what it held of a group, or some of it. False if it is none, or if so many of them have that the
-    /// others do not know everything that a majority has acknowledged. A whole majority must be left, too: without one
-    /// nothing is decided that was left undecided, and so the home could never count again. Of two homes only one can
-    /// be left. That is enough unless a key is undecided, but not for the layout itself: no other one could follow.
+    /// A home has lost what it held of a group, or some of it. False if it is none, or too few others are whole.
     pub fn refill(&mut self, group: Group, node: NodeId) -> bool {
         let since = self.epoch;
         let Some(placed) = self.placed(group) else { return false };
-        let is_left = |home: &NodeId| *home != node && !placed.refilling.contains(home);
-        let is_known = |half: Places| {
-            let left = placed.homes.iter().enumerate().filter(|(at, home)| half.contains(*at) && is_left(home)).count();
-            let homes = usize::from(half.count());
-            if homes == 2 && group != Group::OF_LAYOUT { left == 1 } else { 2 * left > homes }
-        };
-        let may_refill = placed.homes.contains(node) && placed.homes.halves().into_iter().all(is_known);
+        let may_refill = placed.homes.contains(node) && placed.can_refill(group, |home| home == node);
         if may_refill {
             placed.refilling.insert(node);
             placed.since = since;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate_node::layout::{Layout, LayoutChange, LayoutRefusal};
+use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal};
 use quorate_node::range::Range;
 use quorate_node::watch::Followed;
 use quorate_protocol::chain::{Change, Confirmation, Token};
@@ -472,7 +472,7 @@ pub struct PartitionStatus {
     pub hints: u64,
     /// How many milliseconds the oldest of them has been kept.
     pub hint_ms: Option<u64>,
-    /// The other replicas that are down. Records of deleted keys stay until they are back.
+    /// Whom the records of deleted keys wait for: replicas that are down, are being filled, or are leaving.
     pub waits_for: Vec<NodeId>,
 }
 
@@ -517,6 +517,8 @@ pub struct Status {
     pub moved: u64,
     /// How many milliseconds that took, without pauses.
     pub moved_in_ms: u64,
+    /// The groups of which it cannot read something.
+    pub unreadable: Vec<Group>,
 }
 
 /// Where a node listens for other protocols than this one.

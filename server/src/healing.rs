@@ -8,8 +8,9 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use quorate_anti_entropy::tree::ToGo;
 use quorate_anti_entropy::{Hint, Removed};
-use quorate_node::layout::Group;
+use quorate_node::layout::{Group, Placed};
 use quorate_node::runtime::{Event, Storage};
+use quorate_node::tasks::down;
 use quorate_protocol::Tick;
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{PartitionStatus, PeerStatus, PeerTrouble};
@@ -149,11 +150,13 @@ pub(crate) fn partitions(node: &Node) -> Vec<PartitionStatus> {
     let status = |partition: PartitionId| {
         let hints = hints[usize::from(partition.0)];
         let groups = layout.buckets().values().map(|bucket| (bucket.id, layout.group(bucket, partition)));
-        let (mut to_go, mut compared, mut down) = (ToGo::default(), Vec::new(), BTreeSet::new());
+        let (mut to_go, mut compared, mut waits_for) = (ToGo::default(), Vec::new(), BTreeSet::<NodeId>::new());
         for (bucket, group) in groups.filter(|(_, group)| layout.of(*group).homes.contains(node.me())) {
-            let homes = &layout.of(group).homes;
+            let Placed { homes, next, leaving, refilling, .. } = layout.of(group);
             to_go = to_go.and(node.store.with_trees(|trees| trees.to_go(bucket, partition)));
-            down.extend(quorate_node::tasks::down(node, homes.iter()));
+            let new = next.iter().flatten().filter(|home| !homes.old().contains(*home));
+            waits_for.extend(down(node, homes.iter()).into_iter().chain(new));
+            waits_for.extend(leaving.iter().chain(refilling));
             let known = node.healing.compared.lock();
             let at =
                 |home| if home == node.me() { Some(node.clock.tick()) } else { known.get(&(group, home)).copied() };
@@ -171,7 +174,7 @@ pub(crate) fn partitions(node: &Node) -> Vec<PartitionStatus> {
             records_expiring: to_go.expiring,
             hints: hints.count,
             hint_ms: hints.oldest.and_then(|(seq, target)| hint_ms(node, target, seq - 1)),
-            waits_for: down.into_iter().collect(),
+            waits_for: waits_for.into_iter().collect(),
         })
     };
     partitions.iter().filter_map(status).collect()

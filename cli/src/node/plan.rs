@@ -60,10 +60,10 @@ pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> St
 
 /// Who takes which partitions, and what that costs.
 fn transfer(routes: &[Route], serving: &[Status]) -> Vec<String> {
-    let mut taken = BTreeMap::<NodeId, Vec<u16>>::new();
+    let mut taken = BTreeMap::<NodeId, Vec<PartitionId>>::new();
     for route in routes {
         for node in route.to.iter().filter(|node| !route.from.contains(*node)) {
-            taken.entry(node).or_default().push(route.partition.0);
+            taken.entry(node).or_default().push(route.partition);
         }
     }
     let counts = || taken.values().map(|partitions| partitions.len() as u64);
@@ -77,17 +77,10 @@ fn transfer(routes: &[Route], serving: &[Status]) -> Vec<String> {
     let copying = (most * records / RECORDS_A_SECOND).max(most * bytes / BYTES_A_SECOND);
     let time = format_duration(Duration::from_secs(copying + copies.div_ceil(MOVING_MAX as u64)));
     let all = format!("{copies} copies of partitions move, about {} MiB in roughly {time}", (copies * bytes) >> 20);
-    let each = taken.iter().map(|(node, taken)| format!("  {node} takes {}: {}", taken.len(), ranges(taken)));
+    let each = taken.iter().map(|(node, taken)| {
+        format!("  {node} takes {}: {}", taken.len(), crate::layout::ranges(taken.iter().copied()))
+    });
     [all].into_iter().chain(each).collect()
-}
-
-/// Numbers as in `1-3 7`.
-fn ranges(numbers: &[u16]) -> String {
-    let range = |run: &[u16]| match run {
-        [first, .., last] => format!("{first}-{last}"),
-        _ => run[0].to_string(),
-    };
-    numbers.chunk_by(|one, next| one + 1 == *next).map(range).collect::<Vec<_>>().join(" ")
 }
 
 /// Which levels can be reached meanwhile, and which if one more node dies.

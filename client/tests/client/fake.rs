@@ -435,6 +435,7 @@ impl KeyValue for Server {
             bug: None,
             wall_ms: 0,
             damaged_files: Vec::new(),
+            unreadable: Vec::new(),
             scrubbed_ms: None,
             moved: 0,
             moved_in_ms: 0,

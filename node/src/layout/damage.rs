@@ -1,39 +1,40 @@
 //! Which groups a node drops and refills when its disk is damaged.
 //!
-//! **Promise.** It gives up a group only if every other home has shown a sum of all that it holds of it. While one of
-//! them is away, or is damaged too, they need each other.
+//! **Promise.** It gives up a group only if enough other homes have shown a sum of all that they hold of it: of three
+//! homes, both others. While one of those is away, or is damaged too, they need each other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ring::NodeId;
 
-use super::{Group, Layout};
+use super::{Group, Layout, Membership, Placed};
 
 /// The damaged groups that a node may still give up. The driver asks every peer, and then calls [`Damage::next`].
 #[derive(Debug)]
 pub struct Damage<'a> {
     layout: &'a Layout,
     me: NodeId,
-    groups: BTreeSet<Group>,
+    /// For each, the homes that have shown no sum of it.
+    groups: BTreeMap<Group, BTreeSet<NodeId>>,
 }
 
 impl<'a> Damage<'a> {
     /// Begins with all damaged groups that the node is home to.
     pub fn new(layout: &'a Layout, me: NodeId, is_damaged: impl Fn(Group) -> bool) -> Self {
         let damaged = layout.iter().filter(|(group, placed)| placed.homes.contains(me) && is_damaged(*group));
-        Self { layout, me, groups: damaged.map(|(group, _)| group).collect() }
+        Self { layout, me, groups: damaged.map(|(group, _)| (group, BTreeSet::from([me]))).collect() }
     }
 
     /// The groups for whose sums a peer must be asked.
     pub fn shared_with(&self, peer: NodeId) -> impl Iterator<Item = Group> {
-        self.groups.iter().copied().filter(move |group| self.layout.of(*group).homes.contains(peer))
+        self.groups.keys().copied().filter(move |group| self.layout.of(*group).homes.contains(peer))
     }
 
     /// A peer has answered. `asked` has the group of each sum that was asked for. Without an answer, `sums` is empty.
-    pub fn shown(&mut self, asked: impl IntoIterator<Item = Group>, sums: &[Option<u64>]) {
+    pub fn shown(&mut self, peer: NodeId, asked: impl IntoIterator<Item = Group>, sums: &[Option<u64>]) {
         for (at, group) in asked.into_iter().enumerate() {
             if sums.get(at).is_none_or(Option::is_none) {
-                self.groups.remove(&group);
+                self.groups.entry(group).and_modify(|without| _ = without.insert(peer));
             }
         }
     }
@@ -41,7 +42,25 @@ impl<'a> Damage<'a> {
     /// The layout in which the node begins anew with the groups that are left, if there are any.
     #[must_use]
     pub fn next(self) -> Option<Layout> {
-        self.layout.after(|next| self.groups.iter().filter(|group| next.refill(**group, self.me)).count() > 0)
+        let Self { layout, me, groups } = self;
+        let safe = groups
+            .iter()
+            .filter(|(group, without)| layout.of(**group).can_refill(**group, |home| without.contains(&home)));
+        layout.after(|next| safe.filter(|(group, _)| next.refill(**group, me)).count() > 0)
+    }
+}
+
+impl Layout {
+    /// The groups that cannot heal, because too few of their copies are whole; each with the homes that cannot read
+    /// theirs, or have dropped it. Only an operator may give up what those alone have acknowledged.
+    pub fn beyond_healing(&self, is_unreadable: impl Fn(NodeId, Group) -> bool) -> BTreeMap<Group, BTreeSet<NodeId>> {
+        let is_lost = |node| self.members.get(&node).is_some_and(|site| site.membership == Membership::Lost);
+        let damaged = |(group, placed): (Group, &Placed)| {
+            let unreadable: BTreeSet<NodeId> = placed.homes.iter().filter(|home| is_unreadable(*home, group)).collect();
+            let heals = placed.can_refill(group, |home| is_lost(home) || unreadable.contains(&home));
+            (!unreadable.is_empty() && !heals).then(|| (group, &unreadable | &placed.refilling))
+        };
+        self.iter().filter_map(damaged).collect()
     }
 }
 
@@ -62,12 +81,38 @@ mod tests {
         assert!(damage().shared_with(NodeId(2)).eq([first, second]) && damage().shared_with(NodeId(3)).eq([first]));
         let next = |sums: &[Option<u64>]| {
             let mut damage = damage();
-            damage.shown([first, first, second], sums);
+            damage.shown(NodeId(2), [first, first, second], sums);
             damage.next()
         };
         let without = |lost: &[Group]| layout.after(|next| lost.iter().all(|group| next.refill(*group, NodeId(1))));
         assert_eq!(next(&[Some(7); 3]), without(&[first, second]));
         assert_eq!(next(&[Some(7), None, Some(7)]), without(&[second]), "a bucket is damaged there, too");
         assert_eq!(next(&[]), None, "the peer is away");
+    }
+
+    fn at_homes(count: u64) -> (Layout, Group) {
+        let group = Group::keeping(3, PartitionId(0));
+        let homes = PreferenceList::new((1..=count).map(NodeId).collect::<Vec<_>>()).expect("distinct");
+        (Layout::of_groups(RingEpoch(1), [(group, homes)]), group)
+    }
+
+    /// They once waited for each other for ever.
+    #[test]
+    fn two_damaged_homes_of_five_heal() {
+        let (layout, group) = at_homes(5);
+        let mut damage = Damage::new(&layout, NodeId(1), |_| true);
+        damage.shown(NodeId(2), [group], &[None]);
+        assert!(damage.next().is_some());
+        assert!(layout.beyond_healing(|node, _| node <= NodeId(2)).is_empty());
+    }
+
+    #[test]
+    fn of_three_homes_one_damaged_heals_and_two_do_not() {
+        let ((layout, group), both) = (at_homes(3), BTreeSet::from([NodeId(1), NodeId(2)]));
+        assert!(layout.beyond_healing(|node, _| node == NodeId(2)).is_empty());
+        assert_eq!(layout.beyond_healing(|node, _| both.contains(&node)), [(group, both.clone())].into());
+        let dropped = layout.after(|next| next.refill(group, NodeId(1))).expect("two are left");
+        assert!(dropped.beyond_healing(|_, _| false).is_empty());
+        assert_eq!(dropped.beyond_healing(|node, _| node == NodeId(2)), [(group, both)].into());
     }
 }

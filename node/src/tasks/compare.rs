@@ -21,6 +21,7 @@ use quorate_ring::NodeId;
 use super::purge::{self, Purger};
 use super::{Interrupted, Throttle, WRONG_ANSWER, ask, layouts, rest, tell_all, wait, walk};
 use crate::comparison::{Compared, Comparison, Fetched, Scope, offered};
+use crate::layout::Group;
 use crate::moves::role;
 use crate::question::{Answer, Calls, KeysRequest, Question, ReplicaCall, Taken};
 use crate::runtime::{Event, Page, PageLimit, Runtime, Storage, StoredPart, Walk};
@@ -103,6 +104,13 @@ pub(super) fn sum(node: &impl Runtime, (bucket, partition): StoredPart) -> Optio
     node.storage().with_trees(|trees| trees.sum(Part::whole(bucket, partition), &[]))
 }
 
+/// The groups of which this node cannot read something.
+pub fn unreadable(node: &impl Runtime) -> Vec<Group> {
+    let layout = node.layout();
+    let is_unreadable = |part: &StoredPart| node.storage().is_part_damaged(*part) && sum(node, *part).is_none();
+    layout.iter().map(|(group, _)| group).filter(|group| layout.parts_of(*group).iter().any(is_unreadable)).collect()
+}
+
 /// Takes from one peer what this node lacks. False if it may still lack something.
 pub async fn with(node: &impl Runtime, peer: NodeId) -> bool {
     let pulled = pull(node, peer).await;
@@ -125,7 +133,9 @@ async fn pull(node: &impl Runtime, peer: NodeId) -> Result<bool, Interrupted> {
                 node.storage().with_trees(|trees| taker.comparison.after_sums(&theirs, trees))
             }
             Ask::Keys(leaves) => {
-                taker.take_leaves(leaves).await?;
+                let part = (leaves.bucket, leaves.partition);
+                let taken = taker.take_leaves(leaves).await;
+                taker.pass_over_damage(part, taken)?;
                 taker.comparison.after_keys()
             }
             Ask::Nothing => break,
@@ -205,6 +215,15 @@ impl<N: Runtime> Taker<'_, N> {
         }
     }
 
+    /// Damage in one part, here or at the peer, does not keep the others from being compared.
+    fn pass_over_damage(&mut self, part: StoredPart, taken: Result<(), Interrupted>) -> Result<(), Interrupted> {
+        let Err(Interrupted::Refused(Refusal::Damaged) | Interrupted::RefusedHere(Refusal::Damaged)) = taken else {
+            return taken;
+        };
+        self.comparison.leave_out(part);
+        Ok(())
+    }
+
     /// Lets the disk catch up. Returns what this node is to the part then.
     async fn before_asking(&mut self, part: StoredPart) -> Result<PartitionRecord, Refusal> {
         if let Some(written) = self.written.take() {
@@ -216,7 +235,7 @@ impl<N: Runtime> Taker<'_, N> {
     /// A key of the peer, unless its record is the same here.
     fn if_differs(&mut self, (bucket, partition): StoredPart, listed: Listed) -> Option<Listed> {
         let key = StorageKey::new(partition, bucket, &listed.key);
-        let ours = latest(self.node, &key).inspect_err(|_unreadable| self.comparison.leave_out(&key)).ok()?;
+        let ours = latest(self.node, &key).inspect_err(|_unreadable| self.comparison.leave_out(key.part())).ok()?;
         (print(&listed.key, &ours) != listed.print).then_some(listed)
     }
 
@@ -341,7 +360,12 @@ pub(super) async fn keys(
         let bytes = key.len() + versions.as_ref().map_or(0, Siblings::bytes);
         Some(((offered(listed, role), versions), bytes))
     };
-    walk(node, Walk { part, after, leaves: Some(leaves.leaves), limit }, pick).await
+    let page = walk(node, Walk { part, after, leaves: Some(leaves.leaves), limit }, pick).await;
+    if page == Err(Refusal::Damaged) {
+        // This fails too, and leaves the part without a sum: nobody takes it for whole any more.
+        count(node, part).await;
+    }
+    page
 }
 
 /// The versions that a peer asks for.

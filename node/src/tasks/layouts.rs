@@ -98,7 +98,7 @@ async fn without_damaged(node: &impl Runtime) -> Option<Layout> {
         let wholes = |group| layout.parts_of(group).into_iter().map(move |part| (group, Part::whole(part.0, part.1)));
         let (groups, parts): (Vec<Group>, Vec<Part>) = damage.shared_with(peer).flat_map(wholes).unzip();
         if !parts.is_empty() {
-            damage.shown(groups, &ask_sums(node, peer, parts).await.unwrap_or_default());
+            damage.shown(peer, groups, &ask_sums(node, peer, parts).await.unwrap_or_default());
         }
     }
     damage.next()

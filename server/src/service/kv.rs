@@ -188,6 +188,7 @@ fn status(node: &Node) -> Status {
         damaged_files: node.store.damaged_files(),
         moved,
         moved_in_ms,
+        unreadable: quorate_node::tasks::compare::unreadable(node),
         scrubbed_ms: node.scrub.ago().map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
     }
 }

@@ -5,6 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use quorate_client::Level;
+use quorate_lab::cluster::ClusterSpec;
+use quorate_ring::NodeId;
 use quorate_rpc::kv::WriteContext;
 
 use crate::support::cluster::{N1, N2, N3, TestCluster, spec};
@@ -179,6 +181,51 @@ fn value(number: u64) -> Vec<u8> {
     std::iter::successors(Some(number + 1), next).skip(8).map(|state| (state >> 40) as u8).take(2_000).collect()
 }
 
+fn flip_a_bit_in_the_largest_table(cluster: &TestCluster, node: NodeId) -> PathBuf {
+    let directory = cluster.node(node).expect("a member").data_dir().join("db");
+    let files = fs::read_dir(directory).expect("a database").map(|entry| entry.expect("an entry").path());
+    let tables = files.filter(|file| file.extension().is_some_and(|extension| extension == "sst"));
+    let table = tables
+        .max_by_key(|table| fs::metadata(table).expect("its length").len())
+        .expect("a stopped node has written its tables");
+    let mut bytes = fs::read(&table).expect("readable");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&table, bytes).expect("writable");
+    table
+}
+
+/// Commands that wait for healing once did so for ever.
+#[tokio::test]
+async fn two_damaged_copies_of_three_are_refused_with_a_way_out_that_works() {
+    const KEYS: u64 = 100;
+    let mut cluster = TestCluster::start(ClusterSpec { partitions: Some(32), ..spec(3) }).await;
+    let n1 = cluster.direct(N1).await;
+    for number in 0..KEYS {
+        let put = n1.write(format!("{{one partition}}{number}"), value(number), Some(Level::All), WriteContext::Blind);
+        put.await.unwrap_or_else(|failure| panic!("{failure}"));
+    }
+    for node in [N2, N3] {
+        cluster.terminate(node).await.unwrap_or_else(|error| panic!("{error}"));
+        flip_a_bit_in_the_largest_table(&cluster, node);
+    }
+    for node in [N2, N3] {
+        cluster.start_again(node).unwrap_or_else(|error| panic!("{error}"));
+    }
+    for node in [N2, N3] {
+        cluster.answering(node).await;
+    }
+    cluster.cli(&["scrub"]).await.exits(6).says("are damaged, on n2, n3").says("quorate node recover");
+    for node in [N2, N3] {
+        cluster.kill(node).unwrap_or_else(|error| panic!("{error}"));
+    }
+    cluster.cli(&["node", "recover", "--accept-data-loss", "--confirm", cluster.id()]).await.exits(0);
+    for number in 0..KEYS {
+        let read = n1.get(&format!("{{one partition}}{number}"), Level::Quorum).await;
+        assert!(read.is_ok_and(|read| read.siblings[0].value == value(number)), "{number}");
+    }
+}
+
 /// The node once said that "the database failed", and aborted again and again when it came to compact the file.
 #[tokio::test]
 async fn a_damaged_table_file_is_named_and_replaced_from_the_other_replicas_once_all_are_up() {
@@ -191,16 +238,7 @@ async fn a_damaged_table_file_is_named_and_replaced_from_the_other_replicas_once
     }
     cluster.terminate(N3).await.unwrap_or_else(|error| panic!("{error}"));
     cluster.kill(N2).unwrap_or_else(|error| panic!("{error}"));
-    let directory = cluster.node(N3).expect("n3").data_dir().join("db");
-    let files = fs::read_dir(directory).expect("a database").map(|entry| entry.expect("an entry").path());
-    let tables = files.filter(|file| file.extension().is_some_and(|extension| extension == "sst"));
-    let table = tables
-        .max_by_key(|table| fs::metadata(table).expect("its length").len())
-        .expect("a stopped node has written its tables");
-    let mut bytes = fs::read(&table).expect("readable");
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    fs::write(&table, bytes).expect("writable");
+    let table = flip_a_bit_in_the_largest_table(&cluster, N3);
 
     cluster.restart(N3).await.unwrap_or_else(|error| panic!("{error}"));
     let (n3, mut refused) = (cluster.direct(N3).await, 0);
