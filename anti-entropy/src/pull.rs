@@ -234,7 +234,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::tree::{LEAVES, ToGo, leaf};
+    use crate::tree::{KeyCounts, LEAVES, leaf};
 
     const BUCKET: BucketId = BucketId(1);
 
@@ -247,7 +247,7 @@ mod tests {
             trees.counted(
                 (BUCKET, *partition),
                 prints.map(|((_, key), print)| (leaf(&key.to_be_bytes()), *print)),
-                ToGo::default(),
+                KeyCounts::default(),
             );
         }
         trees

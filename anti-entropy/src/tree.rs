@@ -145,36 +145,49 @@ pub struct Difference {
     leaf: u16,
     /// The prints before and after.
     prints: [u64; 2],
-    /// Whether it had, and has, something to purge.
-    to_go: [ToGo; 2],
+    /// What it counted as, and counts as.
+    counts: [KeyCounts; 2],
 }
 
-/// Keys with something to purge.
+/// How many keys there are that some task looks for: it need not read a partition that has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ToGo {
+pub struct KeyCounts {
     /// Deleted ones that still have a record.
     pub deleted: u64,
     /// Those with a value that expires some time, or has.
     pub expiring: u64,
+    /// Those whose record has a state that it does not know to be chosen.
+    pub undecided: u64,
 }
 
-impl ToGo {
+impl KeyCounts {
     /// Of one key.
     #[must_use]
     pub fn of(record: &KeyRecord) -> Self {
-        Self { deleted: u64::from(record.is_deleted()), expiring: u64::from(record.eventual.expires_ms().is_some()) }
+        Self {
+            deleted: u64::from(record.is_deleted()),
+            expiring: u64::from(record.eventual.expires_ms().is_some()),
+            undecided: u64::from(record.chain.accepted_at() > record.chain.decided),
+        }
     }
 
     /// Of two sets of keys.
     #[must_use]
     pub fn and(self, more: Self) -> Self {
-        // May pass below 0 until all records are counted.
-        Self { deleted: self.deleted.wrapping_add(more.deleted), expiring: self.expiring.wrapping_add(more.expiring) }
+        self.each(more, u64::wrapping_add)
     }
 
+    /// May pass below 0 until all records are counted.
     fn less(self, less: Self) -> Self {
-        let (deleted, expiring) = (less.deleted.wrapping_neg(), less.expiring.wrapping_neg());
-        self.and(Self { deleted, expiring })
+        self.each(less, u64::wrapping_sub)
+    }
+
+    fn each(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
+        Self {
+            deleted: combine(self.deleted, other.deleted),
+            expiring: combine(self.expiring, other.expiring),
+            undecided: combine(self.undecided, other.undecided),
+        }
     }
 }
 
@@ -183,11 +196,11 @@ impl Difference {
     #[must_use]
     pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {
         let mut prints = [before, after].map(|record| print(key, record));
-        let to_go = [before, after].map(ToGo::of);
+        let counts = [before, after].map(KeyCounts::of);
         if options.has(Defect::LeafNotUpdated) && after.eventual.live().all(|(_, version)| version.value().is_none()) {
             prints[1] = prints[0];
         }
-        (prints[0] != prints[1] || to_go[0] != to_go[1]).then(|| Self { leaf: leaf(key), prints, to_go })
+        (prints[0] != prints[1] || counts[0] != counts[1]).then(|| Self { leaf: leaf(key), prints, counts })
     }
 }
 
@@ -200,7 +213,7 @@ struct Tree {
     leaves: LeafSums,
     /// Their sum.
     sum: u64,
-    to_go: ToGo,
+    counts: KeyCounts,
     /// It holds changes only until the records that were there before are counted.
     is_counted: bool,
 }
@@ -271,9 +284,9 @@ impl PartialEq for LeafSums {
 impl Trees {
     /// A key's record changed.
     pub fn change(&mut self, place: (BucketId, PartitionId), difference: Difference) {
-        let Difference { leaf, prints: [less, more], to_go: [before, after] } = difference;
+        let Difference { leaf, prints: [less, more], counts: [before, after] } = difference;
         let tree = self.0.entry(place).or_default();
-        tree.to_go = tree.to_go.less(before).and(after);
+        tree.counts = tree.counts.less(before).and(after);
         tree.change(leaf, less, more);
     }
 
@@ -287,12 +300,12 @@ impl Trees {
         self.0.insert((bucket, partition), Tree { is_counted: true, ..Tree::default() });
     }
 
-    /// These are the prints of all keys, by leaf, and how many of them are to go, as of [`Trees::begin`].
+    /// These are the prints of all keys, by leaf, and their counts, as of [`Trees::begin`].
     pub fn counted(
         &mut self,
         (bucket, partition): (BucketId, PartitionId),
         prints: impl Iterator<Item = (u16, u64)>,
-        to_go: ToGo,
+        counts: KeyCounts,
     ) {
         let tree = self.0.entry((bucket, partition)).or_default();
         if tree.is_counted {
@@ -300,21 +313,21 @@ impl Trees {
             return;
         }
         prints.for_each(|(leaf, print)| tree.change(leaf, 0, print));
-        tree.to_go = tree.to_go.and(to_go);
+        tree.counts = tree.counts.and(counts);
         tree.is_counted = true;
     }
 
-    /// How many keys of a partition have something to purge.
+    /// Those of a partition; none until it is counted.
     #[must_use]
-    pub fn to_go(&self, bucket: BucketId, partition: PartitionId) -> ToGo {
+    pub fn counts(&self, bucket: BucketId, partition: PartitionId) -> KeyCounts {
         let tree = self.0.get(&(bucket, partition)).filter(|tree| tree.is_counted);
-        tree.map_or_else(ToGo::default, |tree| tree.to_go)
+        tree.map_or_else(KeyCounts::default, |tree| tree.counts)
     }
 
     /// How many keys were deleted and still have a record to purge, as far as they are counted.
     #[must_use]
     pub fn all_deleted(&self) -> u64 {
-        self.0.values().filter(|tree| tree.is_counted).map(|tree| tree.to_go.deleted).sum()
+        self.0.values().filter(|tree| tree.is_counted).map(|tree| tree.counts.deleted).sum()
     }
 
     /// A part's sum; none as long as it is not counted. `partitions` are those that the replicas have in common.
@@ -362,7 +375,7 @@ mod tests {
     fn trees(records: &[(&[u8], u64)]) -> Trees {
         let mut trees = Trees::default();
         trees.begin(PLACE.0, PLACE.1);
-        trees.counted(PLACE, records.iter().map(|(key, n)| (leaf(key), print(key, &record(*n)))), ToGo::default());
+        trees.counted(PLACE, records.iter().map(|(key, n)| (leaf(key), print(key, &record(*n)))), KeyCounts::default());
         trees
     }
 
@@ -398,7 +411,11 @@ mod tests {
         counting.begin(PLACE.0, PLACE.1);
         counting.empty(PLACE.0, PLACE.1);
         counting.change(PLACE, difference(b"c", &KeyRecord::default(), &record(7)));
-        counting.counted(PLACE, [(leaf(b"a"), print(b"a", &record(1)))].into_iter(), ToGo { deleted: 1, expiring: 0 });
+        counting.counted(
+            PLACE,
+            [(leaf(b"a"), print(b"a", &record(1)))].into_iter(),
+            KeyCounts { deleted: 1, ..KeyCounts::default() },
+        );
         assert_eq!(counting, trees(&[(b"c", 7)]));
     }
 
@@ -408,7 +425,7 @@ mod tests {
         counting.begin(PLACE.0, PLACE.1);
         counting.change(PLACE, difference(b"a", &record(1), &record(2)));
         assert_eq!(counting.sum(Part::whole(PLACE.0, PLACE.1), &[]), None, "nobody may compare with it yet");
-        counting.counted(PLACE, [(leaf(b"a"), print(b"a", &record(1)))].into_iter(), ToGo::default());
+        counting.counted(PLACE, [(leaf(b"a"), print(b"a", &record(1)))].into_iter(), KeyCounts::default());
         assert_eq!(counting, trees(&[(b"a", 2)]));
     }
 

@@ -9,6 +9,9 @@
 //! - *Upon a question for keys*: only a home offers the state of a chain. The chain goes on with the present homes.
 //! - *Upon a record*: leave it out if the homes have changed since it was asked for. This node may have left meanwhile
 //!   and come back with nothing, and the record may hold a value that was purged since.
+//! - *Upon the last difference*, in a group that a home is being filled with: take the peer's versions of each key that
+//!   is undecided here. The peer may know that its state was chosen, which sums do not show, and may have shown it to a
+//!   read at `quorum`. The next such read must find it, also when that peer is no home any more.
 //! - *Upon the end*: the groups that move and of which nothing was left out are taken. A new home drops what
 //!   it got of purged keys before it knew of them. When all that is durable, it tells everybody.
 //!
@@ -124,7 +127,12 @@ impl Comparison {
     /// Whether this node must take what the peer remembers of purged keys before it takes any record.
     #[must_use]
     pub fn needs_purged(&self) -> bool {
-        self.scope.groups.iter().any(|group| self.scope.has_newcomers(*group))
+        self.filling().next().is_some()
+    }
+
+    /// The groups that some home is being filled with.
+    pub fn filling(&self) -> impl Iterator<Item = Group> {
+        self.scope.groups.iter().copied().filter(|group| self.scope.has_newcomers(*group))
     }
 
     /// The next question, after the peer's sums.

@@ -199,12 +199,16 @@ impl Moves {
     /// Whether a partition that moves waits until a node has taken what another one holds.
     #[must_use]
     pub fn wait_for(&self, layout: &Layout, by: NodeId, from: NodeId) -> bool {
-        let has_taken = |group, placed| {
-            self.sources(group, placed, by, Options::default()).is_some_and(|sources| sources.contains(&from))
-        };
-        layout
-            .iter()
-            .any(|(group, placed)| !placed.is_settled() && takes(placed, by, from) && !has_taken(group, placed))
+        layout.iter().any(|(group, placed)| {
+            !placed.is_settled() && takes(placed, by, from) && !self.has_taken(layout, group, (by, from))
+        })
+    }
+
+    /// Whether a node has taken all that another one holds of a group, since its homes became what they are.
+    #[must_use]
+    pub fn has_taken(&self, layout: &Layout, group: Group, (by, from): (NodeId, NodeId)) -> bool {
+        let sources = layout.get(group).and_then(|placed| self.sources(group, placed, by, Options::default()));
+        sources.is_some_and(|sources| sources.contains(&from))
     }
 
     /// Those from whom a node has taken everything since the homes became what they are.

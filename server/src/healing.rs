@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use quorate_anti_entropy::tree::ToGo;
+use quorate_anti_entropy::tree::KeyCounts;
 use quorate_anti_entropy::{Hint, Removed};
 use quorate_node::layout::{Group, Placed};
 use quorate_node::runtime::{Event, Storage};
@@ -150,10 +150,10 @@ pub(crate) fn partitions(node: &Node) -> Vec<PartitionStatus> {
     let status = |partition: PartitionId| {
         let hints = hints[usize::from(partition.0)];
         let groups = layout.buckets().values().map(|bucket| (bucket.id, layout.group(bucket, partition)));
-        let (mut to_go, mut compared, mut waits_for) = (ToGo::default(), Vec::new(), BTreeSet::<NodeId>::new());
+        let (mut counts, mut compared, mut waits_for) = (KeyCounts::default(), Vec::new(), BTreeSet::<NodeId>::new());
         for (bucket, group) in groups.filter(|(_, group)| layout.of(*group).homes.contains(node.me())) {
             let Placed { homes, next, leaving, refilling, .. } = layout.of(group);
-            to_go = to_go.and(node.store.with_trees(|trees| trees.to_go(bucket, partition)));
+            counts = counts.and(node.store.with_trees(|trees| trees.counts(bucket, partition)));
             let new = next.iter().flatten().filter(|home| !homes.old().contains(*home));
             waits_for.extend(down(node, homes.iter()).into_iter().chain(new));
             waits_for.extend(leaving.iter().chain(refilling));
@@ -170,8 +170,8 @@ pub(crate) fn partitions(node: &Node) -> Vec<PartitionStatus> {
             compared_ms: oldest.map(|at| ms_since(node, at)),
             pulled,
             pulled_bytes,
-            records_deleted: to_go.deleted,
-            records_expiring: to_go.expiring,
+            records_deleted: counts.deleted,
+            records_expiring: counts.expiring,
             hints: hints.count,
             hint_ms: hints.oldest.and_then(|(seq, target)| hint_ms(node, target, seq - 1)),
             waits_for: waits_for.into_iter().collect(),

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_anti_entropy::tree::{ToGo, leaf, print};
+use quorate_anti_entropy::tree::{KeyCounts, leaf, print};
 use quorate_anti_entropy::{Hint, HintLoad, Trees};
 use quorate_node::layout::Layout;
 use quorate_node::{Full, Purged, Queue, WriteSeq};
@@ -80,7 +80,7 @@ impl Image {
     pub(crate) fn count(&self, key: Key, trees: &mut Trees) {
         let (record, key) = (self.records.get(&key).cloned().unwrap_or_default(), key.stored());
         trees.begin(key.bucket(), key.partition());
-        trees.counted(key.part(), [(leaf(key.key()), print(key.key(), &record))].into_iter(), ToGo::of(&record));
+        trees.counted(key.part(), [(leaf(key.key()), print(key.key(), &record))].into_iter(), KeyCounts::of(&record));
     }
 
     /// How much is kept for a replica.

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use quorate_anti_entropy::tree::print;
+use quorate_anti_entropy::tree::{KeyCounts, print};
 use quorate_anti_entropy::{Ask, Leaves, Listed, Part};
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::limits::{KEY_BYTES_MAX, STATE_BYTES_MAX};
@@ -141,6 +141,13 @@ async fn pull(node: &impl Runtime, peer: NodeId) -> Result<bool, Interrupted> {
             Ask::Nothing => break,
         }
     }
+    let layout = node.layout();
+    let is_taken = |group| node.tasks().moves().has_taken(&layout, group, (node.me(), peer));
+    let filling: Vec<Group> = taker.comparison.filling().filter(|group| !is_taken(*group)).collect();
+    for part in filling.into_iter().flat_map(|group| layout.parts_of(group)) {
+        let taken = taker.take_chosen(part).await;
+        taker.pass_over_damage(part, taken)?;
+    }
     let Compared { is_whole, complete, taken, to_clean, needs_sync } = taker.comparison.end();
     // Reads show only what is durable.
     if let Some(written) = taker.written.filter(|_| needs_sync) {
@@ -206,6 +213,32 @@ impl<N: Runtime> Taker<'_, N> {
                     None => left.extend(self.if_differs(part, listed)),
                 }
             }
+            while !left.is_empty() {
+                self.fetch(part, &mut left).await?;
+            }
+            if !page.more {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Takes the versions of the keys that are undecided here.
+    async fn take_chosen(&mut self, part: StoredPart) -> Result<(), Interrupted> {
+        let node = self.node;
+        if node.storage().with_trees(|trees| trees.counts(part.0, part.1).undecided) == 0 {
+            return Ok(());
+        }
+        // A walk shows only what is durable.
+        node.storage().sync().await?;
+        let pick = |key: &[u8], record: KeyRecord| {
+            let is_undecided = KeyCounts::of(&record).undecided > 0;
+            is_undecided.then(|| (Listed { has_chain: false, ..Listed::new(key, &record) }, key.len()))
+        };
+        let mut from = Walk::over(part, PAGE);
+        loop {
+            let page = walk(node, from.clone(), pick).await?;
+            from.after = page.entries.last().map(|last| last.key.clone());
+            let mut left = VecDeque::from(page.entries);
             while !left.is_empty() {
                 self.fetch(part, &mut left).await?;
             }

@@ -46,8 +46,8 @@ impl Purger {
             self.expired_due = began.after(every.saturating_mul(EXPIRED_SELDOM));
         }
         for part in node.layout().parts() {
-            let to_go = node.storage().with_trees(|trees| trees.to_go(part.0, part.1));
-            let is_worth_it = to_go.deleted > 0 || (with_expired && to_go.expiring > 0);
+            let counts = node.storage().with_trees(|trees| trees.counts(part.0, part.1));
+            let is_worth_it = counts.deleted > 0 || (with_expired && counts.expiring > 0);
             if is_worth_it
                 && node.now() < until
                 && let Err(error) = self.purge_part(node, part).await

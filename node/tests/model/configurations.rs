@@ -385,6 +385,32 @@ fn m14b_a_put_while_one_of_two_homes_is_replaced_then_a_read() {
     holds(&Scenario { last_waits: true, ..scenario }, 7_049, &[Mark::ChainReadContended]);
 }
 
+/// A home once counted as full that had accepted a put and not heard that it was chosen. The first eventual read showed
+/// the put, the second one did not.
+#[test]
+fn eventual_reads_do_not_go_back_after_a_move() {
+    let scenario = Scenario::new(&[&[Put(10)], &[EventualGet], &[EventualGet]]);
+    let scenario = Scenario { homes: &[0, 1, 2], moves_to: &[1, 2, 3], learns: true, ..scenario };
+    let prelude = &[
+        Cue::Begin(0),
+        Cue::Prepare(0, 0),
+        Cue::Prepare(0, 1),
+        Cue::Accept(0, 0),
+        Cue::Accept(0, 1),
+        Cue::Accept(0, 2),
+        Cue::Learn(0, 0),
+        Cue::Learn(0, 1),
+        Cue::Begin(1),
+        Cue::Ask(1, 0),
+        Cue::Ask(1, 1),
+        Cue::Move,
+        Cue::Take(1, 0),
+        Cue::Take(2, 0),
+        Cue::Move,
+    ];
+    holds(&Scenario { prelude, ..scenario }, 1, &[]);
+}
+
 /// T48.
 #[test]
 fn m21_two_readers_after_a_move() {

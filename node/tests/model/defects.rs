@@ -253,29 +253,3 @@ fn a_write_that_its_node_has_lost_comes_after_a_purge_if_that_node_answers_too_e
     let scenario = Scenario { purges: true, learns: true, prelude: AFTER_AN_END_AND_AN_EVENTUAL_PUT, ..scenario };
     breaks(Rule::DeletedStaysDeleted, 6, &Scenario { crash: Some(Crash::RestartUnknown), ..scenario });
 }
-
-/// A known gap, and no planted bug: a home counts as full that has accepted a put and not heard that it was chosen. The
-/// first eventual read shows the put, the second one does not.
-#[test]
-fn eventual_reads_may_go_back_after_a_move() {
-    let scenario = Scenario::new(&[&[Put(10)], &[EventualGet], &[EventualGet]]);
-    let scenario = Scenario { homes: &[0, 1, 2], moves_to: &[1, 2, 3], learns: true, ..scenario };
-    let prelude = &[
-        Cue::Begin(0),
-        Cue::Prepare(0, 0),
-        Cue::Prepare(0, 1),
-        Cue::Accept(0, 0),
-        Cue::Accept(0, 1),
-        Cue::Accept(0, 2),
-        Cue::Learn(0, 0),
-        Cue::Learn(0, 1),
-        Cue::Begin(1),
-        Cue::Ask(1, 0),
-        Cue::Ask(1, 1),
-        Cue::Move,
-        Cue::Take(1, 0),
-        Cue::Take(2, 0),
-        Cue::Move,
-    ];
-    breaks(Rule::AcknowledgedIsSeen, 4, &Scenario { prelude, ..scenario });
-}

@@ -8,6 +8,7 @@
 
 use quorate_anti_entropy::Listed;
 use quorate_anti_entropy::pull::{Taking, taking};
+use quorate_anti_entropy::tree::KeyCounts;
 use quorate_node::Moves;
 use quorate_node::comparison::offered;
 use quorate_node::layout::{Group, Layout, Placed};
@@ -192,9 +193,12 @@ impl Move<'_> {
         let theirs = offered(Listed::new(b"k", &self.world.records[from]), role(self.world.placed(from), node(from)));
         let mut is_whole = true;
         if theirs.print != Listed::new(b"k", &self.world.records[by]).print {
-            for listed in [theirs.clone()].into_iter().chain(theirs.rest()) {
+            for listed in [theirs.clone()].into_iter().chain(theirs.clone().rest()) {
                 is_whole &= self.take_answer(by, from, &listed.request(epoch), epoch);
             }
+        }
+        if self.world.placed(by).has_newcomers() && KeyCounts::of(&self.world.records[by]).undecided > 0 {
+            is_whole &= self.take_answer(by, from, &Listed { has_chain: false, ..theirs }.request(epoch), epoch);
         }
         if is_whole {
             self.world.moves = Shared::new(self.world.moves_after(self.scenario, (node(by), node(from))));

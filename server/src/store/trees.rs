@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_anti_entropy::tree::{ToGo, leaf, print};
+use quorate_anti_entropy::tree::{KeyCounts, leaf, print};
 use quorate_node::StorageKey;
 use quorate_node::key::{PREFIX_BYTES, after_prefix, prefix};
 use quorate_protocol::{BucketId, KeyRecord};
@@ -18,12 +18,12 @@ use super::error::StoreError;
 #[derive(Clone, Copy)]
 struct Counted {
     print: u64,
-    to_go: ToGo,
+    counts: KeyCounts,
 }
 
 impl Counted {
     fn of(key: &[u8], record: &KeyRecord) -> Self {
-        Self { print: print(key, record), to_go: ToGo::of(record) }
+        Self { print: print(key, record), counts: KeyCounts::of(record) }
     }
 }
 
@@ -44,11 +44,11 @@ impl Store {
                 on_their_way.map(|(key, record)| (key.clone(), Counted::of(key.key(), record))).collect();
             (database.records_between(&prefix, after_prefix(&prefix)), ahead)
         };
-        let (mut leaves, mut to_go) = (BTreeMap::<u16, u64>::new(), ToGo::default());
+        let (mut leaves, mut counts) = (BTreeMap::<u16, u64>::new(), KeyCounts::default());
         let mut add = |key: &[u8], counted: Counted| {
             let sum = leaves.entry(leaf(key)).or_default();
             *sum = sum.wrapping_add(counted.print);
-            to_go = to_go.and(counted.to_go);
+            counts = counts.and(counted.counts);
         };
         while let Some((stored, value)) = walk.item() {
             let key = &stored[PREFIX_BYTES..];
@@ -60,7 +60,7 @@ impl Store {
         }
         walk.status().map_err(|error| self.shared.database.failed(&database, error))?;
         ahead.into_iter().for_each(|(key, counted)| add(key.key(), counted));
-        self.shared.trees.lock().counted((bucket, partition), leaves.into_iter(), to_go);
+        self.shared.trees.lock().counted((bucket, partition), leaves.into_iter(), counts);
         Ok(())
     }
 
