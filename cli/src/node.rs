@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use futures::future::join_all;
 use quorate_client::Client;
 use quorate_config::{Address, Config};
-use quorate_node::layout::{Layout, LayoutChange, Loss, MemberChange, Membership, Site, possible};
+use quorate_node::layout::{Layout, LayoutChange, MemberChange, Membership, Site, possible};
 use quorate_ring::{NodeId, Weight, Zone};
 use quorate_rpc::kv::NotChanged;
 use serde::Serialize;
@@ -282,13 +282,8 @@ async fn recover(
     }
     let wanted = LayoutChange::Recover { lost: gone.clone(), jump: rand::random() };
     layout.changed(&wanted).map_err(LayoutError::from)?;
-    let (Loss { partitions, most, all }, cluster) = (layout.loss(&gone), client.topology().cluster.clone());
-    output::note(format_args!(
-        "given up for good, with all that nobody else holds: {}\n\
-         - of {most} of {partitions} partitions no majority is left: what was acknowledged may be missing or old;\n\
-         - of {all} of them no copy is left: all their keys are lost",
-        gone.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "),
-    ));
+    output::note(plan::of_recovery(&layout, &gone));
+    let cluster = client.topology().cluster.clone();
     if confirm.map_or_else(|| asked("Type the cluster's name to go on: "), |name| Some(name.to_owned())).as_ref()
         != Some(&cluster)
     {

@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use humantime::format_duration;
 use quorate_client::{Client, Status};
-use quorate_node::layout::{Layout, Membership, Site, possible};
+use quorate_node::layout::{Layout, Loss, Membership, Site, possible};
 use quorate_node::moves::MOVING_MAX;
 use quorate_protocol::tally::Needed;
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
 
 use crate::json;
-use crate::layout::holds_keys;
+use crate::layout::{holds_keys, ranges};
 
 /// What a node on a small machine is assumed to take in a second. `quorate status` goes by the real pace later.
 const RECORDS_A_SECOND: u64 = 4_000;
@@ -77,10 +77,32 @@ fn transfer(routes: &[Route], serving: &[Status]) -> Vec<String> {
     let copying = (most * records / RECORDS_A_SECOND).max(most * bytes / BYTES_A_SECOND);
     let time = format_duration(Duration::from_secs(copying + copies.div_ceil(MOVING_MAX as u64)));
     let all = format!("{copies} copies of partitions move, about {} MiB in roughly {time}", (copies * bytes) >> 20);
-    let each = taken.iter().map(|(node, taken)| {
-        format!("  {node} takes {}: {}", taken.len(), crate::layout::ranges(taken.iter().copied()))
-    });
+    let each =
+        taken.iter().map(|(node, taken)| format!("  {node} takes {}: {}", taken.len(), ranges(taken.iter().copied())));
     [all].into_iter().chain(each).collect()
+}
+
+/// What may be lost if the cluster goes on without these members.
+pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
+    let (count, gone_names) = (layout.ring().partitions.count(), json::nodes(gone.iter().copied()).join(", "));
+    let mut lines = vec![format!("given up for good, with all that nobody else holds: {gone_names}")];
+    for bucket in layout.buckets().values() {
+        let Loss { most, all } = layout.loss(bucket, gone);
+        lines.push(format!("bucket {}:", bucket.name));
+        lines.push(match most.len() {
+            0 => "  a majority of every partition is left: nothing that one has acknowledged is lost".to_owned(),
+            lost => format!("  of {lost} of {count} partitions no majority is left: {}", ranges(most)),
+        });
+        if !all.is_empty() {
+            lines.push(format!("  of {} of them no copy is left, all their keys are lost: {}", all.len(), ranges(all)));
+        }
+    }
+    lines.push(
+        "Without a majority, acknowledged writes may be missing: deleted keys may be back, counters may go back, and \
+         a lock may be given out twice. `quorate ring KEY` tells the partition of a key."
+            .to_owned(),
+    );
+    lines.join("\n")
 }
 
 /// Which levels can be reached meanwhile, and which if one more node dies.

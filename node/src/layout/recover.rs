@@ -14,31 +14,29 @@
 
 use std::collections::BTreeSet;
 
+use quorate_protocol::BucketProperties;
 use quorate_protocol::tally::Needed;
-use quorate_ring::{NodeId, PreferenceList, RingEpoch};
+use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 
 use super::{Group, Layout, MemberRefusal, Membership, Placed, possible};
 
-/// What is gone with some members, in partitions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// What is gone of one bucket with some members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// All partitions, once for each number of copies that buckets keep.
-    pub partitions: usize,
-    /// Those of which at least half of the copies are gone: no majority is left, and what one acknowledged may be gone.
-    pub most: usize,
-    /// Those of which every copy is gone.
-    pub all: usize,
+    /// The partitions of which no majority is left: what one has acknowledged may be gone.
+    pub most: Vec<PartitionId>,
+    /// Those of them of which every copy is gone.
+    pub all: Vec<PartitionId>,
 }
 
 impl Layout {
-    /// What is gone if these members are lost, beside those that were given up before.
+    /// What is gone of a bucket if these members are lost, beside those that were given up before.
     #[must_use]
-    pub fn loss(&self, lost: &BTreeSet<NodeId>) -> Loss {
+    pub fn loss(&self, bucket: &BucketProperties, lost: &BTreeSet<NodeId>) -> Loss {
         let mut loss = Loss::default();
-        for (_, placed) in self.iter().filter(|(group, _)| *group != Group::OF_LAYOUT && self.is_used(*group)) {
-            loss.partitions += 1;
-            loss.most += usize::from(!self.has_majority(placed, lost));
-            loss.all += usize::from(self.left_of(placed, lost).is_none());
+        for (group, placed) in self.iter().filter(|(group, _)| *group == self.group(bucket, group.partition)) {
+            loss.most.extend((!self.has_majority(placed, lost)).then_some(group.partition));
+            loss.all.extend(self.left_of(placed, lost).is_none().then_some(group.partition));
         }
         loss
     }
@@ -103,6 +101,7 @@ impl Layout {
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::BucketId;
     use quorate_protocol::bucket::BucketProperties;
     use quorate_protocol::record::WriteMode;
     use quorate_ring::{Member, PartitionId, Partitions, RingSpec};
@@ -129,7 +128,8 @@ mod tests {
         assert_eq!(three.recovered(&nodes(&[1]), JUMP), Err(MemberRefusal::MostAreLeft));
         assert_eq!(three.recovered(&nodes(&[1, 2, 3]), JUMP), Err(MemberRefusal::NobodyIsLeft));
         assert_eq!(three.recovered(&nodes(&[4]), JUMP), Err(MemberRefusal::NoMember { node: NodeId(4) }));
-        assert_eq!(three.loss(&nodes(&[1, 2])), Loss { partitions: 16, most: 16, all: 0 });
+        let loss = three.loss(&three.buckets[&BucketId(0)], &nodes(&[1, 2]));
+        assert_eq!((loss.most.len(), loss.all.len()), (16, 0));
         let one = three.recovered(&nodes(&[1, 2]), JUMP).expect("n3 is left");
         assert_eq!(one.epoch(), RingEpoch(1_002));
         assert!(one.iter().all(|(_, placed)| placed.homes.as_slice() == [NodeId(3)] && placed.since == one.epoch()));
@@ -138,8 +138,8 @@ mod tests {
     #[test]
     fn of_a_larger_cluster_some_keys_have_no_copy_left_and_begin_empty_with_the_others() {
         let (six, lost) = (founded(6), nodes(&[1, 2, 3]));
-        let loss = six.loss(&lost);
-        assert!(0 < loss.all && loss.all < loss.most && loss.most < loss.partitions, "{loss:?}");
+        let loss = six.loss(&six.buckets[&BucketId(0)], &lost);
+        assert!(!loss.all.is_empty() && loss.all.len() < loss.most.len() && loss.most.len() < 16, "{loss:?}");
         let left = six.recovered(&lost, JUMP).expect("three are left");
         for (group, placed) in left.iter() {
             if six.is_used(group) && six.has_majority(six.of(group), &lost) {
