@@ -271,6 +271,11 @@ impl Layout {
         &self.members
     }
 
+    /// Whether a node was a member, and is none any more.
+    pub fn is_former_member(&self, node: NodeId) -> bool {
+        self.gone.contains(&node)
+    }
+
     /// All members but this one that were not given up as lost.
     pub fn others(&self, than: NodeId) -> BTreeSet<NodeId> {
         let is_there = |(node, site): &(&NodeId, &Site)| **node != than && site.membership != Membership::Lost;

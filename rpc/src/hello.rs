@@ -177,7 +177,7 @@ pub enum HelloRefusal {
     )]
     OtherTopology,
     /// The caller is no member of the listener's cluster.
-    #[error("it does not know node {node}")]
+    #[error("it does not know node {node}; if it was away while members changed, start it with --join")]
     UnknownNode {
         /// The caller.
         node: NodeId,
@@ -216,6 +216,15 @@ pub enum HelloRefusal {
     /// accepted another process of that node. A later attempt may succeed.
     #[error("the two nodes could not agree on who they are; trying again")]
     NotRemembered,
+    /// The caller was a member.
+    #[error(
+        "{node} is no member any more: it was removed, or given up as lost. Stop it; to use its machine again, join \
+         with a new id and an empty data directory"
+    )]
+    FormerMember {
+        /// The caller.
+        node: NodeId,
+    },
 }
 
 /// A connection could not be begun.

@@ -162,7 +162,12 @@ async fn greet_node(
     let speaker = identity::speaker(node);
     let asked = node.store.peer_run(from);
     let said = challenge_node(stream, hello, &speaker, asked).await?;
-    let accepted = match take_permit(node, Guest::Node(from), place) {
+    let admitted = match node.placement.layout().is_former_member(from) {
+        // Said only now, with the proof: it stops the caller from serving.
+        true => Err(HelloRefusal::FormerMember { node: from }),
+        false => take_permit(node, Guest::Node(from), place),
+    };
+    let accepted = match admitted {
         Ok(()) => identity::accept(node, from, asked, said.standing).await,
         Err(refusal) => Err(refusal),
     };
@@ -189,7 +194,9 @@ fn check(node: &Node, hello: &Hello) -> Result<Option<NodeId>, HelloRefusal> {
         (Class::Peer | Class::Bulk, Some(_)) if hello.topology != node.placement.origin() => {
             Err(HelloRefusal::OtherTopology)
         }
-        (Class::Peer | Class::Bulk, Some(from)) if node.peers.peer(from.node).is_none() => {
+        (Class::Peer | Class::Bulk, Some(from))
+            if node.peers.peer(from.node).is_none() && !node.placement.layout().is_former_member(from.node) =>
+        {
             Err(HelloRefusal::UnknownNode { node: from.node })
         }
         (Class::Peer | Class::Bulk, Some(from)) => Ok(Some(from.node)),

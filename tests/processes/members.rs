@@ -138,6 +138,16 @@ async fn what_is_left_serves_again_when_an_operator_accepts_what_is_lost() {
     cluster.cli(&recover).await.exits(0).says("of 32 of 32 partitions no majority is left");
     assert_eq!(cluster.cli(&["get", "cart", "--level", "quorum"]).await.exits(0).text(), "milk");
     assert_eq!(cluster.cli(&["incr", "orders", "2"]).await.exits(0).text(), "7\n");
+    // Together they are a majority of the old homes, and once served their old values.
+    for node in [N1, N2] {
+        cluster.start_again(node).unwrap_or_else(|error| panic!("{error}"));
+    }
+    eventually("n1 and n2 are told that they were given up", async || {
+        let logs = [N1, N2].map(|node| cluster.log(node));
+        seen(logs.iter().all(|log| log.contains("quarantined") && log.contains("is no member any more")), logs)
+    })
+    .await;
+    assert!(cluster.direct(N1).await.get("orders", Level::Linearizable).await.is_err());
     for (lost, new) in [(N1, 4), (N2, 5)] {
         cluster.retire(lost).await.unwrap_or_else(|error| panic!("{error}"));
         cluster.join(NodeId(new)).await.unwrap_or_else(|error| panic!("{error}"));

@@ -107,21 +107,26 @@ pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -
         from: Some(Caller { node: node.me(), to, remembers }),
         topology: node.placement.origin(),
     };
-    let (stream, Host { standing, tick, remembers: is_remembered }) =
-        match timeout(within, greet(node, address, &hello)).await {
-            Ok(Ok(greeted)) => greeted,
-            Ok(Err(NotWelcome::Refused(refusal))) => {
-                if refusal == (HelloRefusal::Copied { node: node.me() }) {
-                    node.vouching.refused_by(to, &refusal);
-                }
-                return Err(PeerTrouble::Refused(refusal));
+    let (stream, Host { standing, tick, remembers: is_remembered }) = match timeout(
+        within,
+        greet(node, address, &hello),
+    )
+    .await
+    {
+        Ok(Ok(greeted)) => greeted,
+        Ok(Err(NotWelcome::Refused(refusal))) => {
+            if matches!(refusal, HelloRefusal::Copied { node: it } | HelloRefusal::FormerMember { node: it } if it == node.me())
+            {
+                node.vouching.refused_by(to, &refusal);
             }
-            Ok(Err(NotWelcome::Trouble(HelloError::Refused(refusal)))) => return Err(PeerTrouble::Refused(refusal)),
-            Ok(Err(NotWelcome::Trouble(HelloError::Io(error)))) if UnknownHost::is_cause_of(&error) => {
-                return Err(PeerTrouble::UnknownHost);
-            }
-            Ok(Err(NotWelcome::Trouble(_))) | Err(_) => return Err(PeerTrouble::Unreachable),
-        };
+            return Err(PeerTrouble::Refused(refusal));
+        }
+        Ok(Err(NotWelcome::Trouble(HelloError::Refused(refusal)))) => return Err(PeerTrouble::Refused(refusal)),
+        Ok(Err(NotWelcome::Trouble(HelloError::Io(error)))) if UnknownHost::is_cause_of(&error) => {
+            return Err(PeerTrouble::UnknownHost);
+        }
+        Ok(Err(NotWelcome::Trouble(_))) | Err(_) => return Err(PeerTrouble::Unreachable),
+    };
     let heard = node.clock.tick();
     identity::accept(node, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
     if is_remembered {
