@@ -16,7 +16,7 @@ use futures::future::join_all;
 use parking_lot::RwLock;
 use quorate_config::{Address, ByteSize, Config};
 use quorate_node::layout::Layout;
-use quorate_node::tasks::Tasks;
+use quorate_node::tasks::{Tasks, layouts};
 use quorate_protocol::sealed::ContextSeal;
 use quorate_protocol::vouching::Directory;
 use quorate_protocol::{Defect, Options};
@@ -158,15 +158,27 @@ pub async fn start(surroundings: Surroundings, config: Config, options: ServeOpt
         None => None,
     };
     let joined = match &options.join {
-        Some(member) => Some(join::join(&**network, &config, member).await?),
+        Some(member) => match join::join(&**network, &config, member).await {
+            // A member finds the others by what it has stored.
+            Err(error @ JoinError::Unreachable { .. }) if !options.init => {
+                tracing::warn!(%error, "going on with the members that this node knows");
+                None
+            }
+            joined => Some(joined?),
+        },
         None => None,
     };
     let is_joining = joined.is_some();
-    if let Some(layout) = joined {
-        placement.restore(layout)?;
+    if let Some(layout) = &joined {
+        placement.restore(layout.clone())?;
     }
     let (node, directory) = open(surroundings, config, options, placement)?;
     let node = node.into_shared();
+    if let Some(layout) = joined
+        && let Err(error) = layouts::learn(&*node, &Arc::new(layout)).await
+    {
+        tracing::warn!(%error, "the newest layout is not in force here yet");
+    }
     layout::compare_file(&node);
     vouching::start(&node, directory);
     node.spawn(remember_peers);
@@ -276,10 +288,10 @@ pub(crate) fn open(
     Ok((node, opened.standing))
 }
 
-/// Goes on by the layout that the process before had learnt last, if there is no newer one. Otherwise keeps the one to
-/// begin with, so that the configuration file does not count any more.
+/// Goes on by the layout that the process before had learnt last: a newer one must be put in force step by step. A new
+/// node keeps the one to begin with, so that the configuration file does not count any more.
 fn begin_with(placement: &Placement, learnt: Option<Layout>, store: &Store) -> Result<(), ServeError> {
-    match learnt.filter(|learnt| learnt.epoch() >= placement.epoch()) {
+    match learnt {
         Some(learnt) => placement.restore(learnt)?,
         // Nobody waits: all that is written from now on is durable later than this.
         None => drop(store.keep_layout(&placement.layout())?),
