@@ -252,7 +252,13 @@ impl Inner {
         });
         let driven = drive(request, &candidates, self, budget, draw).await;
         let receipt = driven.result.as_ref().ok().and_then(R::receipt);
-        if driven.had_link_trouble || receipt.is_some_and(|receipt| receipt.epoch > snapshot.ring.epoch()) {
+        // A failure does not tell the ring epoch, and may come of an old ring.
+        let has_failed = driven
+            .result
+            .as_ref()
+            .is_err_and(|ended| ended.failure.as_ref().is_some_and(|(_, failure)| failure.reason.is_retryable()));
+        if driven.had_link_trouble || has_failed || receipt.is_some_and(|receipt| receipt.epoch > snapshot.ring.epoch())
+        {
             self.refresh_soon();
         }
         driven
