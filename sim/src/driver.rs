@@ -312,7 +312,7 @@ impl Node {
         for peer in self.process.peers.keys().copied().collect::<Vec<_>>() {
             self.spawn(async move |node| hints::deliver(node, peer).await);
         }
-        if options.traffic.has_moves() {
+        if options.has_moves {
             self.spawn(async |node| hints::keep_readdressing(node).await);
             self.spawn(async |node| layouts::run(node).await);
             self.spawn(async |node| layouts::keep_dropping(node).await);

@@ -56,7 +56,7 @@ impl Key {
 
     /// All keys of a run. Only where keys move is there a register.
     pub(crate) fn all(options: &Options) -> impl Iterator<Item = Self> + use<> {
-        let has_register = options.traffic.has_moves();
+        let has_register = options.has_moves;
         Self::of_clients(options).chain(has_register.then_some(Self::REGISTER))
     }
 

@@ -110,6 +110,8 @@ pub struct Options {
     pub seed: u64,
     /// What was taken away.
     pub limits: Limits,
+    /// Whether keys get other homes while it lasts.
+    pub(crate) has_moves: bool,
     /// Nodes.
     pub nodes: u8,
     /// Home replicas of each key.
@@ -146,7 +148,8 @@ impl Options {
         let keys = keys::draw(seed, traffic, replicas);
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);
         let mut faults = faults(seed, replicas, &limits.without);
-        if traffic.has_moves() {
+        let has_moves = traffic.has_moves(seed);
+        if has_moves {
             // There are layouts of which nodes have truly not heard.
             faults.remove(&FaultKind::EpochLag);
         }
@@ -160,6 +163,7 @@ impl Options {
             nodes,
             replicas,
             traffic,
+            has_moves,
             operations: traffic.operations(keys.len()).min(limits.operations.unwrap_or(u32::MAX)),
             keys: keys.into_iter().take(keys_max).collect(),
             clients: clients.min(limits.clients.unwrap_or(u8::MAX)).max(1),
@@ -262,7 +266,7 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
         late_micros: random.pick(&[0, 20_000_000]),
         drift_ppm_max: Random::of(seed, "drift").pick(&[20, 1_000, DRIFT_PPM_MAX]),
         compares: matches!(traffic, Traffic::Repair | Traffic::Expiry)
-            || traffic.has_moves()
+            || traffic.has_moves(seed)
             || Random::of(seed, "comparison").chance(500),
     }
 }

@@ -132,7 +132,7 @@ fn chaos(world: &mut World) {
     for (at, kind, fault) in fault::schedule(world.options.seed, &nodes, &world.options.faults, chaos_micros) {
         world.plan(begin.after(at), kind, fault);
     }
-    if world.options.traffic.has_moves() {
+    if world.options.has_moves {
         world.plan_moves(begin, chaos_micros);
     }
     let end = begin.after(chaos_micros);
@@ -285,7 +285,7 @@ fn handed_off(world: &World) -> Option<Violation> {
         FaultKind::OldCopy,
         FaultKind::Overload,
     ];
-    if world.options.traffic.has_moves() {
+    if world.options.has_moves {
         // A hint for a node that is home no more is given up.
         return None;
     }

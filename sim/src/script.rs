@@ -65,7 +65,6 @@ use crate::driver::{State, WALL_BEGIN_MS};
 use crate::fault::{Episode, Fault};
 use crate::judge::{Violation, judge};
 use crate::message::{Address, Key};
-use crate::options::Traffic;
 use crate::run::decided;
 use crate::trace::Line;
 use crate::world::World;
@@ -296,7 +295,7 @@ impl Play {
         for node in std::iter::once(&node).chain(named) {
             self.must_play(Address::Node(*node))?;
         }
-        let is_asked = self.world.options.traffic == Traffic::Membership
+        let is_asked = self.world.options.has_moves
             && self.world.nodes[&node].state == State::Running
             && self.world.ask_for(node, |next| match wish {
                 Wish::Move(homes) => next.begin(key.group(), &homes),

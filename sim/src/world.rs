@@ -139,7 +139,7 @@ impl World {
         let mut clock_random = options.random_of("clocks", 0);
         let homes = homes(&options, &names);
         let mut layout = Layout::of_groups(EPOCH, Key::all(&options).map(Key::group).zip(homes.iter().cloned()));
-        if options.traffic.has_moves() {
+        if options.has_moves {
             // Elsewhere there is no register, and so nobody to agree on anything.
             names.iter().for_each(|node| _ = layout.set_member(*node, site(Membership::Stays)));
         }

@@ -55,9 +55,10 @@ impl Traffic {
         Random::of(seed, "traffic").pick(&[Self::Eventual, Self::Eventual, Self::Linearizable, Self::Mixed, Self::Once])
     }
 
-    /// Whether keys move while it lasts.
-    pub(crate) fn has_moves(self) -> bool {
+    /// Whether keys move in the run of a seed. They do in some runs of every kind.
+    pub(crate) fn has_moves(self, seed: u64) -> bool {
         matches!(self, Self::Membership | Self::Scan | Self::Lock | Self::Watch)
+            || Random::of(seed, "has moves").chance(MOVES_PERMILLE)
     }
 
     /// Under which traffic a planted bug shows; `None` if none is better than all in turn.
@@ -107,6 +108,9 @@ impl fmt::Display for Traffic {
 
 /// Operations on a key that takes both kinds: the search that judges it takes longer with each.
 pub(crate) const MIXED_OPERATIONS: u32 = 12;
+
+/// In how many of 1,000 runs that are about something else keys move.
+const MOVES_PERMILLE: u32 = 50;
 
 /// How many of 1,000 keys lie in buckets that acknowledge weak writes before they are synced.
 const UNSYNCED_PERMILLE: u32 = 200;
@@ -172,7 +176,7 @@ pub(super) fn draw(seed: u64, traffic: Traffic, replicas: u8) -> Vec<KeyOptions>
     let kind = if is_scanned_so { Traffic::Mixed } else { traffic };
     (0..count)
         .map(|_| {
-            let key = key(&mut random, kind, replicas);
+            let key = key(&mut random, kind, replicas, traffic.has_moves(seed));
             // What was acknowledged at overlapping levels is to be counted, so it must not be lost.
             let may_lose = traffic == Traffic::Eventual && key.workload != Workload::Counter;
             KeyOptions { syncs_weak: !may_lose || !syncs.chance(UNSYNCED_PERMILLE), ..key }
@@ -180,7 +184,7 @@ pub(super) fn draw(seed: u64, traffic: Traffic, replicas: u8) -> Vec<KeyOptions>
         .collect()
 }
 
-fn key(random: &mut Random, traffic: Traffic, replicas: u8) -> KeyOptions {
+fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> KeyOptions {
     const EVENTUAL: [Workload; 6] = [
         Workload::Register,
         Workload::Register,
@@ -202,7 +206,8 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8) -> KeyOptions {
     };
     let levels = match workload {
         // What fewer than a majority have acknowledged may be missed for a while after a move.
-        _ if traffic.has_moves() => beside(random),
+        Workload::Counter if has_moves => LevelMix { reads: vec![Level::Quorum], writes: vec![Level::Quorum] },
+        _ if has_moves => beside(random),
         Workload::Counter => overlapping(random, replicas),
         Workload::Chain | Workload::Mixed | Workload::Increment => beside(random),
         Workload::Register | Workload::Resolved | Workload::Siblings | Workload::Set => levels(random, replicas),

@@ -24,6 +24,7 @@ pub(super) fn options(cast: &Cast) -> Options {
         nodes: cast.nodes,
         replicas: cast.replicas,
         traffic: if cast.is_movable { Traffic::Membership } else { Traffic::Mixed },
+        has_moves: cast.is_movable,
         keys: vec![key; usize::from(KEY.0) + 1],
         clients: CLIENTS,
         operations: 0,

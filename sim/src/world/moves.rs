@@ -37,6 +37,9 @@ const RESIZED_PERMILLE: u32 = 150;
 /// How many of 1,000 times two want something at the same moment.
 const TWO_AT_A_TIME_PERMILLE: u32 = 500;
 
+/// How many of 1,000 times a node joins or leaves, so that many keys begin to move with one layout.
+const WHOLE_NODE_PERMILLE: u32 = 100;
+
 /// How many of 1,000 moves are of the register, beside those that chance brings it anyway.
 const REGISTER_PERMILLE: u32 = 100;
 
@@ -68,6 +71,9 @@ impl World {
     /// A layout that somebody may want next.
     fn next(&self, layout: &Layout, random: &mut Random) -> Option<Layout> {
         let keys: Vec<Key> = Key::all(&self.options).collect();
+        if random.chance(WHOLE_NODE_PERMILLE) {
+            return self.joins_or_leaves(layout, &keys, random);
+        }
         let key = if random.chance(REGISTER_PERMILLE) { Key::REGISTER } else { random.pick(&keys) };
         let Placed { homes, next, .. } = layout.of(key.group());
         // Data is gone if one home loses it and the other's disk is lost too.
@@ -82,6 +88,25 @@ impl World {
         }
         let to = self.elsewhere(homes, random);
         layout.after(|next| next.begin(key.group(), &to))
+    }
+
+    /// The layout in which one node gives away all that it holds, or takes some of all that it lacks.
+    fn joins_or_leaves(&self, layout: &Layout, keys: &[Key], random: &mut Random) -> Option<Layout> {
+        let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let (node, joins) = (random.pick(&nodes), random.chance(500));
+        let mut begin = |next: &mut Layout, key: Key| {
+            let homes = &layout.of(key.group()).homes;
+            let others: Vec<NodeId> = nodes.iter().copied().filter(|other| !homes.contains(*other)).collect();
+            let (goes, comes) = match (joins, homes.contains(node)) {
+                (true, false) => (random.pick(homes.as_slice()), node),
+                (false, true) if !others.is_empty() => (node, random.pick(&others)),
+                _ => return false,
+            };
+            let to: Vec<NodeId> = homes.iter().map(|home| if home == goes { comes } else { home }).collect();
+            next.begin(key.group(), &PreferenceList::new(to).expect("nodes are distinct"))
+        };
+        let resting = keys.iter().filter(|key| layout.of(key.group()).next.is_none());
+        layout.after(|next| resting.filter(|key| begin(next, **key)).count() > 0)
     }
 
     /// Nodes that can be asked for something.
