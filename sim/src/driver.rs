@@ -474,7 +474,7 @@ impl Node {
         match message.payload {
             Payload::Call { call, request } => self.call(env, call, request, matches!(message.from, Address::Node(_))),
             Payload::Confirmed { client, confirmed } => self.process.confirmed.hear(client, &confirmed),
-            Payload::Answer { call, answer } => self.forward_answered(env, call, Ok(answer)),
+            Payload::Answer { call, answer } => self.forward_answered(env, call, Ok(*answer)),
             Payload::NobodyThere { call } => self.forward_answered(env, call, Err(NoAnswer::NobodyThere)),
             Payload::CallLost { call } => self.forward_answered(env, call, Err(NoAnswer::Broken)),
             Payload::Replica { ticket, key, deadline, request } => {
@@ -530,7 +530,7 @@ impl Node {
         let request = RangeRequest { epoch: self.epoch(), bucket: BUCKET, partitions, range, with_values, keys_max };
         self.spawn(async move |node| {
             let page = scan::page(node, request, (level, deadline), || Ok(())).await.map(Page::of);
-            node.with(|node, env| node.send(env, Address::Client(client), Payload::Page(number, page)));
+            node.with(|node, env| node.send(env, Address::Client(client), Payload::Page(number, Box::new(page))));
         });
     }
 

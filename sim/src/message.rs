@@ -187,12 +187,13 @@ pub(crate) struct Ticket {
     pub(crate) number: u64,
 }
 
+/// Large ones are boxed: a heartbeat would be as large, and is copied several times.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Payload {
     /// From a client, or from a node that forwards.
     Call {
         call: Call,
-        request: Request,
+        request: Box<Request>,
     },
     /// From a client: these operations need not be remembered any more.
     Confirmed {
@@ -202,7 +203,7 @@ pub(crate) enum Payload {
     /// To whoever called.
     Answer {
         call: Call,
-        answer: Result<Good, Failure>,
+        answer: Box<Result<Good, Failure>>,
     },
     /// The call found nobody listening.
     NobodyThere {
@@ -229,7 +230,7 @@ pub(crate) enum Payload {
     /// From whoever scans.
     Scan(Box<PageCall>),
     /// To whoever scans, see [`PageCall::number`].
-    Page((usize, u64), Result<Page, Failure>),
+    Page((usize, u64), Box<Result<Page, Failure>>),
     /// About keys that somebody follows.
     Watching(Watching),
     /// The connection to the sender broke.
@@ -328,10 +329,10 @@ impl fmt::Display for Payload {
                 f.write_str("confirmed")?;
                 confirmed.iter().try_for_each(|confirmation| write!(f, " {}", ShownConfirmation(*confirmation)))
             }
-            Self::Answer { call, answer: Ok(good) } => write!(f, "{good} {call}"),
-            Self::Answer { call, answer: Err(failure) } => {
-                write!(f, "failed: {}, {} {call}", failure.reason, failure.outcome)
-            }
+            Self::Answer { call, answer } => match &**answer {
+                Ok(good) => write!(f, "{good} {call}"),
+                Err(failure) => write!(f, "failed: {}, {} {call}", failure.reason, failure.outcome),
+            },
             Self::NobodyThere { call } => write!(f, "nobody there {call}"),
             Self::CallLost { call } => write!(f, "connection lost {call}"),
             Self::Replica { ticket, key, request, .. } => write!(f, "{key} {request} op={}", ticket.number),
@@ -343,8 +344,10 @@ impl fmt::Display for Payload {
             Self::Scan(call) => {
                 write!(f, "scan from {} at {}", or(call.range.after.as_deref(), "the start"), call.level)
             }
-            Self::Page(_, Ok(page)) => page.fmt(f),
-            Self::Page(_, Err(failure)) => write!(f, "no page: {failure}"),
+            Self::Page(_, page) => match &**page {
+                Ok(page) => page.fmt(f),
+                Err(failure) => write!(f, "no page: {failure}"),
+            },
             Self::Watching(Watching::Ask(question, since)) => write!(f, "news? {question} since {since:?}"),
             Self::Watching(Watching::News(question, news)) => {
                 write!(f, "news {question}")?;

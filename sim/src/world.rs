@@ -287,7 +287,7 @@ impl World {
             Payload::Answer { call, answer } => (call, answer.map_err(Trouble::Failed)),
             Payload::NobodyThere { call } => (call, Err(Trouble::NotSent)),
             Payload::CallLost { call } => (call, Err(Trouble::Lost)),
-            Payload::Page(number, answer) => return self.has_page(number, answer),
+            Payload::Page(number, answer) => return self.has_page(number, *answer),
             Payload::Watching(said) => return self.hear_news(message.from, said),
             _ => return,
         };
@@ -450,7 +450,7 @@ impl World {
                         from: Address::Client(client),
                         to: Address::Node(to),
                         sender: None,
-                        payload: Payload::Call { call, request: *request },
+                        payload: Payload::Call { call, request },
                     });
                 }
                 ClientAction::Confirm(to, of, confirmed) => {

@@ -56,8 +56,8 @@ pub(super) struct SimDriver<'a, 'b> {
 
 impl Node {
     /// A client's operation, or one that another node forwards.
-    pub(super) fn call(&mut self, env: &mut Env<'_>, call: Call, request: Request, was_forwarded: bool) {
-        let Request { asked, confirmed } = request.clone();
+    pub(super) fn call(&mut self, env: &mut Env<'_>, call: Call, request: Box<Request>, was_forwarded: bool) {
+        let Request { asked, confirmed } = Request::clone(&request);
         if let (Some(op), Some(confirmation)) = (asked.what.op(), confirmed) {
             self.process.confirmed.hear(op.client, &[confirmation]);
         }
@@ -65,12 +65,12 @@ impl Node {
         let asked = match self.admit(env, asked) {
             Ok(asked) => asked,
             Err(reason) => {
-                let answer = Err(Failure::refused(reason).of(attempt));
+                let answer = Box::new(Err(Failure::refused(reason).of(attempt)));
                 return self.send(env, call.issuer, Payload::Answer { call, answer });
             }
         };
         self.coordinate(env, |coordinator, driver| {
-            coordinator.begin(driver, asked, Caller::Remote(call, Box::new(request)), was_forwarded)
+            coordinator.begin(driver, asked, Caller::Remote(call, request), was_forwarded)
         });
     }
 
@@ -278,14 +278,18 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
 
     fn forward(&mut self, number: u64, caller: Caller, _: Asked<Key>, home: NodeId, needed: u8) {
         if let Caller::Remote(call, request) = caller {
-            self.node.forward(self.env, number, call, *request, home, needed);
+            self.node.forward(self.env, number, call, request, home, needed);
         }
     }
 
     fn answer(&mut self, caller: Caller, answer: Result<Answer, Failure>) {
         match caller {
             Caller::Remote(call, _) => {
-                self.node.send(self.env, call.issuer, Payload::Answer { call, answer: answer.and_then(Good::of) });
+                self.node.send(
+                    self.env,
+                    call.issuer,
+                    Payload::Answer { call, answer: Box::new(answer.and_then(Good::of)) },
+                );
             }
             Caller::Task(task) => _ = task.send(answer),
         }

@@ -26,7 +26,7 @@ impl Node {
         env: &mut Env<'_>,
         number: u64,
         call: Call,
-        request: Request,
+        request: Box<Request>,
         home: NodeId,
         needed: u8,
     ) {
@@ -66,6 +66,6 @@ impl Node {
         let answer = answer.unwrap_or_else(|no_answer| {
             Err(unanswered(no_answer, is_retry, (to, needed), &self.placed(key).homes, 0, env.options.core))
         });
-        self.send(env, call.issuer, Payload::Answer { call, answer });
+        self.send(env, call.issuer, Payload::Answer { call, answer: Box::new(answer) });
     }
 }
