@@ -52,6 +52,8 @@ impl fmt::Display for Factors {
 
 #[derive(Default)]
 struct Movement {
+    /// Nodes are given to so many zones in turn; 0 for none.
+    zones: u64,
     joins: Factors,
     leaves: Factors,
 }
@@ -83,7 +85,7 @@ impl Movement {
         let copies = usize::from(partitions) * usize::from(replicas);
         let mut before: Option<PlacementTable> = None;
         for nodes in from.max(usize::from(replicas))..=ids.len() {
-            let after = table(&ids[..nodes], partitions, replicas);
+            let after = table(&ids[..nodes], partitions, replicas, self.zones);
             if let Some(before) = before {
                 let moved = moved(&before, &after) as f64;
                 self.joins.add(moved * nodes as f64 / copies as f64);
@@ -94,8 +96,9 @@ impl Movement {
     }
 }
 
-fn table(ids: &[u64], partitions: u16, replicas: u8) -> PlacementTable {
-    let members = ids.iter().map(|&id| Member::new(NodeId(id))).collect();
+fn table(ids: &[u64], partitions: u16, replicas: u8, zones: u64) -> PlacementTable {
+    let zone = |id: u64| id.checked_rem(zones).map(|zone| format!("z{zone}").parse().expect("a name"));
+    let members = ids.iter().map(|&id| Member { zone: zone(id), ..Member::new(NodeId(id)) }).collect();
     let partitions = Partitions::new(partitions).expect("a power of two");
     PlacementTable::compute(&RingSpec { epoch: RingEpoch(1), partitions, members }, replicas).expect("enough members")
 }
@@ -117,15 +120,31 @@ fn join_and_leave_move_less_than_one_and_a_half_of_the_ideal() {
     assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
 }
 
-/// From 41 nodes on it once was more: the capacity of all nodes fell by a copy at once.
-#[test]
-fn that_holds_from_3_nodes_to_50_with_the_default_settings() {
-    let mut movement = Movement::default();
+/// Grows 60 clusters with the default settings from 3 nodes to 50.
+fn up_to_50_nodes(zones: u64) -> Movement {
+    let mut movement = Movement { zones, ..Movement::default() };
     for membership in 0..60 {
         movement.grow(&(1..=50).map(|number| membership * 1_000 + number).collect::<Vec<_>>(), 256, 3, 3);
     }
-    println!("joins: {}\nleaves: {}", movement.joins, movement.leaves);
-    assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
+    println!("{zones} zones\njoins: {}\nleaves: {}", movement.joins, movement.leaves);
+    movement
+}
+
+/// From 41 nodes on it once was more: the capacity of all nodes fell by a copy at once.
+#[test]
+fn that_holds_from_3_nodes_to_50_with_the_default_settings() {
+    for movement in [0, 2, 3].map(up_to_50_nodes) {
+        assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
+    }
+}
+
+/// See decision 5.
+#[test]
+fn with_more_zones_than_copies_one_change_in_a_thousand_may_move_a_little_more() {
+    for Movement { joins, leaves, .. } in [4, 5].map(up_to_50_nodes) {
+        assert!((joins.above + leaves.above) * 1_000 <= joins.count + leaves.count);
+        assert!(joins.worst.max(leaves.worst) < 1.75);
+    }
 }
 
 /// The origin of the numbers in the documentation of placement.
