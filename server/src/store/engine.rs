@@ -28,10 +28,9 @@ use quorate_node::key::PREFIX_BYTES;
 use quorate_protocol::runs::Position;
 use quorate_ring::NodeId;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
-    CompactOptions, DB, DBCompressionType, DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType, Env,
-    ErrorKind, FlushOptions, LiveFile, LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
-    checkpoint::Checkpoint, properties, properties::PropName,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
+    DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType, Env, ErrorKind, FlushOptions, LiveFile,
+    LogLevel, Options, ReadOptions, WriteBatch, WriteOptions, checkpoint::Checkpoint, properties, properties::PropName,
 };
 
 use super::options::StoreOptions;
@@ -423,10 +422,11 @@ impl Engine {
     }
 
     /// Flushes and rewrites every table into its last level.
+    #[cfg(test)]
     pub(super) fn compact(&self) -> Result<(), rocksdb::Error> {
         self.flush()?;
-        let mut options = CompactOptions::default();
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        let mut options = rocksdb::CompactOptions::default();
+        options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
         self.db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &options);
         for table in [self.meta(), self.hints()] {
             self.db.compact_range_cf_opt(table, None::<&[u8]>, None::<&[u8]>, &options);

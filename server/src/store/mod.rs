@@ -86,7 +86,6 @@ use quorate_node::range::HeldPage;
 use quorate_node::records::{Keeping, Rest};
 use quorate_node::replica::{Minter, Served, Terms};
 use quorate_node::{Host, Purged, Records, StorageKey, WriteSeq};
-use quorate_protocol::chain::volatile::Volatile;
 use quorate_protocol::chain::{Accepted, Ballot};
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::Notes;
@@ -412,12 +411,6 @@ impl Store {
         )
     }
 
-    /// What only memory holds of a key: beyond its durable record, or beyond a write on its way.
-    #[must_use]
-    pub fn held(&self, key: &StorageKey) -> Volatile {
-        self.with(key, |records, _| records.held(key))
-    }
-
     /// Deleted keys whose records are gone.
     pub fn purged(&self) -> impl Deref<Target = Purged> {
         self.shared.purged.read()
@@ -433,7 +426,7 @@ impl Store {
 
     /// Applies `transition` to the key's latest record and queues what it changed, with what only memory held of the
     /// key. Other updates of the key wait meanwhile, so the transition must be pure and short, and must not call this
-    /// store except for [`Store::next_key_epoch`].
+    /// store.
     ///
     /// Returns what the transition returned, and the moment from which the record it left behind is durable.
     ///
@@ -463,14 +456,6 @@ impl Store {
     pub fn write_back(&self, stripe: usize, rest: Rest, count_max: usize) -> Result<(), StoreError> {
         let held = self.shared.stripes.sweep(stripe, rest, count_max);
         held.iter().try_for_each(|key| self.update(key, Durability::Buffered, |_| ()).map(|((), _commit)| ()))
-    }
-
-    /// A key epoch that this node has never used. Never blocks: epochs are reserved in blocks, ahead of need.
-    ///
-    /// # Errors
-    /// `Overloaded` if a whole block was used up within one sync, `DiskFull`, `Closed`.
-    pub fn next_key_epoch(&self) -> Result<KeyEpoch, StoreError> {
-        self.shared.node.next_epoch(&self.shared.queue)
     }
 
     /// Keeps a layout that is newer than the one before. Whoever acts by it waits for the commit.
@@ -624,14 +609,6 @@ impl Store {
         scan::page(&self.shared.database, walk, pick)
     }
 
-    /// Number of durable keys in a partition. Visits all of them: not for threads that run async tasks.
-    ///
-    /// # Errors
-    /// `Engine` if RocksDB cannot read.
-    pub fn partition_count(&self, partition: PartitionId) -> Result<u64, StoreError> {
-        scan::count(&self.shared.database, partition)
-    }
-
     /// Whether writes are taken: false while the disk is full, and once the store is closed.
     #[must_use]
     pub fn is_writable(&self) -> bool {
@@ -661,14 +638,6 @@ impl Store {
     #[must_use]
     pub fn properties(&self) -> Vec<(&'static str, u64)> {
         self.shared.database.open().map_or_else(|_| Vec::new(), |database| database.properties())
-    }
-
-    /// Flushes and compacts everything, for measurements. Takes long.
-    ///
-    /// # Errors
-    /// `Engine` if RocksDB fails.
-    pub fn compact(&self) -> Result<(), StoreError> {
-        Ok(self.shared.database.open()?.compact()?)
     }
 
     /// Bytes of all files of the database, logs included.

@@ -5,7 +5,6 @@
 
 use quorate_node::key::{PREFIX_BYTES, after_prefix, prefix};
 use quorate_protocol::KeyRecord;
-use quorate_ring::PartitionId;
 
 use super::database::Database;
 use super::error::StoreError;
@@ -60,18 +59,4 @@ pub(super) fn page<T>(
     }
     walk.status().map_err(|error| database.failed(&engine, error))?;
     Ok(page)
-}
-
-/// Number of keys in a partition, all buckets together.
-pub(super) fn count(database: &Database, partition: PartitionId) -> Result<u64, StoreError> {
-    let prefix = partition.0.to_be_bytes();
-    let engine = database.open()?;
-    let mut walk = engine.records_between(&prefix, after_prefix(&prefix));
-    let mut count = 0;
-    while walk.valid() {
-        count += 1;
-        walk.next();
-    }
-    walk.status().map_err(|error| database.failed(&engine, error))?;
-    Ok(count)
 }

@@ -157,7 +157,8 @@ fn a_record_that_becomes_the_default_is_removed() {
         .expect("the store takes writes");
     commit.wait().expect("the disk has space");
     assert_eq!(store.read(&key("a")).expect("the store is readable"), None);
-    assert_eq!(store.partition_count(PartitionId(7)).expect("the store is readable"), 0);
+    let stored = store.shared.database.open().expect("open").record(key("a").as_bytes()).expect("readable").is_some();
+    assert!(!stored);
 }
 
 #[test]

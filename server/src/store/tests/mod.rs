@@ -22,6 +22,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_node::runtime::Storage;
+use quorate_protocol::chain::volatile::Volatile;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::record::{OwnDots, WriteMode};
 use quorate_protocol::runs::Asked;
@@ -41,6 +42,21 @@ use super::{
 
 /// What only tests ask of a store.
 impl Store {
+    /// What only memory holds of a key: beyond its durable record, or beyond a write on its way.
+    pub(crate) fn held(&self, key: &StorageKey) -> Volatile {
+        self.with(key, |records, _| records.held(key))
+    }
+
+    /// A key epoch that this node has never used. Never blocks: epochs are reserved in blocks, ahead of need.
+    pub(crate) fn next_key_epoch(&self) -> Result<KeyEpoch, StoreError> {
+        self.shared.node.next_epoch(&self.shared.queue)
+    }
+
+    /// Flushes and compacts everything, for measurements. Takes long.
+    pub(crate) fn compact(&self) -> Result<(), StoreError> {
+        Ok(self.shared.database.open()?.compact()?)
+    }
+
     /// Keeps a hint, and says when it is durable.
     pub(crate) fn put_hint(&self, target: NodeId, hint: bytes::Bytes) -> Result<Commit, StoreError> {
         self.keep_hint(target, hint).map(|seq| self.after(seq))

@@ -99,11 +99,3 @@ fn a_range_has_the_keys_of_many_partitions_in_one_order() {
         assert_eq!(seen, expected, "{prefix:?} in pages of {keys_max}");
     }
 }
-
-#[test]
-fn a_partition_is_counted_over_all_its_buckets() {
-    let place = TestStore::new();
-    let store = filled(&place);
-    let count = |partition| store.partition_count(PartitionId(partition)).expect("the store is readable");
-    assert_eq!([0, 1, 7, 8, u16::MAX].map(count), [0, 1, 6, 1, 0]);
-}
