@@ -482,7 +482,7 @@ impl Node {
             }
             Payload::Reply { ticket, reply } => {
                 let Address::Node(from) = message.from else { return };
-                if ticket.boot == self.identity().boot {
+                if ticket.is_awaited && ticket.boot == self.identity().boot {
                     self.feed(env, ticket.number, Input::Reply { from, reply });
                 }
             }

@@ -23,6 +23,8 @@
 //!   layout, and the run itself chooses where keys move;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;
+//! - what a client asks of a node beside reads, writes and changes: a time to live comes as a moment, and the answer
+//!   to [`outcome`](quorate_node::outcome) is not judged, only the round that settles an operation;
 //! - the context that a refusal for too many siblings carries: clients read again;
 //! - the limits of sizes, but for that of a key's state, which scripts lower; and how queues and memory fill up.
 //!   The fault `overload` makes them full: requests are refused, and nothing goes on behind an answer.

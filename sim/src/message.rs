@@ -185,6 +185,8 @@ pub(crate) struct Changed {
 pub(crate) struct Ticket {
     pub(crate) boot: BootId,
     pub(crate) number: u64,
+    /// Whether anybody is to hear the answer.
+    pub(crate) is_awaited: bool,
 }
 
 /// Large ones are boxed: a heartbeat would be as large, and is copied several times.

@@ -242,8 +242,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         if is_awaited {
             *task.watch.out.entry(to).or_default() += 1;
         }
-        // No operation has the number 0, so nobody hears that answer.
-        let ticket = Ticket { boot: self.node.identity().boot, number: if is_awaited { task.number } else { 0 } };
+        let ticket = Ticket { boot: self.node.identity().boot, number: task.number, is_awaited };
         // A deadline travels as the time that is left, so a message that was held up is served however late.
         let is_chain = matches!(request, ReplicaRequest::Chain { .. });
         let deadline = if is_chain { deadline.after(self.env.options.node.late_micros) } else { deadline };

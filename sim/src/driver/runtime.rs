@@ -132,8 +132,10 @@ impl Runtime for Handle {
         let (answer, answered) = oneshot::channel();
         self.with(|node, env| {
             node.process.questions += 1;
-            let (ticket, until) =
-                (Ticket { boot: node.identity().boot, number: node.process.questions }, env.now.after(micros));
+            let (ticket, until) = (
+                Ticket { boot: node.identity().boot, number: node.process.questions, is_awaited: true },
+                env.now.after(micros),
+            );
             node.process.asked.push(Asked { ticket, peer, until, answer });
             // Longer waits end with a heartbeat.
             env.actions.extend((micros < super::HEARTBEAT_MICROS).then_some(Action::Alarm(until, Alarm::Question)));
