@@ -148,6 +148,7 @@ async fn what_is_left_serves_again_when_an_operator_accepts_what_is_lost() {
     })
     .await;
     assert!(cluster.direct(N1).await.get("orders", Level::Linearizable).await.is_err());
+    cluster.kill(N2).expect("it ran");
     for (lost, new) in [(N1, 4), (N2, 5)] {
         cluster.retire(lost).await.unwrap_or_else(|error| panic!("{error}"));
         cluster.join(NodeId(new)).await.unwrap_or_else(|error| panic!("{error}"));

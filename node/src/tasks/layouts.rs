@@ -45,7 +45,7 @@ pub enum LearnError {
 #[derive(Debug, thiserror::Error)]
 pub enum AgreeError {
     /// The register could not be read or written.
-    #[error("the nodes that keep the layout did not agree: {0}")]
+    #[error("{0}")]
     Failed(Reason),
     /// It is of another build.
     #[error("the layout that they keep cannot be read")]

@@ -408,7 +408,7 @@ fn eventual_reads_do_not_go_back_after_a_move() {
         Cue::Take(2, 0),
         Cue::Move,
     ];
-    holds(&Scenario { prelude, ..scenario }, 1, &[]);
+    holds(&Scenario { prelude, ..scenario }, 86, &[]);
 }
 
 /// T48.
@@ -426,7 +426,7 @@ fn m22_a_put_and_a_read_after_a_move() {
 
 #[test]
 fn m23_two_nodes_want_different_layouts() {
-    holds(&agrees(&[&[Agree], &[Agree]]), 123_086, &[Mark::StickyRound]);
+    holds(&agrees(&[&[Agree], &[Agree]]), 129_359, &[Mark::StickyRound]);
 }
 
 #[test]
@@ -579,7 +579,7 @@ fn large_m23_the_register_moves() {
     let scenario = agrees(&[&[Agree, Agree], &[Agree]]);
     holds(
         &Scenario { last_waits: true, prelude, ..scenario },
-        378_112,
+        395_973,
         &[Mark::ChainReadContended, Mark::RoundContended],
     );
 }

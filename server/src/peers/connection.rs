@@ -45,7 +45,8 @@ pub(super) async fn keep(node: Arc<Node>, peer: Arc<Peer>, mut queue: mpsc::Rece
             () = identity::replaced(&node, peer.node, connection.run) => PeerTrouble::Broken,
             () = peer.ended.cancelled() => {
                 peer.connection.store(None);
-                return peer.went_down(PeerTrouble::NoMember, node.clock.tick());
+                let trouble = if node.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember };
+                return peer.went_down(trouble, node.clock.tick());
             }
         };
         peer.connection.store(None);
@@ -107,26 +108,22 @@ pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -
         from: Some(Caller { node: node.me(), to, remembers }),
         topology: node.placement.origin(),
     };
-    let (stream, Host { standing, tick, remembers: is_remembered }) = match timeout(
-        within,
-        greet(node, address, &hello),
-    )
-    .await
-    {
-        Ok(Ok(greeted)) => greeted,
-        Ok(Err(NotWelcome::Refused(refusal))) => {
-            if matches!(refusal, HelloRefusal::Copied { node: it } | HelloRefusal::FormerMember { node: it } if it == node.me())
-            {
-                node.vouching.refused_by(to, &refusal);
+    let (stream, Host { standing, tick, remembers: is_remembered }) =
+        match timeout(within, greet(node, address, &hello)).await {
+            Ok(Ok(greeted)) => greeted,
+            Ok(Err(NotWelcome::Refused(refusal))) => {
+                let me = node.me();
+                if [HelloRefusal::Copied { node: me }, HelloRefusal::FormerMember { node: me }].contains(&refusal) {
+                    node.vouching.refused_by(to, &refusal);
+                }
+                return Err(PeerTrouble::Refused(refusal));
             }
-            return Err(PeerTrouble::Refused(refusal));
-        }
-        Ok(Err(NotWelcome::Trouble(HelloError::Refused(refusal)))) => return Err(PeerTrouble::Refused(refusal)),
-        Ok(Err(NotWelcome::Trouble(HelloError::Io(error)))) if UnknownHost::is_cause_of(&error) => {
-            return Err(PeerTrouble::UnknownHost);
-        }
-        Ok(Err(NotWelcome::Trouble(_))) | Err(_) => return Err(PeerTrouble::Unreachable),
-    };
+            Ok(Err(NotWelcome::Trouble(HelloError::Refused(refusal)))) => return Err(PeerTrouble::Refused(refusal)),
+            Ok(Err(NotWelcome::Trouble(HelloError::Io(error)))) if UnknownHost::is_cause_of(&error) => {
+                return Err(PeerTrouble::UnknownHost);
+            }
+            Ok(Err(NotWelcome::Trouble(_))) | Err(_) => return Err(PeerTrouble::Unreachable),
+        };
     let heard = node.clock.tick();
     identity::accept(node, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
     if is_remembered {

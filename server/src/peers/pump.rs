@@ -107,8 +107,8 @@ pub(super) async fn run(
                 Sent::Broken => return PeerTrouble::Broken,
             },
             had_sign = heartbeat.due() => {
-                let now = node.clock.tick();
-                let contact = peer.change(Some(PeerTrouble::Silent), |contact| contact.beat(now, had_sign, &node.tasks.compare_now));
+                let (now, compare_now) = (node.clock.tick(), &node.tasks.compare_now);
+                let contact = peer.change(Some(PeerTrouble::Silent), |it| it.beat(now, had_sign, compare_now));
                 if contact.is_silent() {
                     messages.clear();
                 }

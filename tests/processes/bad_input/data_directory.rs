@@ -210,10 +210,7 @@ async fn two_damaged_copies_of_three_are_refused_with_a_way_out_that_works() {
         flip_a_bit_in_the_largest_table(&cluster, node);
     }
     for node in [N2, N3] {
-        cluster.start_again(node).unwrap_or_else(|error| panic!("{error}"));
-    }
-    for node in [N2, N3] {
-        cluster.answering(node).await;
+        cluster.restart(node).await.unwrap_or_else(|error| panic!("{error}"));
     }
     cluster.cli(&["scrub"]).await.exits(6).says("are damaged, on n2, n3").says("quorate node recover");
     for node in [N2, N3] {
