@@ -328,7 +328,9 @@ impl Client {
         node: NodeId,
         request: LayoutRequest,
     ) -> Result<Result<Arc<Layout>, NotChanged>, Error> {
-        let ask = async |channel: Arc<Channel>, left| channel.calls.change_layout(call_context(left), request).await;
+        let ask = async |channel: Arc<Channel>, left| {
+            Ok(channel.calls.change_layout(call_context(left), request).await?.map(|reply| reply.layout))
+        };
         self.ask(Verb::Status, node, ask).await
     }
 

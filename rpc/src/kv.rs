@@ -362,6 +362,33 @@ impl LayoutRequest {
     }
 }
 
+/// The layout after a change.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LayoutReply {
+    /// The layout.
+    pub layout: Arc<Layout>,
+    /// Proves that a member says so, if the cluster has a secret. A replay does no harm: that layout was chosen too.
+    pub proof: Option<Proof>,
+}
+
+impl LayoutReply {
+    /// A reply with its proof.
+    #[must_use]
+    pub fn new(layout: Arc<Layout>, key: Option<&PeerKey>) -> Self {
+        Self { proof: key.map(|key| key.prove(Side::Listener, &(Self::DOMAIN, &layout))), layout }
+    }
+
+    /// The layout, if the proof is valid.
+    #[must_use]
+    pub fn proven(self, key: Option<&PeerKey>) -> Option<Arc<Layout>> {
+        let accepts = |key: &PeerKey, proof| key.accepts(proof, Side::Listener, &(Self::DOMAIN, &self.layout));
+        key.is_none_or(|key| self.proof.is_some_and(|proof| accepts(key, proof))).then_some(self.layout)
+    }
+
+    /// Tells these proofs from those of a hello.
+    const DOMAIN: &str = "layout";
+}
+
 /// Why the layout did not change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum NotChanged {
@@ -572,7 +599,7 @@ pub trait KeyValue {
     /// The current layout. Only operators may ask.
     async fn layout() -> Option<Arc<Layout>>;
     /// Changes members or buckets; returns the resulting layout. Only operators may ask.
-    async fn change_layout(request: LayoutRequest) -> Result<Arc<Layout>, NotChanged>;
+    async fn change_layout(request: LayoutRequest) -> Result<LayoutReply, NotChanged>;
     /// Has the node compare what it holds with its peers at once. Only operators may ask.
     async fn compare();
     /// Has the node read everything that it holds, to find damage. Only operators may ask.

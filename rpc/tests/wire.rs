@@ -387,3 +387,17 @@ fn the_bytes_of_every_message_are_frozen() {
     }
     assert_eq!(lines.lines().count(), golden.lines().count(), "messages without frozen bytes");
 }
+
+/// A member once took the layout of whoever answered at the address behind `--join`.
+#[test]
+fn a_layout_counts_only_with_the_proof_of_a_member() {
+    use quorate_node::layout::Layout;
+    use quorate_rpc::kv::LayoutReply;
+
+    let (ours, theirs) = (PeerKey::new("shop", "the secret"), PeerKey::new("shop", "a guess"));
+    let told = |key| LayoutReply::new(Layout::default().into(), key);
+    assert!(told(Some(&ours)).proven(Some(&ours)).is_some() && told(None).proven(None).is_some());
+    assert!(told(Some(&theirs)).proven(Some(&ours)).is_none() && told(None).proven(Some(&ours)).is_none());
+    let other = Layout::default().after(|_| true).expect("another one").into();
+    assert!(LayoutReply { layout: other, ..told(Some(&ours)) }.proven(Some(&ours)).is_none());
+}

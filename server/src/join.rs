@@ -2,6 +2,7 @@
 //!
 //! It asks with every start with `--join`. An existing member is told the newest layout.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_config::Config;
@@ -43,6 +44,12 @@ pub enum JoinError {
         /// What became of it.
         source: RpcError,
     },
+    /// Whoever answered may be no member.
+    #[error("whoever answers at {address} does not know this node's cluster.secret")]
+    Unproven {
+        /// Where it is.
+        address: String,
+    },
     /// The members did not let it in.
     #[error("the cluster does not let this node in")]
     Refused(#[from] NotChanged),
@@ -63,7 +70,7 @@ pub fn joining(config: &Config) -> LayoutChange {
 ///
 /// # Errors
 /// [`JoinError`].
-pub(crate) async fn join(network: &dyn Network, config: &Config, address: &str) -> Result<Layout, JoinError> {
+pub(crate) async fn join(network: &dyn Network, config: &Config, address: &str) -> Result<Arc<Layout>, JoinError> {
     let cluster = config.cluster.id.to_string();
     let hello = Hello { cluster: Some(cluster.clone()), class: Class::Operator, from: None, topology: 0 };
     let greet = async {
@@ -84,7 +91,9 @@ pub(crate) async fn join(network: &dyn Network, config: &Config, address: &str) 
         let known = member.layout(context(GREET_WITHIN)).await.map_err(broken)?.ok_or(NotChanged::NotProven)?;
         let request = LayoutRequest::new(change.clone(), known.epoch(), key.as_ref());
         match member.change_layout(context(AGREE_WITHIN), request).await.map_err(broken)? {
-            Ok(layout) => return Ok(Layout::clone(&layout)),
+            Ok(reply) => {
+                return reply.proven(key.as_ref()).ok_or_else(|| JoinError::Unproven { address: address.to_owned() });
+            }
             Err(NotChanged::Changed | NotChanged::Disagreed { .. }) if left > 0 => left -= 1,
             Err(refusal) => return Err(refusal.into()),
         }

@@ -157,25 +157,15 @@ pub async fn start(surroundings: Surroundings, config: Config, options: ServeOpt
         Some(address) => Some(TcpListener::bind(address.to_string()).await.map_err(cannot_listen(address))?),
         None => None,
     };
-    let joined = match &options.join {
-        Some(member) => match join::join(&**network, &config, member).await {
-            // A member finds the others by what it has stored.
-            Err(error @ JoinError::Unreachable { .. }) if !options.init => {
-                tracing::warn!(%error, "going on with the members that this node knows");
-                None
-            }
-            joined => Some(joined?),
-        },
-        None => None,
-    };
+    let joined = join(&surroundings, &config, &options).await?;
     let is_joining = joined.is_some();
     if let Some(layout) = &joined {
-        placement.restore(layout.clone())?;
+        placement.restore(Layout::clone(layout))?;
     }
     let (node, directory) = open(surroundings, config, options, placement)?;
     let node = node.into_shared();
     if let Some(layout) = joined
-        && let Err(error) = layouts::learn(&*node, &Arc::new(layout)).await
+        && let Err(error) = layouts::learn(&*node, &layout).await
     {
         tracing::warn!(%error, "the newest layout is not in force here yet");
     }
@@ -206,6 +196,31 @@ pub async fn start(surroundings: Surroundings, config: Config, options: ServeOpt
     Ok(Running::new(node))
 }
 
+/// The layout that the member behind `--join` tells, if there is one.
+async fn join(
+    surroundings: &Surroundings,
+    config: &Config,
+    options: &ServeOptions,
+) -> Result<Option<Arc<Layout>>, ServeError> {
+    let Some(member) = &options.join else { return Ok(None) };
+    if surroundings.disk.is_none() {
+        // A node that was let in and does not start would be waited for.
+        Store::check_directory(&config.node.data_dir, init(options.init)).map_err(Box::new)?;
+    }
+    match join::join(&*surroundings.network, config, member).await {
+        // A member finds the others by what it has stored. If it is none any more, they tell it.
+        Err(error) if !options.init => {
+            tracing::warn!(%error, "--join has failed: going on with the members that this node knows");
+            Ok(None)
+        }
+        joined => Ok(Some(joined?)),
+    }
+}
+
+fn init(is_fresh: bool) -> Init {
+    if is_fresh { Init::Fresh } else { Init::Existing }
+}
+
 fn cannot_listen(address: &Address) -> impl FnOnce(io::Error) -> ServeError {
     let address = address.clone();
     move |source| ServeError::Listen { address, source }
@@ -225,7 +240,7 @@ pub(crate) fn open(
     let shares = Shares::claim(config.node.connections_max, members)?;
     let protocol = Options { defect: options.defect, ..Options::default() };
     let store_options = store_options(&config, shares, protocol);
-    let (store, opened) = open_store(&config, disk.as_ref(), options.init, &store_options).map_err(Box::new)?;
+    let (store, opened) = open_store(&config, disk.as_ref(), init(options.init), &store_options).map_err(Box::new)?;
     if !opened.clean {
         tracing::info!("last stop was not clean: recovered from the log");
     }
@@ -302,14 +317,13 @@ fn begin_with(placement: &Placement, learnt: Option<Layout>, store: &Store) -> R
 fn open_store(
     config: &Config,
     disk: Option<&MemoryDisk>,
-    init: bool,
+    init: Init,
     options: &StoreOptions,
 ) -> Result<(Store, Opened), OpenError> {
     if let Some(disk) = disk {
         return Store::open_in_memory(disk, options);
     }
     let expected = Expected { cluster: config.cluster.id.to_string(), node: config.node.id };
-    let init = if init { Init::Fresh } else { Init::Existing };
     Store::open(&config.node.data_dir, &expected, init, options)
 }
 

@@ -478,7 +478,11 @@ impl KeyValue for Server {
         None
     }
 
-    async fn change_layout(self, _: tarpc::context::Context, _: LayoutRequest) -> Result<Arc<Layout>, NotChanged> {
+    async fn change_layout(
+        self,
+        _: tarpc::context::Context,
+        _: LayoutRequest,
+    ) -> Result<quorate_rpc::kv::LayoutReply, NotChanged> {
         Err(NotChanged::NotProven)
     }
 

@@ -14,9 +14,9 @@ use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest, KeyValueResponse, LayoutRequest,
-    NewsRequest, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply,
-    ScanRequest, Sibling, Status, Topology, WriteReply, WriteRequest, Writes,
+    ChangeReply, ChangeRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply,
+    LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest,
+    ScanReply, ScanRequest, Sibling, Status, Topology, WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
@@ -142,11 +142,12 @@ impl KeyValue for KvService {
         self.is_operators.then(|| self.node.placement.layout())
     }
 
-    async fn change_layout(self, _: Context, request: LayoutRequest) -> Result<Arc<Layout>, NotChanged> {
+    async fn change_layout(self, _: Context, request: LayoutRequest) -> Result<LayoutReply, NotChanged> {
         if !self.is_operators {
             return Err(NotChanged::NotProven);
         }
-        Box::pin(layout::change(&self.node, request)).await
+        let layout = Box::pin(layout::change(&self.node, request)).await?;
+        Ok(LayoutReply::new(layout, self.node.peer_key.as_ref()))
     }
 
     async fn confirm(self, _: Context, ConfirmRequest { client, confirmed }: ConfirmRequest) {

@@ -164,6 +164,10 @@ fn decide(directory: &Path, init: Init) -> Result<Step, OpenError> {
     }
 }
 
+pub(super) fn check(directory: &Path, init: Init) -> Result<(), OpenError> {
+    decide(directory, init).map(drop)
+}
+
 fn already_initialised(directory: PathBuf) -> OpenError {
     match read_identity(&directory) {
         Ok(Some(Identity { cluster, node, .. })) => OpenError::AlreadyInitialised { directory, cluster, node },

@@ -260,6 +260,14 @@ impl Store {
         Ok((store, opened))
     }
 
+    /// Whether a directory is empty, or is not, as [`Store::open`] wants it. Changes nothing.
+    ///
+    /// # Errors
+    /// What that would say of it.
+    pub fn check_directory(directory: &Path, init: Init) -> Result<(), OpenError> {
+        directory::check(directory, init)
+    }
+
     /// Opens the directory without committing yet.
     fn prepare(
         directory: &Path,
