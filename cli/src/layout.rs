@@ -59,6 +59,8 @@ pub(crate) enum LayoutError {
         json::nodes(nodes.iter().copied()).join(", ")
     )]
     Damaged { partitions: String, nodes: BTreeSet<NodeId> },
+    #[error("damaged copies of partitions {partitions} heal once {down} is back, which does not answer")]
+    HealingWaits { partitions: String, down: NodeId },
     #[error("no node tells where keys live")]
     Untold,
 }
@@ -76,6 +78,7 @@ impl From<LayoutError> for CliError {
             LayoutError::Unanswered(error) => error.into(),
             LayoutError::Waits { .. }
             | LayoutError::Damaged { .. }
+            | LayoutError::HealingWaits { .. }
             | LayoutError::Paused { .. }
             | LayoutError::Untold => Self::new(Exit::Unavailable, error),
         }
@@ -176,15 +179,21 @@ impl DamageWatch {
         let is_unreadable = |node, group| {
             answers.iter().flatten().any(|status| status.node == node && status.unreadable.contains(&group))
         };
-        let mut stuck = layout.beyond_healing(is_unreadable);
+        let is_silent = |node| !answers.iter().flatten().any(|status| status.node == node);
+        let is_damaged = |group| layout.members().keys().any(|node| is_unreadable(*node, group));
+        let mut stuck =
+            layout.beyond_healing(|node, group| is_unreadable(node, group) || (is_silent(node) && is_damaged(group)));
         let before = std::mem::replace(self, Self { looked: Instant::now(), found: stuck.keys().copied().collect() });
         stuck.retain(|group, _| before.found.contains(group));
         if stuck.is_empty() {
             return Ok(());
         }
-        Err(LayoutError::Damaged {
-            partitions: ranges(stuck.keys().map(|group| group.partition)),
-            nodes: stuck.into_values().flatten().collect(),
+        let partitions = ranges(stuck.keys().map(|group| group.partition));
+        let is_lost = |node: &NodeId| layout.members().get(node).is_none_or(|site| site.membership == Membership::Lost);
+        let nodes: BTreeSet<NodeId> = stuck.into_values().flatten().filter(|node| !is_lost(node)).collect();
+        Err(match nodes.iter().copied().find(|node| is_silent(*node)) {
+            Some(down) => LayoutError::HealingWaits { partitions, down },
+            None => LayoutError::Damaged { partitions, nodes },
         })
     }
 }

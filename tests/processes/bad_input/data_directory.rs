@@ -251,6 +251,7 @@ async fn a_damaged_table_file_is_named_and_replaced_from_the_other_replicas_once
     assert_eq!(cluster.answering(N3).await.damaged_files, [name]);
     assert!(cluster.log(N3).contains(name), "the log names the file");
     assert!(cluster.cli(&["status"]).await.exits(0).text().contains("up, disk damaged"));
+    cluster.cli(&["scrub"]).await.exits(6).says("heal once n2 is back");
 
     cluster.restart(N2).await.unwrap_or_else(|error| panic!("{error}"));
     cluster.cli(&["scrub"]).await.exits(0).says("n3 can read all that it holds");
