@@ -155,7 +155,7 @@ pub trait Storage {
     /// Removes a hint.
     fn remove_hint(&self, target: NodeId, seq: u64) -> Result<(), Refusal>;
 
-    /// Whether some records of a part cannot be read.
+    /// Whether a damaged file may hold records of a part.
     fn is_part_damaged(&self, part: StoredPart) -> bool;
     /// The last write that was made.
     fn last_write(&self) -> WriteSeq;

@@ -190,6 +190,7 @@ pub async fn start(surroundings: Surroundings, config: Config, options: ServeOpt
     tokio::spawn(accept::run(Arc::clone(&node), listener));
     node.start_tasks();
     node.spawn(scrub::run);
+    node.spawn(scrub::mend);
     node.spawn(write_back::run);
     let (id, boot) = (node.me(), node.boot.0);
     tracing::info!(node = %id, boot, address, metrics_address, "node is listening");

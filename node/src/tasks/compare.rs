@@ -100,14 +100,19 @@ pub async fn count(node: &impl Runtime, part: StoredPart) {
 }
 
 /// The sum of all that a part holds; none if it is not counted yet.
-pub(super) fn sum(node: &impl Runtime, (bucket, partition): StoredPart) -> Option<u64> {
+pub fn sum(node: &impl Runtime, (bucket, partition): StoredPart) -> Option<u64> {
     node.storage().with_trees(|trees| trees.sum(Part::whole(bucket, partition), &[]))
+}
+
+/// Whether a damaged file concerns a part, and counting it has failed. For a moment also while it is counted.
+pub(super) fn is_unreadable(node: &impl Runtime, part: StoredPart) -> bool {
+    node.storage().is_part_damaged(part) && node.tasks().is_counted.load(Ordering::Relaxed) && sum(node, part).is_none()
 }
 
 /// The groups of which this node cannot read something.
 pub fn unreadable(node: &impl Runtime) -> Vec<Group> {
     let layout = node.layout();
-    let is_unreadable = |part: &StoredPart| node.storage().is_part_damaged(*part) && sum(node, *part).is_none();
+    let is_unreadable = |part: &StoredPart| is_unreadable(node, *part);
     layout.iter().map(|(group, _)| group).filter(|group| layout.parts_of(*group).iter().any(is_unreadable)).collect()
 }
 

@@ -6,7 +6,7 @@
 //! - *Upon a newer layout in the register*: have all that are up store it, synced. Then act by it, and tell them.
 //! - *Upon a newer layout*: store it, synced, unless that was done. Put it in force, and wait for those who still act
 //!   by the one before. Then let operations under way go on by it.
-//! - *Upon a damaged part*: have it agreed on that this node begins anew with it.
+//! - *Upon a part that cannot be read*: have it agreed on that this node begins anew with it.
 //! - *Meanwhile*: whoever is first of the members that are up takes the steps that are due
 //!   ([`Moves::next`](crate::Moves::next)), by the [`register`].
 
@@ -21,7 +21,7 @@ use quorate_protocol::record::Role;
 use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, PlacementError};
 
-use super::compare::{AGAIN, ask_sums, sum};
+use super::compare::{AGAIN, ask_sums, is_unreadable, sum};
 use super::{tell_all, wait};
 use crate::layout::{Damage, Group, Layout};
 use crate::moves::{begins_anew, role};
@@ -84,7 +84,7 @@ fn next_step(node: &impl Runtime, turn: u64) -> Option<Layout> {
     node.tasks().moves().next(&layout, aim, |group| layout.is_used(group), is_up, node.options())
 }
 
-/// The layout in which this node begins anew with its damaged parts, as far as [`Damage`] allows it.
+/// The layout in which this node begins anew with what it cannot read, as far as [`Damage`] allows it.
 async fn without_damaged(node: &impl Runtime) -> Option<Layout> {
     let layout = node.layout();
     let mut damaged = layout.parts();
@@ -92,6 +92,9 @@ async fn without_damaged(node: &impl Runtime) -> Option<Layout> {
     if damaged.is_empty() {
         return None;
     }
+    let nothing_is_counted = node.tasks().lock_layout().await;
+    damaged.retain(|part| is_unreadable(node, *part));
+    drop(nothing_is_counted);
     let is_damaged = |group| layout.parts_of(group).iter().any(|part| damaged.contains(part));
     let mut damage = Damage::new(&layout, node.me(), is_damaged);
     for peer in node.peers() {
@@ -249,7 +252,7 @@ fn left_behind(node: &impl Runtime) -> Vec<StoredPart> {
     let (layout, is_counted) = (node.layout(), node.tasks().is_counted.load(Ordering::Relaxed));
     let is_left = |part: &StoredPart| match layout.of_part(*part).map(|placed| role(placed, node.me())) {
         Some(Role::Stranger) if sum(node, *part).map_or(is_counted, |sum| sum != 0) => true,
-        Some(Role::Stranger | Role::Leaving) => node.storage().is_part_damaged(*part),
+        Some(Role::Stranger | Role::Leaving) => is_unreadable(node, *part),
         Some(Role::Home | Role::Refilling) | None => false,
     };
     layout.parts().into_iter().filter(is_left).collect()

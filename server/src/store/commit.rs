@@ -224,28 +224,33 @@ fn write(database: &Database, batch: &Batch) -> Result<(), WriteError> {
             database.remove(files)?;
         }
     }
-    let written = write_once(&*database.open()?, batch);
+    let written = write_once(database, batch);
     match written {
-        Err(WriteError::Engine(error)) if database.go_on_without_compactions(&error)? => {
-            write_once(&*database.open()?, batch)
-        }
+        Err(WriteError::Engine(error)) if database.go_on_without_compactions(&error)? => write_once(database, batch),
         written => written,
     }
 }
 
-fn write_once(engine: &Engine, batch: &Batch) -> Result<(), WriteError> {
-    while !engine.write_or_not(changes(engine, batch))? {
+fn write_once(database: &Database, batch: &Batch) -> Result<(), WriteError> {
+    let engine = &*database.open()?;
+    while !engine.write_or_not(changes(database, engine, batch))? {
         if !engine.is_stopped() {
             // Held back for a moment only, which RocksDB knows best to measure.
-            return Ok(engine.write(changes(engine, batch))?);
+            return Ok(engine.write(changes(database, engine, batch))?);
         }
         stall::wait_out(engine)?;
     }
     Ok(())
 }
 
-fn changes(engine: &Engine, batch: &Batch) -> WriteBatch {
+fn changes(database: &Database, engine: &Engine, batch: &Batch) -> WriteBatch {
     let mut changes = WriteBatch::with_capacity_bytes(batch.size_bytes);
+    // First: they read what was there before this batch.
+    for (_, write) in &batch.writes {
+        if let Change::Rewrite(page) = &write.change {
+            page.add_to(&mut changes, database);
+        }
+    }
     for (_, write) in &batch.writes {
         match &write.change {
             Change::Record { key, value: Some(value) } => changes.put(key.as_bytes(), value),
@@ -259,8 +264,8 @@ fn changes(engine: &Engine, batch: &Batch) -> WriteBatch {
                 let end = after_prefix(&first).expect("partitions have lower numbers than a prefix can hold");
                 changes.delete_range(&first[..], &end);
             }),
-            // They are gone already.
-            Change::FilesGone { .. } => {}
+            // These are done already.
+            Change::FilesGone { .. } | Change::Rewrite(_) => {}
             Change::Node { .. } | Change::Peer { .. } | Change::Layout { .. } | Change::Purged { .. } => {
                 let (key, value) = write.change.own().expect("what the node knows of itself");
                 changes.put_cf(engine.meta(), key, value);
@@ -298,6 +303,7 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
         | Change::Peer { .. }
         | Change::Layout { .. }
         | Change::Purged { .. }
+        | Change::Rewrite(_)
         | Change::FilesGone { .. } => {}
     }
 }

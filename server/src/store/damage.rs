@@ -1,15 +1,16 @@
 //! Damaged table files of records, and how a store gets rid of them.
 //!
-//! What such a file held can no longer be told, so the parts of the records that it may concern begin anew, with
-//! nothing. A part is one bucket in one partition. Whoever uses the store fetches them from other replicas.
+//! A part is one bucket in one partition. Of the parts that such a file may concern, those that can be read are written
+//! anew ([`super::rewrite`]). The others begin anew, with nothing: whoever uses the store fetches them from other
+//! replicas.
 //!
 //! **Rules.**
 //! - *Upon a part that begins anew*: one mark that hides all that was written to it before ([`Store::begin_anew`]).
 //!   Nothing is read. Memory forgets the part.
-//! - *Upon a damaged file all of whose parts have begun anew since it was found*: it is taken out of the database
-//!   unread ([`Store::remove_damaged`]), and compactions begin again if no other file is damaged.
+//! - *Upon a damaged file all of whose parts were written or begun anew since it was found*: it is taken out of the
+//!   database unread ([`Store::remove_damaged`]), and compactions begin again if no other file is damaged.
+//! - *Upon a crash between the two*: the file is still there and is found again, and all is done once more.
 //! - *Upon a record that cannot be decoded*: the same as for a file that holds only this key.
-//! - *Upon a crash between the two*: the file is still there and is found again; its parts begin anew once more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,7 +50,7 @@ struct Damage {
     is_lost: bool,
     /// The first and the last key, if they are known.
     keys: Option<(Vec<u8>, Vec<u8>)>,
-    /// Parts that have begun anew since it was found.
+    /// Parts that have begun anew or were rewritten since it was found.
     anew: BTreeSet<StoredPart>,
 }
 
@@ -147,8 +148,8 @@ impl Damages {
         self.files.lock().is_empty()
     }
 
-    /// These parts have begun anew, with a mark that is newer than these files.
-    fn begun_anew(&self, parts: &[StoredPart], since: &[String]) {
+    /// These parts have begun anew or were rewritten, with a mark that is newer than these files.
+    pub(super) fn not_needed_for(&self, parts: &[StoredPart], since: &[String]) {
         let mut files = self.files.lock();
         for file in since {
             files.get_mut(file).into_iter().for_each(|damage| damage.anew.extend(parts));
@@ -168,7 +169,7 @@ impl Shared {
     pub(super) fn begun_anew(&self, parts: &[StoredPart], since: &[String]) {
         // Whoever looked at a key meanwhile has found what there was.
         self.forget(parts, &mut self.stripes.lock_all());
-        self.database.damages.begun_anew(parts, since);
+        self.database.damages.not_needed_for(parts, since);
     }
 
     /// Forgets all that memory holds of parts, and that anything was in them.

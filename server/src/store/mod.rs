@@ -57,6 +57,7 @@ mod purged;
 mod queue;
 mod range;
 mod record;
+mod rewrite;
 mod runs;
 mod scan;
 mod stall;

@@ -11,6 +11,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::thread;
@@ -29,7 +30,7 @@ use tokio::task::coop::consume_budget;
 use super::StoredPart;
 use super::error::StoreError;
 use super::options::StoreOptions;
-use super::{engine, purged};
+use super::{engine, purged, rewrite};
 
 /// Memory that a queued write takes beside its key and value, roughly.
 const OVERHEAD_BYTES: usize = 128;
@@ -140,6 +141,8 @@ pub(super) enum Change {
     Purged { part: Option<PartId>, value: Bytes },
     /// All records of these parts are removed. `since` are the damaged table files that were known before.
     Anew { parts: Vec<StoredPart>, since: Vec<String> },
+    /// Some records are written once more, as they are.
+    Rewrite(Arc<rewrite::Page>),
     /// Damaged table files are taken out of the database. If they are of hints, some up to `last_hint` may go with
     /// them.
     FilesGone { files: Vec<String>, last_hint: Option<u64> },
@@ -160,6 +163,7 @@ impl Change {
             | Self::Hint { .. }
             | Self::HintGone { .. }
             | Self::Anew { .. }
+            | Self::Rewrite(_)
             | Self::FilesGone { .. } => None,
         }
     }
@@ -173,7 +177,7 @@ impl Change {
             | Self::Layout { value }
             | Self::Purged { value, .. } => value.len(),
             Self::Anew { parts, .. } => size_of_val(parts.as_slice()),
-            Self::HintGone { .. } | Self::FilesGone { .. } => 0,
+            Self::HintGone { .. } | Self::Rewrite(_) | Self::FilesGone { .. } => 0,
         };
         payload + OVERHEAD_BYTES
     }

@@ -34,7 +34,12 @@ impl Store {
     /// `Engine` if RocksDB cannot read, `DamagedRecord` if something there is no record.
     pub fn count_tree(&self, bucket: BucketId, partition: PartitionId) -> Result<(), StoreError> {
         let prefix = prefix(partition, bucket);
-        let database = self.shared.database.open_part((bucket, partition))?;
+        let database = self.shared.database.open_part((bucket, partition)).inspect_err(|error| {
+            if matches!(error, StoreError::LostTable { .. }) {
+                // What was counted before may not be there any more.
+                self.shared.trees.lock().begin(bucket, partition);
+            }
+        })?;
         let (mut walk, mut ahead) = {
             // At one moment: what is durable, what is on its way, and a tree that will follow every later change.
             let stripes = self.shared.stripes.lock_all();

@@ -181,7 +181,7 @@ fn value(number: u64) -> Vec<u8> {
     std::iter::successors(Some(number + 1), next).skip(8).map(|state| (state >> 40) as u8).take(2_000).collect()
 }
 
-fn flip_a_bit_in_the_largest_table(cluster: &TestCluster, node: NodeId) -> PathBuf {
+fn flip_a_bit_in_the_largest_table(cluster: &TestCluster, node: NodeId, percent: usize) -> PathBuf {
     let directory = cluster.node(node).expect("a member").data_dir().join("db");
     let files = fs::read_dir(directory).expect("a database").map(|entry| entry.expect("an entry").path());
     let tables = files.filter(|file| file.extension().is_some_and(|extension| extension == "sst"));
@@ -189,10 +189,34 @@ fn flip_a_bit_in_the_largest_table(cluster: &TestCluster, node: NodeId) -> PathB
         .max_by_key(|table| fs::metadata(table).expect("its length").len())
         .expect("a stopped node has written its tables");
     let mut bytes = fs::read(&table).expect("readable");
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
+    let at = bytes.len() * percent / 100;
+    bytes[at] ^= 1;
     fs::write(&table, bytes).expect("writable");
     table
+}
+
+/// Each node once dropped all that its file concerned, and so its good copy of what the other one could not read.
+#[tokio::test]
+async fn two_nodes_that_are_damaged_in_different_places_heal() {
+    const KEYS: u64 = 400;
+    let mut cluster = TestCluster::start(spec(3)).await;
+    let n1 = cluster.direct(N1).await;
+    for number in 0..KEYS {
+        let put = n1.write(format!("k{number}"), value(number), Some(Level::All), WriteContext::Blind).await;
+        put.unwrap_or_else(|failure| panic!("{failure}"));
+    }
+    for (node, percent) in [(N2, 20), (N3, 70)] {
+        cluster.terminate(node).await.unwrap_or_else(|error| panic!("{error}"));
+        flip_a_bit_in_the_largest_table(&cluster, node, percent);
+    }
+    for node in [N2, N3] {
+        cluster.restart(node).await.unwrap_or_else(|error| panic!("{error}"));
+    }
+    cluster.cli(&["scrub"]).await.exits(0);
+    for number in 0..KEYS {
+        let read = n1.get(&format!("k{number}"), Level::All).await.unwrap_or_else(|failure| panic!("{failure}"));
+        assert!(read.siblings.len() == 1 && read.siblings[0].value == value(number), "k{number}");
+    }
 }
 
 /// Commands that wait for healing once did so for ever.
@@ -207,7 +231,7 @@ async fn two_damaged_copies_of_three_are_refused_with_a_way_out_that_works() {
     }
     for node in [N2, N3] {
         cluster.terminate(node).await.unwrap_or_else(|error| panic!("{error}"));
-        flip_a_bit_in_the_largest_table(&cluster, node);
+        flip_a_bit_in_the_largest_table(&cluster, node, 50);
     }
     for node in [N2, N3] {
         cluster.restart(node).await.unwrap_or_else(|error| panic!("{error}"));
@@ -235,7 +259,7 @@ async fn a_damaged_table_file_is_named_and_replaced_from_the_other_replicas_once
     }
     cluster.terminate(N3).await.unwrap_or_else(|error| panic!("{error}"));
     cluster.kill(N2).unwrap_or_else(|error| panic!("{error}"));
-    let table = flip_a_bit_in_the_largest_table(&cluster, N3);
+    let table = flip_a_bit_in_the_largest_table(&cluster, N3, 50);
 
     cluster.restart(N3).await.unwrap_or_else(|error| panic!("{error}"));
     let (n3, mut refused) = (cluster.direct(N3).await, 0);

@@ -476,3 +476,23 @@ fn bytes_that_are_no_record_are_named_and_go_when_their_part_begins_anew() {
     store.remove_damaged(&[part]).and_then(super::Commit::wait).expect("there is room");
     assert!(store.damaged_files().is_empty() && store.read(&key).is_ok_and(|record| record.is_none()));
 }
+
+/// A node once dropped every part that a file concerned, also its good copy of what a peer could not read either.
+#[test]
+fn what_can_be_read_of_a_damaged_file_is_kept_and_the_rest_is_not_written_over() {
+    let (place, table) = place_of_two_files(false);
+    let (store, _) = place.reopen();
+    let all = |store: &Store, part| (0..KEYS).map(|number| store.read(&key_in(part, number)).ok()).collect::<Vec<_>>();
+    let before = SHARED.map(|part| all(&store, part));
+    stop(store);
+    flip(&table, 100);
+    let (store, _) = place.reopen();
+    let (damaged, sound) = (SHARED[0], SHARED[SHARED.len() - 1]);
+    assert!(store.rewrite(damaged).is_err() && store.is_damaged(damaged.0, damaged.1));
+    assert!(store.is_damaged(sound.0, sound.1), "the file concerns it too");
+    SHARED[1..].iter().for_each(|part| store.rewrite(*part).expect("it can be read"));
+    store.begin_anew(&[damaged]).and_then(super::Commit::wait).expect("there is room");
+    store.remove_damaged(&SHARED).and_then(super::Commit::wait).expect("there is room");
+    assert!(!store.has_damage() && !table.exists());
+    assert_eq!(SHARED.map(|part| all(&store, part))[1..], before[1..]);
+}
