@@ -74,17 +74,18 @@ async fn the_last_state_of_every_key_is_told_although_nodes_die() {
 async fn a_session_goes_on_where_its_last_watch_has_ended() {
     let cluster = TestCluster::start(spec(3)).await;
     let kv = cluster.client().await;
+    // At `all`: a blind write at a replica that still lacks the one before would leave both.
     for key in ["a", "b", "c"] {
-        kv.put(key, "1").await.expect("a majority is there");
+        kv.put(key, "1").level(Level::All).await.expect("all are there");
     }
     let watched = |session: &Session| kv.default_bucket().watch_prefix("").session(session).stream();
     let session = Session::new();
     assert_eq!(told(&mut watched(&session)).await.len(), 3);
     for value in ["2", "3", "4"] {
-        kv.put("a", value).await.expect("a majority is there");
+        kv.put("a", value).level(Level::All).await.expect("all are there");
     }
-    kv.delete("b").await.expect("a majority is there");
-    kv.put("d", "1").await.expect("a majority is there");
+    kv.delete("b").level(Level::All).await.expect("all are there");
+    kv.put("d", "1").level(Level::All).await.expect("all are there");
     let session: Session = session.to_string().parse().expect("it was written down");
     let mut updates = watched(&session);
     let mut news = Vec::new();
