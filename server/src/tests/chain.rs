@@ -160,6 +160,10 @@ async fn eventual_writes_of_the_same_key_enter_the_chain_once_and_lose_nothing()
     assert_eq!(lin_get(&n1, "k").await, (values, token), "once");
     let merged = change("k", cas(Expect::Token(token), "both"), op(3), 0);
     assert_eq!(coordinator::change(&n1.node, merged).await.expect("there").changed, Changed::Applied { result: None });
+    // The news that it was chosen may reach the slowest replica before the state does. That one then finds out itself.
+    for node in [&n1, &n2, &n3] {
+        node.node.spawn(|node| async move { quorate_node::tasks::finish::run(&*node).await });
+    }
     super::eventually("every replica has learned what was chosen", || {
         [&n1, &n2, &n3]
             .iter()
