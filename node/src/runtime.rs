@@ -79,7 +79,7 @@ pub trait Runtime {
 
     /// The layout in force.
     fn layout(&self) -> Arc<Layout>;
-    /// The ring epoch that everything here goes by. It follows that of the layout with [`Runtime::switched`].
+    /// The ring epoch that everything here goes by. It follows that of the layout with [`Runtime::announce_layout`].
     fn epoch(&self) -> RingEpoch;
     /// Where everything belongs by the layout in force, if that is still this one. Without a ring no move begins by
     /// itself.
@@ -100,8 +100,14 @@ pub trait Runtime {
     /// Places keys by a checked layout, and waits until nothing is done any more by the one before. The node is a
     /// stranger to the parts that it is `dropping`.
     fn switch(&self, layout: &Arc<Layout>, dropping: &[StoredPart]) -> impl Future<Output = ()>;
-    /// Tells connections, coordinators and watches of the layout in force.
-    fn switched(&self);
+    /// Keeps connections to the members of the layout in force, and asks only them to accept this process.
+    fn meet_members(&self);
+    /// Has the operations under way go on by the layout in force.
+    fn move_operations(&self);
+    /// Tells peers from now on that everything here goes by the layout in force.
+    fn announce_layout(&self);
+    /// Has those who follow keys, or wait for a layout, look again.
+    fn wake_followers(&self);
 
     /// Asks this node's replica. A hint is acknowledged only when it is durable, in any bucket.
     fn serve(&self, bucket: BucketId, key: &[u8], request: &ReplicaRequest, is_hint: bool) -> Served;
@@ -145,6 +151,8 @@ pub trait Storage {
     fn change_purged(&self, change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>) -> Result<(), Refusal>;
     /// Writes the layout that the next start is to find.
     fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal>;
+    /// See [`Ledger::expect_promises`](crate::Ledger::expect_promises).
+    fn expect_promises(&self, epoch: RingEpoch);
 
     /// The nodes for which hints are kept.
     fn hint_targets(&self) -> Vec<NodeId>;
@@ -218,6 +226,8 @@ pub struct Page<T> {
 pub enum Event<'a> {
     /// A branch was taken.
     Mark(Mark),
+    /// Keys are placed by this layout from now on.
+    Switched(&'a Arc<Layout>),
     /// A record of so many bytes was taken from a peer.
     Pulled(NodeId, PartitionId, u64),
     /// This node has all that a peer held of these groups at that time.

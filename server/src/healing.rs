@@ -67,6 +67,7 @@ pub(crate) fn note(node: &Node, event: Event<'_>) {
     let Node { healing, metrics, .. } = node;
     match event {
         Event::Mark(_) | Event::Taken(_) => {}
+        Event::Switched(_) => healing.placed(&node.placement.map(), node.clock.tick()),
         Event::Pulled(peer, partition, bytes) => {
             let mut pulled = healing.pulled.lock();
             let sums = pulled.entry(partition).or_default();

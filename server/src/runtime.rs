@@ -216,16 +216,23 @@ impl Runtime for Node {
         }
     }
 
-    fn switched(&self) {
-        let (node, layout) = (self.shared(), self.layout());
-        self.store.expect_promises(layout.epoch());
+    fn meet_members(&self) {
+        let layout = self.layout();
         self.vouching.members(layout.others(self.id));
         self.peers.set(self.id, layout.members(), &self.memory);
-        Peers::start(&node);
-        Shards::moved(&node);
-        self.placement.settled(layout.epoch());
+        Peers::start(&self.shared());
+    }
+
+    fn move_operations(&self) {
+        Shards::moved(&self.shared());
+    }
+
+    fn announce_layout(&self) {
+        self.placement.settled(self.placement.epoch());
+    }
+
+    fn wake_followers(&self) {
         self.store.homes_have_moved();
-        self.healing.placed(&self.placement.map(), self.now());
         self.layout_changed.send_replace(());
     }
 

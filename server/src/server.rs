@@ -16,6 +16,7 @@ use futures::future::join_all;
 use parking_lot::RwLock;
 use quorate_config::{Address, ByteSize, Config};
 use quorate_node::layout::Layout;
+use quorate_node::runtime::Storage;
 use quorate_node::tasks::{Tasks, layouts};
 use quorate_protocol::sealed::ContextSeal;
 use quorate_protocol::vouching::Directory;

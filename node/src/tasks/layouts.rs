@@ -27,7 +27,7 @@ use crate::layout::{Damage, Group, Layout};
 use crate::moves::{begins_anew, role};
 use crate::question::{Question, Taken};
 use crate::register::{self, Step};
-use crate::runtime::{Runtime, Storage, StoredPart};
+use crate::runtime::{Event, Runtime, Storage, StoredPart};
 use crate::{Good, Request, StorageKey};
 
 /// Why a layout could not be put in force.
@@ -186,7 +186,13 @@ pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<()
         }
         node.switch(&layout, &[]).await;
     }
-    node.switched();
+    node.report(Event::Switched(&layout));
+    node.storage().expect_promises(layout.epoch());
+    // Operations may need new members. Peers may count on this node only once no operation goes by an older layout.
+    node.meet_members();
+    node.move_operations();
+    node.announce_layout();
+    node.wake_followers();
     let tasks = node.tasks();
     [&tasks.compare_now, &tasks.drop_now, &tasks.readdress_now].into_iter().for_each(super::Signal::raise);
     Ok(())

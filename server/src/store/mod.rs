@@ -93,7 +93,7 @@ use quorate_protocol::notes::Notes;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaRequest};
 use quorate_protocol::runs::{Asked, Position, RunId, Runs, Sighting};
 use quorate_protocol::{BootId, KeyEpoch, KeyRecord, Options, vouching};
-use quorate_ring::{NodeId, PartitionId, Partitions, RingEpoch};
+use quorate_ring::{NodeId, PartitionId, Partitions};
 use quorate_rpc::peer::RangeRequest;
 
 use crate::times;
@@ -475,12 +475,6 @@ impl Store {
         let value = Bytes::from(postcard::to_stdvec(layout).expect("a layout can be written"));
         let queued = self.shared.queue.push(queue::Change::Layout { value }, Durability::Synced);
         self.queued(queued.map(|(_, commit)| commit))
-    }
-
-    /// Prepares for promises at a ring epoch, so that the first need not wait for the disk.
-    pub fn expect_promises(&self, epoch: RingEpoch) {
-        self.shared.node.expect_promises(epoch, &self.shared.queue);
-        self.queued(());
     }
 
     /// Notes for all later starts that the node's peers have accepted its directory, and that it has served.

@@ -10,7 +10,7 @@ use quorate_node::purged::PartId;
 use quorate_node::runtime::{Storage, StoredPart};
 use quorate_node::{Purged, Records, StorageKey, WriteSeq};
 use quorate_protocol::replica::Refusal;
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, RingEpoch};
 use serde::Serialize;
 
 use super::queue::Change;
@@ -48,6 +48,11 @@ impl Storage for Store {
 
     fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal> {
         Ok(self.keep_layout(layout).map(drop)?)
+    }
+
+    fn expect_promises(&self, epoch: RingEpoch) {
+        self.shared.node.expect_promises(epoch, &self.shared.queue);
+        self.queued(());
     }
 
     fn hint_targets(&self) -> Vec<NodeId> {

@@ -58,6 +58,7 @@ impl Runtime for Handle {
     fn report(&self, event: Event<'_>) {
         self.with(|_, env| match event {
             Event::Mark(mark) => env.actions.push(Action::Mark(mark)),
+            Event::Switched(layout) => env.actions.push(Action::Layout(Arc::clone(layout))),
             Event::Taken(from) => env.actions.push(Action::Taken(from)),
             Event::Purged(key, purge, is_gone) => {
                 let has_chain = purge.deleted.each_actor().any(|actor| matches!(actor, Actor::Chain(_)));
@@ -180,16 +181,23 @@ impl Runtime for Handle {
         self.with(|node, _| (node.layout, node.process.dropping) = (Arc::clone(layout), dropping.to_vec()));
     }
 
-    fn switched(&self) {
+    fn meet_members(&self) {
         self.with(|node, env| {
-            env.actions.push(Action::Layout(Arc::clone(&node.layout)));
-            let (epoch, others) = (node.layout.epoch(), node.layout.others(node.id));
-            node.with_records(env, |_, host| host.expect_promises(epoch));
+            let others = node.layout.others(node.id);
             node.change_vouching(env, |vouching| vouching.members(others));
-            node.coordinate(env, |coordinator, driver| coordinator.moved(driver));
-            node.process.acts_by = epoch;
-            node.homes_have_moved(env);
         });
+    }
+
+    fn move_operations(&self) {
+        self.with(|node, env| node.coordinate(env, |coordinator, driver| coordinator.moved(driver)));
+    }
+
+    fn announce_layout(&self) {
+        self.with(|node, _| node.process.acts_by = node.layout.epoch());
+    }
+
+    fn wake_followers(&self) {
+        self.with(Node::homes_have_moved);
     }
 
     fn serve(&self, _: BucketId, key: &[u8], request: &ReplicaRequest, is_hint: bool) -> Served {
@@ -293,6 +301,10 @@ impl Storage for Handle {
 
     fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal> {
         self.write(|node| Change::Node(NodeRecord { layout: Arc::clone(layout), ..node.disk.current().node.clone() }))
+    }
+
+    fn expect_promises(&self, epoch: RingEpoch) {
+        self.with(|node, env| node.with_records(env, |_, host| host.expect_promises(epoch)));
     }
 
     fn hint_targets(&self) -> Vec<NodeId> {
