@@ -224,7 +224,7 @@ mod tests {
         let partitions = Partitions::new(2).expect("a power of two");
         Topology {
             cluster: "shop".to_owned(),
-            ring: RingSpec { epoch: RingEpoch(1), partitions, members },
+            ring: RingSpec::new(RingEpoch(1), partitions, members),
             addresses: [1, 2, 3].map(|id| (NodeId(id), format!("127.0.0.1:740{}", id - 1))).to_vec(),
             buckets: vec![BucketProperties::new(BucketName::default_bucket(), 3, WriteMode::Mixed)],
         }

@@ -103,7 +103,7 @@ impl Config {
     pub fn ring_spec(&self) -> RingSpec {
         let member = |node: &ClusterNode| Member { id: node.id, zone: node.zone.clone(), weight: node.weight };
         let members = self.cluster.nodes.iter().map(member).collect();
-        RingSpec { epoch: RingEpoch(self.cluster.epoch.into()), partitions: self.cluster.partitions, members }
+        RingSpec::new(RingEpoch(self.cluster.epoch.into()), self.cluster.partitions, members)
     }
 
     /// Who decided the value of a key such as `peer.queue_max` or `cluster.node[0].id`; `None` if there is no such key.

@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{BucketId, BucketProperties};
 use quorate_ring::{
-    Member, NodeId, PartitionId, Partitions, PlacementError, PlacementTable, PreferenceList, PreferenceListError,
-    REPLICAS_MAX, Ring, RingEpoch, RingSpec, Weight, Zone,
+    Headroom, Member, NodeId, PartitionId, Partitions, PlacementError, PlacementTable, PreferenceList,
+    PreferenceListError, REPLICAS_MAX, Ring, RingEpoch, RingSpec, Weight, Zone,
 };
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +77,8 @@ pub struct Layout {
     origin: u64,
     epoch: RingEpoch,
     members: BTreeMap<NodeId, Site>,
+    /// That of the ring of those who are to stay.
+    headroom: Headroom,
     /// Former members. Nobody takes part under such an id again: others remember what that node has promised, and which
     /// of its dots were deleted. They would take the writes of a new one for these.
     gone: BTreeSet<NodeId>,
@@ -408,6 +410,7 @@ impl Layout {
             epoch: self.epoch,
             partitions: partitions.expect("a layout of a ring has as many groups as the ring has partitions"),
             members: stays.map(|(id, site)| Member { id: *id, zone: site.zone.clone(), weight: site.weight }).collect(),
+            headroom: self.headroom,
         }
     }
 
@@ -631,7 +634,7 @@ mod tests {
     #[test]
     fn a_layout_reads_what_it_writes_also_while_groups_move() {
         let members = [1, 2, 3, 4].map(|id| Member::new(NodeId(id))).to_vec();
-        let spec = RingSpec { epoch: RingEpoch(1), partitions: Partitions::new(4).expect("a power of two"), members };
+        let spec = RingSpec::new(RingEpoch(1), Partitions::new(4).expect("a power of two"), members);
         let addresses = (1..=4).map(|id| (NodeId(id), format!("host{id}:7400")));
         let layout = Layout::found(spec.clone(), addresses, []).expect("a ring");
         assert_eq!((layout.ring(), layout.iter().count()), (spec, 1 + 4 * 4));

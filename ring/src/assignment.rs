@@ -188,7 +188,7 @@ mod tests {
         members.dedup_by_key(|member| member.id);
         let nodes: Vec<NodeId> = members.iter().map(|member| member.id).collect();
         let ring = TokenRing::new(&nodes, Partitions::new(partitions).expect("a power of two"));
-        Case { ring, zones: Zones::new(&members) }
+        Case { ring, zones: Zones::new(&members, crate::Headroom::default()) }
     }
 
     fn check(assignment: &Assignment<'_>) {

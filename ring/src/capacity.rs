@@ -11,7 +11,7 @@
 //!   zone takes at most one copy of each partition, with Z < N at least one, and never more than it has nodes. What
 //!   such a zone takes less or more, the others share in proportion.
 //! - The nodes of a zone divide its share in the same way: each takes at most one copy of a partition.
-//! - A node's capacity is ceil(1.1 x its share + its slack).
+//! - A node's capacity is ceil(1.1 x its share + its slack). The factor is that of the ring's [`Headroom`].
 //!
 //! **Invariant.** If everybody takes its share, all capacities and the rule are kept by fractions of copies; then,
 //! by the integrality theorem for network flows, whole copies can keep them too.
@@ -20,10 +20,27 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::node::{Member, Weight, Zone};
 
-/// A node's capacity in tenths of its share.
-const CAPACITY_TENTHS: u64 = 11;
+/// What a node may hold beyond its share, in percent of it. It is 10 unless that would have moved too many copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Headroom(u8);
+
+impl Default for Headroom {
+    fn default() -> Self {
+        Self(10)
+    }
+}
+
+impl Headroom {
+    /// All that are used, the usual one first.
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        [10, 9, 11, 8, 12, 7, 13, 6, 14, 5, 15].into_iter().map(Self)
+    }
+}
 
 /// Slack is counted in so many parts of a copy.
 const SLACK_PARTS: u64 = 1 << 10;
@@ -45,6 +62,7 @@ pub(crate) struct Zones {
     weights: Vec<Weight>,
     /// The [`slack`] of each member.
     slacks: Vec<u64>,
+    headroom: Headroom,
 }
 
 /// How many copies of each partition somebody takes, on average: a fraction.
@@ -63,11 +81,17 @@ struct Taker {
 
 impl Zones {
     /// Numbers the zones. If nobody names one, every member is its own; otherwise those who name none share one.
-    pub(crate) fn new(members: &[Member]) -> Self {
+    pub(crate) fn new(members: &[Member], headroom: Headroom) -> Self {
         let weights = members.iter().map(|member| member.weight).collect();
         let slacks = members.iter().map(|member| slack(member, members.len())).collect();
         if members.iter().all(|member| member.zone.is_none()) {
-            return Zones { of: (0..members.len()).collect(), sizes: vec![1; members.len()], weights, slacks };
+            return Zones {
+                of: (0..members.len()).collect(),
+                sizes: vec![1; members.len()],
+                weights,
+                slacks,
+                headroom,
+            };
         }
         let mut sizes_by_zone: BTreeMap<Option<&Zone>, usize> = BTreeMap::new();
         for member in members {
@@ -78,7 +102,7 @@ impl Zones {
             .iter()
             .map(|member| names.binary_search(&member.zone.as_ref()).expect("every zone was counted"))
             .collect();
-        Zones { of, sizes: sizes_by_zone.into_values().collect(), weights, slacks }
+        Zones { of, sizes: sizes_by_zone.into_values().collect(), weights, slacks, headroom }
     }
 
     /// In how many zones a partition of so many copies lies.
@@ -113,12 +137,13 @@ impl Zones {
             most: if zones_suffice { 1 } else { members.len() as u64 },
         };
         let shares = divide(Share { copies: replicas as u64, of: 1 }, members.iter().map(zone).collect());
+        let percent = 100 + u64::from(self.headroom.0);
         let mut capacities = vec![0; self.of.len()];
         for (members, share) in members.iter().zip(shares) {
             let takers = members.iter().map(|&member| Taker { weight: weight(member), least: 0, most: 1 });
             for (&member, Share { copies, of }) in members.iter().zip(divide(share, takers.collect())) {
-                let parts = u128::from(CAPACITY_TENTHS * partitions as u64 * copies) * u128::from(SLACK_PARTS);
-                let parts = parts.div_ceil(u128::from(10 * of)) + u128::from(self.slacks[member]);
+                let parts = u128::from(percent * partitions as u64) * u128::from(copies) * u128::from(SLACK_PARTS);
+                let parts = parts.div_ceil(100 * u128::from(of)) + u128::from(self.slacks[member]);
                 let capacity = parts.div_ceil(SLACK_PARTS.into());
                 capacities[member] = usize::try_from(capacity).expect("little more than there are partitions");
             }
@@ -172,7 +197,7 @@ mod tests {
             .zip(0..)
             .map(|(letter, id)| Member { zone: zone(letter), ..Member::new(NodeId(id)) })
             .collect();
-        Zones::new(&members)
+        Zones::new(&members, crate::Headroom::default())
     }
 
     fn weighed(letters: &str, weights: &[u16]) -> Zones {

@@ -36,6 +36,7 @@ mod ring;
 mod slot;
 mod token_ring;
 
+pub use capacity::Headroom;
 pub use node::{Member, NodeId, NodeIdError, Weight, WeightError, ZONE_BYTES_MAX, Zone, ZoneError};
 pub use partition::{PartitionId, Partitions, PartitionsError};
 pub use placement::{NODES_MAX, PlacementError, PlacementTable};

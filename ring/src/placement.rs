@@ -29,8 +29,8 @@
 //! | 3 to 12 | 165,000 | 1.004 | 1.344 | 1.004 | 1.296 | none |
 //!
 //! With the default of 256 partitions and 3 replicas, none of 2,820 joins and leaves from 3 to 50 nodes is above 1.5
-//! (worst 1.46). Larger clusters need more partitions. With zones the share of a zone may change as well as that of a
-//! node: with three zones the worst is 1.46 too, with five one join is above, at 1.66.
+//! (worst 1.46). Larger clusters need more partitions. With four or five zones a few changes would be above it;
+//! [`RingSpec::headroom_after`] avoids them.
 //!
 //! **Deviations.** Dynamo leaves the balance to random tokens; here tokens only order the nodes, and the cap bounds the
 //! load. Mirrokni et al. let keys find their bins one after another; here all partitions walk in step, so that no order
@@ -86,7 +86,7 @@ impl PlacementTable {
         let members = checked_members(spec, replicas)?;
         let nodes: Vec<NodeId> = members.iter().map(|member| member.id).collect();
         let ring = TokenRing::new(&nodes, spec.partitions);
-        let zones = Zones::new(&members);
+        let zones = Zones::new(&members, spec.headroom);
         let assignment = Assignment::compute(&ring, &zones, usize::from(replicas));
 
         let mut lists = Vec::with_capacity(ring.partitions());
@@ -150,6 +150,13 @@ impl PlacementTable {
     /// How many partition copies a node holds; none if it is not a member.
     pub fn load(&self, node: NodeId) -> usize {
         self.loads.binary_search_by_key(&node, |&(member, _)| member).map_or(0, |at| self.loads[at].1)
+    }
+
+    /// How many copies lie on a node that did not have them in another table of as many partitions.
+    pub fn moved_since(&self, before: &Self) -> usize {
+        let added =
+            |(new, old): (&PreferenceList, &PreferenceList)| new.iter().filter(|node| !old.contains(*node)).count();
+        self.lists.iter().zip(&before.lists).map(added).sum()
     }
 
     /// A digest of the whole table: epoch, partitions, replicas, members with zones, all lists and walks. Nodes whose
@@ -239,7 +246,7 @@ mod tests {
 
     fn spec(ids: impl IntoIterator<Item = u64>) -> RingSpec {
         let members = ids.into_iter().map(|id| Member::new(NodeId(id))).collect();
-        RingSpec { epoch: RingEpoch(1), partitions: Partitions::default(), members }
+        RingSpec::new(RingEpoch(1), Partitions::default(), members)
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::capacity::Headroom;
 use crate::node::{Member, NodeId};
 use crate::partition::Partitions;
 use crate::placement::{PlacementError, PlacementTable};
@@ -38,6 +39,37 @@ pub struct RingSpec {
     pub partitions: Partitions,
     /// The nodes that hold copies. Their order has no meaning.
     pub members: Vec<Member>,
+    /// How much a node may hold beyond its share.
+    pub headroom: Headroom,
+}
+
+impl RingSpec {
+    /// One with the usual headroom.
+    pub fn new(epoch: RingEpoch, partitions: Partitions, members: Vec<Member>) -> Self {
+        Self { epoch, partitions, members, headroom: Headroom::default() }
+    }
+
+    /// The headroom for this ring if it follows `before` because one node joins or leaves. It is the one nearest to the
+    /// usual one with which at most 1.5 times the ideal moves: the share of a node that joins, the copies of one that
+    /// leaves. If there is none, it is the usual one. After any other change it stays what it was.
+    pub fn headroom_after(&self, before: &RingSpec, replicas: u8) -> Headroom {
+        let only_in = |one: &RingSpec, other: &RingSpec| -> Vec<Member> {
+            one.members.iter().filter(|member| !other.members.contains(member)).cloned().collect()
+        };
+        let Ok(old) = PlacementTable::compute(before, replicas) else { return before.headroom };
+        let weight = |member: &Member| usize::from(member.weight.get());
+        let copies = usize::from(self.partitions.count()) * usize::from(replicas);
+        let (ideal, of) = match (&only_in(self, before)[..], &only_in(before, self)[..]) {
+            ([joins], []) => (copies * weight(joins), self.members.iter().map(weight).sum()),
+            ([], [leaves]) => (old.load(leaves.id), 1),
+            _ => return before.headroom,
+        };
+        let moves_little = |headroom: &Headroom| {
+            let new = PlacementTable::compute(&RingSpec { headroom: *headroom, ..self.clone() }, replicas);
+            new.is_ok_and(|new| 2 * new.moved_since(&old) * of <= 3 * ideal)
+        };
+        Headroom::all().find(moves_little).unwrap_or_default()
+    }
 }
 
 /// A ring description with its placement tables.
@@ -114,7 +146,7 @@ mod tests {
 
     fn spec() -> RingSpec {
         let members = [3, 1, 4, 2, 5].map(|id| Member::new(NodeId(id))).to_vec();
-        RingSpec { epoch: RingEpoch(7), partitions: Partitions::default(), members }
+        RingSpec::new(RingEpoch(7), Partitions::default(), members)
     }
 
     #[test]

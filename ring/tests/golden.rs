@@ -17,7 +17,7 @@ fn member_in(zone: &str, id: u64) -> Member {
 
 /// The fingerprint, the load of each node, then for each partition its preference list and its walk.
 fn describe(members: Vec<Member>) -> String {
-    let spec = RingSpec { epoch: RingEpoch(1), partitions: Partitions::default(), members };
+    let spec = RingSpec::new(RingEpoch(1), Partitions::default(), members);
     let table = PlacementTable::compute(&spec, 3).expect("at least three members");
     let mut text = format!("fingerprint {:016x}\n", table.fingerprint());
     for member in &spec.members {

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use quorate_ring::{Member, NodeId, Partitions, PlacementTable, RingEpoch, RingSpec};
+use quorate_ring::{Headroom, Member, NodeId, Partitions, PlacementTable, RingEpoch, RingSpec};
 
 const SEED: u64 = 0x0051_6052_4154_4500;
 /// Where a copy is less than a thirty-second of a node's load.
@@ -56,10 +56,12 @@ struct Movement {
     zones: u64,
     joins: Factors,
     leaves: Factors,
+    /// Joins after which the headroom was not the usual one.
+    unusual: usize,
 }
 
 impl Movement {
-    /// Grows random memberships node by node; every step is one join, and read backwards one leave.
+    /// Grows random memberships node by node; every step is one join, and one leave that undoes it.
     fn measure(memberships: u64, nodes: std::ops::RangeInclusive<usize>) -> Self {
         println!("seed {SEED:#x}");
         let mut draws = Draws(SEED);
@@ -83,33 +85,29 @@ impl Movement {
 
     fn grow(&mut self, ids: &[u64], partitions: u16, replicas: u8, from: usize) {
         let copies = usize::from(partitions) * usize::from(replicas);
-        let mut before: Option<PlacementTable> = None;
-        for nodes in from.max(usize::from(replicas))..=ids.len() {
-            let after = table(&ids[..nodes], partitions, replicas, self.zones);
-            if let Some(before) = before {
-                let moved = moved(&before, &after) as f64;
-                self.joins.add(moved * nodes as f64 / copies as f64);
-                self.leaves.add(moved / after.load(NodeId(ids[nodes - 1])) as f64);
-            }
-            before = Some(after);
+        let table = |spec: &RingSpec| PlacementTable::compute(spec, replicas).expect("enough members");
+        let after = |before: &RingSpec, nodes: usize| {
+            let spec = spec(&ids[..nodes], partitions, self.zones);
+            RingSpec { headroom: spec.headroom_after(before, replicas), ..spec }
+        };
+        let from = from.max(usize::from(replicas));
+        let Some(first) = ids.get(..from) else { return };
+        let mut before = spec(first, partitions, self.zones);
+        for nodes in from + 1..=ids.len() {
+            let grown = after(&before, nodes);
+            let (old, new, shrunk) = (table(&before), table(&grown), table(&after(&grown, nodes - 1)));
+            self.joins.add(new.moved_since(&old) as f64 * nodes as f64 / copies as f64);
+            self.leaves.add(shrunk.moved_since(&new) as f64 / new.load(NodeId(ids[nodes - 1])) as f64);
+            self.unusual += usize::from(grown.headroom != Headroom::default());
+            before = grown;
         }
     }
 }
 
-fn table(ids: &[u64], partitions: u16, replicas: u8, zones: u64) -> PlacementTable {
+fn spec(ids: &[u64], partitions: u16, zones: u64) -> RingSpec {
     let zone = |id: u64| id.checked_rem(zones).map(|zone| format!("z{zone}").parse().expect("a name"));
     let members = ids.iter().map(|&id| Member { zone: zone(id), ..Member::new(NodeId(id)) }).collect();
-    let partitions = Partitions::new(partitions).expect("a power of two");
-    PlacementTable::compute(&RingSpec { epoch: RingEpoch(1), partitions, members }, replicas).expect("enough members")
-}
-
-/// Copies that a node holds after, but not before; as many as the other way round.
-fn moved(before: &PlacementTable, after: &PlacementTable) -> usize {
-    let new_homes = |partition| {
-        let old = before.preference_list(partition);
-        after.preference_list(partition).iter().filter(move |&node| !old.contains(node)).count()
-    };
-    after.partitions().iter().map(new_homes).sum()
+    RingSpec::new(RingEpoch(1), Partitions::new(partitions).expect("a power of two"), members)
 }
 
 #[test]
@@ -138,12 +136,13 @@ fn that_holds_from_3_nodes_to_50_with_the_default_settings() {
     }
 }
 
-/// See decision 5.
+/// With the usual headroom four of these changes would move more. See decision 5.
 #[test]
-fn with_more_zones_than_copies_one_change_in_a_thousand_may_move_a_little_more() {
-    for Movement { joins, leaves, .. } in [4, 5].map(up_to_50_nodes) {
-        assert!((joins.above + leaves.above) * 1_000 <= joins.count + leaves.count);
-        assert!(joins.worst.max(leaves.worst) < 1.75);
+fn that_holds_with_more_zones_than_copies() {
+    let movements = [4, 5].map(up_to_50_nodes);
+    assert!(movements.iter().any(|movement| movement.unusual > 0), "no other headroom was needed: nothing was tested");
+    for Movement { joins, leaves, .. } in movements {
+        assert_eq!((joins.above, leaves.above), (0, 0));
     }
 }
 

@@ -150,7 +150,7 @@ mod tests {
 
     fn layout(nodes: &[u64]) -> Layout {
         let members = nodes.iter().map(|id| Member::new(NodeId(*id))).collect();
-        let spec = RingSpec { epoch: RingEpoch(1), partitions: Partitions::default(), members };
+        let spec = RingSpec::new(RingEpoch(1), Partitions::default(), members);
         let default = BucketProperties::new("default".parse().expect("a name"), 3, WriteMode::Mixed);
         Layout::found(spec, [], [default]).expect("a ring")
     }

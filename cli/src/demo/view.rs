@@ -83,6 +83,7 @@ mod tests {
     #[test]
     fn a_key_is_shown_with_its_homes_and_the_ring_with_its_nodes() {
         let spec = RingSpec {
+            headroom: Default::default(),
             epoch: RingEpoch(1),
             partitions: Partitions::default(),
             members: [1, 2, 3].map(|id| Member::new(NodeId(id))).to_vec(),

@@ -116,7 +116,7 @@ impl Cluster {
         };
         let topology = Topology {
             cluster: CLUSTER.to_owned(),
-            ring: RingSpec { epoch: RingEpoch(1), partitions, members },
+            ring: RingSpec::new(RingEpoch(1), partitions, members),
             addresses: Vec::new(),
             buckets: vec![
                 bucket(0, "default", u8::try_from(count.min(3)).expect("three")),

@@ -306,12 +306,21 @@ impl Layout {
         };
         let next = self.after(back).unwrap_or_else(|| self.clone());
         next.check_enough_stay()?;
-        Ok(next)
+        Ok(next.moving_little_since(self))
+    }
+
+    /// The same, with a ring that moves few copies of the bucket that keeps the most.
+    fn moving_little_since(self, before: &Self) -> Self {
+        Self { headroom: self.ring().headroom_after(&before.ring(), self.most_replicas()), ..self }
+    }
+
+    fn most_replicas(&self) -> u8 {
+        self.buckets.values().map(|bucket| bucket.replicas).max().unwrap_or(0)
     }
 
     fn check_enough_stay(&self) -> Result<(), MemberRefusal> {
         let stay = self.members.values().filter(|site| site.membership == Membership::Stays).count();
-        let replicas = self.buckets.values().map(|bucket| bucket.replicas).max().unwrap_or(0);
+        let replicas = self.most_replicas();
         if stay < usize::from(replicas) { Err(MemberRefusal::TooFew { stay, replicas }) } else { Ok(()) }
     }
 
@@ -367,7 +376,7 @@ impl Layout {
         if membership == Membership::Lost && next.iter().any(most_are_lost) {
             return Err(MemberRefusal::MostAreLost { node });
         }
-        Ok(next)
+        Ok(next.moving_little_since(self))
     }
 }
 
@@ -388,7 +397,7 @@ mod tests {
     /// A cluster of so many nodes that keeps three copies of each key.
     fn founded(nodes: u64) -> Layout {
         let members = (1..=nodes).map(|id| Member::new(NodeId(id))).collect();
-        let spec = RingSpec { epoch: RingEpoch(1), partitions: Partitions::new(4).expect("a power of two"), members };
+        let spec = RingSpec::new(RingEpoch(1), Partitions::new(4).expect("a power of two"), members);
         let addresses = (1..=nodes).map(|id| (NodeId(id), format!("host{id}:7400")));
         Layout::found(spec, addresses, [bucket("default", 3)]).expect("a ring")
     }

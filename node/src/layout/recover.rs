@@ -113,7 +113,7 @@ mod tests {
     /// Of so many nodes, with three copies of each key.
     fn founded(nodes: u64) -> Layout {
         let members = (1..=nodes).map(|id| Member::new(NodeId(id))).collect();
-        let spec = RingSpec { epoch: RingEpoch(1), partitions: Partitions::new(16).expect("a power of two"), members };
+        let spec = RingSpec::new(RingEpoch(1), Partitions::new(16).expect("a power of two"), members);
         let bucket = BucketProperties::new("default".parse().expect("a name"), 3, WriteMode::Mixed);
         Layout::found(spec, [], [bucket]).expect("a ring")
     }
