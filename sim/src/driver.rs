@@ -158,6 +158,8 @@ pub(crate) enum State {
     Dead,
     /// Its log is damaged: it refuses to start.
     Damaged,
+    /// It has not joined yet, or has left.
+    Outside,
 }
 
 /// A node: its disk, and its process if one runs.
@@ -292,7 +294,7 @@ impl Node {
             ledger,
             ballots: Some(last.own.ballots(self.id, env.options.core)),
             promise_floor: last.own.promise_floor(env.options.core),
-            vouching: Some(self.vouching(env, &last, peers.keys().copied().collect())),
+            vouching: Some(self.vouching(env, &last)),
             executor: Some(Executor::new(self.id, peers.keys().copied(), env.options)),
             acts_by: last.layout.epoch(),
             peers,
@@ -349,7 +351,7 @@ impl Node {
 
     /// Where a key lives.
     fn placed(&self, key: Key) -> &Placed {
-        self.layout.of(key.group())
+        key.placed(&self.layout)
     }
 
     /// Whether its hash trees have followed all that it has written.
@@ -360,15 +362,18 @@ impl Node {
     }
 
     /// What peers have to say before a process serves, which has found `last`.
-    fn vouching(&self, env: &mut Env<'_>, last: &NodeRecord, others: BTreeSet<NodeId>) -> Vouching {
+    fn vouching(&self, env: &mut Env<'_>, last: &NodeRecord) -> Vouching {
         env.actions.push(Action::Alarm(env.now.after(PATIENCE_MICROS), Alarm::Patience));
-        // The nodes of a cluster have met before a run begins.
-        let is_first = last.own.boot.0 == 0 && !self.has_lost;
-        Vouching::new(
-            if is_first { BTreeSet::new() } else { others },
-            last.own.directory(last.is_copy),
-            env.options.core,
-        )
+        // The founders of a cluster have met before a run begins.
+        let is_first = last.own.boot.0 == 0 && !self.has_lost && last.layout.epoch() == EPOCH;
+        let others = if is_first { BTreeSet::new() } else { self.others(&last.layout, env.options) };
+        Vouching::new(others, last.own.directory(last.is_copy), env.options.core)
+    }
+
+    /// The other members. Without a ring all nodes of the run count as members.
+    fn others(&self, layout: &Layout, options: &Options) -> BTreeSet<NodeId> {
+        let all = (1..=u64::from(options.nodes)).map(NodeId).filter(|node| *node != self.id);
+        if options.has_ring { layout.others(self.id) } else { all.collect() }
     }
 
     /// Stops the process in an orderly way: everything is synced, and that is written down. If the disk is full, it is

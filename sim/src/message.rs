@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorate_anti_entropy::Part;
-use quorate_node::layout::{Group, Layout};
+use quorate_node::layout::{Group, Layout, Placed};
 use quorate_node::question::{Answer, Calls, Question};
 use quorate_node::runtime::StoredPart;
 use quorate_node::{StorageKey, What, register};
@@ -74,8 +74,17 @@ impl Key {
     }
 
     /// It alone, so that each key can move by itself.
-    pub(crate) fn group(self) -> Group {
-        if self == Self::REGISTER { Group::OF_LAYOUT } else { Group::keeping(1, self.partition()) }
+    pub(crate) fn group(self, layout: &Layout) -> Group {
+        if self == Self::REGISTER {
+            Group::OF_LAYOUT
+        } else {
+            layout.group(&layout.buckets()[&BUCKET], self.partition())
+        }
+    }
+
+    /// Where it lives.
+    pub(crate) fn placed(self, layout: &Layout) -> &Placed {
+        layout.of(self.group(layout))
     }
 
     /// The key of this name.

@@ -23,6 +23,9 @@ use crate::random::Random;
 /// Longest sync of a slow disk, in microseconds.
 const SLOW_SYNC_MICROS: u64 = 200_000;
 
+/// How many of 1,000 runs in which keys move have a ring.
+const RING_PERMILLE: u32 = 400;
+
 /// Operations of a run unless limits say less.
 pub const OPERATIONS: u32 = 300;
 
@@ -112,6 +115,9 @@ pub struct Options {
     pub limits: Limits,
     /// Whether keys get other homes while it lasts.
     pub(crate) has_moves: bool,
+    /// Whether they do so because an operator changes the members, and the nodes move them to where their ring says.
+    /// Otherwise the run moves single keys to anywhere.
+    pub(crate) has_ring: bool,
     /// Nodes.
     pub nodes: u8,
     /// Home replicas of each key.
@@ -149,6 +155,9 @@ impl Options {
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);
         let mut faults = faults(seed, replicas, &limits.without);
         let has_moves = traffic.has_moves(seed);
+        let has_ring = has_moves && Random::of(seed, "has ring").chance(RING_PERMILLE);
+        // Each key has a partition, and a ring has a power of two of them.
+        let keys_max = if has_ring { 1 << keys_max.min(keys.len()).ilog2() } else { keys_max };
         if has_moves {
             // There are layouts of which nodes have truly not heard.
             faults.remove(&FaultKind::EpochLag);
@@ -164,6 +173,7 @@ impl Options {
             replicas,
             traffic,
             has_moves,
+            has_ring,
             operations: traffic.operations(keys.len()).min(limits.operations.unwrap_or(u32::MAX)),
             keys: keys.into_iter().take(keys_max).collect(),
             clients: clients.min(limits.clients.unwrap_or(u8::MAX)).max(1),
@@ -330,6 +340,9 @@ impl fmt::Display for Options {
             let levels = format!("read at {}, written at {}", join(reads.iter()), join(writes.iter()));
             let syncs = if key.syncs_weak { "" } else { ", weak writes acknowledged unsynced" };
             writeln!(f, "  key k{number}: {workload:?} in a bucket {mode:?}, {levels}{syncs}")?;
+        }
+        if self.has_ring {
+            writeln!(f, "  an operator changes the members")?;
         }
         let faults = if self.faults.is_empty() { "none".to_owned() } else { join(self.faults.iter()) };
         writeln!(f, "  faults: {faults}")?;

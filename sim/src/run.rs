@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_anti_entropy::tree::print;
 use quorate_checker::history::History;
 use quorate_checker::promises::Facts;
+use quorate_node::layout::possible;
 use quorate_node::purged::to_end;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::notes::Mark;
@@ -323,7 +324,9 @@ fn moved(world: &mut World) -> Option<Violation> {
         let is_over = !world.strike_off();
         let (layout, away) = (Arc::clone(world.layout()), world.away());
         let is_known = world.nodes.values().all(|node| away.contains(&node.id) || node.layout() == &layout);
-        let moving = layout.iter().find(|(_, placed)| !placed.is_settled());
+        let ring = world.options.has_ring.then(|| possible(layout.ring()).ok()).flatten();
+        let moving = layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).next();
+        let moving = moving.map(|group| (group, layout.of(group)));
         if is_over && is_known && moving.is_none() {
             return None;
         }

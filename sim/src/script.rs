@@ -298,9 +298,9 @@ impl Play {
         let is_asked = self.world.options.has_moves
             && self.world.nodes[&node].state == State::Running
             && self.world.ask_for(node, |next| match wish {
-                Wish::Move(homes) => next.begin(key.group(), &homes),
-                Wish::Abort => next.abort(key.group()),
-                Wish::Refill(home) => next.refill(key.group(), home),
+                Wish::Move(homes) => next.begin(key.group(next), &homes),
+                Wish::Abort => next.abort(key.group(next)),
+                Wish::Refill(home) => next.refill(key.group(next), home),
             });
         if is_asked { Ok(()) } else { Err(Mistake::NothingToDo { node }) }
     }

@@ -11,15 +11,17 @@ mod agenda;
 mod crash_point;
 mod fault;
 mod moves;
+mod operator;
 mod scans;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_node::layout::{Layout, Membership, Site};
+use quorate_node::layout::{Group, Layout, Membership, Site};
 use quorate_node::purged::Purge;
 use quorate_node::register;
+use quorate_protocol::bucket::BucketName;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::notes::Notes;
@@ -68,6 +70,8 @@ enum Event {
     Fault(FaultKind, Strike),
     /// Somebody wants keys to live elsewhere.
     Move,
+    /// The operator starts nodes that have joined, and stops those that have left.
+    Members,
     /// Somebody scans, and goes on if this was its last question.
     Scan {
         scanner: usize,
@@ -133,17 +137,13 @@ impl World {
     /// A cluster that is about to start.
     pub(crate) fn new(options: Options, keeps_trace: bool) -> Self {
         let names: Vec<NodeId> = (1..=u64::from(options.nodes)).map(NodeId).collect();
+        let founders = &names[..operator::founders(&options)];
         let sighting = |node| Sighting { run: first_run(node), position: Position::default() };
         let known =
-            |me: NodeId| names.iter().filter(|node| **node != me).map(|node| (*node, sighting(*node))).collect();
+            |me: NodeId| founders.iter().filter(|node| **node != me).map(|node| (*node, sighting(*node))).collect();
         let mut clock_random = options.random_of("clocks", 0);
-        let homes = homes(&options, &names);
-        let mut layout = Layout::of_groups(EPOCH, Key::all(&options).map(Key::group).zip(homes.iter().cloned()));
-        if options.has_moves {
-            // Elsewhere there is no register, and so nobody to agree on anything.
-            names.iter().for_each(|node| _ = layout.set_member(*node, site(Membership::Stays)));
-        }
-        let layout = Arc::new(layout.with_bucket(BucketProperties { id: BUCKET, replicas: 1, ..register::bucket() }));
+        let layout = Arc::new(first_layout(&options, founders));
+        let homes = Key::all(&options).map(|key| key.placed(&layout).homes.clone()).collect();
         let mut clock = || Monotonic::draw(&mut clock_random, options.node.drift_ppm_max);
         let nodes = names.iter().map(|node| {
             let behaviour = (options.node.compares, options.core);
@@ -182,11 +182,15 @@ impl World {
             workload: None,
             options,
         };
-        for node in names {
+        for &node in &names {
             if world.options.faults.contains(&FaultKind::Skew) {
                 world.skew(node);
             }
-            world.with_node(node, Node::start);
+            if founders.contains(&node) {
+                world.with_node(node, Node::start);
+            } else {
+                world.node(node).state = State::Outside;
+            }
         }
         world
     }
@@ -229,11 +233,12 @@ impl World {
                 State::Running if self.nodes[&identity.node].identity() == identity => {
                     self.with_node(identity.node, |machine, env| machine.wake(env, alarm));
                 }
-                State::Running | State::Dead | State::Damaged => {}
+                State::Running | State::Dead | State::Damaged | State::Outside => {}
             },
             Event::Client { client, alarm } => self.client_alarm(client, alarm),
             Event::Fault(kind, strike) => self.strike(kind, &strike),
             Event::Move => self.move_some_keys(),
+            Event::Members => self.start_and_stop_nodes(),
             Event::Scan { scanner, asked } => self.scan_on(scanner, asked),
             Event::Follow { node, question } => self.ask_for_news_again(node, question),
             Event::ReadFollowed => self.read_followed(),
@@ -267,7 +272,7 @@ impl World {
                     self.with_node(node, |machine, env| machine.receive(env, message));
                 }
                 State::Paused => self.hold(node, Event::Arrive(message)),
-                State::Dead | State::Damaged => self.refuse(*message),
+                State::Dead | State::Damaged | State::Outside => self.refuse(*message),
             },
         }
     }
@@ -382,7 +387,7 @@ impl World {
                 Action::Dropped(key) => {
                     self.trace.say(self.now, format_args!("{node} drops {key}"));
                     self.census.forget_key(node, key);
-                    if self.nodes[&node].layout().of(key.group()).refilling.contains(&node) {
+                    if key.placed(self.nodes[&node].layout()).refilling.contains(&node) {
                         self.excuse_lost(node, key);
                     }
                 }
@@ -405,7 +410,7 @@ impl World {
     fn witness(&mut self, node: NodeId, key: Key, sight: Sight) {
         if matches!(sight, Sight::Found(_)) {
             // A replica's answers from before its key's homes changed do not count.
-            self.census.forget_before(node, key, self.nodes[&node].layout().of(key.group()).since);
+            self.census.forget_before(node, key, key.placed(self.nodes[&node].layout()).since);
         }
         let layouts = &self.layouts;
         // Whoever proposed it has counted by the homes of its ring epoch.
@@ -413,7 +418,7 @@ impl World {
             // A node that lags acts by the first layout under an epoch before it.
             let layout = layouts.range(..=ballot.epoch).next_back().or_else(|| layouts.first_key_value());
             let (_, layout) = layout.expect("there is a first one");
-            let homes = &layout.of(key.group()).homes;
+            let homes = &key.placed(layout).homes;
             Needed::majority(homes).is_met(homes, |home| votes.contains(&home))
         };
         if let Some(chosen) = self.census.note(node, key, &is_majority, sight) {
@@ -544,7 +549,7 @@ impl World {
     pub(crate) fn is_quiet(&self) -> bool {
         let is_under_way = |event: &Event| match event {
             Event::Arrive(message) => !message.payload.is_routine(),
-            Event::Fault(..) | Event::Move => true,
+            Event::Fault(..) | Event::Move | Event::Members => true,
             Event::Node { .. }
             | Event::Client { .. }
             | Event::Scan { .. }
@@ -557,10 +562,10 @@ impl World {
             && !self.queue.iter().any(is_under_way)
     }
 
-    /// Nodes that take no part any more: their log is damaged, or their peers refuse them.
+    /// Nodes that take no part any more: their log is damaged, their peers refuse them, or they are no members.
     pub(crate) fn away(&self) -> BTreeSet<NodeId> {
-        let away = self.nodes.values().filter(|node| node.state == State::Damaged || node.is_quarantined());
-        away.map(|node| node.id).collect()
+        let is_away = |node: &Node| matches!(node.state, State::Damaged | State::Outside) || node.is_quarantined();
+        self.nodes.values().filter(|node| is_away(node)).map(|node| node.id).collect()
     }
 }
 
@@ -573,10 +578,25 @@ fn site(membership: Membership) -> Site {
     Site { membership, ..Site::new(String::new(), None, Weight::default()) }
 }
 
-/// Home replicas of every key, as a real ring places them.
-fn homes(options: &Options, nodes: &[NodeId]) -> Vec<PreferenceList> {
-    let partitions = Partitions::new(PARTITIONS).expect("a power of two");
-    let spec = RingSpec { epoch: EPOCH, partitions, members: nodes.iter().map(|node| Member::new(*node)).collect() };
-    let table = PlacementTable::compute(&spec, options.replicas).expect("there are as many nodes as replicas");
-    Key::all(options).map(|key| table.preference_list(partitions.of_key(key.to_string().as_bytes())).clone()).collect()
+/// The layout that a run begins with: a real ring places its keys.
+fn first_layout(options: &Options, nodes: &[NodeId]) -> Layout {
+    let (name, replicas) = (BucketName::default_bucket(), options.replicas);
+    let bucket = BucketProperties { id: BUCKET, name, replicas, ..register::bucket() };
+    let count = if options.has_ring { u16::try_from(options.keys.len()).expect("few keys") } else { PARTITIONS };
+    let partitions = Partitions::new(count).expect("a power of two");
+    let spec = RingSpec::new(EPOCH, partitions, nodes.iter().map(|node| Member::new(*node)).collect());
+    if options.has_ring {
+        return Layout::found(spec, [], [bucket]).expect("there are nodes");
+    }
+    let table = PlacementTable::compute(&spec, replicas).expect("there are as many nodes as replicas");
+    let placed = |key: Key| {
+        let group = if key == Key::REGISTER { Group::OF_LAYOUT } else { Group::keeping(replicas, key.partition()) };
+        (group, table.preference_list(partitions.of_key(key.to_string().as_bytes())).clone())
+    };
+    let mut layout = Layout::of_groups(EPOCH, Key::all(options).map(placed));
+    if options.has_moves {
+        // Elsewhere there is no register, and so nobody to agree on anything.
+        nodes.iter().for_each(|node| _ = layout.set_member(*node, site(Membership::Stays)));
+    }
+    layout.with_bucket(bucket)
 }

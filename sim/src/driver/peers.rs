@@ -136,7 +136,7 @@ impl Node {
         env.actions.push(Action::Alarm(env.now.after(HEARTBEAT_MICROS + jitter), Alarm::Heartbeat));
     }
 
-    pub(super) fn is_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
         node == self.id || self.process.peers.get(&node).is_some_and(|peer| peer.contact.is_up())
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use quorate_anti_entropy::{Found, Hint, Trees};
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::layout::Layout;
+use quorate_node::layout::{Layout, possible};
 use quorate_node::purged::PartId;
 use quorate_node::question::{Answer, Question, RangeRequest};
 use quorate_node::range::{HeldKey, HeldPage};
@@ -106,7 +106,7 @@ impl Runtime for Handle {
     }
 
     fn peers(&self) -> Vec<NodeId> {
-        self.news.keys().copied().collect()
+        self.with(|node, env| node.others(&node.layout, env.options).into_iter().collect())
     }
 
     fn is_up(&self, other: NodeId) -> bool {
@@ -153,9 +153,8 @@ impl Runtime for Handle {
         self.with(|node, _| node.process.acts_by.min(node.epoch()))
     }
 
-    /// The run itself chooses where keys move.
-    fn ring(&self, _: &Layout) -> Option<Arc<Ring>> {
-        None
+    fn ring(&self, layout: &Layout) -> Option<Arc<Ring>> {
+        self.options.has_ring.then(|| possible(layout.ring()).ok().map(Arc::new))?
     }
 
     fn locate(&self, _: BucketId, key: &[u8]) -> StorageKey {

@@ -25,6 +25,7 @@ pub(super) fn options(cast: &Cast) -> Options {
         replicas: cast.replicas,
         traffic: if cast.is_movable { Traffic::Membership } else { Traffic::Mixed },
         has_moves: cast.is_movable,
+        has_ring: false,
         keys: vec![key; usize::from(KEY.0) + 1],
         clients: CLIENTS,
         operations: 0,

@@ -50,5 +50,6 @@ pub(super) fn remark(node: &Node) -> &'static str {
         State::Paused => " (paused)",
         State::Dead => " (dead)",
         State::Damaged => " (damaged)",
+        State::Outside => " (no member)",
     }
 }

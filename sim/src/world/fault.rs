@@ -253,6 +253,12 @@ impl World {
         true
     }
 
+    /// A node that has left is stopped for good. All that it held as a replica must be elsewhere.
+    pub(super) fn retire(&mut self, node: NodeId) {
+        self.crash(node);
+        self.node(node).state = State::Outside;
+    }
+
     /// Makes a copy of a node's disk, as its file system or a cloud can while the node runs.
     fn copy_disk(&mut self, node: NodeId) -> bool {
         let copy = self.nodes[&node].disk.copy(self.options.core);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_node::layout::{Layout, Membership, Placed};
+use quorate_node::layout::{Layout, LayoutChange, Membership, Placed};
 use quorate_node::register;
 use quorate_protocol::Tick;
 use quorate_protocol::chain::ChainState;
@@ -18,6 +18,9 @@ use crate::fault::FaultKind;
 use crate::judge::Violation;
 use crate::message::Key;
 use crate::random::Random;
+
+/// How long after a change of members its node is started or stopped at most, in microseconds.
+const OPERATOR_MICROS_MAX: u64 = 2_000_000;
 
 /// Most moves of a run.
 const MOVES_MAX: u64 = 80;
@@ -62,7 +65,9 @@ impl World {
         asked.truncate(1 + usize::from(random.chance(TWO_AT_A_TIME_PERMILLE)));
         for node in asked {
             let layout = Arc::clone(self.nodes[&node].layout());
-            if let Some(next) = self.next(&layout, &mut random) {
+            let is_operator = self.options.has_ring && !(self.is_lossless() && random.chance(LOST_PERMILLE / 2));
+            let next = if is_operator { self.operate(node, &mut random) } else { self.next(&layout, &mut random) };
+            if let Some(next) = next {
                 self.with_node(node, |node, _| node.want(next));
             }
         }
@@ -71,23 +76,26 @@ impl World {
     /// A layout that somebody may want next.
     fn next(&self, layout: &Layout, random: &mut Random) -> Option<Layout> {
         let keys: Vec<Key> = Key::all(&self.options).collect();
-        if random.chance(WHOLE_NODE_PERMILLE) {
+        if !self.options.has_ring && random.chance(WHOLE_NODE_PERMILLE) {
             return self.joins_or_leaves(layout, &keys, random);
         }
         let key = if random.chance(REGISTER_PERMILLE) { Key::REGISTER } else { random.pick(&keys) };
-        let Placed { homes, next, .. } = layout.of(key.group());
-        // Data is gone if one home loses it and the other's disk is lost too.
-        let is_lossless = !LOSES_DISKS.iter().any(|kind| self.options.faults.contains(kind));
-        if is_lossless && random.chance(LOST_PERMILLE) {
+        let Placed { homes, next, .. } = key.placed(layout);
+        if self.is_lossless() && (self.options.has_ring || random.chance(LOST_PERMILLE)) {
             // Whoever learns this layout drops its record.
             let lost = random.pick(homes.as_slice());
-            return layout.after(|next| next.refill(key.group(), lost));
+            return layout.after(|next| next.refill(key.group(layout), lost));
         }
         if next.is_some() {
-            return layout.after(|next| random.chance(ABORT_PERMILLE) && next.abort(key.group()));
+            return layout.after(|next| random.chance(ABORT_PERMILLE) && next.abort(key.group(layout)));
         }
         let to = self.elsewhere(homes, random);
-        layout.after(|next| next.begin(key.group(), &to))
+        layout.after(|next| next.begin(key.group(layout), &to))
+    }
+
+    /// Data is gone if one home loses it and the other's disk is lost too.
+    fn is_lossless(&self) -> bool {
+        !LOSES_DISKS.iter().any(|kind| self.options.faults.contains(kind))
     }
 
     /// The layout in which one node gives away all that it holds, or takes some of all that it lacks.
@@ -95,7 +103,7 @@ impl World {
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         let (node, joins) = (random.pick(&nodes), random.chance(500));
         let mut begin = |next: &mut Layout, key: Key| {
-            let homes = &layout.of(key.group()).homes;
+            let homes = &key.placed(layout).homes;
             let others: Vec<NodeId> = nodes.iter().copied().filter(|other| !homes.contains(*other)).collect();
             let (goes, comes) = match (joins, homes.contains(node)) {
                 (true, false) => (random.pick(homes.as_slice()), node),
@@ -103,9 +111,9 @@ impl World {
                 _ => return false,
             };
             let to: Vec<NodeId> = homes.iter().map(|home| if home == goes { comes } else { home }).collect();
-            next.begin(key.group(), &PreferenceList::new(to).expect("nodes are distinct"))
+            next.begin(key.group(layout), &PreferenceList::new(to).expect("nodes are distinct"))
         };
-        let resting = keys.iter().filter(|key| layout.of(key.group()).next.is_none());
+        let resting = keys.iter().filter(|key| key.placed(layout).next.is_none());
         layout.after(|next| resting.filter(|key| begin(next, **key)).count() > 0)
     }
 
@@ -137,7 +145,7 @@ impl World {
 
     /// Where a key lives.
     pub(crate) fn placed(&self, key: Key) -> &Placed {
-        self.layout().of(key.group())
+        key.placed(self.layout())
     }
 
     /// A state of the register was chosen.
@@ -149,14 +157,18 @@ impl World {
             None => {}
         }
         let before = Arc::clone(self.layout());
-        for key in Key::all(&self.options).filter(|key| layout.of(key.group()) != before.of(key.group())) {
-            let Placed { homes, next, leaving, refilling, .. } = layout.of(key.group());
+        for key in Key::all(&self.options).filter(|key| key.placed(&layout) != key.placed(&before)) {
+            let Placed { homes, next, leaving, refilling, .. } = key.placed(&layout);
             let next = next.as_ref().map_or(String::new(), |next| format!(", moving to {next}"));
             let (leaving, refilling) = (told(", leaving", leaving), told(", refilling", refilling));
             self.trace
                 .say(self.now, format_args!("{}: {key} lives at {homes}{next}{leaving}{refilling}", layout.epoch()));
         }
-        self.homes = Key::all(&self.options).map(|key| layout.of(key.group()).homes.clone()).collect();
+        self.homes = Key::all(&self.options).map(|key| key.placed(&layout).homes.clone()).collect();
+        if self.options.has_ring && !layout.members().keys().eq(before.members().keys()) {
+            let late = self.options.random_of("operator", self.now.0).below(OPERATOR_MICROS_MAX);
+            self.schedule(self.now.after(late), Event::Members);
+        }
         self.layouts.insert(layout.epoch(), Arc::new(layout));
     }
 
@@ -175,8 +187,16 @@ impl World {
 
     /// Has it agreed on that nodes are gone for good, so that nobody waits for them. False if that is known.
     pub(crate) fn strike_off(&mut self) -> bool {
+        if self.options.has_ring {
+            self.start_and_stop_nodes();
+        }
         let away = self.away();
         let Some(node) = self.up().next() else { return false };
+        if self.nodes[&node].layout().is_paused() {
+            let next = self.nodes[&node].layout().changed(&LayoutChange::Pause(false)).expect("a pause can end");
+            self.with_node(node, |node, _| node.want(next));
+            return true;
+        }
         self.ask_for(node, |next| {
             let mut strike = |gone| next.members().contains_key(&gone) && next.set_member(gone, site(Membership::Lost));
             away.into_iter().filter(|gone| strike(*gone)).count() > 0

@@ -1,0 +1,83 @@
+//! The operator of a run with a ring: asks for the changes that `quorate node` and `quorate bucket` ask for, at random.
+//!
+//! The nodes decide whether to make a change, and which keys move where. A node that has joined begins with an empty
+//! disk and the layout that it was told. One that has left is stopped for good.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_node::layout::{Layout, LayoutChange, MemberChange};
+use quorate_protocol::BucketProperties;
+use quorate_ring::{NodeId, Weight, Zone};
+
+use super::{World, first_run};
+use crate::driver::{Node, State};
+use crate::message::BUCKET;
+use crate::options::Options;
+use crate::random::Random;
+
+/// How many nodes of a run found its cluster. The others may join.
+pub(super) fn founders(options: &Options) -> usize {
+    let (least, all) = (u64::from(options.replicas), u64::from(options.nodes));
+    let founders = if options.has_ring { options.random_of("founders", 0).between(least, all) } else { all };
+    usize::try_from(founders).expect("few nodes")
+}
+
+impl World {
+    /// Asks a node for some change. Returns the layout that the node wants then, unless it refuses.
+    pub(super) fn operate(&mut self, asked: NodeId, random: &mut Random) -> Option<Layout> {
+        let layout = Arc::clone(self.nodes[&asked].layout());
+        let change = self.some_change(&layout, random);
+        if change.objection(layout.epoch(), &layout, |other| self.nodes[&asked].is_up(other)).is_some() {
+            return None;
+        }
+        let next = layout.changed(&change).ok().filter(|next| *next != *layout)?;
+        self.trace.say(self.now, format_args!("{asked} is asked for {change:?}"));
+        Some(next)
+    }
+
+    fn some_change(&self, layout: &Layout, random: &mut Random) -> LayoutChange {
+        let node = random.pick(&self.nodes.keys().copied().collect::<Vec<_>>());
+        let weight = Weight::new(random.pick(&[1, 1, 2, 5])).expect("a weight");
+        let zone: Option<Zone> = random.pick(&["", "", "a", "b", "c"]).parse().ok();
+        if !layout.members().contains_key(&node) {
+            return LayoutChange::Member(MemberChange::Join { node, address: String::new(), zone, weight });
+        }
+        if self.nodes[&node].state != State::Outside && self.away().contains(&node) {
+            return LayoutChange::Member(MemberChange::Lose { node });
+        }
+        match random.below(12) {
+            0..3 => LayoutChange::Member(MemberChange::Leave { node }),
+            3 => LayoutChange::Member(MemberChange::Drain { node }),
+            4 | 5 => LayoutChange::Member(MemberChange::Stay { node }),
+            6..9 => {
+                LayoutChange::Member(MemberChange::Set { node, address: None, zone: Some(zone), weight: Some(weight) })
+            }
+            9 => LayoutChange::Pause(!layout.is_paused() && random.chance(500)),
+            10 => LayoutChange::Abort,
+            _ => {
+                // A run may lose so many disks that fewer copies than it began with would not do.
+                let replicas = self.options.replicas + random.pick(&[0, 0, 1]);
+                LayoutChange::SetBucket(BucketProperties { replicas, ..layout.buckets()[&BUCKET].clone() })
+            }
+        }
+    }
+
+    /// Starts the nodes that have joined, and stops those that have left.
+    pub(super) fn start_and_stop_nodes(&mut self) {
+        let layout = Arc::clone(self.layout());
+        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+            let Node { state, clock, compares, skew_ms, .. } = *self.nodes[&id];
+            if state == State::Outside && layout.members().contains_key(&id) {
+                self.trace.say(self.now, format_args!("{id} has joined, and starts"));
+                let behaviour = (compares, self.options.core);
+                *self.node(id) = Node::new(id, clock, first_run(id), BTreeMap::new(), Arc::clone(&layout), behaviour);
+                self.node(id).skew_ms = skew_ms;
+                self.with_node(id, Node::start);
+            } else if state != State::Outside && layout.is_former_member(id) {
+                self.trace.say(self.now, format_args!("{id} has left, and is stopped"));
+                self.retire(id);
+            }
+        }
+    }
+}
