@@ -75,6 +75,15 @@ fn keys_move_while_clients_use_them() {
     hold(Traffic::Membership, SEEDS);
 }
 
+#[test]
+fn nodes_really_join_and_leave() {
+    let limits = Limits { traffic: Some(Traffic::Membership), ..Limits::default() };
+    for event in ["has joined, and starts", "has left, and is stopped"] {
+        let trace = |seed| simulate(&Options::draw(seed, limits.clone()), true).trace;
+        assert!((1..=100).any(|seed| trace(seed).iter().any(|line| line.contains(event))), "no node {event}");
+    }
+}
+
 /// Every key that is there all along is found once and in order, whoever fails or moves meanwhile.
 #[test]
 fn scans_find_every_key_while_others_write() {
