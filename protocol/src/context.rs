@@ -104,8 +104,8 @@ impl TryFrom<Claimed> for Context {
         let Claimed { vector, cloud } = claimed;
         let numbers = vector.0.values().copied().chain(cloud.iter().map(|dot| dot.n));
         let in_range = numbers.into_iter().all(|n| (1..=DOT_MAX).contains(&n));
-        let above = cloud.iter().all(|dot| dot.n > vector.at(dot.actor) + 1);
-        if in_range && above { Ok(Self { vector, cloud }) } else { Err(NotCanonical) }
+        let is_above = |dot: &Dot| dot.n > vector.at(dot.actor) + 1;
+        if in_range && cloud.iter().all(is_above) { Ok(Self { vector, cloud }) } else { Err(NotCanonical) }
     }
 }
 
