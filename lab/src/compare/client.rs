@@ -152,7 +152,8 @@ impl Worker {
         let written = answer.as_ref().ok();
         let (shown, context) = match how {
             Put::After(read) => (Some(read.values().map(text).collect()), Some(read.context())),
-            Put::Blind | Put::BlindUpdate => (None, written.map(Written::context)),
+            // The answer tells what one sending replaced. Another one may have replaced more.
+            Put::Blind | Put::BlindUpdate => (None, written.filter(|it| it.sendings() == 1).map(Written::context)),
         };
         // A linearizable write replaces all that is ordered before it, so its context does not matter.
         let context = context.filter(|_| self.level.write != Level::Linearizable);

@@ -5,7 +5,7 @@
 //! already.
 //!
 //! A put that was sent again may have become two versions. Its value counts as replaced once all versions of it that
-//! anybody saw are.
+//! anybody saw are. A history cannot say that only some are replaced, so nothing is said of a put that did so.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,9 +31,13 @@ impl<'a> Versions<'a> {
         self.seen.insert(value, context);
     }
 
-    /// The values that the put of `value` replaced; `None` if it is not known what it had seen.
+    /// The values that the put of `value` replaced; `None` if that is not known, or cannot be said.
     pub(super) fn covers(&self, value: &str) -> Option<Vec<&'a str>> {
         let seen = self.seen.get(value)?;
+        let is_seen = |dots: &BTreeSet<Dot>| dots.iter().any(|dot| seen.covers(*dot));
+        if self.dots.iter().any(|(other, dots)| *other != value && is_seen(dots) && !self.is_covered(seen, other)) {
+            return None;
+        }
         let mut maximal: Vec<&'a str> = Vec::new();
         for older in self.dots.keys().copied().filter(|other| *other != value && self.is_covered(seen, other)) {
             if maximal.iter().any(|newer| self.replaced(newer, older)) {
@@ -92,13 +96,13 @@ mod tests {
     #[test]
     fn a_value_that_was_written_twice_is_replaced_when_both_are() {
         let [first, again, next] = [dot(1, 1), dot(2, 1), dot(3, 1)];
-        for (context, covered) in [(seen(&[first, next]), vec![]), (seen(&[first, again, next]), vec!["a"])] {
+        for (context, covered) in [(seen(&[first, next]), None), (seen(&[first, again, next]), Some(vec!["a"]))] {
             let mut versions = Versions::default();
             versions.is("a", first);
             versions.is("a", again);
             versions.is("next", next);
             versions.had_seen("next", &context);
-            assert_eq!(versions.covers("next"), Some(covered));
+            assert_eq!(versions.covers("next"), covered);
         }
     }
 }
