@@ -149,7 +149,7 @@ pub struct Difference {
     counts: [KeyCounts; 2],
 }
 
-/// How many keys there are that some task looks for: it need not read a partition that has none.
+/// How many keys there are of some kinds: a task need not read a partition that has none of those that it looks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {
     /// Deleted ones that still have a record.
@@ -158,13 +158,24 @@ pub struct KeyCounts {
     pub expiring: u64,
     /// Those whose record has a state that it does not know to be chosen.
     pub undecided: u64,
+    /// Those with a value.
+    pub live: u64,
+    /// Their bytes, and those of their values.
+    pub live_bytes: u64,
 }
 
 impl KeyCounts {
     /// Of one key.
     #[must_use]
-    pub fn of(record: &KeyRecord) -> Self {
+    pub fn of(key: &[u8], record: &KeyRecord) -> Self {
+        // That the accepted state was chosen may be known in memory only.
+        let accepted = record.chain.accepted.as_ref().filter(|accepted| accepted.ballot > record.chain.decided);
+        let versions = accepted.map_or(&record.eventual, |accepted| &accepted.state.siblings);
+        let values = versions.live().filter_map(|(_, version)| Some(version.value()?.len()));
+        let bytes = values.reduce(usize::saturating_add);
         Self {
+            live: u64::from(bytes.is_some()),
+            live_bytes: bytes.map_or(0, |bytes| (key.len() + bytes) as u64),
             deleted: u64::from(record.is_deleted()),
             expiring: u64::from(record.eventual.expires_ms().is_some()),
             undecided: u64::from(record.chain.accepted_at() > record.chain.decided),
@@ -187,6 +198,8 @@ impl KeyCounts {
             deleted: combine(self.deleted, other.deleted),
             expiring: combine(self.expiring, other.expiring),
             undecided: combine(self.undecided, other.undecided),
+            live: combine(self.live, other.live),
+            live_bytes: combine(self.live_bytes, other.live_bytes),
         }
     }
 }
@@ -196,7 +209,7 @@ impl Difference {
     #[must_use]
     pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {
         let mut prints = [before, after].map(|record| print(key, record));
-        let counts = [before, after].map(KeyCounts::of);
+        let counts = [before, after].map(|record| KeyCounts::of(key, record));
         if options.has(Defect::LeafNotUpdated) && after.eventual.live().all(|(_, version)| version.value().is_none()) {
             prints[1] = prints[0];
         }
@@ -320,8 +333,13 @@ impl Trees {
     /// Those of a partition; none until it is counted.
     #[must_use]
     pub fn counts(&self, bucket: BucketId, partition: PartitionId) -> KeyCounts {
-        let tree = self.0.get(&(bucket, partition)).filter(|tree| tree.is_counted);
-        tree.map_or_else(KeyCounts::default, |tree| tree.counts)
+        self.counted_keys(bucket, partition).unwrap_or_default()
+    }
+
+    /// The same, if it is counted.
+    #[must_use]
+    pub fn counted_keys(&self, bucket: BucketId, partition: PartitionId) -> Option<KeyCounts> {
+        self.0.get(&(bucket, partition)).filter(|tree| tree.is_counted).map(|tree| tree.counts)
     }
 
     /// How many keys were deleted and still have a record to purge, as far as they are counted.
@@ -375,7 +393,9 @@ mod tests {
     fn trees(records: &[(&[u8], u64)]) -> Trees {
         let mut trees = Trees::default();
         trees.begin(PLACE.0, PLACE.1);
-        trees.counted(PLACE, records.iter().map(|(key, n)| (leaf(key), print(key, &record(*n)))), KeyCounts::default());
+        let counts = records.iter().map(|(key, n)| KeyCounts::of(key, &record(*n)));
+        let counts = counts.fold(KeyCounts::default(), |all, one| all.each(one, u64::wrapping_add));
+        trees.counted(PLACE, records.iter().map(|(key, n)| (leaf(key), print(key, &record(*n)))), counts);
         trees
     }
 
@@ -425,7 +445,7 @@ mod tests {
         counting.begin(PLACE.0, PLACE.1);
         counting.change(PLACE, difference(b"a", &record(1), &record(2)));
         assert_eq!(counting.sum(Part::whole(PLACE.0, PLACE.1), &[]), None, "nobody may compare with it yet");
-        counting.counted(PLACE, [(leaf(b"a"), print(b"a", &record(1)))].into_iter(), KeyCounts::default());
+        counting.counted(PLACE, [(leaf(b"a"), print(b"a", &record(1)))].into_iter(), KeyCounts::of(b"a", &record(1)));
         assert_eq!(counting, trees(&[(b"a", 2)]));
     }
 

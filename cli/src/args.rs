@@ -5,6 +5,8 @@ use std::fmt;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
+use crate::access::{AuditCommand, CertCommand, QuotaCommand, UserCommand};
+use crate::backup::BackupCommand;
 use crate::bench::Bench;
 use crate::bucket::BucketCommand;
 use crate::bulk::dump::Dump;
@@ -34,7 +36,8 @@ use crate::sync::{ScrubCommand, SyncCommand};
 /// Start with `quorate demo`: a real cluster on this machine, with a prompt. Every other command finds a cluster by
 /// --cluster, else by `QUORATE_CLUSTER`, else at 127.0.0.1:7400 to 7402.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, max_term_width = 110, after_long_help = codes_and_fields())]
+#[command(name = "quorate", version, long_version = versions())]
+#[command(max_term_width = 110, after_long_help = codes_and_fields())]
 pub(crate) struct CommandLine {
     /// What all commands share.
     #[command(flatten)]
@@ -75,6 +78,11 @@ pub(crate) enum Command {
     Scrub(ScrubCommand),
     Node(NodeCommand),
     Bucket(BucketCommand),
+    User(UserCommand),
+    Quota(QuotaCommand),
+    Audit(AuditCommand),
+    Cert(CertCommand),
+    Backup(BackupCommand),
     Ring(RingCommand),
     Config(Configuration),
     Bench(Bench),
@@ -102,8 +110,14 @@ pub(crate) fn rate<const MOST: u32>(text: &str) -> Result<f64, InvalidRate<MOST>
     text.parse().ok().filter(|rate| *rate > 0.0 && *rate <= f64::from(MOST)).ok_or(InvalidRate)
 }
 
+fn versions() -> String {
+    let (release, wire) = (env!("CARGO_PKG_VERSION"), quorate_rpc::hello::PROTOCOL_VERSION);
+    let (disk, backup) = (quorate_server::store::FORMAT, crate::backup::FORMAT);
+    format!("{release}\nprotocol {wire}, data directory format {disk}, backup format {backup}")
+}
+
 fn codes_and_fields() -> String {
-    let codes = Exit::ALL.map(|exit| format!("  {}  {}", exit.code(), exit.describe())).join("\n");
+    let codes = Exit::ALL.map(|exit| format!("  {:>2}  {}", exit.code(), exit.describe())).join("\n");
     let fields: String = json::FIELDS.lines().map(|line| format!("  {line}\n")).collect();
     format!("Exit codes:\n{codes}\n\nFields of --output json:\n{}", fields.trim_end())
 }

@@ -193,7 +193,7 @@ impl Setup {
     async fn connect(seeds: &str, workers: u16, connections: u16, globals: &Globals) -> Result<Self, CliError> {
         let mut clients = Vec::new();
         for _ in 0..connections.min(workers) {
-            let builder = Client::builder().seeds(seeds);
+            let builder = crate::globals::logged_in(globals)?.seeds(seeds);
             clients.push(
                 globals.timeout.into_iter().fold(builder, quorate_client::ClientBuilder::deadline).connect().await?,
             );

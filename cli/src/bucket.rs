@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::globals::{Globals, Output, client};
+use crate::globals::{Globals, Output, operator};
 use crate::layout::{self, Secret, newest};
 use crate::output::{self, Columns};
 
@@ -116,7 +116,7 @@ impl Wanted {
 /// # Errors
 /// Exit 2 for what must not be, 6 if no node answers; [`CliError::Stdout`].
 pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let client = client(globals).operator().connect().await.map_err(CliError::from)?;
+    let client = operator(globals).await?;
     let (layout, only) = match &command.what {
         What::List => (newest(&client).await?.1, None),
         What::Create(wanted) => {

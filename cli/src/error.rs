@@ -132,6 +132,7 @@ pub(crate) fn exit_of(error: &quorate_client::Error) -> Exit {
     match (error.outcome(), error.reason()) {
         _ if matches!(error, quorate_client::Error::Invalid { .. }) => Exit::Usage,
         (Outcome::Unknown, _) => Exit::Unknown,
+        (Outcome::NotApplied, Some(reason)) if reason.is_denial() => Exit::Denied,
         (Outcome::NotApplied, Some(Reason::TooManySiblings { .. } | Reason::Inapplicable { .. } | Reason::Settled)) => {
             Exit::Failure
         }
@@ -191,7 +192,9 @@ impl From<ConnectError> for CliError {
 /// What may be concluded from an exit code alone.
 fn outcome_of(exit: Exit) -> Outcome {
     match exit {
-        Exit::Usage | Exit::NotFound | Exit::CasConflict | Exit::Siblings | Exit::Unavailable => Outcome::NotApplied,
+        Exit::Usage | Exit::NotFound | Exit::CasConflict | Exit::Siblings | Exit::Unavailable | Exit::Denied => {
+            Outcome::NotApplied
+        }
         Exit::Ok | Exit::Failure | Exit::Unknown | Exit::Undecided | Exit::CheckFailed => Outcome::Unknown,
     }
 }
@@ -215,10 +218,12 @@ impl CliError {
     /// How the process ends.
     pub(crate) fn exit(&self) -> Exit {
         match self {
-            Self::Connect { source: ConnectError::NoSeedAnswered { .. }, outcome: Some(Outcome::Unknown) } => {
-                Exit::Unknown
-            }
+            Self::Connect {
+                source: ConnectError::NoSeedAnswered { .. } | ConnectError::NotLetIn { .. },
+                outcome: Some(Outcome::Unknown),
+            } => Exit::Unknown,
             Self::Connect { source: ConnectError::NoSeedAnswered { .. }, .. } => Exit::Unavailable,
+            Self::Connect { source: ConnectError::NotLetIn { .. }, .. } => Exit::Denied,
             Self::Arguments(_) | Self::Connect { .. } => Exit::Usage,
             Self::Client(error) => exit_of(error),
             Self::ConfigFile(_) | Self::Config(_) | Self::Unreadable { .. } | Self::Unwritable { .. } => Exit::Usage,
@@ -253,6 +258,10 @@ impl CliError {
                 "is a cluster running? `quorate demo` starts one; --cluster or QUORATE_CLUSTER names another"
                     .to_owned(),
             ),
+            Self::Connect { source: ConnectError::NotLetIn { .. } | ConnectError::NoAuthority, .. } => Some(
+                "log in with --certificate FILE, or with --authority FILE and --user NAME or QUORATE_TOKEN".to_owned(),
+            ),
+            Self::Connect { source: ConnectError::Certificate(_), .. } => None,
             Self::Connect { .. } => Some("--cluster or QUORATE_CLUSTER says where the cluster is".to_owned()),
             _ => None,
         }

@@ -30,11 +30,13 @@ pub(crate) enum Exit {
     Undecided = 8,
     /// A check found that a promise was broken.
     CheckFailed = 9,
+    /// The login was refused, or the user lacks a right. Nothing was applied.
+    Denied = 10,
 }
 
 impl Exit {
     /// Every code, in order.
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Ok,
         Self::Failure,
         Self::Usage,
@@ -45,6 +47,7 @@ impl Exit {
         Self::Unknown,
         Self::Undecided,
         Self::CheckFailed,
+        Self::Denied,
     ];
 
     /// The number that the process ends with.
@@ -64,6 +67,7 @@ impl Exit {
             Self::Unavailable => "unavailable, and not applied",
             Self::Unknown => "outcome unknown",
             Self::Undecided => "undecided within the limit, or nothing to judge (check)",
+            Self::Denied => "the login was refused, or the user lacks a right; not applied",
             Self::CheckFailed => {
                 "a check failed: a promise was broken, or a simulation did not try all that it should have"
             }
@@ -91,7 +95,7 @@ mod tests {
     #[test]
     fn the_numbers_are_those_of_the_interface() {
         let numbers = Exit::ALL.map(Exit::code);
-        assert_eq!(numbers, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
+        assert_eq!(numbers, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
         assert_eq!((Exit::NotFound.code(), Exit::Unavailable.code(), Exit::Unknown.code()), (3, 6, 7));
     }
 }

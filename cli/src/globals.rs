@@ -1,5 +1,7 @@
 //! What every command shares: which cluster, how long to wait, how to print.
 
+use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::{Args, ColorChoice, ValueEnum};
@@ -42,6 +44,19 @@ pub(crate) struct Globals {
     )]
     pub(crate) cluster: Vec<String>,
 
+    /// The cluster's authority.pem, if it has TLS [default: the one beside --certificate].
+    #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITY")]
+    authority: Option<PathBuf>,
+
+    /// Log in with this file of `quorate cert`.
+    #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CERTIFICATE")]
+    certificate: Option<PathBuf>,
+
+    /// Log in as this user, with the password in `QUORATE_PASSWORD`, or else one that is asked for. A token in
+    /// `QUORATE_TOKEN` needs no name. Either counts in place of a certificate.
+    #[arg(long, global = true, value_name = "NAME", env = "QUORATE_USER")]
+    user: Option<String>,
+
     /// How long one operation may take in all, retries included, such as 300ms or 5s [default: the client's, 2s].
     #[arg(long, global = true, value_name = "DURATION", value_parser = timeout)]
     pub(crate) timeout: Option<Duration>,
@@ -56,6 +71,11 @@ pub(crate) struct Globals {
 }
 
 impl Globals {
+    /// Whether connections are encrypted.
+    pub(crate) fn has_tls(&self) -> bool {
+        self.authority.is_some() || self.certificate.is_some()
+    }
+
     /// The seeds as one text, as [`Client::connect`] reads them.
     pub(crate) fn seeds(&self) -> String {
         self.cluster.join(",")
@@ -68,17 +88,40 @@ impl Globals {
 /// # Errors
 /// [`CliError::Connect`] if a seed is no address, or none answers. Nothing was sent.
 pub(crate) async fn connect(globals: &Globals, outcome: Option<Outcome>) -> Result<Client, CliError> {
-    client(globals).connect().await.map_err(|source| CliError::Connect { source, outcome })
+    client(globals)?.connect().await.map_err(|source| CliError::Connect { source, outcome })
 }
 
 /// A client of the cluster that the options name, to be.
-pub(crate) fn client(globals: &Globals) -> ClientBuilder {
-    let mut builder = Client::builder().seeds(&globals.seeds());
+pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
+    let mut builder = logged_in(globals)?.seeds(&globals.seeds());
     if let Some(timeout) = globals.timeout {
         builder = builder.deadline(timeout).connect_timeout(timeout.min(CONNECT_TIMEOUT_MAX));
     }
-    builder
+    Ok(builder)
 }
+
+/// Connects as one who looks after the cluster.
+pub(crate) async fn operator(globals: &Globals) -> Result<Client, CliError> {
+    Ok(client(globals)?.operator().connect().await?)
+}
+
+/// A client of any cluster, with the login that the options name.
+pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
+    /// Asked for once, however many clients a command makes.
+    static TYPED: OnceLock<Option<String>> = OnceLock::new();
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let builder = globals.authority.iter().fold(Client::builder(), ClientBuilder::authority);
+    let builder = globals.certificate.iter().fold(builder, ClientBuilder::certificate);
+    let Some(user) = &globals.user else {
+        return Ok(variable("QUORATE_TOKEN").iter().fold(builder, |builder, token| builder.token(token)));
+    };
+    let typed = || TYPED.get_or_init(|| rpassword::prompt_password(format!("password of {user}: ")).ok()).clone();
+    Ok(builder.password(user, variable("QUORATE_PASSWORD").or_else(typed).ok_or_else(|| CliError::usage(NoPassword))?))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("--user needs a password: set QUORATE_PASSWORD, or run the command at a terminal")]
+struct NoPassword;
 
 fn timeout(text: &str) -> Result<Duration, InvalidTimeout> {
     let duration = humantime::parse_duration(text).map_err(|source| InvalidTimeout::Unreadable { source })?;

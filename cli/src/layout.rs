@@ -33,7 +33,7 @@ const AGREE_WITHIN: Duration = Duration::from_secs(20);
 /// The way to prove that who asks may change the cluster.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Secret {
-    /// The configuration of any node. Needed if the cluster has a secret.
+    /// The configuration of any node. Needed if the cluster has a secret and no TLS.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -74,6 +74,7 @@ impl From<LayoutRefusal> for LayoutError {
 impl From<LayoutError> for CliError {
     fn from(error: LayoutError) -> Self {
         match error {
+            LayoutError::Refused(NotChanged::Denied(_)) => Self::new(Exit::Denied, error),
             LayoutError::Refused(_) => Self::usage(error),
             LayoutError::Unanswered(error) => error.into(),
             LayoutError::Waits { .. }
@@ -119,7 +120,9 @@ pub(crate) async fn change(
             NotChanged::Changed | NotChanged::Disagreed { .. } => true,
             // The others may not have noticed yet that it is gone.
             NotChanged::Answers { node } => client.status_of(node).await.is_err(),
-            NotChanged::Refused(_) | NotChanged::NotProven | NotChanged::NotThere { .. } => false,
+            NotChanged::Refused(_) | NotChanged::NotProven | NotChanged::NotThere { .. } | NotChanged::Denied(_) => {
+                false
+            }
         };
         if !may_change || Instant::now() >= until {
             return Err(refusal.into());

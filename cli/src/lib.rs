@@ -11,7 +11,8 @@
 //!   `explain.rs`, `process.rs`.
 //! - `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`; `mget`, `mput`, `scan`,
 //!   `keys`, `count`; `watch`, `lock`: `kv/`.
-//! - `load`, `dump`: `bulk/`.
+//! - `load`, `dump`: `bulk/`. `backup`: `backup/`.
+//! - `cert`, `user`, `quota`, `audit`: `access/`.
 //! - `server`, `config`, `status`, `sync` and `scrub`, `ring`: a file each; `planted.rs` for nodes that break a rule on
 //!   purpose.
 //! - `demo`, `bench`: `demo`, `bench`.
@@ -31,7 +32,9 @@ use clap::Parser;
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 
+mod access;
 mod args;
+mod backup;
 mod bench;
 mod bucket;
 mod bulk;
@@ -75,6 +78,8 @@ use refusal::Refusal;
 /// Runs the command that the process's arguments name, and says how the process shall end.
 #[must_use]
 pub fn main() -> ExitCode {
+    // The client of S3 finds its cryptography here.
+    let _the_only_one = quorate_rpc::tls::provider().install_default();
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let line = match CommandLine::try_parse_from(&arguments) {
         Ok(line) => line,
@@ -114,6 +119,11 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Scrub(_) => with_runtime(sync::run(sync::Job::Scrub, globals)),
         Command::Node(command) => with_runtime(node::run(&command, globals)),
         Command::Bucket(command) => with_runtime(bucket::run(&command, globals)),
+        Command::User(command) => with_runtime(access::user(command, globals)),
+        Command::Quota(command) => with_runtime(access::quota(&command, globals)),
+        Command::Audit(_) => with_runtime(access::audit(globals)),
+        Command::Cert(command) => access::cert(&command, globals),
+        Command::Backup(command) => with_runtime(backup::run(&command, globals)),
         Command::Ring(command) => with_runtime(ring::run(&command, globals)),
         Command::Bench(command) => with_runtime(bench::run(command, globals)),
         Command::Story(command) => with_runtime(story::run(command, globals)),

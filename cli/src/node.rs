@@ -10,16 +10,17 @@ use std::time::Instant;
 
 use clap::{Args, Subcommand};
 use futures::future::join_all;
-use quorate_client::Client;
+use quorate_client::{Client, ClientBuilder};
 use quorate_config::{Address, Config};
 use quorate_node::layout::{Layout, LayoutChange, MemberChange, Membership, Site, possible};
 use quorate_ring::{NodeId, Weight, Zone};
 use quorate_rpc::kv::NotChanged;
+use quorate_rpc::tls::Files;
 use serde::Serialize;
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::globals::{Globals, Output, client};
+use crate::globals::{Globals, Output, operator};
 use crate::layout::{self, LayoutError, Secret, holds_keys, newest, until_moved};
 use crate::output::{self, Columns};
 
@@ -192,7 +193,7 @@ enum NotMade {
 /// # Errors
 /// Exit 2 for what must not be, 6 if no node answers; [`CliError::Stdout`].
 pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let client = client(globals).operator().connect().await.map_err(CliError::from)?;
+    let client = operator(globals).await?;
     let goes = |node, is_lost| if is_lost { MemberChange::Lose { node } } else { MemberChange::Leave { node } };
     let (wanted, how) = match &command.what {
         What::List => {
@@ -255,7 +256,9 @@ async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Glob
 
 /// What it means if the node of this configuration joins the cluster of `member`. None if it is a member already.
 pub(crate) async fn plan_of_join(config: &Config, member: &str) -> Result<Option<String>, CliError> {
-    let client = Client::builder().seeds(member).cluster(config.cluster.id.as_str()).operator().connect().await?;
+    let own = config.tls.directory.iter().filter_map(|directory| Files::of_node(directory, config.node.id).certificate);
+    let client = own.fold(Client::builder(), ClientBuilder::certificate);
+    let client = client.seeds(member).cluster(config.cluster.id.as_str()).operator().connect().await?;
     let (_, layout) = newest(&client).await?;
     let next = layout.changed(&quorate_server::joining(config)).map_err(LayoutError::from)?;
     Ok(if next == *layout { None } else { Some(plan::describe(&client, &layout, &next).await) })

@@ -11,11 +11,14 @@
 
 use std::future::Future;
 use std::io::{self, IsTerminal};
+use std::net::ToSocketAddrs;
 use std::process;
 
 use clap::Args;
 use quorate_config::{Config, Log, LogFormat};
 use quorate_rpc::admin::Faults;
+use sd_notify::NotifyState;
+use serde_json::json;
 use tokio::runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -53,6 +56,10 @@ pub(crate) struct Server {
     #[arg(long, requires = "join", conflicts_with = "plan")]
     yes: bool,
 
+    /// Listen beyond loopback without TLS. Whoever can connect can then read and change everything.
+    #[arg(long)]
+    insecure: bool,
+
     /// Let tests cut, delay and skew this node's messages and clock on request.
     #[arg(long)]
     enable_faults: bool,
@@ -76,6 +83,11 @@ enum SetUpError {
     Filter { origin: &'static str, source: ParseError },
     #[error("cannot start the threads that run requests")]
     Runtime { source: io::Error },
+    #[error(
+        "this node would listen on {addresses} without TLS and users: make certificates with `quorate cert` and set \
+         tls.directory, or listen on loopback, or accept that with --insecure; node.metrics_address never has TLS"
+    )]
+    Insecure { addresses: String },
     #[error("cannot listen for signals")]
     Signals { source: io::Error },
 }
@@ -88,6 +100,7 @@ enum SetUpError {
 pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     let config = command.settings.read()?;
     start_logging(&config.log)?;
+    check_exposure(&config, command.insecure)?;
     let is_founding = command.init && command.join.is_none();
     for warning in config.warnings().into_iter().filter(|warning| is_founding || !warning.is_of_founding()) {
         warn!(%warning, "configuration");
@@ -99,6 +112,27 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     let runtime = builder.enable_all().build().map_err(|source| CliError::failure(SetUpError::Runtime { source }))?;
     runtime.block_on(serve(config, command))?;
     Ok(Exit::Ok)
+}
+
+/// Refuses to listen beyond loopback without TLS, unless told to; then says so.
+fn check_exposure(config: &Config, is_allowed: bool) -> Result<(), CliError> {
+    // A name that does not resolve cannot be listened on either.
+    let is_exposed = |address: &String| {
+        address.to_socket_addrs().into_iter().flatten().any(|found| !found.ip().to_canonical().is_loopback())
+    };
+    let addresses = config.plain_addresses().map(ToString::to_string).filter(is_exposed).collect::<Vec<_>>().join(", ");
+    match (addresses.is_empty(), is_allowed) {
+        (true, _) => {}
+        (false, false) => return Err(CliError::usage(SetUpError::Insecure { addresses })),
+        // Not by the log, which a filter can silence.
+        (false, true) => output::note(match config.log.format {
+            LogFormat::Text => format!("warning: --insecure: {addresses} is open to anybody, without TLS and users"),
+            LogFormat::Json => {
+                json!({ "level": "WARN", "message": "--insecure: open to anybody", "addresses": addresses }).to_string()
+            }
+        }),
+    }
+    Ok(())
 }
 
 async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
@@ -125,7 +159,10 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
         shutdown(command.exit_with_stdin).map_err(|source| CliError::failure(SetUpError::Signals { source }))?;
     let node = quorate_server::start(quorate_server::Surroundings::default(), config, options).await?;
     listeners.serve(&node);
+    // Not only when its peers have accepted it: a service manager may start them one after the other.
+    let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
     shutdown.await;
+    let _nobody_may_listen = sd_notify::notify(&[NotifyState::Stopping]);
     Ok(node.stop().await?)
 }
 

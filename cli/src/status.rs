@@ -157,7 +157,7 @@ struct PeerFields {
 /// # Errors
 /// Exit 2 for a node that is no member, 6 if no node answers, or not the one asked for; [`CliError::Stdout`].
 pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Exit, CliError> {
-    let connected = client(globals).operator().connect().await;
+    let connected = client(globals)?.operator().connect().await;
     let client = connected.map_err(CliError::from)?;
     let topology = client.topology();
     let asked: Vec<NodeId> = match command.node {

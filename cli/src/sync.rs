@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::CliError;
 use crate::exit::Exit;
-use crate::globals::{Globals, Output, client};
+use crate::globals::{Globals, Output, operator};
 use crate::layout::{DamageWatch, LayoutError, newest};
 use crate::output;
 use crate::progress::Display;
@@ -128,7 +128,7 @@ impl Progress {
 /// # Errors
 /// Exit 6 if no node answers, or damage cannot heal; [`CliError::Stdout`].
 pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
-    let client = client(globals).operator().connect().await.map_err(CliError::from)?;
+    let client = operator(globals).await?;
     let begun = Instant::now();
     let all: Vec<NodeId> = client.topology().addresses.iter().map(|(node, _)| *node).collect();
     let mut synced = BTreeMap::new();

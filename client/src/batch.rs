@@ -166,7 +166,7 @@ impl Batch<'_> {
             sleep_until(budget.clock.instant(may_begin_until.unwrap_or(budget.started).after(1))).await;
             put = put.op_id(op);
         }
-        let may_help = error.is_retryable() && budget.micros_left() > 0;
+        let may_help = error.is_retryable() && error.retry_after().is_none() && budget.micros_left() > 0;
         (place, if may_help { put.deadline(budget.total_left()).await } else { Err(error) })
     }
 }

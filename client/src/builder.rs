@@ -1,15 +1,18 @@
 //! Making a client: where to begin, and its settings.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use quorate_node::access::UserName;
 use quorate_protocol::Level;
 use quorate_protocol::session::attempts::AttemptOptions;
-use quorate_ring::NodeId;
-use quorate_rpc::hello::Class;
+use quorate_rpc::hello::{Class, Welcome};
 use quorate_rpc::kv::{Local, Topology};
+use quorate_rpc::login::Login;
 use quorate_rpc::net::{Network, Tcp};
+use quorate_rpc::tls::{AUTHORITY_FILE, Files, Tls};
 use tarpc::client::RpcError;
 use tokio::time::timeout;
 
@@ -18,6 +21,9 @@ use crate::clock::Clock;
 use crate::error::{ConnectError, FailedSeed, SeedError};
 use crate::link::{Channel, call_context};
 use crate::topology::{InvalidTopology, LinkSettings, Snapshot};
+
+/// How much longer a node may take to accept a connection if it has to check a password.
+const PASSWORD_TIME: Duration = Duration::from_secs(2);
 
 /// Settings for a new client.
 ///
@@ -46,6 +52,9 @@ pub struct ClientBuilder {
     attempts: AttemptOptions,
     network: Arc<dyn Network>,
     class: Class,
+    authority: Option<PathBuf>,
+    certificate: Option<PathBuf>,
+    login: Option<Login>,
 }
 
 impl Default for ClientBuilder {
@@ -59,6 +68,9 @@ impl Default for ClientBuilder {
             attempts: AttemptOptions::default(),
             network: Arc::new(Tcp),
             class: Class::Client,
+            authority: None,
+            certificate: None,
+            login: None,
         }
     }
 }
@@ -100,6 +112,35 @@ impl ClientBuilder {
         self
     }
 
+    /// Speaks TLS, and trusts the nodes that this authority has issued certificates for: the cluster's `authority.pem`.
+    #[must_use]
+    pub fn authority(mut self, file: impl Into<PathBuf>) -> Self {
+        self.authority = Some(file.into());
+        self
+    }
+
+    /// Logs in with the key and the certificate in this file. It is read again when it changes. Unless an
+    /// [authority](Self::authority) is named, `authority.pem` beside it is used.
+    #[must_use]
+    pub fn certificate(mut self, file: impl Into<PathBuf>) -> Self {
+        self.certificate = Some(file.into());
+        self
+    }
+
+    /// Logs in with a password. Needs an [authority](Self::authority): it is never sent in plain text.
+    #[must_use]
+    pub fn password(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
+        self.login = Some(Login::Secret { user: user.into(), secret: password.into() });
+        self
+    }
+
+    /// Logs in with a token of `quorate user token`. Needs an [authority](Self::authority).
+    #[must_use]
+    pub fn token(mut self, token: &str) -> Self {
+        self.login = Some(Login::token(token));
+        self
+    }
+
     /// How operations are retried.
     #[must_use]
     pub fn attempts(mut self, attempts: AttemptOptions) -> Self {
@@ -127,59 +168,89 @@ impl ClientBuilder {
     /// # Errors
     /// [`ConnectError`] when there is no seed, one is no address, or none of them is of use; it names each with the
     /// reason.
-    pub async fn connect(self) -> Result<Client, ConnectError> {
+    pub async fn connect(mut self) -> Result<Client, ConnectError> {
         if self.seeds.is_empty() {
             return Err(ConnectError::NoSeeds);
         }
         if let Some(text) = self.seeds.iter().find(|seed| !is_address(seed)) {
             return Err(ConnectError::InvalidSeed { text: text.clone() });
         }
+        self.encrypt()?;
         let link_settings = self.link_settings(None);
         let mut asked: FuturesUnordered<_> = self.seeds.iter().map(|seed| self.ask(seed, &link_settings)).collect();
         let mut failed = Vec::new();
         while let Some(answer) = asked.next().await {
             match answer {
-                Ok(snapshot) => {
-                    return Ok(Client::new(snapshot, self.attempts, link_settings.clone(), self.level, self.deadline));
+                Ok((snapshot, user)) => {
+                    let settings = (self.attempts, link_settings.clone());
+                    return Ok(Client::new(snapshot, settings, user.as_ref(), self.level, self.deadline));
                 }
                 Err(seed) => failed.push(seed),
             }
         }
         failed.sort_by_key(|seed| self.seeds.iter().position(|address| *address == seed.address));
-        Err(ConnectError::NoSeedAnswered { seeds: failed })
+        match failed.iter().position(|seed| matches!(&seed.error, SeedError::Link(error) if error.is_refusal())) {
+            Some(at) => Err(ConnectError::NotLetIn { seed: Box::new(failed.swap_remove(at)) }),
+            None => Err(ConnectError::NoSeedAnswered { seeds: failed }),
+        }
+    }
+
+    /// Puts TLS under all connections, if that is asked for.
+    fn encrypt(&mut self) -> Result<(), ConnectError> {
+        let beside = self.certificate.as_ref().map(|certificate| certificate.with_file_name(AUTHORITY_FILE));
+        let Some(authority) = self.authority.clone().or(beside) else {
+            return if self.login.is_some() { Err(ConnectError::NoAuthority) } else { Ok(()) };
+        };
+        let files = Files { authority, certificate: self.certificate.clone(), node: None };
+        self.network = Arc::new(Tls::open(files, Arc::clone(&self.network)).map_err(Box::new)?);
+        if self.login.is_some() {
+            self.connect_timeout += PASSWORD_TIME;
+        }
+        Ok(())
     }
 
     /// A client in the process of a node. That node coordinates all its operations, unless they name another one.
+    /// Other nodes give it the same rights as that one does.
     ///
     /// # Errors
     /// The node tells an impossible topology.
-    pub fn inside(self, node: Arc<dyn Local>) -> Result<Client, InvalidTopology> {
+    pub fn inside(mut self, node: Arc<dyn Local>) -> Result<Client, InvalidTopology> {
+        let principal = node.principal();
+        self.login = Some(Login::For(principal.clone()));
         let (topology, settings) = (node.topology(), self.link_settings(Some(node)));
-        Ok(Client::new(Snapshot::new(topology, &settings, None)?, self.attempts, settings, self.level, self.deadline))
+        let snapshot = Snapshot::new(topology, &settings, None)?;
+        Ok(Client::new(snapshot, (self.attempts, settings), principal.user_name(), self.level, self.deadline))
     }
 
     fn link_settings(&self, local: Option<Arc<dyn Local>>) -> LinkSettings {
         let (network, clock) = (Arc::clone(&self.network), Clock::start());
-        LinkSettings { class: self.class, network, connect_timeout: self.connect_timeout, clock, local }
+        LinkSettings {
+            class: self.class,
+            login: self.login.clone(),
+            network,
+            connect_timeout: self.connect_timeout,
+            clock,
+            local,
+        }
     }
 
-    async fn ask(&self, address: &str, settings: &LinkSettings) -> Result<Snapshot, FailedSeed> {
+    async fn ask(&self, address: &str, settings: &LinkSettings) -> Result<(Snapshot, Option<UserName>), FailedSeed> {
         let failed = |error| FailedSeed { address: address.to_owned(), error };
-        let (channel, node, topology) = self.learn(address, settings).await.map_err(failed)?;
+        let (channel, Welcome { node, user, .. }, topology) = self.learn(address, settings).await.map_err(failed)?;
         let snapshot = Snapshot::new(topology, settings, None).map_err(|error| failed(error.into()))?;
         if let Some(link) = snapshot.links.get(&node) {
             link.adopt(channel);
         }
-        Ok(snapshot)
+        Ok((snapshot, user))
     }
 
-    async fn learn(&self, address: &str, settings: &LinkSettings) -> Result<(Channel, NodeId, Topology), SeedError> {
-        let (channel, cluster, node) = Channel::open(address, self.cluster.as_deref(), settings).await?;
+    async fn learn(&self, address: &str, settings: &LinkSettings) -> Result<(Channel, Welcome, Topology), SeedError> {
+        let (channel, welcome) = Channel::open(address, self.cluster.as_deref(), settings).await?;
         match timeout(self.connect_timeout, channel.calls.topology(call_context(self.connect_timeout))).await {
-            Ok(Ok(topology)) if topology.cluster != cluster => {
-                Err(InvalidTopology::OtherCluster { expected: cluster, found: topology.cluster }.into())
+            Ok(Ok(topology)) if topology.cluster != welcome.cluster => {
+                Err(InvalidTopology::OtherCluster { expected: welcome.cluster, found: topology.cluster }.into())
             }
-            Ok(Ok(topology)) => Ok((channel, node, topology)),
+            Ok(Ok(topology)) => Ok((channel, welcome, topology)),
             Err(_) | Ok(Err(RpcError::DeadlineExceeded)) => Err(SeedError::Silent { after: self.connect_timeout }),
             Ok(Err(RpcError::Shutdown | RpcError::Send(_) | RpcError::Channel(_) | RpcError::Server(_))) => {
                 Err(SeedError::Broken)

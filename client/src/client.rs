@@ -1,6 +1,6 @@
 //! The client: one value that knows the cluster, shared by all tasks of a program.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,6 +9,8 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use quorate_node::access::UserName;
+use quorate_node::access::quota::Usage;
 use quorate_node::layout::Layout;
 use quorate_protocol::BucketProperties;
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
@@ -16,7 +18,9 @@ use quorate_protocol::session::attempts::AttemptOptions;
 use quorate_protocol::session::lanes::{CONFIRM_MICROS, Lanes, LanesExhausted};
 use quorate_protocol::{BucketId, ClientId, Level, OpId};
 use quorate_ring::{NodeId, Ring};
-use quorate_rpc::kv::{ConfirmRequest, Doors, LayoutRequest, NotChanged, PartitionStatus, Sibling, Status, Topology};
+use quorate_rpc::kv::{
+    Act, ConfirmRequest, Doors, LayoutRequest, NotChanged, PartitionStatus, Sibling, Status, Topology,
+};
 use tarpc::client::RpcError;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -102,12 +106,13 @@ impl Client {
 
     pub(crate) fn new(
         snapshot: Snapshot,
-        options: AttemptOptions,
-        link_settings: LinkSettings,
+        (options, link_settings): (AttemptOptions, LinkSettings),
+        user: Option<&UserName>,
         level: Option<Level>,
         deadline: Duration,
     ) -> Self {
-        let client = ClientId(rand::random());
+        let random = ClientId(rand::random());
+        let client = user.map_or(random, |user| user.client(random));
         let via = link_settings.local.as_ref().map(|node| node.id());
         let inner = Inner {
             options,
@@ -319,6 +324,24 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
+    /// What each bucket holds, as one node counts it with the others. Needs an operator client.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`]. The answer may be a refusal, too.
+    pub async fn usage_by(&self, node: NodeId) -> Result<Result<BTreeMap<BucketId, Usage>, Failure>, Error> {
+        let ask = async |channel: Arc<Channel>, left| channel.calls.usage(call_context(left)).await;
+        self.ask(Verb::Status, node, ask).await
+    }
+
+    /// The newest lines of a node's audit log. Needs an operator client.
+    ///
+    /// # Errors
+    /// As [`Client::status_of`]. The answer may be a refusal, too.
+    pub async fn audit_of(&self, node: NodeId) -> Result<Result<Vec<Act>, Failure>, Error> {
+        let ask = async |channel: Arc<Channel>, left| channel.calls.audit(call_context(left)).await;
+        self.ask(Verb::Status, node, ask).await
+    }
+
     /// Asks a node to have members or buckets changed. Needs an operator client.
     ///
     /// # Errors
@@ -365,6 +388,10 @@ impl Client {
         };
         match timeout_at(end, call(channel, end.duration_since(Instant::now()))).await {
             Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(RpcError::Server(refusal))) => {
+                let failure = Box::new(Failure::refused(quorate_rpc::kv::reason_of(&refusal)));
+                Err(Error::Failed { operation, coordinator: node, failure, outcome: Outcome::NotApplied })
+            }
             Ok(Err(_broken)) => Err(Error::Lost { operation, asked: vec![node], outcome: Outcome::NotApplied }),
             Err(_elapsed) => {
                 let micros = budget.elapsed_micros();

@@ -431,7 +431,8 @@ impl Story<'_> {
             }
             SendResult::Failure(failure) => {
                 link.health.trust();
-                if failure.reason.is_retryable() && failure.reason != Reason::Behind {
+                if failure.reason.is_retryable() && !matches!(failure.reason, Reason::Behind | Reason::OverQuota { .. })
+                {
                     link.health.avoid(budget.clock.now());
                 }
                 if self.failure.as_ref().is_none_or(|(_, told)| !tells_more(told, &failure)) {

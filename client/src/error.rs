@@ -369,6 +369,9 @@ impl Error {
             (Some(Reason::OpIdTooNew), _) => {
                 Some("no node that answered agrees with the clock of the machine that this client runs on: set it")
             }
+            (Some(Reason::Denied { .. }), Outcome::NotApplied) => {
+                Some("`quorate user set NAME --allow RIGHT` gives a right")
+            }
             (Some(Reason::LinOnlyBucket { .. }), _) => Some("write at linearizable"),
             (Some(Reason::NotDeleted), _) => {
                 Some("read the key; if it is still to be deleted, ask for that as a new operation")
@@ -378,6 +381,13 @@ impl Error {
             ),
             _ => None,
         }
+    }
+
+    /// When to try again, if a quota was reached.
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        let Some(Reason::OverQuota { retry_after_ms, .. }) = self.reason() else { return None };
+        Some(Duration::from_millis(*retry_after_ms))
     }
 }
 
@@ -400,6 +410,18 @@ pub enum ConnectError {
         /// The seeds, each with the reason.
         seeds: Vec<FailedSeed>,
     },
+    /// A node is there, and the two sides do not accept each other.
+    #[error("{seed}")]
+    NotLetIn {
+        /// The first such node, with the reason.
+        seed: Box<FailedSeed>,
+    },
+    /// A file of certificates cannot be used.
+    #[error(transparent)]
+    Certificate(#[from] Box<quorate_rpc::tls::FileError>),
+    /// There is a password or a token, and no way to encrypt it.
+    #[error("a password or token is sent over TLS only: name the cluster's authority.pem")]
+    NoAuthority,
 }
 
 /// A seed that was of no use, and why.

@@ -29,7 +29,7 @@
 //!  topology, client, builder   what is known of the cluster, swapped as a whole
 //! ```
 //!
-//! **Deliberately missing.** Encryption, and sending one operation to two coordinators at once: a second one is asked
+//! **Deliberately missing.** Sending one operation to two coordinators at once: a second one is asked
 //! only after the first was silent, because a retried write costs its coordinator a read.
 
 mod batch;

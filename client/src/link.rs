@@ -24,8 +24,9 @@ use quorate_protocol::Tick;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::outcome::Micros;
 use quorate_ring::NodeId;
-use quorate_rpc::hello::{self, Hello, HelloError, Welcome};
+use quorate_rpc::hello::{self, Hello, HelloError, HelloRefusal, Welcome};
 use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, Topology};
+use quorate_rpc::tls::TlsTrouble;
 use quorate_rpc::transport;
 use tarpc::client::{Config, RpcError};
 use tokio::sync::Mutex;
@@ -102,7 +103,15 @@ impl fmt::Display for Words<'_> {
 
 impl From<io::Error> for LinkError {
     fn from(source: io::Error) -> Self {
-        Self::Unreachable { source }
+        TlsTrouble::of(&source).map_or(Self::Unreachable { source }, |trouble| HelloError::Tls(trouble).into())
+    }
+}
+
+impl LinkError {
+    /// Whether the node is there, and the two sides do not accept each other.
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Hello(HelloError::Tls(_) | HelloError::Refused(HelloRefusal::Login(_))))
     }
 }
 
@@ -129,7 +138,7 @@ impl Channel {
         address: &str,
         cluster: Option<&str>,
         settings: &LinkSettings,
-    ) -> Result<(Self, String, NodeId), LinkError> {
+    ) -> Result<(Self, Welcome), LinkError> {
         let within = settings.connect_timeout;
         let connecting = Self::connect(address, cluster, settings);
         timeout(within, connecting).await.unwrap_or(Err(LinkError::TimedOut { after: within }))
@@ -139,10 +148,11 @@ impl Channel {
         address: &str,
         cluster: Option<&str>,
         settings: &LinkSettings,
-    ) -> Result<(Self, String, NodeId), LinkError> {
+    ) -> Result<(Self, Welcome), LinkError> {
         let mut stream = settings.network.connect(address).await?;
-        let hello = Hello { cluster: cluster.map(str::to_owned), class: settings.class, from: None, topology: 0 };
-        let Welcome { cluster: found, node, tick, .. } = hello::introduce(&mut stream, &hello).await?;
+        let hello = Hello { login: settings.login.clone(), ..Hello::of_client(cluster, settings.class) };
+        let welcome = hello::introduce(&mut stream, &hello).await?;
+        let Welcome { cluster: found, node, tick, .. } = welcome.clone();
         if let Some(expected) = cluster.filter(|expected| *expected != found) {
             return Err(LinkError::OtherCluster { expected: expected.to_owned(), found });
         }
@@ -160,7 +170,7 @@ impl Channel {
                 Err(error) => debug!(%node, %error, "connection broke"),
             }
         });
-        Ok((channel, found, node))
+        Ok((channel, welcome))
     }
 
     /// To a node whose clock has just shown `tick`.
@@ -295,7 +305,8 @@ impl Link {
     }
 
     async fn make(&self) -> Result<Arc<Channel>, Arc<LinkError>> {
-        let (channel, _, found) = Channel::open(&self.address, Some(&self.cluster), &self.settings).await?;
+        let (channel, Welcome { node: found, .. }) =
+            Channel::open(&self.address, Some(&self.cluster), &self.settings).await?;
         if found != self.node {
             return Err(Arc::new(LinkError::OtherNode { found }));
         }

@@ -52,12 +52,20 @@ pub struct Scan<T> {
     limit: Option<u64>,
     page_keys: u32,
     with_values: bool,
+    finishes: bool,
     item: fn(Bytes, ScannedValue, &Receipt) -> T,
 }
 
 impl Scan<Read> {
     pub(crate) fn of_values(bucket: Bucket) -> Self {
         Self::new(bucket, true, Read::scanned)
+    }
+
+    /// Finishes what is undecided. At `quorum` or `all` it then finds every linearizable write that was acknowledged
+    /// before, which such a read may miss for a moment. That costs far less than a scan at `linearizable`.
+    pub fn finishing(mut self) -> Self {
+        self.finishes = true;
+        self
     }
 }
 
@@ -83,7 +91,7 @@ impl Scan<Bytes> {
 impl<T: Send + 'static> Scan<T> {
     fn new(bucket: Bucket, with_values: bool, item: fn(Bytes, ScannedValue, &Receipt) -> T) -> Self {
         let (range, partition, limit) = (Range::default(), None, None);
-        Self { bucket, range, partition, limit, page_keys: PAGE_KEYS, with_values, item }
+        Self { bucket, range, partition, limit, page_keys: PAGE_KEYS, with_values, finishes: false, item }
     }
 
     /// Only keys that begin so. If the prefix contains a whole `{tag}`, all of them live in one partition, and only its
@@ -187,6 +195,7 @@ impl<T: Send + 'static> Scan<T> {
             with_values: self.with_values,
             keys_max: wanted.min(self.page_keys),
             level: settings.level,
+            finishes: self.finishes,
             micros_left: 0,
         };
         // Keys with one tag are best read where they live. Others live everywhere: nodes take turns.

@@ -16,6 +16,7 @@ use quorate_protocol::BucketProperties;
 use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring};
 use quorate_rpc::hello::Class;
 use quorate_rpc::kv::{Local, Topology};
+use quorate_rpc::login::Login;
 use quorate_rpc::net::Network;
 
 use crate::clock::Clock;
@@ -28,6 +29,7 @@ pub(crate) const REFRESH_WAIT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct LinkSettings {
     pub(crate) class: Class,
+    pub(crate) login: Option<Login>,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) connect_timeout: Duration,
     pub(crate) clock: Clock,

@@ -157,7 +157,7 @@ struct Following {
 enum Event {
     /// A node has answered, or has not.
     News(NodeId, Option<News<Bytes>>),
-    /// There is no such bucket.
+    /// There is no such bucket, or the user may not read these keys.
     Impossible(Error),
     /// What is known of the cluster may be newer.
     Topology,
@@ -365,11 +365,19 @@ async fn ask(watch: Watch, node: NodeId, since: Option<Position>) -> Result<Opti
         let channel = snapshot.links.get(&node)?.channel().await.ok()?;
         let followed = Followed { bucket: info.id, name: watch.name.clone(), is_key: watch.is_key };
         let request = NewsRequest { followed, since, micros_left: micros(PATIENCE) };
-        channel.calls.news(call_context(PATIENCE), request).await.ok()?.ok()
+        channel.calls.news(call_context(PATIENCE), request).await.ok()
     };
-    let news = news.await;
-    if news.is_none() {
-        sleep(AGAIN).await;
+    match news.await {
+        Some(Ok(news)) => Ok(Some(news)),
+        Some(Err(failure)) if failure.reason.is_denial() => Err(Error::Failed {
+            operation: Box::new(operation(Verb::Watch, watch.subject(), name, settings.level)),
+            coordinator: node,
+            outcome: failure.outcome,
+            failure: Box::new(failure),
+        }),
+        _ => {
+            sleep(AGAIN).await;
+            Ok(None)
+        }
     }
-    Ok(news)
 }

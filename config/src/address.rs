@@ -100,7 +100,7 @@ impl FromStr for ClusterId {
 
 impl Secret {
     /// Takes the secret's text.
-    pub(crate) fn from_text(text: &str) -> Self {
+    pub fn from_text(text: &str) -> Self {
         Self(text.to_owned())
     }
 

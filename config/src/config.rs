@@ -3,6 +3,7 @@
 use quorate_protocol::BucketProperties;
 use quorate_ring::{Member, RingEpoch, RingSpec};
 
+use crate::address::Address;
 use crate::bucket;
 use crate::cluster::{Cluster, ClusterNode};
 use crate::coordination::Coordination;
@@ -17,6 +18,7 @@ use crate::origin::Origin;
 use crate::peer::Peer;
 use crate::reader::{Decoder, Subtable};
 use crate::store::Store;
+use crate::tls::Tls;
 
 /// The configuration of one node, complete and consistent.
 #[derive(Clone, Debug)]
@@ -25,6 +27,8 @@ pub struct Config {
     pub cluster: Cluster,
     /// `[node]`: this node.
     pub node: Node,
+    /// `[tls]`: encryption, and with it users.
+    pub tls: Tls,
     /// `[store]`: the storage engine.
     pub store: Store,
     /// `[peer]`: connections to other nodes.
@@ -63,7 +67,8 @@ impl Config {
 
     fn read(root: Subtable, mut decoder: Decoder) -> Result<Self, Vec<ConfigError>> {
         let mut table = decoder.table("", "", root);
-        let [cluster, node, store, peer] = ["cluster", "node", "store", "peer"].map(|name| table.subtable(name));
+        let [cluster, node, tls, store, peer] =
+            ["cluster", "node", "tls", "store", "peer"].map(|name| table.subtable(name));
         let [coordination, hints, redis, http, log] =
             ["coordination", "hints", "redis", "http", "log"].map(|name| table.subtable(name));
         let buckets = table.subtables("bucket");
@@ -73,6 +78,7 @@ impl Config {
         let cluster = Cluster::read(decoder_ref, cluster);
         let config = Self {
             node: Node::read(decoder_ref, node, &cluster),
+            tls: Tls::read(decoder_ref, tls),
             store: Store::read(decoder_ref, store),
             peer: Peer::read(decoder_ref, peer),
             coordination: Coordination::read(decoder_ref, coordination),
@@ -97,6 +103,13 @@ impl Config {
         let names = self.effective.iter().flat_map(EffectiveTable::lines).filter(|line| line.key == "name");
         let adds_default = names.map(|line| &line.origin).any(|origin| *origin == Origin::Default);
         self.buckets.iter().skip(usize::from(adds_default))
+    }
+
+    /// The addresses on which it listens without TLS.
+    pub fn plain_addresses(&self) -> impl Iterator<Item = &Address> {
+        let doors = self.redis.listeners.iter().chain(&self.http.listeners).map(|listener| &listener.address);
+        let served = [&self.node.listen].into_iter().chain(doors).filter(|_| self.tls.directory.is_none());
+        served.chain(&self.node.metrics_address)
     }
 
     /// What the ring is made of.

@@ -41,6 +41,7 @@ mod peer;
 mod reader;
 mod setting;
 mod store;
+mod tls;
 mod warning;
 
 pub use address::{Address, ClusterId, InvalidAddress, Secret};
@@ -57,4 +58,5 @@ pub use node::Node;
 pub use origin::{FileSpan, Origin, SourceFile};
 pub use peer::Peer;
 pub use store::Store;
+pub use tls::Tls;
 pub use warning::Warning;

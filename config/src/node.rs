@@ -24,7 +24,7 @@ pub struct Node {
     pub data_dir: PathBuf,
     /// `node.metrics_address`: host and port that serve `/metrics`, `/healthz` (the process runs) and `/readyz` (this
     /// node takes requests; whether a quorum of others is in reach it does not say) over HTTP. Default: none are
-    /// served. Port 0 lets the system choose. It has no authentication: keep it inside your network.
+    /// served. Port 0 lets the system choose. It never has TLS or a login: keep it on loopback.
     pub metrics_address: Option<Address>,
     /// `node.worker_threads`: threads that run requests. Default: one per core. Fewer leave room for other programs, as
     /// when several nodes share one machine; more bring nothing.

@@ -72,7 +72,7 @@ impl Config {
     fn secret_warning(&self) -> Option<Warning> {
         const BYTES_ENOUGH: usize = 16;
         let Some(bytes) = self.cluster.secret.as_ref().map(|secret: &Secret| secret.expose().len()) else {
-            return Some(Warning::NoSecret);
+            return self.tls.directory.is_none().then_some(Warning::NoSecret);
         };
         if bytes < BYTES_ENOUGH {
             return Some(Warning::ShortSecret { bytes });

@@ -69,6 +69,9 @@ fn every_line_says_who_decided_it() {
     connections_max = 1024                               # default
     request_memory = "512 MiB"                           # default
 
+    [tls]
+    # directory is not set: no encryption, and no users  # default
+
     [store]
     block_cache = "1536 KiB"  # --set store.block_cache
     write_buffer = "32 MiB"   # default

@@ -54,10 +54,9 @@ fn a_typo_gets_line_column_and_suggestion() {
 
 #[test]
 fn a_misspelt_section_gets_a_suggestion() {
-    insta::assert_snapshot!(errors_with("[hint]\nage_max = \"1h\"\n"), @r"
-    q.toml:15:2: unknown key hint
-      did you mean hints? the top level has cluster, node, store, peer, coordination, hints, redis, http, log, bucket
-    ");
+    let expected = "q.toml:15:2: unknown key hint\n  did you mean hints? the top level has cluster, node, tls, store, \
+        peer, coordination, hints, redis, http, log, bucket";
+    assert_eq!(errors_with("[hint]\nage_max = \"1h\"\n").trim_end(), expected);
 }
 
 #[test]

@@ -31,10 +31,8 @@ fn the_configuration_of_the_readme_is_right_and_brings_no_warning() {
         .nth(1)
         .and_then(|rest| rest.split("```").next())
         .expect("README.md shows a configuration");
-    assert!(readme.contains("QUORATE__CLUSTER__SECRET"), "README.md says where the secret is written");
     let file = SourceFile { path: "README.md".into(), text: text.to_owned() };
-    let env = vec![("QUORATE__CLUSTER__SECRET".to_owned(), "0123456789abcdef0123456789abcdef".to_owned())];
-    let config = Config::from_sources(Sources { file: Some(file), env, set: Vec::new() })
+    let config = Config::from_sources(Sources { file: Some(file), ..Sources::default() })
         .unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(config.warnings(), []);
 }
@@ -106,6 +104,7 @@ fn every_key_is_named_and_only_optional_ones_are_not_set() {
             "listen",
             "metrics_address",
             "worker_threads",
+            "directory",
             "address",
             "level",
             "listeners",

@@ -14,6 +14,10 @@ pub(crate) enum Kind {
     Conflict,
     /// Not applied: no node would take it.
     Invalid,
+    /// Not applied: the caller is not logged in.
+    NotLoggedIn,
+    /// Not applied: the caller may not do it.
+    Denied,
 }
 
 impl Kind {
@@ -21,9 +25,10 @@ impl Kind {
         match (error, error.reason()) {
             (Error::Invalid { .. }, _) => Self::Invalid,
             _ if error.outcome() == Outcome::Unknown => Self::Unknown,
-            (Error::TooManyWrites { .. } | Error::TooManyWatches { .. }, _) | (_, Some(Reason::Overloaded)) => {
-                Self::Overloaded
-            }
+            (_, Some(Reason::NotLoggedIn)) => Self::NotLoggedIn,
+            (_, Some(reason)) if reason.is_denial() => Self::Denied,
+            (Error::TooManyWrites { .. } | Error::TooManyWatches { .. }, _)
+            | (_, Some(Reason::Overloaded | Reason::OverQuota { .. })) => Self::Overloaded,
             (_, Some(Reason::TooManySiblings { .. } | Reason::StateTooLarge { .. } | Reason::Inapplicable { .. })) => {
                 Self::Conflict
             }

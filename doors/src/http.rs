@@ -1,8 +1,8 @@
 //! The HTTP API. `/openapi.json` describes it, and is made from the attributes of its handlers.
 //!
 //! ```text
-//!   connection: limits, memory --> origin: no other web site --> kv, many, watch      keys and values
-//!                                                                cluster, ring, faults  what the console shows
+//!   connection: limits, memory --> origin: no other web site --> login --> kv, many, watch        keys and values
+//!                                                                          cluster, ring, faults  for the console
 //!   request: reads paths, queries and headers        json, problem: what answers look like
 //! ```
 
@@ -12,6 +12,7 @@ mod faults;
 mod json;
 mod kv;
 mod load;
+mod login;
 mod many;
 mod origin;
 mod problem;
@@ -27,11 +28,13 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::{get, post};
 use quorate_client::Client;
-use quorate_server::Running;
+use quorate_rpc::kv::Local;
+use quorate_server::{Running, Visitor};
 use tokio::sync::{Mutex, Semaphore};
 use utoipa::OpenApi;
 
 use crate::cached::Cached;
+use crate::clients::Clients;
 use crate::pace::Pace;
 use crate::{Bound, console};
 use problem::{Everywhere, Problem};
@@ -41,10 +44,14 @@ pub use request::read_any_request;
 const WHEN_FULL: &str =
     "HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
+const WHEN_PLAIN: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nthis node speaks TLS only: use https\n";
+
 /// What all HTTP connections of a node share.
 struct Door {
     node: Running,
+    /// With the rights of the node itself: to ask about the cluster.
     client: Client,
+    clients: Arc<Clients>,
     cluster: Cached<cluster::Cluster>,
     repair: Cached<ring::Repair>,
     /// Allows one change of faults at a time.
@@ -58,7 +65,8 @@ struct Door {
     info(
         title = "Quorate",
         description = "A replicated key-value store with a consistency level on every request. Any node answers for \
-                       any key. Status 503 means that nothing was applied, 504 that the outcome is unknown."
+                       any key. Status 503 means that nothing was applied, 504 that the outcome is unknown. \
+                       A cluster with TLS wants HTTP Basic, a bearer token or a client certificate."
     ),
     paths(
         kv::get, kv::put, kv::delete, many::scan, many::batch, watch::watch, ring::replicas, cluster::cluster,
@@ -71,10 +79,11 @@ struct Door {
 struct Api;
 
 /// Serves in the background until the node stops.
-pub(crate) fn serve(node: &Running, client: &Client, listeners: Vec<Bound>) {
+pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound>) {
     let door = Arc::new(Door {
         node: node.clone(),
-        client: client.clone(),
+        client: clients.of(&node.principal()),
+        clients: Arc::clone(clients),
         cluster: Cached::default(),
         repair: Cached::default(),
         breaking: Mutex::default(),
@@ -82,11 +91,11 @@ pub(crate) fn serve(node: &Running, client: &Client, listeners: Vec<Bound>) {
     });
     for Bound { socket, level, .. } in listeners {
         let (door, routes, pace) = (Arc::clone(&door), routes(), Arc::<Pace>::default());
-        let serve = move |stream, visit| {
-            let caller = connection::Caller { door: Arc::clone(&door), level, visit };
-            pace.clone().run(connection::serve(stream, routes.clone(), caller))
+        let serve = move |Visitor { stream, visit, shown }| {
+            let logins = login::Logins::new(&door, level, visit, shown);
+            pace.clone().run(connection::serve(stream, routes.clone(), logins))
         };
-        tokio::spawn(node.clone().accept(socket, WHEN_FULL, serve));
+        tokio::spawn(node.clone().accept(socket, [WHEN_FULL, WHEN_PLAIN], serve));
     }
 }
 

@@ -12,10 +12,10 @@
 //!
 //! The level of a request is its own, else that of its connection, else that of its listener, else that of its bucket.
 //! A door's connections share the connection and memory limits of the node's other clients ([`Running::accept`]).
-//!
-//! **Deliberately missing.** Users and TLS.
+//! They are encrypted if those are, and the same users log in.
 
 mod cached;
+mod clients;
 mod console;
 mod failure;
 mod http;
@@ -24,7 +24,7 @@ mod redis;
 
 use std::sync::Arc;
 
-use quorate_client::{Client, Doors, Level};
+use quorate_client::{Doors, Level};
 use quorate_config::{Config, Listener};
 use quorate_server::{Running, ServeError};
 use tokio::net::TcpListener;
@@ -72,14 +72,14 @@ impl Listeners {
         if self.redis.is_empty() && self.http.is_empty() {
             return;
         }
-        let client = Client::builder().inside(Arc::new(node.clone())).expect("a running node has a possible topology");
+        let clients = Arc::new(clients::Clients::new(node));
         for (door, all) in [("redis", &self.redis), ("http", &self.http)] {
             for Bound { address, level, .. } in all {
                 tracing::info!(door, %address, at = level.map(tracing::field::display), "door is open");
             }
         }
-        redis::serve(node, &client, self.redis);
-        http::serve(node, &client, self.http);
+        redis::serve(node, &clients, self.redis);
+        http::serve(node, &clients, self.http);
     }
 }
 

@@ -36,18 +36,25 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
 use quorate_client::{Client, Doors, NodeId};
-use quorate_server::Running;
+use quorate_rpc::kv::Local;
+use quorate_server::{Running, Visitor};
 
 use crate::Bound;
 use crate::cached::Cached;
+use crate::clients::Clients;
 use crate::pace::Pace;
 
 pub use fuzz::run_any_commands;
 
+const WHEN_FULL: &str = "-ERR max number of clients reached\r\n";
+const WHEN_PLAIN: &str = "-ERR this node speaks TLS only\r\n";
+
 /// What all Redis connections of a node share.
 struct Door {
     node: Running,
+    /// With the rights of the node itself: to ask about the cluster, never about keys.
     client: Client,
+    clients: Arc<Clients>,
     pace: Arc<Pace>,
     updates: updates::Updates,
     recent: recent::Recent,
@@ -59,10 +66,11 @@ struct Door {
 }
 
 /// Serves in the background until the node stops.
-pub(crate) fn serve(node: &Running, client: &Client, listeners: Vec<Bound>) {
+pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound>) {
     let door = Arc::new(Door {
         node: node.clone(),
-        client: client.clone(),
+        client: clients.of(&node.principal()),
+        clients: Arc::clone(clients),
         pace: Arc::default(),
         updates: Default::default(),
         recent: Default::default(),
@@ -72,9 +80,9 @@ pub(crate) fn serve(node: &Running, client: &Client, listeners: Vec<Bound>) {
     });
     for Bound { socket, level, .. } in listeners {
         let door = Arc::clone(&door);
-        let serve = move |stream, visit| {
-            door.pace.clone().run(connection::serve(stream, session::Session::new(&door, level, visit)))
+        let serve = move |Visitor { stream, visit, shown }| {
+            door.pace.clone().run(connection::serve(stream, session::Session::new(&door, level, visit, shown)))
         };
-        tokio::spawn(node.clone().accept(socket, "-ERR max number of clients reached\r\n", serve));
+        tokio::spawn(node.clone().accept(socket, [WHEN_FULL, WHEN_PLAIN], serve));
     }
 }

@@ -25,7 +25,7 @@ fn damage(input: &mut Vec<u8>, random: &mut SmallRng) {
 
 /// `read` says how much of an input was well formed.
 fn survives(target: &str, read: fn(&[u8]) -> usize) {
-    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds").join(target).read_dir().expect("seeds");
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/seeds").join(target).read_dir().expect("seeds");
     let mut seeds: Vec<_> = files.map(|file| std::fs::read(file.expect("a file").path()).expect("readable")).collect();
     seeds.sort();
     let whole: Vec<_> = seeds.iter().map(|seed| read(seed)).collect();

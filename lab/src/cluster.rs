@@ -52,6 +52,7 @@ use quorate_ring::NodeId;
 use quorate_rpc::admin::Faults;
 use quorate_rpc::kv::Status;
 pub(crate) use quorate_rpc::link;
+use quorate_rpc::net::Tcp;
 
 pub use doors::Doors;
 pub use error::{ClusterError, LogTail};
@@ -316,7 +317,7 @@ impl Cluster {
     /// [`ClusterError::Silent`] if it does not answer at once.
     pub async fn status(&self, id: NodeId) -> Result<Status, ClusterError> {
         let node = self.node(id)?;
-        link::status(&node.address, &self.facts.cluster).await.map_err(|source| ClusterError::Silent {
+        link::status(&Tcp, &node.address, &self.facts.cluster).await.map_err(|source| ClusterError::Silent {
             node: id,
             within: Duration::ZERO,
             source,
@@ -476,7 +477,7 @@ impl Cluster {
             if node.told == wanted && node.doors.is_none() {
                 return Ok(());
             }
-            let told = link::set_faults(&node.address, cluster, wanted.clone()).await;
+            let told = link::set_faults(&Tcp, &node.address, cluster, wanted.clone()).await;
             told.map_err(|source| ClusterError::Faults { node: node.id, source })?;
             node.told = wanted;
             Ok(())

@@ -20,6 +20,7 @@
 //! Sources: Ongaro, *Consensus: Bridging Theory and Practice* (2014) §4.3, joint consensus.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quorate_protocol::{BucketId, BucketProperties};
 use quorate_ring::{
@@ -28,6 +29,7 @@ use quorate_ring::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::access::Access;
 use crate::register;
 use crate::runtime::StoredPart;
 
@@ -90,6 +92,10 @@ pub struct Layout {
     is_paused: bool,
     /// The members as they were before the changes whose keys still move: what an abort goes back to.
     members_before: Option<BTreeMap<NodeId, Site>>,
+    /// Users and quotas.
+    access: Arc<Access>,
+    /// The layout after this one has this ring epoch at least.
+    epoch_floor: RingEpoch,
 }
 
 /// What others must know of a member.
@@ -268,6 +274,23 @@ impl Layout {
         self.epoch
     }
 
+    /// Which layout follows it by agreement.
+    pub fn next_epoch(&self) -> RingEpoch {
+        RingEpoch(self.epoch.0 + 1).max(self.epoch_floor)
+    }
+
+    /// Users and quotas.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// The same for somebody who may not see the users.
+    #[must_use]
+    pub fn without_users(&self) -> Self {
+        let access = Access { quotas: self.access.quotas.clone(), users: BTreeMap::new(), revoked: BTreeMap::new() };
+        Self { access: Arc::new(access), ..self.clone() }
+    }
+
     /// Everybody who takes part.
     pub fn members(&self) -> &BTreeMap<NodeId, Site> {
         &self.members
@@ -417,7 +440,7 @@ impl Layout {
     /// The layout after this one, if there is a change.
     #[must_use]
     pub fn after(&self, change: impl FnOnce(&mut Self) -> bool) -> Option<Self> {
-        let mut next = Layout { epoch: RingEpoch(self.epoch.0 + 1), ..self.clone() };
+        let mut next = Layout { epoch: self.next_epoch(), ..self.clone() };
         change(&mut next).then_some(next)
     }
 

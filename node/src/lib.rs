@@ -23,6 +23,7 @@
 //! - [`watch`]: which keys have changed, for those who follow them;
 //! - [`host`]: what a replica asks of whoever runs it.
 
+pub mod access;
 pub mod clock;
 pub mod comparison;
 pub mod contact;

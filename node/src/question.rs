@@ -15,9 +15,10 @@ use quorate_ring::{NodeId, PartitionId, RingEpoch, SLOTS};
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::layout::{Group, Layout};
+use crate::access::quota::Usage;
+use crate::layout::{BUCKETS_MAX, Group, Layout};
 use crate::range::{HeldKey, HeldPage, Range};
-use crate::runtime::Page;
+use crate::runtime::{Page, StoredPart};
 
 /// Most requests in one message: as many as `peer.batch_max` and `hints.replay_batch` may be set to. The smallest ones
 /// take a few bytes each, so a frame could hold millions, and hold up a thread for as long as they take.
@@ -51,6 +52,8 @@ pub enum Question {
     Store(Arc<Layout>),
     /// Which versions of this key do you hold, after so many? Together they are too large for one message.
     Versions(BucketId, Bytes, u32),
+    /// How much do you hold of these buckets?
+    Usage(#[serde(deserialize_with = "at_most::<_, _, BUCKETS_MAX>")] Vec<BucketId>),
 }
 
 /// The answer to the [`Question`] of the same name. Lists are in the order of the question.
@@ -74,6 +77,8 @@ pub enum Answer {
     Retire(Vec<Retired>),
     /// All that the node has seen of the key, how many versions are live, and the next of them.
     Versions(Context, u64, Vec<(Dot, Version)>),
+    /// What the node holds of each of their partitions.
+    Usage(Vec<(StoredPart, Usage)>),
 }
 
 impl Answer {
@@ -90,6 +95,7 @@ impl Answer {
             Self::Sums(sums) => size_of_val(sums.as_slice()),
             Self::Purged(purged) => purged.parts.iter().map(|(.., runs)| runs.len()).sum(),
             Self::Versions(.., page) => page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum(),
+            Self::Usage(parts) => size_of_val(parts.as_slice()),
             Self::Done | Self::Refused(_) | Self::Retire(_) => 0,
         }
     }

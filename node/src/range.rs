@@ -19,6 +19,8 @@
 //!   known yet.
 //! - *Upon a key of which all that were asked hold the same*: show that. A read would find it, too.
 //! - *Upon any other key*, and upon every key at `linearizable`: read it. That repairs what is stale.
+//! - *In a scan that finishes*, as a backup does: unite what those asked hold of a key, and repair nothing. Read the
+//!   key at `linearizable` only if one of them has an undecided state. So it misses no linearizable write either.
 //! - *Upon the deadline*: answer with what is known from the beginning of the range on.
 //!
 //! The cursor is the last key of a page. No node remembers a scan, so it survives them all.
@@ -208,6 +210,8 @@ pub struct ScanPlan {
     pub me: NodeId,
     /// How each key is read.
     pub level: Level,
+    /// Whether it finishes undecided keys, and so finds every linearizable write that was acknowledged.
+    pub finishes: bool,
     /// The ring epoch that this node acts under.
     pub epoch: RingEpoch,
     /// The home replicas of each partition that matters.
@@ -509,6 +513,11 @@ impl Scan {
     /// What a read of the key finds for sure: what all who answered for its partition hold.
     fn agreed(&self, mut held: Vec<HeldKey>) -> Option<Found> {
         let first = held.pop()?;
+        if self.plan.finishes && self.plan.level != Level::Linearizable {
+            let is_decided = first.is_decided && held.iter().all(|other| other.is_decided);
+            let siblings = held.iter().fold(first.siblings, |all, other| all.merged(&other.siblings));
+            return is_decided.then(|| Found { has_value: siblings.has_value(), siblings, state: None });
+        }
         let answered = self.parts.get(&first.partition).map_or(0, Part::answered);
         let is_same = |other: &HeldKey| other.is_decided && other.siblings == first.siblings;
         let is_agreed = first.is_decided && held.len() + 1 == answered && held.iter().all(is_same);

@@ -60,7 +60,7 @@ pub fn step(
     next: Option<&Layout>,
     options: Options,
 ) -> Result<Step, postcard::Error> {
-    let next = next.filter(|next| next.epoch().0 == known.epoch().0 + 1);
+    let next = next.filter(|next| next.epoch() == known.next_epoch());
     let ignores_it = next.is_some() && options.has(Defect::NewerLayoutIgnored);
     let next = match layout(held)?.filter(|found| found != known && !ignores_it) {
         Some(found) if found.epoch() > known.epoch() => return Ok(Step::Learn(found)),

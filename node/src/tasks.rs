@@ -11,6 +11,7 @@
 //! | [`finish`] | decides what dead coordinators left undecided |
 //! | [`layouts`] | agrees on the next layout, puts it in force, drops what lives elsewhere |
 //! | [`scan`] | reads a page of keys for a client |
+//! | [`usage`] | counts what buckets hold, for their quotas |
 //! | [`serve`] | answers what the tasks of other nodes ask |
 
 pub mod compare;
@@ -20,8 +21,9 @@ pub mod layouts;
 pub mod purge;
 pub mod scan;
 pub mod serve;
+pub mod usage;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,9 +34,10 @@ use futures::future::{Either, select};
 use futures::task::AtomicWaker;
 use quorate_anti_entropy::HandoffOptions;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{KeyRecord, Tick};
+use quorate_protocol::{BucketId, KeyRecord, Tick};
 use quorate_ring::{NodeId, RingEpoch};
 
+use crate::access::quota::Usage;
 use crate::coordinator::NoAnswer;
 use crate::question::{Answer, Question};
 use crate::replica::Served;
@@ -79,6 +82,7 @@ pub struct Tasks {
     timing: Timing,
     moves: Mutex<Moves>,
     undecided: Mutex<Undecided>,
+    usage: Mutex<BTreeMap<BucketId, Usage>>,
     /// The ring epoch of the last layout that was stored. While this is locked, no other layout is put in force.
     stored_epoch: futures::lock::Mutex<RingEpoch>,
     /// Held while waiting for that lock, which is not fair: a task that locks it again and again would keep it.
@@ -102,6 +106,7 @@ impl Tasks {
             timing,
             moves: Mutex::default(),
             undecided: Mutex::default(),
+            usage: Mutex::default(),
             stored_epoch: futures::lock::Mutex::default(),
             next_in_line: futures::lock::Mutex::default(),
             is_counted: AtomicBool::new(false),
@@ -134,6 +139,11 @@ impl Tasks {
     /// Keys of which this node has accepted a state without knowing that it is chosen.
     pub fn undecided(&self) -> MutexGuard<'_, Undecided> {
         self.undecided.lock().expect("nobody panics while it notes a key")
+    }
+
+    /// What those buckets hold whose size is limited, as of the last count.
+    pub fn usage(&self) -> MutexGuard<'_, BTreeMap<BucketId, Usage>> {
+        self.usage.lock().expect("nobody panics while it counts")
     }
 
     async fn lock_layout(&self) -> futures::lock::MutexGuard<'_, RingEpoch> {

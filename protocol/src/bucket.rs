@@ -111,6 +111,20 @@ impl BucketProperties {
         }
     }
 
+    /// The options of `quorate bucket` that make a bucket like this.
+    #[must_use]
+    pub fn options(&self) -> [String; 7] {
+        [
+            format!("--replicas {}", self.replicas),
+            format!("--write-mode {}", self.write_mode),
+            format!("--level {}", self.level),
+            format!("--siblings-max {}", self.siblings_max),
+            format!("--blind-writes {}", self.blind_writes),
+            format!("--fsync-before-ack {}", self.fsync_before_ack),
+            format!("--show-newest {}", self.show_newest),
+        ]
+    }
+
     /// Refuses properties that contradict each other or a limit. Whether there are enough nodes is another question.
     ///
     /// # Errors

@@ -8,6 +8,7 @@
 //! had succeeded.
 
 use std::fmt;
+use std::num::NonZeroU64;
 
 use quorate_ring::{NodeId, RingEpoch};
 use serde::{Deserialize, Serialize};
@@ -304,6 +305,57 @@ pub enum Reason {
     /// A scan has a limit of 0 keys.
     #[error("a limit of 0 asks for nothing; give at least 1, or no limit to get all keys")]
     LimitOfZero,
+    /// The caller has not logged in, or what it has logged in with does not count any more.
+    #[error("the caller is not logged in, or its password, token or certificate does not count any more")]
+    NotLoggedIn,
+    /// The caller may not do this.
+    #[error("{who} lacks the right {right}")]
+    Denied {
+        /// The caller.
+        who: String,
+        /// The least right that allows it.
+        right: String,
+    },
+    /// The operation's id is not one of the caller's.
+    #[error("the id of the operation is one of another user")]
+    ForeignOperation,
+    /// Overloaded, by the measure of a quota.
+    #[error(
+        "overloaded: {of} has reached its quota of {limit}; try again in {}",
+        Micros(retry_after_ms.saturating_mul(1_000))
+    )]
+    OverQuota {
+        /// The user or the bucket.
+        of: String,
+        /// The limit that is reached.
+        limit: Limit,
+        /// When to try again, in milliseconds from the answer.
+        retry_after_ms: u64,
+    },
+}
+
+/// One limit of a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Limit {
+    /// So many operations a second at each node.
+    OperationsPerSecond(NonZeroU64),
+    /// So many bytes a second at each node.
+    BytesPerSecond(NonZeroU64),
+    /// So many keys.
+    Keys(NonZeroU64),
+    /// So many bytes of keys and values.
+    Bytes(NonZeroU64),
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OperationsPerSecond(most) => write!(f, "{most} operations a second"),
+            Self::BytesPerSecond(most) => write!(f, "{most} bytes a second"),
+            Self::Keys(most) => write!(f, "{most} keys"),
+            Self::Bytes(most) => write!(f, "{most} bytes"),
+        }
+    }
 }
 
 /// What can be too long.
@@ -345,6 +397,7 @@ impl Reason {
             | Self::Overloaded
             | Self::ShuttingDown
             | Self::OpIdTooNew
+            | Self::OverQuota { .. }
             | Self::Refused { .. } => true,
             Self::TooManySiblings { .. }
             | Self::InvalidLevel(_)
@@ -364,8 +417,17 @@ impl Reason {
             | Self::ContextTooLong { .. }
             | Self::StateTooLarge { .. }
             | Self::NotDeleted
+            | Self::NotLoggedIn
+            | Self::Denied { .. }
+            | Self::ForeignOperation
             | Self::LimitOfZero => false,
         }
+    }
+
+    /// True when it is about who asks.
+    #[must_use]
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Self::NotLoggedIn | Self::Denied { .. } | Self::ForeignOperation)
     }
 
     /// True when replicas that did not answer may be to blame.

@@ -21,6 +21,7 @@
 
 use std::io;
 
+use quorate_node::access::UserName;
 use quorate_protocol::runs::{Position, RunId, Since};
 use quorate_ring::NodeId;
 use serde::de::DeserializeOwned;
@@ -28,13 +29,15 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::codec;
+use crate::login::{Login, LoginRefusal};
 use crate::proof::{PeerKey, Proof, Side};
+use crate::tls::TlsTrouble;
 
 /// The first bytes of every connection, in both directions.
 pub const MAGIC: [u8; 4] = *b"QRTE";
 
 /// Raised by every change of the wire that is not an addition at the end.
-pub const PROTOCOL_VERSION: u16 = 14;
+pub const PROTOCOL_VERSION: u16 = 15;
 
 /// Longest hello in bytes; a hello is a few names and numbers.
 const HELLO_BYTES_MAX: u16 = 4096;
@@ -77,6 +80,16 @@ pub struct Hello {
     /// What all layouts of the caller's cluster have in common; zero for clients. Nodes of different clusters must not
     /// talk.
     pub topology: u64,
+    /// Who a client is, if no certificate says so.
+    pub login: Option<Login>,
+}
+
+impl Hello {
+    /// Of a caller that is no node, and has a certificate or needs none.
+    #[must_use]
+    pub fn of_client(cluster: Option<&str>, class: Class) -> Self {
+        Self { cluster: cluster.map(str::to_owned), class, from: None, topology: 0, login: None }
+    }
 }
 
 /// The listener's first answer.
@@ -99,6 +112,8 @@ pub struct Welcome {
     pub node: NodeId,
     /// What its monotonic clock shows, in microseconds: for [`FarClock`](quorate_protocol::far_clock::FarClock).
     pub tick: u64,
+    /// The user who has logged in.
+    pub user: Option<UserName>,
 }
 
 /// A number that is used once, so that no proof is valid twice.
@@ -225,6 +240,9 @@ pub enum HelloRefusal {
         /// The caller.
         node: NodeId,
     },
+    /// The caller has not shown who it is.
+    #[error(transparent)]
+    Login(LoginRefusal),
 }
 
 /// A connection could not be begun.
@@ -232,7 +250,10 @@ pub enum HelloRefusal {
 pub enum HelloError {
     /// The socket failed or closed.
     #[error("the connection broke during the hello")]
-    Io(#[from] io::Error),
+    Io(#[source] io::Error),
+    /// The connection cannot be encrypted.
+    #[error(transparent)]
+    Tls(TlsTrouble),
     /// The other side does not speak this protocol at all.
     #[error("the other side does not speak the quorate protocol")]
     NotOurProtocol,
@@ -254,6 +275,18 @@ pub enum HelloError {
     /// The other side refused.
     #[error("the node refused the connection: {0}")]
     Refused(HelloRefusal),
+}
+
+impl From<io::Error> for HelloError {
+    fn from(error: io::Error) -> Self {
+        TlsTrouble::of(&error).map_or(Self::Io(error), Self::Tls)
+    }
+}
+
+impl From<LoginRefusal> for HelloError {
+    fn from(refusal: LoginRefusal) -> Self {
+        Self::Refused(HelloRefusal::Login(refusal))
+    }
 }
 
 /// Introduces a caller that is no node, and waits for the welcome.
@@ -450,7 +483,7 @@ mod tests {
 
     fn hello() -> Hello {
         let from = Caller { node: NodeId(2), to: NodeId(1), remembers: Some(RunId(8)) };
-        Hello { cluster: Some("demo".to_owned()), class: Class::Peer, from: Some(from), topology: 99 }
+        Hello { cluster: Some("demo".to_owned()), class: Class::Peer, from: Some(from), topology: 99, login: None }
     }
 
     const CALLER: Standing =
@@ -462,7 +495,7 @@ mod tests {
     };
 
     fn welcome() -> Welcome {
-        Welcome { cluster: "demo".to_owned(), node: NodeId(1), tick: 12 }
+        Welcome { cluster: "demo".to_owned(), node: NodeId(1), tick: 12, user: None }
     }
 
     #[tokio::test]
@@ -570,6 +603,6 @@ mod tests {
     fn the_bytes_of_a_hello_are_frozen() {
         let bytes = postcard::to_stdvec(&hello()).expect("encodes");
         let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(text, "010464656d6f01010201010863");
+        assert_eq!(text, "010464656d6f0101020101086300");
     }
 }

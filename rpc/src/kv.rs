@@ -1,9 +1,12 @@
 //! What clients ask of a node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use quorate_node::access::Principal;
+use quorate_node::access::quota::Usage;
 use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal};
 use quorate_node::range::Range;
 use quorate_node::watch::Followed;
@@ -11,7 +14,7 @@ use quorate_protocol::chain::{Change, Confirmation, Token};
 use quorate_protocol::context::DOT_BYTES;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX};
-use quorate_protocol::outcome::{Failure, Receipt};
+use quorate_protocol::outcome::{Failure, Reason, Receipt};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::lanes::CONFIRMATIONS_MAX;
 use quorate_protocol::session::watch::{News, Position};
@@ -24,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::hello::HelloRefusal;
 use crate::peer::at_most;
 use crate::proof::{PeerKey, Proof, Side};
+use crate::tls::TlsTrouble;
 
 pub use quorate_node::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 
@@ -264,6 +268,8 @@ pub struct ScanRequest {
     pub keys_max: u32,
     /// How each key is read; the bucket's own level if absent.
     pub level: Option<Level>,
+    /// Whether keys with an undecided state are read at `linearizable`. Only with values.
+    pub finishes: bool,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
 }
@@ -421,6 +427,24 @@ pub enum NotChanged {
         /// Where it was looked for.
         address: String,
     },
+    /// The caller may not ask for it.
+    #[error(transparent)]
+    Denied(Reason),
+}
+
+/// One line of a node's audit log.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Act {
+    /// When it was asked for, in RFC 3339.
+    pub at: String,
+    /// Who asked.
+    pub who: String,
+    /// From which address.
+    pub from: String,
+    /// For what.
+    pub what: String,
+    /// `begun`, and in a second line `done` or `unknown`.
+    pub outcome: String,
 }
 
 /// Why another node counts as down.
@@ -447,6 +471,9 @@ pub enum PeerTrouble {
     /// The name in its address is not known.
     #[error("the name in its address is not known")]
     UnknownHost,
+    /// The connection cannot be encrypted.
+    #[error(transparent)]
+    Tls(TlsTrouble),
 }
 
 /// How a node sees another one.
@@ -565,6 +592,8 @@ pub trait Local: std::fmt::Debug + Send + Sync {
     fn tick(&self) -> u64;
     /// Where things are.
     fn topology(&self) -> Topology;
+    /// For whom it serves the calls.
+    fn principal(&self) -> Principal;
     /// Whether a bucket still has these properties.
     fn is_current(&self, bucket: &BucketProperties) -> bool;
     /// Answers a call.
@@ -612,4 +641,21 @@ pub trait KeyValue {
     async fn doors() -> Doors;
     /// What the node's own replica holds of a key. No other one is asked, and nothing is repaired.
     async fn copy(bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure>;
+    /// What each bucket holds in the whole cluster, as far as nodes answer. Only operators may ask.
+    async fn usage() -> Result<BTreeMap<BucketId, Usage>, Failure>;
+    /// The newest lines of the node's audit log. Only operators may ask.
+    async fn audit() -> Result<Vec<Act>, Failure>;
+}
+
+/// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of
+/// an error as a signed number and reads it as an unsigned one, so it arrives as another kind.
+#[must_use]
+pub fn refusal(reason: &Reason) -> tarpc::ServerError {
+    tarpc::ServerError::new(std::io::ErrorKind::Other, serde_json::to_string(reason).unwrap_or_default())
+}
+
+/// The reason that was given to [`refusal`].
+#[must_use]
+pub fn reason_of(refusal: &tarpc::ServerError) -> Reason {
+    serde_json::from_str(&refusal.detail).unwrap_or(Reason::Overloaded)
 }

@@ -16,6 +16,8 @@
 //! then     | length u32 | tarpc message, postcard | ...
 //! ```
 //!
+//! In a cluster with certificates all of that is inside [`tls`], and a caller must [log in](login).
+//!
 //! postcard is positional: methods and variants are added at the end only, everything else raises
 //! [`hello::PROTOCOL_VERSION`]. Golden tests hold the bytes.
 
@@ -26,10 +28,12 @@ pub mod frame;
 pub mod hello;
 pub mod kv;
 pub mod link;
+pub mod login;
 pub mod net;
 pub mod peer;
 pub mod proof;
 pub mod shared_flush;
+pub mod tls;
 pub mod transport;
 
 pub use tarpc;

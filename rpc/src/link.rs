@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use quorate_ring::{NodeId, RingEpoch};
 use tarpc::{client, context};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::admin::{AdminClient, Faults};
 use crate::hello::{Class, Hello, HelloError, introduce};
 use crate::kv::{KeyValueClient, Status};
+use crate::net::{Network, Stream};
 use crate::transport;
 
 /// Longest that one call may take, connecting included. A node on a busy machine may be slow, and must not count as
@@ -35,60 +35,72 @@ pub enum LinkError {
 }
 
 /// The status of the node at `address`.
-pub async fn status(address: &str, cluster: &str) -> Result<Status, LinkError> {
-    ask(address, cluster, Class::Operator, async |stream| key_value(stream).status(context::current()).await).await
+pub async fn status(network: &dyn Network, address: &str, cluster: &str) -> Result<Status, LinkError> {
+    ask(network, address, cluster, Class::Operator, async |stream| key_value(stream).status(context::current()).await)
+        .await
 }
 
 /// Who takes part in the cluster, as far as the node at `address` knows, and the ring epoch of that.
-pub async fn members(address: &str, cluster: &str) -> Result<(RingEpoch, BTreeSet<NodeId>), LinkError> {
-    let layout =
-        ask(address, cluster, Class::Operator, async |stream| key_value(stream).layout(context::current()).await)
-            .await?;
+pub async fn members(
+    network: &dyn Network,
+    address: &str,
+    cluster: &str,
+) -> Result<(RingEpoch, BTreeSet<NodeId>), LinkError> {
+    let layout = ask(network, address, cluster, Class::Operator, async |stream| {
+        key_value(stream).layout(context::current()).await
+    })
+    .await?;
     Ok(layout.map(|layout| (layout.epoch(), layout.members().keys().copied().collect())).unwrap_or_default())
 }
 
 /// Replaces the faults of the node at `address`; they are in force when this returns.
-pub async fn set_faults(address: &str, cluster: &str, faults: Faults) -> Result<(), LinkError> {
-    ask(address, cluster, Class::Admin, async |stream| admin(stream).set_faults(context::current(), faults).await).await
+pub async fn set_faults(network: &dyn Network, address: &str, cluster: &str, faults: Faults) -> Result<(), LinkError> {
+    ask(network, address, cluster, Class::Admin, async |stream| {
+        admin(stream).set_faults(context::current(), faults).await
+    })
+    .await
 }
 
 /// The faults in force at the node at `address`.
-pub async fn faults(address: &str, cluster: &str) -> Result<Faults, LinkError> {
-    ask(address, cluster, Class::Admin, async |stream| admin(stream).faults(context::current()).await).await
+pub async fn faults(network: &dyn Network, address: &str, cluster: &str) -> Result<Faults, LinkError> {
+    ask(network, address, cluster, Class::Admin, async |stream| admin(stream).faults(context::current()).await).await
 }
 
 /// Pauses the node at `address` for so many milliseconds.
-pub async fn pause(address: &str, cluster: &str, ms: u64) -> Result<(), LinkError> {
-    ask(address, cluster, Class::Admin, async |stream| admin(stream).pause(context::current(), ms).await).await
+pub async fn pause(network: &dyn Network, address: &str, cluster: &str, ms: u64) -> Result<(), LinkError> {
+    ask(network, address, cluster, Class::Admin, async |stream| admin(stream).pause(context::current(), ms).await).await
 }
 
-fn key_value(stream: TcpStream) -> KeyValueClient {
+/// A connection after its hello. The compiler cannot tell that a closure over a bare [`Stream`] may change threads.
+struct Greeted(Stream);
+
+fn key_value(Greeted(stream): Greeted) -> KeyValueClient {
     KeyValueClient::new(client::Config::default(), transport::framed(stream)).spawn()
 }
 
-fn admin(stream: TcpStream) -> AdminClient {
+fn admin(Greeted(stream): Greeted) -> AdminClient {
     AdminClient::new(client::Config::default(), transport::framed(stream)).spawn()
 }
 
 /// Makes one call over a new connection.
 async fn ask<T>(
+    network: &dyn Network,
     address: &str,
     cluster: &str,
     class: Class,
-    call: impl AsyncFnOnce(TcpStream) -> Result<T, client::RpcError>,
+    call: impl AsyncFnOnce(Greeted) -> Result<T, client::RpcError>,
 ) -> Result<T, LinkError> {
     let asked = timeout(CALL_MAX, async {
-        let stream = greeted(address, cluster, class).await?;
+        let stream = greeted(network, address, cluster, class).await?;
         call(stream).await.map_err(|source| LinkError::Call { address: address.to_owned(), source })
     });
     asked.await.unwrap_or_else(|_elapsed| Err(LinkError::TimedOut { address: address.to_owned() }))
 }
 
-async fn greeted(address: &str, cluster: &str, class: Class) -> Result<TcpStream, LinkError> {
+async fn greeted(network: &dyn Network, address: &str, cluster: &str, class: Class) -> Result<Greeted, LinkError> {
     let refused = |source| LinkError::Connect { address: address.to_owned(), source };
-    let mut stream = TcpStream::connect(address).await.map_err(refused)?;
-    transport::prepare(&stream).map_err(refused)?;
-    let hello = Hello { cluster: Some(cluster.to_owned()), class, from: None, topology: 0 };
+    let mut stream = network.connect(address).await.map_err(refused)?;
+    let hello = Hello::of_client(Some(cluster), class);
     introduce(&mut stream, &hello).await.map_err(|source| LinkError::Hello { address: address.to_owned(), source })?;
-    Ok(stream)
+    Ok(Greeted(stream))
 }

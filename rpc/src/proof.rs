@@ -12,8 +12,9 @@
 //! **Why.** A node remembers which data directory a peer came with, and stops serving when a peer says that its own is
 //! an old copy. Whoever could forge either would shut nodes out.
 //!
-//! **Deliberately missing.** What follows the hello is neither encrypted nor authenticated: a proof keeps strangers
-//! out, not those who can change what is on the wire. Contexts have a key of their own (`quorate_protocol::sealed`).
+//! **Deliberately missing.** Without [TLS](crate::tls), what follows the hello is neither encrypted nor authenticated:
+//! a proof keeps strangers out, not those who can change what is on the wire.
+//! Contexts have a key of their own (`quorate_protocol::sealed`).
 
 use serde::{Deserialize, Serialize};
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::{Leaves, Listed, Part};
+use quorate_node::access::{AccessChange, User};
 use quorate_node::layout::{Group, Layout, LayoutChange, MemberChange, Membership, Site};
 use quorate_node::question::{Answer, KeysRequest, PurgedKeys, Question, Taken};
 use quorate_node::range::{HeldKey, HeldPage, Range};
@@ -236,7 +237,8 @@ fn consensus_of_nodes(lines: &mut String) {
 
 fn introductions(lines: &mut String) {
     let from = Caller { node: NodeId(2), to: NodeId(1), remembers: Some(RunId(300)) };
-    let hello = Hello { cluster: Some("shop".to_owned()), class: Class::Peer, from: Some(from), topology: 99 };
+    let hello =
+        Hello { cluster: Some("shop".to_owned()), class: Class::Peer, from: Some(from), topology: 99, login: None };
     let proof = Some(PeerKey::new("shop", "secret").prove(Side::Caller, &hello));
     line(lines, "hello", &hello);
     line(lines, "challenge", &HelloReply::Challenge(Challenge { once: [7; 16], remembers: None }));
@@ -248,8 +250,17 @@ fn introductions(lines: &mut String) {
         "refusing verdict",
         &NodeWelcome { answer: Err(HelloRefusal::Copied { node: NodeId(2) }), proof: None },
     );
-    line(lines, "welcome", &HelloReply::Welcome(Welcome { cluster: "shop".to_owned(), node: NodeId(1), tick: 300 }));
+    line(
+        lines,
+        "welcome",
+        &HelloReply::Welcome(Welcome { cluster: "shop".to_owned(), node: NodeId(1), tick: 300, user: None }),
+    );
     line(lines, "refused", &HelloReply::Refused(HelloRefusal::NotRemembered));
+    let login = Some(quorate_rpc::login::Login::Secret { user: "kim".to_owned(), secret: "a password".to_owned() });
+    line(lines, "hello of a user", &Hello { login, ..Hello::of_client(None, Class::Client) });
+    let grants = vec!["write:carts/kim:".parse().expect("a grant")];
+    let user = User { grants, password: Some("$argon2id$".to_owned()), ..User::default() };
+    line(lines, "user set", &LayoutChange::Access(AccessChange::SetUser("kim".parse().expect("a name"), user)));
 }
 
 fn client_messages(lines: &mut String) {
@@ -274,6 +285,7 @@ fn client_messages(lines: &mut String) {
     line(lines, "write failure", &KeyValueResponse::Write(Err(failure())));
     let range = Range { prefix: key(), after: None };
     let scan = ScanRequest {
+        finishes: false,
         bucket: BucketId(0),
         range,
         partition: Some(PartitionId(9)),

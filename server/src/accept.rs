@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use quorate_node::access::{Credential, Principal, Right};
 use quorate_protocol::runs::RunId;
 use quorate_ring::NodeId;
 use quorate_rpc::admin::Admin;
@@ -18,13 +19,16 @@ use quorate_rpc::hello::{
     receive_hello,
 };
 use quorate_rpc::kv;
+use quorate_rpc::login::LoginRefusal;
 use quorate_rpc::net::{Listener, Stream as Connection};
 use quorate_rpc::peer;
 use quorate_rpc::tarpc::Request;
 use quorate_rpc::tarpc::server::Serve;
+use quorate_rpc::tls::Accepted;
 use quorate_rpc::transport::{framed_for_client, framed_under};
 use tokio::time::timeout;
 
+use crate::audit::Asker;
 use crate::connections::{Full, Guest, Permit, Visit};
 use crate::counted::Sent;
 use crate::faults::Faulty;
@@ -34,10 +38,13 @@ use crate::node::Node;
 use crate::service::{AdminService, KvService, PeerService, serve_calls};
 
 /// How long a caller may take to introduce itself.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause after the listener itself failed, which it does when the process has no file descriptors left.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long a connection stays open after its login has ended. It is served nothing new meanwhile.
+const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
 /// Requests under way on one connection that injects faults. Tests and demonstrations send one after the other.
 const ADMIN_IN_FLIGHT_MAX: usize = 16;
@@ -71,12 +78,23 @@ async fn connection(node: Arc<Node>, stream: Connection, caller: SocketAddr, pla
     }
 }
 
-async fn attend(node: &Arc<Node>, mut stream: Connection, caller: SocketAddr, mut place: Permit) {
+async fn attend(node: &Arc<Node>, stream: Connection, caller: SocketAddr, mut place: Permit) {
     let mut claims = None;
-    match timeout(HELLO_TIMEOUT, greet(node, &mut stream, &mut place, &mut claims)).await {
-        Ok(Ok(Some(served))) => serve(node, stream, served, place.visit()).await,
-        // Nothing reaches this caller: its connection attempt just fails.
-        Ok(Ok(None)) => {}
+    let greeted = async {
+        let (mut stream, shown) = match node.encrypt(stream, place.visit()).await {
+            Some(Accepted::Encrypted(stream, shown)) => (stream, shown),
+            Some(Accepted::Plain(mut stream)) => {
+                receive_hello(&mut stream).await?;
+                return refuse(&mut stream, HelloRefusal::Login(LoginRefusal::NoTls)).await.map(|()| None);
+            }
+            None => return Ok(None),
+        };
+        Ok(greet(node, &mut stream, (&mut place, shown), &mut claims).await?.map(|served| (stream, served)))
+    };
+    match timeout(HELLO_TIMEOUT, greeted).await {
+        Ok(Ok(Some((stream, served)))) => serve(node, stream, served, place.visit()).await,
+        // A fault cuts this caller off, or the log was told of it already.
+        Ok(Ok(None) | Err(HelloError::Refused(HelloRefusal::Login(_)))) => {}
         Ok(Err(HelloError::Io(_))) => tracing::debug!(%caller, "caller left before its hello"),
         Ok(Err(error)) => {
             if let Some(untold) = node.refusals.turn() {
@@ -97,11 +115,13 @@ async fn refuse(stream: &mut Connection, refusal: HelloRefusal) -> Result<(), He
 }
 
 /// Whom a connection serves.
-#[derive(Clone, Copy)]
 enum Served {
-    Client { is_operator: bool },
-    Admin,
-    Node { node: NodeId, run: RunId },
+    /// Of any class.
+    Caller(Class, Principal),
+    Node {
+        node: NodeId,
+        run: RunId,
+    },
 }
 
 /// Reads and answers the hello, and notes which node the caller `claims` to be. `None` when the link to it is cut by a
@@ -109,7 +129,7 @@ enum Served {
 async fn greet(
     node: &Node,
     stream: &mut Connection,
-    place: &mut Permit,
+    (place, shown): (&mut Permit, Principal),
     claims: &mut Option<NodeId>,
 ) -> Result<Option<Served>, HelloError> {
     let hello = receive_hello(stream).await?;
@@ -117,8 +137,9 @@ async fn greet(
     if hello.from.is_some_and(|from| node.faults.is_cut(from.node)) {
         return Ok(None);
     }
-    let from = match check(node, &hello) {
-        Ok(from) => from,
+    let checked = identify(node, &hello, shown, place.visit()).await.map_err(HelloRefusal::Login);
+    let (principal, from) = match checked.and_then(|principal| Ok((principal, check(node, &hello)?))) {
+        Ok(checked) => checked,
         Err(refusal) => {
             refuse(stream, refusal.clone()).await?;
             return Err(HelloError::Refused(refusal));
@@ -133,13 +154,49 @@ async fn greet(
         refuse(stream, refusal.clone()).await?;
         return Err(HelloError::Refused(refusal));
     }
-    let welcome = Welcome { cluster: node.config.cluster.id.to_string(), node: node.me(), tick: node.clock.tick().0 };
-    answer(stream, &HelloReply::Welcome(welcome)).await?;
-    Ok(Some(if hello.class == Class::Admin {
-        Served::Admin
+    let (cluster, user) = (node.config.cluster.id.to_string(), principal.user_name().cloned());
+    answer(stream, &HelloReply::Welcome(Welcome { cluster, node: node.me(), tick: node.clock.tick().0, user })).await?;
+    Ok(Some(Served::Caller(hello.class, principal)))
+}
+
+/// Who has sent a hello. A former member is told later that it is one, with a proof.
+async fn identify(node: &Node, hello: &Hello, shown: Principal, visit: &Visit) -> Result<Principal, LoginRefusal> {
+    if let Some(from) = hello.from {
+        let is_that_node = shown == Principal::Anybody || shown == Principal::Node(from.node);
+        return if is_that_node { Ok(shown) } else { Err(node.refuse_login(LoginRefusal::NotThatNode, visit, None)) };
+    }
+    let principal = node.log_in(&shown, hello.login.as_ref(), visit).await?;
+    if may_stay(node, hello.class, &principal) {
+        Ok(principal)
     } else {
-        Served::Client { is_operator: hello.class == Class::Operator }
-    }))
+        Err(node.refuse_login(LoginRefusal::NoAdmin, visit, principal.user_name()))
+    }
+}
+
+/// Whether somebody may have a connection of this class at present.
+fn may_stay(node: &Node, class: Class, principal: &Principal) -> bool {
+    let (layout, now_s) = (node.placement.layout(), node.now_s());
+    match class {
+        Class::Admin => principal.may(&layout, now_s, (Right::Admin, None, b"")).is_ok(),
+        _ => principal.logged_in(&layout, now_s).is_ok(),
+    }
+}
+
+/// Waits until a login does not count any more. Its client then connects again, perhaps with a newer certificate.
+async fn logged_out(node: &Node, class: Class, principal: &Principal) {
+    let mut layouts = node.layout_changed.subscribe();
+    while may_stay(node, class, principal) {
+        match principal {
+            Principal::Anybody => std::future::pending().await,
+            Principal::User(_, Credential::Certificate { expires_s, .. }) => {
+                let left = Duration::from_secs(expires_s.saturating_sub(node.now_s()).min(3_600) + 1);
+                let _either = timeout(left, layouts.changed()).await;
+            }
+            _ => drop(layouts.changed().await),
+        }
+    }
+    // Time for the answers that are on their way: the caller may have ended its own login.
+    tokio::time::sleep(LAST_ANSWERS).await;
 }
 
 /// Gives a caller who has shown who it is its place.
@@ -219,15 +276,23 @@ async fn serve(node: &Arc<Node>, stream: Connection, served: Served, visit: &Arc
                 () = serve_calls(transport, visit, peer::IN_FLIGHT_MAX, |request| service.begin(request)) => {}
             }
         }
-        Served::Admin => {
-            let service = AdminService(Arc::clone(node)).serve();
-            let begin = |request: Request<_>| service.clone().serve(request.context, request.message).boxed();
-            serve_calls(framed_for_client(stream, Arc::clone(visit)), visit, ADMIN_IN_FLIGHT_MAX, begin).await;
-        }
-        Served::Client { is_operator } => {
-            let transport = framed_for_client(stream, Arc::clone(visit));
-            let service = KvService { node: Arc::clone(node), is_operators: is_operator };
-            serve_calls(transport, visit, kv::IN_FLIGHT_MAX, |request| service.begin(request.message)).await;
+        Served::Caller(class, principal) => {
+            let asker = Arc::new(Asker { principal, from: Some(visit.caller()) });
+            tokio::select! {
+                () = serve_caller(node, stream, (class, Arc::clone(&asker)), visit) => {}
+                () = logged_out(node, class, &asker.principal) => {}
+            }
         }
     }
+}
+
+async fn serve_caller(node: &Arc<Node>, stream: Connection, (class, asker): (Class, Arc<Asker>), visit: &Arc<Visit>) {
+    if class == Class::Admin {
+        let service = AdminService(Arc::clone(node)).serve();
+        let begin = |request: Request<_>| service.clone().serve(request.context, request.message).boxed();
+        return serve_calls(framed_for_client(stream, Arc::clone(visit)), visit, ADMIN_IN_FLIGHT_MAX, begin).await;
+    }
+    let transport = framed_for_client(stream, Arc::clone(visit));
+    let service = KvService { node: Arc::clone(node), is_operators: class == Class::Operator, asker };
+    serve_calls(transport, visit, kv::IN_FLIGHT_MAX, |request| service.begin(request.message)).await;
 }

@@ -14,8 +14,8 @@
 //!
 //! *When all places for newcomers are taken*: close the oldest one from the address that has the most.
 //!
-//! *When all places of another kind are taken*: close a connection that has not asked for anything, or the one that has
-//! been idle longest. If all are busy, refuse the new one.
+//! *When all places of another kind are taken*: close a connection that has not asked for anything, again from the
+//! address that has the most of those; or else the one that has been idle longest. If all are busy, refuse the new one.
 //!
 //! *Upon too much memory*: close the connection whose bytes have waited the longest, bytes times time. An honest one
 //! takes its answers and finishes its requests, so it is not that one.
@@ -104,7 +104,7 @@ struct Open {
 #[derive(Debug)]
 pub struct Visit {
     connections: Arc<Connections>,
-    origin: IpAddr,
+    caller: SocketAddr,
     begun: Instant,
     /// Microseconds after `begun` at which it last asked for something; 0 if it never has.
     asked: AtomicU64,
@@ -147,7 +147,7 @@ impl Connections {
         let socket = Arc::clone(&self.sockets).acquire_owned().await.expect("the semaphore is never closed");
         let visit = Arc::new(Visit {
             connections: Arc::clone(self),
-            origin: origin(caller.ip()),
+            caller,
             begun: Instant::now(),
             asked: AtomicU64::new(0),
             requests: Arc::new(()),
@@ -178,11 +178,11 @@ impl Connections {
             return Ok(());
         }
         let leaves = match guest {
-            Guest::Client => {
+            Guest::Client => oldest_of_the_crowd(visits.iter().filter(|(_, visit)| !visit.has_asked())).or_else(|| {
                 let idle = visits.iter().filter_map(|(number, visit)| Some((visit.idle()?, Reverse(*number))));
                 idle.max().map(|(_, number)| number.0)
-            }
-            Guest::Newcomer | Guest::Node(_) | Guest::Operator | Guest::Scraper => oldest_of_the_crowd(visits),
+            }),
+            Guest::Newcomer | Guest::Node(_) | Guest::Operator | Guest::Scraper => oldest_of_the_crowd(visits.iter()),
         };
         let visit = leaves.and_then(|number| visits.remove(&number)).ok_or(Full)?;
         visit.leave.cancel();
@@ -226,10 +226,10 @@ fn origin(caller: IpAddr) -> IpAddr {
 }
 
 /// The oldest connection of the address that has the most. A caller that floods evicts only its own.
-fn oldest_of_the_crowd(visits: &BTreeMap<u64, Arc<Visit>>) -> Option<u64> {
+fn oldest_of_the_crowd<'a>(visits: impl Iterator<Item = (&'a u64, &'a Arc<Visit>)>) -> Option<u64> {
     let mut crowds: BTreeMap<IpAddr, (usize, Reverse<u64>)> = BTreeMap::new();
     for (number, visit) in visits {
-        crowds.entry(visit.origin).or_insert((0, Reverse(*number))).0 += 1;
+        crowds.entry(visit.origin()).or_insert((0, Reverse(*number))).0 += 1;
     }
     crowds.into_values().max().map(|(_, Reverse(oldest))| oldest)
 }
@@ -277,6 +277,16 @@ impl Drop for Permit {
 }
 
 impl Visit {
+    /// Where it comes from.
+    pub fn caller(&self) -> SocketAddr {
+        self.caller
+    }
+
+    /// The address that it counts under.
+    pub(crate) fn origin(&self) -> IpAddr {
+        origin(self.caller.ip())
+    }
+
     /// Waits until others need its place or its memory more.
     pub(crate) async fn told_to_leave(&self) {
         self.leave.cancelled().await;
@@ -293,13 +303,13 @@ impl Visit {
         self.begun.elapsed().saturating_sub(Duration::from_micros(self.asked.load(Ordering::Relaxed)))
     }
 
-    /// How readily it gives up its place: those first that never asked for anything, then by how long they have been
-    /// idle. `None`: not at all.
-    fn idle(&self) -> Option<(bool, Duration)> {
-        let has_asked = self.asked.load(Ordering::Relaxed) > 0;
-        let idle = self.since_asked();
-        let is_busy = Arc::strong_count(&self.requests) > 1 || (has_asked && idle < IDLE_MIN);
-        (!is_busy).then_some((!has_asked, idle))
+    fn has_asked(&self) -> bool {
+        self.asked.load(Ordering::Relaxed) > 0
+    }
+
+    /// For how long it has been idle, if that is long enough to give up its place.
+    fn idle(&self) -> Option<Duration> {
+        Some(self.since_asked()).filter(|idle| Arc::strong_count(&self.requests) == 1 && *idle >= IDLE_MIN)
     }
 
     fn burden(&self) -> u128 {

@@ -32,7 +32,7 @@ pub(crate) use outcome::outcome;
 pub(crate) use read::{copy, read};
 pub(crate) use scan::scan;
 pub(crate) use shards::{Asker, Key, Shards};
-pub(crate) use write::{forwarded, write, write_many};
+pub(crate) use write::{forwarded, write};
 
 use crate::clock::micros;
 use crate::memory::Room;

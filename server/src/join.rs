@@ -72,7 +72,7 @@ pub fn joining(config: &Config) -> LayoutChange {
 /// [`JoinError`].
 pub(crate) async fn join(network: &dyn Network, config: &Config, address: &str) -> Result<Arc<Layout>, JoinError> {
     let cluster = config.cluster.id.to_string();
-    let hello = Hello { cluster: Some(cluster.clone()), class: Class::Operator, from: None, topology: 0 };
+    let hello = Hello::of_client(Some(&cluster), Class::Operator);
     let greet = async {
         let mut stream = network.connect(address).await?;
         introduce(&mut stream, &hello).await?;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use quorate_config::Origin;
+use quorate_node::access::Principal;
 use quorate_node::layout::{Layout, LayoutChange, Objection};
 use quorate_node::runtime::{Runtime, StoredPart};
 use quorate_node::tasks::layouts::{AgreeError, agree, learn, recover, tell};
@@ -14,6 +15,7 @@ use quorate_rpc::kv::{LayoutRequest, NotChanged};
 use quorate_rpc::peer::Header;
 use tokio::time::timeout;
 
+use crate::audit::Asker;
 use crate::node::Node;
 
 /// What this node says of itself to another one, which knows no later layout than that of `known`.
@@ -54,8 +56,9 @@ pub(crate) async fn hear(node: &Node, peer: NodeId, header: &Header) -> bool {
 
 /// Somebody wants a member to come or go, or a bucket to be made or changed. Keys begin to move by themselves. Returns
 /// when all members that are up know it.
-pub(crate) async fn change(node: &Node, request: LayoutRequest) -> Result<Arc<Layout>, NotChanged> {
-    if !request.is_proven(node.peer_key.as_ref()) {
+pub(crate) async fn change(node: &Node, asker: &Asker, request: LayoutRequest) -> Result<Arc<Layout>, NotChanged> {
+    // Whoever has logged in needs no secret.
+    if asker.principal == Principal::Anybody && !request.is_proven(node.peer_key.as_ref()) {
         return Err(NotChanged::NotProven);
     }
     let layout = node.placement.layout();
@@ -73,12 +76,13 @@ pub(crate) async fn change(node: &Node, request: LayoutRequest) -> Result<Arc<La
     let disagreed = |error: AgreeError| NotChanged::Disagreed { why: error.to_string() };
     if !request.change.needs_agreement() {
         tracing::warn!(epoch = %next.epoch(), "an operator has the cluster go on without most copies of some keys");
-        recover(node, next).await.map_err(disagreed)?;
+        node.audited(asker, &request.change, recover(node, next)).await.map_err(disagreed)?;
     } else if next != *layout {
-        agree(node, Some(&next)).await.map_err(disagreed)?;
-        if *node.placement.layout() != next {
-            return Err(NotChanged::Changed);
-        }
+        let agreed = async {
+            agree(node, Some(&next)).await.map_err(disagreed)?;
+            if *node.placement.layout() == next { Ok(()) } else { Err(NotChanged::Changed) }
+        };
+        node.audited(asker, &request.change, agreed).await?;
     }
     tell(node).await;
     Ok(node.placement.layout())
@@ -87,8 +91,7 @@ pub(crate) async fn change(node: &Node, request: LayoutRequest) -> Result<Arc<La
 /// Whether a member answers at an address. With a wrong one it is cut off, and those who would have to agree on the
 /// right one may be cut off like it.
 async fn is_at(node: &Node, member: NodeId, address: &str) -> bool {
-    let cluster = Some(node.config.cluster.id.to_string());
-    let hello = Hello { cluster, class: Class::Client, from: None, topology: 0 };
+    let hello = Hello::of_client(Some(node.config.cluster.id.as_str()), Class::Client);
     let greet = async { introduce(&mut node.network.connect(address).await?, &hello).await };
     let welcome = timeout(node.config.peer.connect_timeout, greet).await;
     welcome.is_ok_and(|welcome| welcome.is_ok_and(|welcome| welcome.node == member))
@@ -126,17 +129,7 @@ pub(crate) fn compare_file(node: &Node) {
 
 /// The options of `quorate bucket` that make a bucket of `known`, or of none.
 fn options(bucket: &BucketProperties, known: Option<&BucketProperties>) -> String {
-    let all = |bucket: &BucketProperties| {
-        [
-            format!(" --replicas {}", bucket.replicas),
-            format!(" --write-mode {}", bucket.write_mode),
-            format!(" --level {}", bucket.level),
-            format!(" --siblings-max {}", bucket.siblings_max),
-            format!(" --blind-writes {}", bucket.blind_writes),
-            format!(" --fsync-before-ack {}", bucket.fsync_before_ack),
-            format!(" --show-newest {}", bucket.show_newest),
-        ]
-    };
-    let known = known.map(all);
-    all(bucket).into_iter().filter(|option| known.as_ref().is_none_or(|known| !known.contains(option))).collect()
+    let known = known.map(BucketProperties::options);
+    let is_new = |option: &String| known.as_ref().is_none_or(|known| !known.contains(option));
+    bucket.options().into_iter().filter(is_new).map(|option| format!(" {option}")).collect()
 }

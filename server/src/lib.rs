@@ -16,6 +16,7 @@
 //! Healing, moves and scans are tasks of `quorate-node`; `runtime.rs` runs them.
 
 mod accept;
+mod audit;
 mod clock;
 mod connections;
 mod coordinator;
@@ -27,6 +28,7 @@ mod http;
 mod identity;
 mod join;
 mod layout;
+mod login;
 mod memory;
 mod metrics;
 mod node;
@@ -48,5 +50,6 @@ mod write_back;
 
 pub use connections::{Unread, Visit};
 pub use join::{JoinError, joining};
-pub use running::Running;
+pub use login::open_tls;
+pub use running::{Running, Visitor};
 pub use server::{ServeError, ServeOptions, Surroundings, serve_in, start};

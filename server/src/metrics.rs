@@ -2,6 +2,7 @@
 //!
 //! A registry per node and no global recorder: many nodes may live in one process.
 
+mod access;
 mod healing;
 mod labels;
 
@@ -98,6 +99,7 @@ pub(crate) struct Metrics {
     pub(crate) cut_short: Counter,
     /// Calls that brought many writes.
     pub(crate) batches: Counter,
+    pub(crate) access: access::AccessMetrics,
     /// Client requests being worked on.
     pub(crate) in_flight: Gauge,
 }
@@ -149,6 +151,7 @@ impl Metrics {
             connections_closed: Family::default(),
             cut_short: Counter::default(),
             batches: Counter::default(),
+            access: access::AccessMetrics::default(),
             in_flight: Gauge::default(),
         };
         metrics.register();
@@ -191,6 +194,7 @@ impl Metrics {
         r.register("hints_replayed", "Hints delivered from here", self.hints_replayed.clone());
         r.register("hints_dropped", "Hints not kept, or given up", self.hints_dropped.clone());
         r.register("hints_pending", "Hints kept here, by whom they are for", self.hints_pending.clone());
+        self.access.register(r);
         self.register_chains();
         self.register_keys();
         self.register_node();
@@ -240,7 +244,7 @@ impl Metrics {
             self.batches.clone(),
         );
         r.register("requests_in_flight", "Client requests being worked on", self.in_flight.clone());
-        r.register("damaged_files", "Table files found damaged since the start", self.damaged_files.clone());
+        r.register("damaged_files", "Damaged table files that are not replaced yet", self.damaged_files.clone());
         r.register("fsyncs", "Synced group commits since the start", self.fsyncs.clone());
         r.register("commits", "Records and hints committed since the start", self.commits.clone());
         r.register(
@@ -422,9 +426,10 @@ impl Metrics {
     }
 
     /// All metrics in Prometheus' text format.
-    pub(crate) fn render(&self, peers: &[PeerStatus], partitions: &[PartitionStatus]) -> String {
-        let mut text = String::new();
-        encode_registry(&mut text, &healing::registry(peers, partitions))
+    pub(crate) fn render(&self, peers: &[PeerStatus], partitions: &[PartitionStatus], valid_s: Option<i64>) -> String {
+        let (mut text, mut changing) = (String::new(), healing::registry(peers, partitions));
+        valid_s.into_iter().for_each(|seconds| access::register_validity(&mut changing, seconds));
+        encode_registry(&mut text, &changing)
             .and_then(|()| encode(&mut text, &self.registry))
             .expect("writing to a string does not fail");
         text
@@ -437,7 +442,7 @@ mod tests {
 
     #[test]
     fn everything_that_alerts_look_at_is_there_before_it_happens() {
-        let text = Metrics::new([Level::Counts { r: 2, w: 1 }].into_iter(), times::histogram()).render(&[], &[]);
+        let text = Metrics::new([Level::Counts { r: 2, w: 1 }].into_iter(), times::histogram()).render(&[], &[], None);
         for sample in [
             "quorate_outcome_unknown_total{level=\"any\"} 0",
             "quorate_outcome_unknown_total{level=\"r2w1\"} 0",

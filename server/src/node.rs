@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::RwLock;
 use prometheus_client::metrics::gauge::Gauge;
 use quorate_config::Config;
+use quorate_node::access::quota::Meters;
 use quorate_node::register;
 use quorate_node::tasks::Tasks;
 use quorate_protocol::bucket::BucketProperties;
@@ -19,16 +20,19 @@ use quorate_ring::NodeId;
 use quorate_rpc::kv::Doors;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
+use quorate_rpc::tls::Tls;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::audit::Audit;
 use crate::clock::Clock;
 use crate::connections::Connections;
 use crate::coordinator::Shards;
 use crate::faults::FaultTable;
 use crate::healing::Healing;
+use crate::login::Logins;
 use crate::memory::{Budget, Room};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
@@ -61,6 +65,12 @@ pub(crate) struct Node {
     pub(crate) peer_key: Option<PeerKey>,
     /// Through which it reaches others.
     pub(crate) network: Arc<dyn Network>,
+    /// Its certificates, if it has some. Then they are in `network` too.
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) logins: Logins,
+    /// How much of their quotas users and buckets have used.
+    pub(crate) meters: parking_lot::Mutex<Meters>,
+    pub(crate) audit: Audit,
     /// Where else it is reached.
     pub(crate) doors: Doors,
     pub(crate) peers: Peers,

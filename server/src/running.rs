@@ -6,15 +6,23 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use quorate_config::Config;
+use quorate_node::access::{Principal, Right};
 use quorate_node::layout::Layout;
 use quorate_protocol::BucketProperties;
+use quorate_protocol::outcome::Reason;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, Topology};
+use quorate_rpc::login::{Login, LoginRefusal};
+use quorate_rpc::net::{Network, Stream};
 use quorate_rpc::tarpc::ServerError;
+use quorate_rpc::tls::Accepted;
 use quorate_rpc::transport;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
 
-use crate::accept::{ACCEPT_PAUSE, take_permit};
+use crate::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
+use crate::audit::Asker;
 use crate::connections::{Guest, Visit};
 use crate::node::Node;
 use crate::server::{ServeError, stop};
@@ -24,9 +32,58 @@ use crate::service::KvService;
 #[derive(Clone)]
 pub struct Running(KvService);
 
+/// A caller at a door.
+pub struct Visitor {
+    /// Its connection, encrypted if the node has certificates.
+    pub stream: Stream,
+    /// Its share of the node's places and memory.
+    pub visit: Arc<Visit>,
+    /// Whose certificate it has shown. That may be revoked: see [`Running::log_in`].
+    pub shown: Principal,
+}
+
 impl Running {
     pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self(KvService { node, is_operators: false })
+        let principal = if node.tls.is_some() { Principal::Node(node.me()) } else { Principal::Anybody };
+        Self(KvService { node, is_operators: false, asker: Arc::new(Asker { principal, from: None }) })
+    }
+
+    /// The same node, which serves calls with the rights of somebody else.
+    #[must_use]
+    pub fn serving(&self, principal: Principal) -> Self {
+        Self(KvService { asker: Arc::new(Asker { principal, from: None }), ..self.0.clone() })
+    }
+
+    /// How it reaches other nodes.
+    pub fn network(&self) -> &Arc<dyn Network> {
+        &self.0.node.network
+    }
+
+    /// Who a caller is that has `shown` a certificate, or none, and may name a login.
+    ///
+    /// # Errors
+    /// It is not let in. That was counted.
+    pub async fn log_in(
+        &self,
+        shown: &Principal,
+        login: Option<&Login>,
+        visit: &Visit,
+    ) -> Result<Principal, LoginRefusal> {
+        self.0.node.log_in(shown, login, visit).await
+    }
+
+    /// Whether somebody's login counts at present.
+    pub fn knows(&self, principal: &Principal) -> bool {
+        *principal == Principal::Anybody || principal.logged_in(&self.layout(), self.0.node.now_s()).is_ok()
+    }
+
+    /// Whether somebody has the right `admin:*`.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn is_administered_by(&self, principal: &Principal) -> Result<(), Reason> {
+        let allowed = principal.may(&self.layout(), self.0.node.now_s(), (Right::Admin, None, b""));
+        allowed.inspect_err(|reason| self.0.node.metrics.access.refused(reason))
     }
 
     /// What it was started with.
@@ -61,16 +118,16 @@ impl Running {
 
     /// Serves each caller in a task of its own, until the node stops. Callers are clients like any other: they share
     /// the places and the memory of [`Visit`]s, and lose them by the same rules. One that finds no place is told
-    /// `when_full`.
+    /// `when_full`, and one that should speak TLS and does not, `when_plain`.
     pub async fn accept<F>(
         self,
         listener: TcpListener,
-        when_full: &'static str,
-        serve: impl Fn(TcpStream, Arc<Visit>) -> F,
+        [when_full, when_plain]: [&'static str; 2],
+        serve: impl Fn(Visitor) -> F + Send + Sync + 'static,
     ) where
         F: Future + Send + 'static,
     {
-        let node = &self.0.node;
+        let (node, serve) = (&self.0.node, Arc::new(serve));
         while let Some(accepted) = node.stopping.run_until_cancelled(listener.accept()).await {
             let Ok((stream, caller)) =
                 accepted.inspect_err(|error| tracing::warn!(%error, "connection could not be accepted"))
@@ -80,16 +137,27 @@ impl Running {
             };
             let mut place = node.connections.enter(Guest::Newcomer, caller).await;
             if take_permit(node, Guest::Client, &mut place).is_err() {
+                let when_full = if node.tls.is_some() { "" } else { when_full };
                 let _it_may_have_left = stream.into_std().and_then(|mut stream| stream.write(when_full.as_bytes()));
                 continue;
             }
             let _its_first_read_tells = transport::prepare(&stream);
-            let (serving, stopping) = (serve(stream, Arc::clone(place.visit())), node.stopping.child_token());
+            let (visit, stopping) = (Arc::clone(place.visit()), node.stopping.child_token());
+            let (node, serve) = (Arc::clone(node), Arc::clone(&serve));
+            let serving = async move {
+                match timeout(HELLO_TIMEOUT, node.encrypt(Box::new(stream), &visit)).await {
+                    Ok(Some(Accepted::Encrypted(stream, shown))) => drop(serve(Visitor { stream, visit, shown }).await),
+                    Ok(Some(Accepted::Plain(stream))) => {
+                        drop(timeout(HELLO_TIMEOUT, turn_away(stream, when_plain)).await)
+                    }
+                    Ok(None) | Err(_) => {}
+                }
+            };
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
                     () = place.visit().told_to_leave() => {}
-                    _ = serving => {}
+                    () = serving => {}
                     () = stopping.cancelled() => {}
                 }
             });
@@ -105,7 +173,18 @@ impl Running {
     }
 }
 
+async fn turn_away(mut stream: Stream, words: &str) -> std::io::Result<u64> {
+    stream.write_all(words.as_bytes()).await?;
+    stream.shutdown().await?;
+    // Bytes left unread would reset the connection, and the caller might not see the words.
+    tokio::io::copy(&mut stream.take(1 << 20), &mut tokio::io::sink()).await
+}
+
 impl Local for Running {
+    fn principal(&self) -> Principal {
+        self.0.asker.principal.clone()
+    }
+
     fn id(&self) -> NodeId {
         self.0.node.me()
     }

@@ -14,7 +14,7 @@ use quorate_node::range::HeldPage;
 use quorate_node::replica::Served;
 use quorate_node::runtime::{Event, Page, Runtime, StoredPart, Walk};
 use quorate_node::tasks::layouts::{self, LearnError};
-use quorate_node::tasks::{Tasks, Timing, compare, finish, hints};
+use quorate_node::tasks::{Tasks, Timing, compare, finish, hints, usage};
 use quorate_node::{Good, Request, StorageKey};
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::record::PartitionRecord;
@@ -59,6 +59,7 @@ impl Node {
     /// Starts the tasks that run as long as the node does. Those for one peer start with its connection.
     pub(crate) fn start_tasks(&self) {
         self.spawn(|node| async move { compare::run(&*node).await });
+        self.spawn(|node| async move { usage::run(&*node).await });
         self.spawn(|node| async move { finish::run(&*node).await });
         self.spawn(|node| async move { hints::keep_readdressing(&*node).await });
         self.spawn(|node| async move { layouts::run(&*node).await });
@@ -75,7 +76,7 @@ impl Node {
         Arc::new_cyclic(|this| Self { this: this.clone(), ..self })
     }
 
-    fn shared(&self) -> Arc<Self> {
+    pub(crate) fn shared(&self) -> Arc<Self> {
         self.this.upgrade().expect("whoever calls holds the node")
     }
 

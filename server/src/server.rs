@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::RwLock;
-use quorate_config::{Address, ByteSize, Config};
+use quorate_config::{Address, ByteSize, Config, Secret};
 use quorate_node::layout::Layout;
 use quorate_node::runtime::Storage;
 use quorate_node::tasks::{Tasks, layouts};
@@ -26,12 +26,14 @@ use quorate_rpc::admin::Faults;
 use quorate_rpc::kv::Doors;
 use quorate_rpc::net::{Network, Tcp};
 use quorate_rpc::proof::PeerKey;
+use quorate_rpc::tls::FileError;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::audit::Audit;
 use crate::clock::Clock;
 use crate::connections::Connections;
 use crate::coordinator::Shards;
@@ -39,6 +41,7 @@ use crate::descriptors::{Shares, TooFewFiles};
 use crate::faults::FaultTable;
 use crate::healing::{self, Healing};
 use crate::join::JoinError;
+use crate::login::{Logins, open_tls};
 use crate::memory::Budget;
 use crate::metrics::Metrics;
 use crate::node::{Inspections, Node, WALKS_MAX};
@@ -122,6 +125,9 @@ pub enum ServeError {
         /// What the system said.
         source: io::Error,
     },
+    /// Its certificates cannot be used.
+    #[error(transparent)]
+    Tls(#[from] FileError),
     /// The process may open too few files to serve.
     #[error(transparent)]
     Files(#[from] TooFewFiles),
@@ -150,7 +156,15 @@ pub async fn serve_in(
 ///
 /// # Errors
 /// [`ServeError`] when it cannot start; nothing was served then.
-pub async fn start(surroundings: Surroundings, config: Config, options: ServeOptions) -> Result<Running, ServeError> {
+pub async fn start(
+    mut surroundings: Surroundings,
+    mut config: Config,
+    options: ServeOptions,
+) -> Result<Running, ServeError> {
+    let tls = open_tls(&mut config, Arc::clone(&surroundings.network))?;
+    if let Some(tls) = &tls {
+        surroundings.network = tls.clone();
+    }
     let placement = Placement::new(&config)?;
     let (address, network) = (&config.node.listen, &surroundings.network);
     let listener = network.listen(&address.to_string()).await.map_err(cannot_listen(address))?;
@@ -164,7 +178,7 @@ pub async fn start(surroundings: Surroundings, config: Config, options: ServeOpt
         placement.restore(Layout::clone(layout))?;
     }
     let (node, directory) = open(surroundings, config, options, placement)?;
-    let node = node.into_shared();
+    let node = Node { tls, ..node }.into_shared();
     if let Some(layout) = joined
         && let Err(error) = layouts::learn(&*node, &layout).await
     {
@@ -257,26 +271,24 @@ pub(crate) fn open(
     peers.set(config.node.id, layout.members(), &memory);
     let metrics =
         Arc::new(Metrics::new(layout.buckets().values().map(|bucket| bucket.level), store.commit_durations()));
+    let (cluster, secret) = (config.cluster.id.as_str(), config.cluster.secret.as_ref().map(Secret::expose));
     let node = Node {
         this: Weak::new(),
         id: config.node.id,
         boot: opened.boot,
         runs: opened.runs,
         epoch_floor: opened.epoch_floor,
-        seal: ContextSeal::new(
-            config.cluster.id.as_str(),
-            config.cluster.secret.as_ref().map(|secret| secret.expose()),
-        ),
-        peer_key: config
-            .cluster
-            .secret
-            .as_ref()
-            .map(|secret| PeerKey::new(config.cluster.id.as_str(), secret.expose())),
+        seal: ContextSeal::new(cluster, secret),
+        peer_key: secret.map(|secret| PeerKey::new(cluster, secret)),
         clock: Clock::start(options.initial_faults.skew_ms, protocol),
         admission: Arc::new(Semaphore::new(config.node.requests_in_flight_max)),
         walks: Arc::new(Semaphore::new(WALKS_MAX)),
         inspections: Inspections::default(),
         refusals: Seldom::default(),
+        tls: None,
+        logins: Logins::default(),
+        meters: parking_lot::Mutex::default(),
+        audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
         connections: Connections::new(shares.clients, members, request_memory / 2, Arc::clone(&metrics)),
         memory,
         faults: FaultTable::new(options.initial_faults),
@@ -386,6 +398,7 @@ impl Node {
         let peers = self.peers.all().into_iter().map(|peer| (peer.node, peer.is_up()));
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
         self.metrics.refresh(&self.store, self.placement.epoch().0, self.tasks.undecided().len(), peers);
-        self.metrics.render(&healing::peers(self), &healing::partitions(self))
+        let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());
+        self.metrics.render(&healing::peers(self), &healing::partitions(self), valid_s)
     }
 }

@@ -2,6 +2,7 @@
 
 mod admin;
 mod calls;
+mod guard;
 mod kv;
 mod peer;
 mod unsent;

@@ -80,7 +80,11 @@ impl Image {
     pub(crate) fn count(&self, key: Key, trees: &mut Trees) {
         let (record, key) = (self.records.get(&key).cloned().unwrap_or_default(), key.stored());
         trees.begin(key.bucket(), key.partition());
-        trees.counted(key.part(), [(leaf(key.key()), print(key.key(), &record))].into_iter(), KeyCounts::of(&record));
+        trees.counted(
+            key.part(),
+            [(leaf(key.key()), print(key.key(), &record))].into_iter(),
+            KeyCounts::of(key.key(), &record),
+        );
     }
 
     /// How much is kept for a replica.

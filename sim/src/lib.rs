@@ -19,6 +19,7 @@
 //! - the hello: who accepts whose data directory is decided by the cores that real nodes run, but each message carries
 //!   what a real node says once for each connection. Nobody lies, and nothing is proven;
 //! - second pages and rests of comparing and purging: a partition has one key here, and work takes no time;
+//! - users and quotas, which are checked before a request reaches the node;
 //! - new buckets, and recovery from the loss of a majority;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;

@@ -400,6 +400,7 @@ fn show_question(question: &Question) -> String {
         Question::Sums(_) => "compares".to_owned(),
         Question::Keys(..) => "keys?".to_owned(),
         Question::Versions(..) => "versions?".to_owned(),
+        Question::Usage(_) => "usage?".to_owned(),
         Question::Purged => "purged keys?".to_owned(),
         Question::Retire(_, keys) => list(keys, |(key, deleted)| format!("{} is deleted {deleted}?", Key::named(key))),
         Question::Taken(taken) => format!("has taken what {} holds", taken.from),
@@ -417,6 +418,7 @@ fn show_answer(answer: &Answer) -> String {
             let refused = list(&page.refused, |(partition, why)| format!("; k{} {why}", partition.0));
             format!("holds {keys} up to {}{refused}", or(page.until.as_deref(), "the end"))
         }
+        Answer::Usage(_) => "usage".to_owned(),
         Answer::Sums(_) => "sums".to_owned(),
         Answer::Keys(_) => "keys".to_owned(),
         Answer::Versions(..) => "versions".to_owned(),

@@ -12,13 +12,15 @@ def encode(*words):
 
 
 class Connection:
-    """To a port on loopback, or to the path of a socket."""
+    """To a port on loopback, to a host and a port, or to the path of a socket. `tls` is an SSLContext."""
 
-    def __init__(self, address):
-        is_port = isinstance(address, int)
-        self.socket = socket.socket(socket.AF_INET if is_port else socket.AF_UNIX)
+    def __init__(self, address, tls=None):
+        address = ("127.0.0.1", address) if isinstance(address, int) else address
+        self.socket = socket.socket(socket.AF_INET if isinstance(address, tuple) else socket.AF_UNIX)
         self.socket.settimeout(PATIENCE)
-        self.socket.connect(("127.0.0.1", address) if is_port else str(address))
+        self.socket.connect(address if isinstance(address, tuple) else str(address))
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=address[0])
         self.input, self.send = self.socket.makefile("rb"), self.socket.sendall
 
     def __call__(self, *words):

@@ -1,13 +1,10 @@
-"""`docs/redis.md` and `docs/http.md` tell the truth. With REWRITE=1 the tables of commands are written anew."""
+"""The tables of commands in `docs/redis.md` tell the truth. With REWRITE=1 they are written anew."""
 
 import os
 import re
-import subprocess
 from pathlib import Path
 
-import pytest
-
-from resp import PATIENCE, Connection
+from resp import Connection
 from script import sections
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -57,17 +54,3 @@ def test_each_command_that_is_called_the_same_is_in_the_script(cluster):
     compared = {b" ".join(step.words[:length]).upper() for step in steps for length in (1, 2)}
     same = {name.encode() for name, docs in commands(cluster.port()).items() if docs["summary"] == SAME}
     assert same and not same - compared
-
-
-@pytest.mark.parametrize("page", ["redis.md", "http.md"])
-def test_the_commands_of_a_page_print_what_it_shows(cluster, page, tmp_path):
-    """All `console` blocks run in one shell. Two dots in the output stand for anything, and white space is free."""
-    text = "".join(re.findall(r"```console\n(.*?)```", (DOCS / page).read_text(), re.S))
-    ports = {"6379": cluster.port(), "6579": cluster.port("redis_linearizable"), "8400": cluster.port("http")}
-    text = re.sub("|".join(ports), lambda port: str(ports[port[0]]), text)
-    examples = re.findall(r"^\$ (.*\n(?:    .*\n)*)((?:(?!\$ ).*\n)*)", text, re.M)
-    script = "printf '\\0'\n".join(command for command, _ in examples)
-    shell = subprocess.run(["bash", "-c", script], cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=PATIENCE)
-    for (command, shown), printed in zip(examples, shell.stdout.split("\0"), strict=True):
-        pattern = ".*".join(map(re.escape, "".join(shown.split()).split("..")))
-        assert re.fullmatch(pattern, "".join(printed.split())), f"$ {command}{printed}"

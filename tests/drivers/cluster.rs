@@ -187,7 +187,7 @@ impl Cluster {
     /// A connection to a node on which a client has introduced itself.
     pub(crate) async fn greeted(&self, node: NodeId) -> Stream {
         let mut stream = Simulated.connect(&address(node)).await.expect("it listens");
-        let hello = Hello { cluster: Some("test".to_owned()), class: Class::Client, from: None, topology: 0 };
+        let hello = Hello::of_client(Some("test"), Class::Client);
         introduce(&mut stream, &hello).await.expect("welcome");
         stream
     }

@@ -128,7 +128,7 @@ impl Putter {
             if error.outcome() == Outcome::Unknown {
                 unknown = unknown.or(error.op());
             }
-            let wait = backoff(retries);
+            let wait = backoff(retries).max(error.retry_after().unwrap_or_default());
             let too_late = self.stop.is_cancelled() || began.elapsed() + wait >= self.give_up_after;
             if too_late || !error.is_retryable() {
                 let outcome = if unknown.is_some() { Outcome::Unknown } else { error.outcome() };
@@ -163,7 +163,12 @@ impl Failed {
     pub(crate) fn concerns_all(&self) -> bool {
         matches!(
             self.error.reason(),
-            Some(Reason::UnknownBucket { .. } | Reason::BlindWriteRefused { .. } | Reason::InvalidLevel(_))
+            Some(
+                Reason::UnknownBucket { .. }
+                    | Reason::BlindWriteRefused { .. }
+                    | Reason::InvalidLevel(_)
+                    | Reason::NotLoggedIn
+            )
         )
     }
 }

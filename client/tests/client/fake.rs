@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt;
 use quorate_client::{Client, ClientBuilder, Level, NodeId, OpId, Outcome, Receipt, Sibling, Status, Topology};
+use quorate_node::access::quota::Usage;
 use quorate_node::layout::Layout;
 use quorate_protocol::BucketProperties;
 use quorate_protocol::chain::once::{Lookup, Recorded};
@@ -284,7 +285,7 @@ async fn serve(mut stream: TcpStream, server: Server) {
         return;
     }
     let tick = server.shared.tick() - server.shared.welcome_late_micros.load(Ordering::Relaxed);
-    let welcome = Welcome { cluster, node: server.node, tick };
+    let welcome = Welcome { cluster, node: server.node, tick, user: None };
     if hello::answer(&mut stream, &HelloReply::Welcome(welcome)).await.is_ok() {
         let channel = BaseChannel::with_defaults(transport::framed(stream));
         channel.execute(server.serve()).for_each_concurrent(None, |call| call).await;
@@ -473,6 +474,14 @@ impl KeyValue for Server {
     }
 
     async fn scrub(self, _: tarpc::context::Context) {}
+
+    async fn usage(self, _: tarpc::context::Context) -> Result<BTreeMap<BucketId, Usage>, Failure> {
+        Ok(BTreeMap::new())
+    }
+
+    async fn audit(self, _: tarpc::context::Context) -> Result<Vec<quorate_rpc::kv::Act>, Failure> {
+        Ok(Vec::new())
+    }
 
     async fn layout(self, _: tarpc::context::Context) -> Option<Arc<Layout>> {
         None

@@ -99,7 +99,7 @@ pub(super) async fn events(asked: Asked) -> Response {
     json::events(unfold((asked, Duration::ZERO), |(asked, wait)| async move {
         sleep(wait).await;
         let cluster = asked.door().cluster.or(asked.door().look()).await;
-        Some((event("cluster", cluster), (asked, Duration::from_secs(1))))
+        asked.caller.is_logged_in().then(|| (event("cluster", cluster), (asked, Duration::from_secs(1))))
     }))
 }
 

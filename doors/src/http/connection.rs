@@ -10,19 +10,22 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::Request;
-use axum::response::IntoResponse;
+use axum::http::header::AUTHORIZATION;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_client::Level;
-use quorate_server::{Unread, Visit};
-use tokio::net::TcpStream;
+use quorate_node::access::Principal;
+use quorate_rpc::net::Stream;
+use quorate_server::Unread;
 use tower_service::Service;
 
-use super::{Door, origin};
+use super::login::Logins;
+use super::origin;
+use super::problem::Problem;
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
@@ -30,14 +33,6 @@ pub(super) const TRANSFER_MAX: Duration = Duration::from_secs(30);
 
 /// A piece of an answer that is no larger is not counted: hyper keeps only a few.
 const SMALL_BYTES: usize = 1 << 10;
-
-/// What every request of a connection has.
-pub(super) struct Caller {
-    pub(super) door: Arc<Door>,
-    /// The listener's level.
-    pub(super) level: Option<Level>,
-    pub(super) visit: Arc<Visit>,
-}
 
 /// A piece of an answer that waits for its reader.
 struct Counted {
@@ -51,19 +46,27 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-pub(super) async fn serve(stream: TcpStream, routes: Router, caller: Caller) -> hyper::Result<()> {
-    let caller = Arc::new(caller);
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        let (visit, busy) = (Arc::clone(&caller.visit), caller.visit.asks());
-        request.extensions_mut().insert(Arc::clone(&caller));
-        let routed = origin::check(&request, caller.door.node.config()).map(|()| routes.clone().call(request));
+/// Answers a request, or says why it is not looked at.
+async fn answer(mut request: Request<Incoming>, mut routes: Router, logins: &Logins) -> Result<Response, Problem> {
+    origin::check(&request, logins.unknown.door.node.config())?;
+    let caller = match logins.known(request.uri().path(), request.headers()) {
+        Some(caller) => caller,
+        None => Box::pin(logins.log_in(request.headers().get(AUTHORIZATION).cloned())).await?,
+    };
+    // Who has not logged in is the first to lose its place. So is a stream of events, once it has begun.
+    let _busy = (caller.principal != Principal::Nobody).then(|| caller.visit.asks());
+    request.extensions_mut().insert(caller);
+    let Ok(response) = routes.call(request).await;
+    Ok(response)
+}
+
+pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyper::Result<()> {
+    let logins = Arc::new(logins);
+    let service = service_fn(move |request: Request<Incoming>| {
+        let (routes, logins) = (routes.clone(), Arc::clone(&logins));
         async move {
-            let mut response = match routed {
-                Ok(routed) => routed.await?,
-                Err(problem) => problem.into_response(),
-            };
-            // A stream of events counts as idle: it is closed when others need a connection.
-            drop(busy);
+            let mut response = answer(request, routes, &logins).await.unwrap_or_else(Problem::into_response);
+            let visit = Arc::clone(&logins.unknown.visit);
             origin::mark(response.headers_mut());
             let count = move |bytes: Bytes| match bytes.len() {
                 ..=SMALL_BYTES => bytes,

@@ -52,7 +52,7 @@ struct Link {
 #[utoipa::path(get, path = "/v1/faults", tag = "Faults",
     responses((status = 200, description = "Of all nodes.", body = Broken)))]
 pub(super) async fn list(asked: Asked) -> Result<Json<Broken>, Problem> {
-    asked.door().change_links(|_, _| ()).await
+    asked.breaking()?.change_links(|_, _| ()).await
 }
 
 /// Cut, slow or mend links
@@ -61,7 +61,7 @@ pub(super) async fn list(asked: Asked) -> Result<Json<Broken>, Problem> {
 #[utoipa::path(put, path = "/v1/faults", tag = "Faults", request_body = Vec<Link>,
     responses((status = 200, description = "The faults in force now.", body = Broken)))]
 pub(super) async fn set(asked: Asked, body: Body) -> Result<Json<Broken>, Problem> {
-    let (door, (links, _held)) = (asked.door(), asked.json::<Vec<Link>>(body, BODY_BYTES_MAX).await?);
+    let (door, (links, _held)) = (asked.breaking()?, asked.json::<Vec<Link>>(body, BODY_BYTES_MAX).await?);
     let checked = |Link { from, to, cut, delay_ms }| {
         Ok((
             door.member_named(&from)?.0,
@@ -82,7 +82,7 @@ pub(super) async fn set(asked: Asked, body: Body) -> Result<Json<Broken>, Proble
 #[utoipa::path(delete, path = "/v1/faults", tag = "Faults",
     responses((status = 200, description = "The faults in force now.", body = Broken)))]
 pub(super) async fn heal(asked: Asked) -> Result<Json<Broken>, Problem> {
-    asked.door().change_links(|_, links| links.clear()).await
+    asked.breaking()?.change_links(|_, links| links.clear()).await
 }
 
 /// Have a node stand still
@@ -91,22 +91,16 @@ pub(super) async fn heal(asked: Asked) -> Result<Json<Broken>, Problem> {
 #[utoipa::path(post, path = "/v1/faults/pause", tag = "Faults", responses((status = 204, description = "It begins.")),
     params(("node" = String, Query, example = "n3"), ("ms" = u64, Query, example = 5000, maximum = 30000)))]
 pub(super) async fn pause(asked: Asked) -> Result<StatusCode, Problem> {
-    let (door, head) = (asked.door(), &asked.head);
-    door.may_break()?;
+    let (door, head) = (asked.breaking()?, &asked.head);
     let (_, address) = door.member_named(&head.query::<String>("node")?.unwrap_or_default())?;
     let ms = head.query("ms")?.filter(|ms| *ms <= PAUSE_MS_MAX);
     let ms = ms.ok_or_else(|| Problem::invalid(format_args!("ms is from 0 to {PAUSE_MS_MAX}")))?;
     let _turn = door.breaking.lock().await;
-    let paused = link::pause(&address, door.node.config().cluster.id.as_str(), ms).await;
+    let paused = link::pause(&**door.node.network(), &address, door.node.config().cluster.id.as_str(), ms).await;
     paused.map(|()| StatusCode::NO_CONTENT).map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error))
 }
 
 impl Door {
-    pub(super) fn may_break(&self) -> Result<(), Problem> {
-        let refusal = || Problem::new(StatusCode::FORBIDDEN, "this node was started without --enable-faults");
-        self.node.faults_enabled().then_some(()).ok_or_else(refusal)
-    }
-
     /// A member and its address.
     pub(super) fn member_named(&self, name: &str) -> Result<(NodeId, String), Problem> {
         let node = parsed("node", name.as_bytes())?;
@@ -119,16 +113,15 @@ impl Door {
         &self,
         change: impl Fn(NodeId, &mut BTreeMap<NodeId, LinkFault>),
     ) -> Result<Json<Broken>, Problem> {
-        self.may_break()?;
         let _turn = self.breaking.lock().await;
         let (layout, cluster, change) = (self.node.layout(), self.node.config().cluster.id.as_str(), &change);
         let tell = |node, address: String| async move {
-            let before = link::faults(&address, cluster).await.ok()?;
+            let before = link::faults(&**self.node.network(), &address, cluster).await.ok()?;
             let mut faults = before.clone();
             change(node, &mut faults.links);
             faults.links.retain(|_, fault| *fault != LinkFault::default());
             if faults != before {
-                link::set_faults(&address, cluster, faults.clone()).await.ok()?;
+                link::set_faults(&**self.node.network(), &address, cluster, faults.clone()).await.ok()?;
             }
             Some(faults.links)
         };

@@ -11,6 +11,7 @@ use quorate_client::{
     Body, Bucket, Cas, Change, ClientId, Context, Expect, Level, MediaType, OpId, Receipt, ReplicaStatus, Sibling,
     Token, Write,
 };
+use quorate_node::access::UserName;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use utoipa::{IntoParams, IntoResponses, ToSchema};
 
@@ -134,8 +135,10 @@ pub(super) async fn delete(asked: Asked) -> Result<Response, Problem> {
 }
 
 async fn write(asked: &Asked, body: Body) -> Result<Response, Problem> {
-    let (KeyPath { bucket, key }, terms) =
-        (asked.head.place(), Terms::of(&asked.head, &body, asked.door().node.now_ms())?);
+    let (KeyPath { bucket, key }, terms) = (
+        asked.head.place(),
+        Terms::of(&asked.head, &body, asked.door().node.now_ms(), asked.caller.principal.user_name())?,
+    );
     let Done { context, token, receipt } = terms.write(asked.bucket(&bucket)?, &key, body).await?;
     let mut response = StatusCode::NO_CONTENT.into_response();
     describe(response.headers_mut(), &context, token, &receipt);
@@ -143,7 +146,7 @@ async fn write(asked: &Asked, body: Body) -> Result<Response, Problem> {
 }
 
 impl Terms {
-    pub(super) fn of(head: &Head, body: &Body, now_ms: u64) -> Result<Self, Problem> {
+    pub(super) fn of(head: &Head, body: &Body, now_ms: u64, user: Option<&UserName>) -> Result<Self, Problem> {
         let given = Conditions {
             if_match: head.header("if-match")?,
             if_none_match: head.header("if-none-match")?,
@@ -153,7 +156,7 @@ impl Terms {
         Ok(Self {
             expect: expected(given.if_match, given.if_none_match)?,
             context: given.context.map(|context| parsed("Quorate-Context", context.as_bytes())).transpose()?,
-            op: given.idempotency_key.map(|key| operation(&key, body, now_ms)).transpose()?,
+            op: given.idempotency_key.map(|key| operation(&key, body, now_ms, user)).transpose()?,
             ttl: ttl(head.query("ttl")?)?,
         })
     }
@@ -207,13 +210,14 @@ pub(super) fn media_type(given: Option<String>) -> Result<Option<MediaType>, Pro
 
 /// The operation that an idempotency key names. Any other text is a client of its own, with one operation. The same
 /// text with another value is another operation.
-fn operation(key: &str, body: &Body, now_ms: u64) -> Result<OpId, Problem> {
+fn operation(key: &str, body: &Body, now_ms: u64, user: Option<&UserName>) -> Result<OpId, Problem> {
     if key.is_empty() {
         return Err(Problem::invalid("Idempotency-Key is empty"));
     }
     let digest = blake3::derive_key("quorate idempotency key v1", key.as_bytes());
     let digest = body.value().map_or(digest, |value| blake3::keyed_hash(&digest, value).into());
     let client = ClientId(u128::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")));
+    let client = user.map_or(client, |user| user.client(client));
     Ok(key.parse().unwrap_or(OpId { client, lane: 0, seq: 1, issued_ms: now_ms }))
 }
 

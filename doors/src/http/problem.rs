@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use axum::Json;
 use axum::http::StatusCode;
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
 use quorate_client::{Error, Outcome, Reason};
 use serde::Serialize;
@@ -34,6 +34,9 @@ pub(super) struct Fields {
     /// If the outcome is unknown: send the request again with this as `Idempotency-Key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     operation: Option<String>,
+    /// With 429: when to try again, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) retry_after_ms: Option<u64>,
     /// How many replicas the level needs.
     #[serde(skip_serializing_if = "Option::is_none")]
     needed: Option<u8>,
@@ -67,6 +70,9 @@ impl From<Error> for Problem {
     fn from(error: Error) -> Self {
         let status = match (Kind::of(&error), error.reason()) {
             (Kind::Unknown, _) => StatusCode::GATEWAY_TIMEOUT,
+            (Kind::NotLoggedIn, _) => StatusCode::UNAUTHORIZED,
+            (Kind::Denied, _) => StatusCode::FORBIDDEN,
+            (Kind::Overloaded, Some(Reason::OverQuota { .. })) => StatusCode::TOO_MANY_REQUESTS,
             (Kind::Unavailable | Kind::Overloaded, _) => StatusCode::SERVICE_UNAVAILABLE,
             (Kind::Conflict, _) => StatusCode::CONFLICT,
             (Kind::Invalid, Some(Reason::UnknownBucket { .. })) => StatusCode::NOT_FOUND,
@@ -83,6 +89,7 @@ impl From<Error> for Problem {
             fields.replicas = Some(error.replicas().iter().map(ToString::to_string).collect());
         }
         fields.advice = error.advice();
+        fields.retry_after_ms = error.retry_after().and_then(|wait| wait.as_millis().try_into().ok());
         if error.outcome() == Outcome::Unknown {
             (fields.outcome, fields.operation) = ("unknown", error.op().map(|op| op.to_string()));
             if error.is_retryable() {
@@ -101,9 +108,12 @@ impl From<Error> for Problem {
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.0.status).expect("it was made of one");
-        let retry = (status == StatusCode::SERVICE_UNAVAILABLE).then_some([(RETRY_AFTER, "1")]);
+        let retry_after_ms = self.0.retry_after_ms.or((status == StatusCode::SERVICE_UNAVAILABLE).then_some(1_000));
+        let retry = retry_after_ms.map(|ms| [(RETRY_AFTER, ms.div_ceil(1_000).to_string())]);
+        let login = (status == StatusCode::UNAUTHORIZED)
+            .then_some([(WWW_AUTHENTICATE, "Basic realm=\"Quorate\", charset=\"UTF-8\"")]);
         let etag = self.0.token.as_ref().map(|token| [("etag", format!("\"{token}\""))]);
-        (status, retry, etag, [(CONTENT_TYPE, MEDIA_TYPE)], Json(self)).into_response()
+        (status, retry, login, etag, [(CONTENT_TYPE, MEDIA_TYPE)], Json(self)).into_response()
     }
 }
 
@@ -113,7 +123,10 @@ pub(super) struct Everywhere;
 impl Modify for Everywhere {
     fn modify(&self, api: &mut OpenApi) {
         let problems = [
-            ("4XX", "The request is wrong, or what it names is not there. Nothing was applied."),
+            (
+                "4XX",
+                "The request is wrong, not allowed or over a quota, or names what is not there. Nothing was applied.",
+            ),
             ("503", "Too few replicas answered, or the node is overloaded. Nothing was applied."),
         ];
         let paths = api.paths.paths.values_mut();

@@ -20,7 +20,8 @@ use tokio::time::timeout;
 use utoipa::IntoParams;
 
 use super::Door;
-use super::connection::{Caller, TRANSFER_MAX};
+use super::connection::TRANSFER_MAX;
+use super::login::Caller;
 use super::problem::Problem;
 
 /// The head of a request.
@@ -119,7 +120,17 @@ impl Asked {
     /// A bucket at the level of this request.
     pub(super) fn bucket(&self, name: &str) -> Result<Bucket, Problem> {
         let level = self.head.named()?.level.or(self.caller.level);
-        Ok(level.into_iter().fold(self.door().client.bucket(name), Bucket::level))
+        Ok(level.into_iter().fold(self.caller.client.bucket(name), Bucket::level))
+    }
+
+    /// The door, for a caller who may make faults.
+    pub(super) fn breaking(&self) -> Result<&Door, Problem> {
+        let (door, forbidden) = (self.door(), |why: &dyn Display| Problem::new(StatusCode::FORBIDDEN, why));
+        door.node.is_administered_by(&self.caller.principal).map_err(|reason| forbidden(&reason))?;
+        door.node
+            .faults_enabled()
+            .then_some(door)
+            .ok_or_else(|| forbidden(&"this node was started without --enable-faults"))
     }
 
     /// The bucket that `?bucket=` names.
@@ -174,10 +185,11 @@ pub fn read_any_request(bytes: &[u8]) -> usize {
         Some((line[..colon].try_into().ok()?, HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?))
     };
     let head = Head { uri, headers: lines.take(100).filter_map(header).collect() };
+    head.headers.get("authorization").map(super::login::login);
     let parts = [
         !head.place().key.is_empty(),
         head.named().is_ok(),
-        super::kv::Terms::of(&head, &quorate_client::Body::Tombstone, 0).is_ok(),
+        super::kv::Terms::of(&head, &quorate_client::Body::Tombstone, 0, None).is_ok(),
     ];
     batch + parts.into_iter().filter(|is_good| *is_good).count()
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
+use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_client::{BucketProperties, NodeId, PartitionStatus};
 use quorate_protocol::validate::check_key;
 use quorate_ring::PartitionId;
+use quorate_rpc::kv::Local;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -136,15 +138,20 @@ pub(super) async fn replicas(asked: Asked) -> Result<Json<Replicas>, Problem> {
     let (door, visit, KeyPath { bucket, key }) = (asked.door(), &asked.caller.visit, asked.head.place());
     check_key(&key).map_err(Problem::invalid)?;
     let (bucket, key) = (door.properties(&bucket)?, &Bytes::copy_from_slice(&key));
-    door.client.refresh().await;
+    let client = &asked.caller.client;
+    client.refresh().await;
+    if let Ok(Err(failure)) = client.copy_of(door.node.id(), bucket.id, key.clone()).await
+        && failure.reason.is_denial()
+    {
+        return Err(Problem::new(StatusCode::FORBIDDEN, failure));
+    }
     let (PartitionId(partition), homes) = door.homes(&bucket, key);
     let ask = |node: NodeId| async move {
-        let (siblings, trouble): (Option<Vec<_>>, _) =
-            match soon(door.client.copy_of(node, bucket.id, key.clone())).await {
-                Some(Ok(siblings)) => (Some(siblings.iter().map(Value::from).collect()), None),
-                Some(Err(failure)) => (None, Some(failure.to_string())),
-                None => (None, Some("no answer".to_owned())),
-            };
+        let (siblings, trouble): (Option<Vec<_>>, _) = match soon(client.copy_of(node, bucket.id, key.clone())).await {
+            Some(Ok(siblings)) => (Some(siblings.iter().map(Value::from).collect()), None),
+            Some(Err(failure)) => (None, Some(failure.to_string())),
+            None => (None, Some("no answer".to_owned())),
+        };
         let held = visit.hold(siblings.iter().flatten().map(Value::bytes).sum());
         (Replica { node: node.to_string(), siblings, trouble }, held)
     };

@@ -69,8 +69,7 @@ struct Counter {
     params(("writer" = Option<String>, Query, description = "The node that gets the writes; this one by default.")),
     responses((status = 200, description = "The data of `probe` is a Probe.", content_type = "text/event-stream")))]
 pub(super) async fn run(asked: Asked) -> Result<Response, Problem> {
-    let door = asked.door();
-    door.may_break()?;
+    let door = asked.breaking()?;
     let (writer, _) = door.member_named(&asked.head.query("writer")?.unwrap_or_else(|| door.node.id().to_string()))?;
     let full = |_full| Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many workloads run already");
     let place = Arc::clone(&door.workloads).try_acquire_owned().map_err(full)?;

@@ -7,9 +7,11 @@
 //! - *Upon a client that sends and does not read*, as many do with a pipeline: go on until [`UNSENT_BYTES_MAX`] wait.
 //! - All that is held counts as the memory of the connection, which the node closes when memory gets scarce.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -17,11 +19,11 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt, poll};
 use quorate_rpc::frame::Watch;
+use quorate_rpc::net::Stream;
 use quorate_server::Unread;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::keys::{OnKeys, Shape};
 use super::output::Output;
@@ -58,7 +60,7 @@ struct Connection {
     due: Option<Instant>,
 }
 
-pub(super) async fn serve(mut stream: TcpStream, session: Session) -> io::Result<()> {
+pub(super) async fn serve(mut stream: Stream, session: Session) -> io::Result<()> {
     let (parser, input, output, running, running_keys, due) = Default::default();
     let mut connection = Connection { session, parser, input, output, running, running_keys, due };
     while !connection.session.is_over {
@@ -68,7 +70,7 @@ pub(super) async fn serve(mut stream: TcpStream, session: Session) -> io::Result
     timeout(TRANSFER_MAX, close(stream, connection.output)).await?
 }
 
-async fn close(mut stream: TcpStream, mut output: Output) -> io::Result<()> {
+async fn close(mut stream: Stream, mut output: Output) -> io::Result<()> {
     while !output.next().is_empty() {
         output.advance(stream.write(output.next()).await?);
     }
@@ -79,31 +81,38 @@ async fn close(mut stream: TcpStream, mut output: Output) -> io::Result<()> {
 
 impl Connection {
     /// Writes answers until there may be something to do.
-    async fn transfer(&mut self, stream: &mut TcpStream) -> io::Result<()> {
-        let (mut reader, mut writer) = stream.split();
-        let was_full = !self.has_room();
-        while !(was_full && self.has_room()) {
-            if self.input.len() < READ_BYTES && self.input.try_reclaim(4 * READ_BYTES) {
-                self.input = BytesMut::from(&self.input[..]);
-            }
-            self.input.reserve(READ_BYTES);
-            self.count_memory();
-            let due = self.due;
-            tokio::select! {
-                biased;
-                written = writer.write(self.output.next()), if !self.output.next().is_empty() => {
-                    self.output.advance(written?);
-                }
-                () = async { sleep_until(due.expect("it is due")).await }, if due.is_some() => {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-                read = reader.read_buf(&mut self.input), if !was_full => {
-                    self.session.is_over = read? == 0;
-                    break;
-                }
-            }
+    async fn transfer(&mut self, stream: &mut Stream) -> io::Result<()> {
+        let (was_full, due) = (!self.has_room(), self.due);
+        let transferred = poll_fn(|cx| self.poll_transfer(cx, Pin::new(stream), was_full));
+        match due {
+            Some(due) => timeout_at(due, transferred).await?,
+            None => transferred.await,
         }
-        Ok(())
+    }
+
+    fn poll_transfer(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut stream: Pin<&mut Stream>,
+        was_full: bool,
+    ) -> Poll<io::Result<()>> {
+        while !self.output.next().is_empty()
+            && let Poll::Ready(written) = stream.as_mut().poll_write(cx, self.output.next())
+        {
+            self.output.advance(written?);
+        }
+        // TLS may keep back what it has taken.
+        let _may_go_on_later = stream.as_mut().poll_flush(cx)?;
+        if self.input.len() < READ_BYTES && self.input.try_reclaim(4 * READ_BYTES) {
+            self.input = BytesMut::from(&self.input[..]);
+        }
+        self.input.reserve(READ_BYTES);
+        self.count_memory();
+        if was_full {
+            return if self.has_room() { Poll::Ready(Ok(())) } else { Poll::Pending };
+        }
+        self.session.is_over = ready!(pin!(stream.read_buf(&mut self.input)).poll(cx))? == 0;
+        Poll::Ready(Ok(()))
     }
 
     fn has_room(&self) -> bool {
@@ -117,14 +126,19 @@ impl Connection {
 
     /// Answers all commands that have arrived.
     async fn work(&mut self) {
-        let mut busy = None;
+        let (mut busy, mut was_stranger) = (None, false);
         while self.has_room() && !self.session.is_over {
             let Some(parsed) = self.parser.next(&mut self.input).transpose() else { break };
-            busy.get_or_insert_with(|| self.session.keys.visit.asks());
+            // Who has not logged in is the first to lose its place.
+            let is_logged_in = self.session.is_logged_in();
+            was_stranger |= !is_logged_in;
+            if is_logged_in {
+                busy.get_or_insert_with(|| self.session.keys.visit.asks());
+            }
             self.due = None;
             self.session.is_over = parsed.is_err();
             let begun = match parsed {
-                Ok(Parsed::Command(words)) => self.begin(words).await,
+                Ok(Parsed::Command(words)) => self.begin(words, is_logged_in).await,
                 Ok(Parsed::TooLarge) => Err(TOO_LARGE),
                 Err(malformed) => Err(format!("ERR Protocol error: {malformed}").into()),
             };
@@ -135,14 +149,20 @@ impl Connection {
             }
             consume_budget().await;
         }
+        if was_stranger && self.session.is_logged_in() {
+            drop(self.session.keys.visit.asks());
+        }
         self.finish().await;
         let due = || self.due.unwrap_or_else(|| Instant::now() + TRANSFER_MAX);
         self.due = self.parser.is_within_command().then(due);
     }
 
     /// Begins a command, or says why it is not even begun.
-    async fn begin(&mut self, words: Vec<Bytes>) -> Result<(), Refusal> {
+    async fn begin(&mut self, words: Vec<Bytes>, is_logged_in: bool) -> Result<(), Refusal> {
         let (command, args) = table::find(words)?;
+        if !is_logged_in && !command.needs_no_login() {
+            return Err(Box::pin(self.session.not_logged_in()).await);
+        }
         let bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
         let held = self.session.keys.visit.hold(RUNNING_BYTES + bytes);
         if self.session.transaction.is_open() && !command.is_never_queued() {

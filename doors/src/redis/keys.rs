@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::iter;
-use quorate_client::{Body, Bucket, BucketProperties, Level, Read, Reason};
+use quorate_client::{Body, Bucket, BucketProperties, ClientId, Level, Read, Reason};
 use quorate_server::Visit;
 
 use super::Door;
@@ -86,6 +86,8 @@ pub(super) struct Keys {
     pub(super) door: Arc<Door>,
     /// The level in force; that of the bucket if absent.
     pub(super) level: Option<Level>,
+    /// Whose the bucket is: each login has a client of its own.
+    pub(super) client: ClientId,
     /// At that level.
     pub(super) bucket: Bucket,
     pub(super) visit: Arc<Visit>,

@@ -66,6 +66,8 @@ impl From<Error> for Refusal {
             Kind::Overloaded => "OVERLOADED",
             Kind::Conflict => "CONFLICT",
             Kind::Invalid => "ERR",
+            Kind::NotLoggedIn => "NOAUTH",
+            Kind::Denied => "NOPERM",
         };
         format!("{word} {error}").into()
     }

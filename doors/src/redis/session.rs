@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorate_client::Level;
+use quorate_node::access::{Principal, UserName};
+use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_server::Visit;
 
 use super::Door;
@@ -15,6 +17,8 @@ use super::transaction::Transaction;
 
 /// The longest name of a connection.
 const NAME_BYTES_MAX: usize = 1_024;
+
+const WRONGPASS: Refusal = Refusal::new("WRONGPASS invalid username-password pair or user is disabled.");
 
 pub(super) struct Session {
     /// Follows from `db`, the levels and the transaction.
@@ -27,14 +31,21 @@ pub(super) struct Session {
     pub(super) is_resp3: bool,
     /// Nothing more is read.
     pub(super) is_over: bool,
+    /// Whose certificate the caller has shown.
+    shown: Principal,
+    /// Who has logged in; at first the same.
+    principal: Principal,
     id: i64,
     name: Option<Bytes>,
 }
 
 impl Session {
-    pub(super) fn new(door: &Arc<Door>, level: Option<Level>, visit: Arc<Visit>) -> Self {
+    pub(super) fn new(door: &Arc<Door>, level: Option<Level>, visit: Arc<Visit>, shown: Principal) -> Self {
+        let principal = if door.node.knows(&shown) { shown.clone() } else { Principal::Nobody };
         Self {
-            keys: keys(door, 0, level, visit),
+            keys: keys(door, (&principal, 0), level, visit),
+            shown,
+            principal,
             db: 0,
             level,
             listener_level: level,
@@ -49,7 +60,21 @@ impl Session {
     /// The bucket or the level may have changed.
     pub(super) fn renew_keys(&mut self) {
         let level = self.transaction.watched.map(|_| Level::Linearizable).or(self.level);
-        self.keys = keys(&self.keys.door, self.db, level, Arc::clone(&self.keys.visit));
+        self.keys = keys(&self.keys.door, (&self.principal, self.db), level, Arc::clone(&self.keys.visit));
+    }
+
+    /// Whether somebody has logged in, and that still counts.
+    pub(super) fn is_logged_in(&self) -> bool {
+        self.keys.door.node.knows(&self.principal)
+    }
+
+    /// The answer to a command that needs a login.
+    pub(super) async fn not_logged_in(&self) -> Refusal {
+        let shown = if self.principal == Principal::Nobody { &self.shown } else { &Principal::Nobody };
+        match self.keys.door.node.log_in(shown, None, &self.keys.visit).await {
+            Err(refusal @ LoginRefusal::Revoked) => format!("NOAUTH {refusal}").into(),
+            _ => Refusal::new("NOAUTH Authentication required."),
+        }
     }
 
     fn protocol(&self) -> u8 {
@@ -57,10 +82,11 @@ impl Session {
     }
 }
 
-fn keys(door: &Arc<Door>, db: usize, level: Option<Level>, visit: Arc<Visit>) -> Arc<Keys> {
-    let bucket = door.client.bucket(door.node.config().redis.buckets[db].as_str());
+fn keys(door: &Arc<Door>, (principal, db): (&Principal, usize), level: Option<Level>, visit: Arc<Visit>) -> Arc<Keys> {
+    let client = door.clients.of(principal);
+    let bucket = client.bucket(door.node.config().redis.buckets[db].as_str());
     let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::level);
-    Arc::new(Keys { door: Arc::clone(door), level, bucket, visit })
+    Arc::new(Keys { door: Arc::clone(door), level, client: client.id(), bucket, visit })
 }
 
 pub(super) fn ping(args: &[Bytes]) -> Answer {
@@ -71,20 +97,41 @@ pub(super) fn ping(args: &[Bytes]) -> Answer {
     }
 }
 
+/// A secret alone is a token, or the password of the user `default`.
+pub(super) async fn auth(session: &mut Session, args: &[Bytes]) -> Answer {
+    if session.shown == Principal::Anybody {
+        return auth_without_users(args);
+    }
+    let (node, text) = (&session.keys.door.node, |word: &Bytes| String::from_utf8_lossy(word).into_owned());
+    let login = match args {
+        [secret] if Login::is_token(&text(secret)) => Login::token(&text(secret)),
+        [secret] => Login::Secret { user: "default".to_owned(), secret: text(secret) },
+        [user, secret] => Login::Secret { user: text(user), secret: text(secret) },
+        _ => return Err(SYNTAX),
+    };
+    session.principal = match node.log_in(&session.shown, Some(&login), &session.keys.visit).await {
+        Ok(principal) => principal,
+        Err(LoginRefusal::Wrong) => return Err(WRONGPASS),
+        Err(refusal) => return Err(format!("WRONGPASS {refusal}").into()),
+    };
+    session.renew_keys();
+    Ok(OK)
+}
+
 /// As a Redis without passwords.
-pub(super) fn auth(args: &[Bytes]) -> Answer {
+fn auth_without_users(args: &[Bytes]) -> Answer {
     match args {
         [_] => Err(Refusal::new(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
         )),
         [user, _] if user == "default" => Ok(OK),
-        [_, _] => Err(Refusal::new("WRONGPASS invalid username-password pair or user is disabled.")),
+        [_, _] => Err(WRONGPASS),
         _ => Err(SYNTAX),
     }
 }
 
-pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
+pub(super) async fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
     let is_resp3 = match args.first().map(|version| integer(version)) {
         None => session.is_resp3,
         Some(Ok(version @ (2 | 3))) => version == 3,
@@ -94,10 +141,13 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
     let mut options = args.get(1..).unwrap_or_default();
     while let [name, rest @ ..] = options {
         options = match (option(name).as_str(), rest) {
-            ("auth", [_, _, behind @ ..]) => auth(&rest[..2]).map(|_| behind)?,
+            ("auth", [_, _, behind @ ..]) => auth(session, &rest[..2]).await.map(|_| behind)?,
             ("setname", [_, behind @ ..]) => set_name(session, rest).map(|_| behind)?,
             _ => return Err(format!("ERR Syntax error in HELLO option '{}'", shown(name)).into()),
         };
+    }
+    if !session.is_logged_in() {
+        return Err(session.not_logged_in().await);
     }
     session.is_resp3 = is_resp3;
     Ok(Reply::Map(vec![
@@ -125,7 +175,12 @@ pub(super) fn quit(session: &mut Session, _: &[Bytes]) -> Answer {
 }
 
 pub(super) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
-    let new = Session::new(&session.keys.door, session.listener_level, Arc::clone(&session.keys.visit));
+    let new = Session::new(
+        &session.keys.door,
+        session.listener_level,
+        Arc::clone(&session.keys.visit),
+        session.shown.clone(),
+    );
     *session = Session { id: session.id, ..new };
     Ok(Reply::Status("RESET"))
 }
@@ -152,9 +207,10 @@ pub(super) fn id(session: &mut Session, _: &[Bytes]) -> Answer {
 pub(super) fn info(session: &mut Session, _: &[Bytes]) -> Answer {
     let name = String::from_utf8_lossy(session.name.as_deref().unwrap_or_default());
     Ok(Reply::Text(format!(
-        "id={} name={name} db={} user=default resp={}\n",
+        "id={} name={name} db={} user={} resp={}\n",
         session.id,
         session.db,
+        session.principal.user_name().map_or("default", UserName::as_str),
         session.protocol()
     )))
 }

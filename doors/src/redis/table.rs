@@ -115,7 +115,7 @@ const GENERIC: &[Command] = &[
 ];
 
 const CONNECTION: &[Command] = &[
-    same("auth", -2, Run::Plain(session::auth)).but("There are no passwords: it answers as a Redis without any."),
+    same("auth", -2, waits!(session::auth)).but("Users are those of `quorate user`. A token needs no user name."),
     same("client", -2, PARENT).but("Has only some subcommands."),
     same("client|getname", 2, Run::Session(session::name)),
     same("client|id", 2, Run::Session(session::id)),
@@ -123,7 +123,7 @@ const CONNECTION: &[Command] = &[
     same("client|setinfo", 4, NOTHING).but("Is accepted, as by Redis 7.2, and not remembered."),
     same("client|setname", 3, Run::Session(session::set_name)),
     same("echo", 2, Run::Plain(|args| Ok(Reply::Bulk(args[0].clone())))),
-    same("hello", -1, Run::Session(session::hello)).but("The server is called quorate."),
+    same("hello", -1, waits!(session::hello)).but("The server is called quorate."),
     same("ping", -1, Run::Plain(session::ping)),
     same("quit", -1, Run::Session(session::quit)),
     same("reset", 1, Run::Session(session::reset)),
@@ -203,6 +203,11 @@ impl Command {
     /// Whether it runs at once also after `MULTI`.
     pub(super) fn is_never_queued(&self) -> bool {
         matches!(self.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
+    }
+
+    /// Whether it is answered before anybody has logged in.
+    pub(super) fn needs_no_login(&self) -> bool {
+        matches!(self.name, "auth" | "hello" | "quit" | "reset")
     }
 }
 

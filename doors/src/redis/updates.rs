@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_client::{Bucket, Level, Token};
+use quorate_client::{Bucket, ClientId, Level, Token};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -35,8 +35,11 @@ const TURN_BYTES_MAX: usize = 1 << 20;
 /// What an update does. It may be called several times.
 pub(super) type Change = Box<dyn Fn(&mut Cell) -> Answer + Send + Sync>;
 
-/// The updates that wait, by bucket and key. Each queue has one task that works on it.
-pub(super) type Updates = Mutex<HashMap<(String, Bytes), Vec<Update>>>;
+/// Bucket, key and login: updates of different users never share a turn.
+type Name = (String, Bytes, ClientId);
+
+/// The updates that wait. Each queue has one task that works on it.
+pub(super) type Updates = Mutex<HashMap<Name, Vec<Update>>>;
 
 pub(super) struct Update {
     change: Change,
@@ -50,10 +53,14 @@ impl Keys {
     pub(super) async fn update(&self, key: &Bytes, watched: Option<Token>, change: Change) -> Answer {
         let (answer, answered) = oneshot::channel();
         let update = Update { change, watched, since: Instant::now(), answer };
-        match self.door.updates.lock().entry((self.bucket.name().to_owned(), key.clone())) {
+        match self.door.updates.lock().entry((self.bucket.name().to_owned(), key.clone(), self.client)) {
             Entry::Occupied(mut queue) => queue.get_mut().push(update),
             Entry::Vacant(place) => {
-                tokio::spawn(self.door.pace.clone().run(work(Arc::clone(&self.door), place.key().clone())));
+                tokio::spawn(self.door.pace.clone().run(work(
+                    Arc::clone(&self.door),
+                    self.bucket.clone(),
+                    place.key().clone(),
+                )));
                 place.insert(vec![update]);
             }
         }
@@ -62,8 +69,8 @@ impl Keys {
 }
 
 /// Works until the queue is empty.
-async fn work(door: Arc<Door>, name: (String, Bytes)) {
-    let (bucket, mut updates) = (door.client.bucket(&name.0).level(Level::Linearizable), Vec::new());
+async fn work(door: Arc<Door>, bucket: Bucket, name: Name) {
+    let (bucket, mut updates) = (bucket.level(Level::Linearizable), Vec::new());
     while refill(&door.updates, &name, &mut updates) {
         let begun = Instant::now();
         match turn(&door, &bucket, &name.1, &updates).await {
@@ -82,7 +89,7 @@ async fn work(door: Arc<Door>, name: (String, Bytes)) {
 }
 
 /// Adds what has come meanwhile. False if nothing is left to do: the queue is gone then.
-fn refill(all: &Updates, name: &(String, Bytes), updates: &mut Vec<Update>) -> bool {
+fn refill(all: &Updates, name: &Name, updates: &mut Vec<Update>) -> bool {
     let mut all = all.lock();
     updates.append(all.get_mut(name).expect("only its task removes a queue"));
     updates.retain(|update| !update.answer.is_closed());

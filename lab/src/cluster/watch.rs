@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::Status;
+use quorate_rpc::net::Tcp;
 use tokio::time::{Instant, sleep};
 
 use super::error::{ClusterError, LogTail};
@@ -54,7 +55,7 @@ impl Cluster {
     async fn retire_departed(&mut self) -> Result<(), ClusterError> {
         let running = self.running();
         let cluster = &self.facts.cluster;
-        let told = running.iter().map(async |id| link::members(&self.nodes[id].address, cluster).await.ok());
+        let told = running.iter().map(async |id| link::members(&Tcp, &self.nodes[id].address, cluster).await.ok());
         let newest = join_all(told).await.into_iter().flatten().max_by_key(|(epoch, _)| *epoch);
         let Some((_, members)) = newest else { return Ok(()) };
         for departed in running.into_iter().filter(|id| !members.contains(id)) {
@@ -124,7 +125,7 @@ impl Cluster {
         self.check()?;
         let nodes = ids.iter().filter_map(|id| self.nodes.get(id));
         let cluster = &self.facts.cluster;
-        Ok(join_all(nodes.map(async |node| (node.id, link::status(&node.address, cluster).await))).await)
+        Ok(join_all(nodes.map(async |node| (node.id, link::status(&Tcp, &node.address, cluster).await))).await)
     }
 
     /// Finds out whether a process has ended without being told to. Its node counts as dead from then on.

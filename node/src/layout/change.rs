@@ -1,16 +1,21 @@
-//! What can be changed about a layout at somebody's wish: members and buckets.
+//! What can be changed about a layout at somebody's wish: members, buckets, users and quotas.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_protocol::bucket::{BucketName, BucketProperties, InvalidBucket};
-use quorate_ring::{NodeId, Ring, Weight, Zone};
+use quorate_ring::{NodeId, Ring, RingEpoch, Weight, Zone};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{Group, Layout, Membership, Placed, Site, possible};
+use crate::access::{AccessChange, AccessRefusal};
 
 /// Most buckets of a cluster to which others can be added. All nodes tell each other all of them.
 pub const BUCKETS_MAX: usize = 256;
+
+/// The highest ring epoch that can be asked for. Enough others are left above it.
+const EPOCH_FLOOR_MAX: RingEpoch = RingEpoch(1 << 52);
 
 /// A requested change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -33,6 +38,11 @@ pub enum LayoutChange {
     /// The changes of members whose keys still move are taken back, and a pause ends. New members leave. Lost and
     /// former members stay away, and addresses stay as they are.
     Abort,
+    /// Users or quotas change.
+    Access(AccessChange),
+    /// Ring epochs go on from this one, so that fencing tokens are above those of a cluster whose data is restored. It
+    /// takes two such changes: the first announces the step, the second makes it.
+    RaiseEpoch(RingEpoch),
 }
 
 /// Why the layout stays as it is.
@@ -44,6 +54,9 @@ pub enum LayoutRefusal {
     /// Buckets do not change.
     #[error(transparent)]
     Bucket(#[from] BucketRefusal),
+    /// Users and quotas do not change.
+    #[error(transparent)]
+    Access(#[from] AccessRefusal),
 }
 
 /// What somebody wants of the members.
@@ -234,7 +247,27 @@ impl Layout {
             }
             LayoutChange::Recover { lost, jump } => self.recovered(lost, *jump)?,
             LayoutChange::Abort => self.aborted()?,
+            LayoutChange::Access(change) => self.with_access(change)?,
+            LayoutChange::RaiseEpoch(floor) => {
+                let floor = EPOCH_FLOOR_MAX.min(*floor);
+                let raise = |next: &mut Self| {
+                    next.epoch_floor = next.epoch_floor.max(floor);
+                    self.epoch < floor
+                };
+                self.after(raise).unwrap_or_else(|| self.clone())
+            }
         })
+    }
+
+    fn with_access(&self, change: &AccessChange) -> Result<Self, LayoutRefusal> {
+        if let AccessChange::SetQuota(bucket, _) = change
+            && self.buckets.get(&bucket.id()).is_none_or(|known| known.name != *bucket)
+        {
+            return Err(BucketRefusal::NoBucket { bucket: bucket.clone() }.into());
+        }
+        let access = Arc::new(self.access.changed(change)?);
+        let set = |next: &mut Self| std::mem::replace(&mut next.access, access) != next.access;
+        Ok(self.after(set).unwrap_or_else(|| self.clone()))
     }
 
     fn with_new_bucket(&self, bucket: &BucketProperties) -> Result<Self, BucketRefusal> {

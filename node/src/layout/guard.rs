@@ -1,5 +1,8 @@
 //! What a node checks when it is asked for a change, beside what [`Layout::changed`] refuses.
 
+use std::fmt;
+
+use quorate_protocol::BucketName;
 use quorate_ring::{NodeId, RingEpoch};
 
 use super::{Layout, LayoutChange, MemberChange};
@@ -33,10 +36,46 @@ impl LayoutChange {
         Some((*node, address.as_deref()?))
     }
 
+    /// The bucket whose administrator may ask for it. None if that takes the right over all buckets.
+    #[must_use]
+    pub fn bucket(&self) -> Option<&BucketName> {
+        if let Self::CreateBucket(bucket) | Self::SetBucket(bucket) = self { Some(&bucket.name) } else { None }
+    }
+
     /// Whether the register must choose it first. Not a recovery: most of those who would have to agree may be gone.
     #[must_use]
     pub fn needs_agreement(&self) -> bool {
         !matches!(self, Self::Recover { .. })
+    }
+}
+
+impl fmt::Display for LayoutChange {
+    /// For the audit log.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Member(MemberChange::Join { node, address, .. }) => write!(f, "let {node} join, at {address}"),
+            Self::Member(MemberChange::Leave { node }) => write!(f, "remove {node}"),
+            Self::Member(MemberChange::Lose { node }) => write!(f, "give up {node} as lost"),
+            Self::Member(MemberChange::Drain { node }) => write!(f, "drain {node}"),
+            Self::Member(MemberChange::Stay { node }) => write!(f, "keep {node}"),
+            Self::Member(MemberChange::Set { node, address, zone, weight }) => {
+                write!(f, "set {node}:")?;
+                address.iter().try_for_each(|address| write!(f, " address {address}"))?;
+                zone.iter()
+                    .try_for_each(|zone| write!(f, " zone {}", zone.as_ref().map_or("none", |it| it.as_str())))?;
+                weight.iter().try_for_each(|weight| write!(f, " weight {}", weight.get()))
+            }
+            Self::CreateBucket(bucket) => write!(f, "create bucket {} {}", bucket.name, bucket.options().join(" ")),
+            Self::SetBucket(bucket) => write!(f, "set bucket {} {}", bucket.name, bucket.options().join(" ")),
+            Self::Pause(pause) => f.write_str(if *pause { "pause moves" } else { "resume moves" }),
+            Self::Recover { lost, .. } => {
+                f.write_str("accept the loss of data, and go on without")?;
+                lost.iter().try_for_each(|node| write!(f, " {node}"))
+            }
+            Self::Abort => f.write_str("abort the changes of members"),
+            Self::Access(change) => change.fmt(f),
+            Self::RaiseEpoch(floor) => write!(f, "raise the ring epoch to {}", floor.0),
+        }
     }
 }
 

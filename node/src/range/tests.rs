@@ -67,6 +67,7 @@ fn merged(held: &Held, key: &Bytes) -> Siblings {
 fn plan(range: &Range, level: Level, keys_max: u32, down: BTreeSet<NodeId>) -> ScanPlan {
     let partitions = range.partitions(Partitions::new(PARTITIONS).expect("a power of two"));
     ScanPlan {
+        finishes: false,
         me: NodeId(1),
         level,
         epoch: RingEpoch(1),
@@ -168,6 +169,28 @@ fn each_node_is_asked_once_and_a_tag_costs_one_replica() {
     };
     assert_eq!((asked("order:{c7}", Level::One), asked("order:{c7}:9", Level::Quorum)), (1, 2));
     assert!(asked("order:{c7", Level::All) == 5 && asked("", Level::One) < 5);
+}
+
+/// A linearizable write is acknowledged once a majority has accepted it. Replicas show it only later.
+#[test]
+fn a_scan_that_finishes_reads_a_key_only_if_it_is_undecided() {
+    let (range, key) = (Range { prefix: "{c7}".into(), after: None }, Bytes::from("{c7}"));
+    let last_effect = |is_decided| {
+        let plan = ScanPlan { finishes: true, ..plan(&range, Level::Quorum, 9, BTreeSet::new()) };
+        let (mut scan, mut asked, mut out) = (Scan::new(plan, Tick(0)).expect("a level"), vec![], vec![]);
+        scan.step(Tick(0), ScanInput::Start, &mut asked);
+        for (effect, n) in asked.iter().filter(|effect| matches!(effect, ScanEffect::Ask { .. })).zip(1..) {
+            let ScanEffect::Ask { question, partitions, .. } = effect else { unreachable!() };
+            let held = BTreeMap::from([(key.clone(), written(n, Body::Value("milk".into())))]);
+            let mut page = answer(&held, partitions, &range, 9);
+            page.keys[0].is_decided = is_decided || n == 2;
+            scan.step(Tick(1), ScanInput::Held(*question, Ok(page)), &mut out);
+        }
+        out.pop().expect("something to do")
+    };
+    assert!(matches!(last_effect(false), ScanEffect::Read(_)));
+    let ScanEffect::Finish(Ok(page)) = last_effect(true) else { panic!("two answers are enough") };
+    assert_eq!(page.keys[0].1.as_ref().expect("readable").siblings, written(2, Body::Value("milk".into())));
 }
 
 #[test]

@@ -236,7 +236,7 @@ impl<N: Runtime> Taker<'_, N> {
         // A walk shows only what is durable.
         node.storage().sync().await?;
         let pick = |key: &[u8], record: KeyRecord| {
-            let is_undecided = KeyCounts::of(&record).undecided > 0;
+            let is_undecided = KeyCounts::of(&[], &record).undecided > 0;
             is_undecided.then(|| (Listed { has_chain: false, ..Listed::new(key, &record) }, key.len()))
         };
         let mut from = Walk::over(part, PAGE);

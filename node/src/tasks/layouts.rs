@@ -203,7 +203,7 @@ pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<()
 pub(super) async fn store_ahead(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Refusal> {
     let mut stored = node.tasks().lock_layout().await;
     let known = node.layout();
-    let is_next = layout.epoch().0 == known.epoch().0 + 1 && layout.origin() == known.origin();
+    let is_next = layout.epoch() == known.next_epoch() && layout.origin() == known.origin();
     if is_next && layout.epoch() != *stored && node.check_layout(layout).is_ok() {
         store(node, layout).await?;
         *stored = layout.epoch();

@@ -28,7 +28,8 @@ const HEARS_WITHIN: u64 = 50_000;
 pub async fn page<M>(
     node: &impl Runtime,
     mut request: RangeRequest,
-    (level, deadline): (Level, Tick),
+    (level, finishes): (Level, bool),
+    deadline: Tick,
     reserve: impl Fn() -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
     node.serves().map_err(refused)?;
@@ -38,7 +39,8 @@ pub async fn page<M>(
     }
     request.keys_max = request.keys_max.min(KEYS_MAX);
     loop {
-        let page = attempt(node, &request, plan(node, &request, level, deadline).map_err(refused)?, &reserve).await;
+        let plan = ScanPlan { finishes, ..plan(node, &request, level, deadline).map_err(refused)? };
+        let page = attempt(node, &request, plan, &reserve).await;
         if !page.as_ref().is_err_and(has_moved) {
             return page;
         }
@@ -64,6 +66,7 @@ fn plan(node: &impl Runtime, request: &RangeRequest, level: Level, deadline: Tic
     Ok(ScanPlan {
         me: node.me(),
         level,
+        finishes: false,
         epoch: request.epoch,
         homes,
         down: down(node, nodes.iter().copied()),
@@ -81,7 +84,7 @@ async fn attempt<M>(
     plan: ScanPlan,
     reserve: &impl Fn() -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
-    let ScanPlan { level, deadline, .. } = plan;
+    let (level, deadline) = (if plan.finishes { Level::Linearizable } else { plan.level }, plan.deadline);
     let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
     let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
     let mut input = ScanInput::Start;

@@ -4,7 +4,7 @@ use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use super::{Throttle, compare, layouts, purge, scan};
+use super::{Throttle, compare, layouts, purge, scan, usage};
 use crate::question::{Answer, Calls, Question, ReplicaCall};
 use crate::replica::{Served, brought};
 use crate::runtime::{Runtime, Storage};
@@ -23,6 +23,7 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
         Question::Versions(bucket, key, after) => compare::versions(node, bucket, &key, after).await,
         Question::Purged => purge::remembered(node).map(Answer::Purged),
         Question::Retire(bucket, keys) => purge::retire(node, bucket, &keys).await.map(Answer::Retire),
+        Question::Usage(buckets) => Ok(Answer::Usage(usage::held(node, &buckets))),
         Question::Taken(taken) => {
             layouts::note_taken(node, from, &taken);
             Ok(Answer::Done)

@@ -197,7 +197,7 @@ impl Move<'_> {
                 is_whole &= self.take_answer(by, from, &listed.request(epoch), epoch);
             }
         }
-        if self.world.placed(by).has_newcomers() && KeyCounts::of(&self.world.records[by]).undecided > 0 {
+        if self.world.placed(by).has_newcomers() && KeyCounts::of(&[], &self.world.records[by]).undecided > 0 {
             is_whole &= self.take_answer(by, from, &Listed { has_chain: false, ..theirs }.request(epoch), epoch);
         }
         if is_whole {

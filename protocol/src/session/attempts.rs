@@ -11,6 +11,7 @@
 //! - *Upon a whole round* in which coordinators only said that too few replicas can be reached, that the operation was
 //!   issued in the future, or that the bucket is not in order, or were out of reach themselves: end at once. Nothing
 //!   was sent; the caller decides when to try again.
+//! - *Upon a quota that is reached*: end. The caller is told when to try again; other nodes are not asked in its place.
 //! - *Upon silence* for the attempt time-out: send to the next candidate as well; the earlier sending stays valid.
 //!   Nobody is sent the operation again while an earlier sending to the same node is unanswered: it would only compete
 //!   with itself.
@@ -376,7 +377,7 @@ impl Attempts {
                     self.begin_micros = self.begin_micros.saturating_mul(2);
                 }
                 let fate = if failure.outcome == Outcome::Unknown { Fate::Unknown } else { Fate::NotApplied };
-                (fate, failure.reason.is_retryable())
+                (fate, failure.reason.is_retryable() && !matches!(failure.reason, Reason::OverQuota { .. }))
             }
         };
         self.sent[index].fate = if self.nature.is_mutation() { fate } else { Fate::NotApplied };

@@ -21,7 +21,7 @@ use crate::node::Node;
 pub(crate) async fn scan(node: &Arc<Node>, request: ScanRequest) -> Result<ScanReply, Failure> {
     let begun = node.clock.tick();
     let _admitted = node.admit()?;
-    let ScanRequest { range, with_values, keys_max, partition: only, .. } = request;
+    let ScanRequest { range, with_values, keys_max, partition: only, finishes, .. } = request;
     let (bucket, all) = (node.bucket(request.bucket)?, node.placement.map().ring.partitions());
     if only.is_some_and(|only| !all.contains(only)) {
         return Err(Failure::refused(Reason::Refused { refusal: Refusal::Malformed }));
@@ -31,7 +31,7 @@ pub(crate) async fn scan(node: &Arc<Node>, request: ScanRequest) -> Result<ScanR
     let (level, deadline) = (request.level.unwrap_or(bucket.level), deadline(node, begun, request.micros_left));
     let epoch = node.placement.acts_by();
     let request = RangeRequest { epoch, bucket: bucket.id, partitions, range, with_values, keys_max };
-    let page = page(&**node, request, (level, deadline), || node.room(PAGE_BYTES)).await;
+    let page = page(&**node, request, (level, finishes && with_values), deadline, || node.room(PAGE_BYTES)).await;
     let took = Duration::from_micros(node.clock.tick().since(begun));
     node.metrics.answered(Op::Scan, level, if page.is_ok() { Ended::Ok } else { Ended::NotApplied }, took);
     page.map(|page| told(node, &bucket, with_values, page))

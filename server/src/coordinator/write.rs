@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use quorate_node::coordinator::{NoAnswer, unanswered};
 use quorate_node::{Good, Request, What};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
@@ -29,14 +28,6 @@ pub(crate) async fn write(node: &Arc<Node>, request: WriteRequest) -> Answer {
 /// Writes one key for a client of another node, which is no home replica of it.
 pub(crate) async fn forwarded(node: &Arc<Node>, request: WriteRequest) -> Answer {
     serve(node, &request, true).await
-}
-
-/// Writes many keys for a client, all at once. Each is a request of its own, unless the node takes none.
-pub(crate) async fn write_many(node: &Arc<Node>, requests: Vec<WriteRequest>) -> Result<Vec<Answer>, Failure> {
-    drop(node.admit()?);
-    node.metrics.batches.inc();
-    // Each owns its request: the value of one that was refused does not stay while another one waits.
-    Ok(join_all(requests.into_iter().map(|request| write(node, request))).await)
 }
 
 async fn serve(node: &Arc<Node>, request: &WriteRequest, was_forwarded: bool) -> Answer {

@@ -75,7 +75,7 @@ async fn dial_until_welcome(node: &Node, peer: &Peer) -> Connection {
             Err(trouble) => {
                 if peer.trouble().as_ref() != Some(&trouble) {
                     match &trouble {
-                        PeerTrouble::Refused(_) => {
+                        PeerTrouble::Refused(_) | PeerTrouble::Tls(_) => {
                             tracing::error!(peer = %peer.node, reason = %trouble, "peer refused")
                         }
                         PeerTrouble::UnknownHost => {
@@ -107,6 +107,7 @@ pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -
         class,
         from: Some(Caller { node: node.me(), to, remembers }),
         topology: node.placement.origin(),
+        login: None,
     };
     let (stream, Host { standing, tick, remembers: is_remembered }) =
         match timeout(within, greet(node, address, &hello)).await {
@@ -122,6 +123,7 @@ pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -
             Ok(Err(NotWelcome::Trouble(HelloError::Io(error)))) if UnknownHost::is_cause_of(&error) => {
                 return Err(PeerTrouble::UnknownHost);
             }
+            Ok(Err(NotWelcome::Trouble(HelloError::Tls(trouble)))) => return Err(PeerTrouble::Tls(trouble)),
             Ok(Err(NotWelcome::Trouble(_))) | Err(_) => return Err(PeerTrouble::Unreachable),
         };
     let heard = node.clock.tick();
@@ -152,7 +154,7 @@ pub(super) fn connection(node: &Node, to: NodeId, run: RunId, stream: Stream, cl
 }
 
 async fn greet(node: &Node, address: &str, hello: &Hello) -> Result<(Stream, Host), NotWelcome> {
-    let mut stream = node.network.connect(address).await.map_err(HelloError::Io)?;
+    let mut stream = node.network.connect(address).await.map_err(HelloError::from)?;
     let standing = |remembered| identity::standing(node, remembered);
     let host = introduce_node(&mut stream, hello, &identity::speaker(node), standing).await?;
     Ok((stream, host))
@@ -170,7 +172,10 @@ pub(crate) fn context(left: Duration) -> quorate_rpc::tarpc::context::Context {
 pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Duration) -> Result<Answer, NoAnswer> {
     let peer = node.peers.peer(to).ok_or(NoAnswer::NobodyThere)?;
     let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
-    let is_bulk = !matches!(question, Question::Ping | Question::Range(_) | Question::Taken(_) | Question::Store(_));
+    let is_bulk = !matches!(
+        question,
+        Question::Ping | Question::Range(_) | Question::Taken(_) | Question::Store(_) | Question::Usage(_)
+    );
     let connection = if is_bulk { bulk(node, &peer, &main).await? } else { Arc::clone(&main) };
     let mut up = peer.watch();
     let answered = tokio::select! {

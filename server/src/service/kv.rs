@@ -1,20 +1,25 @@
 //! What clients may ask.
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::join_all;
 use quorate_anti_entropy::Trees;
+use quorate_node::access::quota::Usage;
 use quorate_node::layout::Layout;
 use quorate_node::runtime::Storage;
+use quorate_node::tasks::usage;
 use quorate_protocol::BucketId;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply,
+    Act, ChangeReply, ChangeRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply,
     LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest,
     ScanReply, ScanRequest, Sibling, Status, Topology, WriteReply, WriteRequest, Writes,
 };
@@ -22,6 +27,7 @@ use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
 
 use super::calls::Work;
+use crate::audit::Asker;
 use crate::coordinator;
 use crate::healing;
 use crate::layout;
@@ -39,12 +45,18 @@ pub(crate) struct KvService {
     pub(crate) node: Arc<Node>,
     /// It is an operator's, who asks how the node is and nothing else.
     pub(crate) is_operators: bool,
+    pub(crate) asker: Arc<Asker>,
 }
 
 impl KvService {
-    /// Begins a call. The frequent ones go straight to the coordinator: the work that tarpc makes of a call has room
-    /// for the largest of all, which would be copied several times.
+    /// Begins a call.
     pub(crate) fn begin(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
+        if self.is_free() { self.serve_call(message) } else { self.guarded(message).boxed() }
+    }
+
+    /// Begins a call that may be made. The frequent ones go straight to the coordinator: the work that tarpc makes of a
+    /// call has room for the largest of all, which would be copied several times.
+    pub(super) fn serve_call(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         match (self.serving(), message) {
             (Ok(node), KeyValueRequest::Read { request }) => {
                 coordinator::read(node, request).map(|answer| Ok(KeyValueResponse::Read(answer))).boxed()
@@ -57,6 +69,22 @@ impl KvService {
             }
             (_, message) => self.clone().serve().serve(Context::current(), message).boxed(),
         }
+    }
+
+    /// Does what is done at once for an operator, with a line in the audit log.
+    async fn act(&self, what: &str, act: impl FnOnce(&Node)) {
+        if self.is_operators {
+            let work = async {
+                act(&self.node);
+                Ok::<(), Infallible>(())
+            };
+            let Ok(()) = self.node.audited(&self.asker, what, work).await;
+        }
+    }
+
+    /// The layout as the caller may see it.
+    fn shown(&self, layout: Arc<Layout>) -> Arc<Layout> {
+        if self.administers(&layout, None).is_ok() { layout } else { Arc::new(layout.without_users()) }
     }
 
     /// The node, for who may read and write.
@@ -79,7 +107,16 @@ impl KeyValue for KvService {
     }
 
     async fn write_many(self, _: Context, Writes(writes): Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure> {
-        coordinator::write_many(self.serving()?, writes).await
+        let node = self.serving()?;
+        drop(node.admit()?);
+        node.metrics.batches.inc();
+        // Each owns its request: the value of one that was refused does not stay while another one waits.
+        let answers = join_all(writes.into_iter().map(|request| self.begin(KeyValueRequest::Write { request }))).await;
+        let of_write = |answer| match answer {
+            Ok(KeyValueResponse::Write(answer)) => answer,
+            _ => unreachable!("a write gets the answer of a write"),
+        };
+        Ok(answers.into_iter().map(of_write).collect())
     }
 
     async fn change(self, _: Context, request: ChangeRequest) -> Result<ChangeReply, Failure> {
@@ -127,27 +164,41 @@ impl KeyValue for KvService {
     }
 
     async fn compare(self, _: Context) {
-        if self.is_operators {
-            self.node.tasks.compare_now.raise();
-        }
+        self.act("compare with all peers", |node| node.tasks.compare_now.raise()).await;
     }
 
     async fn scrub(self, _: Context) {
-        if self.is_operators {
-            self.node.scrub.begin();
-        }
+        self.act("scrub", |node| node.scrub.begin()).await;
     }
 
     async fn layout(self, _: Context) -> Option<Arc<Layout>> {
-        self.is_operators.then(|| self.node.placement.layout())
+        self.is_operators.then(|| self.shown(self.node.placement.layout()))
     }
 
     async fn change_layout(self, _: Context, request: LayoutRequest) -> Result<LayoutReply, NotChanged> {
         if !self.is_operators {
             return Err(NotChanged::NotProven);
         }
-        let layout = Box::pin(layout::change(&self.node, request)).await?;
-        Ok(LayoutReply::new(layout, self.node.peer_key.as_ref()))
+        if let Err(reason) = self.administers(&self.node.placement.layout(), request.change.bucket()) {
+            return Err(NotChanged::Denied(self.refused(reason).await));
+        }
+        let layout = Box::pin(layout::change(&self.node, &self.asker, request)).await?;
+        // A proof of a layout without its users would let somebody pass that off as the real one.
+        let key = self.node.peer_key.as_ref().filter(|_| self.administers(&layout, None).is_ok());
+        Ok(LayoutReply::new(self.shown(layout), key))
+    }
+
+    async fn usage(self, _: Context) -> Result<BTreeMap<BucketId, Usage>, Failure> {
+        let buckets = self.node.placement.layout().buckets().keys().copied().filter(|_| self.is_operators).collect();
+        Ok(Box::pin(usage::count(&*self.node, buckets)).await)
+    }
+
+    async fn audit(self, _: Context) -> Result<Vec<Act>, Failure> {
+        let newest = |node: &Node| {
+            node.audit.newest().inspect_err(|error| tracing::warn!(%error, "the audit log cannot be read"))
+        };
+        let acts = self.node.inspect(self.is_operators, newest).await;
+        acts.or(Err(Failure::refused(Reason::Refused { refusal: Refusal::StoreFailed })))
     }
 
     async fn confirm(self, _: Context, ConfirmRequest { client, confirmed }: ConfirmRequest) {

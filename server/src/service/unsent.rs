@@ -74,7 +74,10 @@ impl Weighed for KeyValueResponse {
             Self::Metrics(text) => text.len(),
             Self::News(Ok(news)) => news.keys.iter().map(Bytes::len).sum(),
             Self::Copy(Ok(siblings)) => siblings.iter().map(|sibling| sibling.value.len()).sum(),
+            Self::Audit(Ok(acts)) => acts.iter().map(|act| SMALL_BYTES + act.what.len()).sum(),
             Self::Read(Err(_))
+            | Self::Audit(Err(_))
+            | Self::Usage(_)
             | Self::Copy(Err(_))
             | Self::Doors(_)
             | Self::News(Err(_))
@@ -103,7 +106,9 @@ impl Weighed for KeyValueResponse {
             // What a conflict found need not be said.
             Self::Change(Ok(ChangeReply { changed: Changed::Conflict { current, .. }, .. })) => *current = None,
             Self::Copy(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Audit(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Write(_)
+            | Self::Usage(_)
             | Self::Doors(_)
             | Self::WriteMany(_)
             | Self::Change(_)

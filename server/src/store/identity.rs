@@ -19,7 +19,7 @@ use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// The format that is written.
-const FORMAT: u32 = 8;
+pub const FORMAT: u32 = 9;
 
 /// The file's name in the data directory.
 pub(super) const FILE: &str = "identity";
@@ -204,10 +204,10 @@ mod tests {
 
     /// The file is on disks. Whoever changes it raises the format.
     #[test]
-    fn the_text_of_format_8_is_frozen() {
+    fn the_text_of_format_9_is_frozen() {
         insta::assert_snapshot!(sample().text(), @r#"
         {
-          "format": 8,
+          "format": 9,
           "cluster": "reef",
           "node": 3,
           "nonce": "0000000000000000000000000000feed",
@@ -219,7 +219,7 @@ mod tests {
               11
             ]
           },
-          "crc32c": 1449406927
+          "crc32c": 360539728
         }
         "#);
         assert_eq!(Identity::parse(sample().text().as_bytes()).expect("it was just written"), sample());
@@ -237,8 +237,8 @@ mod tests {
 
     #[test]
     fn a_later_format_is_named_whatever_else_it_holds() {
-        let error = Identity::parse(br#"{"format": 9, "planets": []}"#).expect_err("the format is unknown");
-        assert!(matches!(error, IdentityError::UnsupportedFormat { found: 9 }));
+        let error = Identity::parse(br#"{"format": 99, "planets": []}"#).expect_err("the format is unknown");
+        assert!(matches!(error, IdentityError::UnsupportedFormat { found: 99 }));
     }
 
     #[test]

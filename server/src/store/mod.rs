@@ -103,14 +103,14 @@ pub use directory::{Expected, Init};
 pub use engine::{PROPERTIES, Property};
 pub use error::StoreError;
 pub use hints::{HintStats, PartitionHints};
-pub use identity::{IdentityError, Nonce};
+pub use identity::{FORMAT, IdentityError, Nonce};
 pub use memory::MemoryDisk;
 pub use open_error::OpenError;
 pub use options::StoreOptions;
 pub use peers::{PEERS_MAX, PeerError};
 pub use queue::{Commit, Durability, Listener, Pending};
 pub use quorate_node::runtime::{Page, PageLimit, StoredPart, Walk};
-pub use record::RecordError;
+pub use record::{RecordError, read_any_record};
 
 /// What a store found and did when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -114,6 +114,19 @@ pub(super) fn decode(bytes: &[u8]) -> Result<KeyRecord, RecordError> {
     }
 }
 
+/// Reads any bytes as a record, and does with it what a node does at its start. The fuzz target calls it.
+///
+/// # Panics
+/// Upon a bug: if a record that was read is not written as it is.
+#[doc(hidden)]
+pub fn read_any_record(bytes: &[u8]) {
+    let Ok(record) = decode(bytes) else { return };
+    assert_eq!(decode(&encode(&record)).ok().as_ref(), Some(&record));
+    let options = quorate_protocol::Options::default();
+    let difference = quorate_anti_entropy::tree::Difference::between(b"key", &KeyRecord::default(), &record, options);
+    std::hint::black_box((difference, record.deleted(0, options)));
+}
+
 fn whole<'b, T: Deserialize<'b>>(body: &'b [u8]) -> Result<T, RecordError> {
     let (fields, rest) = postcard::take_from_bytes(body).map_err(|source| RecordError::Malformed { source })?;
     match rest.len() {

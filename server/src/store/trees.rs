@@ -23,7 +23,7 @@ struct Counted {
 
 impl Counted {
     fn of(key: &[u8], record: &KeyRecord) -> Self {
-        Self { print: print(key, record), counts: KeyCounts::of(record) }
+        Self { print: print(key, record), counts: KeyCounts::of(key, record) }
     }
 }
 

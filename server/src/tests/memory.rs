@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{N1, TestCluster, TestNode, count, envelope, put, read};
-use crate::coordinator::write_many;
+use crate::audit::Asker;
+use crate::service::KvService;
 
 const MIB: usize = 1 << 20;
 
@@ -108,11 +109,14 @@ async fn a_look_at_the_node_keeps_its_turn_when_nobody_waits_for_it() {
 #[tokio::test]
 async fn a_write_takes_its_share_as_long_as_it_is_worked_on_and_no_longer() {
     let n1 = TestCluster::of(1, &[]).await.start(N1);
+    let asker = Asker { principal: quorate_node::access::Principal::Anybody, from: None }.into();
+    let service = KvService { node: std::sync::Arc::clone(&n1.node), is_operators: false, asker };
     // The disk may be so fast that nothing waits.
     for _ in 0..100 {
         let value = Bytes::from(vec![0; MIB]);
         let refused = WriteRequest { bucket: BucketId(99), ..put("refused", value.clone(), Level::One) };
-        let mut call = Box::pin(write_many(&n1.node, vec![put("waits", "v", Level::One), refused]));
+        let writes = quorate_rpc::kv::Writes(vec![put("waits", "v", Level::One), refused]);
+        let mut call = service.begin(KeyValueRequest::WriteMany { writes });
         if (&mut call).now_or_never().is_none() {
             assert!(value.is_unique());
             drop(call);

@@ -135,7 +135,7 @@ impl TestNode {
 
     /// The introduction of a client.
     pub(crate) fn hello(&self) -> Hello {
-        Hello { cluster: Some("test".to_owned()), class: Class::Client, from: None, topology: 0 }
+        Hello::of_client(Some("test"), Class::Client)
     }
 
     /// A greeted connection.
@@ -183,7 +183,7 @@ pub(crate) fn put(key: &'static str, value: impl Into<Vec<u8>>, level: Level) ->
 
 /// What a node counts under this name and these labels.
 pub(crate) fn count(node: &TestNode, sample: &str) -> u64 {
-    let text = node.node.metrics.render(&[], &[]);
+    let text = node.node.metrics.render(&[], &[], None);
     let line = text.lines().find_map(|line| line.strip_prefix(sample)).expect("the sample is there");
     line.trim().parse().expect("a number")
 }

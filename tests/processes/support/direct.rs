@@ -49,7 +49,7 @@ async fn welcomed(address: &str, hello: &Hello) -> Result<(TcpStream, Tick), Hel
 
 /// The introduction of a client.
 pub(crate) fn client_hello(cluster: &str) -> Hello {
-    Hello { cluster: Some(cluster.to_owned()), class: Class::Client, from: None, topology: 0 }
+    Hello::of_client(Some(cluster), Class::Client)
 }
 
 impl Direct {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_rpc::net::Tcp;
 use tokio::time::timeout;
 
 use crate::cluster::link;
@@ -21,7 +22,7 @@ pub(super) struct Offset {
 /// Asks a node. `None` if it does not answer soon.
 pub(super) async fn offset(cluster: &str, address: &str) -> Option<Offset> {
     let sent_ms = wall_ms();
-    let status = timeout(LOOK_MAX, link::status(address, cluster)).await.ok()?.ok()?;
+    let status = timeout(LOOK_MAX, link::status(&Tcp, address, cluster)).await.ok()?.ok()?;
     let answered_ms = wall_ms();
     let ahead_of = |ms: u64| status.wall_ms.cast_signed().saturating_sub(ms.cast_signed());
     Some(Offset { least_ms: ahead_of(answered_ms), most_ms: ahead_of(sent_ms) })

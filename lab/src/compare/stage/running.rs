@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use futures::future::{join_all, try_join_all};
 use quorate_ring::NodeId;
 use quorate_rpc::admin::{Faults, LinkFault};
+use quorate_rpc::net::Tcp;
 
 use super::error::StageError;
 use crate::cluster::{FaultState, InvalidFault, link};
@@ -35,11 +36,11 @@ impl Running {
         let addresses: BTreeMap<NodeId, String> = addresses.into_iter().collect();
         let asking = addresses.iter().map(async |(node, address)| {
             let silent = |source| StageError::Silent { node: *node, source };
-            let status = link::status(address, cluster).await.map_err(silent)?;
+            let status = link::status(&Tcp, address, cluster).await.map_err(silent)?;
             if !status.faults_enabled {
                 return Ok::<_, StageError>(None);
             }
-            Ok(Some((*node, link::faults(address, cluster).await.map_err(silent)?)))
+            Ok(Some((*node, link::faults(&Tcp, address, cluster).await.map_err(silent)?)))
         });
         let before = try_join_all(asking).await?.into_iter().flatten().collect();
         Ok(Self { cluster: cluster.to_owned(), addresses, before, faults: FaultState::default() })
@@ -70,7 +71,7 @@ impl Running {
         let ids = self.addresses.keys().copied();
         let telling = self.before.iter().map(async |(node, before)| {
             let faults = on_top(before, &self.faults.of(*node, ids.clone()));
-            let told = link::set_faults(&self.addresses[node], &self.cluster, faults).await;
+            let told = link::set_faults(&Tcp, &self.addresses[node], &self.cluster, faults).await;
             told.map_err(|source| StageError::Untold { node: *node, source })
         });
         // All are told, whoever fails.

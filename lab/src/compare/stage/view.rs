@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::Status;
+use quorate_rpc::net::Tcp;
 use tokio::time::timeout;
 
 use crate::cluster::link;
@@ -36,7 +37,7 @@ impl View {
     /// Asks the nodes at these addresses, all at once. Whoever does not answer soon is not in the view.
     pub(super) async fn of(cluster: &str, nodes: &BTreeMap<NodeId, String>) -> Self {
         let mut view = Self::at(Instant::now());
-        let asking = nodes.values().map(|address| timeout(ANSWER_MAX, link::status(address, cluster)));
+        let asking = nodes.values().map(|address| timeout(ANSWER_MAX, link::status(&Tcp, address, cluster)));
         for status in join_all(asking).await.into_iter().flatten().flatten() {
             view.add(&status);
         }

@@ -1,0 +1,11 @@
+//! Who may do what: `quorate cert`, `user`, `quota` and `audit`.
+
+mod audit;
+mod cert;
+mod quota;
+mod user;
+
+pub(crate) use audit::{AuditCommand, run as audit};
+pub(crate) use cert::{CertCommand, run as cert};
+pub(crate) use quota::{QuotaCommand, run as quota};
+pub(crate) use user::{UserCommand, run as user};

@@ -1,0 +1,186 @@
+//! Records in one order, layer upon layer: of each key the last layer counts that has it.
+//!
+//! Everything is read and written page by page, so memory does not grow with the backup.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use futures::{Stream, TryStreamExt};
+use quorate_protocol::{Body, BucketId};
+use quorate_ring::PartitionId;
+use serde::{Deserialize, Serialize};
+
+use super::BackupError;
+use super::archive::{Archive, Layer, Manifest, Page, manifest_file};
+use crate::error::CliError;
+use crate::progress::Display;
+
+/// A page ends with the record that makes it this long.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// One key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    /// Records are in this order.
+    pub(super) name: (BucketId, PartitionId, Bytes),
+    /// Its siblings, oldest first. None if it was deleted since the layer before.
+    pub(super) values: Vec<Body>,
+}
+
+/// Some records in a few bytes, whatever their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sum {
+    pub(super) keys: u64,
+    /// The sum of the hashes of all values, each with its key.
+    hashes: u64,
+}
+
+impl Sum {
+    pub(super) fn add(&mut self, Entry { name: (bucket, _, key), values }: &Entry) {
+        self.keys += u64::from(!values.is_empty());
+        for value in values {
+            let hash = blake3::hash(&postcard::to_stdvec(&(bucket, key, value)).expect("records can be written"));
+            self.hashes =
+                self.hashes.wrapping_add(u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes")));
+        }
+    }
+}
+
+/// Reads the keys that some layers hold together.
+pub(super) struct Reader {
+    archive: Archive,
+    layers: Vec<Unread>,
+}
+
+struct Unread {
+    backup: u32,
+    pages: VecDeque<Page>,
+    entries: VecDeque<Entry>,
+}
+
+impl Reader {
+    pub(super) fn new(archive: &Archive, layers: &[Layer]) -> Self {
+        let unread = |Layer { backup, pages }: &Layer| Unread {
+            backup: *backup,
+            pages: pages.clone().into(),
+            entries: VecDeque::new(),
+        };
+        Self { archive: archive.clone(), layers: layers.iter().map(unread).collect() }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Entry>, BackupError> {
+        loop {
+            for Unread { backup, pages, entries } in &mut self.layers {
+                if entries.is_empty()
+                    && let Some(page) = pages.pop_front()
+                {
+                    *entries = self.archive.page(*backup, &page).await?.into();
+                }
+            }
+            let first = self.layers.iter().filter_map(|layer| Some(&layer.entries.front()?.name)).min().cloned();
+            let Some(first) = first else { return Ok(None) };
+            let mut last = None;
+            for layer in self.layers.iter_mut().filter(|layer| layer.entries.front().is_some_and(|it| it.name == first))
+            {
+                last = layer.entries.pop_front();
+            }
+            if let Some(entry) = last.filter(|entry| !entry.values.is_empty()) {
+                return Ok(Some(entry));
+            }
+        }
+    }
+}
+
+/// Stores a layer with what `now` has otherwise than `before`. Returns it, and the sum of `now`.
+pub(super) async fn write(
+    archive: &Archive,
+    backup: u32,
+    mut before: Reader,
+    mut now: impl Stream<Item = Result<Entry, CliError>> + Unpin,
+) -> Result<(Layer, Sum), CliError> {
+    let (mut pages, mut page, mut bytes, mut sum) = (Vec::new(), Vec::new(), 0, Sum::default());
+    let (mut old, mut new, mut display) = (before.next().await?, now.try_next().await?, Display::new("keys", None));
+    loop {
+        let order = match (&old, &new) {
+            (Some(old), Some(new)) => old.name.cmp(&new.name),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (None, None) => break,
+        };
+        let was = if order.is_le() { std::mem::replace(&mut old, before.next().await?) } else { None };
+        let is = if order.is_ge() { std::mem::replace(&mut new, now.try_next().await?) } else { None };
+        is.iter().for_each(|entry| sum.add(entry));
+        if is != was {
+            let entry = is.or(was.map(|gone| Entry { values: Vec::new(), ..gone })).expect("one of them is there");
+            bytes += size_of::<Entry>()
+                + entry.name.2.len()
+                + entry.values.iter().filter_map(Body::value).map(Bytes::len).sum::<usize>();
+            page.push(entry);
+        }
+        if bytes >= PAGE_BYTES || (bytes > 0 && old.is_none() && new.is_none()) {
+            pages.push(archive.add_page(backup, &std::mem::take(&mut page)).await?);
+            bytes = 0;
+        }
+        display.at(sum.keys, "");
+    }
+    display.end();
+    Ok((Layer { backup, pages }, sum))
+}
+
+/// Reads all of a backup, and compares it with what the cluster had shown.
+pub(super) async fn verify(archive: &Archive, manifest: &Manifest) -> Result<(), BackupError> {
+    let (mut reader, mut sum) = (Reader::new(archive, &manifest.layers), Sum::default());
+    let mut display = Display::new("keys checked", Some(manifest.sum.keys));
+    while let Some(entry) = reader.next().await? {
+        sum.add(&entry);
+        display.at(sum.keys, "");
+    }
+    display.end();
+    let differs = || BackupError::Damaged { file: manifest_file(manifest.number), what: "not the sum of its pages" };
+    (sum == manifest.sum).then_some(()).ok_or_else(differs)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use futures::stream::iter;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    /// Against a map, with values so large that layers have several pages.
+    #[tokio::test]
+    async fn layers_hold_what_was_there_last_and_store_only_what_has_changed() {
+        let (archive, mut random) = (Archive::in_memory(), SmallRng::seed_from_u64(7));
+        let (mut held, mut layers) = (BTreeMap::new(), Vec::new());
+        for (backup, changes) in (1..).zip([200, 60, 0, 1, 60, 200]) {
+            for _ in 0..changes {
+                let name = (
+                    BucketId(random.random_range(0..2)),
+                    PartitionId(0),
+                    Bytes::from(vec![random.random_range(0..50)]),
+                );
+                let value = Body::Value(vec![random.random(); 100_000].into());
+                if random.random_bool(0.3) {
+                    held.remove(&name)
+                } else {
+                    held.insert(name, vec![value])
+                };
+            }
+            let now: Vec<Entry> = held.clone().into_iter().map(|(name, values)| Entry { name, values }).collect();
+            let scanned = iter(now.clone().into_iter().map(Ok));
+            let (layer, sum) = write(&archive, backup, Reader::new(&archive, &layers), scanned).await.expect("stored");
+            assert!(changes > 1 || layer.pages.len() <= changes, "it stores what has not changed");
+            layers.push(layer);
+            let (mut reader, mut read) = (Reader::new(&archive, &layers), Vec::new());
+            while let Some(entry) = reader.next().await.expect("whole") {
+                read.push(entry);
+            }
+            assert!(read == now && sum.keys == now.len() as u64, "backup {backup}");
+        }
+        assert!(layers[0].pages.len() > 1);
+    }
+}

@@ -1,0 +1,360 @@
+//! TLS 1.3 under every connection of a cluster that has certificates.
+//!
+//! **Promise.** A caller talks only to the holder of a certificate that the cluster's authority has issued for that
+//! host. A listener knows whose certificate a caller holds, if any. Files that are replaced count for new connections
+//! within a second; if they cannot be used, the earlier ones stay in force.
+//!
+//! The common name of a certificate says whose it is: `node:n1` or `user:kim`. Only those of nodes may serve.
+//!
+//! **Deliberately missing.** Earlier versions of TLS, and resumed sessions: each connection is checked anew.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use std::{fmt, fs, io};
+
+use futures::future::BoxFuture;
+use quorate_node::access::{Credential, Principal};
+use quorate_ring::NodeId;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, ConfigBuilder, ConfigSide, RootCertStore, ServerConfig,
+    WantsVerifier, WantsVersions,
+};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use x509_parser::parse_x509_certificate;
+
+use crate::net::{Listener, Network, Stream};
+
+/// The file with the authority's certificate, in a directory of `quorate cert`.
+pub const AUTHORITY_FILE: &str = "authority.pem";
+
+/// The file with the cluster's secret there.
+pub const SECRET_FILE: &str = "secret";
+
+/// A certificate is valid from so many seconds before it is issued, because clocks differ.
+pub const BACKDATED_S: u64 = 60;
+
+/// How often files are read again at most.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The first byte of every TLS connection.
+const HANDSHAKE: u8 = 0x16;
+
+/// Where certificates are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Files {
+    /// The certificate of the authority; several while it is replaced.
+    pub authority: PathBuf,
+    /// One's own key and certificate, in one file.
+    pub certificate: Option<PathBuf>,
+    /// The node whose certificate that must be. Only a node accepts connections.
+    pub node: Option<NodeId>,
+}
+
+/// A network on which every connection is encrypted.
+pub struct Tls {
+    files: Files,
+    network: Arc<dyn Network>,
+    state: Mutex<State>,
+}
+
+struct State {
+    looked: Instant,
+    /// What the files held then. None if they could not be read.
+    texts: Option<Texts>,
+    loaded: Loaded,
+}
+
+/// Of the authority, and of one's own certificate.
+type Texts = (Vec<u8>, Option<Vec<u8>>);
+
+#[derive(Clone)]
+struct Loaded {
+    client: Arc<ClientConfig>,
+    server: Option<Arc<ServerConfig>>,
+    /// When one's own certificate or the last authority expires, in seconds since 1970.
+    expires_s: u64,
+}
+
+/// A file cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot use {}: {problem}", path.display())]
+pub struct FileError {
+    /// The file.
+    pub path: PathBuf,
+    /// What is wrong with it.
+    pub problem: FileProblem,
+}
+
+/// What is wrong with a file.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum FileProblem {
+    #[error(transparent)]
+    Unreadable(#[from] io::Error),
+    #[error("it has no certificate in PEM; `quorate cert` makes one")]
+    NoCertificate,
+    #[error("it has no private key in PEM; key and certificate belong into one file")]
+    NoKey,
+    #[error("it is not the certificate of {0}; `quorate cert {0}=HOST` makes that")]
+    NotOfNode(NodeId),
+    #[error("it has expired, or is not valid yet; `quorate cert` makes a new one")]
+    Expired,
+    #[error("the authority in {AUTHORITY_FILE} has not issued it")]
+    Foreign,
+    #[error(transparent)]
+    Invalid(#[from] rustls::Error),
+}
+
+/// Why there is no encrypted connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say it")]
+pub enum TlsTrouble {
+    #[error("its certificate is of another authority")]
+    Foreign,
+    #[error("its certificate has expired, or is not valid yet")]
+    Expired,
+    #[error("its certificate is not made for this host; use an address that it names, or issue a new one")]
+    OtherHost,
+    #[error("it does not accept this side's certificate, which is of another authority")]
+    OursForeign,
+    #[error("it does not accept this side's certificate, which has expired or is not valid yet")]
+    OursExpired,
+    #[error("the TLS handshake failed; both sides must speak TLS 1.3")]
+    Handshake,
+}
+
+/// A connection that was accepted.
+pub enum Accepted {
+    /// It is encrypted. The caller has shown a certificate, or is [`Principal::Nobody`].
+    Encrypted(Stream, Principal),
+    /// The caller does not speak TLS. Nothing of it was consumed.
+    Plain(Stream),
+}
+
+impl Tls {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// One cannot be used.
+    pub fn open(files: Files, network: Arc<dyn Network>) -> Result<Self, FileError> {
+        let texts = files.read()?;
+        let state = State { looked: Instant::now(), loaded: files.load(&texts)?, texts: Some(texts) };
+        Ok(Self { files, network, state: Mutex::new(state) })
+    }
+
+    /// When its own certificate or the authority expires, in seconds since 1970.
+    pub fn expires_s(&self) -> u64 {
+        self.current().expires_s
+    }
+
+    fn current(&self) -> Loaded {
+        let mut state = self.state.lock().expect("nobody panics while it reads certificates");
+        if state.looked.elapsed() >= LOOK_EVERY {
+            state.looked = Instant::now();
+            let read = self.files.read();
+            let is_new = read.as_ref().ok() != state.texts.as_ref();
+            state.texts = read.as_ref().ok().cloned();
+            if is_new {
+                match read.and_then(|texts| self.files.load(&texts)) {
+                    Ok(loaded) => {
+                        tracing::info!(expires_s = loaded.expires_s, "new certificates are in force");
+                        state.loaded = loaded;
+                    }
+                    Err(error) => tracing::warn!(%error, "the earlier certificates stay in force"),
+                }
+            }
+        }
+        state.loaded.clone()
+    }
+
+    /// Takes part in a caller's handshake. How long that may take is the caller's to limit.
+    ///
+    /// # Errors
+    /// The handshake failed; [`TlsTrouble::of`] says why.
+    ///
+    /// # Panics
+    /// If these are not the files of a node.
+    pub async fn accept(&self, stream: Stream) -> io::Result<Accepted> {
+        // Larger reads pass this buffer by.
+        let mut stream = BufReader::with_capacity(1, stream);
+        if *stream.fill_buf().await?.first().ok_or(io::ErrorKind::UnexpectedEof)? != HANDSHAKE {
+            return Ok(Accepted::Plain(Box::new(stream)));
+        }
+        let stream = TlsAcceptor::from(self.current().server.expect("only nodes accept")).accept(stream).await?;
+        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let principal = shown.and_then(holder).unwrap_or(Principal::Nobody);
+        Ok(Accepted::Encrypted(Box::new(stream), principal))
+    }
+}
+
+impl Network for Tls {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move {
+            let host = address.rsplit_once(':').map_or(address, |(host, _port)| host).trim_matches(['[', ']']);
+            let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+            let stream = self.network.connect(address).await?;
+            let stream = TlsConnector::from(self.current().client).connect(name, stream).await;
+            let stream =
+                stream.map_err(|error| io::Error::other(TlsTrouble::of(&error).unwrap_or(TlsTrouble::Handshake)))?;
+            Ok(Box::new(stream) as Stream)
+        })
+    }
+
+    /// Its connections are not encrypted before [`Tls::accept`]: a slow handshake must hold up no other.
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        self.network.listen(address)
+    }
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.files.fmt(f)
+    }
+}
+
+impl Files {
+    /// Those of a node, in a directory of `quorate cert`.
+    #[must_use]
+    pub fn of_node(directory: &Path, node: NodeId) -> Self {
+        let certificate = Some(directory.join(format!("{node}.pem")));
+        Self { authority: directory.join(AUTHORITY_FILE), certificate, node: Some(node) }
+    }
+
+    fn read(&self) -> Result<Texts, FileError> {
+        let read = |path: &PathBuf| fs::read(path).map_err(|error| FileError::of(path, error.into()));
+        Ok((read(&self.authority)?, self.certificate.as_ref().map(read).transpose()?))
+    }
+
+    fn load(&self, (authority, own): &Texts) -> Result<Loaded, FileError> {
+        let (roots, expires_s) = authorities(authority).map_err(|problem| FileError::of(&self.authority, problem))?;
+        let client = only_tls13(ClientConfig::builder_with_provider);
+        let client = client.with_root_certificates(Arc::clone(&roots));
+        let Some((path, own)) = self.certificate.as_ref().zip(own.as_ref()) else {
+            return Ok(Loaded { client: Arc::new(client.with_no_client_auth()), server: None, expires_s });
+        };
+        let with_own = || {
+            let chain = certificates(own)?;
+            let key = PrivateKeyDer::from_pem_slice(own).or(Err(FileProblem::NoKey))?;
+            let expires_s = expires_s.min(validity(&chain[0]).ok_or(FileProblem::NoCertificate)?.1);
+            let server = self.node.map(|node| server(node, roots, chain.clone(), key.clone_key())).transpose()?;
+            Ok(Loaded { client: Arc::new(client.with_client_auth_cert(chain, key)?), server, expires_s })
+        };
+        with_own().map_err(|problem| FileError::of(path, problem))
+    }
+}
+
+impl FileError {
+    fn of(path: &Path, problem: FileProblem) -> Self {
+        Self { path: path.to_owned(), problem }
+    }
+}
+
+impl TlsTrouble {
+    /// The one that an error of a connection carries, if any.
+    #[must_use]
+    pub fn of(error: &io::Error) -> Option<Self> {
+        let cause = error.get_ref()?;
+        cause.downcast_ref::<Self>().copied().or_else(|| cause.downcast_ref().map(Self::from))
+    }
+}
+
+impl From<&rustls::Error> for TlsTrouble {
+    fn from(error: &rustls::Error) -> Self {
+        use CertificateError as Bad;
+        match error {
+            rustls::Error::InvalidCertificate(bad) => match bad {
+                Bad::Expired | Bad::ExpiredContext { .. } | Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
+                    Self::Expired
+                }
+                Bad::NotValidForName | Bad::NotValidForNameContext { .. } => Self::OtherHost,
+                _ => Self::Foreign,
+            },
+            rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => Self::OursExpired,
+            rustls::Error::AlertReceived(
+                AlertDescription::UnknownCA | AlertDescription::BadCertificate | AlertDescription::DecryptError,
+            ) => Self::OursForeign,
+            _ => Self::Handshake,
+        }
+    }
+}
+
+/// The cryptography of all TLS in this program.
+#[must_use]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; the other provider takes minutes to compile")]
+pub fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+fn only_tls13<S: ConfigSide>(
+    begin: fn(Arc<CryptoProvider>) -> ConfigBuilder<S, WantsVersions>,
+) -> ConfigBuilder<S, WantsVerifier> {
+    begin(Arc::new(provider())).with_protocol_versions(&[&rustls::version::TLS13]).expect("ring has TLS 1.3")
+}
+
+/// All certificates of a file; at least one.
+fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, FileProblem> {
+    let all = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
+    all.ok().filter(|all| !all.is_empty()).ok_or(FileProblem::NoCertificate)
+}
+
+/// The authorities of a file, and when the last of them expires.
+fn authorities(text: &[u8]) -> Result<(Arc<RootCertStore>, u64), FileProblem> {
+    let (mut roots, mut expires_s) = (RootCertStore::empty(), 0);
+    for certificate in certificates(text)? {
+        expires_s = expires_s.max(validity(&certificate).ok_or(FileProblem::NoCertificate)?.1);
+        roots.add(certificate)?;
+    }
+    Ok((Arc::new(roots), expires_s))
+}
+
+/// How a node accepts connections. Its own certificate is checked as others will check it.
+fn server(
+    node: NodeId,
+    roots: Arc<RootCertStore>,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<ServerConfig>, FileProblem> {
+    if holder(&chain[0]) != Some(Principal::Node(node)) {
+        return Err(FileProblem::NotOfNode(node));
+    }
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(provider()))
+        .allow_unauthenticated()
+        .build()
+        .or(Err(FileProblem::Foreign))?;
+    if let Err(error) = verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()) {
+        return Err(if TlsTrouble::from(&error) == TlsTrouble::Expired {
+            FileProblem::Expired
+        } else {
+            FileProblem::Foreign
+        });
+    }
+    let config = only_tls13(ServerConfig::builder_with_provider);
+    let mut config = config.with_client_cert_verifier(verifier).with_single_cert(chain, key)?;
+    (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+    Ok(Arc::new(config))
+}
+
+/// When a certificate was issued and when it expires, in seconds since 1970.
+fn validity(certificate: &CertificateDer<'_>) -> Option<(u64, u64)> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let [from, until] = [parsed.validity.not_before, parsed.validity.not_after].map(|at| at.timestamp().try_into());
+    Some((from.unwrap_or(0) + BACKDATED_S, until.unwrap_or(0)))
+}
+
+/// Whose certificate it is, by its common name.
+fn holder(certificate: &CertificateDer<'_>) -> Option<Principal> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    let (issued_s, expires_s) = validity(certificate)?;
+    match parsed.subject.iter_common_name().next()?.as_str().ok()?.split_once(':')? {
+        ("node", node) => Some(Principal::Node(node.parse().ok()?)),
+        ("user", name) => Some(Principal::User(name.parse().ok()?, Credential::Certificate { issued_s, expires_s })),
+        _ => None,
+    }
+}

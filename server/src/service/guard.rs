@@ -1,0 +1,272 @@
+//! Rights and quotas, checked for each call of a client before it is begun. The calls of the doors pass here too.
+//!
+//! What a right allows and when a quota is reached is decided in [`quorate_node::access`].
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_node::access::quota::{Cost, Payer, Quota, Rates};
+use quorate_node::access::{Principal, Right};
+use quorate_node::layout::Layout;
+use quorate_node::watch::Followed;
+use quorate_protocol::chain::Change;
+use quorate_protocol::chain::state::Function;
+use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::{Body, BucketId, BucketName, ClientId, Level};
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadRequest, Sibling, WriteContext};
+use quorate_rpc::tarpc::ServerError;
+use smallvec::SmallVec;
+use tokio::time::sleep;
+
+use super::KvService;
+use super::unsent::Weighed;
+use crate::coordinator;
+
+/// How long a refusal for a quota is held back. A client that tries again at once then costs little.
+const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
+
+/// So many keys of a scan cost as much as one operation.
+const KEYS_PER_OPERATION: u64 = 10;
+
+/// How long the look at a key of a full bucket may take, in microseconds.
+const LOOK_MICROS: u64 = 100_000;
+
+type Answer = Result<KeyValueResponse, ServerError>;
+type Payers = SmallVec<[(Payer, Rates); 2]>;
+
+/// What a call needs.
+enum Need<'a> {
+    /// A login.
+    Login,
+    /// The right `admin:*`.
+    Cluster,
+    /// To be of the user whose client this is.
+    Client(ClientId),
+    Keys(Keys<'a>),
+}
+
+/// A call about a key, or about all that begin so.
+struct Keys<'a> {
+    right: Right,
+    bucket: BucketId,
+    key: &'a Bytes,
+    /// Whose operation it names.
+    client: Option<ClientId>,
+    /// Whether it counts against quotas.
+    is_metered: bool,
+    value: Option<Value<'a>>,
+}
+
+/// What a write stores.
+#[derive(Clone, Copy)]
+struct Value<'a> {
+    bytes: usize,
+    /// Which of the values of the key it replaces.
+    replaces: &'a WriteContext,
+}
+
+impl<'a> Keys<'a> {
+    fn followed(Followed { bucket, name, .. }: &'a Followed) -> Self {
+        Self { right: Right::Read, bucket: *bucket, key: name, client: None, is_metered: false, value: None }
+    }
+}
+
+fn need(request: &KeyValueRequest) -> Need<'_> {
+    use KeyValueRequest as Call;
+    let reads = |bucket, key| Keys { right: Right::Read, bucket, key, client: None, is_metered: true, value: None };
+    let writes =
+        |bucket, key, client, value| Keys { right: Right::Write, client: Some(client), value, ..reads(bucket, key) };
+    let value = |body: &Body, replaces| body.value().map(|value| Value { bytes: value.len(), replaces });
+    Need::Keys(match request {
+        Call::Read { request } => reads(request.bucket, &request.key),
+        Call::Scan { request } => reads(request.bucket, &request.range.prefix),
+        Call::Copy { bucket, key } => reads(*bucket, key),
+        Call::News { request } => Keys::followed(&request.followed),
+        Call::Write { request } => {
+            let value = value(&request.body, &request.context);
+            writes(request.bucket, &request.key, request.op.client, value)
+        }
+        Call::Change { request } => {
+            let value = match &request.change {
+                Change::Write(body) | Change::Cas { body, .. } => value(body, &WriteContext::Blind),
+                Change::Modify(Function::Append(tail)) => {
+                    Some(Value { bytes: tail.len(), replaces: &WriteContext::Concurrent })
+                }
+                Change::Modify(Function::Increment(_) | Function::SetIfGreater(_)) => {
+                    Some(Value { bytes: 0, replaces: &WriteContext::Blind })
+                }
+                // The last four are refused to clients.
+                Change::Modify(Function::Expire(_))
+                | Change::Identity
+                | Change::Settle
+                | Change::Fenced { .. }
+                | Change::End { .. } => None,
+            };
+            writes(request.bucket, &request.key, request.op.client, value)
+        }
+        Call::Outcome { request } => writes(request.bucket, &request.key, request.op.client, None),
+        Call::Confirm { request } => return Need::Client(request.client),
+        Call::Compare {} | Call::Scrub {} | Call::Usage {} | Call::Audit {} => return Need::Cluster,
+        // These three check more themselves.
+        Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => return Need::Login,
+        Call::Topology {}
+        | Call::Status {}
+        | Call::Metrics {}
+        | Call::Tick {}
+        | Call::Partitions {}
+        | Call::Doors {} => {
+            return Need::Login;
+        }
+    })
+}
+
+impl KvService {
+    /// Whether there is nothing to check.
+    pub(super) fn is_free(&self) -> bool {
+        self.asker.principal == Principal::Anybody && self.node.placement.map().layout.access().quotas.is_empty()
+    }
+
+    /// Serves a call if its caller may ask for it, and when it is its turn.
+    pub(super) async fn guarded(&self, request: KeyValueRequest) -> Answer {
+        let payers = match self.admit(need(&request)).await {
+            Ok(payers) => payers,
+            Err(reason) => {
+                let reason = self.refused(reason).await;
+                return refusal(&request, reason);
+            }
+        };
+        let followed =
+            if let KeyValueRequest::News { request } = &request { Some(request.followed.clone()) } else { None };
+        let answer = self.serve_call(request).await?;
+        let allowed = match (followed, &answer) {
+            // It may have waited for minutes.
+            (Some(followed), _) => self.admit(Need::Keys(Keys::followed(&followed))).await.map(drop),
+            _ if payers.is_empty() => return Ok(answer),
+            (_, KeyValueResponse::Read(Ok(_)) | KeyValueResponse::Scan(Ok(_)) | KeyValueResponse::Copy(Ok(_))) => {
+                self.node.meters.lock().hand_out(self.node.clock.tick(), &payers, cost_of(&answer))
+            }
+            _ => {
+                self.node.meters.lock().charge(self.node.clock.tick(), &payers, cost_of(&answer));
+                Ok(())
+            }
+        };
+        let Err(reason) = allowed else { return Ok(answer) };
+        let refusal = withheld(answer);
+        Ok(refusal(Failure::refused(self.refused(reason).await)))
+    }
+
+    /// Whether the caller has the right `admin` over a bucket, or over all.
+    pub(crate) fn administers(&self, layout: &Layout, bucket: Option<&BucketName>) -> Result<(), Reason> {
+        self.asker.principal.may(layout, self.node.now_s(), (Right::Admin, bucket, b""))
+    }
+
+    /// Counts a refusal, and holds it back if it is for a quota.
+    pub(crate) async fn refused(&self, mut reason: Reason) -> Reason {
+        self.node.metrics.access.refused(&reason);
+        if let Reason::OverQuota { retry_after_ms, .. } = &mut reason {
+            let pause = REFUSAL_PAUSE.min(Duration::from_millis(*retry_after_ms));
+            sleep(pause).await;
+            *retry_after_ms = retry_after_ms.saturating_sub(pause.as_millis() as u64).max(1);
+        } else if let Some(untold) = self.node.refusals.turn() {
+            tracing::warn!(who = %self.asker.principal, %reason, untold, "request denied");
+        }
+        reason
+    }
+
+    /// Waits until a call may begin. Returns who pays for its answer.
+    async fn admit(&self, need: Need<'_>) -> Result<Payers, Reason> {
+        let (layout, principal, now_s) = (self.node.placement.layout(), &self.asker.principal, self.node.now_s());
+        let user = principal.logged_in(&layout, now_s)?;
+        let owns = |client| principal.user_name().is_none_or(|name| name.client(client) == client);
+        let keys = match need {
+            Need::Login => return Ok(Payers::new()),
+            Need::Cluster => return self.administers(&layout, None).map(|()| Payers::new()),
+            Need::Client(client) => return owns(client).then(Payers::new).ok_or(Reason::ForeignOperation),
+            Need::Keys(keys) => keys,
+        };
+        let bucket = layout.buckets().get(&keys.bucket).map(|bucket| &bucket.name);
+        principal.may(&layout, now_s, (keys.right, bucket, keys.key))?;
+        if !keys.client.is_none_or(owns) {
+            return Err(Reason::ForeignOperation);
+        }
+        let quota = bucket.and_then(|bucket| layout.access().quotas.get_key_value(bucket));
+        let is_limited = |rates: &Rates| keys.is_metered && *rates != Rates::default();
+        let of_user = principal.user_name().zip(user.map(|user| user.rates).filter(is_limited));
+        let of_bucket = quota.map(|(name, quota)| (name, quota.rates)).filter(|(_, rates)| is_limited(rates));
+        let of_user = of_user.map(|(name, rates)| (Payer::User(name.clone()), rates));
+        let payers: Payers =
+            of_user.into_iter().chain(of_bucket.map(|(name, rates)| (Payer::Bucket(name.clone()), rates))).collect();
+        if !payers.is_empty() {
+            let cost =
+                Cost { operations: 1, bytes: (keys.key.len() + keys.value.map_or(0, |value| value.bytes)) as u64 };
+            let wait = self.node.meters.lock().admit(self.node.clock.tick(), &payers, cost)?;
+            if wait > 0 {
+                sleep(Duration::from_micros(wait)).await;
+            }
+        }
+        if let Some(((name, quota), value)) = quota.zip(keys.value) {
+            self.has_room(&keys, (name, quota), value).await?;
+        }
+        Ok(payers)
+    }
+
+    /// A bucket that is full still takes what adds nothing. Only then is the key looked at.
+    async fn has_room(
+        &self,
+        keys: &Keys<'_>,
+        (name, quota): (&BucketName, &Quota),
+        value: Value<'_>,
+    ) -> Result<(), Reason> {
+        let held = self.node.tasks.usage().get(&keys.bucket).copied().unwrap_or_default();
+        let Err(full) = quota.takes(name, held, (true, true)) else { return Ok(()) };
+        let (bucket, key) = (keys.bucket, keys.key.clone());
+        // Replicas show a linearizable write a moment after it was acknowledged; two of them do so sooner than one.
+        let look = ReadRequest { bucket, key, level: Some(Level::Quorum), seen: None, micros_left: LOOK_MICROS };
+        let Ok(found) = Box::pin(coordinator::read(&self.node, look)).await else { return Err(full) };
+        let is_replaced = |sibling: &&Sibling| match value.replaces {
+            WriteContext::Seen(sealed) => {
+                self.node.seal.open(bucket, keys.key, sealed).is_ok_and(|seen| seen.covers(sibling.dot))
+            }
+            WriteContext::Blind => true,
+            WriteContext::Concurrent => false,
+        };
+        let freed = found.siblings.iter().filter(is_replaced).map(|it| it.value.len()).reduce(usize::saturating_add);
+        quota.takes(name, held, (found.siblings.is_empty(), freed.is_none_or(|freed| value.bytes > freed)))
+    }
+}
+
+/// What an answer costs beyond its request.
+fn cost_of(answer: &KeyValueResponse) -> Cost {
+    let keys = if let KeyValueResponse::Scan(Ok(page)) = answer { page.keys.len() } else { 0 };
+    Cost { operations: keys as u64 / KEYS_PER_OPERATION, bytes: answer.bytes() as u64 }
+}
+
+/// Drops the answer to a read. Returns what makes its refusal.
+fn withheld(answer: KeyValueResponse) -> fn(Failure) -> KeyValueResponse {
+    use KeyValueResponse as Said;
+    match answer {
+        Said::Scan(_page) => |failure| Said::Scan(Err(failure)),
+        Said::Copy(_) => |failure| Said::Copy(Err(failure)),
+        Said::News(_) => |failure| Said::News(Err(failure)),
+        _ => |failure| Said::Read(Err(failure)),
+    }
+}
+
+/// The answer to a call that is not begun.
+fn refusal(request: &KeyValueRequest, reason: Reason) -> Answer {
+    use {KeyValueRequest as Call, KeyValueResponse as Said};
+    let failure = Failure::refused(reason);
+    Ok(match request {
+        Call::Read { .. } => Said::Read(Err(failure)),
+        Call::Write { .. } => Said::Write(Err(failure)),
+        Call::WriteMany { .. } => Said::WriteMany(Err(failure)),
+        Call::Change { .. } => Said::Change(Err(failure)),
+        Call::Outcome { .. } => Said::Outcome(Err(failure)),
+        Call::Scan { .. } => Said::Scan(Err(failure)),
+        Call::News { .. } => Said::News(Err(failure)),
+        Call::Copy { .. } => Said::Copy(Err(failure)),
+        Call::Usage {} => Said::Usage(Err(failure)),
+        Call::Audit {} => Said::Audit(Err(failure)),
+        _ => return Err(quorate_rpc::kv::refusal(&failure.reason)),
+    })
+}

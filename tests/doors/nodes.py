@@ -1,0 +1,144 @@
+"""Nodes that a test starts itself, each at an address of its own on loopback, with or without TLS."""
+
+import contextlib
+import json
+import os
+import random
+import re
+import shutil
+import ssl
+import subprocess
+import time
+
+import requests
+
+from conftest import eventually
+from resp import PATIENCE, Connection
+
+CONFIGURATION = """
+[cluster]
+id = "{name}"
+{members}
+[node]
+id = "n{node}"
+data_dir = "n{node}"
+metrics_address = "{host}:9400"
+[redis]
+address = "{host}:6379"
+[http]
+address = "{host}:8400"
+"""
+
+
+class Nodes(contextlib.AbstractContextManager):
+    """Three nodes in the directory `home`. Commands run there, as `admin` unless they name another login."""
+
+    def __init__(self, home, name="shop", tls=True, binary=None):
+        self.home, self.name, self.tls, self.processes = home, name, tls, {}
+        self.network = f"127.{random.randrange(1, 255)}.{random.randrange(255)}."
+        self.authority = str(home / "tls/authority.pem")
+        try:
+            if tls:
+                self.run("cert", *(f"n{node}={self.host(node)}" for node in (1, 2, 3)))
+            for node in 1, 2, 3:
+                self.configure(node, (1, 2, 3))
+                self.start(node, "--init", binary=binary)
+            self.until_ready()
+        except BaseException:
+            self.__exit__()
+            raise
+
+    def __exit__(self, *_):
+        for node in list(self.processes):
+            self.kill(node)
+
+    def host(self, node=1):
+        return f"{self.network}{node}"
+
+    def configure(self, node, members):
+        members = "".join(f'[[cluster.node]]\nid = "n{it}"\naddress = "{self.host(it)}:7400"\n' for it in members)
+        text = CONFIGURATION.format(name=self.name, members=members, node=node, host=self.host(node))
+        (self.home / f"n{node}.toml").write_text(text + ('[tls]\ndirectory = "tls"\n' if self.tls else ""))
+
+    def start(self, node, *options, binary=None):
+        binary = binary or os.environ["QUORATE"]
+        command = [binary, "server", "--config", f"n{node}.toml", "--exit-with-stdin", *options]
+        with open(self.home / f"n{node}.log", "a") as log:
+            self.processes[node] = subprocess.Popen(command, cwd=self.home, stdin=subprocess.PIPE, stderr=log)
+
+    def stop(self, node):
+        process = self.processes.pop(node)
+        process.communicate(timeout=PATIENCE)
+        assert process.returncode == 0
+
+    def kill(self, node):
+        with self.processes.pop(node) as process:
+            process.kill()
+
+    def lose(self, node):
+        self.kill(node)
+        shutil.rmtree(self.home / f"n{node}")
+
+    def log(self, node=1):
+        return (self.home / f"n{node}.log").read_text()
+
+    def until_ready(self):
+        """Waits until every node that runs serves, and reaches the others."""
+
+        def is_ready(node):
+            with contextlib.suppress(requests.ConnectionError):
+                return requests.get(f"http://{self.host(node)}:9400/readyz").ok and (
+                    self.metric("quorate_peer_up", node) >= len(self.processes) - 1
+                )
+
+        eventually(lambda: all(map(is_ready, self.processes)))
+
+    def metric(self, name, node=1):
+        """The sum of all samples that begin so."""
+        text = requests.get(f"http://{self.host(node)}:9400/metrics").text
+        return sum(map(float, re.findall(rf"^{re.escape(name)}\S* (\S+)$", text, re.M)))
+
+    def environment(self, login=None, node=None):
+        admin = {"CERTIFICATE": "tls/admin.pem"} if self.tls else {}
+        seeds = ",".join(f"{self.host(it)}:7400" for it in ([node] if node else (1, 2, 3)))
+        ours = {"CLUSTER": seeds, **(admin if login is None else login)}
+        return {**os.environ, **{f"QUORATE_{name}": value for name, value in ours.items()}}
+
+    def run(self, *words, code=0, login=None, node=None, stdin=""):
+        """Runs a command that must end with `code`, unless that is None. Returns all that it has printed."""
+        command = [os.environ["QUORATE"], "--timeout", "20s", *map(str, words)]
+        options = {"cwd": self.home, "env": self.environment(login, node), "input": stdin, "timeout": 2 * PATIENCE}
+        ran = subprocess.run(command, capture_output=True, text=True, **options)
+        assert code in (None, ran.returncode), f"{words} ended with {ran.returncode}: {ran.stdout}{ran.stderr}"
+        return ran.stdout if "json" in words or "jsonl" in words else ran.stdout + ran.stderr
+
+    def json(self, *words, **options):
+        return json.loads(self.run(*words, "--output", "json", **options))
+
+    def user(self, name, *rights, options=()):
+        """Makes a user whose password is its name and `-password`. Returns its login for `run`."""
+        allowed = [f"--allow={right}" for right in rights]
+        self.run("user", "add", name, "--password", *allowed, *options, stdin=f"{name}-password")
+        return {"AUTHORITY": self.authority, "USER": name, "PASSWORD": f"{name}-password"}
+
+    def context(self, certificate=None):
+        context = ssl.create_default_context(cafile=self.authority)
+        if certificate:
+            context.load_cert_chain(self.home / certificate)
+        return context
+
+    def redis(self, user=None, node=1, certificate=None):
+        connection = Connection((self.host(node), 6379), self.context(certificate) if self.tls else None)
+        assert not user or connection("AUTH", user, f"{user}-password") == "OK"
+        return connection
+
+    def http(self, method, path, user=None, node=1, **options):
+        auth = user and (user, f"{user}-password")
+        url = f"http{'s' * self.tls}://{self.host(node)}:8400{path}"
+        return requests.request(method, url, **{"auth": auth, "verify": self.tls and self.authority, **options})
+
+
+def operation(process, kind, key, value, level, call):
+    """One line of a history, of an operation that has just succeeded."""
+    times = {"call": call, "return": time.monotonic_ns()}
+    return {"process": process, "op": kind, "key": key, "value": value, **times, "outcome": "ok", "level": level}
