@@ -9,7 +9,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := build
-.PHONY: build install planted report caught demo test test-doors model check fix bench doc book help
+.PHONY: build install deb planted report caught demo test test-doors upgrade model check fix bench doc book help
 .PHONY: prepare prepare-lints
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
@@ -49,6 +49,11 @@ install: prepare ## build the fastest binary, and install it with its manual and
 	"$(INSTALLED)/bin/quorate" man >"$(INSTALLED)/share/man/man1/quorate.1"
 	"$(INSTALLED)/bin/quorate" completions bash >"$(INSTALLED)/share/bash-completion/completions/quorate"
 
+deb: prepare ## build the fastest binary, make a Debian package of it, and print its path
+	@scripts/prepare --deb </dev/null
+	cargo build --profile dist $(LOCKED) $(QUIET) </dev/null
+	@scripts/build-deb "$(CARGO_TARGET_DIR)/dist/quorate" "$(CARGO_TARGET_DIR)/deb" </dev/null
+
 demo: prepare ## run a real cluster with a prompt; ARGS='--nodes 5' and the like are passed on
 	$(build-binary)
 	@exec "$(BINARY)" demo $(ARGS)
@@ -62,6 +67,10 @@ test-doors: prepare ## test the Redis door, HTTP and the console with real clien
 	@scripts/prepare --doors </dev/null
 	QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/doors/node_modules" \
 		"$(CARGO_TARGET_DIR)/doors/venv/bin/python" -B -m pytest tests/doors $(ARGS) </dev/null
+
+upgrade: prepare ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
+	@previous=$$(scripts/build-release $(PREVIOUS) </dev/null); \
+		QUORATE_PREVIOUS=$$previous $(MAKE) --no-print-directory test-doors ARGS='-k test_upgrade'
 
 model: ## explore every configuration of the linearizable mode, the large ones too; takes many minutes
 	cargo test --release $(LOCKED) --package quorate-node --test model -- --include-ignored </dev/null
