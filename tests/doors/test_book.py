@@ -1,0 +1,153 @@
+"""Every shell command in the book is run against real nodes. `pages.py` says how a page is typed."""
+
+import os
+import random
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from conftest import demo
+from pages import BUILDS, ROOT, blocks, commands, read, type_page
+
+PAGES = ["README.md", *sorted(page.name for page in (ROOT / "docs").glob("*.md"))]
+
+# Which test runs which page. Pages that are typed here beside a demo of their own:
+WITH_A_DEMO = [
+    "README.md",
+    "backup.md",
+    "command-line.md",
+    "compare.md",
+    "first-hour.md",
+    "how-it-works.md",
+    "http.md",
+    "locks.md",
+    "modelling.md",
+    "ranges.md",
+    "redis.md",
+    "testing.md",
+    "watch.md",
+]
+# Pages that are typed here, and start the nodes that they need:
+ALONE = [
+    "bug-catalogue.md",
+    "configuration.md",
+    "model-checking.md",
+    "run-nodes.md",
+    "security.md",
+    "stories.md",
+    "try-it.md",
+    "upgrade.md",
+]
+# Pages that another test types. (`tests/processes/demo.rs` types the prompts of README.md and try-it.md, and
+# `client/tests/client/readme.rs` has the Rust of README.md and rust.md.)
+ELSEWHERE = {
+    "applications.md": "tests/processes/applications.rs",
+    "install.md": "tests/doors/test_package.py",
+}
+
+# What is typed in place of the text of a page, mostly to take less time.
+INSTEAD = {
+    "README.md": {"/var/lib/quorate": "data", "--faults partition": "--faults partition --seconds 6"},
+    "bug-catalogue.md": {
+        "docs/bug-catalogue.md --trials 2 --seeds 2000": "c.md --trials 1 --seeds 1  # exit code 9: it misses bugs",
+        "repair --seeds 2000": "repair --seeds 2000 --from 1 --no-shrink",
+    },
+    "compare.md": {"partition,kill,slow --seconds 20": "kill --seconds 4", "--seconds 10": "--seconds 1"},
+    "testing.md": {
+        "--seeds 2000": "--seeds 5 --from 1",
+        "repair-overwrites --seeds 2000": "repair-overwrites --seeds 2000 --from 1 --no-shrink",
+        "--seconds 5": "--seconds 1",
+        "--keys 50": "--keys 50 --seconds 1",
+        "1000000": "10000",
+    },
+    "try-it.md": {"make -s demo": "quorate demo"},
+    # A drawing differs from run to run. The command itself checks that the story went as it is told.
+    "stories.md": {shown: "..\n" for _, *block in blocks(read("stories.md")) for _, shown in commands(*block) if shown},
+}
+
+
+def shell_commands(name):
+    return [command for _, kind, text in blocks(read(name)) for command, _ in commands(kind, text)]
+
+
+@pytest.fixture
+def home(tmp_path):
+    """A directory with the files that the pages take for granted."""
+    (tmp_path / "kim.jpg").write_bytes(bytes(range(256)))
+    (tmp_path / "users.csv").write_text("id,name\n1,Kim\n")
+    for program in "job", "make-report":
+        (tmp_path / program).symlink_to(shutil.which("true"))
+    return tmp_path
+
+
+@pytest.fixture
+def network():
+    """The beginning of addresses on loopback that nobody else uses, so that the ports of a page are free."""
+    return f"127.{random.randrange(1, 255)}.{random.randrange(255)}."
+
+
+@pytest.mark.parametrize("name", WITH_A_DEMO)
+def test_a_page_goes_as_it_says_beside_a_demo(name, home, network):
+    with demo() as cluster:
+        if name == "watch.md":
+            cluster.cli("mput", "cart:7", "milk", "user:kim", "7")
+        ports = {"6379": cluster.port(), "6579": cluster.port("redis_linearizable"), "8400": cluster.port("http")}
+        # A node that the page starts itself keeps its ports, at another address.
+        own = {"10.0.0.": network, "127.0.0.9": f"{network}9", '"127.0.0.1:': f'"{network}1:'}
+        prompt = cluster.prompt if name == "first-hour.md" else None
+        environment = {"QUORATE_CLUSTER": cluster.seeds, "TMPDIR": str(home)}
+        type_page(name, home, environment, {**ports, **own, **INSTEAD.get(name, {})}, prompt)
+
+
+@pytest.mark.parametrize("name", ALONE)
+def test_a_page_goes_as_it_says(name, home, network):
+    replace = {"127.0.0.": network, **INSTEAD.get(name, {})}
+    if name == "configuration.md":
+        (home / "quorate.toml").write_text(read("configuration.toml").replace("127.0.0.", network))
+    type_page(name, home, {"TMPDIR": str(home)}, replace)
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_somebody_runs_the_commands_of_a_page(name):
+    for _, kind, text in blocks(read(name)):
+        assert kind in {"sh", "console", "text", "toml", "rust", "json", "yaml"}, "commands are `sh` or `console`"
+        assert kind in {"sh", "console"} or not re.search(r"^(\$|quorate) ", text, re.M), f"nobody runs {text}"
+    if name in ELSEWHERE:
+        assert name in (ROOT / ELSEWHERE[name]).read_text()
+    else:
+        assert name in WITH_A_DEMO + ALONE or not shell_commands(name), "add the page to a list in this file"
+    assert all(old in read(name) for old in INSTEAD.get(name, {}))
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_commands_that_build_name_what_exists(name):
+    in_prose = re.findall(r"`([^`\n]+)`", read(name))
+    for command in filter(BUILDS.match, shell_commands(name) + in_prose):
+        if target := re.match(r"make (?:-s )?([a-z-]+)", command):
+            assert f"\n{target[1]}:" in (ROOT / "Makefile").read_text(), command
+        if target := re.match(r"scripts/fuzz (\w+)", command):
+            assert any([*ROOT.glob(f"{crate}fuzz/*/{target[1]}.rs")] for crate in ("", "*/")), command
+        for kind, target in re.findall(r"--(test|example) (\w+)", command):
+            places = (f"{crate}{kind}s/{target}{end}" for crate in ("", "*/") for end in (".rs", "/main.rs"))
+            assert any(list(ROOT.glob(place)) for place in places), command
+
+
+def test_commands_within_sentences_name_what_exists():
+    """Many of them are fragments, so they are not run: the binary must know their words and options."""
+    prose = "".join(re.sub(r"```.*?```", "", read(name), flags=re.S) for name in PAGES)
+    unknown = []
+    for command in set(re.findall(r"`quorate\s([^`]+)`", prose)):
+        words = re.match(r"(?:(?:node|bucket|config|backup|user|quota)\s)?(?:[a-z][a-z-]*)?", command)[0].split()
+        known = subprocess.run([os.environ["QUORATE"], *words, "--help"], capture_output=True, text=True)
+        if known.returncode or any(option not in known.stdout for option in re.findall(r"--[a-z-]+", command)):
+            unknown.append(command)
+    assert not unknown
+
+
+@pytest.mark.parametrize("block", ["sh\nfalse\ntrue", "sh\ntrue  # exit code 4", "console\n$ echo milk\neggs"])
+def test_a_page_that_is_wrong_fails(block, tmp_path):
+    (tmp_path / "wrong.md").write_text(f"```{block}\n```\n")
+    with pytest.raises(AssertionError):
+        type_page(tmp_path / "wrong.md", tmp_path, {})

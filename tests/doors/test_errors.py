@@ -1,0 +1,85 @@
+"""`docs/errors.md` names every error that a user can meet, and none that does not exist."""
+
+import re
+from http import HTTPStatus
+
+from pages import ROOT, read
+
+# The types whose messages users see, by file.
+ERRORS = {
+    "cli/src/access/user.rs": "UserError",
+    "cli/src/backup.rs": "BackupError",
+    "cli/src/server.rs": "SetUpError",
+    "client/src/error.rs": "Error ConnectError SeedError",
+    "client/src/get.rs": "Conflict",
+    "client/src/link.rs": "LinkError",
+    "client/src/lock.rs": "LockError",
+    "client/src/typed.rs": "TypedError",
+    "node/src/access.rs": "AccessRefusal InvalidUserName",
+    "node/src/access/grant.rs": "InvalidGrant",
+    "node/src/layout/change.rs": "LayoutRefusal MemberRefusal BucketRefusal",
+    "protocol/src/bucket.rs": "InvalidBucket",
+    "protocol/src/chain/state.rs": "Inapplicable",
+    "protocol/src/level.rs": "InvalidLevel",
+    "protocol/src/outcome.rs": "Reason",
+    "protocol/src/replica.rs": "Refusal",
+    "protocol/src/session/lanes.rs": "LanesExhausted",
+    "rpc/src/hello.rs": "HelloRefusal HelloError",
+    "rpc/src/kv.rs": "NotChanged PeerTrouble",
+    "rpc/src/login.rs": "LoginRefusal",
+    "rpc/src/tls.rs": "FileError FileProblem TlsTrouble",
+    "server/src/descriptors.rs": "TooFewFiles",
+    "server/src/join.rs": "JoinError",
+    "server/src/server.rs": "ServeError",
+    "server/src/store/open_error.rs": "OpenError",
+}
+# Messages that only pass another one on.
+WRAPPERS = {"..", "..: ..", "bucket ..: ..", "refused: ..", "the node refused the connection: .."}
+
+
+def messages(file, name):
+    """The messages of a type, with two dots for what is filled in."""
+    declaration = rf"^#\[derive[^\n]*\n(?:[# )][^\n]*\n)*(?:pub )?(?:enum|struct) {name}(?:;| \{{.*?^\}})"
+    source = re.search(declaration, (ROOT / file).read_text(), re.S | re.M)
+    assert source, f"{name} is not in {file}"
+    for text in re.findall(r'#\[error\(\s*"((?:[^"\\]|\\.)*)"', source[0], re.S):
+        yield re.sub(r"(\{[^}]*\})+", "..", re.sub(r"\\\n\s*", "", text).replace('\\"', '"'))
+
+
+def first_column(heading):
+    """The first cells of all tables whose first column has this heading."""
+    tables = re.findall(rf"^\| {heading} \|.*\n.*\n((?:\|.*\n)+)", read("errors.md"), re.M)
+    return [row.split("|")[1].strip() for table in tables for row in table.splitlines()]
+
+
+def code_below(folder):
+    files = (file for file in (ROOT / folder).rglob("*.rs") if file.name != "tests.rs")
+    return "".join(file.read_text().split("#[cfg(test)]\nmod tests {")[0] for file in files)
+
+
+def test_each_message_is_on_the_page():
+    """A quotation stands for the message that it equals, or else for the only one that contains it."""
+    said = {text for file, names in ERRORS.items() for name in names.split() for text in messages(file, name)}
+    explained = set()
+    for quoted in re.findall(r"`(.*?)`", " ".join(first_column("the error says"))):
+        meant = {quoted} & said or {text for text in said if quoted in text}
+        assert len(meant) == 1, f"`{quoted}` must be part of one message, and is part of {meant or 'none'}"
+        explained |= meant
+    missing = sorted(said - explained - WRAPPERS)
+    assert not missing, "docs/errors.md lacks:\n" + "\n".join(missing)
+
+
+def test_each_exit_code_is_on_the_page():
+    assert first_column("code") == re.findall(r"^    \w+ = (\d+),", (ROOT / "cli/src/exit.rs").read_text(), re.M)
+
+
+def test_each_first_word_of_a_redis_error_is_on_the_page():
+    code = code_below("doors/src/redis")
+    words = re.findall(r'"([A-Z]{3,}) [A-Z]?[a-z{]', code) + re.findall(r'Kind::\w+.* => "([A-Z]+)"', code)
+    assert {f"`{word}`" for word in words} == set(first_column("first word"))
+
+
+def test_each_http_status_of_an_error_is_on_the_page():
+    names = re.findall(r"StatusCode::([A-Z_]+)", code_below("doors/src"))
+    statuses = {413 if name == "PAYLOAD_TOO_LARGE" else HTTPStatus[name].value for name in names}
+    assert {str(status) for status in statuses if status >= 400} == set(first_column("status"))
