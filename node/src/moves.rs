@@ -8,7 +8,7 @@
 //!
 //! **Rules.**
 //! - *Upon a group that belongs elsewhere*: it begins to move when all added homes and a majority of the new homes can
-//!   be reached. From then on its operations need them.
+//!   be reached. From then on its operations need them. So a home that is being refilled does not count.
 //! - *Upon the end of a comparison that left nothing out, and of the sync of all that it took*: tell everybody. It
 //!   counts from the ring epoch at which both nodes knew of the change when it began.
 //! - A new home is *full* once it has taken everything from a majority of the old homes. If it was one itself, it
@@ -177,7 +177,8 @@ impl Moves {
                 let moving = moving.entry(group.buckets).or_default();
                 let can_take = |to: &&PreferenceList| {
                     let mut newcomers = to.iter().filter(|node| !placed.homes.contains(*node));
-                    newcomers.all(is_up) && Needed::majority(to).is_met(to, is_up)
+                    let can_answer = |node| is_up(node) && !placed.refilling.contains(&node);
+                    newcomers.all(is_up) && Needed::majority(to).is_met(to, can_answer)
                 };
                 let to = aim(group).filter(can_take);
                 if !layout.is_paused() && *moving < MOVING_MAX && to.is_some_and(|to| next.begin(group, to)) {
@@ -350,6 +351,19 @@ mod tests {
         assert_eq!(next(&moves), None, "n2 and n3 may have acknowledged something together");
         taken(&mut moves, &lost, &[(3, 2)]);
         assert_eq!(next(&moves), lost.after(|next| next.refilled(MOVED, NodeId(3))));
+    }
+
+    /// The register of layouts once moved so. It could then choose no further layout, not even the end of the refill.
+    #[test]
+    fn no_move_begins_while_most_of_its_new_homes_are_being_refilled() {
+        let refill = |next: &mut Layout| next.refill(MOVED, NodeId(2)) && next.refill(MOVED, NodeId(3));
+        let lost = layout(&[1, 2, 3, 4, 5]).after(refill).expect("three are left");
+        let next = |to: &[u64]| {
+            let to = list(to);
+            Moves::default().next(&lost, |_| Some(&to), |_| true, |_| true, Options::default())
+        };
+        assert_eq!(next(&[2, 3, 4]), None);
+        assert_eq!(next(&[3, 4, 5]), Some(moving(&lost, &[3, 4, 5])));
     }
 
     #[test]
