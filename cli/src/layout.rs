@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use quorate_client::Client;
-use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal, Membership, Site, possible};
+use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal, Membership, possible};
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
 use quorate_rpc::proof::PeerKey;
@@ -50,6 +50,11 @@ pub(crate) enum LayoutError {
          up: `quorate node remove {down} --lost`"
     )]
     Waits { left: usize, down: NodeId },
+    #[error(
+        "{node} is still a member: it may keep writes that nobody else has, as hints, and {down} does not answer. It \
+         leaves when {down} is back, or given up: `quorate node remove {down} --lost`"
+    )]
+    Stays { node: NodeId, down: NodeId },
     #[error("{left} partitions wait until `quorate node resume` lets them move")]
     Paused { left: usize },
     #[error(
@@ -78,6 +83,7 @@ impl From<LayoutError> for CliError {
             LayoutError::Refused(_) => Self::usage(error),
             LayoutError::Unanswered(error) => error.into(),
             LayoutError::Waits { .. }
+            | LayoutError::Stays { .. }
             | LayoutError::Damaged { .. }
             | LayoutError::HealingWaits { .. }
             | LayoutError::Paused { .. }
@@ -140,21 +146,23 @@ pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
         damage.check(client).await?;
         let (_, layout) = newest(client).await?;
         let left = left(&layout);
-        let is_going = |site: &Site| matches!(site.membership, Membership::Leaves | Membership::Lost);
-        if left == 0 && !layout.members().values().any(is_going) {
-            display.end();
-            return Ok(());
-        }
-        if layout.is_paused() {
-            return Err(LayoutError::Paused { left });
-        }
-        display.at(all.saturating_sub(left) as u64, "");
+        let last = match (left, layout.members().keys().find(|node| layout.is_going(**node))) {
+            (0, None) => {
+                display.end();
+                return Ok(());
+            }
+            (0, going) => going.copied(),
+            _ if layout.is_paused() => return Err(LayoutError::Paused { left }),
+            _ => None,
+        };
+        let hints = last.map_or(String::new(), |node| format!("{node} hands over its hints"));
+        display.at(all.saturating_sub(left) as u64, &hints);
         if left < least {
             (least, since) = (left, Instant::now());
         } else if since.elapsed() >= STALLED_AFTER
             && let Some(down) = first_down(client, &layout).await
         {
-            return Err(LayoutError::Waits { left, down });
+            return Err(last.map_or(LayoutError::Waits { left, down }, |node| LayoutError::Stays { node, down }));
         }
         sleep(LOOK_EVERY).await;
     }

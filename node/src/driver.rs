@@ -138,6 +138,8 @@ pub trait Driver<K, C> {
     fn place(&self, key: &K) -> Place;
     /// Whether a node answers. This one always does.
     fn is_up(&self, node: NodeId) -> bool;
+    /// See [`Layout::is_going`](crate::layout::Layout::is_going), of this node and the layout in force right now.
+    fn is_going(&self) -> bool;
     /// Whether this node has all that another one was told while they had no contact, see [`contact`](crate::contact).
     fn is_made_up(&self, with: NodeId) -> bool;
     /// A key's homes in the order in which to ask them.

@@ -301,6 +301,12 @@ impl Layout {
         self.gone.contains(&node)
     }
 
+    /// Whether a node is to go, or has gone. Nobody may count on a hint that it keeps from now on.
+    pub fn is_going(&self, node: NodeId) -> bool {
+        let goes = |site: &Site| matches!(site.membership, Membership::Leaves | Membership::Lost);
+        self.members.get(&node).is_some_and(goes) || self.is_former_member(node)
+    }
+
     /// All members but this one that were not given up as lost.
     pub fn others(&self, than: NodeId) -> BTreeSet<NodeId> {
         let is_there = |(node, site): &(&NodeId, &Site)| **node != than && site.membership != Membership::Lost;

@@ -19,6 +19,8 @@
 //! - *Upon too few of the new homes being up*, while enough old ones are: give the move up. That is safe at any time.
 //! - *Upon a majority of the homes having taken everything from a former one, with no move under way*: that one has
 //!   left, and may drop what it holds.
+//! - *Upon a member that leaves holding nothing that others lack, and no hint*: it asks to be forgotten. Nobody else
+//!   can know that. A hint that it keeps after it has heard that it leaves does not count for a write at `any`.
 //! - *Upon a layout that makes a node a home once more*: it drops what it still holds, before it acts by that layout.
 //!   The others may have removed their records of deleted keys meanwhile, and its old values would come back.
 //! - *Upon a home having lost what it held*, because its disk is damaged: all agree that it has, so that nothing is
@@ -31,7 +33,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::layout::{Buckets, Group, Layout, Membership, Placed, Site};
+use crate::layout::{Buckets, Group, Layout, Membership, Placed};
 use crate::purged::Purged;
 use quorate_anti_entropy::Hint;
 use quorate_protocol::Options;
@@ -94,6 +96,16 @@ pub fn heirs(placed: &Placed, target: NodeId, hint: &Hint, purged: &Purged) -> O
     let is_needed = hint.only_copy && purged.left_of(&hint.delta).is_none();
     let is_for_nobody = !placed.homes.contains(target);
     is_for_nobody.then(|| placed.homes.iter().filter(|_| is_needed).collect())
+}
+
+/// The layout without this node, if it leaves and may go. It must have looked for hints after it knew that it leaves.
+#[must_use]
+pub fn without(layout: &Layout, me: NodeId, has_hints: impl FnOnce() -> bool, options: Options) -> Option<Layout> {
+    let leaves = layout.members().get(&me)?.membership == Membership::Leaves;
+    if !leaves || (has_hints() && !options.has(Defect::LeftWithHints)) {
+        return None;
+    }
+    layout.after(|next| next.forget_member(me, |group| layout.is_used(group)))
 }
 
 /// Whether a move keeps its keys from being served, which the old homes alone could do.
@@ -189,8 +201,7 @@ impl Moves {
             for bucket in layout.changing() {
                 has_changed |= next.rejoin(bucket, &aim);
             }
-            let goes = |site: &Site| matches!(site.membership, Membership::Leaves | Membership::Lost);
-            for node in layout.members().iter().filter(|(_, site)| goes(site)).map(|(node, _)| *node) {
+            for node in layout.members().keys().copied().filter(|node| is_lost(*node)) {
                 has_changed |= next.forget_member(node, &is_used);
             }
             next.end_change(&aim) || has_changed
@@ -269,6 +280,7 @@ mod tests {
     use quorate_ring::{PartitionId, Weight};
 
     use super::*;
+    use crate::layout::Site;
 
     const MOVED: Group = Group::keeping(3, PartitionId(0));
 
@@ -330,11 +342,20 @@ mod tests {
     /// was once waited for for ever.
     #[test]
     fn a_member_may_go_although_an_unused_group_has_no_other_place() {
-        let site = site(Membership::Leaves);
+        let site = site(Membership::Lost);
         let layout = layout(&[1, 2, 3]).after(|next| next.set_member(NodeId(3), site)).expect("it is new");
         let next = |is_used: bool| Moves::default().next(&layout, |_| None, |_| is_used, |_| true, Options::default());
         assert_eq!(next(true), None);
         assert!(next(false).expect("it goes").members().is_empty());
+    }
+
+    #[test]
+    fn only_a_member_that_leaves_can_say_that_it_may_go_and_not_while_it_keeps_hints() {
+        let leaves = |node| layout(&[1, 2, 3]).after(|next| next.set_member(NodeId(node), site(Membership::Leaves)));
+        let (layout, options) = (leaves(4).expect("it is new"), Options::default());
+        assert_eq!(Moves::default().next(&layout, |_| None, |_| true, |_| true, options), None);
+        assert_eq!(without(&layout, NodeId(4), || true, options), None);
+        assert!(without(&layout, NodeId(4), || false, options).expect("it goes").is_former_member(NodeId(4)));
     }
 
     #[test]

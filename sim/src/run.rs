@@ -11,7 +11,7 @@ use quorate_node::purged::to_end;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::{Dot, KeyRecord, Level, Tick};
-use quorate_ring::NodeId;
+use quorate_ring::{NodeId, Ring};
 
 use crate::campaign::Tally;
 use crate::client::{Doing, Intent};
@@ -327,13 +327,19 @@ fn moved(world: &mut World) -> Option<Violation> {
         let ring = world.options.has_ring.then(|| possible(layout.ring()).ok()).flatten();
         let moving = layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).next();
         let moving = moving.map(|group| (group, layout.of(group)));
-        if is_over && is_known && moving.is_none() {
+        // The run gives up nodes also if too few stay then.
+        let are_enough = |ring: &Ring| layout.buckets().values().all(|bucket| ring.table(bucket.replicas).is_some());
+        let going =
+            layout.members().keys().find(|node| ring.as_ref().is_some_and(are_enough) && layout.is_going(**node));
+        if is_over && is_known && moving.is_none() && going.is_none() {
             return None;
         }
         if world.now >= end {
-            let words = moving.map_or("not all nodes know the newest layout".to_owned(), |(group, placed)| {
-                format!("k{} still moves: {placed:?}", group.partition.0)
-            });
+            let words = match (moving, going) {
+                (Some((group, placed)), _) => format!("k{} still moves: {placed:?}", group.partition.0),
+                (None, Some(node)) => format!("{node} has not left"),
+                (None, None) => "not all nodes know the newest layout".to_owned(),
+            };
             let words = format!("{} s after the heal {words}", HEAL_MICROS / 1_000_000);
             return Some(Violation::new("not-moved", words));
         }

@@ -17,6 +17,7 @@
 //! - `move k1 to n1 n2 n4 via=n1`, `abort k1 via=n1`: asks a node to have the key live elsewhere; to give that up. The
 //!   nodes end a move by themselves. `register`, by which they agree on it, can stand for the key.
 //! - `refill k1 n3 via=n1`: tells a node that a home replica has lost what it held, so that all agree on it.
+//! - `remove n4 via=n1`: asks a node to have a member leave. That one is stopped for good once it is forgotten.
 //! - `hold n1 -> n2`, `deliver n1 -> n2`: keeps what is sent from one to the other; sends it on.
 //! - `cut n1 -> n2`, `partition n1 | n2 n3`, `heal`: loses what is sent between them; ends all of that.
 //! - `crash n1`, `crash n1 on-write`, `crash n1 on-proposal`, `stop n1`, `restart n1`: kills a process, now, right
@@ -48,6 +49,7 @@ mod transcript;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_node::layout::Membership;
 use quorate_protocol::chain::Change;
 use quorate_protocol::chain::state::{Expect, Function};
 use quorate_protocol::replica::Seen;
@@ -67,7 +69,7 @@ use crate::judge::{Violation, judge};
 use crate::message::{Address, Key};
 use crate::run::decided;
 use crate::trace::Line;
-use crate::world::World;
+use crate::world::{World, site};
 
 /// The key that every script is about.
 const KEY: Key = Key(1);
@@ -290,7 +292,7 @@ impl Play {
         let named = match &wish {
             Wish::Move(homes) => homes.as_slice(),
             Wish::Abort => &[],
-            Wish::Refill(home) => std::slice::from_ref(home),
+            Wish::Refill(home) | Wish::Remove(home) => std::slice::from_ref(home),
         };
         for node in std::iter::once(&node).chain(named) {
             self.must_play(Address::Node(*node))?;
@@ -301,6 +303,7 @@ impl Play {
                 Wish::Move(homes) => next.begin(key.group(next), &homes),
                 Wish::Abort => next.abort(key.group(next)),
                 Wish::Refill(home) => next.refill(key.group(next), home),
+                Wish::Remove(member) => next.set_member(member, site(Membership::Leaves)),
             });
         if is_asked { Ok(()) } else { Err(Mistake::NothingToDo { node }) }
     }

@@ -574,7 +574,7 @@ fn first_run(node: NodeId) -> RunId {
 }
 
 /// What the nodes of a run know of a member.
-fn site(membership: Membership) -> Site {
+pub(crate) fn site(membership: Membership) -> Site {
     Site { membership, ..Site::new(String::new(), None, Weight::default()) }
 }
 

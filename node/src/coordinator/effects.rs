@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_protocol::Defect;
 use quorate_protocol::chain::proposer::Proposer;
 use quorate_protocol::chain::{Ballot, ChainRequest};
 use quorate_protocol::machine::{Drawn, Effect, Input};
@@ -57,6 +58,10 @@ pub(super) fn ask<K, C, D: Driver<K, C>, A>(
             Err(refusal) => ready.push(Input::MintRefused(refusal)),
         },
         Effect::KeepHint { target, delta, only_copy } => match driver.write_hint(task, target, delta, only_copy) {
+            // In this order: a node that leaves looks for hints after it has heard of that.
+            Some(_) if only_copy && driver.is_going() && !driver.options().has(Defect::LeaverCountsHints) => {
+                ready.push(Input::HintRefused(target));
+            }
             Some(seq) => ready.extend(driver.after_sync(task, seq, AfterSync::Hint(target))),
             None => ready.push(Input::HintRefused(target)),
         },

@@ -61,6 +61,9 @@ impl Driver<u8, ()> for Stub {
     fn is_up(&self, _: NodeId) -> bool {
         true
     }
+    fn is_going(&self) -> bool {
+        false
+    }
     fn is_made_up(&self, _: NodeId) -> bool {
         true
     }

@@ -560,7 +560,9 @@ mod tests {
                 moves.taken(&layout, group, layout.epoch(), (by, from), Options::default());
             }
             let (aim, is_used) = (|group| layout.aim(group, &ring), |group| layout.is_used(group));
-            match moves.next(&layout, aim, is_used, |_| true, Options::default()) {
+            let goes = |node: &NodeId| crate::moves::without(&layout, *node, || false, Options::default());
+            let next = moves.next(&layout, aim, is_used, |_| true, Options::default());
+            match next.or_else(|| everybody.iter().find_map(goes)) {
                 Some(next) => layout = next,
                 None => return layout,
             }

@@ -132,8 +132,14 @@ pub async fn readdress(node: &impl Runtime, target: NodeId) -> Result<(), Refusa
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = *last;
         for (seq, found) in page {
-            let Found::Hint(hint) = found else { continue };
             let layout = node.layout();
+            let Found::Hint(hint) = found else {
+                // No delivery will come across it.
+                if layout.is_former_member(target) {
+                    node.storage().remove_hint(target, seq)?;
+                }
+                continue;
+            };
             let Some(placed) = layout.of_part(node.locate(hint.bucket, &hint.key).part()) else { continue };
             let Some(heirs) = node.storage().with_purged(|purged| heirs(placed, target, &hint, purged)) else {
                 continue;

@@ -8,7 +8,7 @@
 //!   by the one before. Then let operations under way go on by it.
 //! - *Upon a part that cannot be read*: have it agreed on that this node begins anew with it.
 //! - *Meanwhile*: whoever is first of the members that are up takes the steps that are due
-//!   ([`Moves::next`](crate::Moves::next)), by the [`register`].
+//!   ([`Moves::next`](crate::Moves::next)), by the [`register`]. The last step of a member that leaves is its own.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +24,7 @@ use quorate_ring::{NodeId, PlacementError};
 use super::compare::{AGAIN, ask_sums, is_unreadable, sum};
 use super::{tell_all, wait};
 use crate::layout::{Damage, Group, Layout};
-use crate::moves::{begins_anew, role};
+use crate::moves::{begins_anew, role, without};
 use crate::question::{Question, Taken};
 use crate::register::{self, Step};
 use crate::runtime::{Event, Runtime, Storage, StoredPart};
@@ -76,8 +76,9 @@ pub async fn run(node: &impl Runtime) {
 /// The layout after all steps of moves that are due, if they are up to this node.
 fn next_step(node: &impl Runtime, turn: u64) -> Option<Layout> {
     let (layout, is_up) = (node.layout(), |other| node.is_up(other));
-    if !register::is_to_propose(&layout, node.me(), is_up, turn) {
-        return None;
+    let gone = without(&layout, node.me(), || !node.storage().hint_targets().is_empty(), node.options());
+    if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, turn) {
+        return gone;
     }
     let ring = node.ring(&layout);
     let aim = |group| layout.aim(group, ring.as_deref()?);

@@ -164,6 +164,10 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         self.node.is_up(node)
     }
 
+    fn is_going(&self) -> bool {
+        self.node.placement.layout().is_going(self.node.me())
+    }
+
     fn is_made_up(&self, with: NodeId) -> bool {
         self.node.is_made_up(with)
     }

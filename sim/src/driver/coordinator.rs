@@ -172,6 +172,10 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         self.node.is_up(node)
     }
 
+    fn is_going(&self) -> bool {
+        self.node.layout().is_going(self.node.id)
+    }
+
     /// While nodes do not compare, each coordinates what comes to it.
     fn is_made_up(&self, with: NodeId) -> bool {
         !self.node.compares || self.node.process.peers.get(&with).is_some_and(|peer| peer.contact.is_made_up())

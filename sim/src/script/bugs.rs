@@ -23,7 +23,7 @@ macro_rules! told {
 }
 
 /// All of them.
-pub const BUG_SCRIPTS: [BugScript; 30] = [
+pub const BUG_SCRIPTS: [BugScript; 32] = [
     told!(CleanJudgedByReplier, "linearizable/judging_by_what_the_replier_has_accepted_is_caught"),
     told!(StateSizeIgnored, "linearizable/agreeing_on_more_than_a_message_carries_is_caught"),
     told!(OldCopyAccepted, "identity/accepting_an_old_copy_of_a_disk_is_caught"),
@@ -46,6 +46,8 @@ pub const BUG_SCRIPTS: [BugScript; 30] = [
     told!(TakenCountsAgain, "members/counting_what_an_aborted_move_took_is_caught"),
     told!(TakenNotSynced, "members/being_full_before_the_sync_is_caught"),
     told!(LeftUntaken, "members/leaving_without_handing_over_is_caught"),
+    told!(LeftWithHints, "members/leaving_with_hints_is_caught"),
+    told!(LeaverCountsHints, "members/counting_the_hints_of_a_node_that_leaves_is_caught"),
     told!(LeftToOneHome, "members/leaving_a_write_to_one_home_is_caught"),
     told!(LeftDuringMove, "members/taking_from_a_former_home_only_during_the_move_is_caught"),
     told!(LayoutNotStored, "members/answering_by_a_layout_that_is_not_stored_is_caught"),

@@ -74,6 +74,8 @@ pub(super) enum Wish {
     Abort,
     /// One of them has lost what it held.
     Refill(NodeId),
+    /// A member is to leave.
+    Remove(NodeId),
 }
 
 /// An operation of a client.
@@ -139,6 +141,7 @@ impl FromStr for Command {
                 let node = words.node()?;
                 Self::Compare { node, with: if words.plain.is_empty() { None } else { Some(words.node()?) } }
             }
+            "remove" => Command::Ask { wish: Wish::Remove(words.node()?), node: words.via()?, key: Key::REGISTER },
             "move" | "abort" | "refill" => words.ask(name)?,
             "hold" => words.link().map(|(from, to)| Self::Hold(from, to))?,
             "deliver" => words.link().map(|(from, to)| Self::Deliver(from, to))?,
@@ -243,7 +246,11 @@ impl<'a> Words<'a> {
             "abort" => Wish::Abort,
             _ => Wish::Refill(self.node()?),
         };
-        Ok(Command::Ask { node: self.named("via")?.ok_or(Mistake::Missing { what: "via" })?, key, wish })
+        Ok(Command::Ask { node: self.via()?, key, wish })
+    }
+
+    fn via(&mut self) -> Result<NodeId, Mistake> {
+        self.named("via")?.ok_or(Mistake::Missing { what: "via" })
     }
 
     fn deed(&mut self, verb: &str) -> Result<Deed, Mistake> {

@@ -17,6 +17,7 @@ use crate::driver::{Node, State};
 use crate::fault::FaultKind;
 use crate::judge::Violation;
 use crate::message::Key;
+use crate::options::Options;
 use crate::random::Random;
 
 /// How long after a change of members its node is started or stopped at most, in microseconds.
@@ -165,8 +166,10 @@ impl World {
                 .say(self.now, format_args!("{}: {key} lives at {homes}{next}{leaving}{refilling}", layout.epoch()));
         }
         self.homes = Key::all(&self.options).map(|key| key.placed(&layout).homes.clone()).collect();
-        if self.options.has_ring && !layout.members().keys().eq(before.members().keys()) {
-            let late = self.options.random_of("operator", self.now.0).below(OPERATOR_MICROS_MAX);
+        let Options { has_ring, is_scripted, .. } = self.options;
+        if (has_ring || is_scripted) && !layout.members().keys().eq(before.members().keys()) {
+            let late = || self.options.random_of("operator", self.now.0).below(OPERATOR_MICROS_MAX);
+            let late = if is_scripted { OPERATOR_MICROS_MAX / 10 } else { late() };
             self.schedule(self.now.after(late), Event::Members);
         }
         self.layouts.insert(layout.epoch(), Arc::new(layout));
