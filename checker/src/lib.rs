@@ -5,6 +5,7 @@
 //!
 //! - [`mod@format`]: histories as lines of JSON.
 //! - [`check`] and [`verdict`]: is it linearizable? Exactly where values are unique, by [`search`] elsewhere.
+//! - [`transactions`]: are transactions over several keys strictly serializable?
 //! - [`tokens`]: do versions only ever grow?
 //! - [`overlap`], [`sessions`], [`siblings`], [`causality`], [`durability`], [`dots`], [`convergence`], [`once`]: what
 //!   weaker levels promise.
@@ -40,6 +41,7 @@ pub mod staleness;
 mod testing;
 pub mod timeline;
 pub mod tokens;
+pub mod transactions;
 pub mod verdict;
 
 pub use verdict::{Limits, Overall, Report, Scope, check, check_promises, check_with};

@@ -40,18 +40,25 @@ impl<'a> Timeline<'a> {
     }
 
     fn rows(&self) -> Vec<Row> {
-        let operations = self.operations.iter().map(|&at| &self.history.operations[at]);
-        operations
-            .map(|operation| Row { call: operation.call, end: operation.end, label: label(self.history, operation) })
-            .collect()
+        let row = |operation: &Operation| Row {
+            name: format!("process {}", operation.process),
+            call: operation.call,
+            end: operation.end,
+            label: label(self.history, operation),
+        };
+        self.operations.iter().map(|&at| row(&self.history.operations[at])).collect()
     }
 }
 
-struct Row {
-    call: Nanos,
-    end: Option<Nanos>,
-    label: String,
+pub(crate) struct Row {
+    pub(crate) name: String,
+    pub(crate) call: Nanos,
+    pub(crate) end: Option<Nanos>,
+    pub(crate) label: String,
 }
+
+/// Rows in the order of their calls, to be drawn with `Display`.
+pub(crate) struct Rows(pub(crate) Vec<Row>);
 
 impl Row {
     fn width(&self) -> usize {
@@ -61,13 +68,17 @@ impl Row {
 
 impl fmt::Display for Timeline<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rows = self.rows();
-        let moments = moments(&rows);
+        Rows(self.rows()).fmt(f)
+    }
+}
+
+impl fmt::Display for Rows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rows = &self.0;
+        let moments = moments(rows);
         let column = |at: Nanos| moments[moments.partition_point(|(moment, _)| *moment < at)].1;
-        let names = self.operations.iter().map(|&at| format!("process {}", self.history.operations[at].process));
-        let names: Vec<String> = names.collect();
-        let name_width = names.iter().map(String::len).max().unwrap_or(0);
-        for (position, (row, name)) in rows.iter().zip(&names).enumerate() {
+        let name_width = rows.iter().map(|row| row.name.len()).max().unwrap_or(0);
+        for (position, row @ Row { name, .. }) in rows.iter().enumerate() {
             if position > 0 {
                 writeln!(f)?;
             }
