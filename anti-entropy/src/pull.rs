@@ -196,6 +196,7 @@ impl Listed {
 
 /// What to do with another replica's answer about a key.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is matched as soon as it is made")]
 pub enum Taking {
     /// This replica takes it by this request.
     Apply(ReplicaRequest),

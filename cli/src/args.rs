@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 
 use crate::access::{AuditCommand, CertCommand, QuotaCommand, UserCommand};
 use crate::backup::BackupCommand;
+use crate::bank::BankCommand;
 use crate::bench::Bench;
 use crate::bucket::BucketCommand;
 use crate::bulk::dump::Dump;
@@ -20,8 +21,8 @@ use crate::exit::Exit;
 use crate::globals::Globals;
 use crate::json;
 use crate::kv::{
-    CasCommand, CountCommand, Del, ExpireCommand, Get, IncrCommand, Keys, LockCommand, Mget, Mput, OutcomeCommand,
-    PersistCommand, Put, Scan, Siblings, TtlCommand, WatchCommand,
+    CasCommand, CountCommand, Del, ExpireCommand, Get, IncrCommand, Keys, LockCommand, LogCommand, Mget, Mput,
+    OutcomeCommand, PersistCommand, Put, Scan, Siblings, SnapshotCommand, TtlCommand, TxnCommand, WatchCommand,
 };
 use crate::node::NodeCommand;
 use crate::ring::RingCommand;
@@ -65,6 +66,9 @@ pub(crate) enum Command {
     Ttl(TtlCommand),
     Siblings(Siblings),
     Outcome(OutcomeCommand),
+    Txn(TxnCommand),
+    Snapshot(SnapshotCommand),
+    Log(LogCommand),
     Scan(Scan),
     Keys(Keys),
     Count(CountCommand),
@@ -86,6 +90,7 @@ pub(crate) enum Command {
     Ring(RingCommand),
     Config(Configuration),
     Bench(Bench),
+    Bank(BankCommand),
     Story(StoryCommand),
     Sim(Sim),
     Compare(Compare),

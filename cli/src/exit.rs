@@ -18,7 +18,7 @@ pub(crate) enum Exit {
     Usage = 2,
     /// The key has no value.
     NotFound = 3,
-    /// A cas found another value than it expected.
+    /// A cas or a transaction found another value than it expected.
     CasConflict = 4,
     /// The key has several values, and `--fail-on-siblings` or `--output raw` was given.
     Siblings = 5,

@@ -35,6 +35,7 @@ use tracing_subscriber::EnvFilter;
 mod access;
 mod args;
 mod backup;
+mod bank;
 mod bench;
 mod bucket;
 mod bulk;
@@ -108,6 +109,9 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Ttl(command) => with_runtime(kv::ttl(&command, globals)),
         Command::Siblings(command) => with_runtime(kv::siblings(&command, globals)),
         Command::Outcome(command) => with_runtime(kv::outcome(&command, globals)),
+        Command::Txn(command) => with_runtime(kv::txn(command, globals)),
+        Command::Snapshot(command) => with_runtime(kv::snapshot(command, globals)),
+        Command::Log(command) => with_runtime(kv::log(command, globals)),
         Command::Scan(command) => with_runtime(kv::scan(&command, globals)),
         Command::Keys(command) => with_runtime(kv::keys(&command, globals)),
         Command::Count(command) => with_runtime(kv::count(&command, globals)),
@@ -126,6 +130,7 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Backup(command) => with_runtime(backup::run(&command, globals)),
         Command::Ring(command) => with_runtime(ring::run(&command, globals)),
         Command::Bench(command) => with_runtime(bench::run(command, globals)),
+        Command::Bank(command) => with_runtime(bank::run(command, globals)),
         Command::Story(command) => with_runtime(story::run(command, globals)),
         Command::Sim(command) => sim::run(&command, globals),
         Command::Compare(command) => with_runtime(compare::run(command, globals)),

@@ -113,6 +113,30 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
+/// Splits a line at blanks that are not within quotes of either kind. A `#` that begins a word begins a comment.
+/// None if a quote is not closed.
+pub(crate) fn words(line: &str) -> Option<Vec<String>> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    for c in line.chars() {
+        match quote {
+            Some(open) if c == open => quote = None,
+            Some(_) => word.get_or_insert_default().push(c),
+            None if c == '"' || c == '\'' => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
+            None if c == '#' && word.is_none() => return Some(words),
+            None if c.is_whitespace() => words.extend(word.take()),
+            None => word.get_or_insert_default().push(c),
+        }
+    }
+    if quote.is_some() {
+        return None;
+    }
+    words.extend(word);
+    Some(words)
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_protocol::limits::KEY_BYTES_MAX;

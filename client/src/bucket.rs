@@ -12,14 +12,17 @@ use quorate_ring::NodeId;
 use crate::batch;
 use crate::change::{Change, Compare};
 use crate::client::Inner;
+use crate::commit::{Commit, TransactionError};
 use crate::error::Error;
 use crate::fate::AskFate;
 use crate::get::{Get, Read};
 use crate::lock::Lock;
+use crate::log::Log;
 use crate::operation::{Settings, Target};
 use crate::scan::Scan;
 use crate::session::Session;
 use crate::token::Token;
+use crate::transaction::{self, Transaction};
 use crate::typed::JsonBucket;
 use crate::value::IntoBytes;
 use crate::watch::Watch;
@@ -165,6 +168,33 @@ impl Bucket {
     /// Takes a lock, which is a key of this bucket while somebody holds it.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
         Lock::new(self.clone(), Bytes::copy_from_slice(name.as_ref()))
+    }
+
+    /// A transaction in one request: all its checks hold and all its changes are applied, or none is.
+    pub fn commit(&self) -> Commit {
+        Commit::new(self.clone())
+    }
+
+    /// Runs `decide`, and commits what it has written if nothing that it has read has changed. If something has, runs
+    /// it again, within the deadline. So it should have no other effects. It holds no key while it runs.
+    ///
+    /// # Errors
+    /// What `decide` returns, or [`TransactionError`]. Nothing was applied then, unless that says otherwise.
+    pub async fn transaction<T, E: From<TransactionError>>(
+        &self,
+        decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
+    ) -> Result<T, E> {
+        transaction::run(self, decide).await
+    }
+
+    /// Several keys as of one moment. It writes nothing, unless they keep changing: then it holds them for that moment.
+    pub fn snapshot(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Commit {
+        keys.into_iter().fold(self.commit(), Commit::get)
+    }
+
+    /// The log of this name. It begins with its first entry.
+    pub fn log(&self, name: impl AsRef<[u8]>) -> Log {
+        Log::new(self.clone(), Bytes::copy_from_slice(name.as_ref()))
     }
 
     /// Asks what became of an operation on a key ([`crate::Error::op`]).

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::chain::{self, Function};
+use quorate_protocol::log::LogChange;
 use quorate_protocol::outcome::{Reason, Receipt};
 use quorate_protocol::{Access, Body, Level, OpId};
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed as Became};
@@ -263,6 +264,14 @@ impl Change<i64> {
 }
 
 impl Change<u64> {
+    pub(crate) fn of_log(target: Target, change: LogChange) -> Self {
+        let verb = if matches!(change, LogChange::Push(_)) { Verb::Push } else { Verb::Trim };
+        // A log that is not there has nothing to trim.
+        let read =
+            |reply: &ChangeReply| number(reply).or((reply.changed == Became::Applied { result: None }).then_some(0));
+        Self::new(target, verb, chain::Change::Modify(Function::Log(change)), read)
+    }
+
     /// Appends bytes; no value counts as empty.
     pub(crate) fn append(target: Target, tail: Bytes) -> Self {
         Self::new(target, Verb::Append, chain::Change::Modify(Function::Append(tail)), number)

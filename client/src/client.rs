@@ -30,15 +30,18 @@ use crate::bucket::Bucket;
 use crate::builder::ClientBuilder;
 use crate::change::{Change, Compare};
 use crate::clock::{Budget, Clock, micros, wall_ms};
+use crate::commit::{Commit, TransactionError};
 use crate::driver::Driven;
 use crate::error::{ConnectError, Error, Subject, Unreached, Verb};
 use crate::fate::AskFate;
 use crate::get::Get;
 use crate::link::{Channel, Link, LinkError, TopologyError, call_context};
 use crate::lock::Lock;
+use crate::log::Log;
 use crate::operation::{DEFAULT_BUCKET, Settings, operation};
 use crate::session::Session;
 use crate::topology::{LinkSettings, REFRESH_WAIT, Snapshot};
+use crate::transaction::Transaction;
 use crate::value::IntoBytes;
 use crate::watch::{WATCHES_MAX, Watch};
 use crate::write::Write;
@@ -83,6 +86,8 @@ pub(crate) struct Inner {
     refreshing: tokio::sync::Mutex<()>,
     client: ClientId,
     pub(crate) lanes: Mutex<Lanes>,
+    /// Those of transactions, under another id: nothing is ever confirmed along them.
+    pub(crate) transaction_lanes: Mutex<Lanes>,
     /// Whose turn it is to update a key at `linearizable`: a session that sees nothing.
     pub(crate) updates: Session,
     /// Room for keys and prefixes that are followed.
@@ -111,8 +116,8 @@ impl Client {
         level: Option<Level>,
         deadline: Duration,
     ) -> Self {
-        let random = ClientId(rand::random());
-        let client = user.map_or(random, |user| user.client(random));
+        let [client, of_transactions] =
+            rand::random::<[u128; 2]>().map(ClientId).map(|random| user.map_or(random, |user| user.client(random)));
         let via = link_settings.local.as_ref().map(|node| node.id());
         let inner = Inner {
             options,
@@ -123,6 +128,7 @@ impl Client {
             refreshing: tokio::sync::Mutex::new(()),
             client,
             lanes: Mutex::new(Lanes::new(client, options.options)),
+            transaction_lanes: Mutex::new(Lanes::new(of_transactions, options.options)),
             updates: Session::new(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };
@@ -190,6 +196,32 @@ impl Client {
     /// As [`Bucket::lock`], in the bucket `default`.
     pub fn lock(&self, name: impl AsRef<[u8]>) -> Lock {
         self.default_bucket().lock(name)
+    }
+
+    /// A transaction in one request, see [`Bucket::commit`].
+    pub fn commit(&self) -> Commit {
+        self.default_bucket().commit()
+    }
+
+    /// Reads, decides and writes as one transaction, see [`Bucket::transaction`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn transaction<T, E: From<TransactionError>>(
+        &self,
+        decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.default_bucket().transaction(decide).await
+    }
+
+    /// Several keys as of one moment, see [`Bucket::snapshot`].
+    pub fn snapshot(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Commit {
+        self.default_bucket().snapshot(keys)
+    }
+
+    /// A log in the bucket `default`, see [`Bucket::log`].
+    pub fn log(&self, name: impl AsRef<[u8]>) -> Log {
+        self.default_bucket().log(name)
     }
 
     /// A bucket by its name. Whether it exists is found out by its first operation.

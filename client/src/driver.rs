@@ -30,6 +30,7 @@ use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, KeyValueRequest, KeyValueResponse, OutcomeReply, OutcomeRequest, ReadReply,
     ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
 };
+use quorate_rpc::transaction::{CommitReply, CommitRequest, SettleRequest};
 use tarpc::client::RpcError;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
@@ -206,6 +207,58 @@ impl Request for OutcomeRequest {
 
     fn wants_ring_order(&self) -> bool {
         true
+    }
+}
+
+impl Request for CommitRequest {
+    type Reply = CommitReply;
+
+    fn nature(&self) -> Nature {
+        if self.parts.iter().all(|part| part.part.update.is_none()) { Nature::Read } else { Nature::Change }
+    }
+
+    fn first_attempt(&self) -> Attempt {
+        self.attempt
+    }
+
+    fn sent_as(&self, attempt: Attempt, _: Option<u64>, micros_left: u64) -> Self {
+        Self { attempt, micros_left, ..self.clone() }
+    }
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<CommitReply>> + Send {
+        channel.calls.commit(call_context(left), self)
+    }
+
+    fn receipt(_: &CommitReply) -> Option<&Receipt> {
+        None
+    }
+
+    fn wants_ring_order(&self) -> bool {
+        true
+    }
+}
+
+impl Request for SettleRequest {
+    type Reply = OutcomeReply;
+
+    fn nature(&self) -> Nature {
+        Nature::Change
+    }
+
+    fn first_attempt(&self) -> Attempt {
+        Attempt(1)
+    }
+
+    fn sent_as(&self, _: Attempt, _: Option<u64>, micros_left: u64) -> Self {
+        Self { micros_left, ..self.clone() }
+    }
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<OutcomeReply>> + Send {
+        channel.calls.settle(call_context(left), self)
+    }
+
+    fn receipt(_: &OutcomeReply) -> Option<&Receipt> {
+        None
     }
 }
 
@@ -431,7 +484,8 @@ impl Story<'_> {
             }
             SendResult::Failure(failure) => {
                 link.health.trust();
-                if failure.reason.is_retryable() && !matches!(failure.reason, Reason::Behind | Reason::OverQuota { .. })
+                if failure.reason.is_retryable()
+                    && !matches!(failure.reason, Reason::Behind | Reason::Held | Reason::OverQuota { .. })
                 {
                     link.health.avoid(budget.clock.now());
                 }

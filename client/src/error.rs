@@ -41,6 +41,14 @@ pub enum Verb {
     Expire,
     /// Has the value of a key stay.
     Persist,
+    /// A transaction.
+    Commit,
+    /// A transaction that only reads.
+    Snapshot,
+    /// A push to a log.
+    Push,
+    /// The trimming of a log.
+    Trim,
     /// Asks what became of an operation.
     Outcome,
     /// The same, and makes sure that it is not applied later.
@@ -67,8 +75,13 @@ impl Verb {
             | Self::SetIfGreater
             | Self::Expire
             | Self::Persist
+            | Self::Commit
+            | Self::Push
+            | Self::Trim
             | Self::Settle => true,
-            Self::Get | Self::Outcome | Self::Scan | Self::Watch | Self::Status | Self::Metrics => false,
+            Self::Get | Self::Snapshot | Self::Outcome | Self::Scan | Self::Watch | Self::Status | Self::Metrics => {
+                false
+            }
         }
     }
 }
@@ -85,6 +98,10 @@ impl fmt::Display for Verb {
             Self::SetIfGreater => "set-if-greater",
             Self::Expire => "expire",
             Self::Persist => "persist",
+            Self::Commit => "commit",
+            Self::Snapshot => "snapshot",
+            Self::Push => "push",
+            Self::Trim => "trim",
             Self::Outcome => "outcome",
             Self::Settle => "settle",
             Self::Scan => "scan",
@@ -102,6 +119,8 @@ pub enum Subject {
     Key(Bytes),
     /// All keys that begin so.
     Keys(Bytes),
+    /// A key, and so many others.
+    Several(Bytes, usize),
     /// All keys of a partition.
     Partition(PartitionId),
     /// A node.
@@ -112,6 +131,8 @@ impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Key(key) => KeyText(key).fmt(f),
+            Self::Several(key, 1) => write!(f, "{} and another key", KeyText(key)),
+            Self::Several(key, others) => write!(f, "{} and {others} other keys", KeyText(key)),
             Self::Keys(prefix) if prefix.is_empty() => f.write_str("all keys"),
             Self::Keys(prefix) => write!(f, "keys that begin with {}", KeyText(prefix)),
             Self::Partition(partition) => partition.fmt(f),
@@ -501,6 +522,7 @@ impl fmt::Display for Conclusion<'_> {
         let written = match self.operation.verb {
             Verb::Delete => "delete",
             Verb::Cas | Verb::Increment | Verb::Append | Verb::SetIfGreater => "change",
+            Verb::Commit | Verb::Push | Verb::Trim => "change",
             _ => "value",
         };
         match (&self.holders[..], self.asked) {

@@ -18,6 +18,7 @@ mod origin;
 mod problem;
 mod request;
 mod ring;
+mod transaction;
 mod watch;
 mod workload;
 
@@ -69,7 +70,8 @@ struct Door {
                        A cluster with TLS wants HTTP Basic, a bearer token or a client certificate."
     ),
     paths(
-        kv::get, kv::put, kv::delete, many::scan, many::batch, watch::watch, ring::replicas, cluster::cluster,
+        kv::get, kv::put, kv::delete, many::scan, many::batch, transaction::commit,
+        watch::watch, ring::replicas, cluster::cluster,
         cluster::events, ring::ring, ring::repair, faults::list, faults::set, faults::heal, faults::pause,
         workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
     ),
@@ -105,6 +107,7 @@ fn routes() -> Router {
         .route("/v1/kv/{bucket}/{*key}", get(kv::get).put(kv::put).delete(kv::delete))
         .route("/v1/kv/{bucket}", get(many::scan))
         .route("/v1/batch", post(many::batch))
+        .route("/v1/transaction", post(transaction::commit))
         .route("/v1/watch", get(watch::watch))
         .route("/v1/replicas/{bucket}/{*key}", get(ring::replicas))
         .route("/v1/cluster", get(cluster::cluster))

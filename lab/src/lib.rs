@@ -6,6 +6,7 @@
 //! | what clients do: keys, mixes, values that prove who wrote them | [`workload`] |
 //! | measuring a store under load, and checking its answers | [`mod@bench`] |
 //! | comparing levels under faults | [`compare`] |
+//! | transfers between accounts, whose sum must stay | [`bank`] |
 //! | comparing with another store | [`rival`] |
 //! | short guided runs that show what a level gives | [`story`] |
 //! | being asked to stop | [`stop`] |
@@ -14,6 +15,7 @@
 
 mod answer;
 mod arrivals;
+pub mod bank;
 pub mod bench;
 pub mod cluster;
 pub mod compare;

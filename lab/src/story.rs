@@ -29,6 +29,7 @@ mod quorum_is_not_enough;
 mod siblings;
 mod stage;
 mod stale_read;
+mod two_phase_commit;
 mod unknown_outcome;
 
 use std::fmt;
@@ -60,6 +61,8 @@ pub enum Story {
     PausedClient,
     /// What each level serves on both sides.
     Partition,
+    /// A coordinator that dies between the votes and the outcome.
+    TwoPhaseCommit,
 }
 
 /// A story could not be played to its end.
@@ -89,7 +92,7 @@ impl fmt::Display for Story {
 
 impl Story {
     /// All of them, in the order in which they are best read.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::StaleRead,
         Self::QuorumIsNotEnough,
         Self::LostUpdate,
@@ -97,6 +100,7 @@ impl Story {
         Self::UnknownOutcome,
         Self::PausedClient,
         Self::Partition,
+        Self::TwoPhaseCommit,
     ];
 
     /// What it shows, in a sentence.
@@ -109,6 +113,7 @@ impl Story {
             Self::UnknownOutcome => "a coordinator dies before it answers; the retry is applied once",
             Self::PausedClient => "who held the lock too long ago is turned away by his fencing token",
             Self::Partition => "what each level still serves on both sides of a partition",
+            Self::TwoPhaseCommit => "a coordinator dies between the phases: two-phase commit blocks, ours does not",
         }
     }
 
@@ -119,7 +124,7 @@ impl Story {
             Self::QuorumIsNotEnough => vec![Level::Counts { r: 2, w: 2 }, Level::Quorum, Level::Linearizable],
             Self::LostUpdate | Self::PausedClient => vec![Level::Quorum, Level::Linearizable],
             Self::Siblings => vec![Level::Quorum],
-            Self::UnknownOutcome => vec![Level::Linearizable],
+            Self::UnknownOutcome | Self::TwoPhaseCommit => vec![Level::Linearizable],
             Self::Partition => {
                 vec![Level::One, Level::Counts { r: 2, w: 2 }, Level::Quorum, Level::All, Level::Linearizable]
             }
@@ -160,6 +165,7 @@ impl StoryCluster {
             Story::Siblings => siblings::play(stage, level).await,
             Story::UnknownOutcome => unknown_outcome::play(stage, level).await,
             Story::PausedClient => paused_client::play(stage, level).await,
+            Story::TwoPhaseCommit => two_phase_commit::play(stage, level).await,
             Story::Partition => partition::play(stage, level).await,
             Story::QuorumIsNotEnough => quorum_is_not_enough::play(stage, level).await,
         }

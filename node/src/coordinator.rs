@@ -377,6 +377,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                     // Nobody waits to hear what becomes of it.
                     driver.write_hint(task, target, delta, false);
                 }
+                proposer.take_chores().into_iter().for_each(|chore| driver.add_chore(&task.key, chore));
                 driver.rests(task, proposer);
             }
         }
@@ -387,7 +388,8 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         let mut operation = self.proposer_of(driver, key);
         let ticket = Ticket(self.number());
         if let Machine::Propose(proposer, out, askers, _) = &mut operation.machine {
-            if askers.len() >= WAITING_MAX {
+            // Those that fill the queue may wait for the very end of a transaction.
+            if askers.len() >= WAITING_MAX * (1 + usize::from(wish.change.ends_transaction())) {
                 let failure =
                     NotDone { reason: Reason::Overloaded, outcome: wish_refused(&wish), replicas: Vec::new() };
                 decided(driver, asker, Err(failure));

@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
-use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
+use quorate_protocol::chain::proposer::{Chore, PreparedBallot, Proposer};
 use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
@@ -190,6 +190,8 @@ pub trait Driver<K, C> {
     /// Has a home replica coordinate a write, and answers the caller with what that says. `number` is for this;
     /// `needed` are the replicas that the level needs.
     fn forward(&mut self, number: u64, caller: C, request: Request<K>, home: NodeId, needed: u8);
+    /// Hands a chore of a key's proposer to [`Transactions::add`](crate::tasks::transactions::Transactions::add).
+    fn add_chore(&mut self, key: &K, chore: Chore);
     /// Answers a caller.
     fn answer(&mut self, caller: C, answer: Result<Good, Failure>);
 

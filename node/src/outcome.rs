@@ -102,6 +102,7 @@ impl OutcomeReply {
         Ok(match &done.decision {
             Decision::Applied { token, result } => Self::Applied { token: Some(*token), result: result.clone() },
             Decision::Conflict { .. } => Self::NotApplied(NotAppliedWhy::Conflict),
+            Decision::Voted { .. } => return Err(Reason::OtherKeys),
             Decision::Inapplicable { why, .. } => Self::NotApplied(NotAppliedWhy::Inapplicable(*why)),
             // An eventual write that came in with the very round that was to forbid it.
             _ if done.state.siblings.dot_of(op).is_some() => APPLIED_EVENTUALLY,

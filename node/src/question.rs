@@ -2,23 +2,24 @@
 //!
 //! Every question may be lost or repeated. A list that is too long does not decode.
 
-use std::fmt;
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::{Leaves, Listed, Part};
-use quorate_protocol::chain::Past;
+use quorate_protocol::bounded::at_most;
+use quorate_protocol::chain::votes::KeyName;
+use quorate_protocol::chain::{Change, Past};
+use quorate_protocol::outcome::Failure;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
-use quorate_protocol::{BootId, BucketId, Context, Dot, Siblings, Version};
+use quorate_protocol::{BootId, BucketId, Context, Dot, OpId, Siblings, Version};
 use quorate_ring::{NodeId, PartitionId, RingEpoch, SLOTS};
-use serde::de::{Error, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::access::quota::Usage;
 use crate::layout::{BUCKETS_MAX, Group, Layout};
 use crate::range::{HeldKey, HeldPage, Range};
 use crate::runtime::{Page, StoredPart};
+use crate::tasks::commit::Said;
 
 /// Most requests in one message: as many as `peer.batch_max` and `hints.replay_batch` may be set to. The smallest ones
 /// take a few bytes each, so a frame could hold millions, and hold up a thread for as long as they take.
@@ -28,6 +29,8 @@ pub const CALLS_MAX: usize = 10_000;
 const PARTS_MAX: usize = 1 << 16;
 /// Most deleted keys that one message asks about.
 pub const RETIRED_MAX: usize = 512;
+/// Most finished transactions that one message names.
+pub const FINISHED_MAX: usize = 8_192;
 
 /// What a task asks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +57,23 @@ pub enum Question {
     Versions(BucketId, Bytes, u32),
     /// How much do you hold of these buckets?
     Usage(#[serde(deserialize_with = "at_most::<_, _, BUCKETS_MAX>")] Vec<BucketId>),
+    /// Have your proposer take this step of a transaction.
+    Propose(Box<Proposal>),
+    /// All keys of these transactions have the outcome.
+    Finished(#[serde(deserialize_with = "at_most::<_, _, FINISHED_MAX>")] Vec<OpId>),
+}
+
+/// A step at one key, see [`Chains::change`](crate::tasks::commit::Chains::change).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal {
+    /// The key.
+    pub key: KeyName,
+    /// The transaction, if it is of one.
+    pub id: Option<OpId>,
+    /// The step.
+    pub change: Change,
+    /// Microseconds until the answer is of no use.
+    pub micros_left: u64,
 }
 
 /// The answer to the [`Question`] of the same name. Lists are in the order of the question.
@@ -79,6 +99,8 @@ pub enum Answer {
     Versions(Context, u64, Vec<(Dot, Version)>),
     /// What the node holds of each of their partitions.
     Usage(Vec<(StoredPart, Usage)>),
+    /// What the key has decided.
+    Proposed(Box<Result<Said, Failure>>),
 }
 
 impl Answer {
@@ -96,6 +118,7 @@ impl Answer {
             Self::Purged(purged) => purged.parts.iter().map(|(.., runs)| runs.len()).sum(),
             Self::Versions(.., page) => page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum(),
             Self::Usage(parts) => size_of_val(parts.as_slice()),
+            Self::Proposed(said) => said.iter().flat_map(|said| &said.siblings).map(Siblings::bytes).sum(),
             Self::Done | Self::Refused(_) | Self::Retire(_) => 0,
         }
     }
@@ -173,38 +196,6 @@ pub struct PurgedKeys {
     pub past: Past,
     /// Their runs of dots, in parts: of which node, which start of it, and which number, and the runs.
     pub parts: Vec<(NodeId, BootId, u64, Bytes)>,
-}
-
-/// Decodes a list that is refused if it has more than `MAX` items.
-pub fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
-    deserializer: D,
-) -> Result<Vec<T>, D::Error> {
-    deserializer.deserialize_seq(AtMost::<T, MAX>(PhantomData))
-}
-
-struct AtMost<T, const MAX: usize>(PhantomData<fn() -> T>);
-
-impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for AtMost<T, MAX> {
-    type Value = Vec<T>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a list of at most {MAX}")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
-        let announced = items.size_hint().unwrap_or(0);
-        if announced > MAX {
-            return Err(A::Error::invalid_length(announced, &self));
-        }
-        let mut list = Vec::with_capacity(announced);
-        while let Some(item) = items.next_element()? {
-            if list.len() == MAX {
-                return Err(A::Error::invalid_length(MAX + 1, &self));
-            }
-            list.push(item);
-        }
-        Ok(list)
-    }
 }
 
 #[cfg(test)]

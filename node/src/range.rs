@@ -103,7 +103,8 @@ pub struct HeldKey {
     pub siblings: Siblings,
     /// Whether one of them is a value.
     pub has_value: bool,
-    /// Whether the replica knows what became of the last state that it has accepted in the key's chain.
+    /// Whether the replica knows what became of the last state that it has accepted in the key's chain, and of a
+    /// transaction that is to change the key.
     pub is_decided: bool,
 }
 
@@ -112,7 +113,8 @@ impl HeldKey {
     #[must_use]
     pub fn new(partition: PartitionId, key: Bytes, mut record: KeyRecord, with_values: bool, now_ms: u64) -> Self {
         record.eventual.expire(now_ms);
-        let is_decided = record.chain.accepted_at() == record.chain.decided;
+        let accepted = record.chain.accepted.as_ref();
+        let is_decided = accepted.is_none_or(|it| it.ballot == record.chain.decided && !it.state.votes.has_writer());
         let has_value = record.eventual.has_value();
         let siblings = if with_values { record.eventual } else { record.eventual.outline() };
         Self { partition, key, siblings, has_value, is_decided }

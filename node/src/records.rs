@@ -111,28 +111,30 @@ impl Records {
         })
     }
 
-    /// Leaves to memory that what a key accepted at `ballot` was chosen, unless that is written already. False if it
-    /// was not what the key accepted last, or memory holds as much as it may: then the record must be changed. Nothing
-    /// is promised, so no ceiling is asked for.
+    /// Leaves to memory that what a key accepted at `ballot` was chosen, unless that is written already. Says whether
+    /// the key has open votes. None if it was not what the key accepted last, or memory holds as much as it may: then
+    /// the record must be changed. Nothing is promised, so no ceiling is asked for.
     ///
     /// # Errors
     /// The disk takes no writes, or the record cannot be read.
-    pub fn learn<H: Host>(&mut self, host: &mut H, key: &StorageKey, ballot: Ballot) -> Result<bool, H::Error> {
+    pub fn learn<H: Host>(&mut self, host: &mut H, key: &StorageKey, ballot: Ballot) -> Result<Option<bool>, H::Error> {
         host.admit()?;
         let (holding, since) = (self.holding(), self.sweep);
         self.slots.update(key, |slot| {
             let held = slot.volatile();
-            let Some(volatile) = held.learnt(slot.load(host)?, ballot) else { return Ok(false) };
+            let stored = slot.load(host)?;
+            let Some(volatile) = held.learnt(stored, ballot) else { return Ok(None) };
+            let has_open_votes = stored.has_open_votes();
             if volatile != held {
                 if !holding(slot.held) {
-                    return Ok(false);
+                    return Ok(None);
                 }
                 slot.held = Some(Held { volatile, since });
                 if slot.on_its_way.is_none() {
                     host.shows(key);
                 }
             }
-            Ok(true)
+            Ok(Some(has_open_votes))
         })
     }
 

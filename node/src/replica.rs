@@ -24,6 +24,7 @@ use crate::host::{Host, WriteSeq};
 use crate::key::StorageKey;
 use crate::purged::Purged;
 use crate::records::{Keeping, Records};
+use crate::undecided::Left;
 
 /// Under which conditions a replica serves a request.
 #[derive(Clone, Copy, Debug)]
@@ -53,9 +54,8 @@ pub struct Served {
     pub reply: ReplicaReply,
     /// The write that must be durable before the answer leaves.
     pub after: Option<WriteSeq>,
-    /// Of a home replica whose part in the key's chain was looked at: whether what it has accepted is not known to be
-    /// chosen.
-    pub is_undecided: Option<bool>,
+    /// Of a home replica whose part in the key's chain was looked at: what is left to finish.
+    pub left: Option<Left>,
 }
 
 impl Served {
@@ -66,7 +66,7 @@ impl Served {
     }
 
     fn now(reply: ReplicaReply) -> Self {
-        Self { reply, after: None, is_undecided: None }
+        Self { reply, after: None, left: None }
     }
 }
 
@@ -231,16 +231,15 @@ impl Records {
                 };
                 Ok(Served::now(apply(&mut record, &terms.partition, request, terms.options, notes)))
             }
-            ChainRequest::Learn { ballot, state: None } if is_home && self.learn(host, key, *ballot)? => {
-                let reply = ReplicaReply::Chain(Box::new(ChainReply::Learned));
-                Ok(Served { is_undecided: Some(false), ..Served::now(reply) })
-            }
             ChainRequest::Prepare { .. } | ChainRequest::Accept { .. } | ChainRequest::Learn { .. } => {
+                if let (ChainRequest::Learn { ballot, state: None }, true) = (chain, is_home)
+                    && let Some(has_open_votes) = self.learn(host, key, *ballot)?
+                {
+                    let reply = ReplicaReply::Chain(Box::new(ChainReply::Learned));
+                    return Ok(Served { left: Some(Left::after(chain, has_open_votes)), ..Served::now(reply) });
+                }
                 let served = self.act(host, key, request, terms, Keeping::InMemoryIfSafe, notes)?;
-                // News of an older state does not mean that somebody is at work on the newest.
-                let is_news = matches!(chain, ChainRequest::Learn { .. });
-                let is_undecided = served.is_undecided.filter(|is_undecided| is_home && !(*is_undecided && is_news));
-                Ok(Served { is_undecided, ..served })
+                Ok(Served { left: served.left.filter(|_| is_home), ..served })
             }
         }
     }
@@ -257,11 +256,11 @@ impl Records {
     ) -> Result<Served, H::Error> {
         let transition = |record: &mut KeyRecord, _: &mut H| {
             let reply = apply(record, &terms.partition, request, terms.options, notes);
-            (reply, record.chain.accepted_at() > record.chain.decided)
+            (reply, record.is_unfinished())
         };
-        let ((reply, is_undecided), after) = self.change(host, key, keeping, terms.options, transition)?;
-        let is_undecided = matches!(request, ReplicaRequest::Chain { .. }).then_some(is_undecided);
-        Ok(Served { reply, after, is_undecided })
+        let ((reply, is_unfinished), after) = self.change(host, key, keeping, terms.options, transition)?;
+        let chain = if let ReplicaRequest::Chain { request, .. } = request { Some(request) } else { None };
+        Ok(Served { reply, after, left: chain.map(|chain| Left::after(chain, is_unfinished)) })
     }
 
     fn refuse<H: Host>(

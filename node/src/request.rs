@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use quorate_protocol::chain::operation::Done;
-use quorate_protocol::chain::state::{Expect, Function, Token};
+use quorate_protocol::chain::state::{Function, Token};
 use quorate_protocol::chain::{self, ChainState};
 use quorate_protocol::eventual::read::ReadAnswer;
 use quorate_protocol::eventual::write::Written;
 use quorate_protocol::outcome::{Reason, Receipt, Sized};
 use quorate_protocol::record::WriteMode;
 use quorate_protocol::replica::{Refusal, Seen};
-use quorate_protocol::validate::{check_length, check_ttl, check_write};
+use quorate_protocol::validate::{check_function, check_length, check_ttl, check_write};
 use quorate_protocol::{Attempt, Body, Context, Level, OpId, Tick};
 
 /// A client's request about the key `K`.
@@ -80,12 +80,18 @@ impl What {
     /// A change that a client asks for.
     ///
     /// # Errors
-    /// Only a node may ask for it, or it has a call or a field of its own.
-    pub fn of_client(op: OpId, attempt: Attempt, change: chain::Change) -> Result<Self, Reason> {
+    /// Only a node may ask for it, it has a call or a field of its own, or it breaks a limit of logs.
+    pub fn of_client(key: &[u8], op: OpId, attempt: Attempt, change: chain::Change) -> Result<Self, Reason> {
+        if let chain::Change::Modify(function) = &change {
+            check_function(key, function)?;
+        }
         match change {
             chain::Change::Identity
             | chain::Change::Settle
             | chain::Change::End { .. }
+            | chain::Change::Vote(..)
+            | chain::Change::Poll
+            | chain::Change::Outcome { .. }
             | chain::Change::Fenced { .. } => Err(Reason::Refused { refusal: Refusal::Malformed }),
             chain::Change::Write(_) | chain::Change::Cas { .. } | chain::Change::Modify(_) => {
                 Ok(Self::Change { op, attempt, change })
@@ -160,23 +166,12 @@ impl What {
 
     /// The values that it brings.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
-        let (expected, put) = match self {
+        let (put, change) = match self {
             Self::Read { .. } => (None, None),
-            Self::Write { body, .. } => (None, body.value()),
-            Self::Change { change, .. } | Self::Own(change) => match change.without_fence() {
-                chain::Change::Modify(Function::Append(value)) => (None, Some(value)),
-                chain::Change::Cas { expect: Expect::Value(expected), body } => (Some(expected), body.value()),
-                chain::Change::Write(body) | chain::Change::Cas { body, .. } => (None, body.value()),
-                chain::Change::Identity
-                | chain::Change::Settle
-                | chain::Change::End { .. }
-                | chain::Change::Fenced { .. }
-                | chain::Change::Modify(Function::Increment(_) | Function::SetIfGreater(_) | Function::Expire(_)) => {
-                    (None, None)
-                }
-            },
+            Self::Write { body, .. } => (body.value(), None),
+            Self::Change { change, .. } | Self::Own(change) => (None, Some(change)),
         };
-        expected.into_iter().chain(put)
+        put.into_iter().chain(change.into_iter().flat_map(chain::Change::values))
     }
 }
 

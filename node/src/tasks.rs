@@ -11,9 +11,12 @@
 //! | [`finish`] | decides what dead coordinators left undecided |
 //! | [`layouts`] | agrees on the next layout, puts it in force, drops what lives elsewhere |
 //! | [`scan`] | reads a page of keys for a client |
+//! | [`commit`] | asks the keys of a transaction for their votes, and tells them the outcome |
+//! | [`transactions`] | runs that on a node, settles transactions that were left, tidies logs |
 //! | [`usage`] | counts what buckets hold, for their quotas |
 //! | [`serve`] | answers what the tasks of other nodes ask |
 
+pub mod commit;
 pub mod compare;
 pub mod finish;
 pub mod hints;
@@ -21,6 +24,7 @@ pub mod layouts;
 pub mod purge;
 pub mod scan;
 pub mod serve;
+pub mod transactions;
 pub mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,6 +84,8 @@ pub struct Timing {
 #[derive(Debug)]
 pub struct Tasks {
     timing: Timing,
+    /// Of transactions.
+    pub transactions: transactions::Transactions,
     moves: Mutex<Moves>,
     undecided: Mutex<Undecided>,
     usage: Mutex<BTreeMap<BucketId, Usage>>,
@@ -104,6 +110,7 @@ impl Tasks {
     pub fn new(timing: Timing) -> Self {
         Self {
             timing,
+            transactions: transactions::Transactions::default(),
             moves: Mutex::default(),
             undecided: Mutex::default(),
             usage: Mutex::default(),
@@ -120,8 +127,8 @@ impl Tasks {
 
     /// Notes what the node's replica has done with a request about a key.
     pub fn served(&self, key: &StorageKey, served: &Served, is_background: bool, now: impl FnOnce() -> Tick) {
-        if let Some(is_undecided) = served.is_undecided {
-            self.undecided().note(key, is_undecided, now());
+        if let Some(left) = served.left {
+            self.undecided().note(key, left, now());
         }
         if !is_background && key.bucket() != register::BUCKET {
             self.client_came();

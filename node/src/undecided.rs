@@ -10,12 +10,14 @@
 //! - *Upon a key that has been noted for [`AFTER`]*, and a while longer for each place on the preference list, so that
 //!   not all its replicas do it at once: read it linearizably, which finishes it. *If it is noted after as long again*:
 //!   once more.
+//! - A key that a transaction holds stays noted although its state is chosen. Whoever finishes it settles that.
 //! - *Upon start*, and after more keys were noted than fit: look through all records for those that nobody remembers.
 //!
 //! Source: Cassandra's automatic repair of uncommitted Paxos state (CEP-14).
 
 use std::collections::BTreeMap;
 
+use quorate_protocol::chain::ChainRequest;
 use quorate_protocol::{BucketId, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
 
@@ -39,7 +41,29 @@ pub fn rank(homes: &PreferenceList, me: NodeId) -> usize {
     homes.iter().position(|home| home == me).unwrap_or(homes.len())
 }
 
-/// Keys with an accepted state that is not known to be chosen.
+/// What is left to finish of a key, see [`KeyRecord::is_unfinished`](quorate_protocol::KeyRecord::is_unfinished).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Left {
+    /// Nothing.
+    Nothing,
+    /// Something, and a proposer has just been at work on it.
+    AtWork,
+    /// Something.
+    Waiting,
+}
+
+impl Left {
+    /// News of a state that was chosen does not mean that somebody is at work: comparing brings it again and again.
+    pub(crate) fn after(request: &ChainRequest, is_unfinished: bool) -> Self {
+        match request {
+            _ if !is_unfinished => Self::Nothing,
+            ChainRequest::Learn { .. } => Self::Waiting,
+            _ => Self::AtWork,
+        }
+    }
+}
+
+/// Keys with an accepted state that is not known to be chosen, or with open votes.
 #[derive(Debug, Default)]
 pub struct Undecided {
     /// Since when, or since they were due last.
@@ -49,10 +73,12 @@ pub struct Undecided {
 
 impl Undecided {
     /// Notes what a key is, as of `now`.
-    pub fn note(&mut self, key: &StorageKey, is_undecided: bool, now: Tick) {
-        if !is_undecided {
+    pub fn note(&mut self, key: &StorageKey, left: Left, now: Tick) {
+        if left == Left::Nothing {
             self.since.remove(key);
-        } else if self.since.len() < KEYS_MAX || self.since.contains_key(key) {
+        } else if let Some(since) = self.since.get_mut(key) {
+            *since = if left == Left::AtWork { now } else { *since };
+        } else if self.since.len() < KEYS_MAX {
             self.since.insert(key.clone(), now);
         } else {
             self.has_overflowed = true;
@@ -105,7 +131,7 @@ mod tests {
     fn a_key_whose_record_was_dropped_is_not_due() {
         let keys = [0, 1].map(|partition| StorageKey::new(PartitionId(partition), BucketId(0), b"k"));
         let mut undecided = Undecided::default();
-        keys.iter().for_each(|key| undecided.note(key, true, Tick(0)));
+        keys.iter().for_each(|key| undecided.note(key, Left::AtWork, Tick(0)));
         undecided.dropped(&[(BucketId(0), PartitionId(0))]);
         assert_eq!(undecided.due(Tick(AFTER), |_| Some(0)), keys[1..]);
     }
@@ -114,12 +140,12 @@ mod tests {
     fn a_key_is_due_later_on_each_further_replica_and_again_if_it_stays_undecided() {
         let key = StorageKey::new(PartitionId(0), BucketId(0), b"k");
         let mut undecided = Undecided::default();
-        undecided.note(&key, true, Tick(0));
+        undecided.note(&key, Left::AtWork, Tick(0));
         let mut is_due = |at, rank| !undecided.due(Tick(at), |_| rank).is_empty();
         assert!(!is_due(AFTER - 1, Some(0)) && !is_due(AFTER, Some(1)) && !is_due(10 * AFTER, None));
         assert!(is_due(AFTER + AFTER_RANK, Some(1)));
         assert!(!is_due(2 * AFTER, Some(0)) && is_due(2 * AFTER + AFTER_RANK, Some(0)));
-        undecided.note(&key, false, Tick(0));
+        undecided.note(&key, Left::Nothing, Tick(0));
         assert!(undecided.is_empty());
     }
 }

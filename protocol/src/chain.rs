@@ -5,7 +5,7 @@
 //! operations change it), [`once`] (why a retry is not applied twice), [`confirmed`] (what need not be remembered for
 //! that), [`acceptor`], [`message`] and [`replica`] (what one replica promises, accepts and says), [`read`] (a
 //! linearizable read: one round trip, or two with repair), [`operation`] and [`proposer`] (everything that changes the
-//! key).
+//! key), [`votes`] (the key's part in transactions).
 //!
 //! **The chain** is the sequence of states that were *chosen*: accepted at one ballot by a majority of the home
 //! replicas. Every state that was chosen later has all earlier chosen ones among its ancestors, because a proposer
@@ -30,6 +30,7 @@ mod testing;
 mod tests;
 mod timers;
 pub mod volatile;
+pub mod votes;
 
 pub use acceptor::{Accepted, ChainRecord, Past};
 pub use ballot::{Ballot, Ballots};

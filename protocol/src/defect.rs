@@ -260,6 +260,40 @@ defects! {
         "A node whose disk has room again has forgotten what it held back, and counts on as if it had never begun it."
     FallbackRepeatsDots "fallback-repeats-dots"
         "A fallback that forgot a key begins its run of dots for it again."
+    ReadKeyNotHeld "read-key-not-held"
+        "A transaction that only reads a key does not keep other transactions from changing it."
+    VoteNotCompared "vote-not-compared"
+        "A key votes yes although it has changed since the transaction read it."
+    RepeatedVoteJudged "repeated-vote-judged"
+        "A key that is asked to vote again compares its version before it looks for its vote."
+    NoNotRecorded "no-not-recorded"
+        "A key that is polled before it has voted says no, and does not remember that."
+    AbortedByTimeout "aborted-by-timeout"
+        "Whoever has waited long for a transaction aborts it, and asks none of its keys."
+    CommitForgottenEarly "commit-forgotten-early"
+        "A key forgets its yes to a committed transaction while other keys are still held."
+    ForgottenTakenForAborted "forgotten-taken-for-aborted"
+        "A client is told that its transaction was aborted because its keys have forgotten it."
+    ReadPastWriter "read-past-writer"
+        "A linearizable read shows the value of a key that a transaction holds to change it."
+    WritePastWriter "write-past-writer"
+        "A linearizable write changes a key that a transaction holds to change it."
+    WritePastReader "write-past-reader"
+        "A linearizable write changes a key that a transaction holds to read it."
+    AbsorbedWhileHeld "absorbed-while-held"
+        "Eventual versions enter the chain of a key that a transaction holds."
+    SnapshotReadOnce "snapshot-read-once"
+        "A transaction that only reads looks at each key once."
+    LogCutBeforeCopied "log-cut-before-copied"
+        "Entries leave the tail of a log before they are copied to their chunk."
+    LogChunkNotFull "log-chunk-not-full"
+        "A chunk of a log is copied before it is full."
+    LogCutByCount "log-cut-by-count"
+        "Whoever has copied a chunk of a log removes so many entries from the tail, not those up to a position."
+    LogChunkReadWeakly "log-chunk-read-weakly"
+        "A chunk of a log that one replica lacks counts as trimmed."
+    OffsetNotCompared "offset-not-compared"
+        "The consumer of a log moves its position without checking that nobody else has."
 }
 
 impl Defect {
@@ -272,6 +306,8 @@ impl Defect {
                 | Self::UnrecordedFailureTrusted
                 | Self::ConfirmedWhileOutstanding
                 | Self::EarlierSendingForgotten
+                | Self::LogChunkReadWeakly
+                | Self::OffsetNotCompared
         )
     }
 }

@@ -11,6 +11,7 @@
 //! [`outcome`] (what everybody may conclude), [`runs`] and [`vouching`] (whether a node is the one that its peers
 //! know). [`options`] and [`defect`] say how tests make the cores awkward or wrong.
 
+pub mod bounded;
 pub mod bucket;
 pub mod chain;
 pub mod context;
@@ -21,6 +22,7 @@ pub mod hlc;
 pub mod ids;
 pub mod level;
 pub mod limits;
+pub mod log;
 pub mod machine;
 pub mod media_type;
 pub mod notes;

@@ -37,3 +37,12 @@ const _: () = assert!(
     ANSWER_BYTES_MAX >= 2 * STATE_BYTES_MAX,
     "a promise carries a chain's state and the eventual versions beside it"
 );
+
+/// Most keys of a transaction. Each keeps the names of all until the outcome.
+pub const TRANSACTION_KEYS_MAX: usize = 128;
+
+/// Most bytes of these names together.
+pub const TRANSACTION_NAMES_BYTES_MAX: usize = 32 * 1024;
+
+/// Most bytes of the values that a transaction reads.
+pub const TRANSACTION_READ_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;

@@ -48,4 +48,6 @@ pub struct Awkward {
     pub repair_all_first: bool,
     /// A key remembers one operation that its client has not confirmed, however young the others are.
     pub remember_little: bool,
+    /// A chunk of a log has three entries.
+    pub short_chunks: bool,
 }

@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use crate::chain::state::Inapplicable;
 use crate::ids::Attempt;
 use crate::level::{InvalidLevel, Level};
+use crate::limits::{TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::log;
 use crate::replica::Refusal;
 use crate::sealed::SealedContext;
 
@@ -332,6 +334,41 @@ pub enum Reason {
         /// When to try again, in milliseconds from the answer.
         retry_after_ms: u64,
     },
+    /// A transaction has held the key until the deadline.
+    #[error("a transaction holds the key; it ends as soon as most replicas of each of its keys answer")]
+    Held,
+    /// The name is that of a transaction over other keys.
+    #[error("a transaction of this name has other keys; name the same ones, in the same order")]
+    OtherKeys,
+    /// A transaction, or a push to a log, is beyond a limit.
+    #[error(transparent)]
+    Excess(Excess),
+}
+
+/// Which limit a transaction or a push to a log breaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+pub enum Excess {
+    /// It has no key, or too many.
+    #[error(
+        "a transaction has 1 to {TRANSACTION_KEYS_MAX} keys, of at most {} KiB together",
+        TRANSACTION_NAMES_BYTES_MAX >> 10
+    )]
+    Keys,
+    /// It names a key twice.
+    #[error("a transaction checks a key once and changes it once, and either gets it or does that")]
+    KeyTwice,
+    /// It brings too many bytes.
+    #[error("a transaction brings at most {} MiB of values", VALUE_BYTES_MAX >> 20)]
+    Values,
+    /// It finds too many bytes.
+    #[error("a transaction reads at most {} MiB of values", TRANSACTION_READ_BYTES_MAX >> 20)]
+    Read,
+    /// It pushes no entry, too many or too long ones.
+    #[error("a push has 1 to {} entries of at most {} bytes each", log::PUSH_MAX, log::ENTRY_BYTES_MAX)]
+    Entries,
+    /// The name leaves no room for those of the log's chunks.
+    #[error("the name of a log has at most {} bytes", log::NAME_BYTES_MAX)]
+    LogName,
 }
 
 /// One limit of a quota.
@@ -398,6 +435,7 @@ impl Reason {
             | Self::ShuttingDown
             | Self::OpIdTooNew
             | Self::OverQuota { .. }
+            | Self::Held
             | Self::Refused { .. } => true,
             Self::TooManySiblings { .. }
             | Self::InvalidLevel(_)
@@ -420,6 +458,8 @@ impl Reason {
             | Self::NotLoggedIn
             | Self::Denied { .. }
             | Self::ForeignOperation
+            | Self::OtherKeys
+            | Self::Excess(_)
             | Self::LimitOfZero => false,
         }
     }

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use quorate_ring::RingEpoch;
 use serde::{Deserialize, Serialize};
 
-use crate::chain::{Accepted, ChainRecord, Past};
+use crate::chain::{Accepted, ChainRecord, ChainState, Past};
 use crate::context::{Actor, Context, Dot};
 use crate::defect::Defect;
 use crate::hlc::AHEAD_MS_MAX;
@@ -48,7 +48,7 @@ impl KeyRecord {
     /// Whether the key was deleted, so that its record is to go as soon as it can. Its chain may still go on.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
-        self.was_used() && !self.eventual.has_value() && !self.has_fence()
+        self.was_used() && !self.eventual.has_value() && !self.outlives_values()
     }
 
     /// Whether the key was written, or a linearizable operation was decided that did nothing to it, such as a failed
@@ -58,9 +58,23 @@ impl KeyRecord {
         !self.eventual.is_empty() || has_decided
     }
 
-    /// Whether a fencing token is remembered, which must outlive the key's values.
-    fn has_fence(&self) -> bool {
-        self.chain.accepted.as_ref().is_some_and(|accepted| accepted.state.fence.is_some())
+    fn outlives_values(&self) -> bool {
+        self.chain.accepted.as_ref().is_some_and(|accepted| accepted.state.outlives_values())
+    }
+
+    /// Whether somebody has still to come and finish something: a state that may not be chosen, or a transaction.
+    #[must_use]
+    pub fn is_unfinished(&self) -> bool {
+        self.chain.accepted_at() > self.chain.decided || self.has_open_votes()
+    }
+
+    /// Whether the key is held, or is deleted and keeps its record only for votes.
+    #[must_use]
+    pub fn has_open_votes(&self) -> bool {
+        let is_open = |state: &ChainState| {
+            state.votes.is_held() || (!state.votes.is_empty() && state.siblings.live().all(|(_, it)| it.is_to_go()))
+        };
+        self.chain.accepted.as_ref().is_some_and(|accepted| is_open(&accepted.state))
     }
 
     /// Whether the key has no value any more by the clock of any node: it was deleted, or all of them have expired.
@@ -69,7 +83,7 @@ impl KeyRecord {
         let over_ms = now_ms.saturating_sub(AHEAD_MS_MAX);
         let is_over = |body: &Body| body.value().is_none() || body.expires_ms().is_some_and(|at_ms| at_ms <= over_ms);
         let has_value = !self.eventual.live().all(|(_, version)| is_over(&version.body));
-        self.was_used() && !has_value && !self.has_fence()
+        self.was_used() && !has_value && !self.outlives_values()
     }
 
     /// The key's context, if the key is gone and has no chain, or one that is known to have ended. The ballot of that

@@ -140,6 +140,11 @@ impl Version {
     pub fn value(&self) -> Option<&Bytes> {
         self.body.value()
     }
+
+    /// Whether it is a tombstone, or expires.
+    pub(crate) fn is_to_go(&self) -> bool {
+        self.value().is_none() || self.body.expires_ms().is_some()
+    }
 }
 
 /// The set of concurrent versions of a key, with the context of everything ever merged into it.

@@ -3,10 +3,18 @@
 //! A client asks before it sends, so that its caller need not wait for the refusal. A node asks again, because it
 //! trusts no client. Both give the same reason.
 
+use bytes::Bytes;
+
+use crate::chain::Function;
+use crate::chain::operation::ISSUED_AHEAD_MS_MAX;
+use crate::chain::votes::{KeyName, Part, Update};
+use crate::ids::OpId;
 use crate::level::Level;
-use crate::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
-use crate::outcome::{Reason, Sized};
+use crate::limits::{KEY_BYTES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
+use crate::log::{self, LogChange};
+use crate::outcome::{Excess, Reason, Sized};
 use crate::record::WriteMode;
+use crate::replica::Refusal;
 
 /// Refuses a key that is empty or too long.
 ///
@@ -48,5 +56,55 @@ pub fn check_write(level: Level, is_blind: bool, mode: WriteMode, bucket: &str) 
         (Level::Linearizable, _) if !is_blind => Err(Reason::ContextAtLinearizable),
         (Level::Linearizable, _) | (_, WriteMode::Mixed) => Ok(()),
         (_, WriteMode::LinOnly) => Err(Reason::LinOnlyBucket { bucket: bucket.to_owned() }),
+    }
+}
+
+/// Refuses a transaction that is beyond a limit.
+///
+/// # Errors
+/// It says which.
+pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason> {
+    let names: usize = keys.iter().map(|name| name.key.len()).sum();
+    let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
+    if !(1..=TRANSACTION_KEYS_MAX).contains(&keys.len()) || names > TRANSACTION_NAMES_BYTES_MAX {
+        return Err(Reason::Excess(Excess::Keys));
+    }
+    if values > VALUE_BYTES_MAX {
+        return Err(Reason::Excess(Excess::Values));
+    }
+    for (place, (name, part)) in keys.iter().zip(parts).enumerate() {
+        check_key(&name.key)?;
+        if keys[..place].contains(name) {
+            return Err(Reason::Excess(Excess::KeyTwice));
+        }
+        if let Some(Update::Modify(function)) = &part.update {
+            check_function(&name.key, function)?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses the name of a transaction that is far ahead of the clock. A key allows more if its horizon is ahead. But a
+/// transaction would take that horizon to its other keys, and could push it on without the right to write.
+///
+/// # Errors
+/// [`Reason::OpIdTooNew`].
+pub fn check_issued(id: &OpId, now_ms: u64) -> Result<(), Reason> {
+    if id.issued_ms > now_ms.saturating_add(ISSUED_AHEAD_MS_MAX) { Err(Reason::OpIdTooNew) } else { Ok(()) }
+}
+
+/// Refuses a function that no client may ask for.
+///
+/// # Errors
+/// It breaks a limit of logs, or only nodes may ask for it.
+pub fn check_function(key: &[u8], function: &Function) -> Result<(), Reason> {
+    let is_allowed = |entries: &[Bytes]| {
+        (1..=log::PUSH_MAX).contains(&entries.len()) && entries.iter().all(|entry| entry.len() <= log::ENTRY_BYTES_MAX)
+    };
+    match function {
+        Function::Log(_) if key.len() > log::NAME_BYTES_MAX => Err(Reason::Excess(Excess::LogName)),
+        Function::Log(LogChange::Push(entries)) if !is_allowed(entries) => Err(Reason::Excess(Excess::Entries)),
+        Function::Log(LogChange::Tidied { .. }) => Err(Reason::Refused { refusal: Refusal::Malformed }),
+        _ => Ok(()),
     }
 }

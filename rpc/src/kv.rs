@@ -10,6 +10,7 @@ use quorate_node::access::quota::Usage;
 use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal};
 use quorate_node::range::Range;
 use quorate_node::watch::Followed;
+use quorate_protocol::bounded::at_most;
 use quorate_protocol::chain::{Change, Confirmation, Token};
 use quorate_protocol::context::DOT_BYTES;
 use quorate_protocol::hlc::Hlc;
@@ -25,9 +26,9 @@ use quorate_ring::{NodeId, PartitionId, RingEpoch, RingSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::hello::HelloRefusal;
-use crate::peer::at_most;
 use crate::proof::{PeerKey, Proof, Side};
 use crate::tls::TlsTrouble;
+use crate::transaction::{CommitReply, CommitRequest, SettleRequest};
 
 pub use quorate_node::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 
@@ -176,8 +177,7 @@ pub struct ChangeRequest {
     pub bucket: BucketId,
     /// The key.
     pub key: Bytes,
-    /// What is to happen. [`Change::Identity`], [`Change::Settle`], [`Change::End`] and [`Change::Fenced`] are not for
-    /// clients and are refused.
+    /// What is to happen. Clients may ask for [`Change::Write`], [`Change::Cas`] and [`Change::Modify`].
     pub change: Change,
     /// The value that it puts expires so many milliseconds after the node has taken the request.
     pub ttl_ms: Option<u64>,
@@ -645,6 +645,10 @@ pub trait KeyValue {
     async fn usage() -> Result<BTreeMap<BucketId, Usage>, Failure>;
     /// The newest lines of the node's audit log. Only operators may ask.
     async fn audit() -> Result<Vec<Act>, Failure>;
+    /// Applies all parts of a transaction, or none.
+    async fn commit(request: CommitRequest) -> Result<CommitReply, Failure>;
+    /// Says what became of a transaction, and ends it if that was open.
+    async fn settle(request: SettleRequest) -> Result<OutcomeReply, Failure>;
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_node::layout::Layout;
 use quorate_node::question::{Answer, Question};
-pub use quorate_node::question::{CALLS_MAX, Calls, RangeRequest, ReplicaCall, at_most};
+pub use quorate_node::question::{CALLS_MAX, Calls, RangeRequest, ReplicaCall};
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::replica::ReplicaReply;
 use quorate_protocol::runs::Position;

@@ -19,6 +19,7 @@ use quorate_protocol::chain::acceptor::Rejected;
 use quorate_protocol::chain::message::{Promise, View};
 use quorate_protocol::chain::once::Recorded;
 use quorate_protocol::chain::state::{Authorship, Inapplicable};
+use quorate_protocol::chain::votes::{self, KeyName, Update};
 use quorate_protocol::chain::{
     Accepted, Ballot, ChainReply, ChainRequest, ChainState, Change, Confirmation, Expect, Function, Past, Token,
 };
@@ -45,6 +46,7 @@ use quorate_rpc::kv::{
 };
 use quorate_rpc::peer::{Calls, Header, PeerRequest, PeerResponse, Pong, RangeRequest, ReplicaCall, Replies};
 use quorate_rpc::proof::{PeerKey, Side};
+use quorate_rpc::transaction::{Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest};
 use serde::Serialize;
 
 fn key() -> Bytes {
@@ -195,6 +197,21 @@ fn consensus_of_clients(lines: &mut String) {
     for reply in replies {
         line(lines, "outcome reply", &KeyValueResponse::Outcome(Ok(reply)));
     }
+}
+
+fn transactions(lines: &mut String) {
+    let name = KeyName { bucket: BucketId(0), key: key() };
+    let part =
+        votes::Part { expect: Some(Expect::Token(token())), update: Some(Update::Modify(Function::Increment(1))) };
+    let parts = vec![KeyPart { key: name.clone(), part, ttl_ms: Some(9) }];
+    let request =
+        CommitRequest { id: op(), attempt: Attempt(1), since_ms: 7, parts, until_written: true, micros_left: 5 };
+    line(lines, "commit", &KeyValueRequest::Commit { request });
+    let reply = KeyReply { token: token(), result: Some(Bytes::from_static(b"4")), siblings: None };
+    line(lines, "committed", &KeyValueResponse::Commit(Ok(CommitReply::Committed(vec![Some(reply), None]))));
+    line(lines, "aborted", &KeyValueResponse::Commit(Ok(CommitReply::Aborted(Aborted::Conflict(1)))));
+    let request = SettleRequest { id: op(), keys: vec![name], micros_left: 5 };
+    line(lines, "settle", &KeyValueRequest::Settle { request });
 }
 
 fn asked(question: Question) -> PeerRequest {
@@ -386,6 +403,7 @@ fn the_bytes_of_every_message_are_frozen() {
     client_messages(&mut lines);
     peer_messages(&mut lines);
     consensus_of_clients(&mut lines);
+    transactions(&mut lines);
     consensus_of_nodes(&mut lines);
     let faults = Faults { links: [(NodeId(2), LinkFault { cut: true, delay_micros: 5 })].into(), skew_ms: -3 };
     line(&mut lines, "faults", &faults);

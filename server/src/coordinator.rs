@@ -8,6 +8,7 @@
 //! A request is checked completely before any replica is asked. What is decided then is decided in `quorate_node`.
 
 mod change;
+mod commit;
 mod driver;
 mod outcome;
 mod read;
@@ -28,6 +29,7 @@ use quorate_ring::NodeId;
 use tokio::sync::oneshot;
 
 pub(crate) use change::change;
+pub(crate) use commit::{commit, settle};
 pub(crate) use outcome::outcome;
 pub(crate) use read::{copy, read};
 pub(crate) use scan::scan;
@@ -99,10 +101,10 @@ fn coordinate(
     answer.map(move |told| told.unwrap_or_else(|_the_node_has_stopped| gone()))
 }
 
-/// Serves a read, or a change of the node's own.
+/// Serves a read, or a change that a task of the node asks for.
 pub(crate) async fn own(node: &Arc<Node>, request: Request<Key>) -> Result<Good, Failure> {
     match coordinate(node, request, Share::default(), false).await {
-        Coordinated::Answer(answer) => answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure }),
+        Coordinated::Answer(answer) => answer,
         Coordinated::Forward(..) => unreachable!("only eventual writes are forwarded"),
     }
 }

@@ -88,6 +88,7 @@ pub(crate) fn note(node: &Node, event: Event<'_>) {
             tracing::warn!(%peer, count, "hints are given up: the peer will never take them");
             node.hints_dropped(peer, Dropped::Refused, count);
         }
+        Event::Settling => _ = metrics.transactions_settled.inc(),
         Event::Finished => _ = metrics.lin_finished.inc(),
     }
 }

@@ -74,6 +74,7 @@ pub(crate) struct Metrics {
     pub(crate) lin_sticky: Counter,
     /// Keys that were left undecided and finished here.
     pub(crate) lin_finished: Counter,
+    pub(crate) transactions_settled: Counter,
     lin_undecided: Gauge,
     /// Times that two states came with one ballot. Never, unless a proposer is broken.
     pub(crate) ballots_used_twice: Counter,
@@ -135,6 +136,7 @@ impl Metrics {
             lin_absorptions: Counter::default(),
             lin_sticky: Counter::default(),
             lin_finished: Counter::default(),
+            transactions_settled: Counter::default(),
             lin_undecided: Gauge::default(),
             ballots_used_twice: Counter::default(),
             hints_replayed: Counter::default(),
@@ -286,13 +288,18 @@ impl Metrics {
         r.register("lin_sticky_rounds", "Rounds that took one round trip", self.lin_sticky.clone());
         r.register(
             "lin_undecided",
-            "Keys with an accepted state that is not known to be chosen",
+            "Keys with an accepted state that is not known to be chosen, or that a transaction holds",
             self.lin_undecided.clone(),
         );
         r.register(
             "lin_finished",
             "Keys that a dead coordinator left undecided and that were finished here",
             self.lin_finished.clone(),
+        );
+        r.register(
+            "transactions_settled",
+            "Times that this node has polled the keys of a transaction, which held up others or was left behind",
+            self.transactions_settled.clone(),
         );
         r.register(
             "ballots_used_twice",
@@ -307,7 +314,7 @@ impl Metrics {
         drop(self.unknown.get_or_create(&LevelLabels { level }));
         let ops: &[Op] = match level.0 {
             Level::Any => &[Op::Put, Op::Delete],
-            Level::Linearizable => &[Op::Get, Op::Scan, Op::Put, Op::Delete, Op::Cas, Op::Modify],
+            Level::Linearizable => &[Op::Get, Op::Scan, Op::Put, Op::Delete, Op::Cas, Op::Modify, Op::Commit],
             Level::One | Level::Quorum | Level::All | Level::Counts { .. } => &[Op::Get, Op::Scan, Op::Put, Op::Delete],
         };
         for op in ops {

@@ -14,12 +14,12 @@ use quorate_node::range::HeldPage;
 use quorate_node::replica::Served;
 use quorate_node::runtime::{Event, Page, Runtime, StoredPart, Walk};
 use quorate_node::tasks::layouts::{self, LearnError};
-use quorate_node::tasks::{Tasks, Timing, compare, finish, hints, usage};
+use quorate_node::tasks::{Tasks, Timing, compare, finish, hints, transactions, usage};
 use quorate_node::{Good, Request, StorageKey};
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::{BucketId, KeyRecord, Options, Tick};
+use quorate_protocol::{BucketId, KeyRecord, OpId, Options, Tick};
 use quorate_ring::{NodeId, PlacementError, PreferenceList, Ring, RingEpoch};
 use tokio::time::{sleep, sleep_until, timeout};
 
@@ -61,6 +61,7 @@ impl Node {
         self.spawn(|node| async move { compare::run(&*node).await });
         self.spawn(|node| async move { usage::run(&*node).await });
         self.spawn(|node| async move { finish::run(&*node).await });
+        self.spawn(|node| async move { transactions::run(&*node).await });
         self.spawn(|node| async move { hints::keep_readdressing(&*node).await });
         self.spawn(|node| async move { layouts::run(&*node).await });
         self.spawn(|node| async move { layouts::keep_dropping(&*node).await });
@@ -246,6 +247,11 @@ impl Runtime for Node {
         let key =
             Key::new(self, self.placement.bucket(key.bucket()).ok_or_else(unknown)?, Bytes::copy_from_slice(key.key()));
         coordinator::own(&self.shared(), Request { key, level, deadline, what }).await
+    }
+
+    fn finished(&self, transactions: &[OpId]) {
+        let mut confirmed = self.confirmed.write();
+        transactions.iter().for_each(|transaction| confirmed.finish(*transaction));
     }
 
     async fn walk<T: Send + 'static>(

@@ -32,14 +32,16 @@ use quorate_node::coordinator::NoAnswer;
 use quorate_node::layout::{Layout, Placed};
 use quorate_node::ledger::Blocks;
 use quorate_node::question::{Answer, Question, RangeRequest};
-use quorate_node::runtime::StoredPart;
-use quorate_node::tasks::{compare, finish, hints, layouts, scan, serve};
+use quorate_node::runtime::{Runtime, StoredPart};
+use quorate_node::tasks::commit::Rest;
+use quorate_node::tasks::{compare, finish, hints, layouts, scan, serve, transactions};
 use quorate_node::watch::Watched;
-use quorate_node::{Clock, Ledger, Moment, Records, WriteSeq, moves};
+use quorate_node::{Clock, Ledger, Moment, Records, Request, WriteSeq, moves};
 use quorate_protocol::chain::message::ChainReply;
 use quorate_protocol::chain::{Ballot, Ballots, Confirmed, Past};
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::notes::{Mark, Notes};
+use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::runs::{Position, Run, RunId, Runs, Sighting};
@@ -57,10 +59,11 @@ pub(crate) use self::watch::Watching;
 use crate::census::Sight;
 use crate::clock::Monotonic;
 use crate::disk::{Change, Disk, NodeRecord};
-use crate::message::{Address, BUCKET, Identity, Key, Message, Payload, Sender, Ticket};
+use crate::message::{Address, BUCKET, Identity, JobCall, Key, Message, Payload, Sender, Ticket};
 use crate::options::Options;
 use crate::random::Random;
 use crate::scan::{Page, PageCall};
+use crate::teller::{Did, Job};
 
 /// How often nodes tell each other that they live, in microseconds.
 pub(crate) const HEARTBEAT_MICROS: u64 = 500_000;
@@ -311,6 +314,7 @@ impl Node {
     fn start_tasks(&mut self, options: &Options) {
         self.spawn(async |node| compare::count_all(node).await);
         self.spawn(async |node| finish::run(node).await);
+        self.spawn(async |node| transactions::run(node).await);
         for peer in self.process.peers.keys().copied().collect::<Vec<_>>() {
             self.spawn(async move |node| hints::deliver(node, peer).await);
         }
@@ -507,7 +511,8 @@ impl Node {
             Payload::Watching(Watching::Ask(number, since)) => {
                 self.asked_for_news(env, message.from, number, since);
             }
-            Payload::Watching(Watching::News(..)) | Payload::Page(..) => {}
+            Payload::Job(call) => self.work_for_teller(env, *call),
+            Payload::Watching(Watching::News(..)) | Payload::Page(..) | Payload::Did(..) => {}
             Payload::Broken | Payload::Heartbeat { .. } | Payload::Vouch => {}
         }
     }
@@ -536,6 +541,29 @@ impl Node {
         self.spawn(async move |node| {
             let page = scan::page(node, request, (level, false), deadline, || Ok(())).await.map(Page::of);
             node.with(|node, env| node.send(env, Address::Client(client), Payload::Page(number, Box::new(page))));
+        });
+    }
+
+    fn work_for_teller(&mut self, env: &Env<'_>, JobCall { call, job, micros_left }: JobCall) {
+        let deadline = env.now.after(micros_left);
+        let refusal = self.refusal().map(|refusal| Reason::Refused { refusal });
+        let refusal = refusal.or(self.is_overloaded.then_some(Reason::Overloaded));
+        self.spawn(async move |node| {
+            let mut rest = Rest::NOTHING;
+            let did = match (job, refusal) {
+                (_, Some(reason)) => Err(Failure::refused(reason)),
+                (Job::Commit(commit), _) => {
+                    let verdict;
+                    (verdict, rest) = transactions::commit(node, &commit, deadline).await;
+                    verdict.map(Did::Commit)
+                }
+                (Job::Settle(it), _) => transactions::outcome(node, (it.id, &it.keys), deadline).await.map(Did::Settle),
+                (Job::Plain(Request { key, level, what, .. }), _) => {
+                    node.coordinate(Request { key: key.stored(), level, deadline, what }).await.map(Did::Plain)
+                }
+            };
+            node.with(|node, env| node.send(env, Address::Client(call.0), Payload::Did(call, Box::new(did))));
+            transactions::finish(node, rest).await;
         });
     }
 

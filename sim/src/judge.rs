@@ -30,7 +30,7 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 24] = [
+const BEYOND_HISTORY: [&str; 35] = [
     "liveness",
     "not-served",
     "scan",
@@ -55,6 +55,17 @@ const BEYOND_HISTORY: [&str; 24] = [
     "late-holder-wrote",
     "holder-refused",
     "watch-missed",
+    "not-atomic",
+    "not-serializable",
+    "value-not-written",
+    "version-written-twice",
+    "eventual-write-lost",
+    "uncommitted-value-shown",
+    "key-held",
+    "log-has-a-gap",
+    "logs-differ",
+    "log-out-of-order",
+    "not-consumed-once",
 ];
 
 impl Violation {

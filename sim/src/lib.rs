@@ -19,6 +19,7 @@
 //! - the hello: who accepts whose data directory is decided by the cores that real nodes run, but each message carries
 //!   what a real node says once for each connection. Nobody lies, and nothing is proven;
 //! - second pages and rests of comparing and purging: a partition has one key here, and work takes no time;
+//! - the client's side of transactions and logs, but for reading a log: tellers send and retry by themselves;
 //! - users and quotas, which are checked before a request reaches the node;
 //! - new buckets, and recovery from the loss of a majority;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
@@ -49,5 +50,6 @@ pub mod run;
 mod scan;
 pub mod script;
 pub mod shrink;
+mod teller;
 mod trace;
 mod world;

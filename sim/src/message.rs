@@ -21,6 +21,7 @@ use quorate_ring::{NodeId, PartitionId};
 use crate::driver::Watching;
 use crate::options::Options;
 use crate::scan::{Page, PageCall};
+use crate::teller::{Did, Job, ShortId};
 
 /// Who sends or receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -40,6 +41,10 @@ impl fmt::Display for Address {
 
 /// The bucket of all keys that clients use.
 pub(crate) const BUCKET: BucketId = BucketId(0);
+
+/// The key that stands for the first chunk of a log, and the entries of each.
+pub(crate) const FIRST_CHUNK: u8 = 3;
+pub(crate) const CHUNK_ENTRIES: u64 = 3;
 
 /// A key of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -89,7 +94,15 @@ impl Key {
 
     /// The key of this name.
     pub(crate) fn named(name: &[u8]) -> Self {
-        if name == register::KEY { Self::REGISTER } else { Self(name[0]) }
+        match name {
+            [number] => Self(*number),
+            register::KEY => Self::REGISTER,
+            chunk => {
+                let start =
+                    String::from_utf8_lossy(chunk).rsplit('/').next().and_then(|start| start.parse::<u64>().ok());
+                Self(FIRST_CHUNK + u8::try_from(start.expect("it is a chunk") / CHUNK_ENTRIES).expect("few chunks"))
+            }
+        }
     }
 
     /// The only key of a part.
@@ -198,6 +211,15 @@ pub(crate) struct Ticket {
     pub(crate) is_awaited: bool,
 }
 
+/// What a teller wants.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct JobCall {
+    /// The teller, and which of its wishes this is.
+    pub(crate) call: (u8, u64),
+    pub(crate) job: Job,
+    pub(crate) micros_left: u64,
+}
+
 /// Large ones are boxed: a heartbeat would be as large, and is copied several times.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Payload {
@@ -242,6 +264,10 @@ pub(crate) enum Payload {
     Scan(Box<PageCall>),
     /// To whoever scans, see [`PageCall::number`].
     Page((usize, u64), Box<Result<Page, Failure>>),
+    /// From a teller.
+    Job(Box<JobCall>),
+    /// To a teller, see [`JobCall::call`].
+    Did((u8, u64), Box<Result<Did, Failure>>),
     /// About keys that somebody follows.
     Watching(Watching),
     /// The connection to the sender broke.
@@ -267,6 +293,14 @@ impl Payload {
             Self::Reply { reply, .. } => reply.bytes(),
             _ => 0,
         }
+    }
+
+    /// Whether the network never repeats it. Whoever sends a request again says so, as with a real connection.
+    pub(crate) fn is_sent_once(&self) -> bool {
+        matches!(
+            self,
+            Self::Call { .. } | Self::Job(_) | Self::Question(_, Question::Propose(_)) | Self::Heartbeat { .. }
+        )
     }
 
     /// Whether nodes send it of themselves, so often that no trace shows it.
@@ -359,6 +393,11 @@ impl fmt::Display for Payload {
                 Ok(page) => page.fmt(f),
                 Err(failure) => write!(f, "no page: {failure}"),
             },
+            Self::Job(call) => call.job.fmt(f),
+            Self::Did(_, did) => match &**did {
+                Ok(did) => did.fmt(f),
+                Err(failure) => write!(f, "failed: {}, {}", failure.reason, failure.outcome),
+            },
             Self::Watching(Watching::Ask(question, since)) => write!(f, "news? {question} since {since:?}"),
             Self::Watching(Watching::News(question, news)) => {
                 write!(f, "news {question}")?;
@@ -404,6 +443,11 @@ fn show_question(question: &Question) -> String {
         Question::Purged => "purged keys?".to_owned(),
         Question::Retire(_, keys) => list(keys, |(key, deleted)| format!("{} is deleted {deleted}?", Key::named(key))),
         Question::Taken(taken) => format!("has taken what {} holds", taken.from),
+        Question::Propose(proposal) => {
+            let id = proposal.id.map_or(String::new(), |id| format!(" of {}", ShortId(id)));
+            format!("{} {}{id}", Doing(&proposal.change), Key::named(&proposal.key.key))
+        }
+        Question::Finished(ids) => format!("finished {}", list(ids, |id| ShortId(*id).to_string())),
         Question::Store(layout) => format!("store {}", layout.epoch()),
     }
 }
@@ -418,6 +462,10 @@ fn show_answer(answer: &Answer) -> String {
             let refused = list(&page.refused, |(partition, why)| format!("; k{} {why}", partition.0));
             format!("holds {keys} up to {}{refused}", or(page.until.as_deref(), "the end"))
         }
+        Answer::Proposed(said) => match &**said {
+            Ok(said) => Shown(&said.decision).to_string(),
+            Err(failure) => format!("failed: {}, {}", failure.reason, failure.outcome),
+        },
         Answer::Usage(_) => "usage".to_owned(),
         Answer::Sums(_) => "sums".to_owned(),
         Answer::Keys(_) => "keys".to_owned(),
@@ -482,6 +530,10 @@ impl fmt::Display for Doing<'_> {
         match self.0 {
             chain::Change::Identity => f.write_str("settle what there is of"),
             chain::Change::Settle => f.write_str("settle"),
+            chain::Change::Vote(..) => f.write_str("vote"),
+            chain::Change::Poll => f.write_str("poll"),
+            chain::Change::Outcome { is_committed } => f.write_str(if *is_committed { "commit" } else { "abort" }),
+            chain::Change::Modify(Function::Log(change)) => write!(f, "{change:?}"),
             chain::Change::Fenced { fence, change } => write!(f, "{} under {fence}", Self(change)),
             chain::Change::End { .. } => f.write_str("end the chain of"),
             chain::Change::Write(Body::Tombstone) => f.write_str("delete"),
@@ -549,7 +601,16 @@ impl fmt::Display for Good {
 
 impl fmt::Display for Changed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.decision {
+        Shown(&self.decision).fmt(f)
+    }
+}
+
+struct Shown<'a>(&'a Decision);
+
+impl fmt::Display for Shown<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Decision::Voted { token, .. } => write!(f, "yes, for version {token}"),
             Decision::Applied { token, result } => {
                 write!(f, "applied, version {token}")?;
                 result.as_ref().map_or(Ok(()), |result| write!(f, ", result {}", result.escape_ascii()))

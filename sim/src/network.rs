@@ -144,7 +144,7 @@ impl Network {
             first += tail;
         }
         let mut arrivals: Arrivals = smallvec![now.after(first)];
-        let is_once = matches!(message.payload, Payload::Call { .. } | Payload::Heartbeat { .. });
+        let is_once = message.payload.is_sent_once();
         if hits(draws[2], self.options.duplicate_permille) && !is_once {
             self.strike(FaultKind::Duplicate);
             arrivals.push(now.after(delays[1]));

@@ -149,8 +149,8 @@ impl Options {
         let nodes = u8::try_from(random.between(u64::from(replicas), 7)).expect("at most 7");
         let nodes = nodes.min(limits.nodes.unwrap_or(7)).max(replicas);
         let clients = u8::try_from(random.between(3, 6)).expect("at most 6");
-        let awkward = awkward(seed, &mut random);
         let traffic = limits.traffic.unwrap_or_else(|| Traffic::draw(seed));
+        let awkward = awkward(seed, traffic, &mut random);
         let keys = keys::draw(seed, traffic, replicas);
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);
         let mut faults = faults(seed, replicas, &limits.without);
@@ -209,7 +209,7 @@ impl Options {
     }
 }
 
-fn awkward(seed: u64, random: &mut Random) -> Awkward {
+fn awkward(seed: u64, traffic: Traffic, random: &mut Random) -> Awkward {
     let [spread_minimal, ask_all_at_once, repair_all_first] =
         [random.chance(150), random.chance(300), random.chance(150)];
     Awkward {
@@ -217,6 +217,7 @@ fn awkward(seed: u64, random: &mut Random) -> Awkward {
         ask_all_at_once,
         repair_all_first,
         remember_little: Random::of(seed, "memory of keys").chance(250),
+        short_chunks: traffic == Traffic::Log,
     }
 }
 

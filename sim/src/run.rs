@@ -61,6 +61,13 @@ pub struct Report {
     pub violations: Vec<Violation>,
 }
 
+impl Report {
+    /// How many operations clients have done.
+    pub fn operations(&self) -> usize {
+        usize::try_from(self.tally.operations.values().sum::<u64>()).unwrap_or(usize::MAX)
+    }
+}
+
 /// Runs what `options` say, to its end.
 pub fn simulate(options: &Options, keeps_trace: bool) -> Report {
     let mut world = World::new(options.clone(), keeps_trace);
@@ -94,6 +101,12 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
     world.heal();
     world.run_until(world.now.after(SETTLE_MICROS));
     violations.extend(moved(world));
+    if world.options.traffic.has_tellers() {
+        violations.extend(world.judge_tellers(keys(world).all(|key| has_majority(world, key))));
+        violations.extend(healed(world));
+        world.tally.chosen = world.census.chosen_count();
+        return;
+    }
     violations.extend(drain(world));
     finish(world);
     violations.extend(drain(world));
@@ -137,7 +150,11 @@ fn chaos(world: &mut World) {
         world.plan_moves(begin, chaos_micros);
     }
     let end = begin.after(chaos_micros);
-    world.work(operations, end);
+    if world.options.traffic.has_tellers() {
+        world.open_desks(operations, end);
+    } else {
+        world.work(operations, end);
+    }
     match world.options.traffic {
         Traffic::Scan => world.scan_until(end),
         Traffic::Watch => world.follow(),

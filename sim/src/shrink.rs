@@ -57,7 +57,7 @@ fn candidates(best: &Report, kind: &str) -> Vec<Limits> {
     let proof = proof.min().map_or(0, |last| count(last + 1));
     for fewer in [
         proof,
-        count(best.history.operations.len()),
+        count(best.operations()),
         operations / 8,
         operations / 4,
         operations / 2,

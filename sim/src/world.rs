@@ -13,6 +13,7 @@ mod fault;
 mod moves;
 mod operator;
 mod scans;
+mod tellers;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,7 @@ use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, R
 use self::agenda::Agenda;
 use self::crash_point::CrashPoint;
 use self::scans::Scans;
+use self::tellers::Tellers;
 use self::watch::Follower;
 use crate::campaign::Tally;
 use crate::census::{Census, Sight};
@@ -84,6 +86,8 @@ enum Event {
     },
     /// It reads a key again.
     ReadFollowed,
+    /// A teller has waited for long enough, if it still waits for this.
+    Teller((u8, u64)),
 }
 
 /// A cluster under simulation.
@@ -126,6 +130,7 @@ pub(crate) struct World {
     pub(crate) tally: Tally,
     scans: Scans,
     follower: Follower,
+    tellers: Tellers,
     pub(crate) trace: Trace,
     /// Answers that ended since the last look, by client: whether they were good.
     pub(crate) done: Vec<(u8, bool)>,
@@ -177,6 +182,7 @@ impl World {
             tally: Tally::default(),
             scans: Scans::default(),
             follower: Follower::default(),
+            tellers: Tellers::default(),
             trace: Trace::new(keeps_trace),
             done: Vec::new(),
             workload: None,
@@ -242,6 +248,7 @@ impl World {
             Event::Scan { scanner, asked } => self.scan_on(scanner, asked),
             Event::Follow { node, question } => self.ask_for_news_again(node, question),
             Event::ReadFollowed => self.read_followed(),
+            Event::Teller(call) => self.tell(call, None),
         }
     }
 
@@ -293,6 +300,7 @@ impl World {
             Payload::NobodyThere { call } => (call, Err(Trouble::NotSent)),
             Payload::CallLost { call } => (call, Err(Trouble::Lost)),
             Payload::Page(number, answer) => return self.has_page(number, *answer),
+            Payload::Did(call, did) => return self.tell(call, Some(*did)),
             Payload::Watching(said) => return self.hear_news(message.from, said),
             _ => return,
         };
@@ -426,7 +434,11 @@ impl World {
             if key == Key::REGISTER {
                 return self.chosen(&chosen);
             }
-            self.recorder.chosen(key, &chosen);
+            if !self.options.traffic.has_tellers() {
+                self.recorder.chosen(key, &chosen);
+            } else if chosen.is_initial() {
+                self.tellers.books.borrow_mut().accounts.chain_ended(key, self.now);
+            }
         }
     }
 
@@ -554,6 +566,7 @@ impl World {
             | Event::Client { .. }
             | Event::Scan { .. }
             | Event::Follow { .. }
+            | Event::Teller(_)
             | Event::ReadFollowed => false,
         };
         let is_busy = |node: &Node| node.state == State::Running && node.is_busy();

@@ -311,3 +311,39 @@ def test_the_next_write_has_the_new_level_of_its_bucket(cluster):
     assert done(put(url, "1"))["Quorate-Level"] == "one"
     cluster.cli("bucket", "set", "raised", "--level", "all")
     assert done(put(url, "2"))["Quorate-Level"] == "all"
+
+
+def test_a_transaction_is_applied_whole_once_or_not_at_all(cluster, kv):
+    def commit(*operations, **headers):
+        return post(f"{cluster.url()}/v1/transaction", json={"operations": operations}, headers=headers)
+
+    transfer = [{"op": "incr", "key": "from", "by": -5}, {"op": "incr", "key": "to", "by": 5}]
+    opened = commit({"op": "put", "key": "from", "value": "7", "if_none_match": "*"}, {"op": "get", "key": "to"}).json()
+    assert opened["results"][1]["siblings"] == []
+    check = {"op": "check", "key": "from", "if_match": opened["results"][0]["token"]}
+    moved = commit(check, *transfer).json()
+    assert [result["number"] for result in moved["results"]] == [2, 2, 5]
+    assert problem(commit(check, *transfer), 412)["outcome"] == "not_applied"
+    problem(commit({"op": "put", "key": "from", "value": "0"}, {"op": "incr", "key": "to", "by": 2**63 - 1}), 409)
+    problem(commit({"op": "delete", "key": "from", "value": "0"}), 400)
+    assert [get(f"{kv}/{key}", params=LINEARIZABLE).text for key in ("from", "to")] == ["2", "5"]
+    moved = commit(*transfer).json()
+    assert commit(*transfer, **{"Idempotency-Key": moved["transaction"]}).json() == moved
+
+
+def test_a_transaction_reads_no_more_than_its_limit_also_if_it_writes(cluster, kv):
+    gets = [{"op": "get", "key": f"large:{number}"} for number in range(5)]
+    for step in gets:
+        done(put(f"{kv}/{step['key']}", bytes(MIB), params={"level": "all"}))
+    for operations in gets, [*gets, {"op": "incr", "key": "large:count"}]:
+        refused = post(f"{cluster.url()}/v1/transaction", json={"operations": operations})
+        assert "reads at most" in problem(refused, 400)["detail"]
+    assert get(f"{kv}/large:count", params=LINEARIZABLE).status_code == 404
+
+
+def test_a_transaction_from_the_future_is_refused_before_a_key_hears_of_it(cluster):
+    """A snapshot with such a name held its keys. Many of them moved a key's horizon ahead, by a minute each."""
+    url, snapshot = f"{cluster.url()}/v1/transaction", {"operations": [{"op": "get", "key": "future"}]}
+    *name, issued, digest = post(url, json=snapshot).json()["transaction"].split(".")
+    ahead = {"Idempotency-Key": ".".join([*name, str(int(issued) + 600_000), digest])}
+    assert "ahead" in post(url, json=snapshot, headers=ahead).json()["detail"]

@@ -221,11 +221,14 @@ def test_rights_hold_through_every_door(shop):
         *("get kim:1", "get lee:1 --bucket hidden", "ttl kim:1", "scan", "keys --prefix lee", "count", "dump"),
         *("watch kim:1 --once", "watch --prefix k --once", "put all:1 x", "del all:1", "incr all:1", "persist all:1"),
         *("expire all:1 1s", "cas all:2 --expect absent --set x", "lock all:2 -- true", "mget lee:1 kim:1"),
+        *("snapshot lee:1 kim:1", "log push all:4 x", "log read kim:1", "log trim all:4 --before 1"),
     ]:
         with counted_anywhere(shop):
             said = shop.run(*command.split(), login=login, code=10)
         assert "user lee lacks the right" in said and "private" not in said, command
     assert "lacks the right write:default/all:3" in shop.run("mput", "lee:3", "x", "all:3", "x", login=login, code=10)
+    for step in "put all:1 x", "get kim:1", "check kim:1 absent":
+        assert "lacks the right" in shop.run("txn", "put lee:1 x", step, login=login, code=10), step
     redis = shop.redis("lee")
     assert redis("MGET", "lee:3", "all:3", "all:1") == ["x", None, "open"] and redis("GETSET", "lee:1", "2") == "1"
     for command in [

@@ -76,5 +76,6 @@ mod redis_rs;
 mod siblings;
 mod sim_check;
 mod story;
+mod transactions;
 mod watches;
 mod zombie;

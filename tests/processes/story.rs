@@ -106,6 +106,13 @@ async fn who_held_the_lock_too_long_ago_is_turned_away() {
 }
 
 #[tokio::test]
+async fn two_phase_commit_blocks_when_its_coordinator_dies_and_ours_does_not() {
+    let told = told("two-phase-commit").await;
+    assert_eq!(did(&levels(&told)[0], "B"), ["read both: 90 and 110"]);
+    assert_eq!(did(&levels(&told)[0], "D, 2PC"), ["read both: blocked"]);
+}
+
+#[tokio::test]
 async fn a_partition_leaves_each_level_what_it_promises() {
     let told = told("partition").await;
     for level in levels(&told) {
@@ -154,10 +161,11 @@ async fn stories_are_listed_and_others_refused() {
         "unknown-outcome",
         "paused-client",
         "partition",
+        "two-phase-commit",
     ] {
         assert!(listed.text().lines().any(|line| line.starts_with(name) && line.len() <= 100), "{listed}");
     }
     let json = run(&["story", "--list", "--output", "json"]).await.exits(0).json();
-    assert_eq!(json["stories"].as_array().map(Vec::len), Some(7));
+    assert_eq!(json["stories"].as_array().map(Vec::len), Some(8));
     run(&["story", "no-such"]).await.exits(2).says("possible values");
 }

@@ -43,7 +43,11 @@ const IMPURE: &[(&str, &str)] = &[
 const OF_TASKS: &[(&[&str], &str)] = &[
     (&["async", "await"], "node/src/tasks"),
     (&["Mutex"], "node/src/tasks.rs"),
+    (&["Mutex"], "node/src/tasks/transactions.rs"),
     (&["async", "await"], "sim/src/driver"),
+    // Clients of transactions and logs are tasks too. The real one and the simulated one read a log by one function.
+    (&["async", "await"], "sim/src/teller"),
+    (&["async", "await"], "protocol/src/log.rs"),
 ];
 
 /// What nobody leaves behind in code.

@@ -41,6 +41,7 @@
 mod measures;
 mod promises;
 mod sample;
+mod transactions;
 
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -68,7 +69,8 @@ use crate::process;
 ///
 /// The file has one JSON object per line: operations with `process`, `op`, `key`, `value`, `call`, `return`, `outcome`;
 /// final states of replicas; a header. `bench --history` and the simulator write it, and anything else may. Operations
-/// that name no level are held to linearizability.
+/// that name no level are held to linearizability. A file of transactions, as `bank --history` writes it, is held to
+/// strict serializability.
 ///
 /// Exit 0: every promise was kept. Exit 9: one was broken, and the operations that prove it are told and drawn. Exit 8:
 /// nobody knows, because the search for an order ended at --limit, or there was nothing to judge.
@@ -208,6 +210,9 @@ pub(crate) fn run(command: &Check, globals: &Globals) -> Result<Exit, CliError> 
     if let Some(operations) = command.sample {
         sample::write(Sample { operations, keys: command.keys, stale: command.stale }, &command.file)?;
         return Ok(Exit::Ok);
+    }
+    if let Some(history) = transactions::read(&command.file)? {
+        return transactions::judge(&history, globals.output);
     }
     let begin = Instant::now();
     let (history, read) = timed(|| read(&command.file));

@@ -175,7 +175,7 @@ impl FromStr for Command {
     type Err = CommandError;
 
     fn from_str(line: &str) -> Result<Self, Self::Err> {
-        let words = words(line)?;
+        let words = crate::text::words(line).ok_or(CommandError::OpenQuote)?;
         let Some((name, rest)) = words.split_first() else { return Err(CommandError::Unknown { word: String::new() }) };
         let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
         let name = name.to_ascii_lowercase(); // as those write who come from Redis
@@ -230,29 +230,6 @@ impl FromStr for Command {
 
 fn usage(usage: impl Into<String>) -> CommandError {
     CommandError::Usage { usage: usage.into() }
-}
-
-/// Splits a line at blanks that are not within quotes of either kind. A `#` that begins a word begins a comment.
-fn words(line: &str) -> Result<Vec<String>, CommandError> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
-    for c in line.chars() {
-        match quote {
-            Some(open) if c == open => quote = None,
-            Some(_) => word.get_or_insert_default().push(c),
-            None if c == '"' || c == '\'' => {
-                quote = Some(c);
-                word.get_or_insert_default();
-            }
-            None if c == '#' && word.is_none() => return Ok(words),
-            None if c.is_whitespace() => words.extend(word.take()),
-            None => word.get_or_insert_default().push(c),
-        }
-    }
-    if quote.is_some() {
-        return Err(CommandError::OpenQuote);
-    }
-    words.extend(word);
-    Ok(words)
 }
 
 /// What follows the name of a command about a key.

@@ -15,7 +15,8 @@ use crate::text::{self, Shown};
 /// Says what became of an operation whose outcome was unknown.
 ///
 /// Ends with 0 if it was applied, 4 if it was a cas that found something else, 6 if it was not applied and never will
-/// be, and 7 if nobody can say. An eventual write is known by its value, as long as nothing has replaced it.
+/// be, and 7 if nobody can say. For a transaction there is `txn --outcome`. An eventual write is known by its value, as
+/// long as nothing has replaced it.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct OutcomeCommand {
     /// The operation, as an error or --output json named it.
@@ -60,7 +61,7 @@ pub(crate) async fn outcome(command: &OutcomeCommand, globals: &Globals) -> Resu
 }
 
 /// How `outcome` ends.
-fn exit(fate: &Fate) -> Exit {
+pub(super) fn exit(fate: &Fate) -> Exit {
     match fate {
         Fate::Applied { .. } => Exit::Ok,
         Fate::NotApplied(NotAppliedWhy::Conflict) => Exit::CasConflict,

@@ -1,6 +1,6 @@
 //! `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`: one request about one key.
 //! Many keys at once: `batch.rs`, `scan.rs`. Whenever they change: `watch.rs`. A command
-//! that runs while it holds a lock: `lock.rs`.
+//! that runs while it holds a lock: `lock.rs`. Several keys, all or none: `transaction.rs`. A log: `log.rs`.
 //!
 //! - *Upon a wrong key, value, level, context or session*: exit 2, and nothing was sent.
 //! - *Upon a key without a value*: exit 3.
@@ -35,9 +35,11 @@ mod change;
 mod expiry;
 mod fate;
 mod lock;
+mod log;
 mod read;
 mod scan;
 mod session;
+mod transaction;
 mod watch;
 mod write;
 
@@ -46,8 +48,10 @@ pub(crate) use change::{CasCommand, ExpectText, ExpectTextError, Found, IncrComm
 pub(crate) use expiry::{ExpireCommand, PersistCommand, TtlCommand, expire, expires_in, left, persist, ttl};
 pub(crate) use fate::{FateInWords, OutcomeCommand, outcome};
 pub(crate) use lock::{LockCommand, lock};
+pub(crate) use log::{LogCommand, log};
 pub(crate) use read::{Get, Siblings, get, siblings};
 pub(crate) use scan::{CountCommand, Keys, Scan, Wanted, count, keys, scan};
+pub(crate) use transaction::{SnapshotCommand, TxnCommand, snapshot, txn};
 pub(crate) use watch::{WatchCommand, watch};
 pub(crate) use write::{Del, Put, WriteOptions, del, put};
 

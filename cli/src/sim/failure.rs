@@ -78,8 +78,7 @@ impl Failure {
     /// # Errors
     /// The directory cannot be written; exit 9 if the run is another when it is repeated.
     pub(super) fn examine(report: Report, command: &Sim) -> Result<Self, CliError> {
-        let found =
-            Found { repeat: repeats(&report), trace_hash: hash(&report), operations: report.history.operations.len() };
+        let found = Found { repeat: repeats(&report), trace_hash: hash(&report), operations: report.operations() };
         let small = if command.no_shrink { report } else { shrunk(report) };
         let report = quietly(|| simulate(&small.options, true));
         if report.trace_hash != small.trace_hash {
@@ -101,7 +100,7 @@ impl Failure {
             repeat: repeats(report),
             trace_hash: hash(report),
             directory,
-            operations: report.history.operations.len(),
+            operations: report.operations(),
             found_as: found,
             violations: &report.violations,
         }
@@ -122,7 +121,7 @@ impl Failure {
         }
         let repeat = repeats(report);
         if repeat != found.repeat {
-            let (fewer, all) = (report.history.operations.len(), found.operations);
+            let (fewer, all) = (report.operations(), found.operations);
             writeln!(text, "shrunk to {fewer} operations from the {all} of: {}", found.repeat)
                 .expect("memory takes text");
         }

@@ -91,14 +91,16 @@ pub(crate) struct Sim {
     #[arg(long, value_name = "NAME", value_parser = defects(), hide_possible_values = true)]
     bug: Option<Defect>,
 
-    /// What the keys are for: eventual, linearizable, mixed, once, repair, membership, scan, expiry, lock or watch
-    /// [default: drawn by the seed, one of the first four; with --bug the one under which it shows].
+    /// What the keys are for: eventual, linearizable, mixed, once, repair, membership, scan, expiry, lock, watch,
+    /// transactions or log [default: drawn by the seed, one of the first four; with --bug the one under which it
+    /// shows].
     ///
     /// eventual: no linearizable operations. linearizable: registers with nothing else. mixed: both on one key. once:
     /// counters, which show what was applied twice. repair: all kinds of key, and no hints, so that replicas get what
     /// they missed by comparing alone. membership: all kinds of key, which move from node to node meanwhile. scan: the
     /// same, while others scan all keys. expiry: values that expire. lock: writes with fencing tokens. watch: somebody
     /// follows all keys.
+    /// transactions: keys that are read and changed together. log: a log with its chunks, and a consumer.
     #[arg(long, value_name = "KIND", value_parser = one_of(Traffic::ALL), hide_possible_values = true)]
     workload: Option<Traffic>,
 

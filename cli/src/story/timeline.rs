@@ -145,7 +145,7 @@ fn missed(judged: &Judged) -> Option<(usize, usize)> {
             .operations
             .iter()
             .enumerate()
-            .filter(|(_, operation)| !matches!(operation.act, Act::Ask | Act::Lock));
+            .filter(|(_, operation)| !matches!(operation.act, Act::Ask | Act::Lock | Act::Other(_)));
         recorded.nth(at).map(|(position, _)| position)
     };
     let (read, write) = missed_by(example)?;
@@ -182,6 +182,9 @@ pub(super) fn label(run: &Run, operation: &Operation) -> String {
         (Act::Cas { expect, value }, _) => format!("cas {} -> {value}", expect.as_deref().unwrap_or("absent")),
         (Act::Increment { by }, Ending::Ok) => format!("incr {by:+} = {}", values()),
         (Act::Increment { by }, _) => format!("incr {by:+}"),
+        (Act::Other(what), Ending::Ok) => return format!("{what}: {}", operation.answer.texts().join(" and ")),
+        (Act::Other(what), Ending::NotApplied) => return format!("{what}: blocked"),
+        (Act::Other(what), _) => return format!("{what}: outcome unknown"),
         (Act::Lock, _) => "taken".to_owned(),
         (Act::Ask, Ending::Ok) => format!("outcome? applied: {}", values()),
         (Act::Ask, _) => "outcome?".to_owned(),
@@ -208,7 +211,7 @@ fn ink(operation: &Operation) -> Ink {
     match (&operation.act, operation.answer.ending) {
         (_, Ending::NotApplied | Ending::Conflict) => Ink::Fault,
         (_, Ending::Unknown) => Ink::Wrong,
-        (Act::Read | Act::Ask, Ending::Ok) => Ink::Read,
+        (Act::Read | Act::Ask | Act::Other(_), Ending::Ok) => Ink::Read,
         (Act::Write { .. } | Act::Cas { .. } | Act::Increment { .. } | Act::Lock, Ending::Ok) => Ink::Write,
     }
 }

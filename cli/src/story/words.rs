@@ -19,6 +19,29 @@ pub(super) struct Words {
     pub(super) read_on: &'static str,
 }
 
+const TWO_PHASE_COMMIT: Words = Words {
+    scene: "Two accounts have 100 each. A moves 10 from one to the other, through n1. Both keys vote yes, and \
+        n1 is killed before it hears that. B then reads both accounts. C and D do the same with a classical \
+        two-phase commit, which is simulated in this process; its coordinator dies at the same moment.",
+    moral: "In the classical protocol only the coordinator knows the outcome, so a participant that has voted \
+        yes keeps its lock, and D waits for as long as the coordinator is gone. In Quorate the coordinator \
+        decides nothing: a transaction is committed exactly if all its keys have voted yes, and a majority of \
+        its key's replicas has each vote. B's read waited a moment, then its node asked both keys for their \
+        votes, found two times yes, and finished the transfer. A key that has not voted yet votes no when it \
+        is asked, so the question always has an answer.",
+    read_on: "DDIA chapter 9, \"atomic commit and two-phase commit\"; docs/transactions.md",
+};
+
+const PARTITION: Words = Words {
+    scene: "n1 is cut off from n2 and n3, and the nodes have noticed. A asks n1, alone; B asks n2, which \
+        reaches n3. At the end all see each other again and C reads from everybody.",
+    moral: "One side of a partition cannot know what the other does, so a level either refuses there or risks \
+        to disagree: that is the whole of CAP. one serves both sides, and afterwards there are two values to \
+        merge. The levels that need a majority serve the majority's side and refuse on the other, saying that \
+        nothing was applied; all refuses everywhere. linearizable costs no more availability than quorum.",
+    read_on: "DDIA chapter 9, \"the CAP theorem\"; Gilbert and Lynch (2002)",
+};
+
 /// The words of a story.
 pub(super) fn words(story: Story) -> Words {
     match story {
@@ -71,6 +94,7 @@ pub(super) fn words(story: Story) -> Words {
             read_on: "DDIA chapter 8, \"unreliable networks\", and chapter 12, \"the end-to-end argument\"; `quorate \
                 outcome --help`",
         },
+        Story::TwoPhaseCommit => TWO_PHASE_COMMIT,
         Story::PausedClient => Words {
             scene: "A takes a lock for 300 ms and is paused, as by a garbage collector. The lease ends, B takes the \
                 lock and writes the file. Then A goes on, still believing that it holds the lock, and writes. The \
@@ -81,15 +105,7 @@ pub(super) fn words(story: Story) -> Words {
                 with B's, and A's is lower. The store checks the token and writes in one step.",
             read_on: "DDIA chapter 8, figures 8-4 and 8-5 (\"fencing tokens\")",
         },
-        Story::Partition => Words {
-            scene: "n1 is cut off from n2 and n3, and the nodes have noticed. A asks n1, alone; B asks n2, which \
-                reaches n3. At the end all see each other again and C reads from everybody.",
-            moral: "One side of a partition cannot know what the other does, so a level either refuses there or risks \
-                to disagree: that is the whole of CAP. one serves both sides, and afterwards there are two values to \
-                merge. The levels that need a majority serve the majority's side and refuse on the other, saying that \
-                nothing was applied; all refuses everywhere. linearizable costs no more availability than quorum.",
-            read_on: "DDIA chapter 9, \"the CAP theorem\"; Gilbert and Lynch (2002)",
-        },
+        Story::Partition => PARTITION,
     }
 }
 

@@ -27,6 +27,7 @@ use quorate_rpc::kv::{
     NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest,
     ScannedKey, ScannedValue, UnknownWhy, WriteContext, WriteReply, WriteRequest, Writes,
 };
+use quorate_rpc::transaction::{CommitReply, CommitRequest, SettleRequest};
 use quorate_rpc::transport;
 use tarpc::context;
 use tarpc::server::{BaseChannel, Channel};
@@ -481,6 +482,14 @@ impl KeyValue for Server {
 
     async fn audit(self, _: tarpc::context::Context) -> Result<Vec<quorate_rpc::kv::Act>, Failure> {
         Ok(Vec::new())
+    }
+
+    async fn commit(self, _: context::Context, _: CommitRequest) -> Result<CommitReply, Failure> {
+        Err(Failure::refused(Reason::Overloaded))
+    }
+
+    async fn settle(self, _: context::Context, _: SettleRequest) -> Result<OutcomeReply, Failure> {
+        Err(Failure::refused(Reason::Overloaded))
     }
 
     async fn layout(self, _: tarpc::context::Context) -> Option<Arc<Layout>> {

@@ -45,7 +45,7 @@ pub(super) struct Item {
     key_base64: Option<String>,
     /// Oldest first. Empty if the key has no value; several after concurrent writes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    siblings: Option<Vec<Value>>,
+    pub(super) siblings: Option<Vec<Value>>,
     /// A write with this context replaces these values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) context: Option<String>,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use quorate_client::{Body, Bucket, Level, Scan};
-use quorate_rpc::peer::at_most;
+use quorate_protocol::bounded::at_most;
 use quorate_server::Unread;
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;

@@ -33,7 +33,7 @@ pub(super) struct Fields {
     advice: Option<&'static str>,
     /// If the outcome is unknown: send the request again with this as `Idempotency-Key`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    operation: Option<String>,
+    pub(super) operation: Option<String>,
     /// With 429: when to try again, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) retry_after_ms: Option<u64>,

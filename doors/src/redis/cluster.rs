@@ -43,7 +43,7 @@ async fn masters(session: &Session) -> Result<Vec<Master>, Refusal> {
         Some(Master { node: *node, host, port: port.parse().ok()?, slots: Vec::new() })
     };
     let mut masters: Vec<Master> = addresses.iter().filter_map(master).collect();
-    let (ring, replicas) = (door.client.ring(), door.rule(&session.keys.bucket, |rules| rules.replicas));
+    let (ring, replicas) = (door.client.ring(), door.rule(session.keys.bucket.name(), |rules| rules.replicas));
     let table = replicas.and_then(|replicas| ring.nearest_table(replicas)).filter(|_| !masters.is_empty());
     let table = table.ok_or(Refusal::new("CLUSTERDOWN this node is no member, or the bucket does not exist"))?;
     for partition in ring.partitions().iter() {

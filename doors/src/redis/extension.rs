@@ -12,7 +12,7 @@ use super::session::Session;
 pub(super) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
     session.level = match args {
         [] => {
-            let of_bucket = session.keys.door.rule(&session.keys.bucket, |rules| rules.level);
+            let of_bucket = session.keys.door.rule(session.keys.bucket.name(), |rules| rules.level);
             return Ok(session.level.or(of_bucket).map_or(Reply::Nil, Reply::bulk));
         }
         [level] if option(level) == "default" => session.listener_level,
@@ -25,7 +25,7 @@ pub(super) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
 
 pub(super) async fn get(session: &mut Session, args: &[Bytes]) -> Answer {
     let bucket = to_read(session, &args[1..])?;
-    Ok(Reply::value(session.keys.door.cell(&bucket, &bucket.get(&args[0]).await?)?.value()))
+    Ok(Reply::value(session.keys.door.cell(bucket.name(), bucket.get(&args[0]).await?.siblings())?.value()))
 }
 
 pub(super) async fn siblings(session: &mut Session, args: &[Bytes]) -> Answer {

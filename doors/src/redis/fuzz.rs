@@ -26,7 +26,7 @@ pub fn run_any_commands(bytes: &[u8]) -> usize {
         }
         cell.was_written = false;
         let answer = match command.run {
-            Run::Keys(on_keys) => on_keys.apply(&mut cell, &args),
+            Run::Keys(on_keys) => on_keys.apply(&args, |_, args| (on_keys.step)(&mut cell, args)),
             Run::Plain(plain) => plain(&args),
             Run::Session(_) | Run::Waits(_) => continue,
         };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::iter;
-use quorate_client::{Body, Bucket, BucketProperties, ClientId, Level, Read, Reason};
+use quorate_client::{Body, Bucket, BucketProperties, ClientId, Level, Reason, Sibling};
 use quorate_server::Visit;
 
 use super::Door;
@@ -73,10 +73,10 @@ impl Shape {
 }
 
 impl OnKeys {
-    /// Applies a command whose keys are all the same.
-    pub(super) fn apply(self, cell: &mut Cell, args: &[Bytes]) -> Answer {
+    /// Applies a command, by doing `step` to each key with its arguments.
+    pub(super) fn apply(self, args: &[Bytes], mut step: impl FnMut(&Bytes, &[Bytes]) -> Answer) -> Answer {
         self.shape.check(args)?;
-        let replies = self.shape.split(args).map(|part| (self.step)(cell, &part[1..]));
+        let replies = self.shape.split(args).map(|part| step(&part[0], &part[1..]));
         Ok(self.shape.join(replies.collect::<Result<_, _>>()?))
     }
 }
@@ -129,14 +129,15 @@ impl Keys {
     pub(super) fn bucket_for(&self, key: Option<&[u8]>) -> Cow<'_, Bucket> {
         let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
             && self.door.recent.has(key)
-            && self.level.or_else(|| self.door.rule(&self.bucket, |rules| rules.level)) == Some(Level::Quorum);
+            && self.level.or_else(|| self.door.rule(self.bucket.name(), |rules| rules.level)) == Some(Level::Quorum);
         if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
     }
 
     async fn run(&self, OnKeys { step, does, .. }: OnKeys, key: &Bytes, args: &[Bytes]) -> Answer {
         let by_node = match does {
             Does::Read => {
-                return step(&mut self.door.cell(&self.bucket, &self.bucket_for(Some(key)).get(key).await?)?, args);
+                let read = self.bucket_for(Some(key)).get(key).await?;
+                return step(&mut self.door.cell(self.bucket.name(), read.siblings())?, args);
             }
             Does::Add(sign) => Some(self.bucket.incr(key, amount(sign, args)?).await.map(Reply::Integer)),
             Does::Append => Some(self.bucket.append(key, args[0].clone()).await.map(Reply::count)),
@@ -176,13 +177,13 @@ fn is_inapplicable(error: &quorate_client::Error) -> bool {
 
 impl Door {
     /// One of the rules of a bucket, if that exists.
-    pub(super) fn rule<T>(&self, bucket: &Bucket, rule: impl FnOnce(&BucketProperties) -> T) -> Option<T> {
-        self.node.layout().buckets().values().find(|rules| rules.name.as_str() == bucket.name()).map(rule)
+    pub(super) fn rule<T>(&self, bucket: &str, rule: impl FnOnce(&BucketProperties) -> T) -> Option<T> {
+        self.node.layout().buckets().values().find(|rules| rules.name.as_str() == bucket).map(rule)
     }
 
     /// What a read found, as one value.
-    pub(super) fn cell(&self, bucket: &Bucket, read: &Read) -> Result<Cell, Refusal> {
-        let body = match read.siblings() {
+    pub(super) fn cell(&self, bucket: &str, siblings: &[Sibling]) -> Result<Cell, Refusal> {
+        let body = match siblings {
             [_, _, ..] if self.rule(bucket, |rules| rules.show_newest) == Some(false) => {
                 return Err(Refusal::new(
                     "CONFLICT the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context \

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate_client::Error;
+use quorate_client::{Error, TransactionError};
 use quorate_protocol::chain::state::number;
 
 use super::parser::WORD_BYTES;
@@ -70,6 +70,16 @@ impl From<Error> for Refusal {
             Kind::Denied => "NOPERM",
         };
         format!("{word} {error}").into()
+    }
+}
+
+impl From<TransactionError> for Refusal {
+    fn from(error: TransactionError) -> Self {
+        match error {
+            TransactionError::Failed { error, id: Some(id) } => format!("UNKNOWN {id} {error}").into(),
+            TransactionError::Failed { error, id: None } => error.into(),
+            error => format!("CONFLICT {error}").into(),
+        }
     }
 }
 

@@ -59,7 +59,7 @@ impl Session {
 
     /// The bucket or the level may have changed.
     pub(super) fn renew_keys(&mut self) {
-        let level = self.transaction.watched.map(|_| Level::Linearizable).or(self.level);
+        let level = self.transaction.is_watching().then_some(Level::Linearizable).or(self.level);
         self.keys = keys(&self.keys.door, (&self.principal, self.db), level, Arc::clone(&self.keys.visit));
     }
 

@@ -64,8 +64,8 @@ const fn adds<const SIGN: i64>() -> Run {
 const PARENT: Run = Run::Plain(|_| Err(SYNTAX));
 const NOTHING: Run = Run::Plain(|_| Ok(OK));
 
-const KEY_BY_KEY: &str = "Key by key, not atomic.";
-const ONE_KEY: &str = "A transaction works on one key only.";
+const KEY_BY_KEY: &str = "Key by key. Atomic within MULTI.";
+const FEW_KEYS: &str = "A transaction has at most 128 keys, of any slots, and 256 commands.";
 const ALL_KEYS: &str = "Every node answers for the whole cluster, and reads all keys for that.";
 const RING: &str = "Tells the ring. Every node that answers is a master.";
 const ANY_NODE: &str = "Does nothing: any node serves any key.";
@@ -132,10 +132,10 @@ const CONNECTION: &[Command] = &[
 
 const TRANSACTIONS: &[Command] = &[
     same("discard", 1, Run::Session(transaction::discard)),
-    same("exec", -1, waits!(transaction::exec)).but(ONE_KEY),
-    same("multi", 1, Run::Session(transaction::multi)).but(ONE_KEY),
+    same("exec", -1, waits!(transaction::exec)).but(FEW_KEYS),
+    same("multi", 1, Run::Session(transaction::multi)).but(FEW_KEYS),
     same("unwatch", 1, Run::Session(transaction::unwatch)),
-    same("watch", -2, waits!(transaction::watch)).but(ONE_KEY),
+    same("watch", -2, waits!(transaction::watch)).but(FEW_KEYS),
 ];
 
 const SERVER: &[Command] = &[
@@ -232,7 +232,7 @@ pub(super) fn find(mut words: Vec<Bytes>) -> Result<(&'static Command, Vec<Bytes
     let (count, name) = (words.len(), words.remove(0));
     let mut command = named(&name).filter(|_| !name.contains(&b'|')).ok_or_else(|| {
         format!(
-            "ERR unknown command '{}': Quorate has strings, counters, expiry, scans and transactions on one key, but \
+            "ERR unknown command '{}': Quorate has strings, counters, expiry, scans and transactions, but \
              no other types, scripts or channels",
             shown(&name)
         )

@@ -27,7 +27,8 @@ use super::reply::{Answer, Refusal, Reply};
 use crate::pace::give_way;
 
 /// How long an update is retried after conflicts.
-const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const OVERTAKEN: Refusal = Refusal::new("CONFLICT others kept changing the key; not applied");
 
 /// A turn takes no further update once its answers have so many bytes.
 const TURN_BYTES_MAX: usize = 1 << 20;
@@ -78,9 +79,8 @@ async fn work(door: Arc<Door>, bucket: Bucket, name: Name) {
                 updates.drain(..answers.len()).zip(answers).for_each(|(update, answer)| update.end(answer));
             }
             Ok(None) => {
-                let overtaken = Refusal::new("CONFLICT others kept changing the key; not applied");
                 let late = updates.extract_if(.., |update| update.since.elapsed() > PATIENCE);
-                late.for_each(|update| update.end(Err(overtaken.clone())));
+                late.for_each(|update| update.end(Err(OVERTAKEN)));
                 sleep(begun.elapsed().mul_f64(rand::random())).await;
             }
             Err(refusal) => updates.drain(..).for_each(|update| update.end(Err(refusal.clone()))),
@@ -103,7 +103,7 @@ fn refill(all: &Updates, name: &Name, updates: &mut Vec<Update>) -> bool {
 async fn turn(door: &Door, bucket: &Bucket, key: &Bytes, updates: &[Update]) -> Result<Option<Vec<Answer>>, Refusal> {
     let read = bucket.get(key).await?;
     let token = read.token().expect("a linearizable read has a token");
-    let (mut cell, mut answers, mut bytes) = (door.cell(bucket, &read)?, Vec::new(), 0);
+    let (mut cell, mut answers, mut bytes) = (door.cell(bucket.name(), read.siblings())?, Vec::new(), 0);
     for update in updates {
         let begun = Instant::now();
         let is_overtaken = update.watched.is_some_and(|watched| watched != token || cell.was_written);

@@ -155,6 +155,12 @@ impl Actor {
         Ok(taken)
     }
 
+    /// Writes down something else that it does.
+    pub(super) async fn other(&self, what: &'static str, doing: impl Future<Output = Answer>) -> Step {
+        let call = self.recorder.now();
+        self.record(Level::Linearizable, Act::Other(what), call, doing.await, None)
+    }
+
     /// Does nothing for so long.
     pub(super) async fn pause(&self, length: Duration, why: &str) {
         let begin = self.recorder.now();

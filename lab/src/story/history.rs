@@ -30,7 +30,7 @@ impl Run {
 
     fn action(&self, operation: &Operation) -> Option<Action> {
         Some(match operation.act.clone() {
-            Act::Ask | Act::Lock => return None,
+            Act::Ask | Act::Lock | Act::Other(_) => return None,
             Act::Read => Action::Read,
             Act::Write { value, shown } => Action::Write { value, shown },
             Act::Cas { expect, value } => Action::Cas { value, expect: Vec::from_iter(expect), by_token: false },
@@ -45,7 +45,9 @@ impl Run {
     /// The values that the write at this position replaced, if known.
     fn covers(&self, at: usize) -> Option<Vec<String>> {
         let Operation { key, act: Act::Write { shown, .. }, .. } = &self.operations[at] else { return None };
-        let writes = |other: &Operation| other.key == *key && !matches!(other.act, Act::Read | Act::Ask | Act::Lock);
+        let writes = |other: &Operation| {
+            other.key == *key && !matches!(other.act, Act::Read | Act::Ask | Act::Lock | Act::Other(_))
+        };
         let replaces = |other: &Operation| other.key == *key && matches!(other.act, Act::Write { shown: Some(_), .. });
         let covers_nothing = !self.operations[..at].iter().any(writes) && self.operations.iter().any(replaces);
         shown.clone().or_else(|| covers_nothing.then(Vec::new))

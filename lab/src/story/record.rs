@@ -71,6 +71,8 @@ pub enum Act {
     Ask,
     /// Wait for a lock and take it. No history has it.
     Lock,
+    /// Something that no history of single keys can say, in words.
+    Other(&'static str),
 }
 
 /// A time in which a client did nothing.

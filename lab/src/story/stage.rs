@@ -113,6 +113,20 @@ impl Stage {
         self.client.default_bucket()
     }
 
+    /// A client that asks no node.
+    pub(super) fn outsider(&self, name: &str, key: &str) -> Actor {
+        Actor::enter(&self.recorder, name, self.bucket(), key, None)
+    }
+
+    /// A key that begins so, and whose first home is this node.
+    pub(super) fn key_at(&self, prefix: &str, home: NodeId) -> String {
+        let ring = self.client.ring();
+        let table = ring.table(3).expect("there are three nodes");
+        let is_there =
+            |key: &String| table.preference_list(ring.partitions().of_key(key.as_bytes())).as_slice()[0] == home;
+        (0..u32::MAX).map(|number| format!("{prefix}{number}")).find(is_there).expect("each node is first somewhere")
+    }
+
     pub(super) fn seeds(&self) -> String {
         self.cluster.seeds()
     }

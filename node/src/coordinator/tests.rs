@@ -61,6 +61,7 @@ impl Driver<u8, ()> for Stub {
     fn is_up(&self, _: NodeId) -> bool {
         true
     }
+    fn add_chore(&mut self, _: &u8, _: quorate_protocol::chain::proposer::Chore) {}
     fn is_going(&self) -> bool {
         false
     }

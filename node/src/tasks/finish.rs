@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use quorate_protocol::chain::Change;
+use quorate_protocol::outcome::Failure;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{KeyRecord, Tick};
 
-use super::{AT_ONCE_MAX, Signal};
+use super::{AT_ONCE_MAX, Signal, transactions};
 use crate::runtime::{Event, PageLimit, Runtime, Storage, StoredPart, Walk};
-use crate::undecided::{FINISH_MICROS, rank};
+use crate::undecided::{FINISH_MICROS, Left, rank};
 use crate::{Request, StorageKey};
 
 /// How often to look, in microseconds.
@@ -50,13 +52,24 @@ pub async fn finish_due(node: &impl Runtime, now: Tick) {
     if due.is_empty() {
         return;
     }
-    let finish = |key| async move {
-        match node.coordinate(Request::look(key, node.now().after(FINISH_MICROS))).await {
-            Ok(_) => node.report(Event::Finished),
+    let finish_one = |key| async move {
+        match finish(node, key).await {
+            Ok(()) => node.report(Event::Finished),
             Err(failure) => tracing::debug!(reason = %failure.reason, "undecided key not finished"),
         }
     };
-    stream::iter(due).for_each_concurrent(AT_ONCE_MAX, finish).await;
+    stream::iter(due).for_each_concurrent(AT_ONCE_MAX, finish_one).await;
+}
+
+/// A read decides the key, and waits for a transaction that is to change it. Other votes are left to settle.
+async fn finish(node: &impl Runtime, key: StorageKey) -> Result<(), Failure> {
+    let deadline = || node.now().after(FINISH_MICROS);
+    let votes = node.coordinate(Request::look(key.clone(), deadline())).await?.into_state().votes;
+    if !votes.is_empty() {
+        futures::future::join_all(votes.iter().map(|vote| transactions::settle(node, &vote.transaction))).await;
+        node.coordinate(Request::own(key, deadline(), Change::Identity)).await?;
+    }
+    Ok(())
 }
 
 /// Notes the undecided keys among the records of a part.
@@ -64,7 +77,7 @@ pub async fn finish_due(node: &impl Runtime, now: Tick) {
 /// # Errors
 /// They cannot be read.
 pub async fn find(node: &impl Runtime, part: StoredPart) -> Result<(), Refusal> {
-    let is_undecided = |record: &KeyRecord| record.chain.accepted_at() > record.chain.decided;
+    let is_undecided = KeyRecord::is_unfinished;
     let mut walk = Some(Walk::over(part, PAGE));
     while let Some(from) = walk {
         let pick = move |key: &[u8], record| is_undecided(&record).then(|| (Bytes::copy_from_slice(key), key.len()));
@@ -72,7 +85,7 @@ pub async fn find(node: &impl Runtime, part: StoredPart) -> Result<(), Refusal> 
         for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
             // That it was chosen may be known in memory only.
             if is_undecided(&node.storage().with_record(&key, |records, host| records.latest(host, &key))?) {
-                node.tasks().undecided().note(&key, true, node.now());
+                node.tasks().undecided().note(&key, Left::Waiting, node.now());
             }
         }
         walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });

@@ -4,7 +4,7 @@ use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use super::{Throttle, compare, layouts, purge, scan, usage};
+use super::{Throttle, compare, layouts, purge, scan, transactions, usage};
 use crate::question::{Answer, Calls, Question, ReplicaCall};
 use crate::replica::{Served, brought};
 use crate::runtime::{Runtime, Storage};
@@ -26,6 +26,11 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
         Question::Usage(buckets) => Ok(Answer::Usage(usage::held(node, &buckets))),
         Question::Taken(taken) => {
             layouts::note_taken(node, from, &taken);
+            Ok(Answer::Done)
+        }
+        Question::Propose(proposal) => Ok(Answer::Proposed(Box::new(transactions::propose(node, *proposal).await))),
+        Question::Finished(ids) => {
+            node.finished(&ids);
             Ok(Answer::Done)
         }
         Question::Store(layout) => layouts::store_ahead(node, &layout).await.map(|()| Answer::Done),

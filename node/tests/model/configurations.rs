@@ -12,7 +12,7 @@ use quorate_protocol::record::WriteMode;
 
 use crate::chain::explore;
 use crate::history::Do::{
-    self, Agree, Cas, CasAbsent, CasUnchanged, Delete, End, EventualGet, EventualPut, Get, Increment, Put,
+    self, Agree, Cas, CasAbsent, CasUnchanged, Commit, Delete, End, EventualGet, EventualPut, Get, Increment, Put, Vote,
 };
 use crate::scenario::{Crash, Cue, Scenario};
 
@@ -293,6 +293,17 @@ fn m6_an_eventual_put_and_one_reader_twice() {
 fn m7_an_eventual_put_and_a_delete_then_a_read() {
     let marks = [Mark::ChainReadDirty, Mark::ChainReadRepaired, Mark::Absorbed, Mark::UndecidedAdopted];
     holds(&Scenario::new(&[&[EventualPut(10)], &[Delete, Get]]), 16_425, &marks);
+}
+
+/// T75. The read goes to a node of its own, and is answered only if it comes before the vote or after the outcome.
+#[test]
+fn m32_a_vote_and_its_outcome_beside_an_eventual_put_and_a_read() {
+    let scenario = Scenario {
+        prelude: &[Cue::Done(0)],
+        learns: true,
+        ..Scenario::new(&[&[Vote(20), Commit], &[EventualPut(10), Get]])
+    };
+    holds(&scenario, 0, &[Mark::Absorbed, Mark::StickyRound]);
 }
 
 /// T36.

@@ -90,6 +90,8 @@ impl Move<'_> {
             | Do::Cas(..)
             | Do::CasUnchanged(_)
             | Do::Increment
+            | Do::Vote(_)
+            | Do::Commit
             | Do::End => {
                 return self.submit(at, self.scenario.node_of(client), 0);
             }
@@ -155,6 +157,7 @@ impl Move<'_> {
         let event = self.world.history[at].expect("it has begun");
         self.world.operations[at].sendings = sending + 1;
         let op = event.what.is_change().then(|| op_id(event.client.into(), at));
+        let op = if event.what == Do::Commit { Some(op_id(event.client.into(), at - 1)) } else { op };
         let is_last = usize::from(event.client) + 1 == self.scenario.clients.len();
         let deadline = if self.scenario.joins && !is_last { EARLY_DEADLINE } else { DEADLINE };
         let change = self.world.operations[at].wish.change().unwrap_or_else(|| change(event.what));
@@ -334,6 +337,7 @@ impl Move<'_> {
         let answer = match &done.decision {
             _ if what == Do::Get => Answer::Read(values_of(&done.state)),
             Decision::Applied { result, .. } => Answer::Applied(result.as_ref().map(|result| number(result))),
+            Decision::Voted { .. } => Answer::Applied(None),
             // The client may have an answer to come that says otherwise.
             Decision::Conflict { recorded: false, .. }
                 if !is_latest && self.scenario.defect != Some(Defect::UnrecordedFailureTrusted) =>

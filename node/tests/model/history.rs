@@ -36,12 +36,16 @@ pub(crate) enum Do {
     /// The key holds the layout. A node looks at it, and writes the next one if it wants another. Not a part of the
     /// history either.
     Agree,
+    /// The key's vote on a transaction that puts a value. Its other key says yes, so this is a put.
+    Vote(u8),
+    /// The outcome of the transaction that its client has voted on just before. Not a part of the history.
+    Commit,
 }
 
 impl Do {
     /// True for what goes through a round by itself, under the client's operation id.
     pub(crate) fn is_change(self) -> bool {
-        !matches!(self, Self::Get | Self::EventualPut(_) | Self::EventualGet | Self::End | Self::Agree)
+        !matches!(self, Self::Get | Self::EventualPut(_) | Self::EventualGet | Self::End | Self::Agree | Self::Commit)
     }
 }
 
@@ -86,7 +90,7 @@ impl Event {
     }
 
     fn is_apart(&self) -> bool {
-        matches!(self.what, Do::EventualGet | Do::End | Do::Agree)
+        matches!(self.what, Do::EventualGet | Do::End | Do::Agree | Do::Commit)
     }
 
     fn has_effect_surely(&self) -> bool {
@@ -139,8 +143,9 @@ fn value_of(what: Do) -> Option<u8> {
         | Do::CasAbsent(value)
         | Do::Cas(_, value)
         | Do::CasUnchanged(value)
+        | Do::Vote(value)
         | Do::EventualPut(value) => Some(value),
-        Do::Get | Do::Delete | Do::Increment | Do::EventualGet | Do::End | Do::Agree => None,
+        Do::Get | Do::Delete | Do::Increment | Do::EventualGet | Do::End | Do::Agree | Do::Commit => None,
     }
 }
 
@@ -156,7 +161,7 @@ fn apply(event: &Event, register: Register) -> Option<Register> {
     };
     match event.what {
         Do::Get => (event.answer == Answer::Read(register.live)).then_some(register),
-        Do::Put(value) => applied(put(value)),
+        Do::Put(value) | Do::Vote(value) => applied(put(value)),
         Do::Delete => applied(Register { live: 0, changed: true, ..register }),
         Do::CasAbsent(value) => cas(register.live == 0, value),
         Do::Cas(expected, value) => cas(register.live == 1 << expected, value),
@@ -169,7 +174,7 @@ fn apply(event: &Event, register: Register) -> Option<Register> {
         Do::EventualPut(value) => {
             applied(Register { live: register.live & !event.replaced | 1 << value, changed: true, ..register })
         }
-        Do::EventualGet | Do::End | Do::Agree => None,
+        Do::EventualGet | Do::End | Do::Agree | Do::Commit => None,
     }
 }
 

@@ -2,7 +2,8 @@
 
 use quorate_protocol::chain::ChainRequest;
 use quorate_protocol::chain::state::{Change, Expect, Function};
-use quorate_protocol::ids::{ClientId, OpId};
+use quorate_protocol::chain::votes::{KeyName, Part, Transaction, Update};
+use quorate_protocol::ids::{BucketId, ClientId, OpId};
 use quorate_protocol::record::WriteMode;
 use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::siblings::Body;
@@ -165,6 +166,12 @@ pub(crate) fn change(what: Do) -> Change {
         Do::CasUnchanged(value) => cas(Expect::Token(quorate_protocol::chain::Token::default()), value),
         Do::Increment => Change::Modify(Function::Increment(1)),
         Do::End => Change::End { before_ms: ENDED_BEFORE_MS },
+        Do::Vote(value) => {
+            let keys = ["here", "elsewhere"].map(|key| KeyName { bucket: BucketId(0), key: key.into() }).to_vec();
+            let part = Part { expect: None, update: Some(Update::Write(body(value))) };
+            Change::Vote(Transaction { id: op_id(0, 0), since_ms: 0, keys }.into(), part)
+        }
+        Do::Commit => Change::Outcome { is_committed: true },
         Do::Get | Do::EventualPut(_) | Do::EventualGet | Do::Agree => Change::Identity,
     }
 }

@@ -8,13 +8,15 @@
 //!   lane ([`Lanes`](crate::session::lanes::Lanes) knows).
 //! - *A node that hears it* notes it, in memory. *A proposer that makes a next state* leaves out what is noted. It runs
 //!   no round for that.
+//! - Nobody confirms a transaction: others may ask its keys at any time. Instead nodes tell each other when it is
+//!   finished, and its [votes](super::votes) leave in the same way.
 //!
 //! **Invariants.** A confirmation stays true for ever. It may come late, twice, or to any node; one that is lost, in a
 //! crash or because there were too many, costs room in a table and nothing else.
 //!
 //! Source: Lee et al., *RIFL* (SOSP'15), where clients acknowledge results and servers then forget them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +42,8 @@ pub struct Confirmed {
     last: BTreeMap<(ClientId, u16), u64>,
     /// The lanes in the order in which they were heard of.
     order: VecDeque<(ClientId, u16)>,
+    /// Transactions whose keys all have the outcome: the latest, and those before them.
+    finished: [BTreeSet<OpId>; 2],
 }
 
 impl Confirmed {
@@ -59,6 +63,18 @@ impl Confirmed {
             self.last.insert(lane, *seq);
             self.order.push_back(lane);
         }
+    }
+
+    /// Notes that all keys of a transaction have its outcome. If that is forgotten, somebody asks them again.
+    pub fn finish(&mut self, transaction: OpId) {
+        if self.finished[0].len() >= LANES_MAX {
+            self.finished = [BTreeSet::new(), std::mem::take(&mut self.finished[0])];
+        }
+        self.finished[0].insert(transaction);
+    }
+
+    pub(super) fn is_finished(&self, transaction: &OpId) -> bool {
+        self.finished.iter().any(|finished| finished.contains(transaction))
     }
 
     /// True when this operation, or a later one of its lane, is confirmed.

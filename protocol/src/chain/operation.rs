@@ -1,10 +1,14 @@
 //! One linearizable operation at its proposer: what was asked, and the result.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::confirmed::Confirmed;
 use super::once::{Lookup, OnceTable, Recorded};
 use super::state::{Authorship, ChainState, Change, Effect, Inapplicable, Token};
+use super::votes::{self, Transaction, Turn};
 use crate::context::Context;
 use crate::defect::Defect;
 use crate::ids::{OpId, Tick};
@@ -34,7 +38,7 @@ pub struct Operation {
 }
 
 /// What became of an operation.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Decision {
     /// It changed the state, or had nothing to change.
     Applied {
@@ -42,6 +46,15 @@ pub enum Decision {
         token: Token,
         /// What its function returned.
         result: Option<Bytes>,
+    },
+    /// The key has voted yes, and is held until the outcome.
+    Voted {
+        /// The state's version after the commit.
+        token: Token,
+        /// What its function returns.
+        result: Option<Bytes>,
+        /// The transaction, as the key knows it.
+        to: Arc<Transaction>,
     },
     /// Its expectation did not hold.
     Conflict {
@@ -127,22 +140,42 @@ impl Done {
     /// What the client is told, unless the change was applied or met a conflict.
     #[must_use]
     pub fn failure(&self) -> Option<Failure> {
-        let nothing = self.outcome_of_nothing();
         let (reason, outcome) = match self.decision {
             Decision::Applied { .. } | Decision::Conflict { .. } => return None,
+            // Only if it has the name of a transaction.
+            Decision::Voted { .. } => (Reason::Held, Outcome::Unknown),
             // Of a retry it was recorded, so it speaks for every attempt.
             Decision::Inapplicable { why, .. } => (Reason::Inapplicable { why }, Outcome::NotApplied),
             Decision::Settled => (Reason::Settled, Outcome::NotApplied),
-            Decision::Superseded => (Reason::Superseded, nothing),
-            Decision::TooOld { horizon_ms } => (Reason::OpIdTooOld { horizon_ms }, nothing),
-            Decision::TooNew => (Reason::OpIdTooNew, nothing),
-            Decision::Crowded => (Reason::Overloaded, nothing),
+            _ => (self.decision.refusal()?, self.outcome_of_nothing()),
         };
         Some(Failure { reason, outcome, replicas: self.receipt.replicas.clone() })
     }
 }
 
 impl Operation {
+    /// What it makes of a state, alone in a round. None if it waits for a transaction. For models, in which a key is
+    /// one state.
+    #[must_use]
+    pub fn alone(
+        &self,
+        state: &ChainState,
+        author: Authorship,
+        confirmed: &Confirmed,
+        options: Options,
+    ) -> Option<(ChainState, Decision)> {
+        let mut state = state.clone();
+        state.votes.make_room(confirmed);
+        let step = (!self.waits(&state, Turn::default(), options))
+            .then(|| self.evaluate(state, author, confirmed, options))?;
+        Some((step.next, step.decision))
+    }
+
+    /// Whether it has to wait for a transaction.
+    pub(super) fn waits(&self, state: &ChainState, turn: Turn, options: Options) -> bool {
+        votes::waits(state, &self.change, self.op.as_ref(), turn, options)
+    }
+
     /// Evaluates the operation on a state that has absorbed what there was to absorb, and whose table has room.
     pub(super) fn evaluate(
         &self,
@@ -152,17 +185,18 @@ impl Operation {
         options: Options,
     ) -> Step {
         let Some(op) = &self.op else { return self.anonymous(state, author) };
-        let horizon_ms = state.once.horizon_ms();
         let nothing =
             |decision, next| Step { decision, next, context: Context::empty(), is_failure: false, is_found: false };
-        match look(&state.once, op, confirmed, options) {
-            Lookup::Known(recorded) => return Step { is_found: true, ..nothing(decision_of(recorded), state) },
-            Lookup::Superseded => return nothing(Decision::Superseded, state),
-            Lookup::TooOld => return nothing(Decision::TooOld { horizon_ms }, state),
-            Lookup::New if op.issued_ms > author.hlc.ms().max(horizon_ms).saturating_add(ISSUED_AHEAD_MS_MAX) => {
-                return nothing(Decision::TooNew, state);
-            }
-            Lookup::New => {}
+        if let Some(decision) = votes::step(&mut state, (&self.change, op), author, options) {
+            return nothing(decision, state);
+        }
+        let lookup = look(&state.once, op, confirmed, options);
+        let is_found = matches!(lookup, Lookup::Known(_));
+        if let Some(decision) = known(&state.once, lookup) {
+            return Step { is_found, ..nothing(decision, state) };
+        }
+        if is_too_new(&state.once, op, author) {
+            return nothing(Decision::TooNew, state);
         }
         let author = Authorship { op: Some(*op), ..author };
         // Only one state has the table, or it would be copied for each operation.
@@ -226,6 +260,20 @@ fn look(once: &OnceTable, op: &OpId, confirmed: &Confirmed, options: Options) ->
     }
 }
 
+/// What an operation is answered that is not new to a table.
+pub(super) fn known(once: &OnceTable, lookup: Lookup) -> Option<Decision> {
+    match lookup {
+        Lookup::Known(recorded) => Some(decision_of(recorded)),
+        Lookup::Superseded => Some(Decision::Superseded),
+        Lookup::TooOld => Some(Decision::TooOld { horizon_ms: once.horizon_ms() }),
+        Lookup::New => None,
+    }
+}
+
+pub(super) fn is_too_new(once: &OnceTable, op: &OpId, author: Authorship) -> bool {
+    op.issued_ms > author.hlc.ms().max(once.horizon_ms()).saturating_add(ISSUED_AHEAD_MS_MAX)
+}
+
 fn decision_of(recorded: Recorded) -> Decision {
     match recorded {
         Recorded::Applied { token, result } => Decision::Applied { token, result },
@@ -236,9 +284,21 @@ fn decision_of(recorded: Recorded) -> Decision {
 }
 
 impl Decision {
+    /// Why this sending did nothing, if that is all that it says.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Reason> {
+        match *self {
+            Self::Superseded => Some(Reason::Superseded),
+            Self::TooOld { horizon_ms } => Some(Reason::OpIdTooOld { horizon_ms }),
+            Self::TooNew => Some(Reason::OpIdTooNew),
+            Self::Crowded => Some(Reason::Overloaded),
+            _ => None,
+        }
+    }
+
     /// True if the state it was made of contains the operation, so that others may yet find it there.
     pub(super) fn is_contained(&self) -> bool {
-        !matches!(self, Self::Superseded | Self::TooOld { .. } | Self::TooNew | Self::Crowded)
+        self.refusal().is_none()
     }
 
     /// The same answer without the claim that it was recorded.

@@ -8,6 +8,7 @@
 //! - *Upon a majority of answers*: `m` is the highest ballot accepted among them, `S` its state.
 //!   - An eventual version that `S` has not seen: fall back to a round, which takes it into the chain
 //!     ([`Found::Round`]).
+//!   - A transaction holds the key to change it, and may be committed: fall back to a round, which waits for that.
 //!   - `m` known somewhere to be chosen, or accepted by a majority: answer. One round trip.
 //!   - `m` proposed before the key's home replicas became what they are: fall back to a round. That a majority of them
 //!     holds such a state does not prove that it was ever chosen.
@@ -268,6 +269,9 @@ impl ChainRead {
         if state.siblings.has_expired(self.plan.now_ms) && !self.plan.options.has(Defect::ExpiryNotAgreed) {
             // By another node's clock it may have some time left: a round must agree that it has expired.
             out.sometimes(Mark::ChainReadExpired);
+            return self.finish(Found::Round, out);
+        }
+        if state.votes.has_writer() && !self.plan.options.has(Defect::ReadPastWriter) {
             return self.finish(Found::Round, out);
         }
         let context = state.siblings.context();

@@ -15,9 +15,9 @@
 //!   unless the function is to change just that.
 //! - *With a fencing token*: as the change, unless the key was changed with a greater token before; then nothing. The
 //!   greatest is part of the state. A delete without a token forgets it.
-//! - *End*: if no value is live and no fencing token is remembered, the chain has no version any more. Its replicas may
-//!   then remove their records, see [`KeyRecord::deleted`](crate::KeyRecord::deleted). No state of the chain is taken
-//!   by whoever has seen the end.
+//! - *End*: if no value is live and no fencing token or vote is remembered, the chain has no version any more. Its
+//!   replicas may then remove their records, see [`KeyRecord::deleted`](crate::KeyRecord::deleted). No state of the
+//!   chain is taken by whoever has seen the end.
 //!
 //! The first state of a chain takes the ballot it was made at as its *incarnation*. A chain that begins again, after
 //! everything about the key was forgotten, is another incarnation, higher than the one before, and its dots are others.
@@ -26,16 +26,19 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ballot::Ballot;
 use super::once::{OnceTable, Recorded};
+use super::votes::{Part, Transaction, Update, Votes};
 use crate::context::{Actor, Dot};
 use crate::defect::Defect;
 use crate::hlc::Hlc;
 use crate::ids::OpId;
+use crate::log::LogChange;
 use crate::options::Options;
 use crate::siblings::{Body, Siblings, Version};
 
@@ -76,6 +79,8 @@ pub enum Function {
     SetIfGreater(i64),
     /// Has the value expire at this time, in milliseconds since 1970, or never. Without a value it does nothing.
     Expire(Option<u64>),
+    /// Changes the tail of a [log](crate::log).
+    Log(LogChange),
 }
 
 /// What a linearizable operation does to the key.
@@ -96,18 +101,29 @@ pub enum Change {
     Modify(Function),
     /// Nothing, and its operation will never be applied if it is not contained yet.
     Settle,
-    /// Does this, unless the key was changed with a greater fencing token.
-    Fenced {
-        /// The version of a lock at which its holder took it.
-        fence: Token,
-        /// What is to happen.
-        change: Box<Change>,
-    },
     /// Ends the chain, if no value is live, no fencing token is remembered, and no operation that it remembers was
     /// issued at this time or later.
     End {
         /// In milliseconds since 1970.
         before_ms: u64,
+    },
+    /// Votes on a transaction, see [`votes`](super::votes).
+    Vote(Arc<Transaction>, Part),
+    /// Tells the vote on a transaction to which another key has said yes. If there is none, it is no.
+    Poll,
+    /// Ends a transaction at this key.
+    Outcome {
+        /// Whether all its keys have voted yes.
+        is_committed: bool,
+    },
+    /// Does this, unless the key was changed with a greater fencing token. It is never sent: nested a million times, it
+    /// would overflow the stack of whoever decodes it. Being skipped, it must stay the last.
+    #[serde(skip)]
+    Fenced {
+        /// The version of a lock at which its holder took it.
+        fence: Token,
+        /// What is to happen.
+        change: Box<Change>,
     },
 }
 
@@ -116,6 +132,25 @@ impl Change {
     #[must_use]
     pub fn without_fence(&self) -> &Self {
         if let Self::Fenced { change, .. } = self { change } else { self }
+    }
+
+    /// Whether it ends a transaction. It looks at no value then, and nothing may hold it up.
+    #[must_use]
+    pub fn ends_transaction(&self) -> bool {
+        matches!(self, Self::Poll | Self::Outcome { .. })
+    }
+
+    /// The values that it brings.
+    pub fn values(&self) -> impl Iterator<Item = &Bytes> {
+        let (expect, put) = match self.without_fence() {
+            Self::Write(body) => (None, body.value().map_or(&[][..], std::slice::from_ref)),
+            Self::Cas { expect, body } => (Some(expect), body.value().map_or(&[][..], std::slice::from_ref)),
+            Self::Modify(function) => (None, function.values()),
+            Self::Vote(_, part) => (part.expect.as_ref(), part.update.as_ref().map_or(&[][..], Update::values)),
+            _ => (None, &[][..]),
+        };
+        let expected = if let Some(Expect::Value(value)) = expect { Some(value) } else { None };
+        expected.into_iter().chain(put)
     }
 }
 
@@ -146,6 +181,12 @@ pub enum Inapplicable {
     /// The key was changed with a greater fencing token.
     #[error("a later holder of the lock has changed the key: this one has lost the lock")]
     LockLost,
+    /// The key holds something else than a log.
+    #[error("the key holds no log")]
+    NotALog,
+    /// The tail of a log has no room.
+    #[error("the log is full until its newest entries are copied; try again a little later")]
+    LogFull,
 }
 
 /// One state of a key's chain.
@@ -161,6 +202,8 @@ pub struct ChainState {
     pub once: OnceTable,
     /// The greatest fencing token with which the key was changed.
     pub fence: Option<Token>,
+    /// Its votes on transactions.
+    pub votes: Votes,
 }
 
 /// Who writes, when, under which ballot.
@@ -186,7 +229,7 @@ impl ChainState {
     pub fn bytes(&self) -> usize {
         /// A ballot and the number of changes since.
         const TOKEN_BYTES: usize = 45;
-        2 * TOKEN_BYTES + self.siblings.bytes() + self.once.bytes()
+        2 * TOKEN_BYTES + self.siblings.bytes() + self.once.bytes() + self.votes.bytes()
     }
 
     /// True before the first state of a chain, and once it is ended.
@@ -233,7 +276,10 @@ impl ChainState {
     pub fn apply(&self, change: &Change, author: Authorship) -> (Self, Effect) {
         let write = |body: &Body, result| (self.with(body.clone(), author), Effect::Applied(result));
         match change {
-            Change::Identity | Change::Settle => (self.clone(), Effect::Applied(None)),
+            // The steps of a transaction have a name, and are taken in `votes`.
+            Change::Identity | Change::Settle | Change::Vote(..) | Change::Poll | Change::Outcome { .. } => {
+                (self.clone(), Effect::Applied(None))
+            }
             Change::End { before_ms } => (self.ended(*before_ms, author.ballot), Effect::Applied(None)),
             Change::Write(body) => write(body, None),
             Change::Cas { expect, body } if self.meets(expect) => write(body, None),
@@ -277,12 +323,18 @@ impl ChainState {
     /// a dot that no version has. Whoever has seen it knows that the chain is over.
     fn ended(&self, before_ms: u64, ballot: Ballot) -> Self {
         let mut ended = self.clone();
-        let is_needed = self.siblings.has_value() || self.fence.is_some() || self.once.latest_ms() >= before_ms;
+        let is_needed = self.siblings.has_value() || self.outlives_values() || self.once.latest_ms() >= before_ms;
         if !(self.is_initial() || is_needed) {
             (ended.inc, ended.seq) = (Ballot::ZERO, 0);
             ended.siblings.cover(Dot { actor: Actor::Chain(ballot), n: 1 });
         }
         ended
+    }
+
+    /// Whether it has something that must stay although the key has no value: a fencing token, or a vote.
+    #[must_use]
+    pub fn outlives_values(&self) -> bool {
+        self.fence.is_some() || !self.votes.is_empty()
     }
 
     /// Whether a replica with this eventual view knows that the state's chain has ended.
@@ -325,7 +377,7 @@ impl ChainState {
         let fence = self.fence.filter(|_| version.value().is_some());
         let siblings =
             Siblings::delta(self.siblings.context().clone(), Dot { actor: Actor::Chain(inc), n: seq }, version);
-        Self { inc, seq, siblings, once: self.once.clone(), fence }
+        Self { inc, seq, siblings, once: self.once.clone(), fence, votes: self.votes.clone() }
     }
 
     /// What a function makes of the value; `None` if it leaves it.
@@ -356,11 +408,22 @@ impl ChainState {
             Function::Expire(at_ms) => {
                 Ok((value.is_some() && body.expires_ms() != *at_ms).then(|| body.expiring(*at_ms)))
             }
+            Function::Log(change) => Ok(change.applied(value, self.token())?.map(|tail| body.holding(tail))),
         }
     }
 }
 
 impl Function {
+    /// The values that it brings.
+    #[must_use]
+    pub fn values(&self) -> &[Bytes] {
+        match self {
+            Self::Append(tail) => std::slice::from_ref(tail),
+            Self::Log(LogChange::Push(entries)) => entries,
+            Self::Increment(_) | Self::SetIfGreater(_) | Self::Expire(_) | Self::Log(_) => &[],
+        }
+    }
+
     /// What the caller is told when the function has made or left `value`: short, because it is remembered for retries.
     fn result(&self, value: &Bytes) -> Bytes {
         let length_or_number = match self {
@@ -370,6 +433,7 @@ impl Function {
             Self::Append(_) => value.len().to_string(),
             // Says that a value existed.
             Self::Expire(_) => "1".to_owned(),
+            Self::Log(change) => change.result(value).to_string(),
         };
         Bytes::from(length_or_number)
     }

@@ -15,6 +15,9 @@ pub(super) struct Timers {
     resend_armed: bool,
     /// The earliest deadline timer under way.
     deadline_armed: Option<Tick>,
+    /// When to look again at a key that is held, and the earliest timer under way for that.
+    look_due: Tick,
+    look_armed: Option<Tick>,
 }
 
 impl Timers {
@@ -35,6 +38,24 @@ impl Timers {
             return false;
         }
         true
+    }
+
+    /// The key is to be looked at again at `at`, unless there is a round before.
+    pub(super) fn look_at<A>(&mut self, at: Tick, out: &mut Outbox<A>) {
+        self.look_due = at;
+        if self.look_armed.is_none_or(|armed| at < armed) {
+            self.look_armed = Some(at);
+            out.push(Effect::SetTimer { timer: Timer::Hedge, at });
+        }
+    }
+
+    /// Upon that timer: whether it is time to look. If not, it is set again.
+    pub(super) fn look_fired<A>(&mut self, now: Tick, out: &mut Outbox<A>) -> bool {
+        self.look_armed = self.look_armed.filter(|armed| now < *armed);
+        if now < self.look_due {
+            self.look_at(self.look_due, out);
+        }
+        now >= self.look_due
     }
 
     /// Some operation must be answered by `at`.

@@ -186,6 +186,11 @@ impl Lanes {
         }
     }
 
+    /// Nothing more is issued along the lane of this operation, so that its keys go on remembering it.
+    pub fn give_up(&mut self, op: &OpId) {
+        self.given_up += usize::from(op.client == self.client);
+    }
+
     /// The confirmation to send to `node` with this operation. One is enough: there is a request for each.
     pub fn taken_along(&mut self, op: &OpId, node: NodeId) -> Option<Confirmation> {
         let lanes = self.unconfirmed.get_mut(&node).filter(|_| op.client == self.client)?;

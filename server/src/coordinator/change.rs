@@ -24,7 +24,7 @@ pub(crate) async fn change(node: &Arc<Node>, request: ChangeRequest) -> Result<C
     let address = Address { bucket, key: &key, session: session.as_ref(), micros_left };
     let (target, session) = address.check(node, begun).map_err(refused)?;
     let kind = Op::of(&change);
-    let what = What::of_client(op, attempt, change);
+    let what = What::of_client(&key, op, attempt, change);
     let what = what.and_then(|what| what.expiring(ttl_ms, || node.clock.latest_ms())?.fenced(fence));
     let what = what.map_err(|reason| refused(Failure::refused(reason)))?;
     let decided = decide(node, &target, what, admitted).await;

@@ -13,6 +13,7 @@ use quorate_node::replica::{FALLBACK_KEYS_MAX, Minter, Served};
 use quorate_node::runtime::Runtime;
 use quorate_node::{AfterSync, Driver, Good, Kind, Outgoing, Patience, Place, Purged, Request, Task, WriteSeq};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
+use quorate_protocol::chain::proposer::Chore;
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
 use quorate_protocol::hlc::Hlc;
@@ -162,6 +163,10 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
 
     fn is_up(&self, node: NodeId) -> bool {
         self.node.is_up(node)
+    }
+
+    fn add_chore(&mut self, key: &Key, chore: Chore) {
+        self.node.tasks.transactions.add(key.stored(), chore);
     }
 
     fn is_going(&self) -> bool {

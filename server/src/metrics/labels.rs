@@ -14,6 +14,7 @@ pub(crate) enum Op {
     Scan,
     Cas,
     Modify,
+    Commit,
 }
 
 impl Op {
@@ -25,6 +26,7 @@ impl Op {
             Change::Cas { .. } => Self::Cas,
             Change::Fenced { change, .. } => Self::of(change),
             Change::Modify(_) | Change::Identity | Change::Settle | Change::End { .. } => Self::Modify,
+            Change::Vote(..) | Change::Poll | Change::Outcome { .. } => Self::Commit,
         }
     }
 
@@ -33,7 +35,7 @@ impl Op {
         match self {
             Self::Get | Self::Scan => &[Ended::Ok, Ended::NotApplied],
             Self::Put | Self::Delete | Self::Modify => &[Ended::Ok, Ended::NotApplied, Ended::Unknown],
-            Self::Cas => &[Ended::Ok, Ended::Conflict, Ended::NotApplied, Ended::Unknown],
+            Self::Cas | Self::Commit => &[Ended::Ok, Ended::Conflict, Ended::NotApplied, Ended::Unknown],
         }
     }
 }
@@ -42,7 +44,7 @@ impl Op {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Ended {
     Ok,
-    /// A compare-and-set whose expectation did not hold.
+    /// A compare-and-set whose expectation did not hold, or a transaction that was aborted.
     Conflict,
     NotApplied,
     Unknown,
@@ -76,6 +78,7 @@ impl EncodeLabelValue for Op {
             Self::Scan => "scan",
             Self::Cas => "cas",
             Self::Modify => "modify",
+            Self::Commit => "commit",
         };
         EncodeLabelValue::encode(&text, encoder)
     }

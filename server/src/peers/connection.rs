@@ -172,10 +172,9 @@ pub(crate) fn context(left: Duration) -> quorate_rpc::tarpc::context::Context {
 pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Duration) -> Result<Answer, NoAnswer> {
     let peer = node.peers.peer(to).ok_or(NoAnswer::NobodyThere)?;
     let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
-    let is_bulk = !matches!(
-        question,
-        Question::Ping | Question::Range(_) | Question::Taken(_) | Question::Store(_) | Question::Usage(_)
-    );
+    let is_short = matches!(question, Question::Ping | Question::Taken(_) | Question::Store(_) | Question::Usage(_));
+    let is_of_clients = matches!(question, Question::Range(_) | Question::Propose(_) | Question::Finished(_));
+    let is_bulk = !is_short && !is_of_clients;
     let connection = if is_bulk { bulk(node, &peer, &main).await? } else { Arc::clone(&main) };
     let mut up = peer.watch();
     let answered = tokio::select! {

@@ -11,10 +11,13 @@ use quorate_node::layout::Layout;
 use quorate_node::watch::Followed;
 use quorate_protocol::chain::Change;
 use quorate_protocol::chain::state::Function;
+use quorate_protocol::chain::votes::{KeyName, Update};
+use quorate_protocol::log::LogChange;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::{Body, BucketId, BucketName, ClientId, Level};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadRequest, Sibling, WriteContext};
 use quorate_rpc::tarpc::ServerError;
+use quorate_rpc::transaction::KeyPart;
 use smallvec::SmallVec;
 use tokio::time::sleep;
 
@@ -43,6 +46,8 @@ enum Need<'a> {
     /// To be of the user whose client this is.
     Client(ClientId),
     Keys(Keys<'a>),
+    /// A transaction.
+    Several(Vec<Keys<'a>>),
 }
 
 /// A call about a key, or about all that begin so.
@@ -71,7 +76,19 @@ impl<'a> Keys<'a> {
     }
 }
 
-fn need(request: &KeyValueRequest) -> Need<'_> {
+/// What a function stores.
+fn computed(function: &Function) -> Option<Value<'static>> {
+    let bytes = function.values().iter().map(Bytes::len).sum();
+    match function {
+        Function::Append(_) | Function::Log(LogChange::Push(_)) => {
+            Some(Value { bytes, replaces: &WriteContext::Concurrent })
+        }
+        Function::Increment(_) | Function::SetIfGreater(_) => Some(Value { bytes, replaces: &WriteContext::Blind }),
+        Function::Expire(_) | Function::Log(_) => None,
+    }
+}
+
+fn need<'a>(request: &'a KeyValueRequest) -> Need<'a> {
     use KeyValueRequest as Call;
     let reads = |bucket, key| Keys { right: Right::Read, bucket, key, client: None, is_metered: true, value: None };
     let writes =
@@ -89,22 +106,28 @@ fn need(request: &KeyValueRequest) -> Need<'_> {
         Call::Change { request } => {
             let value = match &request.change {
                 Change::Write(body) | Change::Cas { body, .. } => value(body, &WriteContext::Blind),
-                Change::Modify(Function::Append(tail)) => {
-                    Some(Value { bytes: tail.len(), replaces: &WriteContext::Concurrent })
-                }
-                Change::Modify(Function::Increment(_) | Function::SetIfGreater(_)) => {
-                    Some(Value { bytes: 0, replaces: &WriteContext::Blind })
-                }
-                // The last four are refused to clients.
-                Change::Modify(Function::Expire(_))
-                | Change::Identity
-                | Change::Settle
-                | Change::Fenced { .. }
-                | Change::End { .. } => None,
+                Change::Modify(function) => computed(function),
+                // These are refused to clients.
+                _ => None,
             };
             writes(request.bucket, &request.key, request.op.client, value)
         }
         Call::Outcome { request } => writes(request.bucket, &request.key, request.op.client, None),
+        Call::Commit { request } => {
+            let of_part = |KeyPart { key, part, .. }: &'a KeyPart| {
+                let value = match &part.update {
+                    None => return Keys { client: Some(request.id.client), ..reads(key.bucket, &key.key) },
+                    Some(Update::Write(body)) => value(body, &WriteContext::Blind),
+                    Some(Update::Modify(function)) => computed(function),
+                };
+                writes(key.bucket, &key.key, request.id.client, value)
+            };
+            return Need::Several(request.parts.iter().map(of_part).collect());
+        }
+        Call::Settle { request } => {
+            let of_key = |key: &'a KeyName| Keys { client: Some(request.id.client), ..reads(key.bucket, &key.key) };
+            return Need::Several(request.keys.iter().map(of_key).collect());
+        }
         Call::Confirm { request } => return Need::Client(request.client),
         Call::Compare {} | Call::Scrub {} | Call::Usage {} | Call::Audit {} => return Need::Cluster,
         // These three check more themselves.
@@ -176,17 +199,35 @@ impl KvService {
     /// Waits until a call may begin. Returns who pays for its answer.
     async fn admit(&self, need: Need<'_>) -> Result<Payers, Reason> {
         let (layout, principal, now_s) = (self.node.placement.layout(), &self.asker.principal, self.node.now_s());
-        let user = principal.logged_in(&layout, now_s)?;
-        let owns = |client| principal.user_name().is_none_or(|name| name.client(client) == client);
-        let keys = match need {
-            Need::Login => return Ok(Payers::new()),
-            Need::Cluster => return self.administers(&layout, None).map(|()| Payers::new()),
-            Need::Client(client) => return owns(client).then(Payers::new).ok_or(Reason::ForeignOperation),
-            Need::Keys(keys) => keys,
-        };
+        principal.logged_in(&layout, now_s)?;
+        match need {
+            Need::Login => Ok(Payers::new()),
+            Need::Cluster => self.administers(&layout, None).map(|()| Payers::new()),
+            Need::Client(client) => self.owns(client).then(Payers::new).ok_or(Reason::ForeignOperation),
+            Need::Keys(keys) => self.admit_keys(&layout, keys).await,
+            Need::Several(several) => {
+                let mut payers = Payers::new();
+                for keys in several {
+                    let mut more = Box::pin(self.admit_keys(&layout, keys)).await?;
+                    more.retain(|payer| !payers.contains(payer));
+                    payers.extend(more);
+                }
+                Ok(payers)
+            }
+        }
+    }
+
+    /// Whether the operations of a client are the caller's.
+    fn owns(&self, client: ClientId) -> bool {
+        self.asker.principal.user_name().is_none_or(|name| name.client(client) == client)
+    }
+
+    async fn admit_keys(&self, layout: &Layout, keys: Keys<'_>) -> Result<Payers, Reason> {
+        let (principal, now_s) = (&self.asker.principal, self.node.now_s());
+        let user = principal.logged_in(layout, now_s)?;
         let bucket = layout.buckets().get(&keys.bucket).map(|bucket| &bucket.name);
-        principal.may(&layout, now_s, (keys.right, bucket, keys.key))?;
-        if !keys.client.is_none_or(owns) {
+        principal.may(layout, now_s, (keys.right, bucket, keys.key))?;
+        if !keys.client.is_none_or(|client| self.owns(client)) {
             return Err(Reason::ForeignOperation);
         }
         let quota = bucket.and_then(|bucket| layout.access().quotas.get_key_value(bucket));
@@ -262,6 +303,8 @@ fn refusal(request: &KeyValueRequest, reason: Reason) -> Answer {
         Call::WriteMany { .. } => Said::WriteMany(Err(failure)),
         Call::Change { .. } => Said::Change(Err(failure)),
         Call::Outcome { .. } => Said::Outcome(Err(failure)),
+        Call::Commit { request } => Said::Commit(Err(failure.of(request.attempt))),
+        Call::Settle { .. } => Said::Settle(Err(failure)),
         Call::Scan { .. } => Said::Scan(Err(failure)),
         Call::News { .. } => Said::News(Err(failure)),
         Call::Copy { .. } => Said::Copy(Err(failure)),

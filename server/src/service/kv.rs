@@ -25,6 +25,7 @@ use quorate_rpc::kv::{
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
+use quorate_rpc::transaction::{CommitReply, CommitRequest, SettleRequest};
 
 use super::calls::Work;
 use crate::audit::Asker;
@@ -125,6 +126,14 @@ impl KeyValue for KvService {
 
     async fn outcome(self, _: Context, request: OutcomeRequest) -> Result<OutcomeReply, Failure> {
         Box::pin(coordinator::outcome(self.serving()?, request)).await
+    }
+
+    async fn commit(self, _: Context, request: CommitRequest) -> Result<CommitReply, Failure> {
+        Box::pin(coordinator::commit(self.serving()?, request)).await
+    }
+
+    async fn settle(self, _: Context, request: SettleRequest) -> Result<OutcomeReply, Failure> {
+        Box::pin(coordinator::settle(self.serving()?, request)).await
     }
 
     async fn scan(self, _: Context, request: ScanRequest) -> Result<ScanReply, Failure> {

@@ -14,11 +14,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_node::question::Answer;
 use quorate_protocol::SealedContext;
-use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_rpc::admin::AdminResponse;
 use quorate_rpc::kv::{ChangeReply, Changed, KeyValueResponse, ScannedKey, WriteReply};
 use quorate_rpc::peer::PeerResponse;
+use quorate_rpc::transaction::CommitReply;
 use serde::{Serialize, Serializer};
 
 use crate::connections::{Unread, Visit};
@@ -71,6 +72,7 @@ impl Weighed for KeyValueResponse {
                 found + told(&reply.context, reply.session.as_ref())
             }
             Self::Scan(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
+            Self::Commit(Ok(reply)) => reply.bytes(),
             Self::Metrics(text) => text.len(),
             Self::News(Ok(news)) => news.keys.iter().map(Bytes::len).sum(),
             Self::Copy(Ok(siblings)) => siblings.iter().map(|sibling| sibling.value.len()).sum(),
@@ -84,6 +86,8 @@ impl Weighed for KeyValueResponse {
             | Self::Scan(Err(_))
             | Self::WriteMany(Err(_))
             | Self::Change(Err(_))
+            | Self::Commit(Err(_))
+            | Self::Settle(_)
             | Self::Outcome(_)
             | Self::Topology(_)
             | Self::Status(_)
@@ -105,6 +109,10 @@ impl Weighed for KeyValueResponse {
             Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             // What a conflict found need not be said.
             Self::Change(Ok(ChangeReply { changed: Changed::Conflict { current, .. }, .. })) => *current = None,
+            // Its client asks again, and finds it committed.
+            Self::Commit(answer @ Ok(CommitReply::Committed(_))) => {
+                *answer = Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::Overloaded) });
+            }
             Self::Copy(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Audit(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Write(_)
@@ -112,6 +120,8 @@ impl Weighed for KeyValueResponse {
             | Self::Doors(_)
             | Self::WriteMany(_)
             | Self::Change(_)
+            | Self::Commit(_)
+            | Self::Settle(_)
             | Self::Outcome(_)
             | Self::Topology(_)
             | Self::Status(_)

@@ -19,7 +19,7 @@ use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// The format that is written.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 10;
 
 /// The file's name in the data directory.
 pub(super) const FILE: &str = "identity";
@@ -204,10 +204,10 @@ mod tests {
 
     /// The file is on disks. Whoever changes it raises the format.
     #[test]
-    fn the_text_of_format_9_is_frozen() {
+    fn the_text_of_format_10_is_frozen() {
         insta::assert_snapshot!(sample().text(), @r#"
         {
-          "format": 9,
+          "format": 10,
           "cluster": "reef",
           "node": 3,
           "nonce": "0000000000000000000000000000feed",
@@ -219,7 +219,7 @@ mod tests {
               11
             ]
           },
-          "crc32c": 360539728
+          "crc32c": 740547677
         }
         "#);
         assert_eq!(Identity::parse(sample().text().as_bytes()).expect("it was just written"), sample());

@@ -214,7 +214,7 @@ mod tests {
     }
 
     /// Format; own dots; promised; accepted: ballot, state (incarnation, sequence number, siblings, once table,
-    /// fencing token); decided; the eventual view is what was accepted.
+    /// fencing token, votes); decided; the eventual view is what was accepted.
     const GOLDEN_CHAINED: &str = concat!(
         "03",
         "01ac0202",
@@ -224,6 +224,7 @@ mod tests {
         "0101010502030100",
         "01010105020301000a6b696e676669736865728080140182020105ed07",
         "0182020105ed070001050203010101370500",
+        "00",
         "00",
         "01050203",
         "00"

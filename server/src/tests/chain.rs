@@ -298,7 +298,11 @@ async fn undecided_keys_are_found_again_by_walking() {
     let left = left_behind(&[&n1], "k", "orphan").await;
     left_behind(&[&n1], "other", "orphan").await;
     for key in ["k", "other"] {
-        n1.node.tasks.undecided().note(&storage_key(&n1.node, key), false, n1.node.clock.tick());
+        n1.node.tasks.undecided().note(
+            &storage_key(&n1.node, key),
+            quorate_node::undecided::Left::Nothing,
+            n1.node.clock.tick(),
+        );
     }
     let decide = |record: &mut quorate_protocol::KeyRecord| record.chain.decided = left.ballot;
     let ((), commit) =

@@ -11,7 +11,7 @@ use quorate_node::{
     WriteSeq,
 };
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket as Turn};
-use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
+use quorate_protocol::chain::proposer::{Chore, PreparedBallot, Proposer};
 use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
@@ -172,6 +172,10 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         self.node.is_up(node)
     }
 
+    fn add_chore(&mut self, key: &Key, chore: Chore) {
+        self.node.handle().tasks.transactions.add(&key.stored(), chore);
+    }
+
     fn is_going(&self) -> bool {
         self.node.layout().is_going(self.node.id)
     }
@@ -280,8 +284,10 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
     }
 
     fn forward(&mut self, number: u64, caller: Caller, _: Asked<Key>, home: NodeId, needed: u8) {
-        if let Caller::Remote(call, request) = caller {
-            self.node.forward(self.env, number, call, request, home, needed);
+        match caller {
+            Caller::Remote(call, request) => self.node.forward(self.env, number, call, request, home, needed),
+            // A teller has come to the wrong node.
+            Caller::Task(task) => _ = task.send(Err(Failure::refused(Reason::Unreachable { needed, alive: 0 }))),
         }
     }
 

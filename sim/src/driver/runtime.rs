@@ -23,7 +23,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::{Actor, BucketId, KeyRecord, Options, Tick};
+use quorate_protocol::{Actor, BucketId, KeyRecord, OpId, Options, Tick};
 use quorate_ring::{NodeId, PlacementError, PreferenceList, Ring, RingEpoch};
 
 use super::coordinator::Caller;
@@ -66,7 +66,7 @@ impl Runtime for Handle {
                 env.actions.extend((is_gone && has_chain).then_some(Action::Mark(Mark::ChainPurged)));
                 env.actions.push(Action::Purged(Key::of(key), purge.deleted.clone()));
             }
-            Event::Pulled(..) | Event::Compared(..) | Event::HintsRemoved(..) | Event::Finished => {}
+            Event::Pulled(..) | Event::Compared(..) | Event::HintsRemoved(..) | Event::Finished | Event::Settling => {}
         });
     }
 
@@ -209,6 +209,10 @@ impl Runtime for Handle {
             node.coordinate(env, |coordinator, driver| coordinator.begin(driver, request, Caller::Task(answer), false));
         });
         answered.await.expect(SAME_PROCESS)
+    }
+
+    fn finished(&self, transactions: &[OpId]) {
+        self.with(|node, _| transactions.iter().for_each(|id| node.process.confirmed.finish(*id)));
     }
 
     async fn walk<T: Send + 'static>(

@@ -33,6 +33,10 @@ pub enum Traffic {
     Lock,
     /// Keys of every kind whose homes change, and somebody follows all of them.
     Watch,
+    /// Keys that are read and changed together, and by themselves.
+    Transactions,
+    /// A log with its chunks, and a consumer.
+    Log,
 }
 
 impl Traffic {
@@ -48,6 +52,8 @@ impl Traffic {
         Self::Expiry,
         Self::Lock,
         Self::Watch,
+        Self::Transactions,
+        Self::Log,
     ];
 
     /// Draws the traffic of a run: those from `Repair` on have to be asked for.
@@ -58,7 +64,12 @@ impl Traffic {
     /// Whether keys move in the run of a seed. They do in some runs of every kind.
     pub(crate) fn has_moves(self, seed: u64) -> bool {
         matches!(self, Self::Membership | Self::Scan | Self::Lock | Self::Watch)
-            || Random::of(seed, "has moves").chance(MOVES_PERMILLE)
+            || Random::of(seed, "has moves").chance(if self.has_tellers() { 300 } else { MOVES_PERMILLE })
+    }
+
+    /// Whether [tellers](crate::teller) do the work, in place of the usual clients.
+    pub(crate) fn has_tellers(self) -> bool {
+        matches!(self, Self::Transactions | Self::Log)
     }
 
     /// Under which traffic a planted bug shows; `None` if none is better than all in turn.
@@ -78,6 +89,12 @@ impl Traffic {
         if matches!(bug, Defect::ChangeToldEarly | Defect::ChangeBetweenForgotten) {
             return Some(Self::Watch);
         }
+        if (Defect::ReadKeyNotHeld..=Defect::SnapshotReadOnce).contains(&bug) {
+            return Some(Self::Transactions);
+        }
+        if (Defect::LogCutBeforeCopied..=Defect::OffsetNotCompared).contains(&bug) {
+            return Some(Self::Log);
+        }
         let is_of_consensus = (Defect::CleanJudgedByReplier..=Defect::PromiseNotSynced).contains(&bug);
         (!is_of_consensus).then_some(Self::Eventual)
     }
@@ -95,6 +112,7 @@ impl Traffic {
     pub(super) fn operations(self, keys: usize) -> u32 {
         match self {
             Self::Eventual | Self::Linearizable | Self::Once => super::OPERATIONS,
+            Self::Transactions | Self::Log => 70,
             _ => MIXED_OPERATIONS * u32::try_from(keys).expect("few keys"),
         }
     }
@@ -167,6 +185,8 @@ pub(super) fn draw(seed: u64, traffic: Traffic, replicas: u8) -> Vec<KeyOptions>
     let counts: &[u64] = match traffic {
         Traffic::Eventual => &[1, 1, 2, 3, 5],
         Traffic::Linearizable | Traffic::Once => &[1, 1, 2, 3],
+        Traffic::Transactions => &[2, 2, 3, 4, 4, 6],
+        Traffic::Log => &[8, 8, 8, 16],
         _ => &[4, 6, 8, 10],
     };
     let count = random.pick(counts);
@@ -195,7 +215,8 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
     ];
     let workload = match traffic {
         Traffic::Eventual => random.pick(&EVENTUAL),
-        Traffic::Linearizable => Workload::Chain,
+        Traffic::Linearizable | Traffic::Log => Workload::Chain,
+        Traffic::Transactions => random.pick(&[Workload::Chain, Workload::Increment, Workload::Mixed]),
         Traffic::Lock => random.pick(&[Workload::Chain, Workload::Chain, Workload::Mixed]),
         Traffic::Mixed => random.pick(&[Workload::Mixed, Workload::Mixed, Workload::Mixed, Workload::Chain]),
         Traffic::Once => random.pick(&[Workload::Increment, Workload::Increment, Workload::Chain]),

@@ -37,9 +37,7 @@ impl Recorder {
                 self.increments.insert(index, (key, op));
                 Action::Read { seen: None }
             }
-            Change::Cas { .. } | Change::Identity | Change::Settle | Change::End { .. } | Change::Fenced { .. } => {
-                Action::Read { seen: None }
-            }
+            _ => Action::Read { seen: None },
         }
     }
 
@@ -82,6 +80,7 @@ impl Recorder {
                 }
             }
             Decision::Inapplicable { .. }
+            | Decision::Voted { .. }
             | Decision::Settled
             | Decision::Superseded
             | Decision::TooOld { .. }

@@ -138,13 +138,13 @@ fn what_was_learnt_is_held_once_until_it_is_written_and_not_again() {
     let ((), commit) = store.update(&key("k"), Durability::Synced, accept).expect("open");
     let learn =
         |counter| store.with(&key("k"), |records, host| records.learn(host, &key("k"), ballot(counter))).expect("open");
-    assert!(!learn(4), "it is not what was accepted last");
-    assert!(learn(5) && learn(5), "also while it is on its way");
+    assert!(learn(4).is_none(), "it is not what was accepted last");
+    assert!(learn(5).is_some() && learn(5).is_some(), "also while it is on its way");
     commit.wait().expect("the disk has space");
     assert_eq!(store.held(&key("k")), Volatile { promised: Ballot::ZERO, decided: ballot(5) });
     let ((), commit) = store.update(&key("k"), Durability::Synced, |_| ()).expect("open");
     commit.wait().expect("the disk has space");
-    assert_eq!((learn(5), store.held(&key("k"))), (true, Volatile::default()));
+    assert_eq!((learn(5).is_some(), store.held(&key("k"))), (true, Volatile::default()));
     store.close().expect("the disk has space");
     assert!(store.with(&key("k"), |records, host| records.learn(host, &key("k"), ballot(5))).is_err());
 }

@@ -1,0 +1,179 @@
+//! `log push`, `log read` and `log trim`.
+
+use std::io::{self, BufRead, BufReader, Read};
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use quorate_client::{Entry, Log, LogError, OpId, Unreadable};
+use quorate_protocol::bucket::BucketName;
+use quorate_protocol::log::{ENTRY_BYTES_MAX, PUSH_MAX};
+use quorate_protocol::{Level, Outcome};
+use serde::Serialize;
+
+use super::transaction::failed;
+use crate::error::CliError;
+use crate::exit::Exit;
+use crate::globals::{Globals, Output, connect};
+use crate::output;
+use crate::text::{self, Shown, text_or_base64};
+
+/// A log: entries in one order, the same for everybody.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LogCommand {
+    #[command(subcommand)]
+    verb: Verb,
+
+    /// The bucket that the log is in. One that is lin_only saves a round trip.
+    #[arg(long, global = true, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
+    bucket: BucketName,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum Verb {
+    /// Adds an entry, once, and prints its position.
+    ///
+    /// Without an entry it adds each line of standard input, in their order, and prints the position of the last.
+    Push {
+        /// The log. It begins with its first entry, at position 0.
+        log: String,
+        /// The entry: at most 4 KiB, as text.
+        #[arg(allow_hyphen_values = true)]
+        entry: Option<String>,
+    },
+    /// Prints entries, each with its position.
+    ///
+    /// Ends with 3 if the first of them is trimmed.
+    Read {
+        /// The log.
+        log: String,
+        /// The position to begin at [default: the first that is not trimmed].
+        #[arg(long, value_name = "POSITION")]
+        from: Option<u64>,
+        /// Do not stop at the end: print entries as they are pushed.
+        #[arg(long)]
+        follow: bool,
+        /// The level at which the end of the log is read. Below linearizable it may seem shorter, but never another.
+        #[arg(long, value_name = "LEVEL", default_value_t = Level::Linearizable)]
+        level: Level,
+    },
+    /// Removes the oldest entries.
+    Trim {
+        /// The log.
+        log: String,
+        /// The position of the first entry that stays.
+        #[arg(long, value_name = "POSITION")]
+        before: u64,
+    },
+}
+
+#[derive(Serialize)]
+struct EntryFields {
+    position: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+/// Runs the command.
+pub(crate) async fn log(LogCommand { verb, bucket }: LogCommand, globals: &Globals) -> Result<Exit, CliError> {
+    let (Verb::Push { log, .. } | Verb::Read { log, .. } | Verb::Trim { log, .. }) = &verb;
+    let name = text::key(log, false).map_err(CliError::usage)?;
+    let unsent = (!matches!(verb, Verb::Read { .. })).then_some(Outcome::NotApplied);
+    let log = connect(globals, unsent).await?.bucket(bucket.as_str()).log(name);
+    let position = match verb {
+        Verb::Push { entry: Some(entry), .. } => Some(log.push(entry).await.map_err(in_doubt)?),
+        Verb::Push { entry: None, .. } => push_lines(&log).await?,
+        Verb::Read { from, follow, level, .. } => return read(&log.level(level), from, follow, globals.output).await,
+        Verb::Trim { before, .. } => log.trim(before).await.map(|()| None).map_err(in_doubt)?,
+    };
+    match (globals.output, position) {
+        (Output::Json, _) => output::print_json(&serde_json::json!({"outcome": "ok", "position": position}))?,
+        (_, Some(position)) => output::print(position)?,
+        (_, None) => {}
+    }
+    Ok(Exit::Ok)
+}
+
+/// A push or a trim may have been applied.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}\n  `quorate outcome {op} --key LOG --settle` says what became of it")]
+struct InDoubt {
+    error: quorate_client::Error,
+    op: OpId,
+}
+
+fn in_doubt(error: quorate_client::Error) -> CliError {
+    match (error.outcome(), error.op()) {
+        (Outcome::Unknown, Some(op)) => CliError::new(Exit::Unknown, InDoubt { error, op }),
+        _ => error.into(),
+    }
+}
+
+/// Lines that are there together share a push. Returns the position of the last.
+async fn push_lines(log: &Log) -> Result<Option<u64>, CliError> {
+    let (mut input, mut last, mut pushed) = (BufReader::with_capacity(1 << 18, io::stdin()), None, 0);
+    loop {
+        let mut lines: Vec<Bytes> = Vec::new();
+        while lines.is_empty() || (lines.len() < PUSH_MAX && input.buffer().contains(&b'\n')) {
+            let mut line = Vec::new();
+            let read = tokio::task::block_in_place(|| {
+                (&mut input).take(ENTRY_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line)
+            });
+            if read.map_err(|source| CliError::Unreadable { path: "standard input".into(), source })? == 0 {
+                return Ok(last);
+            }
+            line.pop_if(|byte| *byte == b'\n');
+            lines.push(line.into());
+        }
+        let first = log.push_all(&lines).await.map_err(in_doubt).inspect_err(|_| {
+            output::note(format_args!("{pushed} lines are pushed; the error is about the next {}", lines.len()));
+        })?;
+        (last, pushed) = (Some(first + lines.len() as u64 - 1), pushed + lines.len());
+    }
+}
+
+async fn read(log: &Log, from: Option<u64>, follow: bool, how: Output) -> Result<Exit, CliError> {
+    let mut next = from.unwrap_or(0);
+    loop {
+        let entries = match log.read(next).await {
+            Err(LogError::Unreadable { why: Unreadable::Trimmed { first }, .. }) if from.is_none() && next == 0 => {
+                next = first;
+                continue;
+            }
+            entries => entries.map_err(unread)?,
+        };
+        if entries.is_empty() {
+            break;
+        }
+        next += entries.len() as u64;
+        entries.iter().try_for_each(|entry| print(entry, how))?;
+    }
+    let mut entries = log.follow(next);
+    if follow {
+        loop {
+            print(&entries.next().await.map_err(unread)?, how)?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn print(Entry { position, value }: &Entry, how: Output) -> Result<(), CliError> {
+    match how {
+        Output::Table => output::print(format_args!("{position}\t{}", Shown(value))),
+        Output::Raw => output::print_bytes(&[value, &b"\n"[..]].concat()),
+        Output::Json => {
+            let (value, value_base64) = text_or_base64(value);
+            output::print_json(&EntryFields { position: *position, value, value_base64 })
+        }
+    }
+}
+
+fn unread(error: LogError) -> CliError {
+    match error {
+        LogError::Failed(error) => error.into(),
+        LogError::NotCommitted(error) => failed(error),
+        LogError::Unreadable { why: Unreadable::Trimmed { .. }, .. } => CliError::new(Exit::NotFound, error),
+        error => CliError::failure(error),
+    }
+}

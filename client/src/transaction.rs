@@ -1,0 +1,174 @@
+//! A transaction that reads, decides and writes.
+//!
+//! Its reads are single linearizable reads, and its writes are collected. The commit checks that nothing that it has
+//! read has changed: only that shows that the reads fit together. So it is checked also before an error is returned.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_protocol::chain::state::{Inapplicable, number};
+use quorate_protocol::chain::votes::{Part, Update};
+use quorate_protocol::chain::{Expect, Function};
+use quorate_protocol::log::LogChange;
+use quorate_protocol::outcome::{Excess, Reason};
+use quorate_protocol::{Body, Level};
+use tokio::time::{Instant, sleep};
+
+use crate::bucket::Bucket;
+use crate::clock::{Budget, wall_ms};
+use crate::commit::{Commit, Name, TransactionError, incremented};
+use crate::error::Verb;
+use crate::get::Read;
+use crate::value::IntoBytes;
+
+/// After a conflict it waits for a part of the time that the try took. The part doubles so many times at most.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// One try of a transaction.
+#[derive(Debug)]
+pub struct Transaction {
+    pub(crate) commit: Commit,
+    read: BTreeMap<Name, Read>,
+    budget: Budget,
+}
+
+impl Transaction {
+    /// The keys that follow are of this bucket.
+    pub fn bucket(&mut self, name: &str) -> &mut Self {
+        self.commit.bucket.name = Arc::from(name);
+        self
+    }
+
+    /// A key as it was before this transaction, with all its siblings.
+    ///
+    /// # Errors
+    /// It could not be read.
+    pub async fn read(&mut self, key: impl AsRef<[u8]>) -> Result<&Read, TransactionError> {
+        let name = self.commit.name(key);
+        if !self.read.contains_key(&name) {
+            let get = self.commit.bucket.get(&name.1).level(Level::Linearizable);
+            self.read.insert(name.clone(), get.deadline(self.budget.total_left()).await?);
+        }
+        Ok(&self.read[&name])
+    }
+
+    /// The value of a key, with what this transaction has done to it so far.
+    ///
+    /// # Errors
+    /// It could not be read, or has siblings.
+    pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, TransactionError> {
+        let name = self.commit.name(key);
+        let function = match self.commit.parts.get(&name).and_then(|(part, _)| part.update.clone()) {
+            Some(Update::Write(body)) => return Ok(body.value().cloned()),
+            Some(Update::Modify(function)) => Some(function),
+            None => None,
+        };
+        let value = self.read(&name.1).await?.single()?;
+        match function {
+            None => Ok(value),
+            Some(Function::Increment(by)) => {
+                incremented(value.as_ref(), by).map(Some).ok_or_else(|| no_number(&name.1))
+            }
+            Some(Function::Append(tail)) => Ok(Some([value.unwrap_or_default(), tail].concat().into())),
+            Some(_) => Err(self.commit.invalid(Verb::Commit, Reason::Excess(Excess::KeyTwice)).into()),
+        }
+    }
+
+    /// The same as a number. No value counts as 0.
+    ///
+    /// # Errors
+    /// As for [`Transaction::get`], or it is no number.
+    pub async fn number(&mut self, key: impl AsRef<[u8]>) -> Result<i64, TransactionError> {
+        let Some(value) = self.get(key.as_ref()).await? else { return Ok(0) };
+        number(&value).ok().ok_or_else(|| no_number(key.as_ref()))
+    }
+
+    /// Puts a value.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl IntoBytes) -> &mut Self {
+        self.write(key, Body::Value(value.into_bytes()))
+    }
+
+    /// Puts a value that expires after this time.
+    pub fn put_for(&mut self, key: impl AsRef<[u8]>, value: impl IntoBytes, ttl: Duration) -> &mut Self {
+        self.commit.update(key, Update::Write(Body::Value(value.into_bytes())), Some(ttl));
+        self
+    }
+
+    /// Deletes a key.
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
+        self.write(key, Body::Tombstone)
+    }
+
+    /// Puts or deletes, see [`Bucket::write`].
+    pub fn write(&mut self, key: impl AsRef<[u8]>, body: Body) -> &mut Self {
+        self.commit.update(key, Update::Write(body), None);
+        self
+    }
+
+    /// Adds to a number. If the key is not read, what others do to it is no conflict.
+    pub fn incr(&mut self, key: impl AsRef<[u8]>, by: i64) -> &mut Self {
+        self.modify(key, Function::Increment(by))
+    }
+
+    /// Appends to a value.
+    pub fn append(&mut self, key: impl AsRef<[u8]>, tail: impl IntoBytes) -> &mut Self {
+        self.modify(key, Function::Append(tail.into_bytes()))
+    }
+
+    /// Pushes an entry to a log.
+    pub fn push(&mut self, log: impl AsRef<[u8]>, entry: impl IntoBytes) -> &mut Self {
+        self.modify(log, Function::Log(LogChange::Push(vec![entry.into_bytes()])))
+    }
+
+    fn modify(&mut self, key: impl AsRef<[u8]>, function: Function) -> &mut Self {
+        self.commit.update(key, Update::Modify(function), None);
+        self
+    }
+
+    /// Commits what it has written, or only checks what it has read.
+    async fn end(mut self, writes: bool) -> Result<(), TransactionError> {
+        if !writes {
+            self.commit = Commit::new(self.commit.bucket);
+        }
+        if self.commit.parts.is_empty() && self.read.len() <= 1 {
+            return Ok(());
+        }
+        // What only reads is not to look old: it would hold its keys, and so write.
+        self.commit.since_ms = self.commit.since_ms.filter(|_| !self.commit.parts.is_empty());
+        for (name, read) in self.read {
+            let (Part { expect, .. }, _) = self.commit.parts.entry(name).or_default();
+            *expect = read.token().map(|token| Expect::Token(token.into()));
+        }
+        self.commit.run(self.budget).await.map(drop)
+    }
+}
+
+fn no_number(key: &[u8]) -> TransactionError {
+    TransactionError::Inapplicable { key: Bytes::copy_from_slice(key), why: Inapplicable::NotANumber }
+}
+
+pub(crate) async fn run<T, E: From<TransactionError>>(
+    bucket: &Bucket,
+    mut decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
+) -> Result<T, E> {
+    let (budget, since_ms) = (bucket.inner.clock.budget(bucket.settings.deadline), Some(wall_ms()));
+    let mut conflicts = 0;
+    loop {
+        let began = Instant::now();
+        let mut transaction = Transaction { commit: bucket.commit(), read: BTreeMap::new(), budget };
+        transaction.commit.since_ms = since_ms;
+        let decided = decide(&mut transaction).await;
+        let conflict = match transaction.end(decided.is_ok()).await {
+            Err(conflict @ TransactionError::Conflict { .. }) => conflict,
+            Err(error) if decided.is_ok() => return Err(error.into()),
+            Ok(()) | Err(_) => return decided,
+        };
+        let (took, longest) = (began.elapsed(), f64::from(1 << conflicts.min(DOUBLINGS_MAX)));
+        // A try that the deadline cuts short may leave its outcome unknown.
+        let Some(spare) = budget.time_left().checked_sub(2 * took) else { return Err(conflict.into()) };
+        sleep(took.mul_f64(longest * rand::random::<f64>()).min(spare / 4)).await;
+        conflicts += 1;
+    }
+}

@@ -1,0 +1,161 @@
+//! A transaction in one request.
+
+use axum::Json;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use quorate_client::{Body, Commit, Committed, Expect, TransactionError, TransactionId};
+use quorate_protocol::bounded::at_most;
+use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::json::{Item, Value, one_of};
+use super::kv::{expected, media_type, ttl};
+use super::problem::Problem;
+use super::request::Asked;
+
+/// Each key may be checked and changed.
+const OPERATIONS_MAX: usize = 2 * TRANSACTION_KEYS_MAX;
+
+/// Most bytes of a request: its values may be base64.
+const BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Transaction {
+    #[serde(deserialize_with = "at_most::<_, _, OPERATIONS_MAX>")]
+    #[schema(max_items = 256)]
+    operations: Vec<Step>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum StepKind {
+    Check,
+    Get,
+    Put,
+    Delete,
+    Incr,
+    Append,
+    Push,
+}
+
+/// The fields mean what the headers and parameters of a single request mean.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Step {
+    op: StepKind,
+    /// `default` if absent.
+    bucket: Option<String>,
+    key: Option<String>,
+    key_base64: Option<String>,
+    /// What is put, appended or pushed. Of `check`: the only value that the key must have.
+    value: Option<String>,
+    value_base64: Option<String>,
+    /// What `incr` adds; 1 if absent.
+    by: Option<i64>,
+    content_type: Option<String>,
+    ttl: Option<String>,
+    if_match: Option<String>,
+    if_none_match: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Applied {
+    /// The name of the transaction.
+    transaction: String,
+    /// One for each operation, in their order: its key as the whole transaction has left it.
+    results: Vec<StepResult>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct StepResult {
+    #[serde(flatten)]
+    item: Item,
+    /// The sum of `incr`, the length after `append`, the position of `push`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    number: Option<i64>,
+}
+
+/// Check and change several keys, all or none
+///
+/// Transactions and linearizable requests have one order that keeps to real time. A key is checked before it is
+/// changed. One that is read with `get` is neither. A transaction that changes nothing is a snapshot.
+#[utoipa::path(post, path = "/v1/transaction", tag = "Keys", request_body = Transaction,
+    params(("Idempotency-Key" = Option<String>, Header, description = "The `operation` of a 504: it is applied once.")),
+    responses((status = 200, description = "All of it was applied.", body = Applied),
+        (status = 412, description = "A check did not hold. Nothing was applied.", body = Problem),
+        (status = 504, description = "It may have been applied: all of it, or nothing.", body = Problem)))]
+pub(super) async fn commit(asked: Asked, body: axum::body::Body) -> Result<Json<Applied>, Problem> {
+    let (Transaction { operations }, _held) = asked.json(body, BYTES_MAX).await?;
+    asked.head.takes(&[])?;
+    let retried: Option<TransactionId> = asked.head.header("idempotency-key")?;
+    let mut commit = retried.into_iter().fold(asked.bucket("default")?.commit().until_written(), Commit::retry);
+    let mut names = Vec::new();
+    for mut step in operations {
+        let bucket = step.bucket.take().unwrap_or_else(|| "default".to_owned());
+        let key = one_of("key", step.key.take(), step.key_base64.take())?;
+        commit = step.added(commit.bucket(&bucket), &key)?;
+        names.push((bucket, key));
+    }
+    let committed = commit.await?;
+    let mut told = std::collections::BTreeSet::new();
+    let result = |name @ (bucket, key): &(String, Bytes)| {
+        // The values of a key are told once, however often it is named.
+        result(&committed.clone().bucket(bucket), key, told.insert(name.clone()))
+    };
+    Ok(Json(Applied { transaction: committed.id().to_string(), results: names.iter().map(result).collect() }))
+}
+
+impl Step {
+    fn added(self, mut commit: Commit, key: &Bytes) -> Result<Commit, Problem> {
+        let has_value = self.value.is_some() || self.value_base64.is_some();
+        let is_put = self.op == StepKind::Put;
+        let takes_value = is_put || matches!(self.op, StepKind::Check | StepKind::Append | StepKind::Push);
+        let is_of_put = self.ttl.is_some() || self.content_type.is_some();
+        if (has_value && !takes_value) || (is_of_put && !is_put) || (self.by.is_some() && self.op != StepKind::Incr) {
+            return Err(Problem::invalid("an operation has a field that is not for its kind"));
+        }
+        let (expect, value) =
+            (expected(self.if_match, self.if_none_match)?, || one_of("value", self.value, self.value_base64));
+        let is_checked = expect.is_some();
+        commit = expect.into_iter().fold(commit, |commit, expect| commit.check(key, expect));
+        Ok(match self.op {
+            StepKind::Check if is_checked && !has_value => commit,
+            StepKind::Check => commit.check(key, Expect::Value(value()?)),
+            StepKind::Get => commit.get(key),
+            StepKind::Put => {
+                let body = Body::Value(value()?).typed(media_type(self.content_type)?);
+                match ttl(self.ttl)? {
+                    Some(ttl) => commit.write_for(key, body, ttl),
+                    None => commit.write(key, body),
+                }
+            }
+            StepKind::Delete => commit.delete(key),
+            StepKind::Incr => commit.incr(key, self.by.unwrap_or(1)),
+            StepKind::Append => commit.append(key, value()?),
+            StepKind::Push => commit.push(key, value()?),
+        })
+    }
+}
+
+fn result(committed: &Committed, key: &Bytes, with_values: bool) -> StepResult {
+    let mut item = Item::named(key);
+    item.token = committed.token(key).map(|token| token.to_string());
+    item.siblings = committed.siblings(key).filter(|_| with_values).map(|all| all.iter().map(Value::from).collect());
+    StepResult { item, number: committed.number(key) }
+}
+
+impl From<TransactionError> for Problem {
+    fn from(error: TransactionError) -> Self {
+        match error {
+            TransactionError::Failed { error, id } => {
+                let mut problem = Self::from(error);
+                problem.0.operation = id.map(|id| id.to_string());
+                problem
+            }
+            TransactionError::Conflict { .. } => Self::new(StatusCode::PRECONDITION_FAILED, error),
+            error => Self::new(StatusCode::CONFLICT, error),
+        }
+    }
+}

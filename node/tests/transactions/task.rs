@@ -1,0 +1,215 @@
+//! An `async` function as a state: the answers that it has had. It is run again from its start to find out what it asks
+//! next.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use quorate_node::outcome::OutcomeReply;
+use quorate_node::tasks::commit::{self, Chains, Commit, Said, Verdict};
+use quorate_protocol::chain::operation::Decision;
+use quorate_protocol::chain::state::number;
+use quorate_protocol::chain::votes::{KeyName, Part, Transaction, Update};
+use quorate_protocol::chain::{Change, Expect, Function, Token};
+use quorate_protocol::log::{self, LogChange, Unreadable};
+use quorate_protocol::outcome::{Failure, Outcome};
+use quorate_protocol::{Attempt, BucketId, ClientId, Level, OpId, Options, Siblings};
+
+use crate::world::Scenario;
+
+/// What somebody does. Numbers name transactions and keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Job {
+    Commit(usize),
+    /// The same, sent again.
+    Retry(usize),
+    /// The request of a dead coordinator to one key.
+    LateVote(usize, usize),
+    Settle(usize),
+    /// Its user asks for the outcome.
+    Ask(usize),
+    Get(u8),
+    Increment(u8),
+    /// Of the first two keys.
+    Snapshot,
+    Tidy,
+    /// The entries from one position up to another.
+    Push(u8, u8),
+    Trim(u64),
+    /// Of the log, from a position on. The first replica that it asks for a chunk lacks it.
+    Read(u64),
+}
+
+/// What a client is told.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Told {
+    Nothing,
+    /// Whether its transaction is committed.
+    Outcome(bool),
+    /// The numbers that keys hold.
+    Numbers(Vec<i64>),
+    Page(Vec<Bytes>),
+    Trimmed(u64),
+    Gap,
+}
+
+pub(crate) type Step = (KeyName, Option<OpId>, Change);
+
+/// What a job has come to.
+#[derive(Default)]
+pub(crate) struct Progress {
+    /// All its steps, in the order in which it has made them.
+    pub(crate) steps: Vec<Step>,
+    /// Those for which it waits.
+    pub(crate) awaited: BTreeSet<usize>,
+    pub(crate) told: Option<Told>,
+    pub(crate) finished: Vec<OpId>,
+}
+
+struct Replay<'a> {
+    answers: &'a BTreeMap<usize, Said>,
+    options: Options,
+    progress: RefCell<Progress>,
+}
+
+struct Awaited<'a, 'b>(&'a Replay<'b>, usize);
+
+impl Drop for Awaited<'_, '_> {
+    fn drop(&mut self) {
+        self.0.progress.borrow_mut().awaited.remove(&self.1);
+    }
+}
+
+impl Chains for Replay<'_> {
+    fn options(&self) -> Options {
+        self.options
+    }
+
+    fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> impl Future<Output = Result<Said, Failure>> {
+        let mut progress = self.progress.borrow_mut();
+        let awaited = Awaited(self, progress.steps.len());
+        progress.steps.push((key.clone(), id, change));
+        progress.awaited.insert(awaited.1);
+        std::future::poll_fn(move |_| {
+            let Awaited(replay, step) = &awaited;
+            replay.answers.get(step).map_or(Poll::Pending, |said| Poll::Ready(Ok(said.clone())))
+        })
+    }
+
+    fn finished(&self, transaction: &Transaction) {
+        self.progress.borrow_mut().finished.push(transaction.id);
+    }
+}
+
+pub(crate) fn name(key: u8) -> KeyName {
+    KeyName { bucket: BucketId(0), key: vec![key].into() }
+}
+
+pub(crate) fn id(client: usize) -> OpId {
+    OpId { client: ClientId(client as u128), lane: 0, seq: 1, issued_ms: 1 }
+}
+
+/// The number that a key holds.
+pub(crate) fn number_of(siblings: &Siblings) -> i64 {
+    siblings.visible().first().and_then(|(_, version)| number(version.value()?).ok()).unwrap_or(0)
+}
+
+/// A transaction of a scenario. A key that it only reads must be as it was at first.
+pub(crate) fn commit(scenario: &Scenario, which: usize, attempt: Attempt) -> Commit {
+    let parts = scenario.transactions[which];
+    let part = |(_, writes): &(u8, bool)| match writes {
+        true => Part { expect: None, update: Some(Update::Modify(Function::Increment(1))) },
+        false => Part { expect: Some(Expect::Token(Token::default())), update: None },
+    };
+    let keys = parts.iter().map(|(key, _)| name(*key)).collect();
+    Commit {
+        transaction: Arc::new(Transaction { id: id(which), since_ms: 1, keys }),
+        parts: parts.iter().map(part).collect(),
+        attempt,
+    }
+}
+
+/// Runs the job at a place as far as its answers take it.
+pub(crate) fn replay(scenario: &Scenario, place: usize, answers: &BTreeMap<usize, Said>) -> Progress {
+    let replay = Replay { answers, options: scenario.options(), progress: RefCell::default() };
+    let awaited = {
+        let mut job = pin!(run(scenario, place, &replay));
+        // `FuturesUnordered` lets others have a turn now and then.
+        let is_over = (0..8).any(|_| job.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        if is_over { BTreeSet::new() } else { replay.progress.borrow().awaited.clone() }
+    };
+    let awaited = awaited.into_iter().filter(|step| !answers.contains_key(step)).collect();
+    Progress { awaited, ..replay.progress.into_inner() }
+}
+
+async fn run(scenario: &Scenario, place: usize, chains: &Replay<'_>) {
+    let (of, own) = (|which| commit(scenario, which, Attempt(0)), Some(id(100 + place)));
+    let tell = |told| chains.progress.borrow_mut().told = Some(told);
+    let alone = async |key, id, change| chains.change(&name(key), id, change).await.expect("keys answer");
+    match scenario.jobs[place] {
+        Job::Commit(which) => send(chains, &of(which)).await,
+        Job::Retry(which) => send(chains, &commit(scenario, which, Attempt(1))).await,
+        Job::LateVote(which, part) => {
+            let Commit { transaction, parts, .. } = of(which);
+            alone(transaction.keys[part].key[0], Some(transaction.id), Change::Vote(transaction, parts[part].clone()))
+                .await;
+        }
+        Job::Settle(which) => commit::settle(chains, &of(which).transaction).await,
+        Job::Ask(which) => tell(match commit::outcome(chains, id(which), &of(which).transaction.keys).await {
+            Ok(OutcomeReply::Applied { .. }) => Told::Outcome(true),
+            Ok(OutcomeReply::NotApplied(_)) => Told::Outcome(false),
+            Ok(OutcomeReply::Unknown(_)) | Err(_) => Told::Nothing,
+        }),
+        Job::Get(key) => {
+            tell(Told::Numbers(alone(key, None, Change::Identity).await.siblings.iter().map(number_of).collect()))
+        }
+        Job::Increment(key) => tell(match alone(key, own, Change::Modify(Function::Increment(1))).await.decision {
+            Decision::Applied { result: Some(sum), .. } => Told::Numbers(Vec::from_iter(number(&sum))),
+            _ => Told::Nothing,
+        }),
+        Job::Snapshot => {
+            let transaction = Arc::new(Transaction { id: id(100 + place), since_ms: 1, keys: vec![name(0), name(1)] });
+            send(chains, &Commit { transaction, parts: vec![Part::default(); 2], attempt: Attempt(0) }).await;
+        }
+        Job::Tidy => while commit::tidy_log(chains, &name(0)).await == Ok(true) {},
+        Job::Push(from, to) => {
+            let push = LogChange::Push((from..to).map(|entry| Bytes::from(vec![entry])).collect());
+            alone(0, own, Change::Modify(Function::Log(push))).await;
+        }
+        Job::Trim(before) => _ = alone(0, own, Change::Modify(Function::Log(LogChange::Trim(before)))).await,
+        Job::Read(from) => tell(read(chains, from).await),
+    }
+}
+
+async fn send(chains: &Replay<'_>, commit: &Commit) {
+    let (verdict, rest) = commit::commit(chains, commit).await;
+    chains.progress.borrow_mut().told = Some(match verdict {
+        Ok(Verdict::Committed(keys)) if commit.parts[0].is_get() => {
+            Told::Numbers(keys.iter().flatten().flat_map(|key| &key.siblings).map(number_of).collect())
+        }
+        Ok(Verdict::Committed(_)) => Told::Outcome(true),
+        Ok(Verdict::Aborted(_)) if !commit.parts[0].is_get() => Told::Outcome(false),
+        // That speaks of this sending alone.
+        Ok(Verdict::Aborted(_)) | Err(Failure { outcome: Outcome::NotApplied | Outcome::Unknown, .. }) => Told::Nothing,
+    });
+    rest.finish(chains).await;
+}
+
+async fn read(chains: &Replay<'_>, from: u64) -> Told {
+    let get = |key: Bytes, level| async move {
+        if level == Level::One {
+            return Ok::<_, Failure>(Vec::new());
+        }
+        let found =
+            chains.change(&KeyName { key, ..name(0) }, None, Change::Identity).await?.siblings.unwrap_or_default();
+        Ok(found.visible().into_iter().filter_map(|(_, version)| version.value().cloned()).collect())
+    };
+    match log::read(get, &name(0).key, (from, Level::Linearizable), chains.options).await.expect("keys answer") {
+        Ok(page) => Told::Page(page.entries),
+        Err(Unreadable::Trimmed { first }) => Told::Trimmed(first),
+        Err(_) => Told::Gap,
+    }
+}

@@ -1,0 +1,193 @@
+//! The operations that wait at a proposer: in which order a round takes them, and how they wait for transactions.
+//!
+//! All of this is for progress. Clocks decide when somebody asks, never what is true.
+//!
+//! **Rules.**
+//! - What ends a transaction goes first. A request to vote goes before those of younger transactions.
+//! - *Upon a round after which all operations still wait for the key*: run no further one until something else comes,
+//!   or a while has passed: the outcome may have gone to another node.
+//! - *Upon a transaction that has held up operations for long*: have it settled. That is soon if an older one waits for
+//!   it, so two that wait for each other do not do so for long.
+//! - *Upon an old vote of a committed transaction*: have that settled too. Nobody has said that it is finished.
+
+use std::sync::Arc;
+
+use super::{Out, Phase, Proposer, Waiting};
+use crate::chain::confirmed::Confirmed;
+use crate::chain::once::YOUNG_MS;
+use crate::chain::operation::{Operation, Step, Ticket};
+use crate::chain::state::{Authorship, ChainState, Change, Function};
+use crate::chain::votes::{Transaction, Turn, Votes};
+use crate::ids::{OpId, Tick};
+use crate::log::Tail;
+use crate::notes::Mark;
+use crate::record::WriteMode;
+
+/// For how many rounds' time a transaction may hold up an older one, and anything else.
+const PATIENCE_OF_OLDER: u64 = 3;
+const PATIENCE: u64 = 30;
+
+/// Shortest that it may hold up anything else, and longest that it holds up anything, in microseconds. It may be
+/// waiting in the queue of a key that many want.
+const PATIENCE_MICROS_MIN: u64 = 250_000;
+const PATIENCE_MICROS_MAX: u64 = 500_000;
+
+/// After how many rounds' time a key that is held is looked at again.
+const LOOK_AFTER: u64 = 8;
+
+/// What a proposer has come across, and cannot do itself because it takes other keys.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Chore {
+    /// Poll the keys of a transaction, and tell them the outcome.
+    Settle(Arc<Transaction>),
+    /// Copy or delete chunks of the log whose tail this key is.
+    TidyLog,
+}
+
+/// What a proposer knows of the transactions at its key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Holders {
+    /// The votes after the last round.
+    votes: Votes,
+    /// Since when each of them has held up an operation.
+    met: Vec<(OpId, Tick)>,
+    chores: Vec<Chore>,
+}
+
+impl Waiting {
+    fn transaction(&self) -> Option<&Transaction> {
+        if let Change::Vote(transaction, _) = &self.operation.change { Some(transaction) } else { None }
+    }
+
+    pub(super) fn ends_transaction(&self) -> bool {
+        self.operation.change.ends_transaction()
+    }
+}
+
+impl Proposer {
+    /// What it has come across since this was asked last.
+    pub fn take_chores(&mut self) -> Vec<Chore> {
+        std::mem::take(&mut self.holders.chores)
+    }
+
+    pub(super) fn enqueue(&mut self, new: Waiting) {
+        let place = match new.transaction() {
+            _ if new.ends_transaction() => Some(0),
+            Some(new) => self.queue.iter().position(|other| other.transaction().is_some_and(|it| new.is_older(it))),
+            None => None,
+        };
+        self.queue.insert(place.unwrap_or(self.queue.len()), new);
+    }
+
+    /// Whether an operation takes part in the present round: earlier promises may lack writes that it must see.
+    pub(super) fn takes(&self, waiting: &Waiting) -> bool {
+        waiting.rounds > 0 || self.plan.write_mode == WriteMode::LinOnly || waiting.ends_transaction()
+    }
+
+    /// Whether no operation of the present round looks at the key's values.
+    pub(super) fn only_ends_transactions(&self) -> bool {
+        self.queue.iter().filter(|waiting| self.takes(waiting)).all(Waiting::ends_transaction)
+    }
+
+    /// Applies all that take part and need not wait, one after the other, and makes room for them in the table of
+    /// operations. `is_behind`: the state lacks an eventual version, or has a value that has expired at `now_ms`.
+    pub(super) fn evaluate(
+        &mut self,
+        (base, is_behind): (&ChainState, bool),
+        (author, now_ms): (Authorship, u64),
+        confirmed: &Confirmed,
+        out: &mut Out,
+    ) -> (ChainState, Vec<(Ticket, Step)>) {
+        let (mut state, options) = (base.clone(), self.plan.options);
+        let room = state.once.make_room(author.hlc.ms(), confirmed, options);
+        state.votes.make_room(confirmed);
+        let roomy = state.once.clone();
+        let mut steps = Vec::with_capacity(self.queue.len());
+        let is_shared = self.queue.iter().filter(|waiting| self.takes(waiting)).count() > 1;
+        let mut turn = Turn { is_behind, is_queued: false };
+        for place in 0..self.queue.len() {
+            let takes_part = self.takes(&self.queue[place]);
+            let waiting = &mut self.queue[place];
+            waiting.is_held_up = takes_part && waiting.operation.waits(&state, turn, options);
+            turn.is_queued |= waiting.is_held_up;
+            if !takes_part || waiting.is_held_up {
+                continue;
+            }
+            let ends = matches!(waiting.operation.change, Change::End { .. });
+            // A chain that somebody uses goes on. The end and a chain that began in the same round would share their
+            // dots.
+            let idle = (is_shared && ends).then(|| Operation { change: Change::Identity, ..waiting.operation.clone() });
+            let mut step = idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options);
+            state = step.next.clone();
+            turn.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
+            // All operations share the round's table, to avoid copies.
+            step.next.once = base.once.clone();
+            steps.push((waiting.ticket, step));
+        }
+        if state.once == roomy {
+            // Run no round only to shrink the table.
+            state.once = base.once.clone();
+        } else {
+            for (lanes, mark) in [(room.confirmed, Mark::OnceConfirmed), (room.forgotten, Mark::OnceForgotten)] {
+                if lanes > 0 {
+                    out.sometimes(mark);
+                }
+            }
+        }
+        for (_, step) in &mut steps {
+            step.next.once = state.once.clone();
+        }
+        let is_old = |since_ms: u64| author.hlc.ms().abs_diff(since_ms) > YOUNG_MS;
+        let old = state.votes.iter().filter(|vote| !vote.holds() && is_old(vote.hlc.ms()));
+        self.holders.chores.extend(old.map(|vote| Chore::Settle(Arc::clone(&vote.transaction))));
+        self.holders.votes = state.votes.clone();
+        (state, steps)
+    }
+
+    /// Notes that the key is a log with chunks to copy or delete, if these steps of clients have left it so.
+    pub(super) fn look_for_chunks(&mut self, steps: &[(Ticket, Step)]) {
+        let may_push = |waiting: &Waiting| {
+            let Operation { change, op, .. } = &waiting.operation;
+            let changes =
+                matches!(change, Change::Modify(Function::Log(_)) | Change::Vote(..) | Change::Outcome { .. });
+            op.is_some() && changes
+        };
+        let tail = || Tail::of(steps.last()?.1.next.values().next()?);
+        if self.queue.iter().any(may_push) && tail().is_some_and(|tail| tail.is_untidy(self.plan.options)) {
+            self.holders.chores.push(Chore::TidyLog);
+        }
+    }
+
+    /// After a round that took so many microseconds: begins the next one, unless it could do nothing.
+    pub(super) fn go_on(&mut self, now: Tick, round_micros: u64, out: &mut Out) {
+        let is_held_up = |waiting: &Waiting| waiting.is_held_up;
+        let Holders { votes, met, chores } = &mut self.holders;
+        met.retain(|(id, _)| votes.in_the_way().any(|vote| vote.transaction.id == *id));
+        if !self.queue.iter().any(is_held_up) || votes.in_the_way().next().is_none() {
+            return self.begin(now, out);
+        }
+        let round = round_micros.max(self.plan.rtt_micros);
+        let mut look = now.after(PATIENCE_MICROS_MAX.min(LOOK_AFTER * round));
+        for holder in votes.in_the_way().map(|vote| &vote.transaction) {
+            let since = met.iter().find(|(id, _)| *id == holder.id).map(|(_, since)| *since);
+            met.extend(since.is_none().then_some((holder.id, now)));
+            let is_older = |waiting: &Waiting| waiting.transaction().is_some_and(|it| it.is_older(holder));
+            let patience = match self.queue.iter().any(is_older) {
+                true => PATIENCE_OF_OLDER * round,
+                false => PATIENCE_MICROS_MIN.max(PATIENCE * round),
+            };
+            let due = since.unwrap_or(now).after(PATIENCE_MICROS_MAX.min(patience));
+            if due <= now {
+                chores.push(Chore::Settle(Arc::clone(holder)));
+            } else {
+                look = look.min(due);
+            }
+        }
+        if self.queue.iter().all(is_held_up) {
+            self.phase = Phase::HeldUp;
+            self.timers.look_at(look, out);
+        } else {
+            self.begin(now, out);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! A client's transaction, from its request to its reply. [`quorate_node::tasks::commit`] decides.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_node::tasks::commit::{Commit, KeyAnswer, Verdict};
+use quorate_node::tasks::transactions;
+use quorate_protocol::Level;
+use quorate_protocol::chain::votes::{Part, Transaction, Update};
+use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
+use quorate_protocol::outcome::{Failure, Outcome, Reason};
+use quorate_protocol::validate::{check_issued, check_transaction, check_ttl};
+use quorate_rpc::kv::OutcomeReply;
+use quorate_rpc::transaction::{CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest};
+use tokio::sync::oneshot;
+
+use super::read::shown;
+use super::{Share, deadline};
+use crate::metrics::{Ended, Op};
+use crate::node::Node;
+
+/// Memory that is set aside for each key whose values are read, up to what a transaction may read.
+const READ_BYTES: usize = 64 * 1024;
+
+/// Commits a transaction for a client. It goes on to its end if the client leaves.
+pub(crate) async fn commit(node: &Arc<Node>, request: CommitRequest) -> Result<CommitReply, Failure> {
+    let (begun, attempt, until_written) = (node.clock.tick(), request.attempt, request.until_written);
+    let deadline = deadline(node, begun, request.micros_left);
+    let (commit, share) = admit(node, request).map_err(|failure| failure.of(attempt))?;
+    let (tell, told) = oneshot::channel();
+    node.spawn(move |node| async move {
+        let (verdict, rest) = transactions::commit(&*node, &commit, deadline).await;
+        if until_written && matches!(verdict, Ok(Verdict::Committed(_))) {
+            // The verdict must not wait beyond the deadline for a key that does not answer.
+            let time_left = Duration::from_micros(deadline.since(node.clock.tick()) / 2);
+            let mut rest = std::pin::pin!(transactions::finish(&*node, rest));
+            let is_finished = tokio::time::timeout(time_left, &mut rest).await.is_ok();
+            let _its_client_may_have_left = tell.send(verdict);
+            if !is_finished {
+                rest.await;
+            }
+        } else {
+            let _its_client_may_have_left = tell.send(verdict);
+            transactions::finish(&*node, rest).await;
+        }
+        drop(share);
+    });
+    let gone = Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) };
+    let verdict = told.await.unwrap_or(Err(gone));
+    let ended = match &verdict {
+        Ok(Verdict::Committed(_)) => Ended::Ok,
+        Ok(Verdict::Aborted(_)) => Ended::Conflict,
+        Err(failure) => node.metrics.write_failed(failure),
+    };
+    let took = Duration::from_micros(node.clock.tick().since(begun));
+    node.metrics.answered(Op::Commit, Level::Linearizable, ended, took);
+    let reply = |KeyAnswer { token, result, siblings }| KeyReply {
+        token,
+        result,
+        siblings: siblings.map(|siblings| shown(node, Level::Linearizable, &siblings)),
+    };
+    Ok(match verdict? {
+        Verdict::Committed(keys) => CommitReply::Committed(keys.into_iter().map(|key| key.map(reply)).collect()),
+        Verdict::Aborted(why) => CommitReply::Aborted(why),
+    })
+}
+
+/// Checks a transaction, and takes memory for it.
+fn admit(node: &Node, request: CommitRequest) -> Result<(Commit, Share), Failure> {
+    let admitted = node.admit()?;
+    let CommitRequest { id, attempt, since_ms, parts, .. } = request;
+    let keys: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
+    let parts = parts.into_iter().map(|part| checked(node, part)).collect::<Result<Vec<_>, _>>()?;
+    check_transaction(&keys, &parts).and(check_issued(&id, node.clock.latest_ms())).map_err(Failure::refused)?;
+    let only_reads = parts.iter().all(|part| part.update.is_none());
+    let reads = parts.iter().filter(|part| only_reads || part.is_get()).count();
+    // Each key's vote has the names of all.
+    let names = keys.len() * keys.iter().map(|name| name.key.len()).sum::<usize>();
+    let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
+    let room = node.room(names + values + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES))?;
+    let transaction = Arc::new(Transaction { id, since_ms, keys });
+    Ok((Commit { transaction, parts, attempt }, Share::new(admitted, room)))
+}
+
+/// A part that its bucket takes, with the time at which its value expires.
+fn checked(node: &Node, KeyPart { key, mut part, ttl_ms }: KeyPart) -> Result<Part, Failure> {
+    let bucket = node.bucket(key.bucket)?;
+    if let Some(Update::Write(body)) = &mut part.update {
+        if part.expect.is_none() && !bucket.blind_writes {
+            return Err(Failure::refused(Reason::BlindWriteRefused { bucket: bucket.name.to_string() }));
+        }
+        if let Some(ttl_ms) = ttl_ms.map(check_ttl).transpose().map_err(Failure::refused)? {
+            *body = body.expiring(Some(node.clock.latest_ms().saturating_add(ttl_ms)));
+        }
+    }
+    Ok(part)
+}
+
+/// Says what became of a transaction, and ends it if that was open.
+pub(crate) async fn settle(node: &Arc<Node>, request: SettleRequest) -> Result<OutcomeReply, Failure> {
+    let _admitted = node.admit()?;
+    let SettleRequest { id, keys, micros_left } = request;
+    keys.iter().try_for_each(|key| node.bucket(key.bucket).map(drop))?;
+    check_transaction(&keys, &vec![Part::default(); keys.len()]).map_err(Failure::refused)?;
+    check_issued(&id, node.clock.latest_ms()).map_err(Failure::refused)?;
+    transactions::outcome(&**node, (id, &keys), deadline(node, node.clock.tick(), micros_left)).await
+}

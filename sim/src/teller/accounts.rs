@@ -1,0 +1,276 @@
+//! What tellers do with the keys of a run of transactions, and what that must look like in the end.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_checker::history::Outcome as Ended;
+use quorate_checker::transactions::{self, Access, Transaction};
+use quorate_node::outcome::OutcomeReply;
+use quorate_node::tasks::commit::Verdict;
+use quorate_node::{Good, Request, What};
+use quorate_protocol::chain::votes::{Part, Update};
+use quorate_protocol::chain::{Change, Expect, Function, Token};
+use quorate_protocol::replica::Seen;
+use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Siblings, Tick};
+
+use super::{Did, Ending, Job, ShortId, Teller, Wish, text, values};
+use crate::census::Census;
+use crate::judge::Violation;
+use crate::message::Key;
+use crate::options::Workload;
+
+/// How often the last transaction may fail in a healthy cluster.
+const TRIES: usize = 6;
+
+/// A key, as it was read.
+type Read = (Key, Token, Vec<Bytes>);
+
+/// A transaction or a linearizable operation.
+#[derive(Debug)]
+struct Entry {
+    teller: u8,
+    id: Option<OpId>,
+    time: (Tick, Tick),
+    ended: Ended,
+    reads: Vec<Read>,
+    updates: Vec<(Key, Update)>,
+}
+
+/// What tellers have done with accounts.
+#[derive(Debug, Default)]
+pub(crate) struct Accounts {
+    entries: Vec<Entry>,
+    /// Eventual writes, and whether each was acknowledged.
+    eventual: Vec<(Key, Bytes, bool)>,
+    /// What eventual reads have shown.
+    shown: Vec<(Key, Bytes)>,
+    /// When the chain of a key ended first. A read that finds no version says little from then on.
+    ended: BTreeMap<Key, Tick>,
+    /// All keys at the end, if they could be read and written then.
+    last: Option<Vec<Read>>,
+}
+
+impl Teller {
+    pub(super) async fn use_accounts(&self) {
+        let mut keys: Vec<Key> = Key::of_clients(&self.options).collect();
+        let (kind, count) = self.draw(|random| {
+            random.shuffle(&mut keys);
+            (random.below(20), random.pick(&[1, 2, 2, 2, 3, 3, 4]))
+        });
+        keys.truncate(count);
+        let get = |key: &Key| (*key, Part::default());
+        let blind = |key: &Key| (*key, Part { expect: None, update: self.blind_update(*key) });
+        match kind {
+            0..6 => _ = self.transact(keys.iter().map(blind).collect(), Vec::new()).await,
+            6..12 => _ = self.read_and_write(&keys, 600).await,
+            12..15 => _ = self.transact(keys.iter().map(get).collect(), Vec::new()).await,
+            15 | 16 => _ = self.read(keys[0]).await,
+            _ => self.alone(keys[0]).await,
+        }
+    }
+
+    pub(super) async fn audit_accounts(&self) {
+        let keys: Vec<Key> = Key::of_clients(&self.options).collect();
+        for _ in 0..TRIES {
+            if let Some(last) = self.read_and_write(&keys, 1_000).await {
+                return self.books.borrow_mut().accounts.last = Some(last);
+            }
+            self.wait(Wish::Pause(1_000_000)).await;
+        }
+    }
+
+    fn workload(&self, key: Key) -> Workload {
+        self.options.keys[usize::from(key.0)].workload
+    }
+
+    /// A key that takes eventual writes is replaced only by who has read it: so it can be told whether one was lost.
+    fn blind_update(&self, key: Key) -> Option<Update> {
+        match (self.workload(key), self.draw(|random| random.below(10))) {
+            (Workload::Mixed, _) | (_, 0) => None,
+            (Workload::Increment, _) => Some(Update::Modify(Function::Increment(1))),
+            (_, 1 | 2) => Some(Update::Write(Body::Tombstone)),
+            _ => Some(Update::Write(Body::Value(self.value()))),
+        }
+    }
+
+    async fn read(&self, key: Key) -> Option<Read> {
+        let call = self.now();
+        let (siblings, token) = self.get(key, Level::Linearizable).await.ok()?;
+        let read = (key, token, values(&siblings));
+        self.note(call, None, Ended::Ok, vec![read.clone()], Vec::new());
+        Some(read)
+    }
+
+    /// Reads keys, and changes so many in 1,000 if none has changed. Returns what it read, if it is committed.
+    async fn read_and_write(&self, keys: &[Key], permille: u32) -> Option<Vec<Read>> {
+        let (mut reads, mut parts) = (Vec::new(), Vec::new());
+        for key in keys {
+            let read = self.read(*key).await?;
+            let update = self.draw(|random| random.chance(permille)).then(|| match self.workload(*key) {
+                Workload::Increment => Update::Modify(Function::Increment(1)),
+                _ => Update::Write(Body::Value(self.value())),
+            });
+            parts.push((*key, Part { expect: Some(Expect::Token(read.1)), update }));
+            reads.push(read);
+        }
+        self.transact(parts, reads.clone()).await.then_some(reads)
+    }
+
+    /// True if it is known to be committed.
+    async fn transact(&self, parts: Vec<(Key, Part)>, mut reads: Vec<Read>) -> bool {
+        let (call, id) = (self.now(), self.name());
+        let ending = self.commit(id, &parts).await;
+        if let Ok(Did::Commit(Verdict::Committed(answers))) = &ending {
+            for ((key, _), answer) in parts.iter().zip(answers) {
+                let found = |siblings: &Siblings| Some((*key, answer.as_ref()?.token, values(siblings)));
+                reads.extend(answer.as_ref().and_then(|answer| answer.siblings.as_ref()).and_then(found));
+            }
+        }
+        let updates = parts.into_iter().filter_map(|(key, part)| Some((key, part.update?))).collect();
+        self.note(call, Some(id), ended(&ending), reads, updates);
+        ended(&ending) == Ended::Ok
+    }
+
+    /// An operation that is no transaction.
+    async fn alone(&self, key: Key) {
+        let (call, update) = (self.now(), self.blind_update(key));
+        let Some(update) = update else { return self.eventually(key).await };
+        let change = match update.clone() {
+            Update::Write(body) => Change::Write(body),
+            Update::Modify(function) => Change::Modify(function),
+        };
+        let op = self.name();
+        let what = |attempt| What::Change { op, attempt, change: change.clone() };
+        let ending = self.plain(key, Level::Linearizable, Some(op), what).await;
+        self.note(call, Some(op), ended(&ending), Vec::new(), vec![(key, update)]);
+    }
+
+    async fn eventually(&self, key: Key) {
+        if self.workload(key) != Workload::Mixed || self.draw(|random| random.chance(250)) {
+            let shown = self.get(key, Level::One).await.map(|(siblings, _)| values(&siblings)).unwrap_or_default();
+            return self.books.borrow_mut().accounts.shown.extend(shown.into_iter().map(|value| (key, value)));
+        }
+        let value = self.value();
+        let op = self.desk.borrow_mut().lanes.name_eventual(0);
+        let body = Body::Value(value.clone());
+        let what = What::Write { op, attempt: Attempt(0), begin_by: None, seen: Seen::Nothing, body };
+        let job = Job::Plain(Request { key, level: Level::Quorum, deadline: Tick(0), what });
+        let is_acknowledged = matches!(self.wait(Wish::Answer(job)).await, Some(Ok(Did::Plain(Good::Written(_)))));
+        self.books.borrow_mut().accounts.eventual.push((key, value, is_acknowledged));
+    }
+
+    fn note(&self, call: Tick, id: Option<OpId>, ended: Ended, reads: Vec<Read>, updates: Vec<(Key, Update)>) {
+        let entry = Entry { teller: self.number, id, time: (call, self.now()), ended, reads, updates };
+        self.books.borrow_mut().accounts.entries.push(entry);
+    }
+}
+
+fn ended(ending: &Ending) -> Ended {
+    match ending {
+        Ok(Did::Commit(Verdict::Committed(_)) | Did::Settle(OutcomeReply::Applied { .. }) | Did::Plain(_)) => Ended::Ok,
+        Ok(Did::Commit(Verdict::Aborted(_)) | Did::Settle(OutcomeReply::NotApplied(_))) | Err(Outcome::NotApplied) => {
+            Ended::Fail
+        }
+        Ok(Did::Settle(OutcomeReply::Unknown(_))) | Err(Outcome::Unknown) => Ended::Unknown,
+    }
+}
+
+fn access(key: Key, token: Token, value: Option<String>) -> Access {
+    let version = (token.seq > 0).then(|| token.to_string().try_into().expect("a token is numbers"));
+    Access { key: key.to_string(), version, value }
+}
+
+impl Accounts {
+    /// The chain of a key has ended.
+    pub(crate) fn chain_ended(&mut self, key: Key, now: Tick) {
+        self.ended.entry(key).or_insert(now);
+    }
+
+    /// How the operations of tellers have ended.
+    pub(crate) fn endings(&self) -> impl Iterator<Item = Ended> {
+        self.entries.iter().map(|entry| entry.ended)
+    }
+
+    /// `is_whole`: every key has a majority of its homes.
+    pub(crate) fn judge(&self, census: &Census, is_whole: bool) -> Vec<Violation> {
+        let mut history: Vec<Transaction> = self.entries.iter().map(|entry| self.recorded(entry, census)).collect();
+        let mut violations: Vec<Violation> =
+            self.entries.iter().zip(&history).filter_map(|(entry, it)| all_or_none(entry, it, is_whole)).collect();
+        violations.extend(self.eventual_kept(&history));
+        history.extend(self.eventual.iter().map(|(key, ..)| {
+            let writes = vec![access(*key, Token::default(), None)];
+            Transaction { process: 0, call: 0, end: None, outcome: Ended::Unknown, reads: Vec::new(), writes }
+        }));
+        if let Err(found) = transactions::check(&history) {
+            violations.push(Violation::new(found.kind, format_args!("{}\n{}", found.words, found.drawing)));
+        }
+        if is_whole && self.last.is_none() {
+            let words = format!("a transaction over all keys failed {TRIES} times although nothing is wrong any more");
+            violations.push(Violation::new("liveness", words));
+        }
+        violations
+    }
+
+    /// The chains tell which versions it has written, also if its teller never heard.
+    fn recorded(&self, entry: &Entry, census: &Census) -> Transaction {
+        let says_something =
+            |(key, token, _): &&Read| token.seq > 0 || self.ended.get(key).is_none_or(|at| *at > entry.time.1);
+        let read = |(key, token, values): &Read| {
+            let mut values: Vec<String> = values.iter().map(|value| text(value)).collect();
+            values.sort();
+            access(*key, *token, (!values.is_empty()).then(|| values.join("+")))
+        };
+        let mut reads: Vec<Access> = entry.reads.iter().filter(says_something).map(read).collect();
+        let mut writes = Vec::new();
+        for (key, update) in &entry.updates {
+            let Some(applied) = entry.id.and_then(|id| census.contained(*key, &id)) else { continue };
+            let value = update.values().first().or(applied.result.as_ref()).map(|value| text(value));
+            if let (Update::Modify(_), Some(sum)) = (update, &value) {
+                let before = sum.parse::<i64>().expect("a sum is a number") - 1;
+                let token = Token { seq: applied.token.seq - 1, ..applied.token };
+                reads.push(access(*key, token, (before > 0).then(|| before.to_string())));
+            }
+            writes.push(access(*key, applied.token, value));
+        }
+        let (call, end) = (entry.time.0.0, Some(entry.time.1.0));
+        Transaction { process: entry.teller.into(), call, end, outcome: entry.ended, reads, writes }
+    }
+
+    /// An eventual write stays until a transaction that has read it replaces it. Eventual reads show no value that was
+    /// not committed.
+    fn eventual_kept(&self, history: &[Transaction]) -> Vec<Violation> {
+        let committed = || self.entries.iter().zip(history).filter(|(_, it)| it.is_committed());
+        let was_replaced = |key: &Key, value: &Bytes| {
+            let mut writers = committed().filter(|(entry, _)| entry.updates.iter().any(|(of, _)| of == key));
+            writers.any(|(entry, _)| entry.reads.iter().any(|(of, _, values)| of == key && values.contains(value)))
+        };
+        let lost = self.eventual.iter().filter(|(key, value, is_acknowledged)| {
+            *is_acknowledged && self.last.is_some() && !was_replaced(key, value)
+        });
+        let is_written = |(key, value): &&(Key, Bytes)| {
+            let is_it = |write: &Access| write.key == key.to_string() && write.value == Some(text(value));
+            self.eventual.iter().any(|(_, other, _)| other == value)
+                || history.iter().flat_map(|it| &it.writes).any(is_it)
+        };
+        let undecided = self.shown.iter().filter(|shown| !is_written(shown)).map(|(key, value)| {
+            Violation::new("uncommitted-value-shown", format_args!("{key} has shown {}", text(value)))
+        });
+        let lost = lost.map(|(key, value, _)| {
+            let words = format!("{} was written to {key} at quorum, and is gone unread", text(value));
+            Violation::new("eventual-write-lost", words)
+        });
+        lost.chain(undecided).collect()
+    }
+}
+
+fn all_or_none(entry: &Entry, recorded: &Transaction, is_whole: bool) -> Option<Violation> {
+    let (applied, all) = (recorded.writes.len(), entry.updates.len());
+    let is_right = match entry.ended {
+        Ended::Fail => applied == 0,
+        Ended::Ok => applied == all || !is_whole,
+        Ended::Unknown => applied == 0 || applied == all || !is_whole,
+    };
+    let id = ShortId(entry.id.filter(|_| !is_right)?);
+    let words = format!("{id} has changed {applied} of its {all} keys, and its teller knows: {:?}", entry.ended);
+    Some(Violation::new("not-atomic", words))
+}

@@ -1,0 +1,140 @@
+//! Runs the [tellers](crate::teller), and judges what they have seen.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::rc::Rc;
+use std::task::{Context, Waker};
+
+use futures::future::LocalBoxFuture;
+use quorate_protocol::Tick;
+use quorate_protocol::outcome::Failure;
+use quorate_ring::NodeId;
+
+use super::{Event, World};
+use crate::driver::HEARTBEAT_MICROS;
+use crate::judge::Violation;
+use crate::message::Message;
+use crate::message::{Address, JobCall, Key, Payload};
+use crate::options::Traffic;
+use crate::teller::{Books, Did, Job, ShortId, Teller, Wish};
+
+/// Time after the heal within which no key is held any more, in microseconds.
+const RELEASE_MICROS: u64 = 20_000_000;
+
+/// All tellers of a run.
+#[derive(Default)]
+pub(crate) struct Tellers {
+    /// Each with what it does, unless that is over, and the number of what it waits for.
+    at_work: Vec<(Teller, Option<LocalBoxFuture<'static, ()>>, u64)>,
+    pub(super) books: Rc<RefCell<Books>>,
+}
+
+impl fmt::Debug for Tellers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.books.fmt(f)
+    }
+}
+
+impl World {
+    /// Lets tellers begin so many operations until `end`.
+    pub(crate) fn open_desks(&mut self, operations: u32, end: Tick) {
+        self.tellers.books.borrow_mut().left = operations;
+        (0..self.options.clients).for_each(|_| self.hire(|teller| teller.work(end)));
+    }
+
+    fn hire(&mut self, work: impl FnOnce(Teller) -> LocalBoxFuture<'static, ()>) {
+        let number = u8::try_from(self.tellers.at_work.len() + 1).expect("few tellers");
+        let teller = Teller::new(number, &Rc::new(self.options.clone()), &self.tellers.books);
+        self.tellers.at_work.push((teller.clone(), Some(work(teller)), 0));
+        self.poll_teller(number);
+    }
+
+    /// What a teller waits for has come, or its time is up.
+    pub(super) fn tell(&mut self, (number, wish): (u8, u64), heard: Option<Result<Did, Failure>>) {
+        let (teller, _, waits_for) = &self.tellers.at_work[usize::from(number) - 1];
+        if *waits_for == wish {
+            teller.desk.borrow_mut().heard = Some(heard);
+            self.poll_teller(number);
+        }
+    }
+
+    fn poll_teller(&mut self, number: u8) {
+        let up: Vec<NodeId> = self.up().collect();
+        let (teller, work, waits_for) = &mut self.tellers.at_work[usize::from(number) - 1];
+        teller.desk.borrow_mut().now = self.now;
+        work.take_if(|work| work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        *waits_for += 1;
+        let (call, desk) = ((number, *waits_for), Rc::clone(&teller.desk));
+        let mut desk = desk.borrow_mut();
+        let micros_left = self.options.client.deadline_micros;
+        let wait = match desk.wish.take() {
+            None => return,
+            Some(Wish::Pause(micros)) => micros,
+            Some(Wish::Answer(job)) => {
+                let homes = match &job {
+                    Job::Plain(request) => self.homes[usize::from(request.key.0)].as_slice(),
+                    Job::Commit(_) | Job::Settle(_) => &[],
+                };
+                let is_first = !homes.is_empty() && !desk.random.chance(self.options.client.wander_permille);
+                let nodes = if is_first && up.contains(&homes[0]) { &homes[..1] } else { &up };
+                let to = Address::Node(if nodes.is_empty() { NodeId(1) } else { desk.random.pick(nodes) });
+                let payload = Payload::Job(Box::new(JobCall { call, job, micros_left }));
+                self.post(Message { from: Address::Client(number), to, sender: None, payload });
+                // The last one, who looks at everything, is patient.
+                let is_impatient = number <= self.options.clients && desk.random.chance(300);
+                if is_impatient { self.options.client.silence_micros } else { micros_left + micros_left / 8 }
+            }
+        };
+        self.schedule(self.now.after(wait), Event::Teller(call));
+    }
+
+    fn until_tellers_rest(&mut self) {
+        while self.tellers.at_work.iter().any(|(_, work, _)| work.is_some()) {
+            self.run_until(self.now.after(HEARTBEAT_MICROS));
+        }
+    }
+
+    fn until_released(&mut self) -> Option<Violation> {
+        let end = self.now.after(RELEASE_MICROS);
+        while self.held().is_some() && self.now < end {
+            self.run_until(self.now.after(HEARTBEAT_MICROS));
+        }
+        self.held()
+    }
+
+    /// A transaction that some replica takes for the holder of a key.
+    fn held(&self) -> Option<Violation> {
+        let away = self.away();
+        Key::of_clients(&self.options).find_map(|key| {
+            let homes = self.placed(key).homes.iter().filter(|home| !away.contains(home));
+            let mut states = homes.filter_map(|home| Some((home, self.nodes[&home].view(key).chain.accepted?.state)));
+            let (home, id) =
+                states.find_map(|(home, it)| Some((home, it.votes.iter().find(|it| it.holds())?.transaction.id)))?;
+            let words =
+                format!("{} holds {key} at {home} {} s after the last teller", ShortId(id), RELEASE_MICROS / 1_000_000);
+            Some(Violation::new("key-held", words))
+        })
+    }
+
+    /// Once nothing is wrong any more: keys are released by themselves, and all that tellers have seen fits together.
+    /// `is_whole`: every key has a majority of its homes.
+    pub(crate) fn judge_tellers(&mut self, is_whole: bool) -> Vec<Violation> {
+        self.until_tellers_rest();
+        self.run_until(self.now.after(self.options.client.deadline_micros));
+        let held = is_whole.then(|| self.until_released()).flatten();
+        self.hire(Teller::audit);
+        self.until_tellers_rest();
+        // The last one is answered before its keys have the outcome.
+        let held = held.or(is_whole.then(|| self.until_released()).flatten());
+        let Books { accounts, log, .. } = &*self.tellers.books.borrow();
+        for ended in accounts.endings().chain(log.endings()) {
+            *self.tally.operations.entry(ended).or_default() += 1;
+        }
+        let found = if self.options.traffic == Traffic::Log {
+            log.judge(is_whole)
+        } else {
+            accounts.judge(&self.census, is_whole)
+        };
+        found.into_iter().chain(held).collect()
+    }
+}
