@@ -27,6 +27,7 @@ WITH_A_DEMO = [
     "ranges.md",
     "redis.md",
     "testing.md",
+    "transactions.md",
     "watch.md",
 ]
 # Pages that are typed here, and start the nodes that they need:
@@ -62,6 +63,7 @@ INSTEAD = {
         "--keys 50": "--keys 50 --seconds 1",
         "1000000": "10000",
     },
+    "transactions.md": {"--duration 60s": "--duration 3s --clients 4"},
     "try-it.md": {"make -s demo": "quorate demo"},
     # A drawing differs from run to run. The command itself checks that the story went as it is told.
     "stories.md": {shown: "..\n" for _, *block in blocks(read("stories.md")) for _, shown in commands(*block) if shown},

@@ -10,6 +10,7 @@ ERRORS = {
     "cli/src/access/user.rs": "UserError",
     "cli/src/backup.rs": "BackupError",
     "cli/src/server.rs": "SetUpError",
+    "client/src/commit.rs": "TransactionError",
     "client/src/error.rs": "Error ConnectError SeedError",
     "client/src/get.rs": "Conflict",
     "client/src/link.rs": "LinkError",
@@ -21,7 +22,7 @@ ERRORS = {
     "protocol/src/bucket.rs": "InvalidBucket",
     "protocol/src/chain/state.rs": "Inapplicable",
     "protocol/src/level.rs": "InvalidLevel",
-    "protocol/src/outcome.rs": "Reason",
+    "protocol/src/outcome.rs": "Reason Excess",
     "protocol/src/replica.rs": "Refusal",
     "protocol/src/session/lanes.rs": "LanesExhausted",
     "rpc/src/hello.rs": "HelloRefusal HelloError",
@@ -34,7 +35,7 @@ ERRORS = {
     "server/src/store/open_error.rs": "OpenError",
 }
 # Messages that only pass another one on.
-WRAPPERS = {"..", "..: ..", "bucket ..: ..", "refused: ..", "the node refused the connection: .."}
+WRAPPERS = {"..", "..: ..", "..: ... not applied", "bucket ..: ..", "refused: ..", "the node refused the connection: .."}
 
 
 def messages(file, name):

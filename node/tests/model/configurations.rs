@@ -303,7 +303,7 @@ fn m32_a_vote_and_its_outcome_beside_an_eventual_put_and_a_read() {
         learns: true,
         ..Scenario::new(&[&[Vote(20), Commit], &[EventualPut(10), Get]])
     };
-    holds(&scenario, 0, &[Mark::Absorbed, Mark::StickyRound]);
+    holds(&scenario, 70_260, &[Mark::Absorbed, Mark::StickyRound]);
 }
 
 /// T36.

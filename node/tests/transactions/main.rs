@@ -116,7 +116,7 @@ fn m33_two_copy_a_log_one_trims_it_and_one_reads() {
 
 #[test]
 fn m33_a_log_grows_while_it_is_copied_and_read() {
-    holds(&m33_pushed(), 0);
+    holds(&m33_pushed(), 132);
 }
 
 #[test]
