@@ -25,15 +25,16 @@ use quorate_protocol::Outcome;
 /// Checks and changes several keys: all of it is applied, or nothing.
 ///
 /// Each step is one argument, or one line of standard input if there is none. Quotes keep words together.
-///
 /// {n}  check KEY absent|value:TEXT|token:TOKEN
 /// {n}  get KEY
-/// {n}  put KEY VALUE [TTL]
+/// {n}  put KEY VALUE
+/// {n}  put KEY VALUE TTL
 /// {n}  del KEY
-/// {n}  incr KEY [BY]
+/// {n}  incr KEY
+/// {n}  incr KEY BY
 /// {n}  append KEY TEXT
 /// {n}  push LOG ENTRY
-/// {n}  bucket NAME      the keys that follow are in this bucket
+/// {n}  bucket NAME, for the keys that follow
 ///
 /// A key is checked before it is changed. Ends with 4 if a check does not hold, and with 7 if the outcome is unknown:
 /// the error then tells the id for --retry and --outcome.
