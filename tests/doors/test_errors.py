@@ -35,7 +35,14 @@ ERRORS = {
     "server/src/store/open_error.rs": "OpenError",
 }
 # Messages that only pass another one on.
-WRAPPERS = {"..", "..: ..", "..: ... not applied", "bucket ..: ..", "refused: ..", "the node refused the connection: .."}
+WRAPPERS = {
+    "..",
+    "..: ..",
+    "..: ... not applied",
+    "bucket ..: ..",
+    "refused: ..",
+    "the node refused the connection: ..",
+}
 
 
 def messages(file, name):
