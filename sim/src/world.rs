@@ -436,8 +436,8 @@ impl World {
             }
             if !self.options.traffic.has_tellers() {
                 self.recorder.chosen(key, &chosen);
-            } else if chosen.is_initial() {
-                self.tellers.books.borrow_mut().accounts.chain_ended(key, self.now);
+            } else {
+                self.tellers.books.borrow_mut().accounts.chosen(key, &chosen, self.now);
             }
         }
     }

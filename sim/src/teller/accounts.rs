@@ -1,6 +1,6 @@
 //! What tellers do with the keys of a run of transactions, and what that must look like in the end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
@@ -9,7 +9,7 @@ use quorate_node::outcome::OutcomeReply;
 use quorate_node::tasks::commit::Verdict;
 use quorate_node::{Good, Request, What};
 use quorate_protocol::chain::votes::{Part, Update};
-use quorate_protocol::chain::{Change, Expect, Function, Token};
+use quorate_protocol::chain::{ChainState, Change, Expect, Function, Token};
 use quorate_protocol::replica::Seen;
 use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Siblings, Tick};
 
@@ -46,6 +46,8 @@ pub(crate) struct Accounts {
     shown: Vec<(Key, Bytes)>,
     /// When the chain of a key ended first. A read that finds no version says little from then on.
     ended: BTreeMap<Key, Tick>,
+    /// Keys that have had a version.
+    written: BTreeSet<Key>,
     /// All keys at the end, if they could be read and written then.
     last: Option<Vec<Read>>,
 }
@@ -181,9 +183,14 @@ fn access(key: Key, token: Token, value: Option<String>) -> Access {
 }
 
 impl Accounts {
-    /// The chain of a key has ended.
-    pub(crate) fn chain_ended(&mut self, key: Key, now: Tick) {
-        self.ended.entry(key).or_insert(now);
+    /// A state of a key is chosen. One without a version shows that its chain has ended, if it had one: the end itself
+    /// may never be chosen, but be extended at once.
+    pub(crate) fn chosen(&mut self, key: Key, state: &ChainState, now: Tick) {
+        if state.seq > 0 {
+            self.written.insert(key);
+        } else if state.is_initial() || self.written.contains(&key) {
+            self.ended.entry(key).or_insert(now);
+        }
     }
 
     /// How the operations of tellers have ended.
