@@ -283,6 +283,11 @@ pub(super) fn step(
     }
     Some(match (change, known(&state.once, state.once.look(id))) {
         (Change::Vote(_, part), Some(_)) if is_judged_again(state, part, options) => conflict(state),
+        (Change::Vote(..) | Change::Poll, Some(decision @ Decision::TooOld { .. })) => {
+            // Its horizon is written, and only a chain that has begun is ended again.
+            *state = state.begun(author.ballot);
+            decision
+        }
         (_, Some(decision)) => decision,
         // Whoever polls has found a yes, so the time of the transaction was checked.
         (Change::Vote(..) | Change::Outcome { .. }, None) if is_too_new(&state.once, id, author) => Decision::TooNew,

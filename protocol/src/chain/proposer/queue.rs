@@ -15,7 +15,7 @@ use std::sync::Arc;
 use super::{Out, Phase, Proposer, Waiting};
 use crate::chain::confirmed::Confirmed;
 use crate::chain::once::YOUNG_MS;
-use crate::chain::operation::{Operation, Step, Ticket};
+use crate::chain::operation::{Decision, Operation, Step, Ticket};
 use crate::chain::state::{Authorship, ChainState, Change, Function};
 use crate::chain::votes::{Transaction, Turn, Votes};
 use crate::ids::{OpId, Tick};
@@ -124,7 +124,7 @@ impl Proposer {
             step.next.once = base.once.clone();
             steps.push((waiting.ticket, step));
         }
-        if state.once == roomy {
+        if state.once == roomy && !self.refuses_for_ever(&steps) {
             // Run no round only to shrink the table.
             state.once = base.once.clone();
         } else {
@@ -142,6 +142,15 @@ impl Proposer {
         self.holders.chores.extend(old.map(|vote| Chore::Settle(Arc::clone(&vote.transaction))));
         self.holders.votes = state.votes.clone();
         (state, steps)
+    }
+
+    /// Whether a transaction is told that the key has forgotten it. That counts as a no, so the horizon that says it
+    /// must be chosen. Another proposer may forget other lanes, and would let the transaction vote.
+    pub(super) fn refuses_for_ever(&self, steps: &[(Ticket, Step)]) -> bool {
+        let asks =
+            |waiting: &Waiting| matches!(waiting.operation.change, Change::Vote(..) | Change::Poll | Change::Settle);
+        let mut forgotten = steps.iter().filter(|(_, step)| matches!(step.decision, Decision::TooOld { .. }));
+        forgotten.any(|(ticket, _)| self.queue.iter().any(|waiting| waiting.ticket == *ticket && asks(waiting)))
     }
 
     /// Notes that the key is a log with chunks to copy or delete, if these steps of clients have left it so.
