@@ -115,7 +115,8 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     // A dot names a version: its value need not be looked at. One that expires may be gone on some replicas already.
     let stays = |(dot, version): (Dot, &Version)| version.body.expires_ms().is_none().then_some(dot);
     let live: SmallVec<[Dot; 4]> = versions.live().filter_map(stays).collect();
-    let printed = (key, record.chain.accepted_at(), versions.context(), &live[..]);
+    let items = versions.item_dots().fold(0, |sum: u64, dot| sum.wrapping_add(dot.n));
+    let printed = (key, record.chain.accepted_at(), versions.known(), &live[..], items);
     let mut room = [0; TYPICAL_BYTES];
     let print = match postcard::to_slice(&printed, &mut room) {
         Ok(bytes) => xxh3_64(bytes),
@@ -172,7 +173,8 @@ impl KeyCounts {
         let accepted = record.chain.accepted.as_ref().filter(|accepted| accepted.ballot > record.chain.decided);
         let versions = accepted.map_or(&record.eventual, |accepted| &accepted.state.siblings);
         let values = versions.live().filter_map(|(_, version)| Some(version.value()?.len()));
-        let bytes = values.reduce(usize::saturating_add);
+        let collection = Some(versions.collection_bytes()).filter(|bytes| *bytes > 0);
+        let bytes = values.chain(collection).reduce(usize::saturating_add);
         Self {
             live: u64::from(bytes.is_some()),
             live_bytes: bytes.map_or(0, |bytes| (key.len() + bytes) as u64),

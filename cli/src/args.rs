@@ -21,8 +21,8 @@ use crate::exit::Exit;
 use crate::globals::Globals;
 use crate::json;
 use crate::kv::{
-    CasCommand, CountCommand, Del, ExpireCommand, Get, IncrCommand, Keys, LockCommand, LogCommand, Mget, Mput,
-    OutcomeCommand, PersistCommand, Put, Scan, Siblings, SnapshotCommand, TtlCommand, TxnCommand, WatchCommand,
+    CallCommand, CasCommand, CountCommand, Del, ExpireCommand, Get, IncrCommand, Keys, LockCommand, LogCommand, Mget,
+    Mput, OutcomeCommand, PersistCommand, Put, Scan, Siblings, SnapshotCommand, TtlCommand, TxnCommand, WatchCommand,
 };
 use crate::node::NodeCommand;
 use crate::ring::RingCommand;
@@ -64,6 +64,7 @@ pub(crate) enum Command {
     Expire(ExpireCommand),
     Persist(PersistCommand),
     Ttl(TtlCommand),
+    Call(CallCommand),
     Siblings(Siblings),
     Outcome(OutcomeCommand),
     Txn(TxnCommand),

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use quorate_node::layout::{BucketRefusal, Layout, LayoutChange, LayoutRefusal};
+use quorate_protocol::bucket::Counts;
 use quorate_protocol::bucket::{BucketName, BucketProperties};
 use quorate_protocol::record::WriteMode;
 use quorate_protocol::{BucketId, Level};
@@ -60,6 +61,9 @@ struct Wanted {
     /// Whether Redis clients are shown the newest of several siblings, and no error.
     #[arg(long, value_name = "BOOL")]
     show_newest: Option<bool>,
+    /// How INCRBY, HINCRBY and ZINCRBY count below linearizable: linearizable, or merge.
+    #[arg(long, value_name = "HOW")]
+    counts: Option<Counts>,
     #[command(flatten)]
     secret: Secret,
 }
@@ -81,6 +85,7 @@ struct BucketFields {
     blind_writes: bool,
     fsync_before_ack: bool,
     show_newest: bool,
+    counts: Counts,
 }
 
 impl Wanted {
@@ -94,6 +99,7 @@ impl Wanted {
             blind_writes: self.blind_writes.unwrap_or(bucket.blind_writes),
             fsync_before_ack: self.fsync_before_ack.unwrap_or(bucket.fsync_before_ack),
             show_newest: self.show_newest.unwrap_or(bucket.show_newest),
+            counts: self.counts.unwrap_or(bucket.counts),
             ..bucket
         }
     }
@@ -147,6 +153,7 @@ fn print_list<'a>(
         blind_writes: bucket.blind_writes,
         fsync_before_ack: bucket.fsync_before_ack,
         show_newest: bucket.show_newest,
+        counts: bucket.counts,
     };
     let mut buckets: Vec<BucketFields> = buckets.map(fields).collect();
     buckets.sort_by(|a, b| a.name.cmp(&b.name));
@@ -162,6 +169,7 @@ fn print_list<'a>(
         "blind writes",
         "fsync before ack",
         "show newest",
+        "counts",
     ]);
     for bucket in buckets {
         table.row([
@@ -173,6 +181,7 @@ fn print_list<'a>(
             bucket.blind_writes.to_string(),
             bucket.fsync_before_ack.to_string(),
             bucket.show_newest.to_string(),
+            bucket.counts.to_string(),
         ]);
     }
     output::print(table)?;

@@ -12,6 +12,7 @@
 //! - *Upon Ctrl-C or SIGTERM*: no process stays, nor a temporary directory, nor a fault on a cluster that runs anyway;
 //!   what was written before stays.
 
+mod cart;
 mod table;
 
 use std::fs::File;
@@ -118,6 +119,11 @@ pub(crate) struct Compare {
     /// of kept as siblings.
     #[arg(long)]
     blind_updates: bool,
+
+    /// Fill shopping carts instead: each as a hash, and as one value that is read and written back. Tells what each
+    /// level keeps of them, and writes carts.json.
+    #[arg(long, conflicts_with_all = ["mix", "blind_updates"])]
+    carts: bool,
 
     /// Operations that are due a second, of all clients together.
     #[arg(long, default_value_t = 400.0, value_parser = rate::<100_000>)]
@@ -228,6 +234,9 @@ async fn compare(command: &Compare, globals: &Globals, stop: &CancellationToken)
     }
     let plan = command.plan(seed, &found.nodes, globals.timeout.unwrap_or(DEADLINE))?;
     std::fs::create_dir_all(&command.out).map_err(written(&command.out))?;
+    if command.carts {
+        return cart::compare(command, (&plan, &place), globals.output, stop).await;
+    }
     let (levels, seconds, faults) = (command.levels.len(), command.seconds, plan.schedule.len());
     output::note(format_args!(
         "seed {seed}: {levels} levels, {seconds} s each, {faults} faults; the report goes to {}",

@@ -13,6 +13,10 @@ pub(crate) fn called_here(word: &str) -> Option<&'static str> {
         "setex" | "psetex" => "put KEY VALUE --ttl TIME",
         "pexpire" => "expire KEY TIME",
         "pttl" => "ttl KEY",
+        "hset" | "hget" | "hgetall" => "call HSET KEY FIELD VALUE",
+        "sadd" | "smembers" => "call SADD KEY MEMBER",
+        "zadd" | "zrange" => "call ZADD KEY SCORE MEMBER",
+        "lpush" | "rpush" | "lrange" => "call RPUSH KEY VALUE",
         "info" | "ping" | "cluster" | "nodes" => "status",
         _ => return None,
     })

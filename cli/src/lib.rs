@@ -105,6 +105,7 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Cas(command) => with_runtime(kv::cas(command, globals)),
         Command::Incr(command) => with_runtime(kv::incr(&command, globals)),
         Command::Expire(command) => with_runtime(kv::expire(&command, globals)),
+        Command::Call(command) => with_runtime(kv::call(command, globals)),
         Command::Persist(command) => with_runtime(kv::persist(&command, globals)),
         Command::Ttl(command) => with_runtime(kv::ttl(&command, globals)),
         Command::Siblings(command) => with_runtime(kv::siblings(&command, globals)),

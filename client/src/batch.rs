@@ -153,6 +153,7 @@ impl Batch<'_> {
             session: None,
             micros_left: 0,
             begin_by: None,
+            edit: None,
             confirmed: None,
         };
         Writes(places.iter().map(|place| &self.pairs[*place]).map(write).collect())

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{StreamExt, iter};
+use quorate_protocol::collection::Command;
 use quorate_protocol::{Body, Level, OpId};
 use quorate_ring::NodeId;
 
 use crate::batch;
 use crate::change::{Change, Compare};
 use crate::client::Inner;
+use crate::collection::{Hash, List, Set, SortedSet};
 use crate::commit::{Commit, TransactionError};
 use crate::error::Error;
 use crate::fate::AskFate;
@@ -163,6 +165,32 @@ impl Bucket {
     /// Has the value of a key stay, and gives whether there is a value. Linearizable, and applied once.
     pub fn persist(&self, key: impl AsRef<[u8]>) -> Change<bool> {
         Change::expire(self.target(key), None)
+    }
+
+    /// The hash under a key.
+    pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash {
+        Hash(self.target(key))
+    }
+
+    /// The set under a key.
+    pub fn set(&self, key: impl AsRef<[u8]>) -> Set {
+        Set(self.target(key))
+    }
+
+    /// The sorted set under a key.
+    pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet {
+        SortedSet(self.target(key))
+    }
+
+    /// The list under a key.
+    pub fn list(&self, key: impl AsRef<[u8]>) -> List {
+        List(self.target(key))
+    }
+
+    /// Runs any command on a collection or a counter, see [`Written::result`]. It is linearizable, whatever its level,
+    /// unless it [merges](Command::merges); adding a number also unless the bucket has `counts = "merge"`.
+    pub fn edit(&self, key: impl AsRef<[u8]>, command: Command) -> Write {
+        Write::edit(self.target(key), command)
     }
 
     /// Takes a lock, which is a key of this bucket while somebody holds it.

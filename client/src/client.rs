@@ -30,6 +30,7 @@ use crate::bucket::Bucket;
 use crate::builder::ClientBuilder;
 use crate::change::{Change, Compare};
 use crate::clock::{Budget, Clock, micros, wall_ms};
+use crate::collection::{Hash, List, Set, SortedSet};
 use crate::commit::{Commit, TransactionError};
 use crate::driver::Driven;
 use crate::error::{ConnectError, Error, Subject, Unreached, Verb};
@@ -181,6 +182,26 @@ impl Client {
     /// As [`Bucket::set_if_greater`], in the bucket `default`.
     pub fn set_if_greater(&self, key: impl AsRef<[u8]>, number: i64) -> Change<i64> {
         self.default_bucket().set_if_greater(key, number)
+    }
+
+    /// As [`Bucket::hash`], in the bucket `default`.
+    pub fn hash(&self, key: impl AsRef<[u8]>) -> Hash {
+        self.default_bucket().hash(key)
+    }
+
+    /// As [`Bucket::set`], in the bucket `default`.
+    pub fn set(&self, key: impl AsRef<[u8]>) -> Set {
+        self.default_bucket().set(key)
+    }
+
+    /// As [`Bucket::sorted_set`], in the bucket `default`.
+    pub fn sorted_set(&self, key: impl AsRef<[u8]>) -> SortedSet {
+        self.default_bucket().sorted_set(key)
+    }
+
+    /// As [`Bucket::list`], in the bucket `default`.
+    pub fn list(&self, key: impl AsRef<[u8]>) -> List {
+        self.default_bucket().list(key)
     }
 
     /// As [`Bucket::outcome`], in the bucket `default`.

@@ -16,6 +16,7 @@ use futures::future::BoxFuture;
 use quorate_protocol::chain::Function;
 use quorate_protocol::chain::state::{Inapplicable, number};
 use quorate_protocol::chain::votes::{KeyName, Part, Update, digest};
+use quorate_protocol::collection::Command;
 use quorate_protocol::log::LogChange;
 use quorate_protocol::outcome::{Excess, Outcome, Reason};
 use quorate_protocol::validate::check_transaction;
@@ -127,6 +128,11 @@ impl Commit {
     /// Appends to a value.
     pub fn append(self, key: impl AsRef<[u8]>, tail: impl IntoBytes) -> Self {
         self.with(key, Update::Modify(Function::Append(tail.into_bytes())), None)
+    }
+
+    /// Changes a collection, see [`Bucket::edit`]. Several commands on one key are applied in their order.
+    pub fn edit(self, key: impl AsRef<[u8]>, command: Command) -> Self {
+        self.with(key, Update::Modify(Function::Edit(vec![command])), None)
     }
 
     /// Pushes an entry to a log.
@@ -312,6 +318,7 @@ fn both(earlier: Update, later: Update) -> Option<Update> {
         (Modify(F::Log(LogChange::Push(first))), Modify(F::Log(LogChange::Push(second)))) => {
             Modify(F::Log(LogChange::Push([first, second].concat())))
         }
+        (Modify(F::Edit(first)), Modify(F::Edit(second))) => Modify(F::Edit([first, second].concat())),
         _ => return None,
     })
 }

@@ -35,7 +35,7 @@ use tarpc::client::RpcError;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use crate::client::Inner;
-use crate::clock::{Budget, micros};
+use crate::clock::{Budget, micros, wall_ms};
 use crate::error::Unreached;
 use crate::link::{Channel, Link, LinkError, call_context};
 
@@ -108,7 +108,11 @@ impl Request for WriteRequest {
 
     /// A linearizable write is applied once, in its place in the order, whenever a sending of it begins.
     fn nature(&self) -> Nature {
-        if self.level == Some(Level::Linearizable) { Nature::Change } else { Nature::Write }
+        match &self.edit {
+            _ if self.level == Some(Level::Linearizable) => Nature::Change,
+            Some(edit) if !edit.command.is_repeatable() => Nature::Once,
+            _ => Nature::Write,
+        }
     }
 
     /// A write under a name that was sent before begins as a retry.
@@ -117,7 +121,11 @@ impl Request for WriteRequest {
     }
 
     fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self {
-        Self { attempt, begin_by, micros_left, ..self.clone() }
+        let mut sent = Self { attempt, begin_by, micros_left, ..self.clone() };
+        if let Some(edit) = &mut sent.edit {
+            edit.age_ms = wall_ms().saturating_sub(self.op.issued_ms);
+        }
+        sent
     }
 
     fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<WriteReply>> + Send {

@@ -41,6 +41,8 @@ pub enum Verb {
     Expire,
     /// Has the value of a key stay.
     Persist,
+    /// A command on a collection or a counter.
+    Edit,
     /// A transaction.
     Commit,
     /// A transaction that only reads.
@@ -75,6 +77,7 @@ impl Verb {
             | Self::SetIfGreater
             | Self::Expire
             | Self::Persist
+            | Self::Edit
             | Self::Commit
             | Self::Push
             | Self::Trim
@@ -98,6 +101,7 @@ impl fmt::Display for Verb {
             Self::SetIfGreater => "set-if-greater",
             Self::Expire => "expire",
             Self::Persist => "persist",
+            Self::Edit => "change",
             Self::Commit => "commit",
             Self::Snapshot => "snapshot",
             Self::Push => "push",
@@ -396,6 +400,11 @@ impl Error {
             (Some(Reason::LinOnlyBucket { .. }), _) => Some("write at linearizable"),
             (Some(Reason::NotDeleted), _) => {
                 Some("read the key; if it is still to be deleted, ask for that as a new operation")
+            }
+            (_, Outcome::Unknown)
+                if self.operation().verb == Verb::Edit && self.op().is_some_and(|op| op.is_eventual()) =>
+            {
+                Some("read the key to see what became of it: sent again, it may be applied twice")
             }
             (_, Outcome::Unknown) if self.op().is_some() => Some(
                 "retry it under its operation id, which applies it once at most, or settle it, after which it is known",

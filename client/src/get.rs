@@ -108,7 +108,7 @@ impl Read {
         Self::new(key, ReadReply { siblings, context, token, unseen: 0, receipt: receipt.clone() })
     }
 
-    /// The value, or `None` if the key is absent or deleted.
+    /// The value, or `None` if the key is absent or deleted. A collection is one value, see [`Sibling::collection`].
     ///
     /// # Errors
     /// [`Conflict`] when concurrent writes left several values: merge them, and put the result with this read's

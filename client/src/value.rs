@@ -32,7 +32,7 @@ use bytes::Bytes;
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is neither text nor bytes",
-    note = "values are bytes: send a number as text, with `.to_string()`, and anything else by `Bucket::json`"
+    note = "values are bytes: send a fraction as text, with `.to_string()`, and anything else by `Bucket::json`"
 )]
 pub trait IntoBytes {
     /// The bytes.
@@ -80,6 +80,19 @@ impl IntoBytes for Cow<'_, str> {
         self.into_owned().into()
     }
 }
+
+/// A whole number is sent as its decimal text, which `incr` can add to.
+macro_rules! as_text {
+    ($($number:ty),*) => {$(
+        impl IntoBytes for $number {
+            fn into_bytes(self) -> Bytes {
+                self.to_string().into()
+            }
+        }
+    )*};
+}
+
+as_text!(i32, i64, u32, u64, usize);
 
 impl<T: IntoBytes + Clone> IntoBytes for &T {
     fn into_bytes(self) -> Bytes {

@@ -25,6 +25,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::IntoFuture;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,7 @@ use quorate_protocol::session::watch::{News, Position, Watch as Machine, WatchEf
 use quorate_protocol::{Dot, Level};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::NewsRequest;
+use quorate_rpc::kv::Sibling;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -140,7 +142,7 @@ struct Following {
     watch: Watch,
     /// What was read. The session of `watch` has seen what was told of it.
     session: Session,
-    machine: Machine<Bytes, Vec<Dot>>,
+    machine: Machine<Bytes, Vec<(Dot, u64)>>,
     effects: Vec<WatchEffect<Bytes>>,
     work: FuturesUnordered<BoxFuture<'static, Event>>,
     ready: VecDeque<Update>,
@@ -337,8 +339,10 @@ impl Following {
 }
 
 /// What a key shows: two reads that show the same show the same writes.
-fn shown(read: &Read) -> Vec<Dot> {
-    read.siblings().iter().map(|sibling| sibling.dot).collect()
+fn shown(read: &Read) -> Vec<(Dot, u64)> {
+    // A collection is the work of many operations. A removal does not change its dot.
+    let digest = |sibling: &Sibling| BuildHasherDefault::<DefaultHasher>::default().hash_one(sibling.body());
+    read.siblings().iter().map(|it| (it.dot, if it.op.is_none() { digest(it) } else { 0 })).collect()
 }
 
 fn later(pause: Duration, came: Event) -> BoxFuture<'static, Event> {

@@ -3,12 +3,15 @@
 use std::future::IntoFuture;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_protocol::bucket::Counts;
+use quorate_protocol::collection::Command;
 use quorate_protocol::outcome::Receipt;
-use quorate_protocol::validate::check_write;
+use quorate_protocol::validate::{check_commands, check_write};
 use quorate_protocol::{Access, Body, Dot, Level, OpId};
-use quorate_rpc::kv::{WriteContext, WriteReply, WriteRequest};
+use quorate_rpc::kv::{Edit, WriteContext, WriteReply, WriteRequest};
 
 use crate::change::Changed;
 use crate::context::Context;
@@ -27,12 +30,18 @@ pub struct Write {
     body: Body,
     ttl: Option<Duration>,
     context: WriteContext,
+    /// What it does instead.
+    command: Option<Command>,
 }
 
 impl Write {
     pub(crate) fn new(target: Target, body: Body) -> Self {
         let verb = if body.value().is_some() { Verb::Put } else { Verb::Delete };
-        Self { target, verb, body, ttl: None, context: WriteContext::Blind }
+        Self { target, verb, body, ttl: None, context: WriteContext::Blind, command: None }
+    }
+
+    pub(crate) fn edit(target: Target, command: Command) -> Self {
+        Self { verb: Verb::Edit, command: Some(command), ..Self::new(target, Body::Tombstone) }
     }
 
     /// The level, instead of the client's or the bucket's.
@@ -92,11 +101,16 @@ impl Write {
     }
 
     async fn run(self) -> Result<Written, Error> {
-        let Self { target, verb, body, ttl, context } = self;
+        let Self { mut target, verb, body, ttl, context, command } = self;
         let budget = target.inner.clock.budget(target.settings.deadline);
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());
+        let checked = check_commands(command.as_slice()).and(checked);
         let ttl_ms = checked.map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
+        let is_exact_count = matches!(command, Some(Command::Add(..))) && info.counts == Counts::Linearizable;
+        if is_exact_count || command.as_ref().is_some_and(|command| !command.merges()) {
+            target.settings.level = Some(Level::Linearizable);
+        }
         check_write(target.level(&info), context == WriteContext::Blind, info.write_mode, info.name.as_str())
             .map_err(|reason| target.invalid(verb, Some(&info), reason))?;
         let turn = target.turn(verb, &info, budget).await?;
@@ -115,12 +129,13 @@ impl Write {
             session: session.clone(),
             micros_left: 0,
             begin_by: None,
+            edit: command.clone().map(|command| Box::new(Edit { command, age_ms: 0 })),
             confirmed: None,
         };
         let Mutated { op, reply, sendings } = target.mutate(verb, (&snapshot, &info), budget, request).await?;
         if let Some(turn) = turn {
             let seen = reply.session.clone().unwrap_or_else(|| reply.context.clone());
-            turn.remember(seen, body.value().is_some());
+            turn.remember(seen, body.value().is_some() || command.is_some());
         }
         Ok(Written::new(op, reply, sendings))
     }
@@ -142,6 +157,7 @@ pub struct Written {
     dot: Option<Dot>,
     context: Context,
     token: Option<Token>,
+    result: Option<Bytes>,
     receipt: Receipt,
     sendings: u32,
 }
@@ -149,13 +165,14 @@ pub struct Written {
 impl Written {
     pub(crate) fn new(op: OpId, reply: WriteReply, sendings: u32) -> Self {
         let token = reply.token.map(Token::from);
-        Self { op, dot: reply.dot, context: reply.context.into(), token, receipt: reply.receipt, sendings }
+        let WriteReply { dot, context, result, receipt, .. } = reply;
+        Self { op, dot, context: context.into(), token, result, receipt, sendings }
     }
 
     /// What a change left behind that set a value.
     pub(crate) fn by_change<T>(changed: &Changed<T>) -> Self {
         let (context, receipt) = (changed.context().clone(), changed.receipt().clone());
-        Self { op: changed.op(), dot: None, context, token: Some(changed.token()), receipt, sendings: 1 }
+        Self { op: changed.op(), dot: None, context, token: Some(changed.token()), result: None, receipt, sendings: 1 }
     }
 
     /// The name of the operation, the same in every sending of it. It is for records: a linearizable write that was
@@ -179,6 +196,11 @@ impl Written {
     /// At `linearizable`, the key's version since: a fencing token. Other levels have none.
     pub fn token(&self) -> Option<Token> {
         self.token
+    }
+
+    /// What its [`Command`] tells.
+    pub fn result(&self) -> Option<&Bytes> {
+        self.result.as_ref()
     }
 
     /// What was reached: level, replicas, hints, times.

@@ -45,6 +45,7 @@ fn read(decoder: &mut Decoder, index: usize, subtable: Subtable, cluster: &Clust
         blind_writes: table.key("blind_writes").or(default.blind_writes),
         fsync_before_ack: table.key("fsync_before_ack").or(default.fsync_before_ack),
         show_newest: table.key("show_newest").or(default.show_newest),
+        counts: table.key("counts").or(default.counts),
         ..default
     };
     table.finish();

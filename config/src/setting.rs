@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use quorate_protocol::bucket::Counts;
 use quorate_protocol::record::WriteMode;
 use quorate_protocol::{BucketName, Level};
 use quorate_ring::{NodeId, Zone};
@@ -155,6 +156,7 @@ texts! {
     ClusterId: "1 to 64 letters, digits, dots, hyphens or underscores, in quotes, such as \"shop-production\"",
     BucketName: "1 to 64 lower-case letters, digits, hyphens or underscores, in quotes, such as \"carts\"",
     Level: "one, quorum, all, linearizable or rXwY, in quotes, such as \"quorum\" or \"r2w1\"",
+    Counts: "\"linearizable\" or \"merge\"",
     WriteMode: "\"mixed\" or \"lin_only\"",
     LogFormat: "\"text\" or \"json\"",
     LogFilter: "a level (off, error, warn, info, debug or trace), or levels per module, in quotes, such as \"info\" \

@@ -127,6 +127,7 @@ fn every_line_says_who_decided_it() {
     blind_writes = true      # default
     fsync_before_ack = true  # default
     show_newest = true       # default
+    counts = "linearizable"  # default
     "#);
 }
 

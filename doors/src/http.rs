@@ -7,6 +7,7 @@
 //! ```
 
 mod cluster;
+mod command;
 mod connection;
 mod faults;
 mod json;
@@ -70,7 +71,7 @@ struct Door {
                        A cluster with TLS wants HTTP Basic, a bearer token or a client certificate."
     ),
     paths(
-        kv::get, kv::put, kv::delete, many::scan, many::batch, transaction::commit,
+        kv::get, kv::put, kv::delete, many::scan, many::batch, transaction::commit, command::run,
         watch::watch, ring::replicas, cluster::cluster,
         cluster::events, ring::ring, ring::repair, faults::list, faults::set, faults::heal, faults::pause,
         workload::run, cluster::metrics, cluster::healthz, cluster::readyz,
@@ -108,6 +109,7 @@ fn routes() -> Router {
         .route("/v1/kv/{bucket}", get(many::scan))
         .route("/v1/batch", post(many::batch))
         .route("/v1/transaction", post(transaction::commit))
+        .route("/v1/command", post(command::run))
         .route("/v1/watch", get(watch::watch))
         .route("/v1/replicas/{bucket}/{*key}", get(ring::replicas))
         .route("/v1/cluster", get(cluster::cluster))

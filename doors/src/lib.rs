@@ -30,7 +30,7 @@ use quorate_server::{Running, ServeError};
 use tokio::net::TcpListener;
 
 pub use http::read_any_request;
-pub use redis::run_any_commands;
+pub use redis::{CallError, Said, call, is_collection_command, run_any_commands};
 
 /// The addresses of all doors. They are bound before the node starts: if one is in use, nothing changes on disk.
 #[derive(Debug)]

@@ -1,10 +1,11 @@
 //! The Redis protocol, RESP2 and RESP3.
 //!
 //! **Promise.** A command of the [`table`] answers as Redis does, byte for byte, unless its row says otherwise. One
-//! that only reads or only writes runs at the connection's level. One that reads and then writes is linearizable.
+//! that only reads or only writes runs at the connection's level. So does one that merges. Any other that reads and
+//! then writes is linearizable.
 //!
 //! ```text
-//!   parser --> connection --> table --+--> strings, expiry: what a command makes of one key's `cell`
+//!   parser --> connection --> table --+--> strings, collections, sorted, expiry: what becomes of a key's `cell`
 //!                  ^                  |        `keys` runs that as a read, a write, or one of the `updates`
 //!   reply ---------+                  +--> session, transaction, scan, cluster, about, extension
 //! ```
@@ -12,8 +13,10 @@
 //! Sources: the Redis protocol specification and command reference. `tests/doors/` compares with a real server.
 
 mod about;
+mod call;
 mod cell;
 mod cluster;
+mod collections;
 mod connection;
 mod expiry;
 mod extension;
@@ -27,6 +30,7 @@ mod recent;
 mod reply;
 mod scan;
 mod session;
+mod sorted;
 mod strings;
 mod table;
 mod transaction;
@@ -44,6 +48,7 @@ use crate::cached::Cached;
 use crate::clients::Clients;
 use crate::pace::Pace;
 
+pub use call::{CallError, Said, call, is_collection_command};
 pub use fuzz::run_any_commands;
 
 const WHEN_FULL: &str = "-ERR max number of clients reached\r\n";

@@ -24,8 +24,10 @@
 //! | what it noted, and the history that follows | `note.rs`, `covers.rs` |
 //! | what it cost, and how long messages travelled | `meters.rs` |
 //! | one level from start to end | `run.rs` |
+//! | other work: shopping carts | `cart.rs` |
 //! | the report as a page that opens from disk | `page.rs` |
 
+pub mod cart;
 mod client;
 mod covers;
 mod error;

@@ -75,8 +75,8 @@ impl Clock {
     /// Follows the stamps of versions that another node has sent, but for those from too far ahead.
     pub fn follow(&mut self, sent: &Siblings, now: Moment) {
         let now_ms = self.now_ms(now);
-        for (_, version) in sent.live() {
-            let _ = self.hybrid.observe(version.hlc, now_ms);
+        for hlc in sent.stamps() {
+            let _ = self.hybrid.observe(hlc, now_ms);
         }
     }
 }

@@ -25,6 +25,7 @@
 //!   that comes of it, try again a few times: a write at a weaker level may be on its way.
 
 mod effects;
+mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,18 +33,17 @@ use quorate_protocol::chain;
 use quorate_protocol::chain::operation::{Answer, Done, NotDone, Operation as Wish, Ticket};
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::chain::read::{ChainRead, Found};
-use quorate_protocol::eventual::read::{Read, ReadAnswer, ReadFailure, ReadPlan};
-use quorate_protocol::eventual::route::{Route, route};
-use quorate_protocol::eventual::write::{Write, WriteFailure, WriteFailureCause, WritePlan, Written};
+use quorate_protocol::eventual::read::{Read, ReadAnswer, ReadFailure};
+use quorate_protocol::eventual::write::{Write, WriteFailure, WriteFailureCause, Written};
 use quorate_protocol::machine::{Effect, Input, Moved, Outbox, Timer};
 use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
-use quorate_protocol::quorum::{ReadQuorum, WriteQuorum};
-use quorate_protocol::replica::{Mint, Refusal, ReplicaReply, ReplicaRequest, Seen};
+use quorate_protocol::quorum::WriteQuorum;
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Context, Defect, Dot, Level, OpId, Options, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use self::effects::{Ready, ask, down};
-use crate::contact::may_lack_writes;
+use self::plan::{Plan, plan};
 use crate::driver::{Driver, Kind, Place, Task};
 use crate::replica::Served;
 use crate::request::{Good, Request, What};
@@ -130,14 +130,6 @@ struct Look<C> {
     rounds: u8,
 }
 
-/// How a request is served.
-enum Plan {
-    Read(ReadPlan),
-    Write(WritePlan),
-    Look(ReadPlan),
-    Forward(NodeId, u8),
-}
-
 impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     /// Serves a request, which another node may have handed on.
     pub fn begin<D: Driver<K, C, Watch = W>>(
@@ -167,7 +159,8 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             Err(failure) => return driver.answer(caller, Err(failure.of(request.what.attempt()))),
         };
         let (now, Request { key, level, deadline, what }) = (driver.now(), request);
-        let begin_by = if let What::Write { begin_by, .. } = &what { *begin_by } else { None };
+        let begin_by =
+            if let What::Write { begin_by, .. } | What::Edit { begin_by, .. } = &what { *begin_by } else { None };
         let machine = match (plan, what) {
             (Plan::Look(plan), What::Read { seen }) => {
                 let look = Look { caller, seen, began: now, rounds: 0 };
@@ -528,76 +521,10 @@ fn is_replaced<K, C, W, D: Driver<K, C, Watch = W>>(driver: &mut D, task: &mut T
     let held = driver.serve(task, &ReplicaRequest::Read { strict: None });
     let Served { reply: ReplicaReply::State { siblings: held }, after: None, .. } = held else { return false };
     let is_live = |dot: Dot| held.live().any(|(live, _)| live == dot);
-    delta.live().all(|(dot, _)| held.context().covers(dot) && !is_live(dot))
-}
-
-/// Decides who serves a request, and how.
-fn plan<K, C, D: Driver<K, C>>(
-    driver: &mut D,
-    request: &Request<K>,
-    place: &Place,
-    was_forwarded: bool,
-) -> Result<Plan, Failure> {
-    let (me, options, epoch, patience) = (driver.me(), driver.options(), place.partition.epoch, driver.patience());
-    let invalid = |invalid| Failure::refused(Reason::InvalidLevel(invalid));
-    match &request.what {
-        What::Change { .. } | What::Own(_) => unreachable!("a change goes to its key's proposer"),
-        What::Read { seen } => {
-            let quorum = ReadQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
-            let is_linearizable = request.level == Level::Linearizable;
-            let preferred = driver.preferred(&place.homes);
-            let spares_some = !request.level.is_strict() && usize::from(quorum.needed().count()) < place.homes.len();
-            let plan = ReadPlan {
-                me,
-                level: request.level,
-                epoch,
-                since: place.partition.since,
-                quorum,
-                preferred,
-                down: down(driver, &place.homes),
-                seen: seen.clone(),
-                repair_behind: !is_linearizable && spares_some && driver.repairs_behind(),
-                hedge_after_micros: patience.hedge_after,
-                now_ms: driver.now_ms(),
-                deadline: request.deadline,
-                options,
-            };
-            Ok(if is_linearizable { Plan::Look(plan) } else { Plan::Read(plan) })
-        }
-        What::Write { op, attempt, seen, body, .. } => {
-            let quorum = WriteQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
-            let down = down(driver, &place.homes);
-            let lacks_writes =
-                *seen == Seen::Blind && may_lack_writes(me, &place.homes, |home| driver.is_made_up(home));
-            match route((me, place.partition.role), lacks_writes, &quorum, &down, was_forwarded) {
-                Route::Here(role) => {
-                    let hlc = driver.stamp();
-                    Ok(Plan::Write(WritePlan {
-                        me,
-                        role,
-                        level: request.level,
-                        epoch,
-                        since: place.partition.since,
-                        down,
-                        quorum,
-                        mint: Mint {
-                            seen: seen.clone(),
-                            body: body.clone(),
-                            op: Some(*op),
-                            hlc,
-                            siblings_max: place.siblings_max,
-                        },
-                        attempt: *attempt,
-                        deadline: request.deadline,
-                        hint_after_micros: patience.hint_after,
-                        options,
-                    }))
-                }
-                Route::Forward(home) => Ok(Plan::Forward(home, quorum.needed().count())),
-                Route::Nowhere => Err(nobody_there(&quorum, &down)),
-            }
-        }
-    }
+    // Of a command it is not known: a removal leaves nothing to look for.
+    delta.is_plain()
+        && delta.live_count() > 0
+        && delta.live().all(|(dot, _)| held.context().covers(dot) && !is_live(dot))
 }
 
 /// A write that no home replica can be reached for; nothing was sent. Names those that are away.

@@ -11,7 +11,10 @@ use quorate_protocol::KeyRecord;
 
 use crate::key::StorageKey;
 
-/// The dots of a fallback, without their values.
+/// Counts and entries are remembered as they are, up to so many bytes of a key: a count must be known to be added to.
+const ITEMS_BYTES_MAX: usize = 2_048;
+
+/// The dots of a fallback, without their plain values.
 #[derive(Debug, Default)]
 pub(crate) struct Fallback {
     records: BTreeMap<StorageKey, KeyRecord>,
@@ -31,10 +34,14 @@ impl Fallback {
         let is_new = known.is_none();
         let mut record = known.unwrap_or_default();
         let result = transition(&mut record);
-        if record == KeyRecord::default() {
+        if record == KeyRecord::default() && is_new {
             return result;
         }
-        record.eventual = record.eventual.outline();
+        if record.eventual.is_plain() {
+            record.eventual = record.eventual.outline();
+        } else if record.eventual.bytes() > ITEMS_BYTES_MAX {
+            record = KeyRecord::default();
+        }
         self.records.insert(key.clone(), record);
         if is_new {
             self.order.push_back(key.clone());
@@ -66,6 +73,7 @@ mod tests {
             op: None,
             hlc: Hlc(1),
             siblings_max: 4,
+            edit: None,
         };
         let key = StorageKey::new(PartitionId(0), BucketId(0), key.as_bytes());
         fallback.change(&key, 1, |record| {

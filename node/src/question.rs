@@ -95,8 +95,8 @@ pub enum Answer {
     Purged(PurgedKeys),
     /// What it knows of each key, durably.
     Retire(Vec<Retired>),
-    /// All that the node has seen of the key, how many versions are live, and the next of them.
-    Versions(Context, u64, Vec<(Dot, Version)>),
+    /// The key without its versions, how many of those are live, and the next of them.
+    Versions(Siblings, u64, Vec<(Dot, Version)>),
     /// What the node holds of each of their partitions.
     Usage(Vec<(StoredPart, Usage)>),
     /// What the key has decided.
@@ -116,7 +116,9 @@ impl Answer {
             }
             Self::Sums(sums) => size_of_val(sums.as_slice()),
             Self::Purged(purged) => purged.parts.iter().map(|(.., runs)| runs.len()).sum(),
-            Self::Versions(.., page) => page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum(),
+            Self::Versions(rest, _, page) => {
+                rest.bytes() + page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum::<usize>()
+            }
             Self::Usage(parts) => size_of_val(parts.as_slice()),
             Self::Proposed(said) => said.iter().flat_map(|said| &said.siblings).map(Siblings::bytes).sum(),
             Self::Done | Self::Refused(_) | Self::Retire(_) => 0,

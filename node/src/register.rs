@@ -90,7 +90,7 @@ pub fn step(
 /// # Errors
 /// It holds something that this build cannot read.
 pub fn layout(state: &ChainState) -> Result<Option<Layout>, postcard::Error> {
-    state.values().next().map(|value| postcard::from_bytes(value)).transpose()
+    state.values().next().map(|value| postcard::from_bytes(&value)).transpose()
 }
 
 /// Each member acts at least once in this many turns, whoever else is up.

@@ -15,7 +15,7 @@ use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{
-    Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply, mint, needs_fresh_epoch,
+    Edit, Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply, mint, needs_fresh_epoch,
 };
 use quorate_protocol::{Actor, Context, Defect, KeyEpoch, KeyRecord, Level, Options, Siblings};
 use quorate_ring::NodeId;
@@ -122,6 +122,11 @@ impl Minter {
         } else {
             None
         };
+        let found = write.edit.as_ref().and_then(|edit| Some((edit, host.purged().left_of(&edit.found)?)));
+        if let Some((edit, found)) = found {
+            let write = Mint { edit: Some(Box::new(Edit { found, ..Edit::clone(edit) })), ..write.clone() };
+            return mint(record, self.me, fresh, &write, self.options, notes);
+        }
         let seen = left_to_replace(&host.purged(), record, &write.seen);
         let shorter = seen.map(|seen| Mint { seen: Seen::Context(seen), ..write.clone() });
         mint(record, self.me, fresh, shorter.as_ref().unwrap_or(write), self.options, notes)
@@ -320,9 +325,13 @@ impl Records {
         if minter.options.has(Defect::FallbackRepeatsDots) {
             return mint(&mut KeyRecord::default(), minter.me, Some(KeyEpoch(1)), write, minter.options, notes);
         }
-        let minted = self
-            .fallback
-            .change(key, minter.fallback_keys_max, |record| minter.mint(host, record, write, is_late, notes))?;
+        let minted = self.fallback.change(key, minter.fallback_keys_max, |record| {
+            // The delta of a command may repeat versions, and their values are not remembered.
+            if write.edit.is_some() && record.eventual.live_count() > 0 {
+                *record = KeyRecord::default();
+            }
+            minter.mint(host, record, write, is_late, notes)
+        })?;
         notes.sometimes(Mark::FallbackMinted);
         Ok(minted)
     }

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use quorate_protocol::chain::operation::Done;
 use quorate_protocol::chain::state::{Function, Token};
 use quorate_protocol::chain::{self, ChainState};
+use quorate_protocol::collection::Command;
 use quorate_protocol::eventual::read::ReadAnswer;
 use quorate_protocol::eventual::write::Written;
 use quorate_protocol::outcome::{Reason, Receipt, Sized};
 use quorate_protocol::record::WriteMode;
 use quorate_protocol::replica::{Refusal, Seen};
-use quorate_protocol::validate::{check_function, check_length, check_ttl, check_write};
+use quorate_protocol::validate::{check_body, check_commands, check_function, check_length, check_ttl, check_write};
 use quorate_protocol::{Attempt, Body, Context, Level, OpId, Tick};
 
 /// A client's request about the key `K`.
@@ -45,6 +46,19 @@ pub enum What {
         seen: Seen,
         /// What it puts.
         body: Body,
+    },
+    /// Change a collection or a counter below linearizable.
+    Edit {
+        /// The client's name for it.
+        op: OpId,
+        /// Whether an earlier sending may have had an effect.
+        attempt: Attempt,
+        /// The last tick at which it may begin.
+        begin_by: Option<Tick>,
+        /// The change.
+        command: Command,
+        /// How many milliseconds ago it was first sent.
+        age_ms: u64,
     },
     /// Change the key by consensus.
     Change {
@@ -104,7 +118,7 @@ impl What {
     pub fn op(&self) -> Option<OpId> {
         match self {
             Self::Read { .. } | Self::Own(_) => None,
-            Self::Write { op, .. } | Self::Change { op, .. } => Some(*op),
+            Self::Write { op, .. } | Self::Edit { op, .. } | Self::Change { op, .. } => Some(*op),
         }
     }
 
@@ -113,17 +127,37 @@ impl What {
     pub fn attempt(&self) -> Attempt {
         match self {
             Self::Read { .. } | Self::Own(_) => Attempt(0),
-            Self::Write { attempt, .. } | Self::Change { attempt, .. } => *attempt,
+            Self::Write { attempt, .. } | Self::Edit { attempt, .. } | Self::Change { attempt, .. } => *attempt,
         }
     }
 
-    /// As it is served at this level: a put or delete at linearizable changes the key by consensus.
+    /// As it is served at this level: a put, delete or command at linearizable changes the key by consensus.
     ///
     /// # Errors
     /// A value is too long, or the bucket takes no such write.
     pub fn at(self, level: Level, bucket: Takes<'_>) -> Result<Self, Reason> {
         for value in self.values() {
             check_length(Sized::Value, value.len())?;
+        }
+        match &self {
+            Self::Write { body, .. } => check_body(body)?,
+            Self::Change { change, .. } => {
+                if let chain::Change::Write(body) | chain::Change::Cas { body, .. } = change.without_fence() {
+                    check_body(body)?;
+                }
+            }
+            Self::Edit { op, attempt, command, .. } => {
+                check_commands(std::slice::from_ref(command))?;
+                check_write(level, true, bucket.write_mode, bucket.name)?;
+                if level == Level::Linearizable {
+                    let change = chain::Change::Modify(Function::Edit(vec![command.clone()]));
+                    return Ok(Self::Change { op: *op, attempt: *attempt, change });
+                }
+                if !command.merges() || (attempt.is_retry() && !command.is_repeatable()) {
+                    return Err(Reason::NeedsConsensus);
+                }
+            }
+            Self::Read { .. } | Self::Own(_) => {}
         }
         let Self::Write { op, attempt, begin_by, seen, body } = self else { return Ok(self) };
         check_write(level, seen == Seen::Blind, bucket.write_mode, bucket.name)?;
@@ -149,7 +183,7 @@ impl What {
                 *body = body.expiring(Some(at_ms));
             }
             Self::Change { change: chain::Change::Modify(Function::Expire(at)), .. } => *at = Some(at_ms),
-            Self::Read { .. } | Self::Change { .. } | Self::Own(_) => {}
+            Self::Read { .. } | Self::Edit { .. } | Self::Change { .. } | Self::Own(_) => {}
         }
         Ok(self)
     }
@@ -166,12 +200,13 @@ impl What {
 
     /// The values that it brings.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
-        let (put, change) = match self {
-            Self::Read { .. } => (None, None),
-            Self::Write { body, .. } => (body.value(), None),
-            Self::Change { change, .. } | Self::Own(change) => (None, Some(change)),
+        let (put, change): (&[Bytes], _) = match self {
+            Self::Read { .. } => (&[], None),
+            Self::Write { body, .. } => (body.value().map_or(&[], std::slice::from_ref), None),
+            Self::Edit { command, .. } => (command.values(), None),
+            Self::Change { change, .. } | Self::Own(change) => (&[], Some(change)),
         };
-        put.into_iter().chain(change.into_iter().flat_map(chain::Change::values))
+        put.iter().chain(change.into_iter().flat_map(chain::Change::values))
     }
 }
 

@@ -41,6 +41,40 @@ pub struct BucketProperties {
     /// Whether a Redis client, which expects one value, is shown the newest of several siblings. If not, it gets an
     /// error.
     pub show_newest: bool,
+    /// How counters are added to below `linearizable`.
+    #[serde(default)]
+    pub counts: Counts,
+}
+
+/// How whole numbers are added to a counter, a field or a score below `linearizable`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Counts {
+    /// As at `linearizable`: no sum is told twice, so they can serve as ids.
+    #[default]
+    Linearizable,
+    /// Each node counts by itself, and the counts are added up.
+    Merge,
+}
+
+/// The text names no way to count.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is no way to count; write linearizable or merge")]
+pub struct InvalidCounts(String);
+
+impl FromStr for Counts {
+    type Err = InvalidCounts;
+
+    fn from_str(text: &str) -> Result<Self, InvalidCounts> {
+        let all = [Self::Linearizable, Self::Merge];
+        all.into_iter().find(|counts| counts.to_string() == text).ok_or_else(|| InvalidCounts(text.to_owned()))
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
 }
 
 /// The name of a bucket: 1 to 64 of `a-z 0-9 _ -`.
@@ -108,12 +142,13 @@ impl BucketProperties {
             blind_writes: true,
             fsync_before_ack: true,
             show_newest: true,
+            counts: Counts::default(),
         }
     }
 
     /// The options of `quorate bucket` that make a bucket like this.
     #[must_use]
-    pub fn options(&self) -> [String; 7] {
+    pub fn options(&self) -> [String; 8] {
         [
             format!("--replicas {}", self.replicas),
             format!("--write-mode {}", self.write_mode),
@@ -122,6 +157,7 @@ impl BucketProperties {
             format!("--blind-writes {}", self.blind_writes),
             format!("--fsync-before-ack {}", self.fsync_before_ack),
             format!("--show-newest {}", self.show_newest),
+            format!("--counts {}", self.counts),
         ]
     }
 

@@ -186,6 +186,24 @@ impl Context {
         }
     }
 
+    /// The union of two sets.
+    #[must_use]
+    pub fn merged(mut self, other: &Self) -> Self {
+        self.merge(other);
+        self
+    }
+
+    /// What `other` needs to contain this set too. It depends on their union only, and is empty if nothing is needed.
+    pub(crate) fn beyond(&self, other: &Self) -> Self {
+        if other.includes(self) {
+            return Self::empty();
+        }
+        let mut union = self.clone().merged(other);
+        union.vector.0.retain(|actor, n| *n > other.vector.at(*actor));
+        union.cloud.retain(|dot| !other.covers(*dot));
+        union
+    }
+
     /// Number of actors and exceptions, the measure of how large the context is.
     #[must_use]
     pub fn len(&self) -> usize {

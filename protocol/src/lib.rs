@@ -14,6 +14,7 @@
 pub mod bounded;
 pub mod bucket;
 pub mod chain;
+pub mod collection;
 pub mod context;
 pub mod defect;
 pub mod eventual;

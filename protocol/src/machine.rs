@@ -107,6 +107,8 @@ pub enum MintRefusal {
         /// What they would have.
         bytes: usize,
     },
+    /// It does not apply to what the key holds.
+    Inapplicable(crate::chain::state::Inapplicable),
     /// The local store cannot take the write.
     Store(Refusal),
 }

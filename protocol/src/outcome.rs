@@ -16,7 +16,10 @@ use serde::{Deserialize, Serialize};
 use crate::chain::state::Inapplicable;
 use crate::ids::Attempt;
 use crate::level::{InvalidLevel, Level};
-use crate::limits::{TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::limits::{
+    COMMAND_ENTRIES_MAX, COMMANDS_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TRANSACTION_READ_BYTES_MAX,
+    VALUE_BYTES_MAX,
+};
 use crate::log;
 use crate::replica::Refusal;
 use crate::sealed::SealedContext;
@@ -340,12 +343,18 @@ pub enum Reason {
     /// The name is that of a transaction over other keys.
     #[error("a transaction of this name has other keys; name the same ones, in the same order")]
     OtherKeys,
-    /// A transaction, or a push to a log, is beyond a limit.
+    /// A transaction, a push to a log or a command is beyond a limit.
     #[error(transparent)]
     Excess(Excess),
+    /// What is to be a collection, or entries of one, is malformed.
+    #[error("these are not the entries of such a collection: a word is missing or malformed, or a score is no number")]
+    NoCollection,
+    /// A command below `linearizable` has to see all that came before, or is sent again and would be applied twice.
+    #[error("below linearizable this command cannot be run, or not be sent again")]
+    NeedsConsensus,
 }
 
-/// Which limit a transaction or a push to a log breaks.
+/// Which limit a transaction, a push to a log or a command breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Excess {
     /// It has no key, or too many.
@@ -369,6 +378,9 @@ pub enum Excess {
     /// The name leaves no room for those of the log's chunks.
     #[error("the name of a log has at most {} bytes", log::NAME_BYTES_MAX)]
     LogName,
+    /// It names too many entries of a collection.
+    #[error("one operation has at most {COMMANDS_MAX} commands and names at most {COMMAND_ENTRIES_MAX} entries")]
+    CommandEntries,
 }
 
 /// One limit of a quota.
@@ -460,6 +472,8 @@ impl Reason {
             | Self::ForeignOperation
             | Self::OtherKeys
             | Self::Excess(_)
+            | Self::NoCollection
+            | Self::NeedsConsensus
             | Self::LimitOfZero => false,
         }
     }

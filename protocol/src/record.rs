@@ -15,7 +15,7 @@ use crate::defect::Defect;
 use crate::hlc::AHEAD_MS_MAX;
 use crate::ids::KeyEpoch;
 use crate::options::Options;
-use crate::siblings::{Body, Siblings};
+use crate::siblings::Siblings;
 
 /// The last dot this node gave out for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ impl KeyRecord {
     #[must_use]
     pub fn has_open_votes(&self) -> bool {
         let is_open = |state: &ChainState| {
-            state.votes.is_held() || (!state.votes.is_empty() && state.siblings.live().all(|(_, it)| it.is_to_go()))
+            state.votes.is_held() || (!state.votes.is_empty() && !state.siblings.has_value_at(u64::MAX))
         };
         self.chain.accepted.as_ref().is_some_and(|accepted| is_open(&accepted.state))
     }
@@ -80,9 +80,7 @@ impl KeyRecord {
     /// Whether the key has no value any more by the clock of any node: it was deleted, or all of them have expired.
     #[must_use]
     pub fn is_gone(&self, now_ms: u64) -> bool {
-        let over_ms = now_ms.saturating_sub(AHEAD_MS_MAX);
-        let is_over = |body: &Body| body.value().is_none() || body.expires_ms().is_some_and(|at_ms| at_ms <= over_ms);
-        let has_value = !self.eventual.live().all(|(_, version)| is_over(&version.body));
+        let has_value = self.eventual.has_value_at(now_ms.saturating_sub(AHEAD_MS_MAX));
         self.was_used() && !has_value && !self.outlives_values()
     }
 
@@ -93,7 +91,7 @@ impl KeyRecord {
         if !self.is_gone(now_ms) {
             return None;
         }
-        let context = self.eventual.context().clone();
+        let context = self.eventual.known().anywhere();
         let Some(Accepted { ballot, state }) = &self.chain.accepted else { return Some(context) };
         let has_ended = state.is_initial() || options.has(Defect::PurgedUnended);
         let is_over = has_ended && *ballot == self.chain.decided && state.siblings == self.eventual;

@@ -28,12 +28,14 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use quorate_ring::{NodeId, RingEpoch};
 use serde::{Deserialize, Serialize};
 
 use crate::chain;
 use crate::chain::acceptor::BallotUsedTwice;
 use crate::chain::message::{ChainReply, ChainRequest};
+use crate::collection::Command;
 use crate::context::{Actor, Context, Dot};
 use crate::defect::{Defect, mutations};
 use crate::hlc::Hlc;
@@ -43,7 +45,7 @@ use crate::machine::MintRefusal;
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
 use crate::record::{KeyRecord, OwnDots, PartitionRecord, Role, WriteMode};
-use crate::siblings::{Body, Siblings, Version};
+use crate::siblings::{Body, Siblings, Writer};
 
 /// What a coordinator asks of a home replica, about one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -270,6 +272,9 @@ fn store(record: &mut KeyRecord, delta: &Siblings, options: Options) -> bool {
     if options.has(Defect::TombstoneDroppedEarly) {
         mutations::drop_lone_tombstone(&mut record.eventual);
     }
+    if options.has(Defect::AheadDroppedEarly) {
+        record.eventual.forget_ahead();
+    }
     changed
 }
 
@@ -319,6 +324,21 @@ pub struct Mint {
     pub hlc: Hlc,
     /// Most live versions the key may have afterwards.
     pub siblings_max: usize,
+    /// What it does instead of putting `body`.
+    pub edit: Option<Box<Edit>>,
+}
+
+/// A change of a collection or a counter that still lacks its dot.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Edit {
+    /// The change.
+    pub command: Command,
+    /// An earlier sending may have been applied. The time of the write is that of the first.
+    pub is_retry: bool,
+    /// What has expired by this time is removed first, in milliseconds since 1970.
+    pub now_ms: u64,
+    /// What other replicas were found to hold. It is taken in first.
+    pub found: Siblings,
 }
 
 /// A write that has its dot.
@@ -332,6 +352,10 @@ pub struct Minted {
     pub context: Context,
     /// Live versions, this one included, that the coordinator holds afterwards.
     pub live: usize,
+    /// What its command tells.
+    pub result: Option<Bytes>,
+    /// The size of the key's collection afterwards.
+    pub collection_bytes: usize,
 }
 
 /// A write was refused before it got a dot: the key would have had more live versions than its bucket allows.
@@ -359,8 +383,7 @@ pub fn needs_fresh_epoch(record: &KeyRecord, epoch_floor: KeyEpoch, options: Opt
 /// holds.
 ///
 /// # Errors
-/// [`MintRefusal::TooManySiblings`], [`MintRefusal::ContextTooLong`] and [`MintRefusal::TooLarge`], with the record
-/// unchanged and no dot given out.
+/// It is beyond a limit, or does not apply to what is there. The record is unchanged and no dot given out.
 ///
 /// # Panics
 /// If a fresh epoch is needed and none is given.
@@ -378,6 +401,10 @@ pub fn mint(
         next_own(record.own, fresh)
     };
     let dot = Dot { actor: Actor::Node { node, epoch: own.epoch }, n: own.n };
+    let writer = Writer { options, ..Writer::new(dot, mint.hlc, mint.op) };
+    if let Some(edit) = &mint.edit {
+        return mint_edit(record, own, edit, Writer { is_retry: edit.is_retry, ..writer });
+    }
     let seen = match &mint.seen {
         Seen::Context(context) => context.clone(),
         Seen::Blind if options.has(Defect::BlindPutCoversUnseen) => {
@@ -396,8 +423,10 @@ pub fn mint(
         let context = record.eventual.context().clone();
         return Err(MintRefusal::TooManySiblings(TooManySiblings { siblings_max: mint.siblings_max, context }));
     }
-    let version = Version { body: mint.body.clone(), hlc: mint.hlc, op: mint.op };
-    let delta = Siblings::delta(seen, dot, version);
+    let delta = match mint.seen {
+        Seen::Blind if !record.eventual.is_plain() => record.eventual.replaced(&mint.body, writer),
+        _ => record.eventual.replacing(seen, &mint.body, writer).map_err(MintRefusal::Inapplicable)?,
+    };
     if delta.context().len() > CONTEXT_LEN_MAX {
         return Err(MintRefusal::ContextTooLong);
     }
@@ -414,11 +443,36 @@ pub fn mint(
     record.own = Some(own);
     record.eventual = merged;
     let covered = if options.has(Defect::WriteContextCoversUnseen) { &record.eventual } else { &delta };
-    let minted = Minted { dot, context: covered.context().clone(), live: record.eventual.live_count(), delta };
+    let (context, live) = (covered.context().clone(), record.eventual.live_count());
+    let minted =
+        Minted { dot, context, live, delta, result: None, collection_bytes: record.eventual.collection_bytes() };
     if options.has(Defect::TombstoneDroppedEarly) {
         mutations::drop_lone_tombstone(&mut record.eventual);
     }
     Ok(minted)
+}
+
+fn mint_edit(record: &mut KeyRecord, own: OwnDots, edit: &Edit, writer: Writer) -> Result<Minted, MintRefusal> {
+    let before = record.eventual.clone().merged(&edit.found);
+    let edited = before.edited(std::slice::from_ref(&edit.command), writer, edit.now_ms);
+    let edited = edited.map_err(MintRefusal::Inapplicable)?;
+    let (dot, delta, bytes) = (writer.dot, edited.delta(&before, writer), edited.after.bytes());
+    let bytes_max = writer.options.state_bytes_max;
+    if bytes > bytes_max && bytes > before.bytes() {
+        return Err(MintRefusal::TooLarge { bytes });
+    }
+    // Each place of a delta has a context. With long ones the whole key is shorter.
+    let delta = if delta.bytes() > bytes_max { edited.after.clone() } else { delta };
+    (record.own, record.eventual) = (Some(own), edited.after);
+    let (context, live) = (Context::empty().with(dot), record.eventual.live_count());
+    Ok(Minted {
+        dot,
+        delta,
+        context,
+        live,
+        result: Some(edited.result),
+        collection_bytes: record.eventual.collection_bytes(),
+    })
 }
 
 fn next_own(own: Option<OwnDots>, fresh: Option<KeyEpoch>) -> OwnDots {

@@ -18,18 +18,29 @@
 //! 5)` also knows `(i, 1..4)`; it can never ship a delta, and a coordinator that forgot its past silently deletes data.
 //! Dots with a causal context and a cloud of exceptions carry the same meaning without that assumption.
 //!
+//! Hashes, sets, sorted sets, lists and counters lie beside the versions, under the same context: `places` says how
+//! they merge, `edit` how they change. A reader is shown each as one more version.
+//!
 //! Two live versions with one operation id are one write, applied twice by a retry. They are *shown* as one
 //! ([`Siblings::visible`]) but stored as two: dropping one inside `merge` would break associativity.
 //!
 //! Sources: Almeida, Baquero, Gonçalves, Preguiça, Fonte, *Scalable and Accurate Causality Tracking for Eventually
 //! Consistent Stores* (DAIS'14); Almeida, Shoker, Baquero, *Delta State Replicated Data Types* (2018).
 
+mod edit;
+mod places;
+
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::edit::{Edited, Writer};
+pub use self::places::{Known, Place};
+use self::places::{Places, collection};
+use crate::collection::Kind;
 use crate::context::{Actor, Context, DOT_BYTES, Dot};
 use crate::hlc::Hlc;
 use crate::ids::OpId;
@@ -141,9 +152,8 @@ impl Version {
         self.body.value()
     }
 
-    /// Whether it is a tombstone, or expires.
-    pub(crate) fn is_to_go(&self) -> bool {
-        self.value().is_none() || self.body.expires_ms().is_some()
+    fn has_expired(&self, now_ms: u64) -> bool {
+        self.body.expires_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }
 }
 
@@ -157,8 +167,9 @@ pub struct Siblings(Arc<Content>);
 /// What a sibling set holds, possibly not yet validated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Content {
-    context: Context,
+    known: Known,
     live: SortedMap<Dot, Version>,
+    places: Places,
 }
 
 /// A decoded set has a live version that its context does not cover.
@@ -186,23 +197,65 @@ impl Siblings {
     /// not cover: a dot that was seen cannot be new.
     #[must_use]
     pub fn delta(context: Context, dot: Dot, version: Version) -> Self {
-        Self::holding(context.with(dot), SortedMap::of(dot, version))
+        let (known, live) = (context.with(dot).into(), SortedMap::of(dot, version));
+        Self(Arc::new(Content { known, live, places: Places::default() }))
     }
 
-    /// The versions of a key, put together again from its context and all that is live. None if they do not fit.
+    /// All but the versions. Not to be merged: it says that they were replaced.
     #[must_use]
-    pub fn of(context: Context, live: impl IntoIterator<Item = (Dot, Version)>) -> Option<Self> {
-        Some(Self::holding(context, live.into_iter().collect())).filter(Self::is_well_formed)
+    pub fn without_versions(&self) -> Self {
+        self.with_live([])
     }
 
-    fn holding(context: Context, live: SortedMap<Dot, Version>) -> Self {
-        Self(Arc::new(Content { context, live }))
+    /// Puts together again what [`Siblings::without_versions`] has taken apart. None if they do not fit.
+    #[must_use]
+    pub fn with_versions(&self, live: impl IntoIterator<Item = (Dot, Version)>) -> Option<Self> {
+        Some(self.with_live(live)).filter(Self::is_well_formed)
+    }
+
+    fn with_live(&self, live: impl IntoIterator<Item = (Dot, Version)>) -> Self {
+        let Content { known, places, .. } = &*self.0;
+        Self(Arc::new(Content { known: known.clone(), live: live.into_iter().collect(), places: places.clone() }))
     }
 
     /// All dots ever merged in.
     #[must_use]
     pub fn context(&self) -> &Context {
-        &self.0.context
+        &self.0.known.seen
+    }
+
+    /// The same, and what single places know beyond that.
+    #[must_use]
+    pub fn known(&self) -> &Known {
+        &self.0.known
+    }
+
+    /// Whether it has nothing but versions: no entry of a collection, no count, and no trace of either.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.0.places.is_empty() && self.0.known.ahead.is_empty()
+    }
+
+    /// The dots of what it holds beside versions.
+    pub fn item_dots(&self) -> impl Iterator<Item = Dot> {
+        self.0.places.iter().map(|(_, (dot, _), _)| *dot)
+    }
+
+    /// The dots of what it holds at one place.
+    fn dots_at(&self, place: &Place) -> impl Iterator<Item = Dot> {
+        let versions = self.0.live.keys().copied().filter(move |_| *place == Place::Value);
+        versions.chain(self.0.places.0.get(place).into_iter().flat_map(|items| items.keys().map(|(dot, _)| *dot)))
+    }
+
+    /// The times of its versions, and of the newest entry and count.
+    pub fn stamps(&self) -> impl Iterator<Item = Hlc> {
+        self.live().map(|(_, version)| version.hlc).chain(self.0.places.shown().map(|(_, (hlc, _))| hlc).max())
+    }
+
+    /// The size of its collection, as [`COLLECTION_BYTES_MAX`](crate::limits::COLLECTION_BYTES_MAX) counts it.
+    #[must_use]
+    pub fn collection_bytes(&self) -> usize {
+        self.0.places.size()
     }
 
     /// Live versions by dot, tombstones included.
@@ -225,41 +278,63 @@ impl Siblings {
             let media_type = version.body.media_type().map_or(0, |_| MediaType::BYTES_MAX + 2);
             VERSION_BYTES + version.value().map_or(0, Bytes::len) + media_type
         });
-        values.sum::<usize>() + self.0.context.bytes()
+        values.sum::<usize>() + self.0.known.bytes() + self.0.places.bytes() + 6
     }
 
     /// The same dots and context without any value: what a writer needs to count on, not what a reader is shown.
     #[must_use]
     pub fn outline(&self) -> Self {
         let bare = |version: &Version| Version { body: Body::Tombstone, op: None, ..version.clone() };
-        Self::holding(self.0.context.clone(), self.live().map(|(dot, version)| (dot, bare(version))).collect())
+        let live = self.live().map(|(dot, version)| (dot, bare(version))).collect();
+        Self(Arc::new(Content { known: self.0.known.clone(), live, places: Places::default() }))
     }
 
     /// The same context without the values under some dots.
     #[must_use]
     pub fn without_values_of(&self, left_out: impl Fn(Dot) -> bool) -> Self {
         let stays = |(dot, version): &(Dot, &Version)| version.value().is_none() || !left_out(*dot);
-        let live = self.live().filter(stays).map(|(dot, version)| (dot, version.clone()));
-        Self::holding(self.0.context.clone(), live.collect())
+        let mut left = self.with_live(self.live().filter(stays).map(|(dot, version)| (dot, version.clone())));
+        Arc::make_mut(&mut left.0).places.retain(|_, (dot, _), _| !left_out(*dot));
+        left
     }
 
     /// The same with values that never expire. Only a planted bug wants that.
     pub(crate) fn without_expiry(&self) -> Self {
         let body = |version: &Version| version.value().cloned().map_or(Body::Tombstone, Body::Value);
         let live = self.live().map(|(dot, version)| (dot, Version { body: body(version), ..version.clone() }));
-        Self::holding(self.0.context.clone(), live.collect())
+        self.with_live(live)
+    }
+
+    /// The same, as if nothing were known but what is live. Only planted bugs want that.
+    pub(crate) fn without_past(&self) -> Self {
+        let dots = self.0.live.keys().copied().chain(self.item_dots());
+        Self(Arc::new(Content { known: dots.fold(Context::empty(), Context::with).into(), ..Content::clone(&self.0) }))
+    }
+
+    /// Forgets what places know beyond the key. Only a planted bug wants that.
+    pub(crate) fn forget_ahead(&mut self) {
+        let Content { known, live, places } = Arc::make_mut(&mut self.0);
+        known.ahead.retain(|place, _| places.0.contains_key(place) || (*place == Place::Value && !live.is_empty()));
+    }
+
+    /// Whether a value is live that has not expired at this time.
+    #[must_use]
+    pub fn has_value_at(&self, now_ms: u64) -> bool {
+        let has_expired = self.0.expired(now_ms);
+        self.live().any(|(_, version)| version.value().is_some() && !version.has_expired(now_ms))
+            || self.0.places.shown().any(|(place, _)| !has_expired(place))
     }
 
     /// Whether a value is live.
     #[must_use]
     pub fn has_value(&self) -> bool {
-        self.live().any(|(_, version)| version.value().is_some())
+        self.live().any(|(_, version)| version.value().is_some()) || self.0.places.shown().next().is_some()
     }
 
     /// When the first of its values expires, in milliseconds since 1970.
     #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
-        self.live().filter_map(|(_, version)| version.body.expires_ms()).min()
+        self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.places.expires_ms()).min()
     }
 
     /// Whether a value has expired at this time.
@@ -272,15 +347,16 @@ impl Siblings {
     /// and nothing that they had replaced comes back.
     pub fn expire(&mut self, now_ms: u64) {
         if self.has_expired(now_ms) {
-            let is_there = |version: &Version| version.body.expires_ms().is_none_or(|at_ms| at_ms > now_ms);
-            Arc::make_mut(&mut self.0).live.retain(|_, version| is_there(version));
+            let (has_expired, content) = (self.0.expired(now_ms), Arc::make_mut(&mut self.0));
+            content.places.retain(|place, _, _| !has_expired(place));
+            content.live.retain(|_, version| !version.has_expired(now_ms));
         }
     }
 
     /// True when nothing was ever written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.context.is_empty()
+        self.context().is_empty()
     }
 
     /// Number of live versions that a write with `context` would leave beside itself.
@@ -289,10 +365,10 @@ impl Siblings {
         self.0.live.keys().filter(|dot| !context.covers(**dot)).count()
     }
 
-    /// True when every live version was made by a chain.
+    /// True when all that is live was made by a chain.
     #[must_use]
     pub fn is_of_chain(&self) -> bool {
-        self.0.live.keys().all(|dot| matches!(dot.actor, Actor::Chain(_)))
+        self.0.live.keys().copied().chain(self.item_dots()).all(|dot| matches!(dot.actor, Actor::Chain(_)))
     }
 
     /// The lowest live dot that carries operation `op`.
@@ -305,40 +381,50 @@ impl Siblings {
     /// versions.
     ///
     /// The result is causally closed: a dot whose write had seen one of the removed versions would have replaced it.
-    /// But if that took more than [`CONTEXT_LEN_MAX`] entries, it is `dot` alone. A replica that missed this write and
+    /// But if that took more than [`CONTEXT_LEN_MAX`] entries, or the key is not plain, it is `dot` alone. A replica that missed this write and
     /// takes the next one of its client then shows what both have replaced, until it gets this one too.
     #[must_use]
     pub fn context_of(&self, dot: Dot) -> Context {
         let mut others = self.0.live.keys().filter(|other| **other != dot);
-        let told = others.try_fold(self.0.context.clone(), |context, other| {
-            let exceptions = context.highest(other.actor) - other.n;
+        let told = others.try_fold(self.context().clone(), |context, other| {
+            let exceptions = context.highest(other.actor).saturating_sub(other.n);
             let is_short = exceptions.saturating_add(context.len() as u64) <= CONTEXT_LEN_MAX as u64;
             is_short.then(|| context.without(*other))
         });
-        told.unwrap_or_else(|| Context::empty().with(dot))
+        told.filter(|_| self.is_plain()).unwrap_or_else(|| Context::empty().with(dot))
     }
 
     /// The values to show, in the order of their clocks: tombstones hidden, one version per operation (its lowest dot).
+    /// Counts are added to the newest. A collection is one value, with the dot and time of its newest entry.
     #[must_use]
-    pub fn visible(&self) -> Vec<(Dot, &Version)> {
-        let mut seen = BTreeSet::new();
-        let mut shown: Vec<_> = self
-            .live()
-            .filter(|(_, version)| version.value().is_some())
-            .filter(|(_, version)| self.live_count() == 1 || version.op.is_none_or(|op| seen.insert(op)))
-            .collect();
+    pub fn visible(&self) -> Vec<(Dot, Cow<'_, Version>)> {
+        let mut shown: Vec<_> = self.0.versions().into_iter().map(|(dot, it)| (dot, Cow::Borrowed(it))).collect();
+        let places = &self.0.places;
+        for (kind, mut stamp) in places.newest() {
+            let body = match kind {
+                Some(kind) => collection(kind, places.entries(kind)).body().expiring(places.expires_ms()),
+                // It comes first.
+                None => {
+                    let newest = shown.pop().inspect(|(dot, version)| stamp = stamp.max((version.hlc, *dot)));
+                    let body = newest.as_ref().map_or(&Body::Tombstone, |(_, version)| &version.body);
+                    body.holding(places.text(&Place::Value, body.value()).unwrap_or_default())
+                }
+            };
+            shown.push((stamp.1, Cow::Owned(Version { body, hlc: stamp.0, op: None })));
+        }
         shown.sort_by_key(|(dot, version)| (version.hlc, *dot));
         shown
     }
 
     /// Adds a dot that no version has: seen, and replaced already.
     pub(crate) fn cover(&mut self, dot: Dot) {
-        Arc::make_mut(&mut self.0).context.insert(dot);
+        Arc::make_mut(&mut self.0).known.insert(dot);
     }
 
     /// The same live versions with a context that knows nothing of `actor`, of which none may be live.
     pub(crate) fn forgetting(&self, actor: Actor) -> Self {
-        Self::holding(self.0.context.clone().forgetting(actor), self.0.live.clone())
+        let known = Known { seen: self.context().clone().forgetting(actor), ..self.0.known.clone() };
+        Self(Arc::new(Content { known, ..Content::clone(&self.0) }))
     }
 
     /// Merges `other` in; returns true when that changed anything.
@@ -351,7 +437,7 @@ impl Siblings {
         } else {
             Arc::make_mut(&mut self.0).merge(&other.0);
         }
-        assert!(self.0.live.keys().all(|dot| self.0.context.covers(*dot)), "a live dot is in the context");
+        assert!(self.0.live.keys().all(|dot| self.0.knows(dot)), "a live dot is in the context");
         true
     }
 
@@ -365,34 +451,76 @@ impl Siblings {
     /// Whether every live dot is covered by the context: false only for a state that no honest replica can send.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {
-        self.0.live.keys().all(|dot| dot.n > 0 && self.0.context.covers(*dot))
+        let Content { known, live, places } = &*self.0;
+        live.keys().all(|dot| dot.n > 0 && self.0.knows(dot))
+            && places.0.values().all(|items| !items.is_empty())
+            && places.iter().all(|(place, (dot, _), _)| dot.n > 0 && known.covers(place, *dot))
     }
 }
 
 impl Content {
-    /// Whether merging `other` in changes nothing.
-    fn contains(&self, other: &Self) -> bool {
-        self.context.includes(&other.context) && self.live.keys().all(|dot| !other.has_replaced(dot))
-    }
-
-    /// Whether merging `other` in leaves what `other` holds and nothing else, with every version of it new here.
-    fn is_replaced_by(&self, other: &Self) -> bool {
-        other.context.includes(&self.context) && other.live.keys().all(|dot| !self.context.covers(*dot))
+    /// Whether a version was seen.
+    fn knows(&self, dot: &Dot) -> bool {
+        self.known.covers(&Place::Value, *dot)
     }
 
     /// Whether a version was seen and is live no more.
     fn has_replaced(&self, dot: &Dot) -> bool {
-        self.context.covers(*dot) && self.live.get(dot).is_none()
+        self.knows(dot) && self.live.get(dot).is_none()
+    }
+
+    /// Whether it has seen an item of `other` and holds it no more.
+    fn has_removed_of(&self, other: &Self) -> bool {
+        other.places.not_in(&self.places).any(|(place, (dot, _), _)| self.known.covers(place, *dot))
+    }
+
+    /// Whether merging `other` in changes nothing.
+    fn contains(&self, other: &Self) -> bool {
+        self.known.includes(&other.known)
+            && self.live.keys().all(|dot| !other.has_replaced(dot))
+            && !other.has_removed_of(self)
+    }
+
+    /// Whether merging `other` in leaves what `other` holds and nothing else.
+    fn is_replaced_by(&self, other: &Self) -> bool {
+        let is_taken = |(dot, version)| !self.knows(dot) || self.live.get(dot) == Some(version);
+        other.known.includes(&self.known) && other.live.iter().all(is_taken) && !self.has_removed_of(other)
     }
 
     fn merge(&mut self, other: &Self) {
         self.live.retain(|dot, _| !other.has_replaced(dot));
         for (dot, version) in other.live.iter() {
-            if !self.context.covers(*dot) {
+            if !self.knows(dot) {
                 self.live.insert(*dot, version.clone());
             }
         }
-        self.context.merge(&other.context);
+        self.places.merge(&self.known, (&other.places, &other.known));
+        self.known.merge(&other.known);
+    }
+
+    /// The versions with a value, oldest first, one per operation.
+    fn versions(&self) -> Vec<(Dot, &Version)> {
+        let mut seen = BTreeSet::new();
+        let mut versions: Vec<_> = (self.live.iter().map(|(dot, version)| (*dot, version)))
+            .filter(|(_, version)| version.value().is_some())
+            .filter(|(_, version)| self.live.len() == 1 || version.op.is_none_or(|op| seen.insert(op)))
+            .collect();
+        versions.sort_by_key(|(dot, version)| (version.hlc, *dot));
+        versions
+    }
+
+    /// What the newest value is, if there is one: a collection of some kind, or plain.
+    fn kind(&self) -> Option<Option<Kind>> {
+        let plain = self.versions().pop().map(|(dot, version)| (None, (version.hlc, dot)));
+        self.places.newest().into_iter().chain(plain).max_by_key(|(_, stamp)| *stamp).map(|(kind, _)| kind)
+    }
+
+    /// Tells the places whose items have expired. Counts do so with the value that they are added to.
+    fn expired(&self, now_ms: u64) -> impl Fn(&Place) -> bool + use<> {
+        let is_counted = self.places.0.contains_key(&Place::Value);
+        let counter = is_counted && self.versions().pop().is_some_and(|(_, newest)| newest.has_expired(now_ms));
+        let collection = self.places.expires_ms().is_some_and(|at_ms| at_ms <= now_ms);
+        move |place| if *place == Place::Value { counter } else { collection }
     }
 }
 

@@ -7,14 +7,20 @@ use bytes::Bytes;
 
 use crate::chain::Function;
 use crate::chain::operation::ISSUED_AHEAD_MS_MAX;
+use crate::chain::state::Inapplicable;
 use crate::chain::votes::{KeyName, Part, Update};
+use crate::collection::{Collection, Command, Kind};
 use crate::ids::OpId;
 use crate::level::Level;
-use crate::limits::{KEY_BYTES_MAX, TRANSACTION_KEYS_MAX, TRANSACTION_NAMES_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
+use crate::limits::{
+    COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COMMANDS_MAX, KEY_BYTES_MAX, TRANSACTION_KEYS_MAX,
+    TRANSACTION_NAMES_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
+};
 use crate::log::{self, LogChange};
 use crate::outcome::{Excess, Reason, Sized};
 use crate::record::WriteMode;
 use crate::replica::Refusal;
+use crate::siblings::Body;
 
 /// Refuses a key that is empty or too long.
 ///
@@ -77,8 +83,10 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
         if keys[..place].contains(name) {
             return Err(Reason::Excess(Excess::KeyTwice));
         }
-        if let Some(Update::Modify(function)) = &part.update {
-            check_function(&name.key, function)?;
+        match &part.update {
+            Some(Update::Modify(function)) => check_function(&name.key, function)?,
+            Some(Update::Write(body)) => check_body(body)?,
+            None => {}
         }
     }
     Ok(())
@@ -105,6 +113,34 @@ pub fn check_function(key: &[u8], function: &Function) -> Result<(), Reason> {
         Function::Log(_) if key.len() > log::NAME_BYTES_MAX => Err(Reason::Excess(Excess::LogName)),
         Function::Log(LogChange::Push(entries)) if !is_allowed(entries) => Err(Reason::Excess(Excess::Entries)),
         Function::Log(LogChange::Tidied { .. }) => Err(Reason::Refused { refusal: Refusal::Malformed }),
+        Function::Edit(commands) => check_commands(commands),
         _ => Ok(()),
     }
+}
+
+/// Refuses the commands of one operation.
+///
+/// # Errors
+/// They are beyond a limit, or make no sense.
+pub fn check_commands(commands: &[Command]) -> Result<(), Reason> {
+    if commands.len() > COMMANDS_MAX || commands.iter().map(Command::entries).sum::<usize>() > COMMAND_ENTRIES_MAX {
+        return Err(Reason::Excess(Excess::CommandEntries));
+    }
+    if commands.iter().flat_map(Command::values).map(Bytes::len).sum::<usize>() > COLLECTION_BYTES_MAX {
+        return Err(Reason::Inapplicable { why: Inapplicable::CollectionFull });
+    }
+    if commands.iter().all(Command::is_well_formed) { Ok(()) } else { Err(Reason::NoCollection) }
+}
+
+/// Refuses a value whose media type says that it is a collection.
+///
+/// # Errors
+/// It is none, or too large.
+pub fn check_body(body: &Body) -> Result<(), Reason> {
+    if Kind::of(body.media_type()).is_none() {
+        return Ok(());
+    }
+    check_length(Sized::Value, body.value().map_or(0, Bytes::len))?;
+    let is_too_large = Collection::of(body).ok_or(Reason::NoCollection)?.bytes() > COLLECTION_BYTES_MAX;
+    if is_too_large { Err(Reason::Inapplicable { why: Inapplicable::CollectionFull }) } else { Ok(()) }
 }

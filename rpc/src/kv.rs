@@ -12,6 +12,7 @@ use quorate_node::range::Range;
 use quorate_node::watch::Followed;
 use quorate_protocol::bounded::at_most;
 use quorate_protocol::chain::{Change, Confirmation, Token};
+use quorate_protocol::collection::{Collection, Command, Kind};
 use quorate_protocol::context::DOT_BYTES;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX};
@@ -69,6 +70,12 @@ pub struct Sibling {
 }
 
 impl Sibling {
+    /// The collection that it is, if it is one.
+    #[must_use]
+    pub fn collection(&self) -> Option<Collection> {
+        Collection::read(Kind::of(self.media_type.as_ref())?, &self.value)
+    }
+
     /// What has to be written for a key to hold the same.
     #[must_use]
     pub fn body(&self) -> Body {
@@ -111,7 +118,16 @@ pub enum WriteContext {
     Concurrent,
 }
 
-/// A put or delete of one key.
+/// A change of a collection or a counter.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Edit {
+    /// The change.
+    pub command: Command,
+    /// How many milliseconds ago it was first sent. A retry replaces nothing that was written since.
+    pub age_ms: u64,
+}
+
+/// A put or delete of one key, or a command on it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WriteRequest {
     /// The bucket.
@@ -142,6 +158,8 @@ pub struct WriteRequest {
     /// replaced it since. Without it, whoever sends must not send again. Senders translate it by a
     /// [`FarClock`](quorate_protocol::far_clock::FarClock).
     pub begin_by: Option<u64>,
+    /// What is to happen instead of a put or delete: `body`, `ttl_ms` and `context` say nothing then.
+    pub edit: Option<Box<Edit>>,
     /// An earlier operation of the same client that need not be remembered any more.
     pub confirmed: Option<Confirmation>,
 }
@@ -151,7 +169,7 @@ pub const WRITES_MAX: usize = 128;
 
 const _: () = assert!(WRITES_MAX * CONTEXT_LEN_MAX * DOT_BYTES < ANSWER_BYTES_MAX);
 
-/// Writes that share a call and nothing else: each has an outcome of its own.
+/// Writes that share a call and nothing else: each has an outcome of its own. Commands are refused here.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Writes(#[serde(deserialize_with = "at_most::<_, _, WRITES_MAX>")] pub Vec<WriteRequest>);
 
@@ -164,6 +182,8 @@ pub struct WriteReply {
     pub context: SealedContext,
     /// What the session has seen now, if the request named it.
     pub session: Option<SealedContext>,
+    /// What its command tells.
+    pub result: Option<Bytes>,
     /// At `linearizable`, the key's version right after the write.
     pub token: Option<Token>,
     /// What was reached.

@@ -124,6 +124,7 @@ fn write_request() -> WriteRequest {
         micros_left: 2_000_000,
         begin_by: Some(300),
         confirmed: None,
+        edit: None,
     }
 }
 
@@ -236,7 +237,12 @@ fn consensus_of_nodes(lines: &mut String) {
     line(lines, "prepare", &call(ChainRequest::Prepare { ballot: ballot(), known: Ballot::ZERO }));
     line(lines, "accept", &call(ChainRequest::Accept { proposal: proposal(), next: Some(ballot()), clean: true }));
     line(lines, "learn", &call(ChainRequest::Learn { ballot: ballot(), state: None }));
-    let view = View { accepted: ballot(), decided: Ballot::ZERO, live: vec![dot()], state: Some(proposal().state) };
+    let view = View {
+        accepted: ballot(),
+        decided: Ballot::ZERO,
+        known: Context::empty().with(dot()).into(),
+        state: Some(proposal().state),
+    };
     let promise =
         Promise { accepted: ballot(), decided: ballot(), state: None, eventual: Some(delta()), forgotten_ms: 7 };
     let replies = [
@@ -296,8 +302,14 @@ fn client_messages(lines: &mut String) {
     let reply = ReadReply { siblings, context: sealed(), token, unseen: 2, receipt: receipt() };
     line(lines, "read reply", &KeyValueResponse::Read(Ok(reply)));
     line(lines, "write", &KeyValueRequest::Write { request: write_request() });
-    let reply =
-        WriteReply { dot: Some(dot()), context: sealed(), session: Some(sealed()), token: None, receipt: receipt() };
+    let reply = WriteReply {
+        dot: Some(dot()),
+        context: sealed(),
+        session: Some(sealed()),
+        token: None,
+        receipt: receipt(),
+        result: None,
+    };
     line(lines, "write reply", &KeyValueResponse::Write(Ok(reply)));
     line(lines, "write failure", &KeyValueResponse::Write(Err(failure())));
     let range = Range { prefix: key(), after: None };

@@ -52,6 +52,7 @@ pub(crate) struct Metrics {
     stale: Family<LevelLabels, Counter>,
     conflicts: Family<LevelLabels, Counter>,
     scanned: Family<LevelLabels, Counter>,
+    large_collections: Counter,
     peer_up: Family<PeerLabels, Gauge>,
     hints_stored: Family<LevelLabels, Counter>,
     hints_dropped: Family<DroppedLabels, Counter>,
@@ -119,6 +120,7 @@ impl Metrics {
             stale: Family::default(),
             conflicts: Family::default(),
             scanned: Family::default(),
+            large_collections: Counter::default(),
             peer_up: Family::default(),
             hints_stored: Family::default(),
             hints_dropped: Family::default(),
@@ -187,6 +189,7 @@ impl Metrics {
         );
         r.register("stale_replies", "Replicas that answered a read with less than others", self.stale.clone());
         r.register("conflicts", "Reads that found siblings", self.conflicts.clone());
+        r.register("large_collections", "Changes that left a collection of 64 KiB", self.large_collections.clone());
         r.register("keys_scanned", "Keys that scans have found", self.scanned.clone());
         r.register(
             "hints_stored",
@@ -313,9 +316,11 @@ impl Metrics {
         drop(self.hints_stored.get_or_create(&LevelLabels { level }));
         drop(self.unknown.get_or_create(&LevelLabels { level }));
         let ops: &[Op] = match level.0 {
-            Level::Any => &[Op::Put, Op::Delete],
+            Level::Any => &[Op::Put, Op::Delete, Op::Modify],
             Level::Linearizable => &[Op::Get, Op::Scan, Op::Put, Op::Delete, Op::Cas, Op::Modify, Op::Commit],
-            Level::One | Level::Quorum | Level::All | Level::Counts { .. } => &[Op::Get, Op::Scan, Op::Put, Op::Delete],
+            Level::One | Level::Quorum | Level::All | Level::Counts { .. } => {
+                &[Op::Get, Op::Scan, Op::Put, Op::Delete, Op::Modify]
+            }
         };
         for op in ops {
             for outcome in op.endings() {
@@ -363,6 +368,13 @@ impl Metrics {
     /// A read found siblings.
     pub(crate) fn conflict(&self, level: Level) {
         self.conflicts.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc();
+    }
+
+    /// A change has left a collection of this size. Each change of it writes all of it.
+    pub(crate) fn collection_left(&self, bytes: usize) {
+        if bytes >= 64 * 1024 {
+            self.large_collections.inc();
+        }
     }
 
     /// A page of a scan has so many keys.

@@ -101,6 +101,8 @@ struct Chain {
     /// The operations of chosen states, and those they were made of. A state's own table forgets: in one round a client
     /// may go on along its lane.
     contained: BTreeMap<OpId, Applied>,
+    /// The ballot of the state that each of those was added to.
+    added_at: BTreeMap<OpId, Ballot>,
     /// The newest chosen state whose operations are among them.
     gathered: Ballot,
     /// What every node has said to be durable.
@@ -214,6 +216,12 @@ impl Census {
         self.chains.get(&key)?.contained.get(op)
     }
 
+    /// The state at the end of the round that has applied such an operation.
+    pub(crate) fn state_with(&self, key: Key, op: &OpId) -> Option<&ChainState> {
+        let chain = self.chains.get(&key)?;
+        Some(&chain.proposals[chain.added_at.get(op)?].state)
+    }
+
     /// States that were chosen.
     pub(crate) fn chosen_count(&self) -> u64 {
         self.chains.values().flat_map(|chain| chain.proposals.values()).filter(|proposal| proposal.is_chosen).count()
@@ -275,6 +283,7 @@ impl Chain {
         while at > self.gathered {
             let Some(proposal) = self.proposals.get(&at) else { break };
             for (op, applied) in &proposal.growth.added {
+                self.added_at.entry(*op).and_modify(|first| *first = at.min(*first)).or_insert(at);
                 let known = self.contained.entry(*op).or_insert_with(|| applied.clone());
                 if known.token != applied.token {
                     let words = || format!("{op} made version {} and version {}", known.token, applied.token);

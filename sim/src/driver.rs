@@ -39,12 +39,14 @@ use quorate_node::watch::Watched;
 use quorate_node::{Clock, Ledger, Moment, Records, Request, WriteSeq, moves};
 use quorate_protocol::chain::message::ChainReply;
 use quorate_protocol::chain::{Ballot, Ballots, Confirmed, Past};
+use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::runs::{Position, Run, RunId, Runs, Sighting};
+use quorate_protocol::siblings::{Known, Siblings};
 use quorate_protocol::vouching::{Directory, PATIENCE_MICROS, Vouching};
 use quorate_protocol::{Body, Context, Dot, KeyRecord, OpId, Tick};
 use quorate_ring::{NodeId, RingEpoch};
@@ -90,6 +92,8 @@ pub(crate) enum Action {
     Alarm(Tick, Alarm),
     /// A write got its dot.
     Minted(MintRecord),
+    /// What a replica holds of a key has changed to this.
+    Holds(Key, Siblings),
     /// Something happened to a key's chain.
     Chain(Key, Sight),
     Mark(Mark),
@@ -140,6 +144,11 @@ pub(crate) struct MintRecord {
     pub(crate) body: Body,
     /// What the write replaces.
     pub(crate) covers: Context,
+    /// What its coordinator knew before, place by place.
+    pub(crate) past: Known,
+    pub(crate) hlc: Hlc,
+    /// It is a command that may have been applied before.
+    pub(crate) is_retry: bool,
 }
 
 /// What a node acts with at one moment.

@@ -337,7 +337,7 @@ impl Payload {
     pub(crate) fn begin_by(&mut self) -> Option<&mut Tick> {
         match self {
             Self::Call { request, .. } => match &mut request.asked.what {
-                What::Write { begin_by, .. } => begin_by.as_mut(),
+                What::Write { begin_by, .. } | What::Edit { begin_by, .. } => begin_by.as_mut(),
                 What::Read { .. } | What::Change { .. } | What::Own(_) => None,
             },
             _ => None,
@@ -499,6 +499,7 @@ impl fmt::Display for Request {
             What::Write { body, attempt, seen, .. } => {
                 write!(f, "put {key} {} at {level}{}{}", Putting(body), Retry(*attempt), Saw(seen))
             }
+            What::Edit { attempt, command, .. } => write!(f, "{command:?} {key} at {level}{}", Retry(*attempt)),
             What::Change { attempt, change, .. } => write!(f, "{} {key} at {level}{}", Doing(change), Retry(*attempt)),
         }
     }
@@ -534,6 +535,7 @@ impl fmt::Display for Doing<'_> {
             chain::Change::Poll => f.write_str("poll"),
             chain::Change::Outcome { is_committed } => f.write_str(if *is_committed { "commit" } else { "abort" }),
             chain::Change::Modify(Function::Log(change)) => write!(f, "{change:?}"),
+            chain::Change::Modify(Function::Edit(commands)) => write!(f, "{commands:?}"),
             chain::Change::Fenced { fence, change } => write!(f, "{} under {fence}", Self(change)),
             chain::Change::End { .. } => f.write_str("end the chain of"),
             chain::Change::Write(Body::Tombstone) => f.write_str("delete"),

@@ -102,6 +102,11 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
     world.run_until(world.now.after(SETTLE_MICROS));
     violations.extend(moved(world));
     if world.options.traffic.has_tellers() {
+        if world.options.traffic == Traffic::Types {
+            // The last read is to find also what one replica alone has acknowledged.
+            world.until_tellers_rest();
+            violations.extend(healed(world));
+        }
         violations.extend(world.judge_tellers(keys(world).all(|key| has_majority(world, key))));
         violations.extend(healed(world));
         world.tally.chosen = world.census.chosen_count();

@@ -1,9 +1,10 @@
-//! Tellers: clients that run transactions, or use a log.
+//! Tellers: clients that run transactions, use a log, or change collections.
 //!
 //! Each is an `async` function that waits for its [`Desk`]. It sends a request again, to any node, if no answer comes.
 
 mod accounts;
 mod log;
+mod types;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -26,6 +27,7 @@ use quorate_protocol::{Attempt, ClientId, Context, Level, OpId, Siblings, Tick};
 
 pub(crate) use self::accounts::Accounts;
 pub(crate) use self::log::Logged;
+pub(crate) use self::types::Typed;
 use crate::driver::WALL_BEGIN_MS;
 use crate::message::{BUCKET, Key};
 use crate::options::{Options, Traffic};
@@ -64,6 +66,7 @@ pub(crate) enum Wish {
 pub(crate) struct Books {
     pub(crate) accounts: Accounts,
     pub(crate) log: Logged,
+    pub(crate) types: Typed,
     /// Operations that are still to be begun.
     pub(crate) left: u32,
 }
@@ -109,6 +112,7 @@ impl Teller {
                 self.books.borrow_mut().left -= 1;
                 match self.options.traffic {
                     Traffic::Log => self.use_log().await,
+                    Traffic::Types => self.use_types().await,
                     _ => self.use_accounts().await,
                 }
                 let is_hurried = self.draw(|random| random.chance(self.options.client.burst_permille));
@@ -123,6 +127,7 @@ impl Teller {
         let audit = async move {
             match self.options.traffic {
                 Traffic::Log => self.audit_log().await,
+                Traffic::Types => self.audit_types().await,
                 _ => self.audit_accounts().await,
             }
         };
@@ -159,7 +164,14 @@ impl Teller {
     async fn send(&self, op: Option<OpId>, job: impl Fn(Attempt) -> Job) -> Ending {
         let (mut attempt, mut answer) = (Attempt(0), None);
         for _ in 0..SENDINGS_MAX {
-            let heard = self.wait(Wish::Answer(job(attempt))).await;
+            let job = job(attempt);
+            if let Job::Plain(Request { what: What::Edit { command, .. }, .. }) = &job
+                && attempt.is_retry()
+                && !command.is_repeatable()
+            {
+                break;
+            }
+            let heard = self.wait(Wish::Answer(job)).await;
             let failure = match heard {
                 Some(Ok(Did::Plain(Good::Decided(done)))) if done.failure().is_some() => done.failure(),
                 Some(Ok(did)) => {

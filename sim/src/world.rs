@@ -386,9 +386,14 @@ impl World {
                 Action::Minted(minted) => {
                     self.trace.say(self.now, format_args!("{node} gives {} to {}", minted.dot, minted.key));
                     self.recorder.minted(&minted);
+                    if self.options.traffic == Traffic::Types {
+                        self.tellers.books.borrow_mut().types.minted.push(minted);
+                    }
                 }
+                Action::Holds(key, held) => self.tellers.books.borrow_mut().types.held(node, key, held, self.now),
                 Action::Purged(key, deleted) => {
                     self.trace.say(self.now, format_args!("{node} purges {key}, deleted {deleted}"));
+                    self.tellers.books.borrow_mut().types.purged.push((self.now, deleted.clone()));
                     // Only what was seen deleted is excused, whatever the node has noted.
                     self.recorder.purged.add([&Purge { open: deleted.each_actor().collect(), deleted }]);
                 }

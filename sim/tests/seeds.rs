@@ -102,6 +102,12 @@ fn the_last_state_of_every_key_is_told() {
     hold(Traffic::Watch, SEEDS);
 }
 
+/// Every replica and every read shows of a collection what the operations that it knows of say.
+#[test]
+fn collections_and_counters_merge_as_their_operations_say() {
+    hold(Traffic::Types, SEEDS);
+}
+
 /// Campaigns that always began at the same seed had the code fitted to it. What fails elsewhere is written down and
 /// stays fixed, as far as a seed still gives the same run.
 #[test]

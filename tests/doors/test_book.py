@@ -28,6 +28,7 @@ WITH_A_DEMO = [
     "redis.md",
     "testing.md",
     "transactions.md",
+    "types.md",
     "watch.md",
 ]
 # Pages that are typed here, and start the nodes that they need:
@@ -64,6 +65,7 @@ INSTEAD = {
         "1000000": "10000",
     },
     "transactions.md": {"--duration 60s": "--duration 3s --clients 4"},
+    "types.md": {"--out carts": "--out carts --faults kill --seconds 4", "--seeds 20000": "--seeds 5 --from 1"},
     "try-it.md": {"make -s demo": "quorate demo"},
     # A drawing differs from run to run. The command itself checks that the story went as it is told.
     "stories.md": {shown: "..\n" for _, *block in blocks(read("stories.md")) for _, shown in commands(*block) if shown},

@@ -43,7 +43,11 @@ def agree(step, theirs, ours):
         return our_bytes.replace(b"\r\n", b" ").startswith(step.ours.encode())
     if step.mark == "about:" and isinstance(our_value, int):
         return our_value > 0 and abs(their_value - our_value) <= PATIENCE * (1000 if name.startswith(b"P") else 1)
-    if name == b"KEYS" and their_bytes[:1] == our_bytes[:1] == b"*":
+    if name == b"HGETALL" and their_bytes[:1] == our_bytes[:1] == b"*":
+        return sorted(zip(their_value[::2], their_value[1::2])) == sorted(zip(our_value[::2], our_value[1::2]))
+    if name == b"HGETALL" and their_bytes[:1] == our_bytes[:1] == b"%":
+        return their_value == our_value
+    if name in (b"KEYS", b"HKEYS", b"HVALS", b"SMEMBERS") and their_bytes[:1] == our_bytes[:1] in b"*~":
         return sorted(their_value) == sorted(our_value)
     if name == b"SCAN" and their_bytes[:12] == our_bytes[:12] == b"*2\r\n$1\r\n0\r\n*":
         return sorted(their_value[1]) == sorted(our_value[1])
@@ -141,6 +145,32 @@ def random_commands(rng):
         yield "MGET a b c d"
 
 
+def random_collections(rng):
+    def command(key):
+        name, other = rng.choices(["a", "b", "c", "d", '""', r'"\xff"'], k=2)
+        score = rng.choice(["0", "1", "-3", "2.5", "0.1", "1e17", "inf", "-inf", "x", 2**63 - 1])
+        first, last, bound = rng.randint(-5, 5), rng.randint(-5, 5), rng.choice(["", "("])
+        flags = " ".join(rng.choices(["NX", "XX", "GT", "LT", "CH", "INCR"], k=rng.randrange(3)))
+        by_type = {
+            "h": [f"HSET k {name} {score} {other} 1", f"HSETNX k {name} 2", f"HINCRBY k {name} {score}",
+                  f"HDEL k {name} {other}", f"HMGET k {name} {other}", "HLEN k"],
+            "s": [f"SADD k {name} {other}", f"SREM k {name} {other}", f"SMISMEMBER k {name} {other}", "SCARD k"],
+            "z": [f"ZADD k {flags} {score} {name}", f"ZADD k {flags} 1 {name} {score} {other}", f"ZREM k {name}",
+                  f"ZINCRBY k {score} {name}", f"ZPOPMIN k {first}", "ZPOPMAX k", f"ZREVRANK k {name}",
+                  f"ZRANGE k {first} {last} WITHSCORES", f"ZREMRANGEBYRANK k {first} {last}",
+                  f"ZRANGE k {bound}{first} {score} BYSCORE {rng.choice(['', 'REV'])} LIMIT {first // 2} {last}"],
+            "l": [f"LPUSH k {name} {other}", f"RPUSH k {name} {other}", "LPOP k", f"RPOP k {first}",
+                  f"LSET k {first} {name}", f"LTRIM k {first} {last}", f"LRANGE k {first} {last}", f"LINDEX k {last}"],
+            "any": ["TYPE k", "DEL k", "EXPIREAT k 9000000000", "PERSIST k", "EXPIRETIME k", "SET k 1", "INCR k"],
+        }
+        return rng.choice(by_type[key if rng.random() < 0.85 else rng.choice(list(by_type))]).replace(" k", f" {key}")
+
+    for _ in range(150):
+        yield from (command(rng.choice("hszl")) for _ in range(16))
+        yield from ["MULTI", *(command(key) for key in rng.choices(rng.sample("hszl", 2), k=4)), "EXEC"]
+        yield from ["HGETALL h", "SMEMBERS s", "ZRANGE z 0 -1 WITHSCORES", "LRANGE l 0 -1", f"DEL {rng.choice('hszl')}"]
+
+
 def random_floats(rng):
     if not HAS_OUR_FLOATS:
         pytest.skip("Redis has other floats on this processor")
@@ -160,7 +190,7 @@ def random_patterns(rng):
 
 
 @both_listeners
-@pytest.mark.parametrize("commands", [random_commands, random_floats, random_patterns])
+@pytest.mark.parametrize("commands", [random_commands, random_collections, random_floats, random_patterns])
 def test_random_commands_are_answered_as_by_redis(cluster, real_redis, commands, door):
     print(f"SEED={SEED}")
     rng = random.Random(f"{SEED} {door}")

@@ -12,7 +12,8 @@ MARK = "<!-- The rest is generated: REWRITE=1 make test-doors ARGS='-k pages' --
 SAME = "The same as in Redis."
 
 # Of these groups, the page also lists what Quorate lacks.
-COMPLETE = {"string": "Strings", "generic": "Keys", "connection": "Connection", "transactions": "Transactions"}
+TYPES = {"string": "Strings", "hash": "Hashes", "set": "Sets", "sorted-set": "Sorted sets", "list": "Lists"}
+COMPLETE = {**TYPES, "generic": "Keys", "connection": "Connection", "transactions": "Transactions"}
 HEADINGS = {**COMPLETE, "server": "Server", "cluster": "Cluster", "quorate": "Quorate's own"}
 
 

@@ -121,7 +121,7 @@ def test_only_its_own_certificate_makes_a_node(own):
     trusting = {"AUTHORITY": "foreign/authority.pem"}
     assert "its certificate is of another authority" in own.run("status", login=trusting, code=10)
     # The hello of a node: no cluster, the class Peer, from n2 to n1, nothing remembered, no topology, no login.
-    hello = b"QRTE\x00\x10\x00\x08" + bytes([0, 1, 1, 2, 1, 0, 0, 0])
+    hello = b"QRTE\x00\x11\x00\x08" + bytes([0, 1, 1, 2, 1, 0, 0, 0])
     for certificate in None, "tls/admin.pem", "tls/n3.pem":
         with counted(own, 'quorate_logins_refused_total{reason="no_right"}'):
             (stranger := Connection((own.host(), 7400), own.context(certificate))).send(hello)

@@ -50,6 +50,7 @@ fn put_at_all(key: &str, seq: u64) -> WriteRequest {
         micros_left: u64::try_from(DEADLINE.as_micros()).expect("seconds"),
         begin_by: None,
         confirmed: None,
+        edit: None,
     }
 }
 

@@ -25,7 +25,7 @@ async fn a_new_bucket_takes_writes_through_every_node_at_once_and_its_level_can_
     let created = cluster.cli(&["bucket", "create", "carts", "--level", "all", "--output", "json"]).await.exits(0);
     let carts = json!({
         "name": "carts", "replicas": 3, "write_mode": "mixed", "level": "all", "siblings_max": 16, "blind_writes": true,
-        "fsync_before_ack": true, "show_newest": true,
+        "fsync_before_ack": true, "show_newest": true, "counts": "linearizable",
     });
     assert_eq!(created.json()["buckets"], json!([carts]));
     for node in [N1, N2, N3] {

@@ -253,6 +253,7 @@ const METRICS: [&str; 27] = [
     "quorate_read_repairs",
     "quorate_stale_replies",
     "quorate_conflicts",
+    "quorate_large_collections",
     "quorate_keys_scanned",
     "quorate_hints_stored",
     "quorate_hints_replayed",

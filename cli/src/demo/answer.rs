@@ -13,7 +13,7 @@ use quorate_protocol::outcome::{Micros, Reason};
 use quorate_protocol::{Access, Level, Outcome};
 use quorate_ring::NodeId;
 
-use crate::kv::{Found, Wanted, expires_in, left};
+use crate::kv::{Found, Wanted, expires_in, left, value_line};
 use crate::output::Count;
 use crate::retry::{can_be_settled, quoted};
 use crate::text::Shown;
@@ -23,10 +23,10 @@ pub(super) fn read(read: &Read) -> String {
     let key = KeyText(read.key());
     let mut lines = match read.siblings() {
         [] => vec![format!("{key} has no value")],
-        [only] => vec![Shown(&only.value).to_string()],
+        [only] => vec![value_line(only)],
         siblings => {
             let title = format!("{key} has {} siblings, left by writes that had not seen each other", siblings.len());
-            let values = siblings.iter().map(|sibling| format!("  {}    {}", Shown(&sibling.value), sibling.dot));
+            let values = siblings.iter().map(|sibling| format!("  {}    {}", value_line(sibling), sibling.dot));
             let advice = match read.token() {
                 Some(token) => format!("  `cas {key} --expect token:{token} --set VALUE` replaces them"),
                 None => format!("  `put {key} VALUE --context {}` replaces them", read.context()),
@@ -47,7 +47,7 @@ pub(super) fn ttl(read: &Read) -> String {
 
 /// A key and its values, in a line each.
 pub(super) fn line(read: &Read) -> (Bytes, String) {
-    let lines = read.values().map(|value| format!("{}    {}", Shown(read.key()), Shown(value)));
+    let lines = read.siblings().iter().map(|sibling| format!("{}    {}", Shown(read.key()), value_line(sibling)));
     (read.key().clone(), lines.collect::<Vec<_>>().join("\n"))
 }
 

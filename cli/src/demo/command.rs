@@ -28,6 +28,7 @@ get K            put K V            del K            siblings K
 mget K K ..      mput K V K V ..    many keys at once, each with its own outcome
 cas K --expect absent|value:V|token:T --set V (or --delete)       incr K [NUMBER]
 expire K 30s     the value is there for so long       persist K        it stays            ttl K    how long
+SADD K M         SMEMBERS K         HSET K F V       ZADD K 1 M       RPUSH K V ..     as in Redis; `help call`
 scan             keys                count              --prefix P; of scan and keys also --after K, --limit NUMBER
 watch K          tells what K holds, and again whenever that changes; or --prefix P         unwatch          tells no \
     more
@@ -69,6 +70,7 @@ pub(super) enum Command {
     Incr { target: Target, by: i64, op: Option<OpId> },
     Expire { target: Target, ttl: Option<Duration>, op: Option<OpId> },
     Ttl(Target),
+    Call { target: Target, words: Vec<String> },
     Outcome { target: Target, op: OpId, settle: bool },
     Scan { target: Target, wanted: Wanted, shows: Shows },
     Watch { target: Target, is_prefix: bool },
@@ -185,6 +187,8 @@ impl FromStr for Command {
             ("cas", rest) => cas(rest),
             ("incr", rest) => incr(rest),
             ("expire" | "persist", rest) => expire(&name, rest),
+            ("call", rest @ [_, ..]) => call(None, rest),
+            (name, rest) if quorate_doors::is_collection_command(name) => call(Some(name), rest),
             ("outcome", rest) => outcome(rest),
             ("scan", rest) => scan("scan", Shows::Values, rest),
             ("keys", rest) => scan("keys", Shows::Keys, rest),
@@ -373,6 +377,12 @@ fn expire(name: &str, words: &[&str]) -> Result<Command, CommandError> {
         _ => return Err(usage("persist KEY")),
     };
     Ok(Command::Expire { target: arguments.target(key), ttl, op })
+}
+
+fn call(name: Option<&str>, words: &[&str]) -> Result<Command, CommandError> {
+    let mut arguments = Arguments::read("call", words)?;
+    let words = name.map(str::to_owned).into_iter().chain(std::mem::take(&mut arguments.plain)).collect();
+    Ok(Command::Call { target: arguments.target(String::new()), words })
 }
 
 fn outcome(words: &[&str]) -> Result<Command, CommandError> {

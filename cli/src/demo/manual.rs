@@ -45,6 +45,12 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("persist", "K", "Has the value of a key stay.", OF_CHANGES),
     entry("ttl", "K", "Shows how long the value of a key is still there.", OF_READS),
     entry(
+        "call",
+        "COMMAND K ..",
+        "Runs a Redis command on one key. Those of hashes, sets, sorted sets and lists need no `call`: SADD cart milk",
+        OF_BATCHES,
+    ),
+    entry(
         "outcome",
         "OP-ID --key K",
         "Says what became of an operation whose outcome was unknown.",

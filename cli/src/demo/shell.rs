@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_client::{Bucket, Cas, Change, Changed, Client, Error, Expect, LockError, OpId, Receipt};
+use quorate_doors::CallError;
 use quorate_lab::cluster::{Cluster, ClusterError, Life, Node, Pair};
 use quorate_protocol::{Access, Level};
 use quorate_ring::NodeId;
@@ -43,7 +44,7 @@ pub(super) enum Failure {
         access: Access,
         mending: Vec<String>,
     },
-    /// A compare-and-set found something else; this is what.
+    /// A compare-and-set or a command found something else; this is what.
     Conflict(String),
     /// Some keys of a batch failed; this is what became of each.
     Batch(Vec<String>),
@@ -132,6 +133,7 @@ impl Shell {
             Command::Incr { target, by, op } => self.incr(&target, by, op).await,
             Command::Expire { target, ttl, op } => self.expire(&target, ttl, op).await,
             Command::Ttl(target) => self.read("ttl", &target, answer::ttl).await,
+            Command::Call { target, words } => self.call(&target, words).await.into(),
             Command::Outcome { target, op, settle } => self.outcome(&target, op, settle).await,
             Command::Scan { target, wanted, shows } => self.scan(&target, &wanted, shows).await,
             Command::Watch { target, is_prefix } => self.watch(&target, is_prefix),
@@ -224,6 +226,19 @@ impl Shell {
             Err(error) => Err(self.failed(error, Access::Write, target.via)),
         };
         Reply { story, result }
+    }
+
+    async fn call(&self, target: &Target, words: Vec<String>) -> Result<String, Failure> {
+        match quorate_doors::call(&self.bucket(target), words.into_iter().map(Bytes::from).collect()).await {
+            Ok(said) => Ok(Some(crate::kv::said_lines(&said))
+                .filter(|it| !it.is_empty())
+                .map_or("nothing".into(), |it| it.join("\n"))),
+            Err(CallError::Refused(why)) => Err(Failure::Conflict(why)),
+            Err(CallError::Failed(error)) => {
+                let access = if error.operation().verb.is_mutation() { Access::Write } else { Access::Read };
+                Err(self.failed(error, access, target.via))
+            }
+        }
     }
 
     async fn incr(&self, target: &Target, by: i64, op: Option<OpId>) -> Reply {

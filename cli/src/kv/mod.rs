@@ -31,6 +31,7 @@ use crate::level;
 use crate::{output, text};
 
 mod batch;
+mod call;
 mod change;
 mod expiry;
 mod fate;
@@ -44,6 +45,7 @@ mod watch;
 mod write;
 
 pub(crate) use batch::{Mget, Mput, mget, mput};
+pub(crate) use call::{CallCommand, call, said_lines, value_line};
 pub(crate) use change::{CasCommand, ExpectText, ExpectTextError, Found, IncrCommand, cas, incr};
 pub(crate) use expiry::{ExpireCommand, PersistCommand, TtlCommand, expire, expires_in, left, persist, ttl};
 pub(crate) use fate::{FateInWords, OutcomeCommand, outcome};

@@ -45,6 +45,9 @@ pub(crate) async fn get(command: &Get, globals: &Globals) -> Result<Exit, CliErr
     let printed = match globals.output {
         Output::Json => print_json(&prepared, &read),
         Output::Raw => print_single(&read),
+        Output::Table if read.siblings().iter().any(|sibling| sibling.collection().is_some()) => {
+            read.siblings().iter().map(super::value_line).try_for_each(output::print)
+        }
         Output::Table => output::print_values(read.values()),
     };
     if globals.output != Output::Json {

@@ -367,10 +367,18 @@ impl KeyValue for Server {
                 session: None,
                 token: Some(done.token),
                 receipt: self.receipt(request.level),
+                result: None,
             });
         }
         let (dot, context, session) = lock(&self.shared.store).write(self.node, &request)?;
-        Ok(WriteReply { dot: Some(dot), context, session, token: None, receipt: self.receipt(request.level) })
+        Ok(WriteReply {
+            dot: Some(dot),
+            context,
+            session,
+            token: None,
+            receipt: self.receipt(request.level),
+            result: None,
+        })
     }
 
     async fn change(self, _: context::Context, request: ChangeRequest) -> Result<ChangeReply, Failure> {
@@ -569,7 +577,7 @@ impl Store {
             }
             Lookup::New => {
                 let (next, effect) = state.begun(author.ballot).apply(change, author);
-                let (token, current) = (next.token(), next.values().cloned().collect());
+                let (token, current) = (next.token(), next.values().collect());
                 let (recorded, told) = match effect {
                     Effect::Applied(result) => (Recorded::Applied { token, result }, None),
                     Effect::CasFailed => (

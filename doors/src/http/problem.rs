@@ -30,7 +30,7 @@ pub(super) struct Fields {
     outcome: &'static str,
     /// What to do about it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    advice: Option<&'static str>,
+    pub(super) advice: Option<&'static str>,
     /// If the outcome is unknown: send the request again with this as `Idempotency-Key`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) operation: Option<String>,

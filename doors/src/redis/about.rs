@@ -5,7 +5,7 @@ use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_rpc::kv::Local;
 
 use super::glob;
-use super::keys::{Does, OnKeys, Shape};
+use super::keys::{OnKeys, Shape};
 use super::reply::{Answer, Refusal, Reply, option};
 use super::session::Session;
 use super::table::{self, Command, Run};
@@ -94,7 +94,7 @@ fn described(command: &'static Command) -> Reply {
                 Shape::List | Shape::Sum => [1, -1, 1],
                 Shape::Pairs => [1, -1, 2],
             };
-            (Some(if does == Does::Read { "readonly" } else { "write" }), places)
+            (Some(if does.writes() { "write" } else { "readonly" }), places)
         }
         _ if command.name == "watch" => (None, [1, -1, 1]),
         Run::Waits(_) if command.name.starts_with("quorate|") => (None, [2, 2, 1]),

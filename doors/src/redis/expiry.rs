@@ -1,8 +1,10 @@
 //! What the commands of expiry do to a key.
 
 use bytes::Bytes;
+use quorate_client::Command;
 
-use super::cell::Cell;
+use super::cell::{Cell, Edit};
+use super::collections::number;
 use super::reply::{Answer, Refusal, Reply, integer, option, shown};
 
 /// The unit of a time argument.
@@ -56,9 +58,12 @@ pub(super) fn expire(cell: &mut Cell, args: &[Bytes], unit: Unit, command: &str)
         return Err(Refusal::new("ERR GT and LT options at the same time are not compatible"));
     }
     let at_ms = unit.at_ms(cell, integer(&args[0])?).ok_or_else(|| invalid(command))?;
+    if given == [false; 4] && at_ms > cell.now_ms {
+        cell.by_node = Some(Edit(Command::Expire(Some(at_ms.unsigned_abs())), number));
+    }
     let stays = match cell.expires_ms() {
         Some(old_ms) => nx || (gt && at_ms <= old_ms) || (lt && at_ms >= old_ms),
-        None => xx || gt || cell.value().is_none(),
+        None => xx || gt || !cell.exists(),
     };
     if !stays {
         cell.expire(Some(at_ms));
@@ -73,7 +78,7 @@ pub(super) fn persist(cell: &mut Cell, _: &[Bytes]) -> Answer {
 pub(super) fn ttl(cell: &mut Cell, unit: Unit) -> Answer {
     Ok(Reply::Integer(match cell.expires_ms() {
         Some(at_ms) => (at_ms - unit.origin_ms(cell)).max(0).saturating_add(unit.ms / 2) / unit.ms,
-        None if cell.value().is_some() => -1,
+        None if cell.exists() => -1,
         None => -2,
     }))
 }

@@ -25,7 +25,7 @@ pub(super) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
 
 pub(super) async fn get(session: &mut Session, args: &[Bytes]) -> Answer {
     let bucket = to_read(session, &args[1..])?;
-    Ok(Reply::value(session.keys.door.cell(bucket.name(), bucket.get(&args[0]).await?.siblings())?.value()))
+    Ok(Reply::value(session.keys.door.cell(bucket.name(), bucket.get(&args[0]).await?.siblings())?.value()?))
 }
 
 pub(super) async fn siblings(session: &mut Session, args: &[Bytes]) -> Answer {

@@ -1,4 +1,4 @@
-//! The sum of `INCRBYFLOAT`. Redis adds with the 80 bits of an x86 `long double` and prints 17 decimals, so that 0.1
+//! Fractions, read and printed as Redis does. For `INCRBYFLOAT` it adds with the 80 bits of an x86 `long double` and prints 17 decimals, so that 0.1
 //! and 0.2 make 0.3. The same is done here, on any processor.
 
 use rustc_apfloat::Float;
@@ -19,6 +19,24 @@ pub(super) fn sum(value: &[u8], amount: &[u8]) -> Result<String, Refusal> {
     }
     let digits = print(sum.abs());
     Ok(if sum.is_negative() && digits != "0" { format!("-{digits}") } else { digits })
+}
+
+/// An argument that has to be a score.
+pub(super) fn score(text: &[u8]) -> Result<f64, Refusal> {
+    read(text).and(quorate_protocol::collection::score(text)).ok_or(Refusal::new("ERR value is not a valid float"))
+}
+
+/// A score, as C prints it with `%.17g`.
+pub(super) fn printed(score: f64) -> String {
+    let trimmed = |text: &str| {
+        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }.to_owned()
+    };
+    let text = format!("{score:.16e}");
+    let Some((digits, exponent)) = text.split_once('e') else { return text };
+    match exponent.parse::<i32>().expect("it has just been printed") {
+        exponent @ -4..17 => trimmed(&format!("{score:.*}", (16 - exponent) as usize)),
+        exponent => format!("{}e{exponent:+03}", trimmed(digits)),
+    }
 }
 
 fn read(text: &[u8]) -> Option<Extended> {

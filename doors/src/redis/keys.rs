@@ -6,12 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::iter;
-use quorate_client::{Body, Bucket, BucketProperties, ClientId, Level, Reason, Sibling};
+use quorate_client::{
+    Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Level, Reason, Sibling,
+};
+use quorate_protocol::bucket::Counts;
+use quorate_protocol::record::WriteMode;
 use quorate_server::Visit;
 
 use super::Door;
-use super::cell::{Cell, Step};
-use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG};
+use super::cell::{Cell, Edit, Step};
+use super::collections::{Planned, number};
+use super::reply::{Answer, NO_INTEGER, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG, integer};
 use super::strings::amount;
 
 /// Keys of one command that are worked on at a time.
@@ -25,7 +30,7 @@ pub(super) struct OnKeys {
     pub(super) shape: Shape,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum Does {
     Read,
     Write,
@@ -33,6 +38,16 @@ pub(super) enum Does {
     Add(i64),
     /// Appends its argument. Nodes can do that too.
     Append,
+    /// Changes a collection, which nodes do at any level. If the arguments make no such change, it only reads.
+    Edit(fn(&[Bytes]) -> Planned),
+    /// Writes. At a weak level, of a collection or a count, what it has read there is enough.
+    Merge,
+}
+
+impl Does {
+    pub(super) fn writes(self) -> bool {
+        !matches!(self, Self::Read)
+    }
 }
 
 /// Which arguments are keys, and how their answers become one.
@@ -98,7 +113,7 @@ impl Keys {
     pub(super) async fn run_many(&self, command: OnKeys, args: &[Bytes]) -> Answer {
         command.shape.check(args)?;
         let mut parts: Vec<&[Bytes]> = command.shape.split(args).collect();
-        if command.does != Does::Read {
+        if command.does.writes() {
             // Of a key that is named twice, the last counts.
             parts.reverse();
             parts.sort_by_key(|part| &part[0]);
@@ -108,7 +123,7 @@ impl Keys {
         let mut answers = iter(0..parts.len()).map(run).buffered(AT_ONCE_MAX);
         let (mut replies, mut held) = (Vec::new(), self.visit.hold(0));
         while let Some((answer, _held)) = answers.next().await {
-            let may_be_partial = command.does != Does::Read && parts.len() > 1;
+            let may_be_partial = command.does.writes() && parts.len() > 1;
             let reply = answer.map_err(|refusal| if may_be_partial { refusal.of_one_key() } else { refusal })?;
             if held.grow(reply.bytes()) > REPLY_BYTES_MAX {
                 return Err(TOO_LONG);
@@ -135,10 +150,16 @@ impl Keys {
 
     async fn run(&self, OnKeys { step, does, .. }: OnKeys, key: &Bytes, args: &[Bytes]) -> Answer {
         let by_node = match does {
-            Does::Read => {
-                let read = self.bucket_for(Some(key)).get(key).await?;
-                return step(&mut self.door.cell(self.bucket.name(), read.siblings())?, args);
+            Does::Read => return self.read(step, key, args).await,
+            Does::Edit(plan) => {
+                let Ok(edit) = plan(args) else { return Box::pin(self.read(step, key, args)).await };
+                return Box::pin(self.edit(key, edit)).await;
             }
+            Does::Merge => match Box::pin(self.merge(step, key, args)).await? {
+                Some(reply) => return Ok(reply),
+                None => None,
+            },
+            Does::Add(sign) if self.merges_counts() => return Box::pin(self.edit(key, counted(sign, args)?)).await,
             Does::Add(sign) => Some(self.bucket.incr(key, amount(sign, args)?).await.map(Reply::Integer)),
             Does::Append => Some(self.bucket.append(key, args[0].clone()).await.map(Reply::count)),
             Does::Write => {
@@ -163,14 +184,73 @@ impl Keys {
             Some(Err(error)) if !is_inapplicable(&error) => Err(error.into()),
             // The step deals with siblings, and knows the errors of Redis.
             Some(Err(_)) | None => {
-                let args = args.to_vec();
-                Box::pin(self.update(key, None, Box::new(move |cell| step(cell, &args)))).await
+                let (mut trial, args) = (Cell::new(Body::Tombstone, self.door.node.now_ms()), args.to_vec());
+                let by_node = step(&mut trial, &args).ok().and(trial.by_node);
+                Box::pin(self.update(key, None, Box::new(move |cell| step(cell, &args)), by_node)).await
             }
         }
     }
+
+    async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
+        let read = self.bucket_for(Some(key)).get(key).await?;
+        step(&mut self.door.cell(self.bucket.name(), read.siblings())?, args)
+    }
+
+    async fn edit(&self, key: &Bytes, edit: Edit) -> Answer {
+        let (answer, is_linearizable) = send(&self.bucket_for(Some(key)), key, edit).await?;
+        if is_linearizable {
+            self.door.recent.note(key);
+        }
+        answer
+    }
+
+    fn merges_counts(&self) -> bool {
+        self.door.rule(self.bucket.name(), |rules| rules.counts) == Some(Counts::Merge)
+    }
+
+    /// See [`Does::Merge`]. None if it has to be linearizable.
+    async fn merge(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Option<Reply>, Refusal> {
+        let rules = self.door.rule(self.bucket.name(), |rules| {
+            (self.level.unwrap_or(rules.level), rules.blind_writes && rules.write_mode == WriteMode::Mixed)
+        });
+        let Some((level, true)) = rules.filter(|(level, _)| !level.is_strict()) else { return Ok(None) };
+        let read = self.bucket.get(key).level(if level == Level::Any { Level::One } else { level }).await?;
+        let mut cell = self.door.cell(self.bucket.name(), read.siblings())?;
+        let is_count = self.merges_counts() && cell.value().is_ok_and(|it| it.is_some_and(|it| integer(&it).is_ok()));
+        let is_collection = cell.kind().is_some();
+        let reply = step(&mut cell, args)?;
+        match (cell.exists(), cell.commands()) {
+            (_, Some([])) if is_collection => {}
+            (_, Some([command])) => _ = self.bucket.edit(key, command.clone()).await?,
+            (false, _) if is_collection || is_count => _ = self.bucket.delete(key).await?,
+            _ => return Ok(None),
+        }
+        Ok(Some(reply))
+    }
 }
 
-fn is_inapplicable(error: &quorate_client::Error) -> bool {
+/// `INCR` and its like, as nodes run them at any level.
+pub(super) fn counted(sign: i64, args: &[Bytes]) -> Planned {
+    Ok(Edit(Command::Add(Counter::Value, amount(sign, args)?), number))
+}
+
+/// Has a node run a command. Returns its answer, and whether it has changed the key linearizably.
+pub(super) async fn send(bucket: &Bucket, key: &[u8], Edit(command, reply): Edit) -> Result<(Answer, bool), Error> {
+    let is_plain = command.kind().is_none();
+    let error = match bucket.edit(key, command).await {
+        Ok(written) => {
+            return Ok((Ok(reply(written.result().cloned().unwrap_or_default())), written.token().is_some()));
+        }
+        Err(error) => error,
+    };
+    match error.reason().filter(|_| is_inapplicable(&error)) {
+        Some(Reason::Inapplicable { why: Inapplicable::NotANumber }) if is_plain => Ok((Err(NO_INTEGER), false)),
+        Some(Reason::Inapplicable { why }) => Ok((Err((*why).into()), false)),
+        _ => Err(error),
+    }
+}
+
+fn is_inapplicable(error: &Error) -> bool {
     matches!(error.reason(), Some(Reason::Inapplicable { .. }))
         && error.outcome() == quorate_client::Outcome::NotApplied
 }

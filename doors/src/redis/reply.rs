@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate_client::{Error, TransactionError};
+use quorate_client::{Error, Inapplicable, TransactionError};
 use quorate_protocol::chain::state::number;
 
 use super::parser::WORD_BYTES;
@@ -14,6 +14,7 @@ pub(super) const REPLY_BYTES_MAX: usize = 32 << 20;
 
 pub(super) const OK: Reply = Reply::Status("OK");
 pub(super) const SYNTAX: Refusal = Refusal::new("ERR syntax error");
+pub(super) const NO_INTEGER: Refusal = Refusal::new("ERR value is not an integer or out of range");
 pub(super) const TOO_LONG: Refusal = Refusal::new("ERR the answer would be larger than 32 MiB: ask for less at a time");
 
 pub(super) type Answer = Result<Reply, Refusal>;
@@ -31,6 +32,12 @@ pub(super) enum Reply {
     Array(Vec<Reply>),
     Set(Vec<Reply>),
     Map(Vec<(&'static str, Reply)>),
+    /// A score, as it is printed.
+    Double(String),
+    /// Names and values in turn. In RESP3 a map.
+    Fields(Vec<Reply>),
+    /// Members and scores in turn. In RESP3 a list of pairs.
+    Pairs(Vec<Reply>),
 }
 
 /// An error as the client reads it: a word in capitals, and a sentence.
@@ -55,6 +62,27 @@ impl Refusal {
 impl From<String> for Refusal {
     fn from(text: String) -> Self {
         Self(text.replace(['\r', '\n'], " ").into())
+    }
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Of a command on a collection.
+impl From<Inapplicable> for Refusal {
+    fn from(why: Inapplicable) -> Self {
+        Self::new(match why {
+            Inapplicable::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
+            Inapplicable::NotANumber => "ERR hash value is not an integer",
+            Inapplicable::Overflow => "ERR increment or decrement would overflow",
+            Inapplicable::NoScore => "ERR resulting score is not a number (NaN)",
+            Inapplicable::NoSuchKey => "ERR no such key",
+            Inapplicable::NoSuchIndex => "ERR index out of range",
+            why => return format!("ERR {why}").into(),
+        })
     }
 }
 
@@ -100,7 +128,9 @@ impl Reply {
     pub(super) fn bytes(&self) -> usize {
         let content = match self {
             Self::Bulk(bytes) => bytes.len(),
-            Self::Array(items) | Self::Set(items) => items.iter().map(Self::bytes).sum(),
+            Self::Array(items) | Self::Set(items) | Self::Fields(items) | Self::Pairs(items) => {
+                items.iter().map(Self::bytes).sum()
+            }
             Self::Map(pairs) => pairs.iter().map(|(_, value)| value.bytes()).sum(),
             _ => 0,
         };
@@ -118,7 +148,17 @@ impl Reply {
             Self::Nil | Self::NilArray if is_resp3 => line(b'_', "", out),
             Self::Nil => head(b'$', -1, out),
             Self::NilArray => head(b'*', -1, out),
-            Self::Array(items) | Self::Set(items) => {
+            Self::Double(text) if is_resp3 => line(b',', text, out),
+            Self::Double(text) => counted(b'$', text.as_bytes(), out),
+            Self::Fields(items) if is_resp3 => {
+                head(b'%', items.len() / 2, out);
+                items.iter().for_each(|item| item.encode(is_resp3, out));
+            }
+            Self::Pairs(items) if is_resp3 => {
+                head(b'*', items.len() / 2, out);
+                items.chunks(2).for_each(|pair| Self::Array(pair.to_vec()).encode(is_resp3, out));
+            }
+            Self::Array(items) | Self::Set(items) | Self::Fields(items) | Self::Pairs(items) => {
                 head(if is_resp3 && matches!(self, Self::Set(_)) { b'~' } else { b'*' }, items.len(), out);
                 items.iter().for_each(|item| item.encode(is_resp3, out));
             }
@@ -153,7 +193,7 @@ fn counted(mark: u8, bytes: &[u8], out: &mut BytesMut) {
 
 /// An argument or a value that has to be an integer.
 pub(super) fn integer(word: &[u8]) -> Result<i64, Refusal> {
-    number(word).or(Err(Refusal::new("ERR value is not an integer or out of range")))
+    number(word).or(Err(NO_INTEGER))
 }
 
 /// The beginning of an argument, for an error.

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
+use quorate_client::Kind;
 use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_ring::{PartitionId, SLOTS};
 use tokio::time::Instant;
@@ -55,16 +56,19 @@ impl Cursors {
     }
 }
 
+pub(super) fn cursor(word: &[u8]) -> Result<u64, Refusal> {
+    std::str::from_utf8(word).ok().and_then(|cursor| cursor.parse().ok()).ok_or(Refusal::new("ERR invalid cursor"))
+}
+
 pub(super) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
-    let cursor = std::str::from_utf8(&args[0]).ok().and_then(|cursor| cursor.parse().ok());
-    let cursor = cursor.ok_or(Refusal::new("ERR invalid cursor"))?;
-    let (mut pattern, mut count, mut wants_strings) = (&b"*"[..], 10, true);
+    let cursor = cursor(&args[0])?;
+    let (mut pattern, mut count, mut wanted) = (&b"*"[..], 10, None);
     for pair in args[1..].chunks(2) {
         let [name, value] = pair else { return Err(SYNTAX) };
         match option(name).as_str() {
             "match" => pattern = checked(value)?,
             "count" => count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?,
-            "type" => wants_strings = option(value) == "string",
+            "type" => wanted = Some(option(value)),
             _ => return Err(SYNTAX),
         }
     }
@@ -72,8 +76,14 @@ pub(super) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
     let mut found = Vec::new();
     for key in keys {
         let begun = Instant::now();
-        found.extend((wants_strings && glob::matches(pattern, &key)).then_some(Reply::Bulk(key)));
+        let mut is_wanted = glob::matches(pattern, &key);
         give_way(begun).await;
+        if let Some(wanted) = wanted.as_ref().filter(|_| is_wanted) {
+            let read = session.keys.bucket_for(Some(&key)).get(&key).await?;
+            let kind = read.siblings().last().map(|newest| Kind::of(newest.media_type.as_ref()));
+            is_wanted = kind.is_some_and(|kind| kind.map_or("string", Kind::name) == wanted);
+        }
+        found.extend(is_wanted.then_some(Reply::Bulk(key)));
     }
     Ok(Reply::Array(vec![Reply::bulk(next), Reply::Array(found)]))
 }

@@ -1,9 +1,11 @@
 //! What the commands of strings and counters do to a key.
 
 use bytes::Bytes;
+use quorate_client::{Command, Kind};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 
-use super::cell::Cell;
+use super::cell::{Cell, Edit};
+use super::collections::{first_popped, number};
 use super::expiry::Unit;
 use super::float;
 use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option};
@@ -49,7 +51,12 @@ impl<'a> Options<'a> {
 }
 
 pub(super) fn get(cell: &mut Cell, _: &[Bytes]) -> Answer {
-    Ok(Reply::value(cell.value()))
+    Ok(Reply::value(cell.value()?))
+}
+
+/// Of `MGET`, for which another type is no error.
+pub(super) fn get_any(cell: &mut Cell, _: &[Bytes]) -> Answer {
+    Ok(Reply::value(cell.value().unwrap_or_default()))
 }
 
 pub(super) fn set(cell: &mut Cell, args: &[Bytes]) -> Answer {
@@ -58,11 +65,12 @@ pub(super) fn set(cell: &mut Cell, args: &[Bytes]) -> Answer {
         Some((_, None)) => cell.expires_ms(),
         _ => options.expires_ms(cell, "set")?,
     };
-    let old = options.wants_old.then(|| Reply::value(cell.value()));
-    let holds = options.condition.is_none_or(|(name, expected)| match name.as_str() {
-        "xx" => cell.value().is_some(),
-        _ => cell.value().as_ref() == expected,
-    });
+    let old = options.wants_old.then(|| get(cell, args)).transpose()?;
+    let holds = match options.condition {
+        None => true,
+        Some((_, Some(expected))) => cell.value()?.as_ref() == Some(expected),
+        Some((name, None)) => cell.exists() == (name == "xx"),
+    };
     if holds {
         cell.set(args[0].clone(), expires_ms);
     }
@@ -70,7 +78,7 @@ pub(super) fn set(cell: &mut Cell, args: &[Bytes]) -> Answer {
 }
 
 pub(super) fn setnx(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    let is_absent = cell.value().is_none();
+    let is_absent = !cell.exists();
     if is_absent {
         cell.set(args[0].clone(), None);
     }
@@ -83,18 +91,19 @@ pub(super) fn setex(cell: &mut Cell, args: &[Bytes], unit: Unit, command: &str) 
 }
 
 pub(super) fn getset(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    let old = cell.value();
+    let old = cell.value()?;
     cell.set(args[0].clone(), None);
     Ok(Reply::value(old))
 }
 
 pub(super) fn getdel(cell: &mut Cell, _: &[Bytes]) -> Answer {
-    Ok(Reply::value(cell.take()))
+    cell.by_node = Some(Edit(Command::Take, first_popped));
+    Ok(Reply::value(cell.value()?.inspect(|_| _ = cell.delete())))
 }
 
 pub(super) fn getex(cell: &mut Cell, args: &[Bytes]) -> Answer {
     let options = Options::read(args, false)?;
-    let Some(value) = cell.value() else { return Ok(Reply::Nil) };
+    let Some(value) = cell.value()? else { return Ok(Reply::Nil) };
     let expires_ms = options.expires_ms(cell, "getex")?;
     if options.expiry.is_some() && expires_ms.or(cell.expires_ms()).is_some() {
         cell.expire(expires_ms);
@@ -103,33 +112,34 @@ pub(super) fn getex(cell: &mut Cell, args: &[Bytes]) -> Answer {
 }
 
 pub(super) fn del(cell: &mut Cell, _: &[Bytes]) -> Answer {
-    Ok(Reply::count(cell.take().is_some()))
+    cell.by_node = Some(Edit(Command::Delete, number));
+    Ok(Reply::count(cell.delete()))
 }
 
 pub(super) fn delifeq(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    Ok(Reply::count(cell.value().as_ref() == args.first() && cell.take().is_some()))
+    Ok(Reply::count(cell.value()?.as_ref() == args.first() && cell.delete()))
 }
 
 pub(super) fn exists(cell: &mut Cell, _: &[Bytes]) -> Answer {
-    Ok(Reply::count(cell.value().is_some()))
+    Ok(Reply::count(cell.exists()))
 }
 
 pub(super) fn type_of(cell: &mut Cell, _: &[Bytes]) -> Answer {
-    Ok(Reply::Status(if cell.value().is_some() { "string" } else { "none" }))
+    Ok(Reply::Status(if cell.exists() { cell.kind().map_or("string", Kind::name) } else { "none" }))
 }
 
 pub(super) fn strlen(cell: &mut Cell, _: &[Bytes]) -> Answer {
-    Ok(Reply::count(cell.value().unwrap_or_default().len()))
+    Ok(Reply::count(cell.value()?.unwrap_or_default().len()))
 }
 
 pub(super) fn append(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    let end = cell.value().unwrap_or_default().len();
+    let end = cell.value()?.unwrap_or_default().len();
     write_at(cell, end, &args[0])
 }
 
 pub(super) fn getrange(cell: &mut Cell, args: &[Bytes]) -> Answer {
     let (first, last) = (integer(&args[0])?, integer(&args[1])?);
-    let value = cell.value().unwrap_or_default();
+    let value = cell.value()?.unwrap_or_default();
     let place = |given: i64| {
         let distance = usize::try_from(given.unsigned_abs()).unwrap_or(usize::MAX);
         if given < 0 { value.len().saturating_sub(distance) } else { distance }
@@ -145,11 +155,11 @@ pub(super) fn setrange(cell: &mut Cell, args: &[Bytes]) -> Answer {
 }
 
 fn write_at(cell: &mut Cell, offset: usize, bytes: &[u8]) -> Answer {
-    let end = offset.saturating_add(bytes.len());
+    let (value, end) = (cell.value()?, offset.saturating_add(bytes.len()));
     if end > VALUE_BYTES_MAX {
         return Err(Refusal::new("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
-    let mut value = cell.value().unwrap_or_default().to_vec();
+    let mut value = value.unwrap_or_default().to_vec();
     value.resize(end.max(value.len()), 0);
     value[offset..end].copy_from_slice(bytes);
     cell.modify(value);
@@ -164,14 +174,14 @@ pub(super) fn amount(sign: i64, args: &[Bytes]) -> Result<i64, Refusal> {
 
 pub(super) fn add<const SIGN: i64>(cell: &mut Cell, args: &[Bytes]) -> Answer {
     let amount = amount(SIGN, args)?;
-    let sum = cell.value().map_or(Ok(0), |value| integer(&value))?.checked_add(amount);
+    let sum = cell.value()?.map_or(Ok(0), |value| integer(&value))?.checked_add(amount);
     let sum = sum.ok_or(Refusal::new("ERR increment or decrement would overflow"))?;
     cell.modify(sum.to_string());
     Ok(Reply::Integer(sum))
 }
 
 pub(super) fn incrbyfloat(cell: &mut Cell, args: &[Bytes]) -> Answer {
-    let sum = float::sum(cell.value().as_deref().unwrap_or(b"0"), &args[0])?;
+    let sum = float::sum(cell.value()?.as_deref().unwrap_or(b"0"), &args[0])?;
     cell.modify(sum);
     get(cell, args)
 }

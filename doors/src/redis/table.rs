@@ -6,13 +6,17 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use quorate_client::End::{Back, Front};
+use quorate_client::Kind::{Hash, List, Set, SortedSet};
 use smallvec::SmallVec;
 
 use super::cell::Step;
+use super::collections::{self, each, is_there, len, list_pop, list_pop_step, one, remove, value_of};
 use super::expiry::{EX, EXAT, PX, PXAT, expire, persist, ttl};
 use super::keys::{Does, OnKeys, Shape};
 use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, option, shown};
 use super::session::Session;
+use super::sorted::{self, By, zrange};
 use super::{about, cluster, extension, scan, session, strings, transaction};
 
 pub(super) struct Command {
@@ -56,6 +60,20 @@ const fn writes(step: Step) -> Run {
     keys(Does::Write, Shape::One, step)
 }
 
+const fn merges(step: Step) -> Run {
+    keys(Does::Merge, Shape::One, step)
+}
+
+/// A command that nodes run by themselves, made of its arguments.
+macro_rules! edits {
+    (|$args:ident| $plan:expr) => {
+        edits!(|$args| $plan, |cell, $args| cell.edit($plan?))
+    };
+    (|$args:ident| $plan:expr, $step:expr) => {
+        keys(Does::Edit(|$args| $plan), Shape::One, $step)
+    };
+}
+
 const fn adds<const SIGN: i64>() -> Run {
     keys(Does::Add(SIGN), Shape::One, strings::add::<SIGN>)
 }
@@ -84,7 +102,7 @@ const STRING: &[Command] = &[
     same("incr", 2, adds::<1>()),
     same("incrby", 3, adds::<1>()),
     same("incrbyfloat", 3, writes(strings::incrbyfloat)).but("Takes decimal numbers up to 1e308 only."),
-    same("mget", -2, keys(Does::Read, Shape::List, strings::get)).but(KEY_BY_KEY),
+    same("mget", -2, keys(Does::Read, Shape::List, strings::get_any)).but(KEY_BY_KEY),
     same("mset", -3, keys(Does::Write, Shape::Pairs, strings::set)).but(KEY_BY_KEY),
     same("psetex", 4, writes(|cell, args| strings::setex(cell, args, PX, "psetex"))),
     same("set", -3, writes(strings::set)).but("Also takes IFEQ, as Redis 8.4 does."),
@@ -95,23 +113,88 @@ const STRING: &[Command] = &[
     same("substr", 4, reads(strings::getrange)),
 ];
 
+const BY_NAME: &str = "In the order of the names, for which Redis promises none.";
+const ONE_PAGE: &str = "Returns all in one page.";
+
+const HASH: &[Command] = &[
+    same("hdel", -3, edits!(|args| remove(Hash, args))),
+    same("hexists", 3, reads(|cell, args| one(cell, Hash, &args[0], is_there))),
+    same("hget", 3, reads(|cell, args| one(cell, Hash, &args[0], value_of))),
+    same("hgetall", 2, reads(collections::hgetall)).but(BY_NAME),
+    same("hincrby", 4, edits!(|args| collections::hincrby(args))),
+    same("hincrbyfloat", 4, writes(collections::hincrbyfloat)).but("Takes decimal numbers up to 1e308 only."),
+    same("hkeys", 2, reads(|cell, _| collections::column(cell, 0))).but(BY_NAME),
+    same("hlen", 2, reads(|cell, _| len(cell, Hash))),
+    same("hmget", -3, reads(|cell, args| each(cell, Hash, args, value_of))),
+    same("hmset", -4, edits!(|args| collections::hset(args, "hmset", |_| OK))),
+    same("hscan", -3, reads(|cell, args| collections::scan(cell, Hash, args))).but(ONE_PAGE),
+    same("hset", -4, edits!(|args| collections::hset(args, "hset", collections::number))),
+    same("hsetnx", 4, edits!(|args| collections::hsetnx(args))),
+    same("hstrlen", 3, reads(|cell, args| one(cell, Hash, &args[0], collections::length_of))),
+    same("hvals", 2, reads(|cell, _| collections::column(cell, 1))).but(BY_NAME),
+];
+
+const SET: &[Command] = &[
+    same("sadd", -3, edits!(|args| collections::sadd(args))),
+    same("scard", 2, reads(|cell, _| len(cell, Set))),
+    same("sismember", 3, reads(|cell, args| one(cell, Set, &args[0], is_there))),
+    same("smembers", 2, reads(collections::smembers)).but(BY_NAME),
+    same("smismember", -3, reads(|cell, args| each(cell, Set, args, is_there))),
+    same("spop", -2, edits!(|args| collections::spop(args))),
+    same("srem", -3, edits!(|args| remove(Set, args))),
+    same("sscan", -3, reads(|cell, args| collections::scan(cell, Set, args))).but(ONE_PAGE),
+];
+
+const SORTED_SET: &[Command] = &[
+    same("zadd", -4, edits!(|args| sorted::zadd(args, false))).but("Scores are decimal. Minus zero is zero."),
+    same("zcard", 2, reads(|cell, _| len(cell, SortedSet))),
+    same("zcount", 4, reads(sorted::zcount)),
+    same("zincrby", 4, edits!(|args| sorted::zadd(args, true))),
+    same("zmscore", -3, reads(|cell, args| each(cell, SortedSet, args, sorted::score_reply))),
+    same("zpopmax", -2, edits!(|args| sorted::zpop(Back, args))),
+    same("zpopmin", -2, edits!(|args| sorted::zpop(Front, args))),
+    same("zrange", -4, reads(|cell, args| zrange(cell, args, None))),
+    same("zrangebyscore", -4, reads(|cell, args| zrange(cell, args, Some((By::Score, Front))))),
+    same("zrank", 3, reads(|cell, args| sorted::zrank(cell, &args[0], Front))),
+    same("zrem", -3, edits!(|args| remove(SortedSet, args))),
+    same("zremrangebyrank", 4, writes(|cell, args| sorted::zremrange(cell, By::Rank, args))),
+    same("zremrangebyscore", 4, writes(|cell, args| sorted::zremrange(cell, By::Score, args))),
+    same("zrevrange", -4, reads(|cell, args| zrange(cell, args, Some((By::Rank, Back))))),
+    same("zrevrangebyscore", -4, reads(|cell, args| zrange(cell, args, Some((By::Score, Back))))),
+    same("zrevrank", 3, reads(|cell, args| sorted::zrank(cell, &args[0], Back))),
+    same("zscan", -3, reads(|cell, args| collections::scan(cell, SortedSet, args))).but(ONE_PAGE),
+    same("zscore", 3, reads(|cell, args| one(cell, SortedSet, &args[0], sorted::score_reply))),
+];
+
+const LIST: &[Command] = &[
+    same("lindex", 3, reads(collections::lindex)),
+    same("llen", 2, reads(|cell, _| len(cell, List))),
+    same("lpop", -2, edits!(|args| list_pop(Front, args), |cell, args| list_pop_step(cell, Front, args))),
+    same("lpush", -3, edits!(|args| collections::push(Front, args))),
+    same("lrange", 4, reads(collections::lrange)),
+    same("lset", 4, edits!(|args| collections::lset(args), collections::lset_step)),
+    same("ltrim", 4, edits!(|args| collections::ltrim(args))),
+    same("rpop", -2, edits!(|args| list_pop(Back, args), |cell, args| list_pop_step(cell, Back, args))),
+    same("rpush", -3, edits!(|args| collections::push(Back, args))),
+];
+
 const GENERIC: &[Command] = &[
-    same("del", -2, keys(Does::Write, Shape::Sum, strings::del)).but(KEY_BY_KEY),
+    same("del", -2, keys(Does::Merge, Shape::Sum, strings::del)).but(KEY_BY_KEY),
     same("exists", -2, keys(Does::Read, Shape::Sum, strings::exists)).but(KEY_BY_KEY),
-    same("expire", -3, writes(|cell, args| expire(cell, args, EX, "expire"))),
-    same("expireat", -3, writes(|cell, args| expire(cell, args, EXAT, "expireat"))),
+    same("expire", -3, merges(|cell, args| expire(cell, args, EX, "expire"))),
+    same("expireat", -3, merges(|cell, args| expire(cell, args, EXAT, "expireat"))),
     same("expiretime", 2, reads(|cell, _| ttl(cell, EXAT))),
     same("keys", 2, waits!(scan::keys)).but("Every node answers for the whole cluster. It is no snapshot."),
-    same("persist", 2, writes(persist)),
-    same("pexpire", -3, writes(|cell, args| expire(cell, args, PX, "pexpire"))),
-    same("pexpireat", -3, writes(|cell, args| expire(cell, args, PXAT, "pexpireat"))),
+    same("persist", 2, merges(persist)),
+    same("pexpire", -3, merges(|cell, args| expire(cell, args, PX, "pexpire"))),
+    same("pexpireat", -3, merges(|cell, args| expire(cell, args, PXAT, "pexpireat"))),
     same("pexpiretime", 2, reads(|cell, _| ttl(cell, PXAT))),
     same("pttl", 2, reads(|cell, _| ttl(cell, PX))),
     same("scan", -2, waits!(scan::scan)).but("Every node answers for the whole cluster."),
     same("touch", -2, keys(Does::Read, Shape::Sum, strings::exists)).but(KEY_BY_KEY),
     same("ttl", 2, reads(|cell, _| ttl(cell, EX))),
     same("type", 2, reads(strings::type_of)),
-    same("unlink", -2, keys(Does::Write, Shape::Sum, strings::del)).but(KEY_BY_KEY),
+    same("unlink", -2, keys(Does::Merge, Shape::Sum, strings::del)).but(KEY_BY_KEY),
 ];
 
 const CONNECTION: &[Command] = &[
@@ -177,8 +260,12 @@ const QUORATE: &[Command] = &[
 ];
 
 /// Under the names that Redis gives its groups.
-const GROUPS: [(&str, &[Command]); 7] = [
+const GROUPS: [(&str, &[Command]); 11] = [
     ("string", STRING),
+    ("hash", HASH),
+    ("set", SET),
+    ("sorted-set", SORTED_SET),
+    ("list", LIST),
     ("generic", GENERIC),
     ("connection", CONNECTION),
     ("transactions", TRANSACTIONS),
@@ -221,10 +308,10 @@ pub(super) fn below(parent: Option<&'static str>) -> impl Iterator<Item = &'stat
 }
 
 pub(super) fn named(name: &[u8]) -> Option<&'static Command> {
-    static BY_NAME: LazyLock<HashMap<&[u8], &Command>> =
+    static NAMED: LazyLock<HashMap<&[u8], &Command>> =
         LazyLock::new(|| all().map(|command| (command.name.as_bytes(), command)).collect());
     let name: SmallVec<[u8; NAME_BYTES_MAX]> = name.iter().take(NAME_BYTES_MAX).map(u8::to_ascii_lowercase).collect();
-    BY_NAME.get(&name[..]).copied()
+    NAMED.get(&name[..]).copied()
 }
 
 /// The command that the first words name, and the other words. There are as many as it needs.
@@ -232,8 +319,8 @@ pub(super) fn find(mut words: Vec<Bytes>) -> Result<(&'static Command, Vec<Bytes
     let (count, name) = (words.len(), words.remove(0));
     let mut command = named(&name).filter(|_| !name.contains(&b'|')).ok_or_else(|| {
         format!(
-            "ERR unknown command '{}': Quorate has strings, counters, expiry, scans and transactions, but \
-             no other types, scripts or channels",
+            "ERR unknown command '{}': Quorate has strings, hashes, sets, sorted sets and lists, and COMMAND DOCS \
+             tells their commands; it has no streams, scripts or channels",
             shown(&name)
         )
     })?;

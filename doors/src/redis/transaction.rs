@@ -148,7 +148,7 @@ pub(super) async fn exec(session: &mut Session, args: &[Bytes]) -> Answer {
                 let mut cells = BTreeMap::from([(only.clone(), cell.clone())]);
                 apply(&queued, db, &mut cells).inspect(|_| *cell = cells[&only].clone())
             };
-            session.keys.update(&name.1, *watched, Box::new(change)).await
+            session.keys.update(&name.1, *watched, Box::new(change), None).await
         }
         Some(_) => Box::pin(session.keys.transact(&keys, db, &queued)).await,
     }
@@ -203,8 +203,7 @@ impl Keys {
         if cells.is_empty() {
             return Ok(Some(reply));
         }
-        let write =
-            |commit: Commit, ((db, key), cell): (Name, Cell)| commit.bucket(bucket(db)).write(key, cell.into_body());
+        let write = |commit: Commit, ((db, key), cell): (Name, Cell)| cell.write(commit.bucket(bucket(db)), &key);
         match cells.into_iter().fold(commit, write).await {
             Ok(_) => keys.keys().for_each(|(_, key)| self.door.recent.note(key)),
             Err(TransactionError::Conflict { .. }) => return Ok(None),

@@ -6,7 +6,8 @@
 //! - *Upon an update*: it waits in the queue of its key, so that the connections of one node do not compete.
 //! - *A turn* takes all that wait: read at `linearizable`, apply them one after the other, compare-and-set with the
 //!   token of the read. If none has changed anything, the read alone answers them.
-//! - *Upon a conflict*: nothing was applied. Wait a moment and begin again, for [`PATIENCE`] at most.
+//! - *Upon a conflict*: nothing was applied. What a node can do by itself is left to it: on a key that others change
+//!   all the time, no compare-and-set succeeds. For the rest wait a moment and begin again, for [`PATIENCE`] at most.
 //! - *Upon any other failure*: all updates of the turn fail. None is tried again, because the outcome may be unknown.
 
 use std::collections::HashMap;
@@ -15,14 +16,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use parking_lot::Mutex;
-use quorate_client::{Bucket, ClientId, Level, Token};
+use quorate_client::{Bucket, ClientId, Error, Level, Token, TransactionError};
+use quorate_protocol::limits::COMMANDS_MAX;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::Door;
-use super::cell::Cell;
-use super::keys::Keys;
+use super::cell::{Cell, Edit};
+use super::keys::{Keys, send};
 use super::reply::{Answer, Refusal, Reply};
 use crate::pace::give_way;
 
@@ -46,14 +49,21 @@ pub(super) struct Update {
     change: Change,
     /// It is to do nothing if the key has another version.
     watched: Option<Token>,
+    by_node: Option<Edit>,
     since: Instant,
     answer: oneshot::Sender<Answer>,
 }
 
 impl Keys {
-    pub(super) async fn update(&self, key: &Bytes, watched: Option<Token>, change: Change) -> Answer {
+    pub(super) async fn update(
+        &self,
+        key: &Bytes,
+        watched: Option<Token>,
+        change: Change,
+        by_node: Option<Edit>,
+    ) -> Answer {
         let (answer, answered) = oneshot::channel();
-        let update = Update { change, watched, since: Instant::now(), answer };
+        let update = Update { change, watched, by_node, since: Instant::now(), answer };
         match self.door.updates.lock().entry((self.bucket.name().to_owned(), key.clone(), self.client)) {
             Entry::Occupied(mut queue) => queue.get_mut().push(update),
             Entry::Vacant(place) => {
@@ -79,6 +89,12 @@ async fn work(door: Arc<Door>, bucket: Bucket, name: Name) {
                 updates.drain(..answers.len()).zip(answers).for_each(|(update, answer)| update.end(answer));
             }
             Ok(None) => {
+                let by_node = updates.extract_if(.., |update| update.by_node.is_some()).map(async |mut update| {
+                    let sent = send(&bucket, &name.1, update.by_node.take().expect("it has one")).await;
+                    door.recent.note(&name.1);
+                    update.end(sent.map_err(Refusal::from).and_then(|(answer, _)| answer));
+                });
+                join_all(by_node.collect::<Vec<_>>()).await;
                 let late = updates.extract_if(.., |update| update.since.elapsed() > PATIENCE);
                 late.for_each(|update| update.end(Err(OVERTAKEN)));
                 sleep(begun.elapsed().mul_f64(rand::random())).await;
@@ -110,14 +126,31 @@ async fn turn(door: &Door, bucket: &Bucket, key: &Bytes, updates: &[Update]) -> 
         let answer = if is_overtaken { Ok(Reply::NilArray) } else { (update.change)(&mut cell) };
         bytes += answer.as_ref().map_or(0, Reply::bytes);
         answers.push(answer);
-        if bytes > TURN_BYTES_MAX {
+        // What is left of the limits of an operation must do for the next update.
+        if bytes + cell.work > TURN_BYTES_MAX || cell.commands().is_some_and(|it| it.len() >= COMMANDS_MAX / 4) {
             break;
         }
         give_way(begun).await;
     }
-    let is_done = !cell.was_written || bucket.cas(key).expect(token).write(cell.into_body()).await?.is_applied();
+    let is_done = write_back(bucket, key, token, cell).await?;
     door.recent.note(key);
     Ok(is_done.then_some(answers))
+}
+
+/// Makes a key what its cell is now. False if it does not have the token any more.
+pub(super) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: Cell) -> Result<bool, Error> {
+    if !cell.was_written {
+        return Ok(true);
+    }
+    if cell.commands().is_none() {
+        return Ok(bucket.cas(key).expect(token).write(cell.into_body()).await?.is_applied());
+    }
+    match cell.write(bucket.commit().check(key, token), key).await {
+        Ok(_) => Ok(true),
+        // Its error names the operation, by which a transaction of one key is settled too.
+        Err(TransactionError::Failed { error, .. }) => Err(error),
+        Err(_conflict) => Ok(false),
+    }
 }
 
 impl Update {

@@ -29,7 +29,7 @@ use crate::history::nanos;
 use crate::level::Levels;
 use crate::workload::Writer;
 
-const DEFAULT_BUCKET: &str = "default";
+pub(super) const DEFAULT_BUCKET: &str = "default";
 /// Between the last write of the loading and the window: what was loaded is everywhere by then.
 const CALM_BEFORE: Duration = Duration::from_millis(300);
 /// Operations that were due and could not begin within this time after the window never do.
@@ -60,6 +60,17 @@ pub async fn run(
     progress: &Arc<Progress>,
     stop: &CancellationToken,
 ) -> Result<Subject, CompareError> {
+    on(plan, level, place, (progress, stop), async |setup| setup.run(plan, level, file, progress, stop).await).await
+}
+
+/// Does some work at one level, on a cluster that is started for it unless one runs.
+pub(super) async fn on<T>(
+    plan: &Plan,
+    level: Levels,
+    place: &WhichCluster,
+    (progress, stop): (&Progress, &CancellationToken),
+    work: impl AsyncFnOnce(Setup<'_>) -> Result<T, CompareError>,
+) -> Result<T, CompareError> {
     progress.enter(Phase::Starting);
     if stop.is_cancelled() {
         return Err(CompareError::Stopped);
@@ -69,29 +80,27 @@ pub async fn run(
             let mut cluster = Cluster::start(spec.clone()).await?;
             let seeds = cluster.seeds();
             let setup = Setup::prepare(plan, level, Some(&mut cluster), &seeds).await?;
-            let subject = setup.run(plan, level, file, progress, stop).await?;
+            let done = work(setup).await?;
             cluster.shutdown().await?;
-            Ok(subject)
+            Ok(done)
         }
-        WhichCluster::Running { seeds } => {
-            Setup::prepare(plan, level, None, seeds).await?.run(plan, level, file, progress, stop).await
-        }
+        WhichCluster::Running { seeds } => work(Setup::prepare(plan, level, None, seeds).await?).await,
     }
 }
 
 /// Where one level runs.
-struct Setup<'a> {
-    stage: Stage<'a>,
+pub(super) struct Setup<'a> {
+    pub(super) stage: Stage<'a>,
     /// The cluster was there before, and stays.
     is_running: bool,
-    sides: Sides,
-    observer: Client,
+    pub(super) sides: Sides,
+    pub(super) observer: Client,
     /// A client beside each node.
-    beside: Vec<Client>,
+    pub(super) beside: Vec<Client>,
     contexts: Contexts,
     cluster: String,
     replicas: u8,
-    keys: Arc<[String]>,
+    pub(super) keys: Arc<[String]>,
 }
 
 impl<'a> Setup<'a> {
@@ -172,11 +181,7 @@ impl<'a> Setup<'a> {
         };
         progress.enter(Phase::Mending);
         let Some(worked) = worked else {
-            // Our own processes go, and what was broken between them with them.
-            if self.is_running {
-                self.stage.mend().await?;
-            }
-            return Err(CompareError::Stopped);
+            return Err(self.stopped().await);
         };
         let left_undone = self.mend().await;
         let quiet = left_undone.is_none().then(|| nanos(zero.elapsed()));
@@ -270,9 +275,15 @@ impl Setup<'_> {
         }
     }
 
+    /// Our own processes go, and what was broken between them with them. Those of others are mended.
+    pub(super) async fn stopped(&mut self) -> CompareError {
+        let mended = if self.is_running { self.stage.mend().await } else { Ok(()) };
+        mended.map_or_else(CompareError::from, |()| CompareError::Stopped)
+    }
+
     /// Mends everything, and waits until all hints are delivered. Returns what kept it from that, such as a
     /// node that ended by itself: what was seen is judged all the same.
-    async fn mend(&mut self) -> Option<String> {
+    pub(super) async fn mend(&mut self) -> Option<String> {
         self.sides.join();
         if let Err(error) = self.stage.mend().await {
             return Some(format!("not all could be mended: {error}"));

@@ -9,7 +9,7 @@ use quorate_protocol::chain::{Accepted, Ballot, Ballots, Change, Confirmed, Past
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::record::{PartitionRecord, Role, WriteMode};
-use quorate_protocol::replica::{Minted, ReplicaRequest};
+use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
 use quorate_protocol::{SealedContext, Siblings};
 use quorate_ring::RingEpoch;
 

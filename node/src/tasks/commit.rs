@@ -218,7 +218,8 @@ impl Count {
 }
 
 fn value_bytes(siblings: &Siblings) -> usize {
-    siblings.live().filter_map(|(_, version)| version.value()).map(Bytes::len).sum()
+    siblings.live().filter_map(|(_, version)| version.value()).map(Bytes::len).sum::<usize>()
+        + siblings.collection_bytes()
 }
 
 fn is_applied(decision: &Decision) -> bool {
@@ -398,7 +399,7 @@ pub async fn outcome(chains: &impl Chains, id: OpId, keys: &[KeyName]) -> Result
 pub async fn tidy_log(chains: &impl Chains, name: &KeyName) -> Result<bool, Failure> {
     let (state, options) = (read(chains, name).await?, chains.options());
     // A key with siblings takes no function, so its chunks would be copied again and again.
-    let [value] = state.values().collect::<Vec<_>>()[..] else { return Ok(false) };
+    let [value] = &state.values().collect::<Vec<_>>()[..] else { return Ok(false) };
     let Some(tail) = Tail::of(value) else { return Ok(false) };
     let (chunks, (trimmed, len)) = (tail.full_chunks(options).collect::<Vec<_>>(), tail.trimmed_chunks(options));
     let copied = chunks.last().map_or(tail.start, Tail::end);
@@ -420,7 +421,7 @@ pub async fn tidy_log(chains: &impl Chains, name: &KeyName) -> Result<bool, Fail
     };
     try_join_all(writes.into_iter().map(write)).await?;
     if options.has(Defect::LogCutByCount) {
-        let now = read(chains, name).await?.values().next().and_then(|value| Tail::of(value)).unwrap_or_default();
+        let now = read(chains, name).await?.values().next().and_then(|value| Tail::of(&value)).unwrap_or_default();
         return tidied(now.start + (copied - tail.start)).await.map(|_| false);
     }
     tidied(copied).await.map(|said| is_applied(&said.decision) && !chunks.is_empty())

@@ -323,16 +323,16 @@ impl<N: Runtime> Taker<'_, N> {
         for _ in 0..VERSION_PAGES_MAX {
             let question =
                 Question::Versions(bucket, listed.key.clone(), u32::try_from(live.len()).unwrap_or(u32::MAX));
-            let Answer::Versions(context, count, page) = ask(self.node, self.peer, question).await? else {
+            let Answer::Versions(rest, count, page) = ask(self.node, self.peer, question).await? else {
                 return Err(WRONG_ANSWER);
             };
             // Under one context versions can only become fewer.
-            if *first.get_or_insert_with(|| (context.clone(), count)) != (context.clone(), count) {
+            if *first.get_or_insert_with(|| (rest.clone(), count)) != (rest.clone(), count) {
                 break;
             }
             live.extend(page);
             if live.len() as u64 == count {
-                return Ok(Siblings::of(context, live));
+                return Ok(rest.with_versions(live));
             }
         }
         Ok(None)
@@ -423,5 +423,5 @@ pub(super) async fn versions(node: &impl Runtime, bucket: BucketId, key: &[u8], 
         bytes <= STATE_BYTES_MAX
     });
     let page = page.map(|(dot, version)| (dot, version.clone())).collect();
-    Ok(Answer::Versions(siblings.context().clone(), siblings.live_count() as u64, page))
+    Ok(Answer::Versions(siblings.without_versions(), siblings.live_count() as u64, page))
 }

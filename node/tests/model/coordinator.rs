@@ -144,7 +144,14 @@ impl Move<'_> {
             since: placed.since,
             quorum: WriteQuorum::of(Level::Quorum, placed.homes.clone(), epoch, options).expect("a level of writes"),
             down: nobody(),
-            mint: Mint { seen: Seen::Blind, body: body(value), op: None, hlc: Hlc::at_ms(1), siblings_max: 8 },
+            mint: Mint {
+                seen: Seen::Blind,
+                body: body(value),
+                op: None,
+                hlc: Hlc::at_ms(1),
+                siblings_max: 8,
+                edit: None,
+            },
             attempt: Attempt(0),
             deadline: DEADLINE,
             hint_after_micros: 500_000,
@@ -476,7 +483,7 @@ impl Move<'_> {
 }
 
 fn values_of(state: &ChainState) -> Values {
-    set(state.values())
+    set(state.values().collect::<Vec<_>>().iter())
 }
 
 fn values_in(siblings: &Siblings) -> Values {

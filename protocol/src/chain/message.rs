@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::acceptor::{Accepted, Rejected};
 use super::ballot::Ballot;
 use super::state::ChainState;
-use crate::context::{DOT_BYTES, Dot};
-use crate::siblings::Siblings;
+use crate::siblings::{Known, Siblings};
 
 /// What a coordinator asks of a home replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -82,8 +81,8 @@ pub struct View {
     pub accepted: Ballot,
     /// The highest ballot it knows to be chosen.
     pub decided: Ballot,
-    /// The live dots of its eventual view.
-    pub live: Vec<Dot>,
+    /// The writes that its eventual view knows of.
+    pub known: Known,
     /// What it accepted last, if that was asked for.
     pub state: Option<ChainState>,
 }
@@ -128,7 +127,7 @@ impl ChainReply {
     pub fn bytes(&self) -> usize {
         let state = |state: &Option<ChainState>| state.as_ref().map_or(0, ChainState::bytes);
         match self {
-            Self::View(view) => state(&view.state) + view.live.len() * DOT_BYTES,
+            Self::View(view) => state(&view.state) + view.known.bytes(),
             Self::Promised { promise, .. } => {
                 state(&promise.state) + promise.eventual.as_ref().map_or(0, Siblings::bytes)
             }

@@ -55,7 +55,7 @@ pub const YOUNG_MS: u64 = 10 * 1000;
 /// What an operation was answered.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Recorded {
-    /// It changed the state; its version is `token`. A function's result, if it has one, is short.
+    /// It changed the state; its version is `token`. A function's result is short, unless it was popped.
     Applied {
         /// The state's version right after it.
         token: Token,

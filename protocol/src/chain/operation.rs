@@ -225,7 +225,7 @@ impl Operation {
                 (Recorded::Applied { token, result: result.clone() }, Decision::Applied { token, result })
             }
             Effect::CasFailed => {
-                let current = Some(next.values().cloned().collect());
+                let current = Some(next.values().collect());
                 (Recorded::CasFailed { token }, Decision::Conflict { token, current, recorded: true })
             }
             Effect::Inapplicable(why) => (Recorded::Inapplicable(why), Decision::Inapplicable { why, recorded: true }),

@@ -6,7 +6,7 @@
 //! **Rules.**
 //! - *Upon start*: ask a majority, this node first, one replica for the state and the others for its ballot.
 //! - *Upon a majority of answers*: `m` is the highest ballot accepted among them, `S` its state.
-//!   - An eventual version that `S` has not seen: fall back to a round, which takes it into the chain
+//!   - An eventual write that `S` has not seen: fall back to a round, which takes it into the chain
 //!     ([`Found::Round`]).
 //!   - A transaction holds the key to change it, and may be committed: fall back to a round, which waits for that.
 //!   - `m` known somewhere to be chosen, or accepted by a majority: answer. One round trip.
@@ -275,7 +275,7 @@ impl ChainRead {
             return self.finish(Found::Round, out);
         }
         let context = state.siblings.context();
-        if self.views.values().flat_map(|view| &view.live).any(|dot| !context.covers(*dot)) {
+        if self.views.values().any(|view| !state.siblings.known().includes(&view.known)) {
             out.sometimes(Mark::ChainReadDirty);
             return self.finish(Found::Round, out);
         }

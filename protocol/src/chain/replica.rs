@@ -11,11 +11,11 @@ use super::acceptor::{Accepted, BallotUsedTwice, Past};
 use super::ballot::Ballot;
 use super::message::{ChainReply, ChainRequest, Promise, View};
 use super::state::ChainState;
-use crate::context::Dot;
 use crate::defect::Defect;
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
 use crate::record::KeyRecord;
+use crate::siblings::Known;
 
 /// Applies one request to one key's record. `past` is what this replica may have done without a record of it, for any
 /// key.
@@ -92,12 +92,17 @@ fn learn(record: &mut KeyRecord, ballot: Ballot, state: Option<&ChainState>) -> 
 
 fn view(record: &KeyRecord, full: bool, options: Options) -> View {
     let accepted = record.chain.accepted.as_ref();
-    let seen = |dot: &Dot| accepted.is_some_and(|accepted| accepted.state.siblings.context().covers(*dot));
-    let misjudged = |dot: &Dot| options.has(Defect::CleanJudgedByReplier) && seen(dot);
+    let known = match options.defect {
+        Some(Defect::CleanJudgedByReplier) if accepted.is_some_and(|it| !it.state.lacks(&record.eventual)) => {
+            Known::default()
+        }
+        Some(Defect::CleanJudgedByLiveItems) => record.eventual.without_past().known().clone(),
+        _ => record.eventual.known().clone(),
+    };
     View {
         accepted: record.chain.accepted_at(),
         decided: record.chain.decided,
-        live: record.eventual.live().map(|(dot, _)| dot).filter(|dot| !misjudged(dot)).collect(),
+        known,
         state: accepted.filter(|_| full).map(|accepted| accepted.state.clone()),
     }
 }

@@ -13,6 +13,7 @@
 //! - *Compare-and-set*: as a put, if what it expects holds; tombstones do not count as live values.
 //! - *A function*: as a put of what it makes of the one live value, or of none. The value expires when it did before,
 //!   unless the function is to change just that.
+//! - *Commands on a collection*: they change the places that they name. If that is none, the version stays.
 //! - *With a fencing token*: as the change, unless the key was changed with a greater token before; then nothing. The
 //!   greatest is part of the state. A delete without a token forgets it.
 //! - *End*: if no value is live and no fencing token or vote is remembered, the chain has no version any more. Its
@@ -34,13 +35,16 @@ use serde::{Deserialize, Serialize};
 use super::ballot::Ballot;
 use super::once::{OnceTable, Recorded};
 use super::votes::{Part, Transaction, Update, Votes};
+use crate::bounded::at_most;
+use crate::collection::{Command, Kind};
 use crate::context::{Actor, Dot};
 use crate::defect::Defect;
 use crate::hlc::Hlc;
 use crate::ids::OpId;
+use crate::limits::COMMANDS_MAX;
 use crate::log::LogChange;
 use crate::options::Options;
-use crate::siblings::{Body, Siblings, Version};
+use crate::siblings::{Body, Siblings, Writer};
 
 /// A chain state's version. Grows with every change of the key, also across delete and re-creation: a fencing token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -81,6 +85,8 @@ pub enum Function {
     Expire(Option<u64>),
     /// Changes the tail of a [log](crate::log).
     Log(LogChange),
+    /// Changes a [collection](crate::collection) by all of these commands, or by none. Its result is that of the last.
+    Edit(#[serde(deserialize_with = "at_most::<_, _, COMMANDS_MAX>")] Vec<Command>),
 }
 
 /// What a linearizable operation does to the key.
@@ -142,15 +148,17 @@ impl Change {
 
     /// The values that it brings.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
-        let (expect, put) = match self.without_fence() {
-            Self::Write(body) => (None, body.value().map_or(&[][..], std::slice::from_ref)),
-            Self::Cas { expect, body } => (Some(expect), body.value().map_or(&[][..], std::slice::from_ref)),
-            Self::Modify(function) => (None, function.values()),
-            Self::Vote(_, part) => (part.expect.as_ref(), part.update.as_ref().map_or(&[][..], Update::values)),
-            _ => (None, &[][..]),
+        let (expect, body, function) = match self.without_fence() {
+            Self::Write(body) => (None, Some(body), None),
+            Self::Cas { expect, body } => (Some(expect), Some(body), None),
+            Self::Modify(function) => (None, None, Some(function)),
+            Self::Vote(_, Part { expect, update }) => {
+                (expect.as_ref(), update.as_ref().and_then(Update::body), update.as_ref().and_then(Update::function))
+            }
+            _ => (None, None, None),
         };
         let expected = if let Some(Expect::Value(value)) = expect { Some(value) } else { None };
-        expected.into_iter().chain(put)
+        expected.into_iter().chain(body.and_then(Body::value)).chain(function.into_iter().flat_map(Function::values))
     }
 }
 
@@ -187,6 +195,27 @@ pub enum Inapplicable {
     /// The tail of a log has no room.
     #[error("the log is full until its newest entries are copied; try again a little later")]
     LogFull,
+    /// The key holds another type than the command is for.
+    #[error("the key holds another type of value than the command is for")]
+    WrongType,
+    /// The collection would be beyond its limit.
+    #[error("the collection would be larger than 1 MiB, counting 16 bytes more for each entry; spread it over keys")]
+    CollectionFull,
+    /// A sum or a count would be out of range.
+    #[error("the sum would be out of range")]
+    Overflow,
+    /// Infinity and its opposite were added.
+    #[error("the score would not be a number")]
+    NoScore,
+    /// There is no list to set a value in.
+    #[error("there is no such list")]
+    NoSuchKey,
+    /// The list is shorter.
+    #[error("the list has no such index")]
+    NoSuchIndex,
+    /// The context of a write has seen a part of a count.
+    #[error("the key was counted since this context was read; read it again, or write without a context")]
+    Counted,
 }
 
 /// One state of a key's chain.
@@ -239,14 +268,14 @@ impl ChainState {
     }
 
     /// The values that a read shows. One that a retried put left under two dots is one value.
-    pub fn values(&self) -> impl Iterator<Item = &Bytes> {
-        self.siblings.visible().into_iter().filter_map(|(_, version)| version.value())
+    pub fn values(&self) -> impl Iterator<Item = Bytes> {
+        self.siblings.visible().into_iter().filter_map(|(_, version)| version.value().cloned())
     }
 
-    /// Whether a replica's eventual view holds a live version that this state has not seen.
+    /// Whether a replica's eventual view knows of a write that this state has not seen. A removal leaves nothing live.
     #[must_use]
     pub fn lacks(&self, eventual: &Siblings) -> bool {
-        eventual.concurrent_with(self.siblings.context()) > 0
+        !self.siblings.known().includes(eventual.known())
     }
 
     /// Takes eventual versions in. The next operation then has seen them.
@@ -266,23 +295,23 @@ impl ChainState {
             return Cow::Borrowed(self);
         }
         let mut next = self.clone();
-        next.siblings.expire(now_ms);
         next.grow(ballot);
+        next.siblings.expire_as(now_ms, Dot { actor: Actor::Chain(next.inc), n: next.seq });
         Cow::Owned(next)
     }
 
     /// Applies an operation to a state that has absorbed what there was to absorb.
     #[must_use]
     pub fn apply(&self, change: &Change, author: Authorship) -> (Self, Effect) {
-        let write = |body: &Body, result| (self.with(body.clone(), author), Effect::Applied(result));
+        let write = |body: &Body| (self.with(body, author), Effect::Applied(None));
         match change {
             // The steps of a transaction have a name, and are taken in `votes`.
             Change::Identity | Change::Settle | Change::Vote(..) | Change::Poll | Change::Outcome { .. } => {
                 (self.clone(), Effect::Applied(None))
             }
             Change::End { before_ms } => (self.ended(*before_ms, author.ballot), Effect::Applied(None)),
-            Change::Write(body) => write(body, None),
-            Change::Cas { expect, body } if self.meets(expect) => write(body, None),
+            Change::Write(body) => write(body),
+            Change::Cas { expect, body } if self.meets(expect) => write(body),
             Change::Cas { .. } => (self.clone(), Effect::CasFailed),
             Change::Fenced { fence, .. } if self.fence.is_some_and(|greatest| *fence < greatest) => {
                 (self.clone(), Effect::Inapplicable(Inapplicable::LockLost))
@@ -291,9 +320,8 @@ impl ChainState {
                 (next, effect @ Effect::Applied(_)) => (Self { fence: Some(*fence), ..next }, effect),
                 unchanged => unchanged,
             },
-            Change::Modify(function) => match self.compute(function) {
-                Ok(Some(body)) => write(&body, body.value().map(|value| function.result(value))),
-                Ok(None) => (self.clone(), Effect::Applied(self.values().next().map(|value| function.result(value)))),
+            Change::Modify(function) => match self.modified(function, author) {
+                Ok((next, result)) => (next, Effect::Applied(result)),
                 Err(inapplicable) => (self.clone(), Effect::Inapplicable(inapplicable)),
             },
         }
@@ -354,7 +382,7 @@ impl ChainState {
             Expect::Absent => self.values().next().is_none(),
             Expect::Value(value) => {
                 let mut values = self.values();
-                values.next() == Some(value) && values.next().is_none()
+                values.next().as_ref() == Some(value) && values.next().is_none()
             }
         }
     }
@@ -369,24 +397,50 @@ impl ChainState {
         self.siblings.cover(Dot { actor: Actor::Chain(self.inc), n: self.seq });
     }
 
-    /// One new version in place of all that is there.
-    fn with(&self, body: Body, author: Authorship) -> Self {
+    /// The operation that makes the next version.
+    fn writer(&self, author: Authorship) -> Writer {
         let inc = if self.is_initial() { author.ballot } else { self.inc };
-        let seq = self.seq + 1;
-        let version = Version { body, hlc: author.hlc, op: author.op };
-        let fence = self.fence.filter(|_| version.value().is_some());
-        let siblings =
-            Siblings::delta(self.siblings.context().clone(), Dot { actor: Actor::Chain(inc), n: seq }, version);
-        Self { inc, seq, siblings, once: self.once.clone(), fence, votes: self.votes.clone() }
+        Writer::new(Dot { actor: Actor::Chain(inc), n: self.seq + 1 }, author.hlc, author.op)
     }
 
-    /// What a function makes of the value; `None` if it leaves it.
-    fn compute(&self, function: &Function) -> Result<Option<Body>, Inapplicable> {
-        let mut versions = self.siblings.visible().into_iter().map(|(_, version)| &version.body);
-        let body = versions.next().unwrap_or(&Body::Tombstone);
-        if versions.next().is_some() {
-            return Err(Inapplicable::Siblings);
+    /// The next version, which holds this.
+    fn next(&self, siblings: Siblings, author: Authorship) -> Self {
+        let inc = if self.is_initial() { author.ballot } else { self.inc };
+        let fence = self.fence.filter(|_| siblings.has_value());
+        Self { inc, seq: self.seq + 1, siblings, once: self.once.clone(), fence, votes: self.votes.clone() }
+    }
+
+    /// One new version in place of all that is there.
+    fn with(&self, body: &Body, author: Authorship) -> Self {
+        self.next(self.siblings.replaced(body, self.writer(author)), author)
+    }
+
+    /// The state after a function, and its result.
+    fn modified(&self, function: &Function, author: Authorship) -> Result<(Self, Option<Bytes>), Inapplicable> {
+        let edit = |commands: &[Command]| {
+            // What has expired was taken out before.
+            let edited = self.siblings.edited(commands, self.writer(author), 0)?;
+            Ok((if edited.has_changed() { self.next(edited.after, author) } else { self.clone() }, Some(edited.result)))
+        };
+        if let Function::Edit(commands) = function {
+            return edit(commands);
         }
+        let versions = self.siblings.visible();
+        let body = versions.last().map_or(&Body::Tombstone, |(_, version)| &version.body);
+        match (function, Kind::of(body.media_type())) {
+            (Function::Expire(at_ms), Some(_)) => edit(&[Command::Expire(*at_ms)]),
+            (_, Some(_)) => Err(Inapplicable::WrongType),
+            _ if versions.len() > 1 => Err(Inapplicable::Siblings),
+            _ => {
+                let made = self.compute(function, body)?;
+                let result = made.as_ref().unwrap_or(body).value().map(|value| function.result(value));
+                Ok((made.map_or_else(|| self.clone(), |body| self.with(&body, author)), result))
+            }
+        }
+    }
+
+    /// What a function makes of a plain value; `None` if it leaves it.
+    fn compute(&self, function: &Function, body: &Body) -> Result<Option<Body>, Inapplicable> {
         let value = body.value();
         let number = || value.map_or(Ok(None), |value| number(value).map(Some));
         match function {
@@ -409,19 +463,21 @@ impl ChainState {
                 Ok((value.is_some() && body.expires_ms() != *at_ms).then(|| body.expiring(*at_ms)))
             }
             Function::Log(change) => Ok(change.applied(value, self.token())?.map(|tail| body.holding(tail))),
+            Function::Edit(_) => unreachable!("commands are applied to places"),
         }
     }
 }
 
 impl Function {
     /// The values that it brings.
-    #[must_use]
-    pub fn values(&self) -> &[Bytes] {
-        match self {
-            Self::Append(tail) => std::slice::from_ref(tail),
-            Self::Log(LogChange::Push(entries)) => entries,
-            Self::Increment(_) | Self::SetIfGreater(_) | Self::Expire(_) | Self::Log(_) => &[],
-        }
+    pub fn values(&self) -> impl Iterator<Item = &Bytes> {
+        let (values, commands): (&[Bytes], &[Command]) = match self {
+            Self::Append(tail) => (std::slice::from_ref(tail), &[]),
+            Self::Log(LogChange::Push(entries)) => (entries, &[]),
+            Self::Edit(commands) => (&[], commands),
+            Self::Increment(_) | Self::SetIfGreater(_) | Self::Expire(_) | Self::Log(_) => (&[], &[]),
+        };
+        values.iter().chain(commands.iter().flat_map(Command::values))
     }
 
     /// What the caller is told when the function has made or left `value`: short, because it is remembered for retries.
@@ -434,6 +490,7 @@ impl Function {
             // Says that a value existed.
             Self::Expire(_) => "1".to_owned(),
             Self::Log(change) => change.result(value).to_string(),
+            Self::Edit(_) => unreachable!("commands tell their results themselves"),
         };
         Bytes::from(length_or_number)
     }
@@ -456,6 +513,7 @@ mod tests {
     use super::*;
     use crate::context::{Context, DOT_MAX};
     use crate::ids::{BootId, ClientId, KeyEpoch};
+    use crate::siblings::Version;
 
     fn author(counter: u64) -> Authorship {
         let ballot = Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) };
@@ -478,8 +536,8 @@ mod tests {
         Siblings::delta(Context::empty(), dot, version)
     }
 
-    fn shown(state: &ChainState) -> Vec<&[u8]> {
-        state.values().map(|value| value.as_ref()).collect()
+    fn shown(state: &ChainState) -> Vec<&'static [u8]> {
+        state.values().map(|value| &*value.to_vec().leak()).collect()
     }
 
     /// A million zeros before a number were once returned, and remembered for every client that had asked.

@@ -243,7 +243,7 @@ impl Cluster {
 }
 
 pub(super) fn shown(state: &ChainState) -> Vec<String> {
-    state.values().map(|value| String::from_utf8_lossy(value).into_owned()).collect()
+    state.values().map(|value| String::from_utf8_lossy(&value).into_owned()).collect()
 }
 
 pub(super) fn op(client: u128, seq: u64) -> OpId {

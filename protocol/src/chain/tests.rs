@@ -271,7 +271,7 @@ impl World {
                     let count = state
                         .values()
                         .next()
-                        .map_or(0, |value| std::str::from_utf8(value).expect("digits").parse().expect("a number"));
+                        .map_or(0, |value| std::str::from_utf8(&value).expect("digits").parse().expect("a number"));
                     let called = self.readers[index].1;
                     self.told.push(Answered {
                         called,

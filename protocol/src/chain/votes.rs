@@ -108,12 +108,16 @@ impl Part {
 
 impl Update {
     /// The values that it brings.
-    #[must_use]
-    pub fn values(&self) -> &[Bytes] {
-        match self {
-            Self::Write(body) => body.value().map_or(&[], std::slice::from_ref),
-            Self::Modify(function) => function.values(),
-        }
+    pub fn values(&self) -> impl Iterator<Item = &Bytes> {
+        self.body().and_then(Body::value).into_iter().chain(self.function().into_iter().flat_map(Function::values))
+    }
+
+    pub(crate) fn body(&self) -> Option<&Body> {
+        if let Self::Write(body) = self { Some(body) } else { None }
+    }
+
+    pub(crate) fn function(&self) -> Option<&Function> {
+        if let Self::Modify(function) = self { Some(function) } else { None }
     }
 
     fn applied(&self, state: &ChainState, author: Authorship) -> (ChainState, Effect) {
@@ -169,8 +173,8 @@ impl Vote {
         /// A name, two times, a token and a short result.
         const VOTE_BYTES: usize = 160;
         let keys = self.transaction.keys.iter().map(|name| name.key.len() + 8);
-        let values = if let Stage::Writes(update) = &self.stage { update.values() } else { &[] };
-        VOTE_BYTES + keys.chain(values.iter().map(|value| value.len() + 8)).sum::<usize>()
+        let update = if let Stage::Writes(update) = &self.stage { Some(update) } else { None };
+        VOTE_BYTES + keys.chain(update.into_iter().flat_map(Update::values).map(|value| value.len() + 8)).sum::<usize>()
     }
 }
 

@@ -4,6 +4,7 @@ use quorate_ring::NodeId;
 
 use crate::context::{Actor, Context, Dot};
 use crate::ids::KeyEpoch;
+use crate::options::Options;
 use crate::record::{KeyRecord, OwnDots};
 use crate::siblings::Siblings;
 
@@ -39,4 +40,9 @@ pub(crate) fn drop_lone_tombstone(siblings: &mut Siblings) {
     if siblings.live_count() == 1 && siblings.live().all(|(_, version)| version.value().is_none()) {
         *siblings = Siblings::empty();
     }
+}
+
+/// What a chain takes in of an eventual view: all, but for [`super::Defect::AbsorbedWithoutContext`].
+pub(crate) fn taken(eventual: &Siblings, options: Options) -> Siblings {
+    if options.has(super::Defect::AbsorbedWithoutContext) { eventual.without_past() } else { eventual.clone() }
 }

@@ -13,6 +13,8 @@
 //!   as having seen nothing, since what its first coordinator had seen is not known. So a retry can at worst bring a
 //!   replaced write back as a visible sibling; it never overwrites. A blind delete that has seen nothing deletes
 //!   nothing: if the key has a value, it fails.
+//! - *Upon start of a command on a collection*: at a strict level read from a majority first, and apply it to what they
+//!   hold. So it sees all that was acknowledged at such a level: a removal does not miss the add before it.
 //! - *Upon the dot*: send the delta to every home replica that can be reached, at once and in parallel with making it
 //!   durable here; if the dot is lost here, its key epoch is not used again.
 //! - *Upon `Stored`*: count the replica once. *Upon refusal or unreachability*: count it as failed and keep a hint for
@@ -30,6 +32,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use quorate_ring::{NodeId, RingEpoch};
 
 use super::report::Reports;
@@ -85,6 +88,8 @@ pub struct Written {
     pub dot: Dot,
     /// What the write had seen, and its own dot.
     pub context: Context,
+    /// What its command tells.
+    pub result: Option<Bytes>,
     /// What was reached.
     pub receipt: Receipt,
 }
@@ -137,6 +142,7 @@ pub struct Write {
     held_back: BTreeSet<NodeId>,
     reports: Reports,
     dot: Option<Dot>,
+    result: Option<Bytes>,
     answered: bool,
     over: bool,
 }
@@ -157,6 +163,7 @@ impl Write {
             hints_asked: BTreeSet::new(),
             held_back: BTreeSet::new(),
             dot: None,
+            result: None,
             answered: false,
             over: false,
             plan,
@@ -253,7 +260,11 @@ impl Write {
         out.push(Effect::SetTimer { timer: Timer::Deadline, at: self.plan.deadline });
         let hint_at = now.after(self.hint_after(now));
         out.push(Effect::SetTimer { timer: Timer::Hint, at: hint_at });
-        if self.plan.attempt.is_retry() { self.look(now, out) } else { self.mint(out) }
+        let looks = match self.plan.mint.edit {
+            Some(_) => self.plan.level.is_strict() && !self.plan.options.has(Defect::CommandWithoutLook),
+            None => self.plan.attempt.is_retry(),
+        };
+        if looks { self.look(now, out) } else { self.mint(out) }
     }
 
     fn counts_hints(&self) -> bool {
@@ -279,7 +290,7 @@ impl Write {
         self.plan.hint_after_micros.min(latest)
     }
 
-    /// Reads from every home replica that can be reached, to find out what became of the first try.
+    /// Reads from every home replica that can be reached, to find out what became of the first try, or what a command is to change.
     fn look(&mut self, now: Tick, out: &mut Out) {
         let homes = self.plan.quorum.homes().clone();
         let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), self.plan.options);
@@ -307,10 +318,14 @@ impl Write {
                 let answered = small(tally.count());
                 let needed = Needed::majority(self.plan.quorum.homes()).count();
                 self.phase = Phase::Refused;
-                self.fail(WriteFailureCause::Reason(Reason::Unavailable { needed, answered }), Outcome::Unknown, out);
+                self.fail(WriteFailureCause::Reason(Reason::Unavailable { needed, answered }), self.untouched(), out);
             }
             Progress::Met => {
                 let repair = Repair::decide(replies);
+                if let Some(edit) = &mut self.plan.mint.edit {
+                    edit.found = repair.merged;
+                    return self.mint(out);
+                }
                 let found = self.plan.mint.op.and_then(|op| repair.merged.dot_of(&op));
                 match found {
                     Some(dot) => self.send_again(now, repair, dot, out),
@@ -379,6 +394,7 @@ impl Write {
             MintRefusal::TooLarge { bytes } => {
                 WriteFailureCause::Reason(Reason::state_too_large(bytes, self.plan.options.state_bytes_max))
             }
+            MintRefusal::Inapplicable(why) => WriteFailureCause::Reason(Reason::Inapplicable { why }),
             MintRefusal::Store(Refusal::Overloaded) => WriteFailureCause::Reason(Reason::Overloaded),
             MintRefusal::Store(refusal) => WriteFailureCause::Reason(Reason::Refused { refusal }),
         };
@@ -390,7 +406,7 @@ impl Write {
         if self.phase != Phase::Minting {
             return;
         }
-        self.dot = Some(minted.dot);
+        (self.dot, self.result) = (Some(minted.dot), minted.result);
         if self.plan.role == Role::Home {
             // Durable here a little later; the driver then reports `Stored` from this node.
             self.reports.asked(self.plan.me);
@@ -576,7 +592,7 @@ impl Write {
             rounds: 0,
         };
         let dot = self.dot.expect("only what has a dot is spread");
-        out.push(Effect::Finish(Ok(Written { dot, context, receipt })));
+        out.push(Effect::Finish(Ok(Written { dot, context, result: self.result.take(), receipt })));
     }
 
     fn fail(&mut self, cause: WriteFailureCause, outcome: Outcome, out: &mut Out) {

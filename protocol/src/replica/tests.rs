@@ -5,6 +5,7 @@ use quorate_ring::NodeId;
 
 use super::*;
 use crate::chain::{Ballot, Past};
+use crate::siblings::Version;
 
 const HOME: PartitionRecord = PartitionRecord {
     epoch: RingEpoch(3),
@@ -16,7 +17,7 @@ const HOME: PartitionRecord = PartitionRecord {
 
 fn put(seen: Seen, value: &'static str) -> Mint {
     let body = Body::Value(Bytes::from_static(value.as_bytes()));
-    Mint { seen, body, op: None, hlc: Hlc(1), siblings_max: 3 }
+    Mint { seen, body, op: None, hlc: Hlc(1), siblings_max: 3, edit: None }
 }
 
 fn minted(record: &mut KeyRecord, fresh: Option<u64>, write: &Mint) -> Minted {

@@ -23,6 +23,7 @@
 //!   each sending says by when its coordinator must have begun, before the deadline in any case, and none is sent while
 //!   an earlier one may still begin. A coordinator looks at its clock after it has loaded what the write will replace:
 //!   a pause before that look refuses the sending, one after it changes nothing.
+//! - *A count, a push or a removal below `linearizable`* is not sent again once it may have been applied.
 //! - *A failure is told* only when no sending can begin any more. Whoever retries the operation under its id, in this
 //!   process or another, need not wait for it.
 //! - *A coordinator that does not know what became of the operation* may have handed it on: what it handed on may still
@@ -93,13 +94,15 @@ pub enum Nature {
     Read,
     /// A write below linearizable. It must not begin once another sending of it may have been answered and replaced.
     Write,
+    /// A write below linearizable that must not be applied twice. It is not sent again once it may have been.
+    Once,
     /// A change by consensus. It is applied once, in its place in the key's order, whenever it begins.
     Change,
 }
 
 impl Nature {
     fn is_mutation(self) -> bool {
-        matches!(self, Self::Write | Self::Change)
+        self != Self::Read
     }
 }
 
@@ -418,7 +421,7 @@ impl Attempts {
 
     /// Goes to the next candidate, or waits when all have been asked in this round.
     fn send_next<A>(&mut self, now: Tick, out: &mut Vec<ClientEffect<A>>) {
-        if self.sendings() >= self.options.sendings_max {
+        if self.sendings() >= self.options.sendings_max || (self.nature == Nature::Once && self.may_be_applied()) {
             if !self.any_out() {
                 self.fail(now, out);
             }

@@ -225,11 +225,16 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         role: Role,
     ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
         let node = self.node;
-        task.watch.held_bytes += mint.body.value().map_or(0, Bytes::len);
         let (me, epoch_floor, options) = (node.me(), node.epoch_floor, node.options);
         let (level, syncs_weak) = (task.level, task.key.bucket().fsync_before_ack);
         let minter = Minter { me, role, fallback_keys_max: FALLBACK_KEYS_MAX, epoch_floor, level, syncs_weak, options };
-        node.store.mint(task.key.stored(), minter, mint, || task.is_late(|| node.clock.tick()))
+        let (minted, after) =
+            node.store.mint(task.key.stored(), minter, mint, || task.is_late(|| node.clock.tick()))?;
+        // A write that has looked at the key holds all of it, in several copies.
+        let found = mint.edit.as_ref().map_or(0, |edit| edit.found.bytes());
+        task.watch.held_bytes += minted.delta.bytes() + found;
+        node.metrics.collection_left(minted.collection_bytes);
+        Ok((minted, after))
     }
 
     fn write_hint(

@@ -73,7 +73,7 @@ pub(crate) async fn copy(node: &Node, bucket: BucketId, key: Bytes) -> Result<Ve
 /// About how many changes of a key whoever had seen so much has missed: none if it had seen all values that there are.
 fn unseen(siblings: &Siblings, had_seen: &Context) -> u64 {
     let mut values = siblings.live().filter(|(_, version)| version.value().is_some()).peekable();
-    let has_seen_all = values.peek().is_some() && values.all(|(dot, _)| had_seen.covers(dot));
+    let has_seen_all = siblings.is_plain() && values.peek().is_some() && values.all(|(dot, _)| had_seen.covers(dot));
     if has_seen_all { 0 } else { siblings.context().dots().saturating_sub(had_seen.dots()) }
 }
 

@@ -1,4 +1,4 @@
-//! A client's put or delete, from its request to its reply.
+//! A client's put, delete or command, from its request to its reply.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Seen;
 use quorate_protocol::{Body, Context, Tick};
 use quorate_ring::NodeId;
-use quorate_rpc::kv::{Changed, WriteContext, WriteReply, WriteRequest};
+use quorate_rpc::kv::{Changed, Edit, WriteContext, WriteReply, WriteRequest};
 
 use super::change::{changed, failed};
 use super::{Address, Coordinated, Key, Share, Target, admit, coordinate, open, seal};
@@ -60,7 +60,11 @@ async fn serve(node: &Arc<Node>, request: &WriteRequest, was_forwarded: bool) ->
             }
         }
     };
-    let op = if matches!(request.body, Body::Tombstone) { Op::Delete } else { Op::Put };
+    let op = match (&request.edit, &request.body) {
+        (Some(_), _) => Op::Modify,
+        (None, Body::Tombstone) => Op::Delete,
+        (None, _) => Op::Put,
+    };
     let ended = result.as_ref().map_or_else(|failure| node.metrics.write_failed(failure), |_| Ended::Ok);
     node.metrics.answered(op, level, ended, Duration::from_micros(node.clock.tick().since(begun)));
     result
@@ -77,7 +81,10 @@ fn check(node: &Node, request: &WriteRequest, begun: Tick) -> Result<(Request<Ke
         WriteContext::Concurrent => Seen::Nothing,
     };
     let begin_by = request.begin_by.map(Tick);
-    let what = What::Write { op: *op, attempt: *attempt, begin_by, seen, body: request.body.clone() };
+    let what = match request.edit.as_deref().cloned() {
+        Some(Edit { command, age_ms }) => What::Edit { op: *op, attempt: *attempt, begin_by, command, age_ms },
+        None => What::Write { op: *op, attempt: *attempt, begin_by, seen, body: request.body.clone() },
+    };
     let what = what.expiring(request.ttl_ms, || node.clock.latest_ms()).map_err(Failure::refused)?;
     let level = request.level.unwrap_or(target.key.bucket().level);
     let (what, room) = admit(node, &target, level, what)?;
@@ -90,12 +97,20 @@ fn reply(node: &Node, key: &Key, good: Good, session: Option<Context>) -> Result
     match good {
         Good::Written(written) => {
             let (context, session) = seal(node, key, &written.context, session);
-            Ok(WriteReply { dot: Some(written.dot), context, session, token: None, receipt: written.receipt })
+            Ok(WriteReply {
+                dot: Some(written.dot),
+                context,
+                session,
+                result: written.result,
+                token: None,
+                receipt: written.receipt,
+            })
         }
         Good::Decided(done) => match changed(&done)? {
-            (Changed::Applied { .. }, token) => {
+            (Changed::Applied { result }, token) => {
+                node.metrics.collection_left(done.state.siblings.collection_bytes());
                 let (context, session) = seal(node, key, &done.context, session);
-                Ok(WriteReply { dot: None, context, session, token: Some(token), receipt: done.receipt })
+                Ok(WriteReply { dot: None, context, session, result, token: Some(token), receipt: done.receipt })
             }
             // Its name was used before, for a compare-and-set.
             (Changed::Conflict { .. }, _) => Err(failed(Reason::Superseded, Outcome::NotApplied, &done)),

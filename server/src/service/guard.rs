@@ -12,6 +12,7 @@ use quorate_node::watch::Followed;
 use quorate_protocol::chain::Change;
 use quorate_protocol::chain::state::Function;
 use quorate_protocol::chain::votes::{KeyName, Update};
+use quorate_protocol::collection::{Command, Counter};
 use quorate_protocol::log::LogChange;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::{Body, BucketId, BucketName, ClientId, Level};
@@ -78,14 +79,25 @@ impl<'a> Keys<'a> {
 
 /// What a function stores.
 fn computed(function: &Function) -> Option<Value<'static>> {
-    let bytes = function.values().iter().map(Bytes::len).sum();
+    let bytes = function.values().map(Bytes::len).sum();
     match function {
         Function::Append(_) | Function::Log(LogChange::Push(_)) => {
             Some(Value { bytes, replaces: &WriteContext::Concurrent })
         }
         Function::Increment(_) | Function::SetIfGreater(_) => Some(Value { bytes, replaces: &WriteContext::Blind }),
         Function::Expire(_) | Function::Log(_) => None,
+        Function::Edit(commands) => edited(commands),
     }
+}
+
+/// What commands store. It is taken for more, whatever it replaces.
+fn edited(commands: &[Command]) -> Option<Value<'static>> {
+    let stores =
+        |command: &&Command| command.only_adds() || matches!(command, Command::AddScore { .. } | Command::Set(..));
+    let bytes = |command: &Command| command.values().iter().map(Bytes::len).sum::<usize>();
+    let bytes = commands.iter().filter(stores).map(bytes).reduce(usize::saturating_add)?;
+    let is_counter = matches!(commands, [Command::Add(Counter::Value, _)]);
+    Some(Value { bytes, replaces: if is_counter { &WriteContext::Blind } else { &WriteContext::Concurrent } })
 }
 
 fn need<'a>(request: &'a KeyValueRequest) -> Need<'a> {
@@ -100,7 +112,10 @@ fn need<'a>(request: &'a KeyValueRequest) -> Need<'a> {
         Call::Copy { bucket, key } => reads(*bucket, key),
         Call::News { request } => Keys::followed(&request.followed),
         Call::Write { request } => {
-            let value = value(&request.body, &request.context);
+            let value = match &request.edit {
+                Some(edit) => edited(std::slice::from_ref(&edit.command)),
+                None => value(&request.body, &request.context),
+            };
             writes(request.bucket, &request.key, request.op.client, value)
         }
         Call::Change { request } => {

@@ -110,6 +110,10 @@ impl KeyValue for KvService {
     async fn write_many(self, _: Context, Writes(writes): Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure> {
         let node = self.serving()?;
         drop(node.admit()?);
+        // What they tell might not fit into one answer.
+        if writes.iter().any(|write| write.edit.is_some()) {
+            return Err(Failure::refused(Reason::Refused { refusal: Refusal::Malformed }));
+        }
         node.metrics.batches.inc();
         // Each owns its request: the value of one that was refused does not stay while another one waits.
         let answers = join_all(writes.into_iter().map(|request| self.begin(KeyValueRequest::Write { request }))).await;

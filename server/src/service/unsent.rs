@@ -41,7 +41,7 @@ fn told(context: &SealedContext, session: Option<&SealedContext>) -> usize {
 /// The bytes of the contexts in the answer to a write.
 fn written(answer: &Result<WriteReply, Failure>) -> usize {
     match answer {
-        Ok(reply) => told(&reply.context, reply.session.as_ref()),
+        Ok(reply) => told(&reply.context, reply.session.as_ref()) + reply.result.as_ref().map_or(0, Bytes::len),
         Err(Failure { reason: Reason::TooManySiblings { context, .. }, .. }) => told(context, None),
         Err(_) => 0,
     }
@@ -53,6 +53,10 @@ impl Weighed for AdminResponse {
     }
 
     fn refuse(&mut self) {}
+}
+
+fn ask_again() -> Failure {
+    Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::Overloaded) }
 }
 
 impl Weighed for KeyValueResponse {
@@ -67,6 +71,7 @@ impl Weighed for KeyValueResponse {
             Self::Change(Ok(reply)) => {
                 let found = match &reply.changed {
                     Changed::Conflict { current: Some(values), .. } => values.iter().map(Bytes::len).sum(),
+                    Changed::Applied { result: Some(result) } => result.len(),
                     Changed::Conflict { current: None, .. } | Changed::Applied { .. } => 0,
                 };
                 found + told(&reply.context, reply.session.as_ref())
@@ -110,8 +115,11 @@ impl Weighed for KeyValueResponse {
             // What a conflict found need not be said.
             Self::Change(Ok(ChangeReply { changed: Changed::Conflict { current, .. }, .. })) => *current = None,
             // Its client asks again, and finds it committed.
-            Self::Commit(answer @ Ok(CommitReply::Committed(_))) => {
-                *answer = Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::Overloaded) });
+            Self::Commit(answer @ Ok(CommitReply::Committed(_))) => *answer = Err(ask_again()),
+            // The same goes for what a command has popped.
+            Self::Write(answer @ Ok(WriteReply { result: Some(_), token: Some(_), .. })) => *answer = Err(ask_again()),
+            Self::Change(answer @ Ok(ChangeReply { changed: Changed::Applied { result: Some(_) }, .. })) => {
+                *answer = Err(ask_again());
             }
             Self::Copy(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Audit(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),

@@ -19,7 +19,7 @@ use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// The format that is written.
-pub const FORMAT: u32 = 10;
+pub const FORMAT: u32 = 11;
 
 /// The file's name in the data directory.
 pub(super) const FILE: &str = "identity";
@@ -207,7 +207,7 @@ mod tests {
     fn the_text_of_format_10_is_frozen() {
         insta::assert_snapshot!(sample().text(), @r#"
         {
-          "format": 10,
+          "format": 11,
           "cluster": "reef",
           "node": 3,
           "nonce": "0000000000000000000000000000feed",
@@ -215,7 +215,7 @@ mod tests {
             "inode": 7,
             "born": 9,
             "changed": [
-              10,
+              11,
               11
             ]
           },

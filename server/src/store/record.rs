@@ -165,15 +165,18 @@ mod tests {
         assert_eq!(decode(&encode(&sample())), Ok(sample()));
     }
 
-    /// Format; own dots; context: vector, cloud; live: the value with its operation, the tombstone.
+    /// Format; own dots; context: vector, cloud; places ahead; live: the value with its operation, the tombstone;
+    /// places.
     const GOLDEN: &str = concat!(
         "01",
         "01ac0202",
         "010001ac0202",
         "010002ac0205",
+        "00",
         "02",
         "0001ac0202000a6b696e676669736865724d0184868808020980d095ffbc31",
-        "0002ac0205014e00"
+        "0002ac0205014e00",
+        "00"
     );
 
     fn ballot(counter: u64) -> Ballot {

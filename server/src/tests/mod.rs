@@ -178,6 +178,7 @@ pub(crate) fn put(key: &'static str, value: impl Into<Vec<u8>>, level: Level) ->
         micros_left: 20_000_000,
         begin_by: None,
         confirmed: None,
+        edit: None,
     }
 }
 

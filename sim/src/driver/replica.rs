@@ -9,13 +9,14 @@ use quorate_protocol::chain::message::{ChainReply, ChainRequest};
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::record::{KeyRecord, Role};
-use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, apply};
+use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply};
 use quorate_protocol::{Actor, Tick};
 
 use super::coordinator::Watch;
 use super::{Action, Env, MintRecord, Node, mark, say};
 use crate::census::{ChainPosition, Sight};
 use crate::message::{Address, Key, Payload, Ticket};
+use crate::options::Traffic;
 
 impl Node {
     /// A request of another node.
@@ -115,6 +116,8 @@ impl Node {
         let syncs_weak = env.options.syncs_weak(key);
         let minter = Minter { me, role, fallback_keys_max, epoch_floor, level, syncs_weak, options };
         let is_late = task.is_late(|| env.now);
+        let before =
+            (role == Role::Home && env.options.traffic == Traffic::Types).then(|| self.latest(env, key).eventual);
         let mut notes = Notes::default();
         let minted = self.with_records(env, |records, host| {
             records.mint(host, &key.stored(), minter, write, || is_late, &mut notes)
@@ -122,12 +125,20 @@ impl Node {
         mark(env, notes);
         let (minted, after) = minted?;
         let covers = minted.delta.context().clone();
+        let past = match (before, &write.seen, &write.edit) {
+            (Some(before), _, Some(edit)) => before.merged(&edit.found),
+            (Some(before), Seen::Blind, None) => before,
+            _ => minted.delta.clone(),
+        };
         env.actions.push(Action::Minted(MintRecord {
             key,
             dot: minted.dot,
             op: write.op,
             body: write.body.clone(),
             covers,
+            past: past.known().clone(),
+            hlc: write.hlc,
+            is_retry: write.edit.as_ref().is_some_and(|edit| edit.is_retry),
         }));
         Ok((minted, after))
     }
@@ -138,6 +149,9 @@ fn note_change(env: &mut Env<'_>, key: Key, before: &KeyRecord, after: &KeyRecor
     let (from, to) = (ChainPosition::of(&before.chain), ChainPosition::of(&after.chain));
     if from != to {
         env.actions.push(Action::Chain(key, Sight::Moved { before: from, after: to }));
+    }
+    if env.options.traffic == Traffic::Types && key != Key::REGISTER && before.eventual != after.eventual {
+        env.actions.push(Action::Holds(key, after.eventual.clone()));
     }
     let known: Vec<_> = before.eventual.live().map(|(dot, _)| dot).collect();
     let is_new = |dot| matches!(dot, quorate_protocol::Dot { actor: Actor::Chain(_), .. }) && !known.contains(&dot);

@@ -37,6 +37,8 @@ pub enum Traffic {
     Transactions,
     /// A log with its chunks, and a consumer.
     Log,
+    /// Hashes, sets, sorted sets, lists and counters, changed at all levels.
+    Types,
 }
 
 impl Traffic {
@@ -54,6 +56,7 @@ impl Traffic {
         Self::Watch,
         Self::Transactions,
         Self::Log,
+        Self::Types,
     ];
 
     /// Draws the traffic of a run: those from `Repair` on have to be asked for.
@@ -69,7 +72,7 @@ impl Traffic {
 
     /// Whether [tellers](crate::teller) do the work, in place of the usual clients.
     pub(crate) fn has_tellers(self) -> bool {
-        matches!(self, Self::Transactions | Self::Log)
+        matches!(self, Self::Transactions | Self::Log | Self::Types)
     }
 
     /// Under which traffic a planted bug shows; `None` if none is better than all in turn.
@@ -95,6 +98,9 @@ impl Traffic {
         if (Defect::LogCutBeforeCopied..=Defect::OffsetNotCompared).contains(&bug) {
             return Some(Self::Log);
         }
+        if (Defect::RemovalWithoutDot..=Defect::RetryReplacesField).contains(&bug) {
+            return Some(Self::Types);
+        }
         let is_of_consensus = (Defect::CleanJudgedByReplier..=Defect::PromiseNotSynced).contains(&bug);
         (!is_of_consensus).then_some(Self::Eventual)
     }
@@ -113,6 +119,7 @@ impl Traffic {
         match self {
             Self::Eventual | Self::Linearizable | Self::Once => super::OPERATIONS,
             Self::Transactions | Self::Log => 70,
+            Self::Types => 120,
             _ => MIXED_OPERATIONS * u32::try_from(keys).expect("few keys"),
         }
     }
@@ -187,6 +194,7 @@ pub(super) fn draw(seed: u64, traffic: Traffic, replicas: u8) -> Vec<KeyOptions>
         Traffic::Linearizable | Traffic::Once => &[1, 1, 2, 3],
         Traffic::Transactions => &[2, 2, 3, 4, 4, 6],
         Traffic::Log => &[8, 8, 8, 16],
+        Traffic::Types => &[1, 1, 2],
         _ => &[4, 6, 8, 10],
     };
     let count = random.pick(counts);
@@ -217,6 +225,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
         Traffic::Eventual => random.pick(&EVENTUAL),
         Traffic::Linearizable | Traffic::Log => Workload::Chain,
         Traffic::Transactions => random.pick(&[Workload::Chain, Workload::Increment, Workload::Mixed]),
+        Traffic::Types => Workload::Mixed,
         Traffic::Lock => random.pick(&[Workload::Chain, Workload::Chain, Workload::Mixed]),
         Traffic::Mixed => random.pick(&[Workload::Mixed, Workload::Mixed, Workload::Mixed, Workload::Chain]),
         Traffic::Once => random.pick(&[Workload::Increment, Workload::Increment, Workload::Chain]),

@@ -231,7 +231,7 @@ impl Accounts {
         let mut writes = Vec::new();
         for (key, update) in &entry.updates {
             let Some(applied) = entry.id.and_then(|id| census.contained(*key, &id)) else { continue };
-            let value = update.values().first().or(applied.result.as_ref()).map(|value| text(value));
+            let value = update.values().next().or(applied.result.as_ref()).map(|value| text(value));
             if let (Update::Modify(_), Some(sum)) = (update, &value) {
                 let before = sum.parse::<i64>().expect("a sum is a number") - 1;
                 let token = Token { seq: applied.token.seq - 1, ..applied.token };

@@ -12,6 +12,7 @@ use quorate_ring::NodeId;
 
 use super::{Event, World};
 use crate::driver::HEARTBEAT_MICROS;
+use crate::fault::FaultKind;
 use crate::judge::Violation;
 use crate::message::Message;
 use crate::message::{Address, JobCall, Key, Payload};
@@ -76,7 +77,12 @@ impl World {
                     Job::Commit(_) | Job::Settle(_) => &[],
                 };
                 let is_first = !homes.is_empty() && !desk.random.chance(self.options.client.wander_permille);
-                let nodes = if is_first && up.contains(&homes[0]) { &homes[..1] } else { &up };
+                let nodes = match self.options.traffic {
+                    // Changes merge only if different nodes make them.
+                    Traffic::Types if desk.random.chance(850) => homes,
+                    _ if is_first && up.contains(&homes[0]) => &homes[..1],
+                    _ => &up,
+                };
                 let to = Address::Node(if nodes.is_empty() { NodeId(1) } else { desk.random.pick(nodes) });
                 let payload = Payload::Job(Box::new(JobCall { call, job, micros_left }));
                 self.post(Message { from: Address::Client(number), to, sender: None, payload });
@@ -88,7 +94,7 @@ impl World {
         self.schedule(self.now.after(wait), Event::Teller(call));
     }
 
-    fn until_tellers_rest(&mut self) {
+    pub(crate) fn until_tellers_rest(&mut self) {
         while self.tellers.at_work.iter().any(|(_, work, _)| work.is_some()) {
             self.run_until(self.now.after(HEARTBEAT_MICROS));
         }
@@ -126,14 +132,18 @@ impl World {
         self.until_tellers_rest();
         // The last one is answered before its keys have the outcome.
         let held = held.or(is_whole.then(|| self.until_released()).flatten());
-        let Books { accounts, log, .. } = &*self.tellers.books.borrow();
-        for ended in accounts.endings().chain(log.endings()) {
+        let Books { accounts, log, types, .. } = &*self.tellers.books.borrow();
+        for ended in accounts.endings().chain(log.endings()).chain(types.endings()) {
             *self.tally.operations.entry(ended).or_default() += 1;
         }
-        let found = if self.options.traffic == Traffic::Log {
-            log.judge(is_whole)
-        } else {
-            accounts.judge(&self.census, is_whole)
+        let found = match self.options.traffic {
+            Traffic::Log => log.judge(is_whole),
+            Traffic::Types => {
+                let may_lose = [FaultKind::FlippedBits, FaultKind::DiskLoss, FaultKind::OldCopy];
+                let keeps_all = !self.options.has_moves && may_lose.iter().all(|it| !self.options.faults.contains(it));
+                types.judge(&self.census, is_whole, keeps_all)
+            }
+            _ => accounts.judge(&self.census, is_whole),
         };
         found.into_iter().chain(held).collect()
     }

@@ -128,6 +128,7 @@ impl Direct {
             micros_left: self.micros(),
             begin_by: None,
             confirmed: None,
+            edit: None,
         }
     }
 

@@ -161,7 +161,7 @@ impl Proposer {
                 matches!(change, Change::Modify(Function::Log(_)) | Change::Vote(..) | Change::Outcome { .. });
             op.is_some() && changes
         };
-        let tail = || Tail::of(steps.last()?.1.next.values().next()?);
+        let tail = || Tail::of(&steps.last()?.1.next.values().next()?);
         if self.queue.iter().any(may_push) && tail().is_some_and(|tail| tail.is_untidy(self.plan.options)) {
             self.holders.chores.push(Chore::TidyLog);
         }

@@ -1,0 +1,134 @@
+//! A Redis command on one key, without a Redis connection: for HTTP, the command line and the demo's prompt.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use quorate_client::{Body, Bucket, Error, Level, Sibling};
+use serde::ser::{Serialize, SerializeMap, Serializer};
+use tokio::time::{Instant, sleep};
+
+use super::cell::Cell;
+use super::keys::{Does, OnKeys, counted, send};
+use super::reply::{Answer, Refusal, Reply};
+use super::table::{self, Run};
+use super::updates::{OVERTAKEN, PATIENCE, write_back};
+
+/// What a command answers. In JSON, bytes that are no text are `{"base64": ..}`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Said {
+    /// There is no such thing.
+    Nothing,
+    /// A count, or a sum.
+    Number(i64),
+    /// A value, a score, or `OK`.
+    Bytes(Bytes),
+    /// Several of these. A field with its value is a list of two, and so is a member with its score.
+    List(Vec<Said>),
+}
+
+/// Why a command has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// Nothing was applied. The text is the error of Redis.
+    #[error("{0}")]
+    Refused(String),
+    /// The cluster did not serve it.
+    #[error(transparent)]
+    Failed(#[from] Error),
+}
+
+impl From<Refusal> for CallError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal.to_string())
+    }
+}
+
+/// Whether a word names a command of hashes, sets, sorted sets or lists.
+#[must_use]
+pub fn is_collection_command(name: &str) -> bool {
+    table::named(name.as_bytes())
+        .is_some_and(|command| matches!(command.group(), "hash" | "set" | "sorted-set" | "list"))
+}
+
+/// Runs a Redis command that names one key, such as `HSET cart:7 milk 1`.
+///
+/// # Errors
+/// [`CallError`].
+pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError> {
+    const ONE_KEY: Refusal = Refusal::new("ERR only commands on one key run here, such as HSET cart:7 milk 1");
+    let (command, args) = table::find(Some(words).filter(|words| !words.is_empty()).ok_or(ONE_KEY)?)?;
+    let Run::Keys(on_keys) = command.run else { return Err(ONE_KEY.into()) };
+    if on_keys.shape.split(&args).len() != 1 {
+        return Err(ONE_KEY.into());
+    }
+    Ok(run(bucket, on_keys, &args[0], &args[1..]).await??.into())
+}
+
+async fn run(bucket: &Bucket, OnKeys { step, does, .. }: OnKeys, key: &Bytes, args: &[Bytes]) -> Result<Answer, Error> {
+    let cell = |siblings: &[Sibling]| {
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        Cell::new(siblings.last().map_or(Body::Tombstone, Sibling::body), now_ms)
+    };
+    let edit = match does {
+        Does::Read => None,
+        Does::Edit(plan) => plan(args).ok(),
+        Does::Add(sign) => counted(sign, args).ok(),
+        Does::Write | Does::Append | Does::Merge => {
+            let since = Instant::now();
+            while since.elapsed() < PATIENCE {
+                let (begun, read) = (Instant::now(), bucket.get(key).level(Level::Linearizable).await?);
+                let mut cell = cell(read.siblings());
+                let (answer, by_node) = (step(&mut cell, args), cell.by_node.take());
+                if write_back(bucket, key, read.token().expect("a linearizable read has a token"), cell).await? {
+                    return Ok(answer);
+                }
+                if let Some(edit) = by_node {
+                    return Ok(send(&bucket.clone().level(Level::Linearizable), key, edit).await?.0);
+                }
+                sleep(begun.elapsed().mul_f64(rand::random())).await;
+            }
+            return Ok(Err(OVERTAKEN));
+        }
+    };
+    match edit {
+        Some(edit) => Ok(send(bucket, key, edit).await?.0),
+        None => Ok(step(&mut cell(bucket.get(key).await?.siblings()), args)),
+    }
+}
+
+impl From<Reply> for Said {
+    fn from(reply: Reply) -> Self {
+        let list = |items: Vec<Reply>| Self::List(items.into_iter().map(Self::from).collect());
+        match reply {
+            Reply::Nil | Reply::NilArray => Self::Nothing,
+            Reply::Integer(number) => Self::Number(number),
+            Reply::Bulk(bytes) => Self::Bytes(bytes),
+            Reply::Status(text) => Self::Bytes(text.into()),
+            Reply::Text(text) | Reply::Double(text) => Self::Bytes(text.into()),
+            Reply::Array(items) | Reply::Set(items) => list(items),
+            Reply::Fields(items) | Reply::Pairs(items) => {
+                Self::List(items.chunks(2).map(|it| list(it.to_vec())).collect())
+            }
+            Reply::Error(_) | Reply::Map(_) => unreachable!("no command on a key answers so"),
+        }
+    }
+}
+
+impl Serialize for Said {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Nothing => serializer.serialize_none(),
+            Self::Number(number) => number.serialize(serializer),
+            Self::List(items) => items.serialize(serializer),
+            Self::Bytes(bytes) => {
+                if let Ok(text) = std::str::from_utf8(bytes) {
+                    return text.serialize(serializer);
+                }
+                let mut map = serializer.serialize_map(Some(1))?;
+                map.serialize_entry("base64", &BASE64_STANDARD.encode(bytes))?;
+                map.end()
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Who serves a request, and with which machine.
+
+use quorate_protocol::eventual::read::ReadPlan;
+use quorate_protocol::eventual::route::{Route, route};
+use quorate_protocol::eventual::write::WritePlan;
+use quorate_protocol::hlc::Hlc;
+use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::quorum::{ReadQuorum, WriteQuorum};
+use quorate_protocol::record::Role;
+use quorate_protocol::replica::{Edit, Mint, Seen};
+use quorate_protocol::{Body, Level, Siblings};
+use quorate_ring::NodeId;
+
+use super::effects::down;
+use super::nobody_there;
+use crate::contact::may_lack_writes;
+use crate::driver::{Driver, Place};
+use crate::request::{Request, What};
+
+/// How a request is served.
+pub(super) enum Plan {
+    Read(ReadPlan),
+    Write(WritePlan),
+    Look(ReadPlan),
+    Forward(NodeId, u8),
+}
+
+/// Decides who serves a request, and how.
+pub(super) fn plan<K, C, D: Driver<K, C>>(
+    driver: &mut D,
+    request: &Request<K>,
+    place: &Place,
+    was_forwarded: bool,
+) -> Result<Plan, Failure> {
+    let (me, options, epoch, patience) = (driver.me(), driver.options(), place.partition.epoch, driver.patience());
+    let invalid = |invalid| Failure::refused(Reason::InvalidLevel(invalid));
+    match &request.what {
+        What::Change { .. } | What::Own(_) => unreachable!("a change goes to its key's proposer"),
+        What::Read { seen } => {
+            let quorum = ReadQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
+            let is_linearizable = request.level == Level::Linearizable;
+            let preferred = driver.preferred(&place.homes);
+            let spares_some = !request.level.is_strict() && usize::from(quorum.needed().count()) < place.homes.len();
+            let plan = ReadPlan {
+                me,
+                level: request.level,
+                epoch,
+                since: place.partition.since,
+                quorum,
+                preferred,
+                down: down(driver, &place.homes),
+                seen: seen.clone(),
+                repair_behind: !is_linearizable && spares_some && driver.repairs_behind(),
+                hedge_after_micros: patience.hedge_after,
+                now_ms: driver.now_ms(),
+                deadline: request.deadline,
+                options,
+            };
+            Ok(if is_linearizable { Plan::Look(plan) } else { Plan::Read(plan) })
+        }
+        What::Write { .. } | What::Edit { .. } => {
+            let quorum = WriteQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
+            let down = down(driver, &place.homes);
+            let is_blind = matches!(request.what, What::Write { seen: Seen::Blind, .. } | What::Edit { .. });
+            let lacks_writes = is_blind && may_lack_writes(me, &place.homes, |home| driver.is_made_up(home));
+            // Without the key's record a node has seen nothing to remove.
+            let needs_record = matches!(&request.what, What::Edit { command, .. } if !command.only_adds());
+            match route((me, place.partition.role), lacks_writes, &quorum, &down, was_forwarded) {
+                Route::Here(role) if role == Role::Home || !needs_record => Ok(Plan::Write(WritePlan {
+                    me,
+                    role,
+                    level: request.level,
+                    epoch,
+                    since: place.partition.since,
+                    down,
+                    quorum,
+                    mint: mint(driver, &request.what, place.siblings_max),
+                    attempt: request.what.attempt(),
+                    deadline: request.deadline,
+                    hint_after_micros: patience.hint_after,
+                    options,
+                })),
+                Route::Forward(home) => Ok(Plan::Forward(home, quorum.needed().count())),
+                Route::Here(_) | Route::Nowhere => Err(nobody_there(&quorum, &down)),
+            }
+        }
+    }
+}
+
+/// A write, as it is given its dot.
+fn mint<K, C>(driver: &mut impl Driver<K, C>, what: &What, siblings_max: usize) -> Mint {
+    let hlc = driver.stamp();
+    let blind = Mint { seen: Seen::Blind, body: Body::Tombstone, op: what.op(), hlc, siblings_max, edit: None };
+    match what {
+        What::Write { seen, body, .. } => Mint { seen: seen.clone(), body: body.clone(), ..blind },
+        What::Edit { attempt, command, age_ms, .. } => {
+            let (is_retry, now_ms) = (attempt.is_retry(), driver.now_ms());
+            // Two clocks have rounded their milliseconds down.
+            let first_try = Hlc::at_ms(hlc.ms().saturating_sub(*age_ms) + 2).min(hlc);
+            let edit = Edit { command: command.clone(), is_retry, now_ms, found: Siblings::empty() };
+            Mint { hlc: if is_retry { first_try } else { hlc }, edit: Some(Box::new(edit)), ..blind }
+        }
+        What::Read { .. } | What::Change { .. } | What::Own(_) => unreachable!("only writes get a dot here"),
+    }
+}

@@ -1,0 +1,170 @@
+//! What tellers do with collections and counters. Each key keeps its type, and has few places, so that changes meet.
+
+mod judge;
+
+use bytes::Bytes;
+use quorate_checker::history::Outcome as Ended;
+use quorate_node::{Good, What};
+use quorate_protocol::chain::{Change, Function};
+use quorate_protocol::collection::{Command, Counter, End, Kind};
+use quorate_protocol::replica::Seen;
+use quorate_protocol::{Body, Context, Dot, Level, OpId, Outcome, Siblings, Tick};
+use quorate_ring::NodeId;
+
+use super::{Did, Teller, Wish};
+use crate::driver::MintRecord;
+use crate::message::Key;
+use crate::random::Random;
+
+/// How often the last look may fail in a healthy cluster.
+const TRIES: usize = 6;
+
+/// What is asked for.
+#[derive(Clone, Debug)]
+enum Does {
+    Command(Command),
+    /// A put or delete of the key.
+    Write(Body),
+}
+
+#[derive(Debug)]
+struct Asked {
+    key: Key,
+    op: OpId,
+    level: Level,
+    does: Does,
+    time: (Tick, Tick),
+    ended: Ended,
+    /// The dot under which it was acknowledged, below `linearizable`.
+    dot: Option<Dot>,
+}
+
+/// Who has seen a key.
+#[derive(Clone, Copy, Debug)]
+enum Seer {
+    Replica(NodeId),
+    /// A read at this level, which began then.
+    Read(Level, Tick),
+    /// The last read, once all was healed.
+    Audit,
+}
+
+#[derive(Debug)]
+struct Sighting {
+    key: Key,
+    by: Seer,
+    at: Tick,
+    held: Siblings,
+}
+
+/// What tellers have done with collections, and what became of it.
+#[derive(Debug, Default)]
+pub(crate) struct Typed {
+    asked: Vec<Asked>,
+    sightings: Vec<Sighting>,
+    pub(crate) minted: Vec<MintRecord>,
+    /// When which deleted keys lost a record.
+    pub(crate) purged: Vec<(Tick, Context)>,
+    /// Keys that could not be read at last.
+    unread: Vec<Key>,
+}
+
+impl Typed {
+    pub(crate) fn held(&mut self, node: NodeId, key: Key, held: Siblings, at: Tick) {
+        self.sightings.push(Sighting { key, by: Seer::Replica(node), at, held });
+    }
+
+    pub(crate) fn endings(&self) -> impl Iterator<Item = Ended> {
+        self.asked.iter().map(|asked| asked.ended)
+    }
+}
+
+impl Teller {
+    pub(super) async fn use_types(&self) {
+        let key = Key(self.draw(|random| random.below(self.options.keys.len() as u64)) as u8);
+        let mut of_key = self.options.random_of("type", key.0.into());
+        let kinds =
+            [None, None, Some(Kind::Hash), Some(Kind::Hash), Some(Kind::Set), Some(Kind::SortedSet), Some(Kind::List)];
+        let (kind, levels) = (of_key.pick(&kinds), &self.options.keys[usize::from(key.0)].levels);
+        let (weak, linearizable) = (of_key.pick(&[0, 500, 1_000]), of_key.pick(&[0, 100, 400]));
+        let level = |levels: &[Level]| {
+            self.draw(|random| match (random.chance(linearizable), random.chance(weak)) {
+                (true, _) => Level::Linearizable,
+                (_, true) => Level::One,
+                _ => random.pick(levels),
+            })
+        };
+        if self.draw(|random| random.chance(200)) {
+            let level = level(&levels.reads);
+            self.look(key, level, Seer::Read(level, self.now())).await;
+            return;
+        }
+        // No other teller writes this number, and no sum of counts comes near it.
+        let (teller, count) = (u64::from(self.number), self.books.borrow().left);
+        let value = Bytes::from(((u64::from(count) * 10 + teller) * 1_000_000).to_string());
+        let does = self.draw(|random| drawn(random, kind, value));
+        let merges = !matches!(&does, Does::Command(command) if !command.merges());
+        self.change(key, if merges { level(&levels.writes) } else { Level::Linearizable }, does).await;
+    }
+
+    async fn change(&self, key: Key, level: Level, does: Does) {
+        let (op, call) = (self.name(), self.now());
+        let what = |attempt| match (does.clone(), level) {
+            (Does::Write(body), Level::Linearizable) => What::Change { op, attempt, change: Change::Write(body) },
+            (Does::Write(body), _) => What::Write { op, attempt, begin_by: None, seen: Seen::Blind, body },
+            (Does::Command(command), Level::Linearizable) => {
+                What::Change { op, attempt, change: Change::Modify(Function::Edit(vec![command])) }
+            }
+            (Does::Command(command), _) => {
+                What::Edit { op, attempt, begin_by: None, command, age_ms: self.now().since(call) / 1_000 }
+            }
+        };
+        let (ended, dot) = match self.plain(key, level, Some(op), what).await {
+            Ok(Did::Plain(Good::Written(written))) => (Ended::Ok, Some(written.dot)),
+            Ok(_) => (Ended::Ok, None),
+            Err(Outcome::NotApplied) => (Ended::Fail, None),
+            Err(Outcome::Unknown) => (Ended::Unknown, None),
+        };
+        self.books.borrow_mut().types.asked.push(Asked { key, op, level, does, time: (call, self.now()), ended, dot });
+    }
+
+    async fn look(&self, key: Key, level: Level, by: Seer) -> bool {
+        let Ok((held, _)) = self.get(key, level).await else { return false };
+        self.books.borrow_mut().types.sightings.push(Sighting { key, by, at: self.now(), held });
+        true
+    }
+
+    pub(super) async fn audit_types(&self) {
+        'keys: for key in Key::of_clients(&self.options) {
+            for _ in 0..TRIES {
+                if self.look(key, Level::Linearizable, Seer::Audit).await {
+                    continue 'keys;
+                }
+                self.wait(Wish::Pause(1_000_000)).await;
+            }
+            self.books.borrow_mut().types.unread.push(key);
+        }
+    }
+}
+
+/// A change of a key that is a collection of this kind, or a counter.
+fn drawn(random: &mut Random, kind: Option<Kind>, value: Bytes) -> Does {
+    let (by, share) = (random.between(1, 999).cast_signed() * random.pick(&[1, 1, -1]), random.below(100));
+    let names = random.pick(&[&["a"][..], &["a"], &["b"], &["c"], &["a", "b"], &["b", "c"]]);
+    let names: Vec<Bytes> = names.iter().map(|name| Bytes::from(*name)).collect();
+    let end = random.pick(&[End::Front, End::Back]);
+    Does::Command(match (kind, share) {
+        (None, 0..12) => return Does::Write(Body::Value(value)),
+        (None, 12..30) | (_, 0..7) => return Does::Write(Body::Tombstone),
+        (None, _) => Command::Add(Counter::Value, by),
+        (Some(kind @ Kind::List), 7..35) => Command::Pop { kind, end, count: 1, seed: 0 },
+        (Some(Kind::List), _) => Command::Push(end, vec![value]),
+        // Only `n` is counted. It is never put: a put may be retried, and nobody can say what that does to a count.
+        (Some(Kind::Hash), 7..22) => Command::Add(Counter::Field("n".into()), by),
+        (Some(Kind::SortedSet), 7..22) => Command::Add(Counter::Score("n".into()), by),
+        (Some(kind), 22..30) => Command::Remove { kind, names: vec!["n".into(), names[0].clone()] },
+        (Some(kind), 30..55) => Command::Remove { kind, names },
+        (Some(kind @ Kind::Set), _) => Command::put(kind, names),
+        (Some(kind), _) => Command::put(kind, names.into_iter().flat_map(|name| [name, value.clone()]).collect()),
+    })
+}

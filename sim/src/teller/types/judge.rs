@@ -1,0 +1,257 @@
+//! Whether each replica and each read shows of a collection what the operations say.
+//!
+//! It keeps a log of all operations, each with what its coordinator knew, and knows nothing of items or deltas.
+//! Whoever knows of some operations must show at each place what none of them has replaced. A read must know of all
+//! that its level promises, whatever its context says. So must a command.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_checker::history::Outcome as Ended;
+use quorate_protocol::collection::{Collection, Command, Counter, Kind};
+use quorate_protocol::hlc::Hlc;
+use quorate_protocol::siblings::{Known, Place};
+use quorate_protocol::{Actor, Dot, Level, Siblings, Tick};
+
+use super::{Asked, Does, Seer, Sighting, TRIES, Typed};
+use crate::census::Census;
+use crate::judge::Violation;
+use crate::message::Key;
+use crate::teller::{ShortId, text};
+
+/// One application of an operation.
+struct Applied<'a> {
+    asked: &'a Asked,
+    dot: Dot,
+    past: &'a Known,
+    /// Not known of a linearizable one.
+    hlc: Option<Hlc>,
+    is_retry: bool,
+    /// What a linearizable one has told.
+    result: Option<&'a Bytes>,
+}
+
+/// What an operation does at one place. All texts are numbers; that of a member is 0.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Puts(i64),
+    Removes,
+    Adds(i64),
+}
+
+/// An operation at one place, and those that have replaced it there: for sure, or perhaps.
+struct Step<'a> {
+    applied: &'a Applied<'a>,
+    effect: Effect,
+    replaced_by: Vec<(usize, bool)>,
+}
+
+fn number(bytes: &[u8]) -> i64 {
+    text(bytes).parse().expect("tellers write numbers")
+}
+
+/// The entries of a collection. Those of a list count as fields, named by their values.
+fn entries(kind: Kind, words: &[Bytes]) -> impl Iterator<Item = (Place, i64)> {
+    let named = if kind == Kind::List { Kind::Hash } else { kind };
+    words.chunks(kind.width()).map(move |it| (Place::named(named, it[0].clone()), it.get(1).map_or(0, |it| number(it))))
+}
+
+fn shown(held: &Siblings) -> BTreeMap<Place, i64> {
+    let Some((_, newest)) = held.visible().pop() else { return BTreeMap::new() };
+    match Collection::of(&newest.body) {
+        Some(Collection { kind, words }) => entries(kind, &words).collect(),
+        None => newest.value().map(|value| (Place::Value, number(value))).into_iter().collect(),
+    }
+}
+
+impl Applied<'_> {
+    /// At the places that it names.
+    fn effects(&self) -> Vec<(Place, Effect)> {
+        let puts = |kind, words| entries(kind, words).map(|(place, it)| (place, Effect::Puts(it))).collect();
+        let command = match &self.asked.does {
+            Does::Write(body) => {
+                return Vec::from_iter(body.value().map(|it| (Place::Value, Effect::Puts(number(it)))));
+            }
+            Does::Command(command) => command,
+        };
+        match command {
+            Command::Put { kind, words, .. } => puts(*kind, words),
+            Command::Push(_, values) => puts(Kind::List, values),
+            Command::Remove { kind, names } => {
+                names.iter().map(|name| (Place::named(*kind, name.clone()), Effect::Removes)).collect()
+            }
+            Command::Pop { kind, .. } => {
+                let taken =
+                    self.result.and_then(|taken| Collection::read(*kind, taken)).expect("a pop tells what it took");
+                entries(*kind, &taken.words).map(|(place, _)| (place, Effect::Removes)).collect()
+            }
+            Command::Add(counter, by) => {
+                let place = match counter {
+                    Counter::Value => Place::Value,
+                    Counter::Field(name) => Place::Field(name.clone()),
+                    Counter::Score(name) => Place::Scored(name.clone()),
+                };
+                vec![(place, self.result.map_or(Effect::Adds(*by), |sum| Effect::Puts(number(sum))))]
+            }
+            other => unreachable!("no teller asks for {other:?}"),
+        }
+    }
+
+    /// Whether whatever begins at this time and level has to know of it.
+    fn is_promised(&self, level: Level, begun: Tick) -> bool {
+        let Asked { level: own, time, .. } = *self.asked;
+        let is_met = own.is_strict() && level.is_strict() && (own != Level::Linearizable || level == own);
+        is_met && self.is_acknowledged() && time.1 < begun
+    }
+
+    fn is_acknowledged(&self) -> bool {
+        self.asked.ended == Ended::Ok && self.asked.dot.is_none_or(|dot| dot == self.dot)
+    }
+
+    /// Whether it replaces an earlier one at a place. False within if it only may.
+    fn replaces(&self, earlier: &Self, place: &Place) -> Option<bool> {
+        let is_later = earlier.dot.actor == self.dot.actor && earlier.dot.n >= self.dot.n;
+        let looks = matches!(self.asked.does, Does::Command(_)) || self.asked.level == Level::Linearizable;
+        let has_seen = (self.past.covers(place, earlier.dot) && !is_later)
+            || (looks && earlier.is_promised(self.asked.level, self.asked.time.0));
+        match earlier.hlc.zip(self.hlc) {
+            _ if !has_seen || !self.is_retry => has_seen.then_some(true),
+            Some((earlier, own)) => (earlier < own).then_some(true),
+            None => Some(false),
+        }
+    }
+}
+
+/// What has happened at each place of a key.
+fn steps<'a>(all: &'a [Applied<'a>]) -> BTreeMap<Place, Vec<Step<'a>>> {
+    let effects: Vec<_> = all.iter().map(Applied::effects).collect();
+    let places: BTreeSet<Place> = effects.iter().flatten().map(|(place, _)| place.clone()).collect();
+    let at = |place: Place| {
+        let here = all.iter().zip(&effects).filter_map(|(applied, effects)| {
+            let named = effects.iter().find(|(named, _)| *named == place).map(|(_, effect)| *effect);
+            Some((applied, named.or(matches!(applied.asked.does, Does::Write(_)).then_some(Effect::Removes))?))
+        });
+        let here: Vec<_> = here.collect();
+        let step = |&(applied, effect): &(&'a Applied<'a>, Effect)| {
+            let others = here.iter().enumerate().filter(|(_, (_, effect))| !matches!(effect, Effect::Adds(_)));
+            let replaced_by = others.filter_map(|(at, (other, _))| Some((at, other.replaces(applied, &place)?)));
+            Step { applied, effect, replaced_by: replaced_by.collect() }
+        };
+        let steps = here.iter().map(step).collect();
+        (place, steps)
+    };
+    places.into_iter().map(at).collect()
+}
+
+/// What may be shown at a place by whoever knows of these steps.
+fn allowed(steps: &[Step<'_>], knows: &[bool]) -> Vec<Option<i64>> {
+    let (mut puts, mut counted, mut is_there) = (Vec::new(), None, false);
+    for step in steps.iter().zip(knows).filter_map(|(step, knows)| knows.then_some(step)) {
+        let is_replaced = step.replaced_by.iter().filter(|(by, _)| knows[*by]).map(|(_, is_sure)| *is_sure).max();
+        match step.effect {
+            _ if is_replaced == Some(true) => {}
+            Effect::Puts(value) => {
+                is_there |= is_replaced.is_none();
+                puts.push((step.applied.hlc, step.applied.dot, value));
+            }
+            Effect::Adds(by) => *counted.get_or_insert(0) += by,
+            Effect::Removes => {}
+        }
+    }
+    if puts.iter().all(|(hlc, ..)| hlc.is_some()) {
+        puts = Vec::from_iter(puts.into_iter().max());
+    }
+    let sums = puts.into_iter().map(|(.., value)| Some(value + counted.unwrap_or(0)));
+    sums.chain((!is_there).then_some(counted)).collect()
+}
+
+impl Typed {
+    /// `is_whole`: every key has a majority of its homes. `keeps_all`: no replica has lost or left anything.
+    pub(crate) fn judge(&self, census: &Census, is_whole: bool, keeps_all: bool) -> Vec<Violation> {
+        let mut violations = Vec::new();
+        for key in self.asked.iter().map(|asked| asked.key).collect::<BTreeSet<Key>>() {
+            let mut all = Vec::new();
+            for asked in self.asked.iter().filter(|asked| asked.key == key) {
+                let applied = self.applied(asked, census);
+                let is_once = matches!(&asked.does, Does::Command(command) if !command.is_repeatable());
+                if (asked.ended == Ended::Fail && !applied.is_empty()) || (is_once && applied.len() > 1) {
+                    let words = format!("{} {:?} was applied {} times", ShortId(asked.op), asked.ended, applied.len());
+                    violations.push(Violation::new("command-not-once", words));
+                }
+                all.extend(applied);
+            }
+            let (steps, mut sightings) = (steps(&all), self.sightings.iter().filter(|seen| seen.key == key));
+            let wrong = sightings.find_map(|sighting| self.wrong(sighting, &steps, keeps_all));
+            violations.extend(wrong.map(|words| Violation::new("collection-wrong", words)));
+        }
+        for key in self.unread.iter().filter(|_| is_whole) {
+            let words = format!("{key} could not be read in {TRIES} tries although nothing is wrong any more");
+            violations.push(Violation::new("liveness", words));
+        }
+        violations
+    }
+
+    fn applied<'a>(&'a self, asked: &'a Asked, census: &'a Census) -> Vec<Applied<'a>> {
+        let minted = self.minted.iter().filter(|minted| minted.op == Some(asked.op));
+        let minted = minted.map(|it| Applied {
+            asked,
+            dot: it.dot,
+            past: &it.past,
+            hlc: Some(it.hlc),
+            is_retry: it.is_retry,
+            result: None,
+        });
+        let chosen = census.contained(asked.key, &asked.op).zip(census.state_with(asked.key, &asked.op));
+        // One that has changed nothing has the version of the one before it, if there is any.
+        let chosen = chosen.filter(|(applied, _)| applied.token.seq > 0).map(|(applied, state)| {
+            let dot = Dot { actor: Actor::Chain(applied.token.inc), n: applied.token.seq };
+            Applied {
+                asked,
+                dot,
+                past: state.siblings.known(),
+                hlc: None,
+                is_retry: false,
+                result: applied.result.as_ref(),
+            }
+        });
+        minted.chain(chosen).collect()
+    }
+
+    /// What is wrong with what somebody has seen.
+    fn wrong(&self, sighting: &Sighting, steps: &BTreeMap<Place, Vec<Step<'_>>>, keeps_all: bool) -> Option<String> {
+        let Sighting { key, by, at, held } = sighting;
+        let purged = || self.purged.iter().filter(|(when, _)| when <= at).map(|(_, deleted)| deleted);
+        if matches!(by, Seer::Audit) && held.item_dots().any(|dot| purged().any(|deleted| deleted.covers(dot))) {
+            return Some(format!("{key} holds at last what was deleted and purged"));
+        }
+        // Who knows of a purged operation need not know of the one that has replaced it.
+        let purged: BTreeSet<Actor> = purged().flat_map(|deleted| deleted.each_actor()).collect();
+        if held.known().anywhere().each_actor().any(|actor| purged.contains(&actor)) {
+            return None;
+        }
+        let is_promised = |applied: &Applied<'_>| match *by {
+            _ if purged.contains(&applied.dot.actor) => false,
+            Seer::Replica(_) => false,
+            Seer::Read(level, begun) => applied.is_promised(level, begun),
+            Seer::Audit if keeps_all => applied.is_acknowledged() && applied.asked.level != Level::Any,
+            Seer::Audit => applied.is_promised(Level::Linearizable, *at),
+        };
+        let mut shown = shown(held);
+        let who = match by {
+            Seer::Replica(node) => node.to_string(),
+            Seer::Read(level, _) => format!("a read at {level}"),
+            Seer::Audit => "the last read".to_owned(),
+        };
+        for (place, steps) in steps {
+            let knows = |step: &Step<'_>| held.known().covers(place, step.applied.dot) || is_promised(step.applied);
+            let (allowed, shown) = (allowed(steps, &Vec::from_iter(steps.iter().map(knows))), shown.remove(place));
+            if !allowed.contains(&shown) {
+                let (ms, context) = (at.0 / 1_000, held.context());
+                return Some(format!(
+                    "at {ms} ms {who} shows {shown:?} at {place:?} of {key} {context}, not {allowed:?}"
+                ));
+            }
+        }
+        shown.pop_first().map(|(place, _)| format!("{who} shows {place:?} of {key}, where nobody has written"))
+    }
+}
