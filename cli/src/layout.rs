@@ -147,7 +147,7 @@ pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
         let (_, layout) = newest(client).await?;
         let left = left(&layout);
         let last = match (left, layout.members().keys().find(|node| layout.is_going(**node))) {
-            (0, None) => {
+            (0, None) if is_known_to_most(client, &layout).await => {
                 display.end();
                 return Ok(());
             }
@@ -166,6 +166,13 @@ pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
         }
         sleep(LOOK_EVERY).await;
     }
+}
+
+/// Until then a node that has left must stay: members that start without knowing it wait for it to accept them.
+async fn is_known_to_most(client: &Client, layout: &Layout) -> bool {
+    let members = layout.members().iter().filter(|(_, site)| site.membership != Membership::Lost);
+    let told = join_all(members.map(|(node, _)| client.layout_of(*node))).await;
+    2 * told.iter().flatten().flatten().filter(|known| known.epoch() >= layout.epoch()).count() > told.len()
 }
 
 /// Ends a wait for the cluster that cannot end by itself, because too many copies of some keys are damaged.

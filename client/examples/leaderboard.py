@@ -1,9 +1,10 @@
 """A leaderboard, written for Redis. It knows nothing of Quorate.
 
-    python3 client/examples/leaderboard.py --port 6379 --games 1000
+    python3 client/examples/leaderboard.py --port 6579 --games 1000
 
 Players play games side by side. Each game is booked once, also if its connection breaks. At last the board is printed,
-and compared with what was played.
+and compared with what was played. It expects one order of all commands, as one Redis server has: port 6579 of the demo
+is linearizable.
 """
 
 import argparse

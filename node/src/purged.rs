@@ -169,8 +169,7 @@ impl Purged {
     /// Whether one of these versions is a value that was deleted.
     #[must_use]
     pub fn has_value_of(&self, versions: &Siblings) -> bool {
-        let values = versions.live().filter(|(_, version)| version.value().is_some()).map(|(dot, _)| dot);
-        !self.runs.is_empty() && values.chain(versions.item_dots()).any(|dot| self.covers(dot))
+        !self.runs.is_empty() && versions.value_dots().any(|dot| self.covers(dot))
     }
 
     /// Whether a state is one of a chain that was purged, and not its end.

@@ -241,6 +241,12 @@ impl Siblings {
         self.0.places.iter().map(|(_, (dot, _), _)| *dot)
     }
 
+    /// The dots of its values, entries, counts and expiry dates: of all but what tells of a removal.
+    pub fn value_dots(&self) -> impl Iterator<Item = Dot> {
+        let versions = self.live().filter(|(_, version)| version.value().is_some()).map(|(dot, _)| dot);
+        versions.chain(self.0.places.iter().filter_map(|(_, (dot, _), item)| item.hlc().map(|_| *dot)))
+    }
+
     /// The dots of what it holds at one place.
     fn dots_at(&self, place: &Place) -> impl Iterator<Item = Dot> {
         let versions = self.0.live.keys().copied().filter(move |_| *place == Place::Value);
@@ -294,7 +300,7 @@ impl Siblings {
     pub fn without_values_of(&self, left_out: impl Fn(Dot) -> bool) -> Self {
         let stays = |(dot, version): &(Dot, &Version)| version.value().is_none() || !left_out(*dot);
         let mut left = self.with_live(self.live().filter(stays).map(|(dot, version)| (dot, version.clone())));
-        Arc::make_mut(&mut left.0).places.retain(|_, (dot, _), _| !left_out(*dot));
+        Arc::make_mut(&mut left.0).places.retain(|_, (dot, _), item| item.hlc().is_none() || !left_out(*dot));
         left
     }
 

@@ -166,6 +166,10 @@ impl Options {
             // Nobody can say when a value expires on a clock that jumps by seconds.
             faults.remove(&FaultKind::ClockJump);
         }
+        if traffic.only_counts(seed) {
+            let racing = [FaultKind::Crash, FaultKind::Loss, FaultKind::Delay, FaultKind::Reset];
+            faults.extend(racing.into_iter().filter(|kind| !limits.without.contains(kind)));
+        }
         let node = node(seed, traffic);
         Self {
             seed,
@@ -174,7 +178,7 @@ impl Options {
             traffic,
             has_moves,
             has_ring,
-            operations: traffic.operations(keys.len()).min(limits.operations.unwrap_or(u32::MAX)),
+            operations: traffic.operations(seed, keys.len()).min(limits.operations.unwrap_or(u32::MAX)),
             keys: keys.into_iter().take(keys_max).collect(),
             clients: clients.min(limits.clients.unwrap_or(u8::MAX)).max(1),
             chaos_micros: traffic.chaos_micros(),

@@ -116,7 +116,8 @@ impl Teller {
                     _ => self.use_accounts().await,
                 }
                 let is_hurried = self.draw(|random| random.chance(self.options.client.burst_permille));
-                self.wait(Wish::Pause(if is_hurried { 0 } else { self.draw(|random| random.below(1_500_000)) })).await;
+                let longest = if self.options.traffic.only_counts(self.options.seed) { 300_000 } else { 1_500_000 };
+                self.wait(Wish::Pause(if is_hurried { 0 } else { self.draw(|random| random.below(longest)) })).await;
             }
         };
         work.boxed_local()

@@ -70,6 +70,11 @@ impl Traffic {
             || Random::of(seed, "has moves").chance(if self.has_tellers() { 300 } else { MOVES_PERMILLE })
     }
 
+    /// Whether a run has only counters, changed at `one`, while nodes crash and messages are late: resets race there.
+    pub(crate) fn only_counts(self, seed: u64) -> bool {
+        self == Self::Types && Random::of(seed, "only counts").chance(300)
+    }
+
     /// Whether [tellers](crate::teller) do the work, in place of the usual clients.
     pub(crate) fn has_tellers(self) -> bool {
         matches!(self, Self::Transactions | Self::Log | Self::Types)
@@ -115,10 +120,11 @@ impl Traffic {
     }
 
     /// Operations of a run with so many keys, unless limits say less.
-    pub(super) fn operations(self, keys: usize) -> u32 {
+    pub(super) fn operations(self, seed: u64, keys: usize) -> u32 {
         match self {
             Self::Eventual | Self::Linearizable | Self::Once => super::OPERATIONS,
             Self::Transactions | Self::Log => 70,
+            Self::Types if self.only_counts(seed) => super::OPERATIONS,
             Self::Types => 120,
             _ => MIXED_OPERATIONS * u32::try_from(keys).expect("few keys"),
         }

@@ -87,6 +87,10 @@ impl Teller {
             [None, None, Some(Kind::Hash), Some(Kind::Hash), Some(Kind::Set), Some(Kind::SortedSet), Some(Kind::List)];
         let (kind, levels) = (of_key.pick(&kinds), &self.options.keys[usize::from(key.0)].levels);
         let (weak, linearizable) = (of_key.pick(&[0, 500, 1_000]), of_key.pick(&[0, 100, 400]));
+        let (kind, weak, linearizable) = match self.options.traffic.only_counts(self.options.seed) {
+            true => (None, 1_000, 0),
+            false => (kind, weak, linearizable),
+        };
         let level = |levels: &[Level]| {
             self.draw(|random| match (random.chance(linearizable), random.chance(weak)) {
                 (true, _) => Level::Linearizable,
@@ -149,7 +153,7 @@ impl Teller {
 
 /// A change of a key that is a collection of this kind, or a counter.
 fn drawn(random: &mut Random, kind: Option<Kind>, value: Bytes) -> Does {
-    let (by, share) = (random.between(1, 999).cast_signed() * random.pick(&[1, 1, -1]), random.below(100));
+    let (by, share) = (random.between(1, 999).cast_signed() * random.pick(&[1, -1]), random.below(100));
     let names = random.pick(&[&["a"][..], &["a"], &["b"], &["c"], &["a", "b"], &["b", "c"]]);
     let names: Vec<Bytes> = names.iter().map(|name| Bytes::from(*name)).collect();
     let end = random.pick(&[End::Front, End::Back]);

@@ -74,10 +74,16 @@ impl World {
                 *self.node(id) = Node::new(id, clock, first_run(id), BTreeMap::new(), Arc::clone(&layout), behaviour);
                 self.node(id).skew_ms = skew_ms;
                 self.with_node(id, Node::start);
-            } else if state != State::Outside && layout.is_former_member(id) {
+            } else if state != State::Outside && layout.is_former_member(id) && self.most_know_it_left(id) {
                 self.trace.say(self.now, format_args!("{id} has left, and is stopped"));
                 self.retire(id);
             }
         }
+    }
+
+    /// Members that start without knowing it would wait for it to accept them.
+    fn most_know_it_left(&self, id: NodeId) -> bool {
+        let members = self.layout().members();
+        2 * members.keys().filter(|member| self.nodes[member].layout().is_former_member(id)).count() > members.len()
     }
 }

@@ -145,14 +145,16 @@ fn steps<'a>(all: &'a [Applied<'a>]) -> BTreeMap<Place, Vec<Step<'a>>> {
 
 /// What may be shown at a place by whoever knows of these steps.
 fn allowed(steps: &[Step<'_>], knows: &[bool]) -> Vec<Option<i64>> {
-    let (mut puts, mut counted, mut is_there) = (Vec::new(), None, false);
+    let (mut puts, mut counted, mut is_there) = (Vec::<(_, _, i64)>::new(), None, false);
     for step in steps.iter().zip(knows).filter_map(|(step, knows)| knows.then_some(step)) {
         let is_replaced = step.replaced_by.iter().filter(|(by, _)| knows[*by]).map(|(_, is_sure)| *is_sure).max();
         match step.effect {
             _ if is_replaced == Some(true) => {}
             Effect::Puts(value) => {
                 is_there |= is_replaced.is_none();
-                puts.push((step.applied.hlc, step.applied.dot, value));
+                // A put of the key that was applied twice is shown at the time of either.
+                let is_twice = matches!(step.applied.asked.does, Does::Write(_)) && puts.iter().any(|it| it.2 == value);
+                puts.push((step.applied.hlc.filter(|_| !is_twice), step.applied.dot, value));
             }
             Effect::Adds(by) => *counted.get_or_insert(0) += by,
             Effect::Removes => {}
@@ -221,7 +223,7 @@ impl Typed {
     fn wrong(&self, sighting: &Sighting, steps: &BTreeMap<Place, Vec<Step<'_>>>, keeps_all: bool) -> Option<String> {
         let Sighting { key, by, at, held } = sighting;
         let purged = || self.purged.iter().filter(|(when, _)| when <= at).map(|(_, deleted)| deleted);
-        if matches!(by, Seer::Audit) && held.item_dots().any(|dot| purged().any(|deleted| deleted.covers(dot))) {
+        if matches!(by, Seer::Audit) && held.value_dots().any(|dot| purged().any(|deleted| deleted.covers(dot))) {
             return Some(format!("{key} holds at last what was deleted and purged"));
         }
         // Who knows of a purged operation need not know of the one that has replaced it.
