@@ -32,6 +32,7 @@
 //!   the version its client read or wrote last.
 //! - `incr c1 k1 via=n1`, `fence c1 k1 via=n1`: increments; sees to it that the client's last change of unknown outcome
 //!   is never applied.
+//! - `count k1 5 via=n1`, `reset k1 via=n1`: adds at `one`; deletes at `one`. The cluster needs the word `counter`.
 //!
 //! A write is blind unless `context` (what its client read or wrote last) or `concurrent` (nothing) follows the value.
 //! There is one key, `k1`, and there are four clients. Every value is written once: that is how a checker knows whose
@@ -150,6 +151,10 @@ impl Play {
             Command::Finish(client) => {
                 self.must_play(Address::Client(client))?;
                 self.finish(client)?;
+            }
+            Command::Count { by, via } => {
+                self.must_play(Address::Node(via))?;
+                self.world.count(KEY, by, via);
             }
             Command::Run { micros } => self.world.run_until(self.world.now.after(micros)),
             Command::Settle => self.wait_for(World::is_quiet)?,
@@ -352,6 +357,7 @@ impl Play {
         // What replicas hold is judged from their final states alone: no read counts as one that must see all.
         self.world.recorder.resolve_increments(&self.world.census);
         let mut violations = judge(&self.world.options, &mut self.world.recorder, u64::MAX).violations;
+        violations.extend(self.world.judge_counts());
         violations.extend(self.world.census.violations.iter().cloned());
         if at_rest {
             violations.extend(decided(&self.world));

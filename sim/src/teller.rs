@@ -24,6 +24,7 @@ use quorate_protocol::chain::votes::{KeyName, Part, Transaction};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::session::lanes::Lanes;
 use quorate_protocol::{Attempt, ClientId, Context, Level, OpId, Siblings, Tick};
+use quorate_ring::NodeId;
 
 pub(crate) use self::accounts::Accounts;
 pub(crate) use self::log::Logged;
@@ -79,6 +80,8 @@ pub(crate) struct Desk {
     /// What came of it: none in there if only time has passed.
     pub(crate) heard: Option<Option<Result<Did, Failure>>>,
     pub(crate) random: Random,
+    /// The only node to ask.
+    pub(crate) via: Option<NodeId>,
     lanes: Lanes,
     /// Keys take earlier names for old.
     after_ms: u64,
@@ -101,7 +104,7 @@ impl Teller {
     pub(crate) fn new(number: u8, options: &Rc<Options>, books: &Rc<RefCell<Books>>) -> Self {
         let lanes = Lanes::new(ClientId(1_000 + u128::from(number)), options.core);
         let random = options.random_of("teller", number.into());
-        let desk = Desk { now: Tick(0), wish: None, heard: None, random, lanes, after_ms: 0, values: 0 };
+        let desk = Desk { now: Tick(0), wish: None, heard: None, random, via: None, lanes, after_ms: 0, values: 0 };
         Self { number, options: Rc::clone(options), desk: Rc::new(RefCell::new(desk)), books: Rc::clone(books) }
     }
 

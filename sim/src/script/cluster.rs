@@ -23,7 +23,11 @@ pub(super) fn options(cast: &Cast) -> Options {
         limits: Limits { defect: cast.defect, ..Limits::default() },
         nodes: cast.nodes,
         replicas: cast.replicas,
-        traffic: if cast.is_movable { Traffic::Membership } else { Traffic::Mixed },
+        traffic: match (cast.is_counter, cast.is_movable) {
+            (true, _) => Traffic::Types,
+            (_, true) => Traffic::Membership,
+            _ => Traffic::Mixed,
+        },
         has_moves: cast.is_movable,
         has_ring: false,
         keys: vec![key; usize::from(KEY.0) + 1],

@@ -22,6 +22,11 @@ pub(super) enum Command {
     },
     /// Go on until this client's operation has ended.
     Finish(u8),
+    /// Adds to the key at `one`, or deletes it there.
+    Count {
+        by: Option<i64>,
+        via: NodeId,
+    },
     Run {
         micros: u64,
     },
@@ -61,6 +66,8 @@ pub(super) struct Cast {
     pub(super) state_bytes: Option<usize>,
     /// Whether keys can get other homes.
     pub(super) is_movable: bool,
+    /// The key is a counter that merges.
+    pub(super) is_counter: bool,
     /// Of how many keys a fallback remembers its dots, if of any.
     pub(super) fallback_keys: Option<usize>,
 }
@@ -134,6 +141,11 @@ impl FromStr for Command {
                 Self::Do { deed: words.deed(verb)?, waits: false }
             }
             "put" | "get" | "delete" | "cas" | "incr" | "fence" => Self::Do { deed: words.deed(name)?, waits: true },
+            "count" => {
+                words.key()?;
+                Self::Count { by: Some(read("number", words.next("number")?)?), via: words.via()? }
+            }
+            "reset" => words.key().and_then(|_| words.via()).map(|via| Self::Count { by: None, via })?,
             "finish" => Self::Finish(words.client()?),
             "run" => Self::Run { micros: words.span()? },
             "settle" => Self::Settle,
@@ -230,6 +242,7 @@ impl<'a> Words<'a> {
             bucket,
             state_bytes: self.named("state-bytes")?,
             is_movable: self.flag("movable"),
+            is_counter: self.flag("counter"),
             fallback_keys: self.named("fallback-keys")?,
         })
     }

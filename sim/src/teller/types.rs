@@ -111,6 +111,11 @@ impl Teller {
         self.change(key, if merges { level(&levels.writes) } else { Level::Linearizable }, does).await;
     }
 
+    pub(crate) async fn count(&self, key: Key, by: Option<i64>) {
+        let does = by.map_or(Does::Write(Body::Tombstone), |by| Does::Command(Command::Add(Counter::Value, by)));
+        self.change(key, Level::One, does).await;
+    }
+
     async fn change(&self, key: Key, level: Level, does: Does) {
         let (op, call) = (self.name(), self.now());
         let what = |attempt| match (does.clone(), level) {

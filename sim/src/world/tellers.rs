@@ -43,6 +43,20 @@ impl World {
         (0..self.options.clients).for_each(|_| self.hire(|teller| teller.work(end)));
     }
 
+    /// For scripts: a teller adds to a counter through this node, or deletes it.
+    pub(crate) fn count(&mut self, key: Key, by: Option<i64>, via: NodeId) {
+        self.hire(|teller| {
+            teller.desk.borrow_mut().via = Some(via);
+            Box::pin(async move { teller.count(key, by).await })
+        });
+        self.until_tellers_rest();
+    }
+
+    /// For scripts: whether replicas have shown what was counted.
+    pub(crate) fn judge_counts(&self) -> Vec<Violation> {
+        self.tellers.books.borrow().types.judge(&self.census, false, false)
+    }
+
     fn hire(&mut self, work: impl FnOnce(Teller) -> LocalBoxFuture<'static, ()>) {
         let number = u8::try_from(self.tellers.at_work.len() + 1).expect("few tellers");
         let teller = Teller::new(number, &Rc::new(self.options.clone()), &self.tellers.books);
@@ -83,7 +97,8 @@ impl World {
                     _ if is_first && up.contains(&homes[0]) => &homes[..1],
                     _ => &up,
                 };
-                let to = Address::Node(if nodes.is_empty() { NodeId(1) } else { desk.random.pick(nodes) });
+                let drawn = if nodes.is_empty() { NodeId(1) } else { desk.random.pick(nodes) };
+                let to = Address::Node(desk.via.unwrap_or(drawn));
                 let payload = Payload::Job(Box::new(JobCall { call, job, micros_left }));
                 self.post(Message { from: Address::Client(number), to, sender: None, payload });
                 // The last one, who looks at everything, is patient.
