@@ -176,7 +176,7 @@ impl KeyCounts {
         let collection = Some(versions.collection_bytes()).filter(|bytes| *bytes > 0);
         let bytes = values.chain(collection).reduce(usize::saturating_add);
         Self {
-            live: u64::from(bytes.is_some()),
+            live: u64::from(versions.has_value()),
             live_bytes: bytes.map_or(0, |bytes| (key.len() + bytes) as u64),
             deleted: u64::from(record.is_deleted()),
             expiring: u64::from(record.eventual.expires_ms().is_some()),

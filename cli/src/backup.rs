@@ -107,17 +107,19 @@ enum BackupError {
     NotEmpty(String),
     #[error("after the restore the cluster holds other values than the backup: has somebody else written to it?")]
     Differs,
+    #[error("all is restored but these collections, which are beyond the size limit: {0}")]
+    LeftOut(String),
 }
 
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         use BackupError::{
-            Damaged, Differs, NoAdmin, NoBackup, NoPlace, NotEmpty, OtherFormat, Overtaken, SameCluster, Store,
+            Damaged, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NotEmpty, OtherFormat, Overtaken, SameCluster, Store,
         };
         let exit = match error {
             NoPlace(_) | NoBackup | OtherFormat { .. } | SameCluster(_) | NotEmpty(_) => Exit::Usage,
             Store(_) | Overtaken(_) => Exit::Failure,
-            Damaged { .. } | Differs => Exit::CheckFailed,
+            Damaged { .. } | Differs | LeftOut(_) => Exit::CheckFailed,
             NoAdmin => Exit::Denied,
         };
         Self::new(exit, error)

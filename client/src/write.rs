@@ -7,8 +7,9 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::bucket::Counts;
+use quorate_protocol::chain::state::Inapplicable;
 use quorate_protocol::collection::Command;
-use quorate_protocol::outcome::Receipt;
+use quorate_protocol::outcome::{Outcome, Reason, Receipt};
 use quorate_protocol::validate::{check_commands, check_write};
 use quorate_protocol::{Access, Body, Dot, Level, OpId};
 use quorate_rpc::kv::{Edit, WriteContext, WriteReply, WriteRequest};
@@ -101,6 +102,20 @@ impl Write {
     }
 
     async fn run(self) -> Result<Written, Error> {
+        let again = self.command.is_some().then(|| Box::new(self.clone()));
+        let sent = self.send().await;
+        // Only consensus ends a collection: this node may have missed a later date.
+        let has_expired = |error: &Error| {
+            error.outcome() == Outcome::NotApplied
+                && error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::Expired })
+        };
+        match again.filter(|_| sent.as_ref().is_err_and(has_expired)) {
+            Some(again) => Box::pin(again.level(Level::Linearizable).send()).await,
+            None => sent,
+        }
+    }
+
+    async fn send(self) -> Result<Written, Error> {
         let Self { mut target, verb, body, ttl, context, command } = self;
         let budget = target.inner.clock.budget(target.settings.deadline);
         let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());

@@ -28,6 +28,8 @@ pub struct Place {
     pub partition: PartitionRecord,
     /// Most live versions.
     pub siblings_max: usize,
+    /// Whether counts merge in its bucket.
+    pub may_count: bool,
 }
 
 /// How long a coordinator waits for others, in microseconds.

@@ -8,11 +8,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_protocol::KeyRecord;
+use quorate_protocol::machine::MintRefusal;
+use quorate_protocol::replica::Refusal;
 
 use crate::key::StorageKey;
 
 /// Counts and entries are remembered as they are, up to so many bytes of a key: a count must be known to be added to.
-const ITEMS_BYTES_MAX: usize = 2_048;
+/// Beyond that a write is refused. If they were forgotten, nothing would limit how much piles up at the key.
+const ITEMS_BYTES_MAX: usize = 4_096;
 
 /// The dots of a fallback, without their plain values.
 #[derive(Debug, Default)]
@@ -28,19 +31,16 @@ impl Fallback {
         &mut self,
         key: &StorageKey,
         keys_max: usize,
-        transition: impl FnOnce(&mut KeyRecord) -> T,
-    ) -> T {
+        transition: impl FnOnce(&mut KeyRecord) -> Result<T, MintRefusal>,
+    ) -> Result<T, MintRefusal> {
         let known = self.records.get(key).cloned();
         let is_new = known.is_none();
         let mut record = known.unwrap_or_default();
-        let result = transition(&mut record);
-        if record == KeyRecord::default() && is_new {
-            return result;
-        }
+        let result = transition(&mut record)?;
         if record.eventual.is_plain() {
             record.eventual = record.eventual.outline();
         } else if record.eventual.bytes() > ITEMS_BYTES_MAX {
-            record = KeyRecord::default();
+            return Err(MintRefusal::Store(Refusal::Stranger));
         }
         self.records.insert(key.clone(), record);
         if is_new {
@@ -51,7 +51,7 @@ impl Fallback {
         {
             self.records.remove(&oldest);
         }
-        result
+        Ok(result)
     }
 }
 
@@ -73,13 +73,16 @@ mod tests {
             op: None,
             hlc: Hlc(1),
             siblings_max: 4,
+            may_count: false,
             edit: None,
         };
         let key = StorageKey::new(PartitionId(0), BucketId(0), key.as_bytes());
-        fallback.change(&key, 1, |record| {
-            let fresh = record.own.is_none().then_some(KeyEpoch(fresh));
-            mint(record, NodeId(9), fresh, &write, Options::default(), &mut Notes::default()).expect("below the limit")
-        })
+        fallback
+            .change(&key, 1, |record| {
+                let fresh = record.own.is_none().then_some(KeyEpoch(fresh));
+                mint(record, NodeId(9), fresh, &write, Options::default(), &mut Notes::default())
+            })
+            .expect("below the limit")
     }
 
     #[test]

@@ -104,7 +104,7 @@ pub struct HeldKey {
     /// Whether one of them is a value.
     pub has_value: bool,
     /// Whether the replica knows what became of the last state that it has accepted in the key's chain, and of a
-    /// transaction that is to change the key.
+    /// transaction that is to change the key. Not so if it holds a collection that has expired.
     pub is_decided: bool,
 }
 
@@ -112,12 +112,14 @@ impl HeldKey {
     /// What a record shows at this time.
     #[must_use]
     pub fn new(partition: PartitionId, key: Bytes, mut record: KeyRecord, with_values: bool, now_ms: u64) -> Self {
+        // Another replica may know a later date for the same entries. Merged with this, it would lose them.
+        let is_in_doubt = !record.eventual.is_plain() && record.eventual.has_expired(now_ms);
         record.eventual.expire(now_ms);
         let accepted = record.chain.accepted.as_ref();
         let is_decided = accepted.is_none_or(|it| it.ballot == record.chain.decided && !it.state.votes.has_writer());
         let has_value = record.eventual.has_value();
         let siblings = if with_values { record.eventual } else { record.eventual.outline() };
-        Self { partition, key, siblings, has_value, is_decided }
+        Self { partition, key, siblings, has_value, is_decided: is_decided && !is_in_doubt }
     }
 
     /// Roughly how many bytes it takes.

@@ -126,7 +126,11 @@ impl Collection {
     /// Its size, as the limit counts it.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.words.iter().map(Bytes::len).sum::<usize>() + self.entries().len() * ENTRY_BYTES
+        let bytes = |entry: &[Bytes]| match (self.kind, entry) {
+            (Kind::SortedSet, [member, text]) => member.len() + score(text).map_or(0, |it| score_text(it).len()),
+            _ => entry.iter().map(Bytes::len).sum(),
+        };
+        self.entries().map(|entry| bytes(entry) + ENTRY_BYTES).sum()
     }
 }
 

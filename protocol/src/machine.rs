@@ -109,6 +109,8 @@ pub enum MintRefusal {
     },
     /// It does not apply to what the key holds.
     Inapplicable(crate::chain::state::Inapplicable),
+    /// It is to replace counts that may not have arrived here.
+    Behind,
     /// The local store cannot take the write.
     Store(Refusal),
 }

@@ -324,6 +324,8 @@ pub struct Mint {
     pub hlc: Hlc,
     /// Most live versions the key may have afterwards.
     pub siblings_max: usize,
+    /// The key may hold counts that merge.
+    pub may_count: bool,
     /// What it does instead of putting `body`.
     pub edit: Option<Box<Edit>>,
 }
@@ -406,6 +408,10 @@ pub fn mint(
         return mint_edit(record, own, edit, Writer { is_retry: edit.is_retry, ..writer });
     }
     let seen = match &mint.seen {
+        // Only who has a count can say how far it was removed.
+        Seen::Context(context) if mint.may_count && !record.eventual.context().includes(context) => {
+            return Err(MintRefusal::Behind);
+        }
         Seen::Context(context) => context.clone(),
         Seen::Blind if options.has(Defect::BlindPutCoversUnseen) => {
             mutations::cover_unseen(record.eventual.context(), dot.actor)

@@ -258,10 +258,10 @@ impl Siblings {
         self.live().map(|(_, version)| version.hlc).chain(self.0.places.shown().map(|(_, (hlc, _))| hlc).max())
     }
 
-    /// The size of its collection, as [`COLLECTION_BYTES_MAX`](crate::limits::COLLECTION_BYTES_MAX) counts it.
+    /// The size of its collection, with the notes of removed counts.
     #[must_use]
     pub fn collection_bytes(&self) -> usize {
-        self.0.places.size()
+        self.0.places.size(|_| true)
     }
 
     /// Live versions by dot, tombstones included.
@@ -340,7 +340,7 @@ impl Siblings {
     /// When the first of its values expires, in milliseconds since 1970.
     #[must_use]
     pub fn expires_ms(&self) -> Option<u64> {
-        self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.places.expires_ms()).min()
+        self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.collection_expires_ms()).min()
     }
 
     /// Whether a value has expired at this time.
@@ -387,8 +387,9 @@ impl Siblings {
     /// versions.
     ///
     /// The result is causally closed: a dot whose write had seen one of the removed versions would have replaced it.
-    /// But if that took more than [`CONTEXT_LEN_MAX`] entries, or the key is not plain, it is `dot` alone. A replica that missed this write and
-    /// takes the next one of its client then shows what both have replaced, until it gets this one too.
+    /// But if that took more than [`CONTEXT_LEN_MAX`] entries, or the key is not plain, it is `dot` alone. A replica
+    /// that missed this write and takes the next one of its client then shows what both have replaced, until it gets
+    /// this one too.
     #[must_use]
     pub fn context_of(&self, dot: Dot) -> Context {
         let mut others = self.0.live.keys().filter(|other| **other != dot);
@@ -408,7 +409,7 @@ impl Siblings {
         let places = &self.0.places;
         for (kind, mut stamp) in places.newest() {
             let body = match kind {
-                Some(kind) => collection(kind, places.entries(kind)).body().expiring(places.expires_ms()),
+                Some(kind) => collection(kind, places.entries(kind)).body().expiring(self.0.collection_expires_ms()),
                 // It comes first.
                 None => {
                     let newest = shown.pop().inspect(|(dot, version)| stamp = stamp.max((version.hlc, *dot)));
@@ -521,11 +522,19 @@ impl Content {
         self.places.newest().into_iter().chain(plain).max_by_key(|(_, stamp)| *stamp).map(|(kind, _)| kind)
     }
 
+    /// A date does not hold if the key was replaced after it was set, and has got entries since.
+    fn collection_expires_ms(&self) -> Option<u64> {
+        self.places.0.get(&Place::Expiry)?;
+        let is_followed = |hlc: &Hlc| self.places.shown().any(|(_, (written, _))| written >= *hlc);
+        self.places
+            .expires_ms(self.live.values().map(|version| version.hlc).filter(is_followed).max().unwrap_or(Hlc(0)))
+    }
+
     /// Tells the places whose items have expired. Counts do so with the value that they are added to.
     fn expired(&self, now_ms: u64) -> impl Fn(&Place) -> bool + use<> {
         let is_counted = self.places.0.contains_key(&Place::Value);
         let counter = is_counted && self.versions().pop().is_some_and(|(_, newest)| newest.has_expired(now_ms));
-        let collection = self.places.expires_ms().is_some_and(|at_ms| at_ms <= now_ms);
+        let collection = self.collection_expires_ms().is_some_and(|at_ms| at_ms <= now_ms);
         move |place| if *place == Place::Value { counter } else { collection }
     }
 }

@@ -13,7 +13,7 @@ use quorate_node::layout::{Group, Layout, Placed, possible};
 use quorate_node::moves::{acting_role, role};
 use quorate_node::{Place, register};
 use quorate_protocol::BucketId;
-use quorate_protocol::bucket::BucketProperties;
+use quorate_protocol::bucket::{BucketProperties, Counts};
 use quorate_protocol::chain::{Ballot, Past};
 use quorate_protocol::record::{PartitionRecord, Role};
 use quorate_ring::{NodeId, PartitionId, PlacementError, Ring, RingEpoch, RingSpec};
@@ -170,6 +170,7 @@ impl Placement {
         Some(Place {
             homes: placed.homes.clone(),
             siblings_max: bucket.siblings_max,
+            may_count: bucket.counts == Counts::Merge,
             partition: PartitionRecord {
                 epoch: map.layout.epoch(),
                 since: placed.since,

@@ -30,8 +30,10 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 35] = [
+const BEYOND_HISTORY: [&str; 37] = [
     "liveness",
+    "collection-wrong",
+    "command-not-once",
     "not-served",
     "scan",
     "scan-stuck",

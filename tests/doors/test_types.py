@@ -68,6 +68,19 @@ def test_the_small_side_refuses_what_is_linearizable(cluster):
     assert cluster.cli("get", "merged") == "set {milk, tea}\n"
 
 
+def test_a_node_that_has_missed_a_persist_does_not_end_the_collection(cluster):
+    exact, stale = connect(cluster, 2, "linearizable"), connect(cluster, 1, "one")
+    for key in "kept", "over":
+        assert (exact("HSET", key, "a", 1), exact("EXPIRE", key, 8)) == (1, 1)
+        eventually(lambda: stale("TTL", key) > 0)
+    with cluster.fault(APART):
+        assert exact("PERSIST", "kept") == 1
+        eventually(lambda: stale("EXISTS", "kept", "over") == 0)
+        assert stale("HSET", "kept", "b", 2).startswith("-UNAVAILABLE")
+    assert stale("HSET", "over", "b", 2) == 1
+    until_all_show(cluster, 0, {"HGETALL kept": ["a", "1"], "HGETALL over": ["b", "2"], "TTL over": -1})
+
+
 def test_no_count_is_lost_or_taken_twice_while_the_counter_is_reset(cluster):
     def count(node):
         redis = connect(cluster, node, "one", db=1)

@@ -246,7 +246,7 @@ async fn completions_and_manual_pages_know_all_commands() {
 }
 
 /// What the interface promises to every reader of metrics.
-const METRICS: [&str; 27] = [
+const METRICS: [&str; 28] = [
     "quorate_request_duration_seconds",
     "quorate_requests",
     "quorate_outcome_unknown",

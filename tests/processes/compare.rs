@@ -159,3 +159,14 @@ async fn what_cannot_be_compared_is_refused_before_anything_starts() {
     }
     assert!(!out.join("report.json").exists());
 }
+
+#[tokio::test]
+async fn a_cart_that_is_a_hash_keeps_what_both_sides_put_in() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let faults = ["--faults", "partition:n1|n2+n3@1s-4s", "--seconds", "5"];
+    let ran = compare(dir.path(), &[&["--carts", "--levels", "one", "--output", "json"], &faults[..]].concat()).await;
+    let carts = ran.exits(0).json();
+    assert!(number(&carts, "/levels/0/hash/done") > 0, "{carts}");
+    assert_eq!(number(&carts, "/levels/0/hash/lost"), 0, "{carts}");
+    assert!(number(&carts, "/levels/0/value/lost") > 0, "{carts}");
+}

@@ -61,6 +61,7 @@ mod buckets;
 mod cli;
 mod cli_more;
 mod client;
+mod collections;
 mod compare;
 mod demo;
 mod durability;

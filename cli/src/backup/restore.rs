@@ -16,6 +16,7 @@ use quorate_node::access::{AccessChange, UserName};
 use quorate_node::layout::{Layout, LayoutChange};
 use quorate_protocol::limits::SIBLINGS_MAX;
 use quorate_protocol::record::WriteMode;
+use quorate_protocol::validate::check_body;
 use quorate_protocol::{Body, BucketId, BucketProperties, Level};
 use quorate_ring::RingEpoch;
 use quorate_rpc::proof::PeerKey;
@@ -70,7 +71,7 @@ pub(super) async fn run(
         change(if is_there { LayoutChange::SetBucket(open) } else { LayoutChange::CreateBucket(open) }).await?;
     }
     client.refresh().await;
-    let written = write(&client, Reader::new(archive, &manifest.layers), manifest).await?;
+    let (written, left_out) = write(&client, Reader::new(archive, &manifest.layers), manifest).await?;
     let (mut found, mut scanned) = (Sum::default(), scan::all(&client, &manifest.buckets, Level::Quorum));
     while let Some(entry) = scanned.try_next().await? {
         found.add(&lasting(entry));
@@ -84,7 +85,7 @@ pub(super) async fn run(
     for access in access_changes(manifest) {
         change(LayoutChange::Access(access)).await?;
     }
-    Ok(())
+    if left_out.is_empty() { Ok(()) } else { Err(BackupError::LeftOut(left_out.join(", ")).into()) }
 }
 
 async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, again: bool) -> Result<(), CliError> {
@@ -102,25 +103,33 @@ async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, ag
     Ok(())
 }
 
-/// Writes all records. Returns the sum of the values that do not expire.
-async fn write(client: &Client, mut reader: Reader, manifest: &Manifest) -> Result<Sum, CliError> {
+/// Writes all records. Returns the sum of the values that do not expire, and the keys of collections that are too
+/// large.
+async fn write(client: &Client, mut reader: Reader, manifest: &Manifest) -> Result<(Sum, Vec<String>), CliError> {
     let putter = |bucket: &BucketProperties| {
         let level = Some(if bucket.write_mode == WriteMode::LinOnly { Level::Linearizable } else { Level::Quorum });
         let (client, name) = (client.clone(), Arc::from(bucket.name.as_str()));
         (bucket.id, Putter { client, bucket: name, level, give_up_after: PATIENCE, stop: CancellationToken::new() })
     };
     let putters: BTreeMap<BucketId, Putter> = manifest.buckets.iter().map(putter).collect();
-    let (mut sum, mut batches, mut count) = (Sum::default(), JoinSet::new(), 0);
+    let (mut sum, mut batches, mut count, mut left_out) = (Sum::default(), JoinSet::new(), 0, Vec::new());
     let (mut display, mut next) = (Display::new("keys restored", Some(manifest.sum.keys)), reader.next().await?);
     while let Some(bucket) = next.as_ref().map(|entry| entry.name.0) {
         let (mut records, mut bytes) = (Vec::new(), 0);
-        while let Some(entry) =
+        while let Some(mut entry) =
             next.take_if(|it| it.name.0 == bucket && records.len() < BATCH_RECORDS && bytes < BATCH_BYTES)
         {
+            next = reader.next().await?;
+            // Both sides of a partition have filled it.
+            if entry.values.extract_if(.., |value| check_body(value).is_err()).count() > 0 {
+                left_out.push(format!("{}/{}", putters[&bucket].bucket, entry.name.2.escape_ascii()));
+                if entry.values.is_empty() {
+                    continue;
+                }
+            }
             sum.add(&lasting(entry.clone()));
             bytes += entry.values.iter().filter_map(Body::value).map(Bytes::len).sum::<usize>();
             records.push(Record { bucket: None, key: entry.name.2, values: entry.values });
-            next = reader.next().await?;
         }
         count += records.len() as u64;
         let putter = putters[&bucket].clone();
@@ -133,7 +142,7 @@ async fn write(client: &Client, mut reader: Reader, manifest: &Manifest) -> Resu
         display.at(count, "");
     }
     display.end();
-    Ok(sum)
+    Ok((sum, left_out))
 }
 
 /// Without the values that expire: they may do so at any moment.

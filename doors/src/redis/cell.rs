@@ -14,7 +14,10 @@ use quorate_protocol::{Actor, Dot, Siblings};
 use super::reply::{Answer, Refusal, Reply};
 
 /// Most bytes of a collection that one cell goes through for its changes. Nothing else runs on its thread meanwhile.
-const WORK_BYTES_MAX: usize = 16 << 20;
+const WORK_BYTES_MAX: usize = 32 << 20;
+
+/// An entry is as much work as so many bytes.
+const ENTRY_WORK_BYTES: usize = 256;
 
 /// What a command does to a key, given its arguments behind the key. If it fails, it has changed nothing.
 pub(super) type Step = fn(&mut Cell, &[Bytes]) -> Answer;
@@ -106,7 +109,8 @@ impl Cell {
 
     /// Does what a node does at `linearizable`.
     pub(super) fn edit(&mut self, Edit(command, reply): Edit) -> Answer {
-        self.work += self.read().value().map_or(0, Bytes::len) + 1;
+        let entries = Collection::of(self.read()).map_or(0, |found| found.entries().len());
+        self.work += self.body.value().map_or(0, Bytes::len) + entries * ENTRY_WORK_BYTES + 1;
         if self.work > WORK_BYTES_MAX {
             return Err(Refusal::new("ERR too many changes of a large collection in one transaction"));
         }

@@ -1,5 +1,5 @@
-//! Fractions, read and printed as Redis does. For `INCRBYFLOAT` it adds with the 80 bits of an x86 `long double` and prints 17 decimals, so that 0.1
-//! and 0.2 make 0.3. The same is done here, on any processor.
+//! Fractions, read and printed as Redis does. For `INCRBYFLOAT` it adds with the 80 bits of an x86 `long double` and
+//! prints 17 decimals, so that 0.1 and 0.2 make 0.3. The same is done here, on any processor.
 
 use rustc_apfloat::Float;
 use rustc_apfloat::ieee::X87DoubleExtended as Extended;

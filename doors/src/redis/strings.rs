@@ -55,7 +55,7 @@ pub(super) fn get(cell: &mut Cell, _: &[Bytes]) -> Answer {
 }
 
 /// Of `MGET`, for which another type is no error.
-pub(super) fn get_any(cell: &mut Cell, _: &[Bytes]) -> Answer {
+pub(super) fn string_or_nil(cell: &mut Cell, _: &[Bytes]) -> Answer {
     Ok(Reply::value(cell.value().unwrap_or_default()))
 }
 

@@ -102,7 +102,7 @@ const STRING: &[Command] = &[
     same("incr", 2, adds::<1>()),
     same("incrby", 3, adds::<1>()),
     same("incrbyfloat", 3, writes(strings::incrbyfloat)).but("Takes decimal numbers up to 1e308 only."),
-    same("mget", -2, keys(Does::Read, Shape::List, strings::get_any)).but(KEY_BY_KEY),
+    same("mget", -2, keys(Does::Read, Shape::List, strings::string_or_nil)).but(KEY_BY_KEY),
     same("mset", -3, keys(Does::Write, Shape::Pairs, strings::set)).but(KEY_BY_KEY),
     same("psetex", 4, writes(|cell, args| strings::setex(cell, args, PX, "psetex"))),
     same("set", -3, writes(strings::set)).but("Also takes IFEQ, as Redis 8.4 does."),

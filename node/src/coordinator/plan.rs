@@ -74,7 +74,7 @@ pub(super) fn plan<K, C, D: Driver<K, C>>(
                     since: place.partition.since,
                     down,
                     quorum,
-                    mint: mint(driver, &request.what, place.siblings_max),
+                    mint: mint(driver, &request.what, place),
                     attempt: request.what.attempt(),
                     deadline: request.deadline,
                     hint_after_micros: patience.hint_after,
@@ -88,9 +88,9 @@ pub(super) fn plan<K, C, D: Driver<K, C>>(
 }
 
 /// A write, as it is given its dot.
-fn mint<K, C>(driver: &mut impl Driver<K, C>, what: &What, siblings_max: usize) -> Mint {
-    let hlc = driver.stamp();
-    let blind = Mint { seen: Seen::Blind, body: Body::Tombstone, op: what.op(), hlc, siblings_max, edit: None };
+fn mint<K, C>(driver: &mut impl Driver<K, C>, what: &What, &Place { siblings_max, may_count, .. }: &Place) -> Mint {
+    let (hlc, op) = (driver.stamp(), what.op());
+    let blind = Mint { seen: Seen::Blind, body: Body::Tombstone, op, hlc, siblings_max, may_count, edit: None };
     match what {
         What::Write { seen, body, .. } => Mint { seen: seen.clone(), body: body.clone(), ..blind },
         What::Edit { attempt, command, age_ms, .. } => {

@@ -56,7 +56,7 @@ impl Driver<u8, ()> for Stub {
             write_mode: WriteMode::Mixed,
             past: Past::default(),
         };
-        Place { homes, partition, siblings_max: 8 }
+        Place { homes, partition, siblings_max: 8, may_count: false }
     }
     fn is_up(&self, _: NodeId) -> bool {
         true

@@ -150,6 +150,7 @@ impl Move<'_> {
                 op: None,
                 hlc: Hlc::at_ms(1),
                 siblings_max: 8,
+                may_count: false,
                 edit: None,
             },
             attempt: Attempt(0),

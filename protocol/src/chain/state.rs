@@ -216,6 +216,9 @@ pub enum Inapplicable {
     /// The context of a write has seen a part of a count.
     #[error("the key was counted since this context was read; read it again, or write without a context")]
     Counted,
+    /// A command below `linearizable` has met entries or counts that have expired.
+    #[error("the key has expired, as far as this node knows; send the command at linearizable")]
+    Expired,
 }
 
 /// One state of a key's chain.

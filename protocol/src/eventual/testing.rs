@@ -170,7 +170,7 @@ impl Replicas {
             since: EPOCH,
             quorum: WriteQuorum::of(level, self.homes(), EPOCH, self.options).expect("a write level"),
             down: BTreeSet::new(),
-            mint: Mint { seen, body, op: None, hlc: Hlc(1), siblings_max: 8, edit: None },
+            mint: Mint { seen, body, op: None, hlc: Hlc(1), siblings_max: 8, may_count: false, edit: None },
             attempt: Attempt(0),
             deadline: Tick(1_000_000),
             hint_after_micros: 500_000,

@@ -290,7 +290,7 @@ impl Write {
         self.plan.hint_after_micros.min(latest)
     }
 
-    /// Reads from every home replica that can be reached, to find out what became of the first try, or what a command is to change.
+    /// Reads from every home replica that can be reached: what became of the first try, or what a command is to change.
     fn look(&mut self, now: Tick, out: &mut Out) {
         let homes = self.plan.quorum.homes().clone();
         let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), self.plan.options);
@@ -395,6 +395,7 @@ impl Write {
                 WriteFailureCause::Reason(Reason::state_too_large(bytes, self.plan.options.state_bytes_max))
             }
             MintRefusal::Inapplicable(why) => WriteFailureCause::Reason(Reason::Inapplicable { why }),
+            MintRefusal::Behind => WriteFailureCause::Reason(Reason::Behind),
             MintRefusal::Store(Refusal::Overloaded) => WriteFailureCause::Reason(Reason::Overloaded),
             MintRefusal::Store(refusal) => WriteFailureCause::Reason(Reason::Refused { refusal }),
         };

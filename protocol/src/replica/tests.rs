@@ -17,7 +17,7 @@ const HOME: PartitionRecord = PartitionRecord {
 
 fn put(seen: Seen, value: &'static str) -> Mint {
     let body = Body::Value(Bytes::from_static(value.as_bytes()));
-    Mint { seen, body, op: None, hlc: Hlc(1), siblings_max: 3, edit: None }
+    Mint { seen, body, op: None, hlc: Hlc(1), siblings_max: 3, may_count: false, edit: None }
 }
 
 fn minted(record: &mut KeyRecord, fresh: Option<u64>, write: &Mint) -> Minted {
@@ -257,4 +257,15 @@ fn a_deleted_version_comes_back_with_the_bug_tombstone_dropped_early() {
         replicate(&mut record, &old, options);
         assert_eq!(record.eventual.visible().len(), shown);
     }
+}
+
+#[test]
+fn where_counts_merge_a_write_needs_all_that_its_context_has_seen() {
+    let (mut there, mut here) = (KeyRecord::default(), KeyRecord::default());
+    let first = minted(&mut there, Some(1), &put(Seen::Blind, "1"));
+    let write = Mint { may_count: true, ..put(Seen::Context(first.context), "2") };
+    let refused = mint(&mut here, NodeId(7), Some(KeyEpoch(2)), &write, Options::default(), &mut Notes::default());
+    assert_eq!(refused, Err(MintRefusal::Behind));
+    here.eventual = first.delta;
+    assert_eq!(minted(&mut here, Some(2), &write).live, 1);
 }

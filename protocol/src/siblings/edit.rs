@@ -10,7 +10,8 @@
 //! - *Upon removing another node's count*: leave how far it was removed. That node may be adding to it right now.
 //! - Only that node drops such a note, once it has no count there. After a crash it is another node in this sense.
 //! - A chain never counts. It puts the sum.
-//! - What has expired is removed first. A collection without entries has no expiry.
+//! - What has expired is removed first. Only a chain does so with entries and counts: a node may have missed a later
+//!   date. A collection without entries has no expiry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,6 +29,11 @@ use crate::ids::OpId;
 use crate::limits::{COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COUNT_MAX};
 use crate::options::Options;
 use crate::sorted::SortedMap;
+
+/// A replica that has missed an operation keeps what later deltas know of their places, until it has caught up. So that
+/// this stays small, every so many deltas are the whole state, and all that know more than so many bytes.
+const WHOLE_EVERY: u64 = 64;
+const AHEAD_BYTES_MAX: usize = 4_096;
 
 /// One operation on a key.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +83,7 @@ impl Edited {
     /// What the other replicas merge.
     pub(crate) fn delta(&self, before: &Siblings, Writer { dot, options, .. }: Writer) -> Siblings {
         let touched = self.touched.as_ref().filter(|touched| touched.len() <= COMMAND_ENTRIES_MAX);
-        let Some(touched) = touched else { return self.after.clone() };
+        let Some(touched) = touched.filter(|_| !dot.n.is_multiple_of(WHOLE_EVERY)) else { return self.after.clone() };
         let (after, mut delta) = (&*self.after.0, Content::default());
         if options.has(Defect::DeltaCoversAllPlaces) {
             delta.known.seen = after.known.seen.clone();
@@ -99,7 +105,7 @@ impl Edited {
             delta.live = after.live.clone();
         }
         delta.known.settle();
-        Siblings(Arc::new(delta))
+        if delta.known.bytes() > AHEAD_BYTES_MAX { self.after.clone() } else { Siblings(Arc::new(delta)) }
     }
 }
 
@@ -112,12 +118,18 @@ impl Siblings {
         let mut editor = Editor::new(Content::clone(&self.0), writer);
         let has_expired = self.has_expired(now_ms);
         if has_expired {
+            let is_over = self.0.expired(now_ms);
+            let may_remove = writer.is_chain() || commands == [Command::Delete];
+            if !may_remove && self.0.places.shown().any(|(place, _)| is_over(place)) {
+                return Err(Inapplicable::Expired);
+            }
             editor.expire(now_ms);
         }
         editor.drop_own_gone();
         let result = commands.iter().try_fold(Bytes::new(), |_, command| editor.run(command))?;
-        let size = editor.content.places.size();
-        if size > COLLECTION_BYTES_MAX && size > self.0.places.size() {
+        let size = |content: &Content| content.places.size(|item| item.hlc().is_some());
+        let after = size(&editor.content);
+        if after > COLLECTION_BYTES_MAX && after > size(&self.0) {
             return Err(Inapplicable::CollectionFull);
         }
         let only_removes = matches!(commands, [Command::Remove { .. }]);

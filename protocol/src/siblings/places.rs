@@ -12,8 +12,8 @@
 //! - A node adds to its own count only. Of that, what was removed last since it began does not count.
 //! - Of several expiry dates the latest holds, and *never* is later than all.
 //!
-//! Sources: Almeida, Shoker, Baquero, *Delta State Replicated Data Types* (2018); Baquero, Almeida, Lerche, *The Problem
-//! with Embedded CRDT Counters* (PaPoC'16).
+//! Sources: Almeida, Shoker, Baquero, *Delta State Replicated Data Types* (2018); Baquero, Almeida, Lerche, *The
+//! Problem with Embedded CRDT Counters* (PaPoC'16).
 
 use std::collections::BTreeMap;
 
@@ -254,19 +254,20 @@ impl Places {
         self.iter().map(bytes).sum()
     }
 
-    /// As the limit of a collection counts.
-    pub(super) fn size(&self) -> usize {
-        let shown = self.iter().filter(|(place, _, item)| **place != Place::Expiry && item.hlc().is_some());
-        shown.map(|(place, _, item)| place.name().map_or(0, Bytes::len) + item.text_bytes() + ENTRY_BYTES).sum()
+    /// Of some items, as the limit of a collection counts.
+    pub(super) fn size(&self, counts: fn(&Item) -> bool) -> usize {
+        let items = self.iter().filter(|(place, _, item)| **place != Place::Expiry && counts(item));
+        items.map(|(place, _, item)| place.name().map_or(0, Bytes::len) + item.text_bytes() + ENTRY_BYTES).sum()
     }
 
-    /// When the collection expires.
-    pub(super) fn expires_ms(&self) -> Option<u64> {
+    /// When the collection expires, by the dates that were set since some time.
+    pub(super) fn expires_ms(&self, since: Hlc) -> Option<u64> {
         let date = |item: &Item| match item {
-            Item::Put { text, .. } => std::str::from_utf8(text).ok()?.parse().ok(),
+            Item::Put { text, .. } => std::str::from_utf8(text).ok()?.parse::<u64>().ok(),
             _ => None,
         };
-        self.0.get(&Place::Expiry)?.values().try_fold(0, |latest: u64, item| Some(latest.max(date(item)?)))
+        let dates = self.0.get(&Place::Expiry)?.values().filter(|item| item.hlc() >= Some(since));
+        dates.map(date).reduce(|one, other| Some(one?.max(other?)))?
     }
 
     /// The newest item of the counter, and that of each kind of collection.

@@ -63,12 +63,12 @@ struct Keys<'a> {
     value: Option<Value<'a>>,
 }
 
-/// What a write stores.
+/// What a write brings.
 #[derive(Clone, Copy)]
 struct Value<'a> {
     bytes: usize,
-    /// Which of the values of the key it replaces.
-    replaces: &'a WriteContext,
+    /// Which of the values of the key it replaces. None if it stores nothing.
+    replaces: Option<&'a WriteContext>,
 }
 
 impl<'a> Keys<'a> {
@@ -82,22 +82,24 @@ fn computed(function: &Function) -> Option<Value<'static>> {
     let bytes = function.values().map(Bytes::len).sum();
     match function {
         Function::Append(_) | Function::Log(LogChange::Push(_)) => {
-            Some(Value { bytes, replaces: &WriteContext::Concurrent })
+            Some(Value { bytes, replaces: Some(&WriteContext::Concurrent) })
         }
-        Function::Increment(_) | Function::SetIfGreater(_) => Some(Value { bytes, replaces: &WriteContext::Blind }),
+        Function::Increment(_) | Function::SetIfGreater(_) => {
+            Some(Value { bytes, replaces: Some(&WriteContext::Blind) })
+        }
         Function::Expire(_) | Function::Log(_) => None,
-        Function::Edit(commands) => edited(commands),
+        Function::Edit(commands) => Some(edited(commands)),
     }
 }
 
-/// What commands store. It is taken for more, whatever it replaces.
-fn edited(commands: &[Command]) -> Option<Value<'static>> {
+/// What commands bring. What they store is taken for more, whatever it replaces.
+fn edited(commands: &[Command]) -> Value<'static> {
     let stores =
-        |command: &&Command| command.only_adds() || matches!(command, Command::AddScore { .. } | Command::Set(..));
-    let bytes = |command: &Command| command.values().iter().map(Bytes::len).sum::<usize>();
-    let bytes = commands.iter().filter(stores).map(bytes).reduce(usize::saturating_add)?;
+        |command: &Command| command.only_adds() || matches!(command, Command::AddScore { .. } | Command::Set(..));
+    let bytes = commands.iter().map(|command| command.values().iter().map(Bytes::len).sum::<usize>()).sum();
     let is_counter = matches!(commands, [Command::Add(Counter::Value, _)]);
-    Some(Value { bytes, replaces: if is_counter { &WriteContext::Blind } else { &WriteContext::Concurrent } })
+    let replaces = if is_counter { &WriteContext::Blind } else { &WriteContext::Concurrent };
+    Value { bytes, replaces: commands.iter().any(stores).then_some(replaces) }
 }
 
 fn need<'a>(request: &'a KeyValueRequest) -> Need<'a> {
@@ -105,7 +107,8 @@ fn need<'a>(request: &'a KeyValueRequest) -> Need<'a> {
     let reads = |bucket, key| Keys { right: Right::Read, bucket, key, client: None, is_metered: true, value: None };
     let writes =
         |bucket, key, client, value| Keys { right: Right::Write, client: Some(client), value, ..reads(bucket, key) };
-    let value = |body: &Body, replaces| body.value().map(|value| Value { bytes: value.len(), replaces });
+    let value =
+        |body: &Body, replaces| body.value().map(|value| Value { bytes: value.len(), replaces: Some(replaces) });
     Need::Keys(match request {
         Call::Read { request } => reads(request.bucket, &request.key),
         Call::Scan { request } => reads(request.bucket, &request.range.prefix),
@@ -113,7 +116,7 @@ fn need<'a>(request: &'a KeyValueRequest) -> Need<'a> {
         Call::News { request } => Keys::followed(&request.followed),
         Call::Write { request } => {
             let value = match &request.edit {
-                Some(edit) => edited(std::slice::from_ref(&edit.command)),
+                Some(edit) => Some(edited(std::slice::from_ref(&edit.command))),
                 None => value(&request.body, &request.context),
             };
             writes(request.bucket, &request.key, request.op.client, value)
@@ -260,8 +263,8 @@ impl KvService {
                 sleep(Duration::from_micros(wait)).await;
             }
         }
-        if let Some(((name, quota), value)) = quota.zip(keys.value) {
-            self.has_room(&keys, (name, quota), value).await?;
+        if let Some((quota, Value { bytes, replaces: Some(replaces) })) = quota.zip(keys.value) {
+            self.has_room(&keys, quota, (bytes, replaces)).await?;
         }
         Ok(payers)
     }
@@ -271,7 +274,7 @@ impl KvService {
         &self,
         keys: &Keys<'_>,
         (name, quota): (&BucketName, &Quota),
-        value: Value<'_>,
+        (bytes, replaces): (usize, &WriteContext),
     ) -> Result<(), Reason> {
         let held = self.node.tasks.usage().get(&keys.bucket).copied().unwrap_or_default();
         let Err(full) = quota.takes(name, held, (true, true)) else { return Ok(()) };
@@ -279,7 +282,7 @@ impl KvService {
         // Replicas show a linearizable write a moment after it was acknowledged; two of them do so sooner than one.
         let look = ReadRequest { bucket, key, level: Some(Level::Quorum), seen: None, micros_left: LOOK_MICROS };
         let Ok(found) = Box::pin(coordinator::read(&self.node, look)).await else { return Err(full) };
-        let is_replaced = |sibling: &&Sibling| match value.replaces {
+        let is_replaced = |sibling: &&Sibling| match replaces {
             WriteContext::Seen(sealed) => {
                 self.node.seal.open(bucket, keys.key, sealed).is_ok_and(|seen| seen.covers(sibling.dot))
             }
@@ -287,7 +290,7 @@ impl KvService {
             WriteContext::Concurrent => false,
         };
         let freed = found.siblings.iter().filter(is_replaced).map(|it| it.value.len()).reduce(usize::saturating_add);
-        quota.takes(name, held, (found.siblings.is_empty(), freed.is_none_or(|freed| value.bytes > freed)))
+        quota.takes(name, held, (found.siblings.is_empty(), freed.is_none_or(|freed| bytes > freed)))
     }
 }
 

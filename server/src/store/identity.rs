@@ -204,7 +204,7 @@ mod tests {
 
     /// The file is on disks. Whoever changes it raises the format.
     #[test]
-    fn the_text_of_format_10_is_frozen() {
+    fn the_text_of_format_11_is_frozen() {
         insta::assert_snapshot!(sample().text(), @r#"
         {
           "format": 11,
@@ -215,11 +215,11 @@ mod tests {
             "inode": 7,
             "born": 9,
             "changed": [
-              11,
+              10,
               11
             ]
           },
-          "crc32c": 740547677
+          "crc32c": 1866107842
         }
         "#);
         assert_eq!(Identity::parse(sample().text().as_bytes()).expect("it was just written"), sample());

@@ -27,6 +27,7 @@ use super::{Action, Alarm, Env, Node, Waiter, say};
 use crate::census::Sight;
 use crate::disk::Change;
 use crate::message::{Address, Call, Good, Key, Payload, Request, Ticket};
+use crate::options::Traffic;
 
 /// Who wants an answer.
 #[derive(Debug)]
@@ -165,6 +166,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
             homes: self.node.placed(*key).homes.clone(),
             partition: self.node.partition(self.env, *key),
             siblings_max: self.env.options.node.siblings_max,
+            may_count: self.env.options.traffic == Traffic::Types,
         }
     }
 

@@ -3,6 +3,7 @@
 mod judge;
 
 use bytes::Bytes;
+use futures::future::LocalBoxFuture;
 use quorate_checker::history::Outcome as Ended;
 use quorate_node::{Good, What};
 use quorate_protocol::chain::{Change, Function};
@@ -111,9 +112,9 @@ impl Teller {
         self.change(key, if merges { level(&levels.writes) } else { Level::Linearizable }, does).await;
     }
 
-    pub(crate) async fn count(&self, key: Key, by: Option<i64>) {
+    pub(crate) fn count(self, key: Key, by: Option<i64>) -> LocalBoxFuture<'static, ()> {
         let does = by.map_or(Does::Write(Body::Tombstone), |by| Does::Command(Command::Add(Counter::Value, by)));
-        self.change(key, Level::One, does).await;
+        Box::pin(async move { self.change(key, Level::One, does).await })
     }
 
     async fn change(&self, key: Key, level: Level, does: Does) {

@@ -47,7 +47,7 @@ impl World {
     pub(crate) fn count(&mut self, key: Key, by: Option<i64>, via: NodeId) {
         self.hire(|teller| {
             teller.desk.borrow_mut().via = Some(via);
-            Box::pin(async move { teller.count(key, by).await })
+            teller.count(key, by)
         });
         self.until_tellers_rest();
     }

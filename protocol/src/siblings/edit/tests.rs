@@ -191,8 +191,33 @@ fn the_later_expiry_holds_and_a_change_after_it_begins_anew() {
     cluster.run(2, Command::Expire(None));
     assert_eq!(cluster.held[2].expires_ms(), None);
     cluster.now_ms = 200;
-    let delta = cluster.run(0, put(Kind::Set, "y"));
+    let writer = cluster.writer(0);
+    assert_eq!(cluster.run_as(0, put(Kind::Set, "y"), writer), Err(Inapplicable::Expired), "it has missed the last");
+    let chain = Writer { dot: Dot { actor: Actor::Chain(Ballot::ZERO), n: 1 }, ..writer };
+    let delta = cluster.run_as(0, put(Kind::Set, "y"), chain).expect("a chain may");
     assert_eq!((shown(&cluster.held[1].clone().merged(&delta)), delta.expires_ms()), (vec!["y".to_owned()], None));
+}
+
+#[test]
+fn the_expiry_of_a_deleted_collection_spares_the_next_one() {
+    let mut cluster = Cluster::after([(0, put(Kind::Set, "old"))]);
+    cluster.run(2, Command::Expire(Some(100)));
+    cluster.run(0, Command::Delete);
+    cluster.run(0, put(Kind::Set, "new"));
+    assert_eq!((cluster.heal(), cluster.held[2].expires_ms()), (vec!["new".to_owned()], None));
+    cluster.run(0, Command::Expire(Some(50)));
+    assert_eq!(cluster.held[0].expires_ms(), Some(50));
+}
+
+#[test]
+fn a_replica_that_has_missed_an_operation_does_not_pile_up_what_places_know() {
+    let mut cluster = Cluster::after([(0, put(Kind::Set, "x"))]);
+    cluster.run(0, put(Kind::Set, "missed"));
+    for n in 0..1_000 {
+        let delta = cluster.run(0, remove(Kind::Set, &n.to_string().repeat(if n % 7 == 0 { 5_000 } else { 1 })));
+        cluster.held[1].merge(&delta);
+        assert!(cluster.held[1].bytes() < 8_192);
+    }
 }
 
 #[test]
@@ -204,7 +229,10 @@ fn counts_expire_with_the_value_that_they_are_added_to() {
     assert_eq!(cluster.heal(), ["7"]);
     cluster.now_ms = 100;
     assert!(!cluster.held[0].has_value_at(100));
-    cluster.run(0, incr(1));
+    let writer = cluster.writer(0);
+    assert_eq!(cluster.run_as(0, incr(1), writer), Err(Inapplicable::Expired));
+    let chain = Writer { dot: Dot { actor: Actor::Chain(Ballot::ZERO), n: 1 }, ..writer };
+    cluster.run_as(0, incr(1), chain).expect("a chain may");
     assert_eq!(cluster.heal(), ["1"]);
 }
 
@@ -257,7 +285,8 @@ proptest! {
         }
         for from in [0, deltas.len() / 2] {
             let forward = deltas[from..].iter().fold(Siblings::empty(), Siblings::merged);
-            prop_assert_eq!(&deltas[from..].iter().rev().chain(&deltas[from..]).fold(Siblings::empty(), Siblings::merged), &forward);
+            let twice = deltas[from..].iter().rev().chain(&deltas[from..]);
+            prop_assert_eq!(&twice.fold(Siblings::empty(), Siblings::merged), &forward);
         }
         cluster.heal();
         prop_assert_eq!(&deltas.iter().fold(Siblings::empty(), Siblings::merged), &cluster.held[0]);
