@@ -150,7 +150,7 @@ def test_a_dump_is_loaded_with_its_collections(cluster):
         cluster.cli("call", *command.split())
     cluster.create_bucket("loaded")
     dumped = "".join(line for line in cluster.cli("dump", "--format", "jsonl").splitlines(True) if "dumped:" in line)
-    cluster.cli("load", "-", "--format", "jsonl", "--bucket", "loaded", input=dumped)
+    cluster.cli("load", "-", "--format", "jsonl", input=dumped.replace('"default"', '"loaded"'))
 
     def result(command):
         return json.loads(cluster.cli("call", "--bucket", "loaded", "--output", "json", *command.split()))["result"]

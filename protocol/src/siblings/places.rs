@@ -189,7 +189,15 @@ pub(super) type Stamp = (Hlc, Dot);
 
 /// The items at all places that have any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "Vec<(Place, Items)>")]
 pub(super) struct Places(pub(super) BTreeMap<Place, Items>);
+
+/// They come in order. Building the map at once is much faster than inserting them one by one.
+impl From<Vec<(Place, Items)>> for Places {
+    fn from(places: Vec<(Place, Items)>) -> Self {
+        Self(places.into_iter().collect())
+    }
+}
 
 impl Places {
     pub(super) fn is_empty(&self) -> bool {
