@@ -24,21 +24,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::{Member, Weight, Zone};
 
-/// What a node may hold beyond its share, in percent of it. It is 10 unless that would have moved too many copies.
+/// What a node may hold beyond its share, in thousandths of it. It is 100 unless that would have moved too many copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Headroom(u8);
 
 impl Default for Headroom {
     fn default() -> Self {
-        Self(10)
+        Self(100)
     }
 }
 
 impl Headroom {
-    /// All that are used, the usual one first.
+    /// All that are used: the usual one, whole percents by their distance from it, then those in between.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
-        [10, 9, 11, 8, 12, 7, 13, 6, 14, 5, 15].into_iter().map(Self)
+        let mut all: Vec<u8> = (50..=150).collect();
+        all.sort_by_key(|headroom| (headroom % 10 != 0, headroom.abs_diff(100)));
+        all.into_iter().map(Self)
     }
 }
 
@@ -137,13 +139,13 @@ impl Zones {
             most: if zones_suffice { 1 } else { members.len() as u64 },
         };
         let shares = divide(Share { copies: replicas as u64, of: 1 }, members.iter().map(zone).collect());
-        let percent = 100 + u64::from(self.headroom.0);
+        let permille = 1_000 + u64::from(self.headroom.0);
         let mut capacities = vec![0; self.of.len()];
         for (members, share) in members.iter().zip(shares) {
             let takers = members.iter().map(|&member| Taker { weight: weight(member), least: 0, most: 1 });
             for (&member, Share { copies, of }) in members.iter().zip(divide(share, takers.collect())) {
-                let parts = u128::from(percent * partitions as u64) * u128::from(copies) * u128::from(SLACK_PARTS);
-                let parts = parts.div_ceil(100 * u128::from(of)) + u128::from(self.slacks[member]);
+                let parts = u128::from(permille * partitions as u64) * u128::from(copies) * u128::from(SLACK_PARTS);
+                let parts = parts.div_ceil(1_000 * u128::from(of)) + u128::from(self.slacks[member]);
                 let capacity = parts.div_ceil(SLACK_PARTS.into());
                 capacities[member] = usize::try_from(capacity).expect("little more than there are partitions");
             }

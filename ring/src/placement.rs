@@ -30,7 +30,7 @@
 //!
 //! With the default of 256 partitions and 3 replicas, none of 2,820 joins and leaves from 3 to 50 nodes is above 1.5
 //! (worst 1.46). Larger clusters need more partitions. With four or five zones a few changes would be above it;
-//! [`RingSpec::headroom_after`] avoids most of them, not all.
+//! [`RingSpec::headroom_after`] avoids them.
 //!
 //! **Deviations.** Dynamo leaves the balance to random tokens; here tokens only order the nodes, and the cap bounds the
 //! load. Mirrokni et al. let keys find their bins one after another; here all partitions walk in step, so that no order

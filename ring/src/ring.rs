@@ -68,7 +68,9 @@ impl RingSpec {
             let new = PlacementTable::compute(&RingSpec { headroom: *headroom, ..self.clone() }, replicas);
             new.is_ok_and(|new| 2 * new.moved_since(&old) * of <= 3 * ideal)
         };
-        Headroom::all().find(moves_little).unwrap_or_default()
+        // Each try computes a table. A large ring gets the whole percents only.
+        let is_large = self.members.len() * usize::from(self.partitions.count()) > 1 << 16;
+        Headroom::all().take(if is_large { 11 } else { usize::MAX }).find(moves_little).unwrap_or_default()
     }
 }
 

@@ -133,12 +133,12 @@ fn that_holds_from_3_nodes_to_50_with_the_default_settings() {
     }
 }
 
-/// With the usual headroom four of these changes would move more. For one, no headroom helps. See decision 5.
+/// With the usual headroom four of these changes would move more. See decision 5.
 #[test]
-fn with_more_zones_than_copies_one_change_in_ten_thousand_moves_more() {
-    let [four, five] = [4, 5].map(up_to_50_nodes);
-    assert_eq!([four.joins.above, four.leaves.above, five.joins.above, five.leaves.above], [0, 0, 1, 0]);
-    assert!(five.joins.worst < 1.7);
+fn it_holds_with_more_zones_than_copies_too() {
+    for movement in [4, 5].map(up_to_50_nodes) {
+        assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
+    }
 }
 
 /// The origin of the numbers in the documentation of placement.
