@@ -282,6 +282,26 @@ defects! {
         "A linearizable write changes a key that a transaction holds to read it."
     AbsorbedWhileHeld "absorbed-while-held"
         "Eventual versions enter the chain of a key that a transaction holds."
+    ReadKeyNotCompared "read-key-not-compared"
+        "A key that a transaction has only read is not asked whether it has changed."
+    HeldToldAsNo "held-told-as-no"
+        "A key that another transaction holds says no, and does not remember that."
+    YesTakenBack "yes-taken-back"
+        "A key that is polled takes back its yes."
+    OutcomeWrittenTwice "outcome-written-twice"
+        "A key that is told an outcome again writes the result of its function again."
+    VoteToldEarly "vote-told-early"
+        "A yes counts as soon as one replica has accepted it."
+    UndecidedUpdateShown "undecided-update-shown"
+        "A linearizable read shows what a transaction will write if it commits."
+    TransactionConfirmed "transaction-confirmed"
+        "A key forgets a finished transaction at once, as if its client had confirmed it."
+    OutcomeReplacesLater "outcome-replaces-later"
+        "What an outcome writes replaces eventual versions that came after the vote."
+    VoteTakesNothingIn "vote-takes-nothing-in"
+        "A key votes without taking in its eventual versions."
+    OldRoundJoined "old-round-joined"
+        "A vote or another operation in a mixed bucket joins a round whose promises are older than it."
     SnapshotReadOnce "snapshot-read-once"
         "A transaction that only reads looks at each key once."
     LogCutBeforeCopied "log-cut-before-copied"
@@ -292,6 +312,14 @@ defects! {
         "Whoever has copied a chunk of a log removes so many entries from the tail, not those up to a position."
     LogChunkReadWeakly "log-chunk-read-weakly"
         "A chunk of a log that one replica lacks counts as trimmed."
+    LogChunkDeletedEarly "log-chunk-deleted-early"
+        "A chunk of a log is deleted before the log is trimmed up to its end."
+    LogTailReadFirst "log-tail-read-first"
+        "Whoever misses a chunk of a log trusts the tail that it read before."
+    OffsetBeforeEffect "offset-before-effect"
+        "The consumer of a log moves its position, and then commits its effect."
+    OffsetAfterEffect "offset-after-effect"
+        "The consumer of a log commits its effect, and then moves its position."
     OffsetNotCompared "offset-not-compared"
         "The consumer of a log moves its position without checking that nobody else has."
     // Collections and counters.
@@ -344,6 +372,9 @@ impl Defect {
                 | Self::ConfirmedWhileOutstanding
                 | Self::EarlierSendingForgotten
                 | Self::LogChunkReadWeakly
+                | Self::LogTailReadFirst
+                | Self::OffsetBeforeEffect
+                | Self::OffsetAfterEffect
                 | Self::OffsetNotCompared
         )
     }

@@ -146,7 +146,8 @@ impl Tail {
 
     /// The position before which all chunks are to be deleted.
     fn to_delete(&self, options: Options) -> u64 {
-        self.start.min(self.first - self.first % chunk_len(options))
+        let first = self.first + if options.has(Defect::LogChunkDeletedEarly) { chunk_len(options) - 1 } else { 0 };
+        self.start.min(first - first % chunk_len(options))
     }
 
     /// Whether there is a chunk to copy or to delete.
@@ -260,6 +261,9 @@ pub async fn read<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
         if options.has(Defect::LogChunkReadWeakly) {
             return Ok(Err(Unreadable::Trimmed { first: start + chunk_len(options) }));
         }
+    }
+    if options.has(Defect::LogTailReadFirst) {
+        return Ok(Err(Unreadable::Missing { start }));
     }
     Ok(tail_of(get(name.clone(), Level::Linearizable).await?).and_then(|Tail { first, .. }| {
         Err(if from < first { Unreadable::Trimmed { first } } else { Unreadable::Missing { start } })

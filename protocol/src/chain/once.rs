@@ -184,7 +184,8 @@ impl OnceTable {
         let (kept, young_ms) = if options.awkward.remember_little { (1, 0) } else { (LANES_KEPT, YOUNG_MS) };
         let is_confirmed = |lane: &(ClientId, u16), entry: &Entry| {
             let seq = if options.has(Defect::ConfirmationTakesNewer) { 0 } else { entry.seq };
-            confirmed.has(lane, seq)
+            let op = OpId { client: lane.0, lane: lane.1, seq, issued_ms: entry.issued_ms };
+            confirmed.has(lane, seq) || (options.has(Defect::TransactionConfirmed) && confirmed.is_finished(&op))
         };
         // A clock that was wrong may have recorded it in the future. It is old then, too.
         let age = |entry: &Entry| now_ms.abs_diff(entry.at_ms);

@@ -254,7 +254,9 @@ pub(super) fn waits(state: &ChainState, change: &Change, op: Option<&OpId>, turn
         Change::Poll | Change::Outcome { .. } | Change::Settle | Change::End { .. } => false,
         _ if op.is_some_and(is_answered) => false,
         _ if turn.is_behind => true,
+        Change::Identity if options.has(Defect::UndecidedUpdateShown) => false,
         Change::Identity => votes.has_writer() && !options.has(Defect::ReadPastWriter),
+        Change::Vote(..) if options.has(Defect::HeldToldAsNo) => false,
         Change::Vote(..) if votes.is_full() => true,
         Change::Vote(_, part) if part.update.is_none() => votes.has_writer() || turn.is_queued,
         Change::Vote(..) if options.has(Defect::ReadKeyNotHeld) => votes.has_writer(),
@@ -277,6 +279,15 @@ pub(super) fn step(
             Change::Outcome { is_committed } if vote.holds() => {
                 state.votes.0.remove(place);
                 end(state, &vote, *is_committed, author, options)
+            }
+            Change::Poll if vote.holds() && options.has(Defect::YesTakenBack) => {
+                state.votes.0.remove(place);
+                end(state, &vote, false, author, options)
+            }
+            Change::Outcome { .. } if options.has(Defect::OutcomeWrittenTwice) => {
+                let again = vote.result.clone().map(|result| Update::Write(Body::Value(result)));
+                again.inspect(|update| *state = update.applied(state, author).0);
+                vote.decision()
             }
             Change::Vote(_, part) if is_judged_again(state, part, options) => conflict(state),
             _ => vote.decision(),
@@ -304,6 +315,14 @@ pub(super) fn step(
     })
 }
 
+/// A state as it will be if those who hold it commit. Only a planted bug wants that.
+pub(super) fn as_if_committed(state: &ChainState) -> ChainState {
+    state.votes.iter().fold(state.clone(), |state, vote| match &vote.stage {
+        Stage::Writes(update) => update.applied(&state, Authorship { ballot: state.inc, hlc: vote.hlc, op: None }).0,
+        Stage::Reads | Stage::Committed => state,
+    })
+}
+
 fn is_judged_again(state: &ChainState, part: &Part, options: Options) -> bool {
     options.has(Defect::RepeatedVoteJudged) && part.expect.as_ref().is_some_and(|expect| !state.meets(expect))
 }
@@ -319,7 +338,12 @@ fn vote(
     author: Authorship,
     options: Options,
 ) -> Decision {
-    if part.expect.as_ref().is_some_and(|expect| !state.meets(expect)) && !options.has(Defect::VoteNotCompared) {
+    if options.has(Defect::HeldToldAsNo) && state.votes.is_held() {
+        return conflict(state);
+    }
+    let is_trusted =
+        options.has(Defect::VoteNotCompared) || (options.has(Defect::ReadKeyNotCompared) && part.update.is_none());
+    if part.expect.as_ref().is_some_and(|expect| !state.meets(expect)) && !is_trusted {
         remember(state, Recorded::CasFailed { token: state.token() }, author);
         return conflict(state);
     }

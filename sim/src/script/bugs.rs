@@ -23,7 +23,8 @@ macro_rules! told {
 }
 
 /// All of them.
-pub const BUG_SCRIPTS: [BugScript; 33] = [
+pub const BUG_SCRIPTS: [BugScript; 34] = [
+    told!(OldRoundJoined, "linearizable/joining_a_round_with_older_promises_is_caught"),
     told!(GoneDroppedAfterCrash, "versions/dropping_the_note_of_a_count_from_before_a_crash_is_caught"),
     told!(CleanJudgedByReplier, "linearizable/judging_by_what_the_replier_has_accepted_is_caught"),
     told!(StateSizeIgnored, "linearizable/agreeing_on_more_than_a_message_carries_is_caught"),

@@ -40,8 +40,8 @@ struct Entry {
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
     entries: Vec<Entry>,
-    /// Eventual writes, and whether each was acknowledged.
-    eventual: Vec<(Key, Bytes, bool)>,
+    /// Eventual writes, and when each was acknowledged.
+    eventual: Vec<(Key, Bytes, Option<Tick>)>,
     /// What eventual reads have shown.
     shown: Vec<(Key, Bytes)>,
     /// When the chain of a key ended first. A read that finds no version says little from then on.
@@ -158,7 +158,7 @@ impl Teller {
         let what = What::Write { op, attempt: Attempt(0), begin_by: None, seen: Seen::Nothing, body };
         let job = Job::Plain(Request { key, level: Level::Quorum, deadline: Tick(0), what });
         let is_acknowledged = matches!(self.wait(Wish::Answer(job)).await, Some(Ok(Did::Plain(Good::Written(_)))));
-        self.books.borrow_mut().accounts.eventual.push((key, value, is_acknowledged));
+        self.books.borrow_mut().accounts.eventual.push((key, value, is_acknowledged.then(|| self.now())));
     }
 
     fn note(&self, call: Tick, id: Option<OpId>, ended: Ended, reads: Vec<Read>, updates: Vec<(Key, Update)>) {
@@ -243,16 +243,27 @@ impl Accounts {
         Transaction { process: entry.teller.into(), call, end, outcome: entry.ended, reads, writes }
     }
 
-    /// An eventual write stays until a transaction that has read it replaces it. Eventual reads show no value that was
-    /// not committed.
+    /// An eventual write stays until a transaction that has read it replaces it. Until then, all that begin after it
+    /// see it. Eventual reads show no value that was not committed.
     fn eventual_kept(&self, history: &[Transaction]) -> Vec<Violation> {
         let committed = || self.entries.iter().zip(history).filter(|(_, it)| it.is_committed());
-        let was_replaced = |key: &Key, value: &Bytes| {
-            let mut writers = committed().filter(|(entry, _)| entry.updates.iter().any(|(of, _)| of == key));
+        let was_replaced = |key: &Key, value: &Bytes, by: Tick| {
+            let writes = |entry: &Entry| entry.time.0 <= by && entry.updates.iter().any(|(of, _)| of == key);
+            let mut writers = committed().filter(|(entry, _)| writes(entry));
             writers.any(|(entry, _)| entry.reads.iter().any(|(of, _, values)| of == key && values.contains(value)))
         };
-        let lost = self.eventual.iter().filter(|(key, value, is_acknowledged)| {
-            *is_acknowledged && self.last.is_some() && !was_replaced(key, value)
+        let lost = self.eventual.iter().filter(|(key, value, acknowledged)| {
+            acknowledged.is_some() && self.last.is_some() && !was_replaced(key, value, Tick(u64::MAX))
+        });
+        let missed = self.eventual.iter().filter_map(|(key, value, acknowledged)| {
+            let is_later =
+                |entry: &&Entry| entry.ended == Ended::Ok && acknowledged.is_some_and(|at| at < entry.time.0);
+            let lacks = |entry: &Entry| entry.reads.iter().any(|(of, _, values)| of == key && !values.contains(value));
+            let misses = |entry: &&Entry| lacks(entry) && !was_replaced(key, value, entry.time.1);
+            let Entry { teller, time: (call, _), .. } = self.entries.iter().filter(is_later).find(misses)?;
+            let words =
+                format!("{} was written to {key} at quorum, and teller {teller} missed it at {call:?}", text(value));
+            Some(Violation::new("eventual-write-lost", words))
         });
         let is_written = |(key, value): &&(Key, Bytes)| {
             let is_it = |write: &Access| write.key == key.to_string() && write.value == Some(text(value));
@@ -266,7 +277,7 @@ impl Accounts {
             let words = format!("{} was written to {key} at quorum, and is gone unread", text(value));
             Violation::new("eventual-write-lost", words)
         });
-        lost.chain(undecided).collect()
+        lost.chain(missed).chain(undecided).collect()
     }
 }
 

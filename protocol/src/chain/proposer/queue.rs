@@ -18,6 +18,7 @@ use crate::chain::once::YOUNG_MS;
 use crate::chain::operation::{Decision, Operation, Step, Ticket};
 use crate::chain::state::{Authorship, ChainState, Change, Function};
 use crate::chain::votes::{Transaction, Turn, Votes};
+use crate::defect::Defect;
 use crate::ids::{OpId, Tick};
 use crate::log::Tail;
 use crate::notes::Mark;
@@ -81,12 +82,25 @@ impl Proposer {
 
     /// Whether an operation takes part in the present round: earlier promises may lack writes that it must see.
     pub(super) fn takes(&self, waiting: &Waiting) -> bool {
-        waiting.rounds > 0 || self.plan.write_mode == WriteMode::LinOnly || waiting.ends_transaction()
+        let joins = self.plan.write_mode == WriteMode::LinOnly || self.plan.options.has(Defect::OldRoundJoined);
+        waiting.rounds > 0 || joins || waiting.ends_transaction()
     }
 
     /// Whether no operation of the present round looks at the key's values.
     pub(super) fn only_ends_transactions(&self) -> bool {
         self.queue.iter().filter(|waiting| self.takes(waiting)).all(Waiting::ends_transaction)
+    }
+
+    /// The state that operations are applied to, and whether it is behind. `fresh` has taken in what there is.
+    pub(super) fn newest<'a>(&self, found: &'a ChainState, fresh: &'a ChainState) -> (&'a ChainState, bool) {
+        let has_vote = || self.queue.iter().any(|waiting| waiting.transaction().is_some());
+        let is_held = match self.plan.options.defect {
+            Some(Defect::VoteTakesNothingIn) if has_vote() => return (found, false),
+            Some(Defect::OutcomeReplacesLater) if self.only_ends_transactions() => return (fresh, false),
+            Some(Defect::AbsorbedWhileHeld) => false,
+            _ => found.votes.is_held(),
+        };
+        if is_held || self.only_ends_transactions() { (found, found.seq != fresh.seq) } else { (fresh, false) }
     }
 
     /// Applies all that take part and need not wait, one after the other, and makes room for them in the table of
