@@ -23,6 +23,7 @@ use quorate_protocol::chain::votes::{self, KeyName, Update};
 use quorate_protocol::chain::{
     Accepted, Ballot, ChainReply, ChainRequest, ChainState, Change, Confirmation, Expect, Function, Past, Token,
 };
+use quorate_protocol::collection::{Command, Counter, Kind};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
 use quorate_protocol::record::WriteMode;
@@ -30,6 +31,7 @@ use quorate_protocol::replica::Retired;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::runs::{Position, RunId, Since};
 use quorate_protocol::session::watch::{self, News};
+use quorate_protocol::siblings::Writer;
 use quorate_protocol::{
     Actor, Attempt, Body, BootId, BucketId, ClientId, Context, Dot, KeyEpoch, KeyRecord, Level, OpId, SealedContext,
     Siblings, Version,
@@ -40,9 +42,9 @@ use quorate_rpc::hello::{
     self, Caller, Challenge, Class, Hello, HelloRefusal, HelloReply, Host, NodeWelcome, Standing, Welcome,
 };
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, Changed, ConfirmRequest, Expiry, KeyValueRequest, KeyValueResponse, LayoutRequest,
-    NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, ReadReply, ReadRequest, ScanReply,
-    ScanRequest, ScannedKey, ScannedValue, Sibling, UnknownWhy, WriteContext, WriteReply, WriteRequest,
+    ChangeReply, ChangeRequest, Changed, ConfirmRequest, Edit, Expiry, KeyValueRequest, KeyValueResponse,
+    LayoutRequest, NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, ReadReply, ReadRequest,
+    ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling, UnknownWhy, WriteContext, WriteReply, WriteRequest,
 };
 use quorate_rpc::peer::{Calls, Header, PeerRequest, PeerResponse, Pong, RangeRequest, ReplicaCall, Replies};
 use quorate_rpc::proof::{PeerKey, Side};
@@ -126,6 +128,19 @@ fn write_request() -> WriteRequest {
         confirmed: None,
         edit: None,
     }
+}
+
+/// A command, and a hash with a field, the note of a removed count, a count and a date.
+fn collections(lines: &mut String) {
+    let count = Command::Add(Counter::Field(key()), 7);
+    let edit = Some(Box::new(Edit { command: count.clone(), age_ms: 3 }));
+    line(lines, "command", &PeerRequest::Forward { request: WriteRequest { edit, ..write_request() } });
+    let commands = [count.clone(), Command::put(Kind::Hash, vec![key(), "1".into()]), count, Command::Expire(Some(9))];
+    let hash = (1..).zip(commands).fold(Siblings::empty(), |hash, (node, command)| {
+        let dot = Dot { actor: Actor::Node { node: NodeId(node), epoch: KeyEpoch(1) }, n: 1 };
+        hash.edited(&[command], Writer::new(dot, Hlc(node), None), 0).expect("it applies").after
+    });
+    line(lines, "hash", &ReplicaReply::State { siblings: hash });
 }
 
 fn failure() -> Failure {
@@ -368,6 +383,7 @@ fn peer_messages(lines: &mut String) {
         [ReplicaReply::State { siblings: delta() }, ReplicaReply::Stored].into_iter().chain(refused).collect();
     line(lines, "replica reply", &replica(replies));
     line(lines, "forward", &PeerRequest::Forward { request: write_request() });
+    collections(lines);
     let range = RangeRequest {
         epoch: RingEpoch(300),
         bucket: BucketId(0),
