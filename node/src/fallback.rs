@@ -58,10 +58,12 @@ impl Fallback {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use quorate_protocol::collection::{Collection, Kind};
     use quorate_protocol::hlc::Hlc;
     use quorate_protocol::notes::Notes;
     use quorate_protocol::replica::{Mint, Minted, Seen, mint};
-    use quorate_protocol::{Body, BucketId, KeyEpoch, Options};
+    use quorate_protocol::siblings::Writer;
+    use quorate_protocol::{Actor, Body, BucketId, Dot, KeyEpoch, Options, Siblings};
     use quorate_ring::{NodeId, PartitionId};
 
     use super::*;
@@ -91,6 +93,22 @@ mod tests {
         let (first, second) = (put(&mut fallback, "k", 1), put(&mut fallback, "k", 2));
         assert_eq!(first.dot.actor, second.dot.actor);
         assert_eq!(first.delta.merged(&second.delta).live_count(), 1);
+    }
+
+    #[test]
+    fn entries_that_it_cannot_remember_are_refused() {
+        let (mut fallback, key) = (Fallback::default(), StorageKey::new(PartitionId(0), BucketId(0), b"k"));
+        let mut hold = |bytes| {
+            let hash = Collection { kind: Kind::Hash, words: vec!["f".into(), vec![0; bytes].into()] };
+            let writer =
+                Writer::new(Dot { actor: Actor::Node { node: NodeId(9), epoch: KeyEpoch(1) }, n: 1 }, Hlc(1), None);
+            fallback.change(&key, 1, |record| {
+                let before = std::mem::replace(&mut record.eventual, Siblings::empty().replaced(&hash.body(), writer));
+                Ok(before.collection_bytes())
+            })
+        };
+        assert_eq!((hold(10), hold(ITEMS_BYTES_MAX)), (Ok(0), Err(MintRefusal::Store(Refusal::Stranger))));
+        assert_eq!(hold(10), Ok(27));
     }
 
     #[test]

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import requests
 
-from conftest import eventually
+from conftest import demo, eventually
 from nodes import Nodes, operation
 
 
@@ -176,3 +176,17 @@ def test_an_s3_store_serves_like_a_directory(tmp_path, s3):
         restored.run("backup", "restore", s3, "--backup", "1")
         assert restored.run("get", "other") == "1"
         assert "cannot be used" in old.run("backup", "create", "s3://no-such-bucket", code=1)
+
+
+def test_a_collection_that_is_too_large_does_not_stop_a_restore(tmp_path):
+    with demo() as old:
+        with old.fault("partition n1|n2,n3"):
+            for node in 1, 2:
+                redis = old.connect(node=node)
+                assert (redis("QUORATE", "LEVEL", "one"), redis("HSET", "both", node, "x" * 600_000)) == ("OK", 1)
+        eventually(lambda: redis("HLEN", "both") == 2)
+        old.cli("call", "SADD", "small", "a")
+        old.cli("backup", "create", tmp_path / "backups")
+    with Nodes(tmp_path) as restored:
+        assert "size limit: default/both" in restored.run("backup", "restore", "backups", code=9)
+        assert (restored.run("call", "SCARD", "small"), restored.run("call", "EXISTS", "both")) == ("1\n", "0\n")

@@ -116,6 +116,15 @@ def test_a_full_collection_refuses_more_and_stays_as_it_is(cluster):
     assert cluster.metric("quorate_large_collections_total") >= 4
 
 
+def test_a_removal_is_charged_for_its_bytes(cluster):
+    cluster.cli("quota", "set", "counted", "--bytes-per-second", "100KiB")
+    try:
+        redis = connect(cluster, 1, "quorum", db=1)
+        eventually(lambda: str(redis("HDEL", "metered", "x" * 300_000)).startswith("-OVERLOADED"))
+    finally:
+        cluster.cli("quota", "set", "counted", "--bytes-per-second", "0")
+
+
 def test_each_entry_is_popped_once(cluster):
     redis = cluster.connect()
     assert (redis("RPUSH", "jobs", *range(200)), redis("SADD", "lots", *range(200))) == (200, 200)

@@ -1,7 +1,9 @@
 //! A scan against a cluster of maps: whatever fails, and whatever is asked, each page is what reading every key would
 //! show.
 
+use quorate_protocol::collection::{Collection, Kind};
 use quorate_protocol::hlc::Hlc;
+use quorate_protocol::siblings::Writer;
 use quorate_protocol::{Actor, Body, Context, Dot, KeyEpoch, Version};
 
 use super::*;
@@ -246,4 +248,14 @@ fn a_range_begins_behind_its_cursor_and_ends_with_its_prefix() {
     assert_eq!(bounds(b"b", Some(b"a")), (b"b".to_vec(), Some(b"c".to_vec())));
     assert_eq!(bounds(b"b", Some(b"b7")), (b"b7\0".to_vec(), Some(b"c".to_vec())));
     assert_eq!(bounds(b"\xff", Some(b"")), (b"\xff".to_vec(), None));
+}
+
+/// Its entries may live on, by a later date that this replica has missed.
+#[test]
+fn a_collection_that_has_expired_at_one_replica_is_not_decided() {
+    let set = Collection { kind: Kind::Set, words: vec!["a".into()] }.body().expiring(Some(100));
+    let writer = Writer::new(Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n: 1 }, Hlc(1), None);
+    let record = KeyRecord { eventual: Siblings::empty().replaced(&set, writer), ..KeyRecord::default() };
+    let is_decided = |now_ms| HeldKey::new(PartitionId(0), "k".into(), record.clone(), true, now_ms).is_decided;
+    assert_eq!((is_decided(99), is_decided(100)), (true, false));
 }
