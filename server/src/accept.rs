@@ -116,8 +116,12 @@ async fn refuse(stream: &mut Connection, refusal: HelloRefusal) -> Result<(), He
 
 /// Whom a connection serves.
 enum Served {
-    /// Of any class.
-    Caller(Class, Principal),
+    Caller {
+        class: Class,
+        principal: Principal,
+        /// The node that has connected, perhaps in the name of somebody else.
+        by: Option<NodeId>,
+    },
     Node {
         node: NodeId,
         run: RunId,
@@ -137,6 +141,7 @@ async fn greet(
     if hello.from.is_some_and(|from| node.faults.is_cut(from.node)) {
         return Ok(None);
     }
+    let by = if let Principal::Node(by) = shown { Some(by) } else { None };
     let checked = identify(node, &hello, shown, place.visit()).await.map_err(HelloRefusal::Login);
     let (principal, from) = match checked.and_then(|principal| Ok((principal, check(node, &hello)?))) {
         Ok(checked) => checked,
@@ -156,7 +161,7 @@ async fn greet(
     }
     let (cluster, user) = (node.config.cluster.id.to_string(), principal.user_name().cloned());
     answer(stream, &HelloReply::Welcome(Welcome { cluster, node: node.me(), tick: node.clock.tick().0, user })).await?;
-    Ok(Some(Served::Caller(hello.class, principal)))
+    Ok(Some(Served::Caller { class: hello.class, principal, by }))
 }
 
 /// Who has sent a hello. A former member is told later that it is one, with a proof.
@@ -196,6 +201,15 @@ async fn logged_out(node: &Node, class: Class, principal: &Principal) {
         }
     }
     // Time for the answers that are on their way: the caller may have ended its own login.
+    tokio::time::sleep(LAST_ANSWERS).await;
+}
+
+/// Waits until another node is no member any more. It is told so when it connects again.
+async fn has_left(node: &Node, other: NodeId) {
+    let mut layouts = node.layout_changed.subscribe();
+    while !node.placement.layout().is_former_member(other) {
+        drop(layouts.changed().await);
+    }
     tokio::time::sleep(LAST_ANSWERS).await;
 }
 
@@ -273,14 +287,17 @@ async fn serve(node: &Arc<Node>, stream: Connection, served: Served, visit: &Arc
                 // Looked at first: nothing that is still to be read of an older process may be taken.
                 biased;
                 () = identity::replaced(node, from, run) => {}
+                () = has_left(node, from) => {}
                 () = serve_calls(transport, visit, peer::IN_FLIGHT_MAX, |request| service.begin(request)) => {}
             }
         }
-        Served::Caller(class, principal) => {
+        Served::Caller { class, principal, by } => {
             let asker = Arc::new(Asker { principal, from: Some(visit.caller()) });
+            let connected = by.map_or(Principal::Anybody, Principal::Node);
             tokio::select! {
                 () = serve_caller(node, stream, (class, Arc::clone(&asker)), visit) => {}
                 () = logged_out(node, class, &asker.principal) => {}
+                () = logged_out(node, class, &connected) => {}
             }
         }
     }
