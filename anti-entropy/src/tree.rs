@@ -40,6 +40,9 @@ pub const LEAVES: u16 = FAN_OUT.pow(DEPTH as u32);
 /// Room for what is printed of a record with a few versions, so that it needs no allocation.
 const TYPICAL_BYTES: usize = 512;
 
+/// A result that is no longer, such as a count, is not counted among the bytes of a key.
+const SHORT_RESULT_BYTES: usize = 256;
+
 /// A part of what a replica holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Part {
@@ -161,7 +164,7 @@ pub struct KeyCounts {
     pub undecided: u64,
     /// Those with a value.
     pub live: u64,
-    /// Their bytes, and those of their values.
+    /// Their bytes and those of their values; and what was popped from any key and is kept for a retry.
     pub live_bytes: u64,
 }
 
@@ -175,9 +178,11 @@ impl KeyCounts {
         let values = versions.live().filter_map(|(_, version)| Some(version.value()?.len()));
         let collection = Some(versions.collection_bytes()).filter(|bytes| *bytes > 0);
         let bytes = values.chain(collection).reduce(usize::saturating_add);
+        let results = record.chain.accepted.iter().flat_map(|accepted| accepted.state.once.results());
+        let popped: usize = results.map(|result| result.len()).filter(|bytes| *bytes > SHORT_RESULT_BYTES).sum();
         Self {
             live: u64::from(versions.has_value()),
-            live_bytes: bytes.map_or(0, |bytes| (key.len() + bytes) as u64),
+            live_bytes: (bytes.map_or(0, |bytes| key.len() + bytes) + popped) as u64,
             deleted: u64::from(record.is_deleted()),
             expiring: u64::from(record.eventual.expires_ms().is_some()),
             undecided: u64::from(record.chain.accepted_at() > record.chain.decided),

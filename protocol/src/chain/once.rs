@@ -140,14 +140,15 @@ impl OnceTable {
     pub fn bytes(&self) -> usize {
         /// A lane with its operation, two times, a token and the length of a result.
         const LANE_BYTES: usize = 110;
-        let results = self.lanes.values().map(|entry| match &entry.recorded {
-            Recorded::Applied { result: Some(result), .. } => result.len(),
-            Recorded::Applied { result: None, .. }
-            | Recorded::CasFailed { .. }
-            | Recorded::Inapplicable(_)
-            | Recorded::Settled => 0,
-        });
-        LANE_BYTES * (self.lanes.len() + 1) + results.sum::<usize>()
+        LANE_BYTES * (self.lanes.len() + 1) + self.results().map(Bytes::len).sum::<usize>()
+    }
+
+    /// What functions have returned.
+    pub fn results(&self) -> impl Iterator<Item = &Bytes> {
+        self.lanes.values().filter_map(|entry| match &entry.recorded {
+            Recorded::Applied { result, .. } => result.as_ref(),
+            Recorded::CasFailed { .. } | Recorded::Inapplicable(_) | Recorded::Settled => None,
+        })
     }
 
     /// What is to be done with an operation.
