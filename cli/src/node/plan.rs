@@ -98,8 +98,9 @@ pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
         }
     }
     lines.push(
-        "Without a majority, acknowledged writes may be missing: deleted keys may be back, counters may go back, and \
-         a lock may be given out twice. `quorate ring KEY` tells the partition of a key."
+        "Without a majority, acknowledged writes may be missing: deleted keys may be back, counters may go back, a \
+         lock may be given out twice, and a transaction may be there in part. `quorate ring KEY` tells the partition \
+         of a key."
             .to_owned(),
     );
     lines.join("\n")
