@@ -2,6 +2,7 @@
 //!
 //! What a right allows and when a quota is reached is decided in [`quorate_node::access`].
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,8 +27,9 @@ use super::KvService;
 use super::unsent::Weighed;
 use crate::coordinator;
 
-/// How long a refusal for a quota is held back. A client that tries again at once then costs little.
-const REFUSAL_PAUSE: Duration = Duration::from_millis(100);
+/// How long a refusal for a quota is held back, in milliseconds. A client that tries again at once then costs little.
+/// The time is random: refusals that leave together come back together, and others would wait behind that burst.
+const REFUSAL_PAUSE_MS: Range<u64> = 50..250;
 
 /// So many keys of a scan cost as much as one operation.
 const KEYS_PER_OPERATION: u64 = 10;
@@ -69,6 +71,14 @@ struct Value<'a> {
     bytes: usize,
     /// Which of the values of the key it replaces. None if it stores nothing.
     replaces: Option<&'a WriteContext>,
+    /// It goes to a log, whose entries end up in further keys.
+    is_pushed: bool,
+}
+
+impl<'a> Value<'a> {
+    fn new(bytes: usize, replaces: Option<&'a WriteContext>) -> Self {
+        Self { bytes, replaces, is_pushed: false }
+    }
 }
 
 impl<'a> Keys<'a> {
@@ -81,12 +91,11 @@ impl<'a> Keys<'a> {
 fn computed(function: &Function) -> Option<Value<'static>> {
     let bytes = function.values().map(Bytes::len).sum();
     match function {
-        Function::Append(_) | Function::Log(LogChange::Push(_)) => {
-            Some(Value { bytes, replaces: Some(&WriteContext::Concurrent) })
+        Function::Append(_) => Some(Value::new(bytes, Some(&WriteContext::Concurrent))),
+        Function::Log(LogChange::Push(_)) => {
+            Some(Value { is_pushed: true, ..Value::new(bytes, Some(&WriteContext::Concurrent)) })
         }
-        Function::Increment(_) | Function::SetIfGreater(_) => {
-            Some(Value { bytes, replaces: Some(&WriteContext::Blind) })
-        }
+        Function::Increment(_) | Function::SetIfGreater(_) => Some(Value::new(bytes, Some(&WriteContext::Blind))),
         Function::Expire(_) | Function::Log(_) => None,
         Function::Edit(commands) => Some(edited(commands)),
     }
@@ -99,7 +108,7 @@ fn edited(commands: &[Command]) -> Value<'static> {
     let bytes = commands.iter().map(|command| command.values().iter().map(Bytes::len).sum::<usize>()).sum();
     let is_counter = matches!(commands, [Command::Add(Counter::Value, _)]);
     let replaces = if is_counter { &WriteContext::Blind } else { &WriteContext::Concurrent };
-    Value { bytes, replaces: commands.iter().any(stores).then_some(replaces) }
+    Value::new(bytes, commands.iter().any(stores).then_some(replaces))
 }
 
 fn need<'a>(request: &'a KeyValueRequest) -> Need<'a> {
@@ -107,8 +116,7 @@ fn need<'a>(request: &'a KeyValueRequest) -> Need<'a> {
     let reads = |bucket, key| Keys { right: Right::Read, bucket, key, client: None, is_metered: true, value: None };
     let writes =
         |bucket, key, client, value| Keys { right: Right::Write, client: Some(client), value, ..reads(bucket, key) };
-    let value =
-        |body: &Body, replaces| body.value().map(|value| Value { bytes: value.len(), replaces: Some(replaces) });
+    let value = |body: &Body, replaces| body.value().map(|value| Value::new(value.len(), Some(replaces)));
     Need::Keys(match request {
         Call::Read { request } => reads(request.bucket, &request.key),
         Call::Scan { request } => reads(request.bucket, &request.range.prefix),
@@ -205,9 +213,9 @@ impl KvService {
     pub(crate) async fn refused(&self, mut reason: Reason) -> Reason {
         self.node.metrics.access.refused(&reason);
         if let Reason::OverQuota { retry_after_ms, .. } = &mut reason {
-            let pause = REFUSAL_PAUSE.min(Duration::from_millis(*retry_after_ms));
-            sleep(pause).await;
-            *retry_after_ms = retry_after_ms.saturating_sub(pause.as_millis() as u64).max(1);
+            let pause_ms = rand::random_range(REFUSAL_PAUSE_MS);
+            sleep(Duration::from_millis(pause_ms)).await;
+            *retry_after_ms = retry_after_ms.saturating_sub(pause_ms).max(1);
         } else if let Some(untold) = self.node.refusals.turn() {
             tracing::warn!(who = %self.asker.principal, %reason, untold, "request denied");
         }
@@ -263,7 +271,7 @@ impl KvService {
                 sleep(Duration::from_micros(wait)).await;
             }
         }
-        if let Some((quota, Value { bytes, replaces: Some(replaces) })) = quota.zip(keys.value) {
+        if let Some((quota, Value { bytes, replaces: Some(replaces), .. })) = quota.zip(keys.value) {
             self.has_room(&keys, quota, (bytes, replaces)).await?;
         }
         Ok(payers)
@@ -290,7 +298,8 @@ impl KvService {
             WriteContext::Concurrent => false,
         };
         let freed = found.siblings.iter().filter(is_replaced).map(|it| it.value.len()).reduce(usize::saturating_add);
-        quota.takes(name, held, (found.siblings.is_empty(), freed.is_none_or(|freed| bytes > freed)))
+        let adds_key = found.siblings.is_empty() || keys.value.is_some_and(|value| value.is_pushed);
+        quota.takes(name, held, (adds_key, freed.is_none_or(|freed| bytes > freed)))
     }
 }
 
