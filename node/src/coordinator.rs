@@ -57,6 +57,10 @@ const ROUNDS_MAX: u8 = 3;
 /// next round has room for them while clients confirm those of the last.
 pub const WAITING_MAX: usize = 512;
 
+/// For each so many bytes of its state a proposer waits once more before it sends again. Copies of a large message that
+/// is only slow would make it slower.
+const RESEND_BYTES: usize = 128 << 10;
+
 /// Keys of which it is remembered where their last proposer left off.
 const PREPARED_MAX: usize = 2_048;
 
@@ -378,14 +382,12 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
 
     /// Changes a key by consensus.
     fn propose<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, key: &K, asker: Asker<C>, wish: Wish) {
-        let mut operation = self.proposer_of(driver, key);
+        let Some(mut operation) = self.proposer_of(driver, key) else { return overloaded(driver, asker, &wish) };
         let ticket = Ticket(self.number());
         if let Machine::Propose(proposer, out, askers, _) = &mut operation.machine {
             // Those that fill the queue may wait for the very end of a transaction.
             if askers.len() >= WAITING_MAX * (1 + usize::from(wish.change.ends_transaction())) {
-                let failure =
-                    NotDone { reason: Reason::Overloaded, outcome: wish_refused(&wish), replicas: Vec::new() };
-                decided(driver, asker, Err(failure));
+                overloaded(driver, asker, &wish);
             } else {
                 submit(driver, &mut operation.task, (&mut **proposer, out, askers), ticket, asker, wish);
             }
@@ -393,46 +395,42 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         self.run(driver, operation);
     }
 
-    /// The key's proposer, made if there is none.
-    fn proposer_of<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, key: &K) -> Box<Operation<K, C, W>> {
+    /// The key's proposer, made if there is none and memory has room for the key's state.
+    fn proposer_of<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, key: &K) -> Option<Box<Operation<K, C, W>>> {
         let known = self.proposers.get(key).copied();
         if let Some(operation) = known.and_then(|number| self.operations.remove(&number)) {
-            return operation;
+            return Some(operation);
         }
-        let place = driver.place(key);
+        let (place, local, mut watch) = (driver.place(key), driver.accepted(key), W::default());
+        let bytes = local.as_ref().map_or(0, |local| local.state.bytes());
+        if !driver.has_room(&mut watch, bytes) {
+            return None;
+        }
         // Taking the entry removes it.
         let prepared = self.prepared.remove(key);
         let plan = ProposerPlan {
             me: driver.me(),
             epoch: place.partition.epoch,
             since: place.partition.since,
-            local: driver.accepted(key),
+            local,
             rtt_micros: driver.rtt_micros(&place.homes),
             homes: place.homes.clone(),
             write_mode: place.partition.write_mode,
             prepared,
-            resend_micros: driver.patience().resend_after,
+            resend_micros: driver.patience().resend_after * (1 + bytes / RESEND_BYTES) as u64,
             options: driver.options(),
         };
         let now = driver.now();
         let proposer = Proposer::new(plan, now);
         let (number, level) = (self.number(), Level::Linearizable);
-        let mut task = Task {
-            number,
-            kind: Kind::Propose,
-            key: key.clone(),
-            place,
-            level,
-            deadline: now,
-            begin_by: None,
-            watch: W::default(),
-        };
+        let mut task =
+            Task { number, kind: Kind::Propose, key: key.clone(), place, level, deadline: now, begin_by: None, watch };
         let me = driver.me();
         let spread = Spread::new(task.place.homes.iter().filter(|home| *home != me));
         driver.begins(&mut task, &proposer, prepared);
         self.proposers.insert(key.clone(), task.number);
         let machine = Machine::Propose(Box::new(proposer), Outbox::default(), BTreeMap::new(), spread);
-        Box::new(Operation { task, machine, is_behind: false })
+        Some(Box::new(Operation { task, machine, is_behind: false }))
     }
 
     fn end<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, operation: Operation<K, C, W>) {
@@ -581,8 +579,10 @@ pub fn unanswered(
     Failure { reason, outcome, replicas: replicas.collect() }
 }
 
-fn wish_refused(wish: &Wish) -> Outcome {
-    if wish.tainted && wish.op.is_some() { Outcome::Unknown } else { Outcome::NotApplied }
+/// Refuses a wish that no proposer has room for.
+fn overloaded<K, C, D: Driver<K, C>>(driver: &mut D, asker: Asker<C>, wish: &Wish) {
+    let outcome = if wish.tainted && wish.op.is_some() { Outcome::Unknown } else { Outcome::NotApplied };
+    decided(driver, asker, Err(NotDone { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
 }
 
 /// Takes in what is there, and changes nothing else.

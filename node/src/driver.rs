@@ -203,6 +203,10 @@ pub trait Driver<K, C> {
     fn hears(&mut self, _: &mut Task<K, Self::Watch>, _: Option<&Proposer>, _: &mut Input) {}
     /// An operation is about to ask a replica.
     fn asks(&mut self, _: &mut Task<K, Self::Watch>, _: Option<&Proposer>, _: NodeId, _: &ReplicaRequest) {}
+    /// A proposer would begin with a state of so many bytes. False if there is no memory for that.
+    fn has_room(&mut self, _: &mut Self::Watch, _: usize) -> bool {
+        true
+    }
     /// A proposer begins to serve a key, from where the one before it has left off.
     fn begins(&mut self, _: &mut Task<K, Self::Watch>, _: &Proposer, _: Option<PreparedBallot>) {}
     /// A proposer was given an operation.

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | requests: the values they bring, and those that replicas answer | half of the whole |
 //! | of these, what goes on behind answers | a quarter |
+//! | of these, the large states that proposers work on | an eighth |
 //! | of these, what waits for one other node or is under way to it | a quarter |
 //!
 //! What is small is not counted, since its number is bounded. For the rest it costs an addition to an atomic number,
@@ -19,6 +20,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// What is no larger is not counted.
 pub(crate) const SMALL_BYTES: usize = 1 << 10;
 
+/// What a proposer with a small state takes. It is counted with the request that makes it, if that makes several.
+pub(crate) const PROPOSER_BYTES: usize = 16 << 10;
+
 /// What requests of a node may take.
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -26,6 +30,7 @@ pub(crate) struct Budget {
     pub(crate) requests: Arc<Memory>,
     /// For those of them that continue after their answer.
     pub(crate) background: Arc<Memory>,
+    states: Arc<Memory>,
     part_bytes_max: usize,
 }
 
@@ -33,7 +38,14 @@ impl Budget {
     /// Divides up `node.request_memory`.
     pub(crate) fn new(bytes: usize) -> Self {
         let (requests, part_bytes_max) = (Memory::new(bytes / 2), bytes / 4);
-        Self { background: requests.part(part_bytes_max), requests, part_bytes_max }
+        let (background, states) = (requests.part(part_bytes_max), requests.part(bytes / 8));
+        Self { background, states, requests, part_bytes_max }
+    }
+
+    /// Room for a proposer whose key has a state of so many bytes: for that, the next one, and its record. The largest
+    /// state fits if it is alone.
+    pub(crate) fn for_state(&self, bytes: usize) -> Option<Room> {
+        self.states.take((3 * bytes).saturating_sub(PROPOSER_BYTES).min(self.states.bytes_max))
     }
 
     /// For those requests that wait for one other node or are under way to it.

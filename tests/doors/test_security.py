@@ -1,5 +1,6 @@
 """Each line of `docs/threat-model.md`, on real nodes with TLS."""
 
+import base64
 import contextlib
 import json
 import os
@@ -164,8 +165,13 @@ def test_a_node_joins_and_leaves_by_its_certificate(own):
     own.until_ready()
     own.run("put", "a", "1", login=login, node=4)
     own.run("user", "list", login={"CERTIFICATE": "tls/n4.pem"})
+    # The hello of a client that asks in the name of anybody, as only a node may.
+    kept = Connection((own.host(), 7400), own.context("tls/n4.pem"))
+    kept.send(b"QRTE\x00\x11\x00\x07" + bytes([0, 0, 0, 0, 1, 1, 0]))
+    assert b"shop" in kept.input.read(int.from_bytes(kept.input.read(8)[6:], "big"))
     own.run("node", "remove", "n4", "--yes")
     assert "the certificate is revoked" in own.run("user", "list", login={"CERTIFICATE": "tls/n4.pem"}, node=1, code=10)
+    assert kept.input.read(1) == b""
 
 
 def test_a_node_is_not_open_by_mistake(tmp_path):
@@ -366,6 +372,33 @@ def test_a_full_bucket_takes_nothing_more(tmp_path, level):
         nodes.start(2)
         nodes.until_ready()
         assert nodes.json("quota", "list", node=2)["buckets"][0]["bytes_max"] == 400
+
+
+def test_logs_and_pops_do_not_get_around_a_quota(tmp_path):
+    with Nodes(tmp_path, tls=False) as nodes:
+
+        def step(op, value, node=1):
+            steps = [{"op": op, "key": "log", "value_base64": base64.b64encode(value).decode()}]
+            return nodes.http("POST", "/v1/transaction", node=node, json={"operations": steps}).status_code
+
+        def held():
+            return nodes.json("quota", "list")["buckets"][0]
+
+        redis = nodes.redis()
+        assert redis("RPUSH", "list", "x" * 100_000) == 1 and len(redis("LPOP", "list")) == 100_000
+        assert redis("MSET", "a", "1", "b", "2") == "OK" and step("push", b"x") == 200
+        eventually(lambda: (bucket := held())["keys"] == 3 and bucket["bytes"] > 100_000)
+        nodes.run("quota", "set", "default", "--keys", "3")
+        for node in 1, 2, 3:
+            eventually(lambda: nodes.http("PUT", "/v1/kv/default/c", node=node, data="").status_code == 429
+                       or not nodes.run("del", "c", "--level", "all"))
+            assert step("push", b"x", node) == 429
+        # A tail made by hand, with a full chunk. It is not copied until there is room.
+        assert step("put", b"\0quorate-log\0" + bytes([1, 1, 1, 1, 1, 0, 0, 0, 64]) + b"\1x" * 64) == 200
+        time.sleep(1)
+        assert "log/" not in nodes.run("keys")
+        nodes.run("quota", "set", "default", "--keys", "10")
+        eventually(lambda: step("push", b"x") == 200 and "log/" in nodes.run("keys"))
 
 
 def test_changes_are_audited(own):

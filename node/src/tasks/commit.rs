@@ -21,7 +21,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt, stream};
 use quorate_protocol::chain::operation::{Decision, Done};
 use quorate_protocol::chain::state::Inapplicable;
@@ -31,7 +30,7 @@ use quorate_protocol::limits::{TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::log::{LogChange, Tail};
 use quorate_protocol::outcome::{Excess, Failure, Outcome, Reason};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Attempt, Body, Defect, OpId, Options, Siblings};
+use quorate_protocol::{Attempt, Body, BucketId, Defect, OpId, Options, Siblings};
 use serde::{Deserialize, Serialize};
 
 use crate::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
@@ -42,8 +41,8 @@ pub const LOOKS_MAX: usize = 3;
 /// For how long, in milliseconds.
 const LOOKED_MS: u64 = 200;
 
-/// Keys that are looked at in one go. Each may bring a megabyte.
-const LOOKS_AT_ONCE: usize = 32;
+/// Keys that are asked at a time. Each may have a megabyte to read or to write.
+const KEYS_AT_ONCE: usize = 32;
 
 /// The chains of all keys.
 pub trait Chains {
@@ -51,6 +50,10 @@ pub trait Chains {
     fn options(&self) -> Options;
     /// Has a key decide a change, and tries again until the time for this step is up. [`Change::Identity`] is a read.
     fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> impl Future<Output = Result<Said, Failure>>;
+    /// Whether a bucket holds as much as its quota allows.
+    fn is_full(&self, _: BucketId) -> bool {
+        false
+    }
     /// Says that all keys of a transaction have its outcome. It may get lost.
     fn finished(&self, transaction: &Transaction);
 }
@@ -135,14 +138,15 @@ pub enum Aborted {
 struct Count(Vec<Option<Result<Said, Failure>>>);
 
 impl Count {
-    /// Asks all keys at once, until the outcome is known and, if it is a commit, all have answered. It drops the values
-    /// that are more than a transaction may read.
+    /// Asks the keys, until the outcome is known and, if it is a commit, all have answered. It drops the values that
+    /// are more than a transaction may read.
     async fn of(chains: &impl Chains, id: OpId, keys: &[KeyName], change: impl Fn(usize) -> Change) -> Self {
         let ask = |(place, key)| {
             let said = chains.change(key, Some(id), change(place));
             async move { (place, said.await) }
         };
-        let mut asked: FuturesUnordered<_> = keys.iter().enumerate().map(ask).collect();
+        let asked: Vec<_> = keys.iter().enumerate().map(ask).collect();
+        let mut asked = stream::iter(asked).buffer_unordered(KEYS_AT_ONCE);
         let mut count = Self(vec![None; keys.len()]);
         let mut bytes = 0;
         while let Some((place, mut said)) = asked.next().await {
@@ -332,7 +336,7 @@ async fn snapshot(
 /// The versions of some keys, each read by itself.
 async fn look(chains: &impl Chains, keys: &[KeyName]) -> Result<Vec<ChainState>, Failure> {
     let looks: Vec<_> = keys.iter().map(|key| read(chains, key)).collect();
-    let (mut found, mut bytes) = (stream::iter(looks).buffered(LOOKS_AT_ONCE), 0);
+    let (mut found, mut bytes) = (stream::iter(looks).buffered(KEYS_AT_ONCE), 0);
     let mut states = Vec::with_capacity(keys.len());
     while let Some(state) = found.try_next().await? {
         bytes += value_bytes(&state.siblings);
@@ -364,8 +368,11 @@ pub async fn settle(chains: &impl Chains, transaction: &Transaction) {
 
 async fn tell(chains: &impl Chains, transaction: &Transaction, is_committed: bool) {
     let tell = |key| chains.change(key, Some(transaction.id), Change::Outcome { is_committed });
-    let told = join_all(transaction.keys.iter().map(tell)).await;
-    if told.iter().all(Result::is_ok) {
+    let mut all_know = true;
+    for keys in transaction.keys.chunks(KEYS_AT_ONCE) {
+        all_know &= join_all(keys.iter().map(tell)).await.iter().all(Result::is_ok);
+    }
+    if all_know {
         chains.finished(transaction);
     }
 }
@@ -401,7 +408,9 @@ pub async fn tidy_log(chains: &impl Chains, name: &KeyName) -> Result<bool, Fail
     // A key with siblings takes no function, so its chunks would be copied again and again.
     let [value] = &state.values().collect::<Vec<_>>()[..] else { return Ok(false) };
     let Some(tail) = Tail::of(value) else { return Ok(false) };
-    let (chunks, (trimmed, len)) = (tail.full_chunks(options).collect::<Vec<_>>(), tail.trimmed_chunks(options));
+    // A writer can replace the tail before it is cut, and so have its entries stored again and again.
+    let chunks: Vec<_> = if chains.is_full(name.bucket) { Vec::new() } else { tail.full_chunks(options).collect() };
+    let (trimmed, len) = tail.trimmed_chunks(options);
     let copied = chunks.last().map_or(tail.start, Tail::end);
     let tidied = |copied| {
         let change = LogChange::Tidied { id: tail.id, copied, deleted: trimmed.end };

@@ -17,7 +17,7 @@ use quorate_protocol::chain::votes::{KeyName, Transaction};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::tally::Needed;
-use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
+use quorate_protocol::{Attempt, BucketId, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::Signal;
@@ -36,6 +36,9 @@ const FORWARDED_MAX: usize = 1_024;
 
 /// Pause before a step is tried again, in microseconds.
 const AGAIN_AFTER: u64 = 20_000;
+
+/// It doubles up to this while nodes are overloaded: each try may load a large record.
+const AGAIN_AFTER_MAX: u64 = 320_000;
 
 /// How long finished transactions are collected before others are told, in microseconds.
 const TELL_AFTER: u64 = 10_000;
@@ -246,7 +249,7 @@ impl<R: Runtime> Chains for Cluster<'_, R> {
     async fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> Result<Said, Failure> {
         let node = self.node;
         let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.tasks().timing.agree_within));
-        let (mut home, mut was_sent) = (first_home(node, key), false);
+        let (mut home, mut was_sent, mut pause) = (first_home(node, key), false, AGAIN_AFTER);
         loop {
             let micros_left = deadline.since(node.now());
             let proposal = Proposal { key: key.clone(), id, change: change.clone(), micros_left };
@@ -257,7 +260,8 @@ impl<R: Runtime> Chains for Cluster<'_, R> {
                 Err(failure) => failure,
             };
             was_sent |= failure.outcome == Outcome::Unknown;
-            let again = node.now().after(AGAIN_AFTER);
+            pause = if failure.reason == Reason::Overloaded { AGAIN_AFTER_MAX.min(2 * pause) } else { AGAIN_AFTER };
+            let again = node.now().after(pause);
             let is_lost = home == node.me() && out_of_reach(node, key).is_some();
             if !failure.reason.is_retryable() || again >= deadline || is_lost {
                 return Err(Failure {
@@ -266,10 +270,18 @@ impl<R: Runtime> Chains for Cluster<'_, R> {
                 });
             }
             if failure.reason != Reason::Held {
-                home = if home == node.me() { first_home(node, key) } else { node.me() };
+                // A home that is overloaded is not helped by a second proposer.
+                let tries_here = home != node.me() && failure.reason != Reason::Overloaded;
+                home = if tries_here { node.me() } else { first_home(node, key) };
                 node.sleep_until(again).await;
             }
         }
+    }
+
+    fn is_full(&self, bucket: BucketId) -> bool {
+        let (layout, held) = (self.node.layout(), self.node.tasks().usage().get(&bucket).copied().unwrap_or_default());
+        let quota = layout.buckets().get(&bucket).and_then(|it| layout.access().quotas.get_key_value(&it.name));
+        quota.is_some_and(|(name, quota)| quota.takes(name, held, (true, true)).is_err())
     }
 
     fn finished(&self, transaction: &Transaction) {

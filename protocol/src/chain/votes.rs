@@ -170,11 +170,12 @@ impl Vote {
     }
 
     fn bytes(&self) -> usize {
-        /// A name, two times, a token and a short result.
+        /// A name, two times, a token and the length of a result.
         const VOTE_BYTES: usize = 160;
         let keys = self.transaction.keys.iter().map(|name| name.key.len() + 8);
         let update = if let Stage::Writes(update) = &self.stage { Some(update) } else { None };
-        VOTE_BYTES + keys.chain(update.into_iter().flat_map(Update::values).map(|value| value.len() + 8)).sum::<usize>()
+        let values = update.into_iter().flat_map(Update::values).chain(&self.result);
+        VOTE_BYTES + keys.chain(values.map(|value| value.len() + 8)).sum::<usize>()
     }
 }
 

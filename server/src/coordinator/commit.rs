@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 
 use super::read::shown;
 use super::{Share, deadline};
+use crate::memory::PROPOSER_BYTES;
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
 
@@ -78,7 +79,8 @@ fn admit(node: &Node, request: CommitRequest) -> Result<(Commit, Share), Failure
     // Each key's vote has the names of all.
     let names = keys.len() * keys.iter().map(|name| name.key.len()).sum::<usize>();
     let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
-    let room = node.room(names + values + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES))?;
+    let proposers = keys.len() * PROPOSER_BYTES;
+    let room = node.room(names + values + proposers + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES))?;
     let transaction = Arc::new(Transaction { id, since_ms, keys });
     Ok((Commit { transaction, parts, attempt }, Share::new(admitted, room)))
 }

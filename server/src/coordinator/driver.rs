@@ -56,6 +56,8 @@ pub(super) struct Watch {
     held_bytes: usize,
     /// Room for what was received.
     room: Room,
+    /// Room for the state that a proposer has begun with.
+    state: Option<Room>,
     timers: SmallVec<[(Tick, Timer); 2]>,
     /// The node waits for it before it stops.
     behind: Option<TaskTrackerToken>,
@@ -318,6 +320,11 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         if matches!(task.kind, Kind::Read | Kind::Look) {
             task.watch.repairs.sent(task.level, to, request, &self.node.metrics);
         }
+    }
+
+    fn has_room(&mut self, watch: &mut Watch, bytes: usize) -> bool {
+        watch.state = self.node.memory.for_state(bytes);
+        watch.state.is_some()
     }
 
     fn begins(&mut self, task: &mut Task<Key, Watch>, _: &Proposer, _: Option<PreparedBallot>) {

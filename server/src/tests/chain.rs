@@ -379,3 +379,20 @@ async fn a_later_proposer_of_the_same_key_needs_one_round_trip() {
     }
     assert_eq!(n1.node.metrics.lin_sticky.get(), 2);
 }
+
+/// Ten small transactions over keys of a megabyte once took 1.6 GiB.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_state_is_worked_on_only_while_there_is_memory_for_it() {
+    let [n1, _n2, _n3] = three(&[]).await;
+    lin_put(&n1, "large", &"x".repeat(100_000), 1).await;
+    let is_at_rest = || n1.node.shards.proposers() == 0;
+    super::eventually("the write has reached all", is_at_rest).await;
+    let all = n1.node.memory.for_state(1 << 30).expect("the largest state fits if it is alone");
+    let append = |seq| change("large", Change::Modify(Function::Append(bytes("y"))), op(seq), 0);
+    let refused = coordinator::change(&n1.node, append(2)).await.expect_err("others have the memory");
+    assert_eq!((refused.reason, refused.outcome), (Reason::Overloaded, Outcome::NotApplied));
+    lin_put(&n1, "small", "x", 3).await;
+    drop(all);
+    coordinator::change(&n1.node, append(4)).await.expect("there is room again");
+    assert_eq!(lin_get(&n1, "large").await.0[0].len(), 100_001);
+}
