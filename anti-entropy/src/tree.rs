@@ -40,7 +40,7 @@ pub const LEAVES: u16 = FAN_OUT.pow(DEPTH as u32);
 /// Room for what is printed of a record with a few versions, so that it needs no allocation.
 const TYPICAL_BYTES: usize = 512;
 
-/// A result that is no longer, such as a count, is not counted among the bytes of a key.
+/// Results up to this size, such as counts, do not count among the bytes of a key.
 const SHORT_RESULT_BYTES: usize = 256;
 
 /// A part of what a replica holds.

@@ -57,8 +57,8 @@ const ROUNDS_MAX: u8 = 3;
 /// next round has room for them while clients confirm those of the last.
 pub const WAITING_MAX: usize = 512;
 
-/// For each so many bytes of its state a proposer waits once more before it sends again. Copies of a large message that
-/// is only slow would make it slower.
+/// A proposer waits one more resend interval for each so many bytes of its state. A large message is slow, and copies
+/// would make it slower.
 const RESEND_BYTES: usize = 128 << 10;
 
 /// Keys of which it is remembered where their last proposer left off.

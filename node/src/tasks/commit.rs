@@ -5,8 +5,8 @@
 //! [votes](quorate_protocol::chain::votes) alone.
 //!
 //! ```text
-//!   commit:  vote, at all keys at once --> all yes: answer --> outcome, to all keys --> finished
-//!   settle:  poll, at all keys at once ----------------------^
+//!   commit:  vote, at all keys --> all yes: answer --> outcome, to all keys --> finished
+//!   settle:  poll, at all keys ----------------------^
 //! ```
 //!
 //! **Rules.**
