@@ -29,6 +29,7 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::Parser;
+use futures::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 
@@ -143,6 +144,11 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
 
 /// Runs a command that talks to a cluster. Its log is silent below errors unless `RUST_LOG` asks for more.
 fn with_runtime<T>(command: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    run_boxed(Box::pin(command))
+}
+
+/// The runtime is compiled for one type of future, and not for each command.
+fn run_boxed<T>(command: LocalBoxFuture<'_, Result<T, CliError>>) -> Result<T, CliError> {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("error,tarpc=off"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
     let runtime = Runtime::new().map_err(|source| CliError::Runtime { source })?;

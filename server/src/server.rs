@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use parking_lot::RwLock;
 use quorate_config::{Address, ByteSize, Config, Secret};
@@ -156,7 +157,16 @@ pub async fn serve_in(
 ///
 /// # Errors
 /// [`ServeError`] when it cannot start; nothing was served then.
-pub async fn start(
+pub fn start(
+    surroundings: Surroundings,
+    config: Config,
+    options: ServeOptions,
+) -> BoxFuture<'static, Result<Running, ServeError>> {
+    // An `async fn` is compiled by each crate that awaits it, with all that it spawns: here, the whole node.
+    Box::pin(start_node(surroundings, config, options))
+}
+
+async fn start_node(
     mut surroundings: Surroundings,
     mut config: Config,
     options: ServeOptions,
