@@ -30,7 +30,7 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 37] = [
+const BEYOND_HISTORY: [&str; 38] = [
     "liveness",
     "collection-wrong",
     "command-not-once",
@@ -63,6 +63,7 @@ const BEYOND_HISTORY: [&str; 37] = [
     "version-written-twice",
     "eventual-write-lost",
     "uncommitted-value-shown",
+    "context-too-small",
     "key-held",
     "log-has-a-gap",
     "logs-differ",

@@ -2,11 +2,12 @@
 
 use quorate_ring::NodeId;
 
+use crate::chain::ChainState;
 use crate::context::{Actor, Context, Dot};
 use crate::ids::KeyEpoch;
 use crate::options::Options;
 use crate::record::{KeyRecord, OwnDots};
-use crate::siblings::Siblings;
+use crate::siblings::{Siblings, Writer};
 
 /// [`super::Defect::DotFromContext`]: the number after the highest one seen of this node, in one run of dots for ever.
 pub(crate) fn own_from_context(record: &KeyRecord, node: NodeId) -> OwnDots {
@@ -40,6 +41,19 @@ pub(crate) fn drop_lone_tombstone(siblings: &mut Siblings) {
     if siblings.live_count() == 1 && siblings.live().all(|(_, version)| version.value().is_none()) {
         *siblings = Siblings::empty();
     }
+}
+
+/// What a read shows that has found a key `held`, and now sees `ended`: that, but for
+/// [`super::Defect::ReadNotRepeated`] and [`super::Defect::ContextLacksCommit`].
+pub(crate) fn after_waiting(held: &ChainState, ended: ChainState, options: Options) -> ChainState {
+    if options.has(super::Defect::ReadNotRepeated) {
+        return held.clone();
+    }
+    let is_planted = options.has(super::Defect::ContextLacksCommit) && 0 < held.seq && held.seq < ended.seq;
+    let newest = ended.siblings.live().last().filter(|_| is_planted).map(|(_, version)| version.clone());
+    let Some(version) = newest else { return ended };
+    let writer = Writer::new(Dot { actor: Actor::Chain(held.inc), n: held.seq }, version.hlc, version.op);
+    ChainState { siblings: held.siblings.replaced(&version.body, writer), ..ended }
 }
 
 /// What a chain takes in of an eventual view: all, but for [`super::Defect::AbsorbedWithoutContext`].

@@ -10,6 +10,7 @@ use quorate_node::tasks::commit::Verdict;
 use quorate_node::{Good, Request, What};
 use quorate_protocol::chain::votes::{Part, Update};
 use quorate_protocol::chain::{ChainState, Change, Expect, Function, Token};
+use quorate_protocol::context::{Actor, Dot};
 use quorate_protocol::replica::Seen;
 use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Siblings, Tick};
 
@@ -44,6 +45,8 @@ pub(crate) struct Accounts {
     eventual: Vec<(Key, Bytes, Option<Tick>)>,
     /// What eventual reads have shown.
     shown: Vec<(Key, Bytes)>,
+    /// Linearizable reads whose context lacked the version that they showed.
+    uncovered: Vec<(Key, Token)>,
     /// When the chain of a key ended first. A read that finds no version says little from then on.
     ended: BTreeMap<Key, Tick>,
     /// Keys that have had a version.
@@ -98,6 +101,9 @@ impl Teller {
     async fn read(&self, key: Key) -> Option<Read> {
         let call = self.now();
         let (siblings, token) = self.get(key, Level::Linearizable).await.ok()?;
+        if token.seq > 0 && !siblings.context().covers(Dot { actor: Actor::Chain(token.inc), n: token.seq }) {
+            self.books.borrow_mut().accounts.uncovered.push((key, token));
+        }
         let read = (key, token, values(&siblings));
         self.note(call, None, Ended::Ok, vec![read.clone()], Vec::new());
         Some(read)
@@ -204,6 +210,10 @@ impl Accounts {
         let mut violations: Vec<Violation> =
             self.entries.iter().zip(&history).filter_map(|(entry, it)| all_or_none(entry, it, is_whole)).collect();
         violations.extend(self.eventual_kept(&history));
+        violations.extend(self.uncovered.iter().map(|(key, token)| {
+            let words = format!("{key} was read at {token}, and a write in that context would not replace it");
+            Violation::new("context-too-small", words)
+        }));
         history.extend(self.eventual.iter().map(|(key, ..)| {
             let writes = vec![access(*key, Token::default(), None)];
             Transaction { process: 0, call: 0, end: None, outcome: Ended::Unknown, reads: Vec::new(), writes }

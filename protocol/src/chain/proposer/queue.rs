@@ -19,6 +19,7 @@ use crate::chain::operation::{Decision, Operation, Step, Ticket};
 use crate::chain::state::{Authorship, ChainState, Change, Function};
 use crate::chain::votes::{Transaction, Turn, Votes};
 use crate::defect::Defect;
+use crate::defect::mutations::after_waiting;
 use crate::ids::{OpId, Tick};
 use crate::log::Tail;
 use crate::notes::Mark;
@@ -134,6 +135,9 @@ impl Proposer {
             let mut step = idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options);
             state = step.next.clone();
             turn.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
+            if waiting.operation.change == Change::Identity && base.votes.has_writer() {
+                step.next = after_waiting(base, step.next, options);
+            }
             // All operations share the round's table, to avoid copies.
             step.next.once = base.once.clone();
             steps.push((waiting.ticket, step));
