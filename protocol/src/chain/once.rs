@@ -19,6 +19,7 @@
 //!   [`YOUNG_MS`]. They raise the horizon to the latest issue time ever seen on their lanes. That is safe because
 //!   clients make issue times strictly increasing along a lane: clocks can only cause refusals, never a second
 //!   application. A refused operation that was not applied gets a new id.
+//! - A finished transaction goes in the same way, as soon as there are more than [`TRANSACTIONS_KEPT`].
 //! - If [`LANES_MAX`] are left, further operations are refused as overload.
 //!
 //! A lane's age is the distance between its recorded time and this coordinator's clock, in either direction. So an
@@ -45,6 +46,9 @@ pub const LANES_MAX: usize = 1_024;
 /// Lanes that a key remembers however old they are. The table travels with every round: it decides how fast the
 /// linearizable path is.
 pub const LANES_KEPT: usize = 16;
+
+/// The same if the oldest is a finished transaction. Nobody confirms those, so they would always fill the table.
+const TRANSACTIONS_KEPT: usize = 4;
 
 /// Age from which a lane is forgotten in any case, in milliseconds: longer than any client retries by itself.
 pub const AGE_MS_MAX: u64 = 10 * 60 * 1000;
@@ -183,18 +187,23 @@ impl OnceTable {
     /// Makes room: leaves out what is confirmed, and forgets what is old.
     pub fn make_room(&mut self, now_ms: u64, confirmed: &Confirmed, options: Options) -> Room {
         let (kept, young_ms) = if options.awkward.remember_little { (1, 0) } else { (LANES_KEPT, YOUNG_MS) };
+        let is_finished = |&(client, lane): &(ClientId, u16), entry: &Entry| {
+            confirmed.is_finished(&OpId { client, lane, seq: entry.seq, issued_ms: entry.issued_ms })
+        };
         let is_confirmed = |lane: &(ClientId, u16), entry: &Entry| {
             let seq = if options.has(Defect::ConfirmationTakesNewer) { 0 } else { entry.seq };
-            let op = OpId { client: lane.0, lane: lane.1, seq, issued_ms: entry.issued_ms };
-            confirmed.has(lane, seq) || (options.has(Defect::TransactionConfirmed) && confirmed.is_finished(&op))
+            confirmed.has(lane, seq) || (options.has(Defect::TransactionConfirmed) && is_finished(lane, entry))
         };
         // A clock that was wrong may have recorded it in the future. It is old then, too.
         let age = |entry: &Entry| now_ms.abs_diff(entry.at_ms);
         let mut left: Vec<_> = self.lanes.iter().filter(|(lane, entry)| !is_confirmed(lane, entry)).collect();
-        let surplus = left.len().saturating_sub(kept);
         left.sort_by_key(|(_, entry)| Reverse(age(entry)));
-        let is_old = |rank: usize, entry: &Entry| age(entry) > AGE_MS_MAX || (rank < surplus && age(entry) >= young_ms);
-        let old = left.iter().enumerate().take_while(|(rank, (_, entry))| is_old(*rank, entry)).count();
+        let is_old = |(rank, (lane, entry)): &(usize, &(&(ClientId, u16), &Entry))| {
+            let count = left.len() - rank;
+            let is_surplus = || count > kept || (count > TRANSACTIONS_KEPT && is_finished(lane, entry));
+            age(entry) > AGE_MS_MAX || (age(entry) >= young_ms && is_surplus())
+        };
+        let old = left.iter().enumerate().take_while(is_old).count();
         let room = Room { confirmed: self.lanes.len() - left.len(), forgotten: old };
         if room == Room::default() {
             return room;
@@ -304,6 +313,16 @@ mod tests {
         assert_eq!(table.look(&op(100, 1, 300)), Lookup::Known(applied(1)));
         make_room(&mut table, 2 * YOUNG_MS);
         assert_eq!(table.len(), LANES_KEPT, "so many are kept");
+    }
+
+    #[test]
+    fn finished_transactions_are_forgotten_sooner_and_still_refused() {
+        let (mut table, mut finished) = (table(0..10, 0), Confirmed::default());
+        (0..10).for_each(|client| finished.finish(op(client, 1, 100)));
+        table.make_room(YOUNG_MS - 1, &finished, Options::default());
+        assert_eq!(table.len(), 10, "all are young");
+        table.make_room(YOUNG_MS, &finished, Options::default());
+        assert_eq!((table.len(), table.look(&op(0, 1, 100))), (TRANSACTIONS_KEPT, Lookup::TooOld));
     }
 
     /// A node whose clock was a minute ahead for a moment recorded operations that would have been young for a minute.
