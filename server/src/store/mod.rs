@@ -68,6 +68,7 @@ mod tests;
 mod trees;
 mod wal;
 mod watch;
+mod written;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -173,6 +174,7 @@ pub struct Shared {
     peers: peers::Peers,
     hints: hints::Hints,
     trees: Mutex<Trees>,
+    written: written::Written,
     /// Keys that have changed, for those who follow them.
     watched: watch::Listeners,
     /// Deleted keys whose records are gone.
@@ -194,6 +196,11 @@ impl Host for &Shared {
 
     fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), StoreError> {
         let database = self.database.open_part((key.bucket(), key.partition()))?;
+        // A count that is under way may add the key, and end, between these looks: so there is a third.
+        let is_unknown = || !self.written.may_have(key.as_bytes());
+        if is_unknown() && self.trees.lock().counted_keys(key.bucket(), key.partition()).is_some() && is_unknown() {
+            return Ok((KeyRecord::default(), 0));
+        }
         let stored = database.record(key.as_bytes()).map_err(|error| self.database.failed(&database, error))?;
         let record =
             stored.as_deref().map(|bytes| self.database.decode(key.as_bytes(), bytes)).transpose()?.unwrap_or_default();
@@ -208,6 +215,7 @@ impl Host for &Shared {
     ) -> Result<(WriteSeq, usize), StoreError> {
         let value = (!record.is_empty()).then(|| record::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
+        self.written.add(key.as_bytes());
         let (seq, _commit) =
             self.queue.push(queue::Change::Record { key: key.clone(), value }, Durability::Buffered)?;
         if let Some(difference) = Difference::between(key.key(), before, record, self.rules) {
@@ -340,6 +348,7 @@ impl Store {
             peers,
             hints,
             trees: Mutex::default(),
+            written: written::Written::new(),
             watched: watch::listeners(options.rules),
             purged,
             rules: options.rules,

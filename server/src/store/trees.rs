@@ -56,6 +56,7 @@ impl Store {
             counts = counts.and(counted.counts);
         };
         while let Some((stored, value)) = walk.item() {
+            self.shared.written.add(stored);
             let key = &stored[PREFIX_BYTES..];
             match ahead.remove(&StorageKey::new(partition, bucket, key)) {
                 Some(counted) => add(key, counted),

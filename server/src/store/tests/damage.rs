@@ -120,6 +120,24 @@ fn sum(store: &Store, (bucket, partition): StoredPart) -> Option<u64> {
     store.with_trees(|trees| trees.sum(Part::whole(bucket, partition), &[]))
 }
 
+/// Whether it was written before the start or since, and before its part was counted or after.
+#[test]
+fn no_key_is_taken_for_absent_by_the_filter() {
+    let (place, parts) = (TestStore::new(), all());
+    let store = place.init();
+    fill(&store, &parts[..2]);
+    stop(store);
+    let (store, _) = place.reopen();
+    for (bucket, partition) in [parts[0], parts[2]] {
+        store.count_tree(bucket, partition).expect("readable");
+    }
+    for round in 1..=2 {
+        fill(&store, &parts[..3]);
+        let found: Vec<_> = parts[..3].iter().map(|part| counts(&store, *part)).collect();
+        assert_eq!(found, [round + 1, round + 1, round].map(|count| vec![count; KEYS]));
+    }
+}
+
 /// Stops a store, so that all its records are in table files.
 fn stop(store: Store) {
     store.close().expect("the disk has space");
@@ -356,6 +374,7 @@ fn memory_forgets_a_part_that_begins_anew() {
 
     // Somebody looks at a key after the call, before it has had its effect.
     let (store, _) = Store::prepare(place.path(), &expected(), Init::Existing, &small()).expect("whole");
+    store.count_tree(SHARED[1].0, SHARED[1].1).expect("readable");
     let commit = store.begin_anew(&SHARED[1..]).expect("open");
     let (looked_at, nothing) = (key_in(SHARED[1], 2), KeyRecord::default());
     let latest = || store.with_record(&looked_at, |records, host| records.latest(host, &looked_at));
