@@ -31,7 +31,7 @@ impl Coordination {
         let mut table = decoder.table("coordination", "[coordination]", subtable);
         let coordination = Self {
             hedge_after: table.key("hedge_after").within(SHORTEST, LONGEST).or(30 * MILLISECOND),
-            background_repair_chance: table.key("background_repair_chance").within(0.0, 1.0).or(0.1),
+            background_repair_chance: table.key("background_repair_chance").within(0.0, 1.0).or(0.01),
             hint_after: table.key("hint_after").within(SHORTEST, LONGEST).or(SECOND),
             deadline_max: table.key("deadline_max").within(SHORTEST, LONGEST).or(30 * SECOND),
         };

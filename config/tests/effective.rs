@@ -89,10 +89,10 @@ fn every_line_says_who_decided_it() {
     compare_every = "1m"          # default
 
     [coordination]
-    hedge_after = "30ms"            # default
-    background_repair_chance = 0.1  # default
-    hint_after = "1s"               # default
-    deadline_max = "30s"            # default
+    hedge_after = "30ms"             # default
+    background_repair_chance = 0.01  # default
+    hint_after = "1s"                # default
+    deadline_max = "30s"             # default
 
     [hints]
     per_peer_max = 1000000        # default

@@ -36,6 +36,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 pub use self::edit::{Edited, Writer};
 pub use self::places::{Known, Place};
@@ -404,8 +405,9 @@ impl Siblings {
     /// The values to show, in the order of their clocks: tombstones hidden, one version per operation (its lowest dot).
     /// Counts are added to the newest. A collection is one value, with the dot and time of its newest entry.
     #[must_use]
-    pub fn visible(&self) -> Vec<(Dot, Cow<'_, Version>)> {
-        let mut shown: Vec<_> = self.0.versions().into_iter().map(|(dot, it)| (dot, Cow::Borrowed(it))).collect();
+    pub fn visible(&self) -> SmallVec<[(Dot, Cow<'_, Version>); 1]> {
+        let mut shown: SmallVec<[_; 1]> =
+            self.0.versions().into_iter().map(|(dot, it)| (dot, Cow::Borrowed(it))).collect();
         let places = &self.0.places;
         for (kind, mut stamp) in places.newest() {
             let body = match kind {
@@ -506,9 +508,9 @@ impl Content {
     }
 
     /// The versions with a value, oldest first, one per operation.
-    fn versions(&self) -> Vec<(Dot, &Version)> {
+    fn versions(&self) -> SmallVec<[(Dot, &Version); 1]> {
         let mut seen = BTreeSet::new();
-        let mut versions: Vec<_> = (self.live.iter().map(|(dot, version)| (*dot, version)))
+        let mut versions: SmallVec<[_; 1]> = (self.live.iter().map(|(dot, version)| (*dot, version)))
             .filter(|(_, version)| version.value().is_some())
             .filter(|(_, version)| self.live.len() == 1 || version.op.is_none_or(|op| seen.insert(op)))
             .collect();
