@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_node::access::UserName;
-use quorate_node::access::quota::Usage;
+use quorate_node::access::quota::{Payer, Usage};
 use quorate_node::layout::Layout;
 use quorate_protocol::BucketProperties;
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
@@ -377,11 +377,11 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
-    /// What each bucket holds, as one node counts it with the others. Needs an operator client.
+    /// What buckets and users with a size hold, as one node counts it with the others. Needs an operator client.
     ///
     /// # Errors
     /// As [`Client::status_of`]. The answer may be a refusal, too.
-    pub async fn usage_by(&self, node: NodeId) -> Result<Result<BTreeMap<BucketId, Usage>, Failure>, Error> {
+    pub async fn usage_by(&self, node: NodeId) -> Result<Result<BTreeMap<Payer, Usage>, Failure>, Error> {
         let ask = async |channel: Arc<Channel>, left| channel.calls.usage(call_context(left)).await;
         self.ask(Verb::Status, node, ask).await
     }

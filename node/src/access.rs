@@ -23,7 +23,7 @@ use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
 pub use self::grant::{Grant, InvalidGrant, Right};
-use self::quota::{Quota, Rates};
+use self::quota::Quota;
 use crate::layout::{Layout, Membership};
 
 /// Most users. All nodes tell each other all of them with every layout.
@@ -59,8 +59,8 @@ pub struct User {
     pub password: Option<String>,
     /// Its tokens. They are random and long, so a fast hash is enough.
     pub tokens: Vec<Digest>,
-    /// How much it may ask of each node.
-    pub rates: Rates,
+    /// How much it may ask of each node, and how much the keys that it may write may hold.
+    pub quota: Quota,
 }
 
 /// Users and quotas.
@@ -185,6 +185,19 @@ impl Access {
     }
 }
 
+impl User {
+    /// The prefixes of the keys of a bucket that it may write. None begins with another.
+    #[must_use]
+    pub fn writable(&self, bucket: &BucketName) -> Vec<&[u8]> {
+        let prefixes = self.grants.iter().map(|grant| (grant, grant.prefix()));
+        let written = prefixes.filter(|(grant, prefix)| grant.covers(Right::Write, Some(bucket), prefix));
+        let mut prefixes: Vec<&[u8]> = written.map(|(_, prefix)| prefix).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        prefixes
+    }
+}
+
 impl Principal {
     /// Whether its login counts at this second. Returns the user, or none for one who may do anything.
     ///
@@ -304,7 +317,7 @@ impl fmt::Display for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let grants: Vec<String> = self.grants.iter().map(Grant::to_string).collect();
         let password = if self.password.is_some() { "a" } else { "no" };
-        write!(f, "rights [{}], {password} password, tokens {}, {}", grants.join(" "), self.tokens.len(), self.rates)
+        write!(f, "rights [{}], {password} password, tokens {}, {}", grants.join(" "), self.tokens.len(), self.quota)
     }
 }
 
@@ -331,6 +344,14 @@ mod tests {
 
     use super::*;
     use crate::layout::{LayoutChange, LayoutRefusal};
+
+    #[test]
+    fn no_key_is_under_two_writable_prefixes() {
+        let rights = ["write:default/ab", "read:default", "write:*/a", "write:default/b", "admin:other"];
+        let user = User { grants: rights.map(|right| right.parse().expect("a right")).into(), ..User::default() };
+        assert_eq!(user.writable(&BucketName::default_bucket()), [b"a", b"b"]);
+        assert_eq!(user.writable(&"other".parse().expect("a name")), [b""]);
+    }
 
     fn kim() -> UserName {
         "kim".parse().expect("a name")

@@ -20,6 +20,7 @@ use crate::layout::{BUCKETS_MAX, Group, Layout};
 use crate::range::{HeldKey, HeldPage, Range};
 use crate::runtime::{Page, StoredPart};
 use crate::tasks::commit::Said;
+use crate::tasks::usage::Held;
 
 /// Most requests in one message: as many as `peer.batch_max` and `hints.replay_batch` may be set to. The smallest ones
 /// take a few bytes each, so a frame could hold millions, and hold up a thread for as long as they take.
@@ -55,7 +56,7 @@ pub enum Question {
     Store(Arc<Layout>),
     /// Which versions of this key do you hold, after so many? Together they are too large for one message.
     Versions(BucketId, Bytes, u32),
-    /// How much do you hold of these buckets?
+    /// How much do you hold of these buckets, and under the prefixes of users with a size?
     Usage(#[serde(deserialize_with = "at_most::<_, _, BUCKETS_MAX>")] Vec<BucketId>),
     /// Have your proposer take this step of a transaction.
     Propose(Box<Proposal>),
@@ -97,8 +98,8 @@ pub enum Answer {
     Retire(Vec<Retired>),
     /// The key without its versions, how many of those are live, and the next of them.
     Versions(Siblings, u64, Vec<(Dot, Version)>),
-    /// What the node holds of each of their partitions.
-    Usage(Vec<(StoredPart, Usage)>),
+    /// What the node holds.
+    Usage(Held),
     /// What the key has decided.
     Proposed(Box<Result<Said, Failure>>),
 }
@@ -119,7 +120,7 @@ impl Answer {
             Self::Versions(rest, _, page) => {
                 rest.bytes() + page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum::<usize>()
             }
-            Self::Usage(parts) => size_of_val(parts.as_slice()),
+            Self::Usage(held) => held.values().map(|parts| parts.len() * size_of::<(StoredPart, Usage)>()).sum(),
             Self::Proposed(said) => said.iter().flat_map(|said| &said.siblings).map(Siblings::bytes).sum(),
             Self::Done | Self::Refused(_) | Self::Retire(_) => 0,
         }

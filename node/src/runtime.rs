@@ -182,6 +182,8 @@ pub trait Storage {
 pub struct Walk {
     /// Where they lie.
     pub part: StoredPart,
+    /// Only keys that begin so.
+    pub prefix: Bytes,
     /// Only keys above this one.
     pub after: Option<Bytes>,
     /// Only keys in these leaves of the hash tree, which are in order.
@@ -194,14 +196,14 @@ impl Walk {
     /// All of a part, from its first key on.
     #[must_use]
     pub fn over(part: StoredPart, limit: PageLimit) -> Self {
-        Self { part, after: None, leaves: None, limit }
+        Self { part, prefix: Bytes::new(), after: None, leaves: None, limit }
     }
 
-    /// Whether a key is in the leaves that are wanted.
+    /// Whether a key has the prefix, and is in the leaves that are wanted.
     #[must_use]
     pub fn wants(&self, key: &[u8]) -> bool {
         let leaf = || quorate_anti_entropy::tree::leaf(key);
-        self.leaves.as_ref().is_none_or(|leaves| leaves.binary_search(&leaf()).is_ok())
+        key.starts_with(&self.prefix) && self.leaves.as_ref().is_none_or(|leaves| leaves.binary_search(&leaf()).is_ok())
     }
 }
 

@@ -13,7 +13,7 @@
 //! | [`scan`] | reads a page of keys for a client |
 //! | [`commit`] | asks the keys of a transaction for their votes, and tells them the outcome |
 //! | [`transactions`] | runs that on a node, settles transactions that were left, tidies logs |
-//! | [`usage`] | counts what buckets hold, for their quotas |
+//! | [`usage`] | counts what buckets and users hold, for their quotas |
 //! | [`serve`] | answers what the tasks of other nodes ask |
 
 pub mod commit;
@@ -27,7 +27,7 @@ pub mod serve;
 pub mod transactions;
 pub mod usage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -38,10 +38,9 @@ use futures::future::{Either, select};
 use futures::task::AtomicWaker;
 use quorate_anti_entropy::HandoffOptions;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{BucketId, KeyRecord, Tick};
+use quorate_protocol::{KeyRecord, Tick};
 use quorate_ring::{NodeId, RingEpoch};
 
-use crate::access::quota::Usage;
 use crate::coordinator::NoAnswer;
 use crate::question::{Answer, Question};
 use crate::replica::Served;
@@ -88,7 +87,7 @@ pub struct Tasks {
     pub transactions: transactions::Transactions,
     moves: Mutex<Moves>,
     undecided: Mutex<Undecided>,
-    usage: Mutex<BTreeMap<BucketId, Usage>>,
+    usage: Mutex<usage::Counts>,
     /// The ring epoch of the last layout that was stored. While this is locked, no other layout is put in force.
     stored_epoch: futures::lock::Mutex<RingEpoch>,
     /// Held while waiting for that lock, which is not fair: a task that locks it again and again would keep it.
@@ -148,8 +147,8 @@ impl Tasks {
         self.undecided.lock().expect("nobody panics while it notes a key")
     }
 
-    /// What those buckets hold whose size is limited, as of the last count.
-    pub fn usage(&self) -> MutexGuard<'_, BTreeMap<BucketId, Usage>> {
+    /// What those buckets and users hold whose size is limited, as of the last count.
+    pub fn usage(&self) -> MutexGuard<'_, usage::Counts> {
         self.usage.lock().expect("nobody panics while it counts")
     }
 

@@ -37,7 +37,7 @@ use crate::tls::TlsTrouble;
 pub const MAGIC: [u8; 4] = *b"QRTE";
 
 /// Raised by every change of the wire that is not an addition at the end.
-pub const PROTOCOL_VERSION: u16 = 17;
+pub const PROTOCOL_VERSION: u16 = 18;
 
 /// Longest hello in bytes; a hello is a few names and numbers.
 const HELLO_BYTES_MAX: u16 = 4096;

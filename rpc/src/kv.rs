@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_node::access::Principal;
-use quorate_node::access::quota::Usage;
+use quorate_node::access::quota::{Payer, Usage};
 use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal};
 use quorate_node::range::Range;
 use quorate_node::watch::Followed;
@@ -661,8 +661,8 @@ pub trait KeyValue {
     async fn doors() -> Doors;
     /// What the node's own replica holds of a key. No other one is asked, and nothing is repaired.
     async fn copy(bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure>;
-    /// What each bucket holds in the whole cluster, as far as nodes answer. Only operators may ask.
-    async fn usage() -> Result<BTreeMap<BucketId, Usage>, Failure>;
+    /// What each bucket holds, and each user with a size, as far as nodes answer. Only operators may ask.
+    async fn usage() -> Result<BTreeMap<Payer, Usage>, Failure>;
     /// The newest lines of the node's audit log. Only operators may ask.
     async fn audit() -> Result<Vec<Act>, Failure>;
     /// Applies all parts of a transaction, or none.

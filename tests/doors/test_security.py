@@ -122,7 +122,7 @@ def test_only_its_own_certificate_makes_a_node(own):
     trusting = {"AUTHORITY": "foreign/authority.pem"}
     assert "its certificate is of another authority" in own.run("status", login=trusting, code=10)
     # The hello of a node: no cluster, the class Peer, from n2 to n1, nothing remembered, no topology, no login.
-    hello = b"QRTE\x00\x11\x00\x08" + bytes([0, 1, 1, 2, 1, 0, 0, 0])
+    hello = b"QRTE\x00\x12\x00\x08" + bytes([0, 1, 1, 2, 1, 0, 0, 0])
     for certificate in None, "tls/admin.pem", "tls/n3.pem":
         with counted(own, 'quorate_logins_refused_total{reason="no_right"}'):
             (stranger := Connection((own.host(), 7400), own.context(certificate))).send(hello)
@@ -167,7 +167,7 @@ def test_a_node_joins_and_leaves_by_its_certificate(own):
     own.run("user", "list", login={"CERTIFICATE": "tls/n4.pem"})
     # The hello of a client that asks in the name of anybody, as only a node may.
     kept = Connection((own.host(), 7400), own.context("tls/n4.pem"))
-    kept.send(b"QRTE\x00\x11\x00\x07" + bytes([0, 0, 0, 0, 1, 1, 0]))
+    kept.send(b"QRTE\x00\x12\x00\x07" + bytes([0, 0, 0, 0, 1, 1, 0]))
     assert b"shop" in kept.input.read(int.from_bytes(kept.input.read(8)[6:], "big"))
     own.run("node", "remove", "n4", "--yes")
     assert "the certificate is revoked" in own.run("user", "list", login={"CERTIFICATE": "tls/n4.pem"}, node=1, code=10)
@@ -372,6 +372,57 @@ def test_a_full_bucket_takes_nothing_more(tmp_path, level):
         nodes.start(2)
         nodes.until_ready()
         assert nodes.json("quota", "list", node=2)["buckets"][0]["bytes_max"] == 400
+
+
+def test_commands_on_one_key_do_not_get_around_a_rate(own):
+    own.user("many", "write:default", options=["--operations-per-second", "2"])
+    connections, begun = [own.redis("many") for _ in range(40)], time.monotonic()
+    for connection in connections:
+        connection.send(encode("INCR", "many"))
+    counted = [answer for answer in (connection.read()[1] for connection in connections) if isinstance(answer, int)]
+    assert 1 <= len(counted) <= 4 + 2 * (time.monotonic() - begun)
+
+
+def test_a_user_holds_the_keys_that_it_may_write(own):
+    def put(key, value="x", user="kim", node=1):
+        return own.http("PUT", f"/v1/kv/{key}?level=quorum", user, node=node, data=value)
+
+    def held():
+        return [(user["name"], user["keys"], user["bytes"]) for user in own.json("quota", "list")["users"]]
+
+    own.run("bucket", "create", "own")
+    own.user("kim", "write:default/k:", "write:default/k:a", "write:own", "read:*")
+    own.user("lee", "write:default")
+    own.run("mput", *(word for key in range(600) for word in (f"k:{{a}}{key:03}", "x")))
+    assert all(put(key, user="lee").ok for key in ("default/k", "default/k;", "default/k:a"))
+    eventually(lambda: put("own/a").ok)
+    own.run("user", "set", "kim", "--keys", "602")
+    eventually(lambda: held() == [("kim", 602, 600 * 9 + 4 + 2)])
+    for node in 1, 2, 3:
+        eventually(lambda: put("own/b", node=node).status_code == 429 or not own.run("del", "b", "--bucket", "own"))
+    assert "user kim has reached its quota of 602 keys" in put("default/k:b").text
+    assert put("default/k:a", "longer").ok and put("default/l", user="lee").ok
+    # What nobody can be asked for counts as it did before.
+    own.run("bucket", "create", "single", "--replicas", "1")
+    own.user("max", "write:single/m", options=["--keys", "60"])
+    own.run("mput", "--bucket", "single", *(word for key in range(60) for word in (f"m{key}", "x")))
+    eventually(lambda: put("single/m0", "x", "max").ok and ("max", 60) in [user[:2] for user in held()])
+    eventually(lambda: put("single/m", user="max").status_code == 429 or not own.run("del", "m", "--bucket", "single"))
+    own.kill(3)
+    for key in range(30):
+        assert put(f"single/more{key}", user="max").status_code == 429
+    own.run("user", "remove", "max")
+    eventually(lambda: held() == [("kim", 602, 600 * 9 + 9 + 2)])
+    assert own.http("DELETE", "/v1/kv/own/a", "kim").ok
+    eventually(lambda: put("default/k:b").ok)
+
+
+def test_a_full_user_does_not_hold_up_the_log_of_another(own):
+    kim, lee = own.user("kim", "write:default", options=["--keys", "1"]), own.user("lee", "write:default/lee:")
+    eventually(lambda: "quota" in own.run("put", f"k{time.time()}", "x", login=kim, node=1, code=None))
+    time.sleep(1)
+    own.run("log", "push", "lee:log", stdin="x\n" * 70, login=lee)
+    eventually(lambda: "lee:log/" in own.run("keys"))
 
 
 def test_logs_and_pops_do_not_get_around_a_quota(tmp_path):

@@ -12,7 +12,7 @@ use quorate_node::layout::{Layout, LayoutChange};
 use quorate_rpc::login::SECRET_BYTES_MAX;
 use serde_json::json;
 
-use super::quota::{RateOptions, shown};
+use super::quota::{Limits, shown};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::globals::{Globals, Output, operator};
@@ -64,7 +64,7 @@ struct Wanted {
     #[arg(long, conflicts_with = "password")]
     no_password: bool,
     #[command(flatten)]
-    rates: RateOptions,
+    limits: Limits,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -135,7 +135,7 @@ async fn set(
         user.grants.retain(|grant| !wanted.disallow.contains(grant) && !wanted.allow.contains(grant));
         user.grants.extend(wanted.allow.iter().cloned());
         user.password = hash.clone().or(user.password).filter(|_| !wanted.no_password);
-        user.rates = wanted.rates.over(user.rates);
+        user.quota = wanted.limits.over(user.quota);
         Ok(LayoutChange::Access(AccessChange::SetUser(wanted.name.clone(), user)))
     };
     print(&*layout::change(client, None, change).await?, Some(&wanted.name), output)
@@ -193,21 +193,22 @@ fn print(layout: &Layout, only: Option<&UserName>, output: Output) -> Result<(),
         let fields = |(name, user): (&UserName, &User)| {
             json!({
                 "name": name, "rights": user.grants, "password": user.password.is_some(), "tokens": user.tokens.len(),
-                "operations_per_second": user.rates.operations, "bytes_per_second": user.rates.bytes,
+                "operations_per_second": user.quota.rates.operations, "bytes_per_second": user.quota.rates.bytes,
+                "keys_max": user.quota.keys, "bytes_max": user.quota.bytes,
             })
         };
         return output::print_json(&json!({ "outcome": "ok", "users": users.map(fields).collect::<Vec<_>>() }));
     }
     let mut table = Columns::new(&["user", "password", "#tokens", "#operations/s", "#bytes/s", "rights"]);
-    for (name, User { grants, password, tokens, rates }) in users {
+    for (name, User { grants, password, tokens, quota }) in users {
         let password = if password.is_some() { "yes" } else { "no" }.to_owned();
         let grants = grants.iter().map(Grant::to_string).collect::<Vec<_>>().join(" ");
         table.row([
             name.to_string(),
             password,
             tokens.len().to_string(),
-            shown(rates.operations),
-            shown(rates.bytes),
+            shown(quota.rates.operations),
+            shown(quota.rates.bytes),
             grants,
         ]);
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt;
 use quorate_client::{Client, ClientBuilder, Level, NodeId, OpId, Outcome, Receipt, Sibling, Status, Topology};
-use quorate_node::access::quota::Usage;
+use quorate_node::access::quota::{Payer, Usage};
 use quorate_node::layout::Layout;
 use quorate_protocol::BucketProperties;
 use quorate_protocol::chain::once::{Lookup, Recorded};
@@ -484,7 +484,7 @@ impl KeyValue for Server {
 
     async fn scrub(self, _: tarpc::context::Context) {}
 
-    async fn usage(self, _: tarpc::context::Context) -> Result<BTreeMap<BucketId, Usage>, Failure> {
+    async fn usage(self, _: tarpc::context::Context) -> Result<BTreeMap<Payer, Usage>, Failure> {
         Ok(BTreeMap::new())
     }
 

@@ -46,6 +46,10 @@ impl Grant {
     /// `admin:*`.
     pub const EVERYTHING: Self = Self { right: Right::Admin, bucket: None, prefix: String::new() };
 
+    pub(super) fn prefix(&self) -> &[u8] {
+        self.prefix.as_bytes()
+    }
+
     pub(super) fn covers(&self, right: Right, bucket: Option<&BucketName>, prefix: &[u8]) -> bool {
         let is_of_bucket = self.bucket.is_none() || self.bucket.as_ref() == bucket;
         self.right >= right && is_of_bucket && prefix.starts_with(self.prefix.as_bytes())

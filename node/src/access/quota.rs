@@ -1,4 +1,4 @@
-//! Quotas: how much a user or a bucket may ask of one node in a second, and how much a bucket may hold.
+//! Quotas: how much a user or a bucket may ask of one node in a second, and how much it may hold.
 //!
 //! **Promise.** Over any time, a node begins no more than the rate allows for that time and one second more, plus one
 //! request. What is over a quota is not applied.
@@ -27,7 +27,7 @@ const SECOND_NANOS: u64 = 1_000_000_000;
 /// Longest wait of a request for its turn, in microseconds: well below the time within which a write must begin.
 const WAIT_MICROS_MAX: u64 = 50_000;
 
-/// When to try again after a bucket was full, in milliseconds: nodes count it anew within that time.
+/// When to try again after a size was reached, in milliseconds: nodes count it anew within that time.
 const RECOUNTED_MS: u64 = 1_000;
 
 /// How much one node does in a second. None stands for no limit.
@@ -39,10 +39,10 @@ pub struct Rates {
     pub bytes: Option<NonZeroU64>,
 }
 
-/// The quota of a bucket. None stands for no limit.
+/// The quota of a bucket or of a user. A user holds the keys that it may write. None stands for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Quota {
-    /// For all its users together.
+    /// Of a bucket: for all its users together.
     pub rates: Rates,
     /// Keys with a value, in the whole cluster.
     pub keys: Option<NonZeroU64>,
@@ -50,7 +50,7 @@ pub struct Quota {
     pub bytes: Option<NonZeroU64>,
 }
 
-/// What a bucket or a part of it holds.
+/// What a bucket or a user holds, or a part of that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// Keys with a value.
@@ -60,7 +60,7 @@ pub struct Usage {
 }
 
 /// Whose quota it is.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Payer {
     /// A user's.
     User(UserName),
@@ -151,21 +151,29 @@ impl Meters {
     }
 }
 
+impl Usage {
+    /// Both together.
+    #[must_use]
+    pub fn and(self, more: Self) -> Self {
+        Self { keys: self.keys.saturating_add(more.keys), bytes: self.bytes.saturating_add(more.bytes) }
+    }
+}
+
 impl Quota {
-    /// Whether it limits what the bucket holds.
+    /// Whether it limits what is held.
     #[must_use]
     pub fn limits_size(&self) -> bool {
         self.keys.is_some() || self.bytes.is_some()
     }
 
-    /// Whether a bucket that holds so much takes a write that adds a key, or bytes.
+    /// Whether one who holds so much may add a key, or bytes.
     ///
     /// # Errors
     /// It is full.
-    pub fn takes(&self, bucket: &BucketName, held: Usage, (adds_key, adds_bytes): (bool, bool)) -> Result<(), Reason> {
+    pub fn takes(&self, payer: &Payer, held: Usage, (adds_key, adds_bytes): (bool, bool)) -> Result<(), Reason> {
         let keys = self.keys.filter(|most| adds_key && held.keys >= most.get()).map(Limit::Keys);
         let bytes = self.bytes.filter(|most| adds_bytes && held.bytes >= most.get()).map(Limit::Bytes);
-        let full = |limit| Reason::OverQuota { of: format!("bucket {bucket}"), limit, retry_after_ms: RECOUNTED_MS };
+        let full = |limit| Reason::OverQuota { of: payer.to_string(), limit, retry_after_ms: RECOUNTED_MS };
         keys.or(bytes).map(full).map_or(Ok(()), Err)
     }
 }
@@ -176,12 +184,6 @@ impl fmt::Display for Payer {
             Self::User(name) => write!(f, "user {name}"),
             Self::Bucket(name) => write!(f, "bucket {name}"),
         }
-    }
-}
-
-impl fmt::Display for Rates {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Quota { rates: *self, ..Quota::default() }.fmt(f)
     }
 }
 
@@ -247,7 +249,8 @@ mod tests {
     #[test]
     fn a_full_bucket_takes_what_adds_nothing() {
         let quota = Quota { keys: NonZeroU64::new(2), bytes: NonZeroU64::new(100), ..Quota::default() };
-        let takes = |keys, bytes, adds| quota.takes(&BucketName::default_bucket(), Usage { keys, bytes }, adds).is_ok();
+        let bucket = Payer::Bucket(BucketName::default_bucket());
+        let takes = |keys, bytes, adds| quota.takes(&bucket, Usage { keys, bytes }, adds).is_ok();
         assert!(takes(1, 99, (true, true)) && takes(2, 99, (false, true)) && takes(2, 100, (false, false)));
         assert!(!takes(2, 99, (true, true)) && !takes(1, 100, (false, true)));
     }

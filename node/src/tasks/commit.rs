@@ -30,7 +30,7 @@ use quorate_protocol::limits::{TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::log::{LogChange, Tail};
 use quorate_protocol::outcome::{Excess, Failure, Outcome, Reason};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{Attempt, Body, BucketId, Defect, OpId, Options, Siblings};
+use quorate_protocol::{Attempt, Body, Defect, OpId, Options, Siblings};
 use serde::{Deserialize, Serialize};
 
 use crate::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
@@ -50,8 +50,8 @@ pub trait Chains {
     fn options(&self) -> Options;
     /// Has a key decide a change, and tries again until the time for this step is up. [`Change::Identity`] is a read.
     fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> impl Future<Output = Result<Said, Failure>>;
-    /// Whether a bucket holds as much as its quota allows.
-    fn is_full(&self, _: BucketId) -> bool {
+    /// Whether the key's bucket holds as much as its quota allows, or all users do who may write the key.
+    fn is_full(&self, _: &KeyName) -> bool {
         false
     }
     /// Says that all keys of a transaction have its outcome. It may get lost.
@@ -409,7 +409,7 @@ pub async fn tidy_log(chains: &impl Chains, name: &KeyName) -> Result<bool, Fail
     let [value] = &state.values().collect::<Vec<_>>()[..] else { return Ok(false) };
     let Some(tail) = Tail::of(value) else { return Ok(false) };
     // A writer can replace the tail before it is cut, and so have its entries stored again and again.
-    let chunks: Vec<_> = if chains.is_full(name.bucket) { Vec::new() } else { tail.full_chunks(options).collect() };
+    let chunks: Vec<_> = if chains.is_full(name) { Vec::new() } else { tail.full_chunks(options).collect() };
     let (trimmed, len) = tail.trimmed_chunks(options);
     let copied = chunks.last().map_or(tail.start, Tail::end);
     let tidied = |copied| {

@@ -398,7 +398,7 @@ pub(super) async fn keys(
         let bytes = key.len() + versions.as_ref().map_or(0, Siblings::bytes);
         Some(((offered(listed, role), versions), bytes))
     };
-    let page = walk(node, Walk { part, after, leaves: Some(leaves.leaves), limit }, pick).await;
+    let page = walk(node, Walk { after, leaves: Some(leaves.leaves), ..Walk::over(part, limit) }, pick).await;
     if page == Err(Refusal::Damaged) {
         // This fails too, and leaves the part without a sum: nobody takes it for whole any more.
         count(node, part).await;

@@ -17,10 +17,12 @@ use quorate_protocol::chain::votes::{KeyName, Transaction};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::tally::Needed;
-use quorate_protocol::{Attempt, BucketId, Level, OpId, Options, Tick};
+use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::Signal;
+use crate::access::quota::{Payer, Quota};
+use crate::access::{Grant, User};
 use crate::coordinator::NoAnswer;
 use crate::question::{Answer, FINISHED_MAX, Proposal, Question};
 use crate::runtime::{Event, Runtime};
@@ -278,10 +280,19 @@ impl<R: Runtime> Chains for Cluster<'_, R> {
         }
     }
 
-    fn is_full(&self, bucket: BucketId) -> bool {
-        let (layout, held) = (self.node.layout(), self.node.tasks().usage().get(&bucket).copied().unwrap_or_default());
-        let quota = layout.buckets().get(&bucket).and_then(|it| layout.access().quotas.get_key_value(&it.name));
-        quota.is_some_and(|(name, quota)| quota.takes(name, held, (true, true)).is_err())
+    fn is_full(&self, KeyName { bucket, key }: &KeyName) -> bool {
+        let layout = self.node.layout();
+        let (access, Some(bucket)) = (layout.access(), layout.buckets().get(bucket)) else { return false };
+        let usage = self.node.tasks().usage();
+        let is_full = |payer: Payer, quota: &Quota| quota.takes(&payer, usage.of(&payer), (true, true)).is_err();
+        // An administrator may write any key, so it does not count.
+        let may_write = |user: &User| {
+            !user.grants.contains(&Grant::EVERYTHING)
+                && user.writable(&bucket.name).iter().any(|it| key.starts_with(it))
+        };
+        let mut writers = access.users.iter().filter(|(_, user)| may_write(user)).peekable();
+        access.quotas.get(&bucket.name).is_some_and(|quota| is_full(Payer::Bucket(bucket.name.clone()), quota))
+            || (writers.peek().is_some() && writers.all(|(name, user)| is_full(Payer::User(name.clone()), &user.quota)))
     }
 
     fn finished(&self, transaction: &Transaction) {

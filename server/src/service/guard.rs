@@ -256,13 +256,13 @@ impl KvService {
         if !keys.client.is_none_or(|client| self.owns(client)) {
             return Err(Reason::ForeignOperation);
         }
-        let quota = bucket.and_then(|bucket| layout.access().quotas.get_key_value(bucket));
-        let is_limited = |rates: &Rates| keys.is_metered && *rates != Rates::default();
-        let of_user = principal.user_name().zip(user.map(|user| user.rates).filter(is_limited));
-        let of_bucket = quota.map(|(name, quota)| (name, quota.rates)).filter(|(_, rates)| is_limited(rates));
-        let of_user = of_user.map(|(name, rates)| (Payer::User(name.clone()), rates));
-        let payers: Payers =
-            of_user.into_iter().chain(of_bucket.map(|(name, rates)| (Payer::Bucket(name.clone()), rates))).collect();
+        let of_user = principal.user_name().zip(user).filter(|(_, user)| user.quota != Quota::default());
+        let of_bucket = bucket.and_then(|bucket| layout.access().quotas.get_key_value(bucket));
+        let quotas = of_user.map(|(name, user)| (Payer::User(name.clone()), user.quota)).into_iter();
+        let quotas: SmallVec<[_; 2]> =
+            quotas.chain(of_bucket.map(|(name, quota)| (Payer::Bucket(name.clone()), *quota))).collect();
+        let limited = quotas.iter().filter(|(_, quota)| keys.is_metered && quota.rates != Rates::default());
+        let payers: Payers = limited.map(|(payer, quota)| (payer.clone(), quota.rates)).collect();
         if !payers.is_empty() {
             let cost =
                 Cost { operations: 1, bytes: (keys.key.len() + keys.value.map_or(0, |value| value.bytes)) as u64 };
@@ -271,21 +271,23 @@ impl KvService {
                 sleep(Duration::from_micros(wait)).await;
             }
         }
-        if let Some((quota, Value { bytes, replaces: Some(replaces), .. })) = quota.zip(keys.value) {
-            self.has_room(&keys, quota, (bytes, replaces)).await?;
+        if let Some(Value { bytes, replaces: Some(replaces), .. }) = keys.value {
+            for (payer, quota) in quotas.iter().filter(|(_, quota)| quota.limits_size()) {
+                self.has_room(&keys, (payer, quota), (bytes, replaces)).await?;
+            }
         }
         Ok(payers)
     }
 
-    /// A bucket that is full still takes what adds nothing. Only then is the key looked at.
+    /// Who is full may still write what adds nothing. Only then is the key looked at.
     async fn has_room(
         &self,
         keys: &Keys<'_>,
-        (name, quota): (&BucketName, &Quota),
+        (payer, quota): (&Payer, &Quota),
         (bytes, replaces): (usize, &WriteContext),
     ) -> Result<(), Reason> {
-        let held = self.node.tasks.usage().get(&keys.bucket).copied().unwrap_or_default();
-        let Err(full) = quota.takes(name, held, (true, true)) else { return Ok(()) };
+        let held = self.node.tasks.usage().of(payer);
+        let Err(full) = quota.takes(payer, held, (true, true)) else { return Ok(()) };
         let (bucket, key) = (keys.bucket, keys.key.clone());
         // Replicas show a linearizable write a moment after it was acknowledged; two of them do so sooner than one.
         let look = ReadRequest { bucket, key, level: Some(Level::Quorum), seen: None, micros_left: LOOK_MICROS };
@@ -299,7 +301,7 @@ impl KvService {
         };
         let freed = found.siblings.iter().filter(is_replaced).map(|it| it.value.len()).reduce(usize::saturating_add);
         let adds_key = found.siblings.is_empty() || keys.value.is_some_and(|value| value.is_pushed);
-        quota.takes(name, held, (adds_key, freed.is_none_or(|freed| bytes > freed)))
+        quota.takes(payer, held, (adds_key, freed.is_none_or(|freed| bytes > freed)))
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
 use quorate_anti_entropy::Trees;
-use quorate_node::access::quota::Usage;
+use quorate_node::access::quota::{Payer, Usage};
 use quorate_node::layout::Layout;
 use quorate_node::runtime::Storage;
 use quorate_node::tasks::usage;
@@ -201,9 +201,8 @@ impl KeyValue for KvService {
         Ok(LayoutReply::new(self.shown(layout), key))
     }
 
-    async fn usage(self, _: Context) -> Result<BTreeMap<BucketId, Usage>, Failure> {
-        let buckets = self.node.placement.layout().buckets().keys().copied().filter(|_| self.is_operators).collect();
-        Ok(Box::pin(usage::count(&*self.node, buckets)).await)
+    async fn usage(self, _: Context) -> Result<BTreeMap<Payer, Usage>, Failure> {
+        Ok(if self.is_operators { Box::pin(usage::count(&*self.node)).await } else { BTreeMap::new() })
     }
 
     async fn audit(self, _: Context) -> Result<Vec<Act>, Failure> {

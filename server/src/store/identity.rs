@@ -19,7 +19,7 @@ use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// The format that is written.
-pub const FORMAT: u32 = 11;
+pub const FORMAT: u32 = 12;
 
 /// The file's name in the data directory.
 pub(super) const FILE: &str = "identity";
@@ -204,10 +204,10 @@ mod tests {
 
     /// The file is on disks. Whoever changes it raises the format.
     #[test]
-    fn the_text_of_format_11_is_frozen() {
+    fn the_text_of_format_12_is_frozen() {
         insta::assert_snapshot!(sample().text(), @r#"
         {
-          "format": 11,
+          "format": 12,
           "cluster": "reef",
           "node": 3,
           "nonce": "0000000000000000000000000000feed",
@@ -219,7 +219,7 @@ mod tests {
               11
             ]
           },
-          "crc32c": 1866107842
+          "crc32c": 2853270371
         }
         "#);
         assert_eq!(Identity::parse(sample().text().as_bytes()).expect("it was just written"), sample());

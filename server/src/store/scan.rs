@@ -32,14 +32,11 @@ pub(super) fn page<T>(
     mut pick: impl FnMut(&[u8], KeyRecord) -> Option<(T, usize)>,
 ) -> Result<Page<T>, StoreError> {
     let prefix = prefix(part.1, part.0);
-    let mut from = prefix.to_vec();
-    if let Some(after) = after {
-        // The least byte string above a key is the key with a zero byte behind it.
-        from.extend_from_slice(after);
-        from.push(0);
-    }
+    let first = [&prefix[..], &wanted.prefix].concat();
+    // The least byte string above a key is the key with a zero byte behind it.
+    let from = after.as_ref().map_or_else(|| first.clone(), |after| [&prefix[..], after, &[0]].concat());
     let engine = database.open_part(*part)?;
-    let mut walk = engine.records_between(&from, after_prefix(&prefix));
+    let mut walk = engine.records_between(&from, after_prefix(&first));
     let mut page = Page { entries: Vec::new(), more: false };
     let (mut bytes, mut give_way) = (0, giving_way());
     while let Some((stored, value)) = walk.item() {
