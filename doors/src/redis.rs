@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   parser --> connection --> table --+--> strings, collections, sorted, expiry: what becomes of a key's `cell`
-//!                  ^                  |        `keys` runs that as a read, a write, or one of the `updates`
+//!                  ^                  |        `keys` runs that as a read, a `shared` write, or one of the `updates`
 //!   reply ---------+                  +--> session, transaction, scan, cluster, about, extension
 //! ```
 //!
@@ -30,6 +30,7 @@ mod recent;
 mod reply;
 mod scan;
 mod session;
+mod shared;
 mod sorted;
 mod strings;
 mod table;
@@ -62,6 +63,7 @@ struct Door {
     clients: Arc<Clients>,
     pace: Arc<Pace>,
     updates: updates::Updates,
+    shared: shared::Shared,
     recent: recent::Recent,
     cursors: scan::Cursors,
     /// The addresses of all nodes that answer.
@@ -78,6 +80,7 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         clients: Arc::clone(clients),
         pace: Arc::default(),
         updates: Default::default(),
+        shared: Default::default(),
         recent: Default::default(),
         cursors: Default::default(),
         addresses: Cached::default(),

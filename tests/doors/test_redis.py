@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -88,6 +89,47 @@ def test_a_watched_key_that_expires_ends_the_transaction(cluster, redis):
     eventually(is_watched_in_time)
     eventually(lambda: other("EXISTS", "brief") == 0)
     assert [redis("MULTI"), redis("INCR", "brief"), redis("EXEC")] == ["OK", "QUEUED", None]
+
+
+def at_once(cluster, commands):
+    """Sends each command on a connection of its own, before any answer is read."""
+    connections = [cluster.connect() for _ in commands]
+    for connection, command in zip(connections, commands):
+        connection.send(encode(*command))
+    return [connection.read()[1] for connection in connections]
+
+
+def test_additions_that_share_a_request_get_their_own_sums(cluster, redis):
+    def add(amount):
+        connection = cluster.connect()
+        return [(connection("INCRBY", "busy", amount), amount) for _ in range(50)]
+
+    def requests():
+        return sum(cluster.metric("quorate_lin_rounds_count", node) for node in (1, 2, 3))
+
+    before = requests()
+    with ThreadPoolExecutor(32) as pool:
+        sums = sorted(itertools.chain(*pool.map(add, range(1, 33))))
+    assert [total - amount for total, amount in sums] == [0] + [total for total, _ in sums[:-1]]
+    assert int(redis("GET", "busy")) == 50 * sum(range(1, 33))
+    assert 0 < requests() - before < len(sums)
+
+
+def test_of_additions_near_the_limit_those_succeed_that_fit(cluster, redis):
+    most = 2**63 - 1
+    assert redis("SET", "nearly", most - 5) == "OK"
+    answers = at_once(cluster, [("INCR", "nearly")] * 30 + [("INCRBY", "nearly", most)] * 3)
+    assert sorted(answer for answer in answers if isinstance(answer, int)) == list(range(most - 4, most + 1))
+    assert answers.count("-ERR increment or decrement would overflow") == 28
+
+
+def test_writes_that_share_a_request_are_answered_when_one_of_them_is_written(cluster, redis):
+    for turn in range(20):
+        assert set(at_once(cluster, [("SET", "wanted", f"{turn}.{it}") for it in range(20)])) == {"OK"}
+        assert redis("GET", "wanted").startswith(f"{turn}.")
+    with cluster.fault("partition n1|n2,n3"):
+        answers = at_once(cluster, [("SET", "wanted", it) for it in range(20)])
+        assert all(answer.startswith(("-UNAVAILABLE", "-UNKNOWN")) for answer in answers), answers
 
 
 def test_the_newest_sibling_is_shown_and_changed(redis):

@@ -265,7 +265,8 @@ fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, re
     headers.insert(const { HeaderName::from_static("quorate-level") }, header(receipt.level));
     headers.insert(const { HeaderName::from_static("quorate-context") }, header(context));
     headers.extend(token.map(|token| (ETAG, header(format_args!("\"{token}\"")))));
-    headers.insert(const { HeaderName::from_static("server-timing") }, header(timing));
+    headers
+        .insert(const { HeaderName::from_static("server-timing") }, timing.try_into().expect("it is printable ASCII"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
 }
 

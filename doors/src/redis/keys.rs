@@ -9,6 +9,7 @@ use futures::stream::iter;
 use quorate_client::{
     Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Level, Reason, Sibling,
 };
+use quorate_node::access::UserName;
 use quorate_protocol::bucket::Counts;
 use quorate_protocol::record::WriteMode;
 use quorate_server::Visit;
@@ -17,6 +18,7 @@ use super::Door;
 use super::cell::{Cell, Edit, Step};
 use super::collections::{Planned, number};
 use super::reply::{Answer, NO_INTEGER, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG, integer};
+use super::shared::Blind;
 use super::strings::amount;
 
 /// Keys of one command that are worked on at a time.
@@ -103,6 +105,7 @@ pub(super) struct Keys {
     pub(super) level: Option<Level>,
     /// Whose the bucket is: each login has a client of its own.
     pub(super) client: ClientId,
+    pub(super) user: Option<UserName>,
     /// At that level.
     pub(super) bucket: Bucket,
     pub(super) visit: Arc<Visit>,
@@ -155,40 +158,33 @@ impl Keys {
                 let Ok(edit) = plan(args) else { return Box::pin(self.read(step, key, args)).await };
                 return Box::pin(self.edit(key, edit)).await;
             }
-            Does::Merge => match Box::pin(self.merge(step, key, args)).await? {
-                Some(reply) => return Ok(reply),
-                None => None,
-            },
+            Does::Merge => Box::pin(self.merge(step, key, args)).await?,
             Does::Add(sign) if self.merges_counts() => return Box::pin(self.edit(key, counted(sign, args)?)).await,
-            Does::Add(sign) => Some(self.bucket.incr(key, amount(sign, args)?).await.map(Reply::Integer)),
-            Does::Append => Some(self.bucket.append(key, args[0].clone()).await.map(Reply::count)),
+            Does::Add(sign) => self.change_blindly(key, Blind::Add(amount(sign, args)?)).await?.map(Reply::Integer),
+            Does::Append => match self.bucket.append(key, args[0].clone()).await {
+                Err(error) if is_inapplicable(&error) => None,
+                length => Some(Reply::count(length.inspect(|_| self.door.recent.note(key))?)),
+            },
             Does::Write => {
                 // A trial shows whether the command depends on what is there.
                 let mut trial = Cell::new(Body::Tombstone, self.door.node.now_ms());
                 let answer = step(&mut trial, args);
                 if !trial.was_read {
                     if trial.was_written {
-                        let written = self.bucket.write(key, trial.into_body()).await?;
-                        written.token().inspect(|_| self.door.recent.note(key));
+                        self.change_blindly(key, Blind::Write(trial.into_body())).await?;
                     }
                     return answer;
                 }
                 None
             }
         };
-        match by_node {
-            Some(Ok(reply)) => {
-                self.door.recent.note(key);
-                Ok(reply)
-            }
-            Some(Err(error)) if !is_inapplicable(&error) => Err(error.into()),
-            // The step deals with siblings, and knows the errors of Redis.
-            Some(Err(_)) | None => {
-                let (mut trial, args) = (Cell::new(Body::Tombstone, self.door.node.now_ms()), args.to_vec());
-                let by_node = step(&mut trial, &args).ok().and(trial.by_node);
-                Box::pin(self.update(key, None, Box::new(move |cell| step(cell, &args)), by_node)).await
-            }
+        if let Some(reply) = by_node {
+            return Ok(reply);
         }
+        // The step deals with siblings, and knows the errors of Redis.
+        let (mut trial, args) = (Cell::new(Body::Tombstone, self.door.node.now_ms()), args.to_vec());
+        let by_node = step(&mut trial, &args).ok().and(trial.by_node);
+        Box::pin(self.update(key, None, Box::new(move |cell| step(cell, &args)), by_node)).await
     }
 
     async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
@@ -250,7 +246,7 @@ pub(super) async fn send(bucket: &Bucket, key: &[u8], Edit(command, reply): Edit
     }
 }
 
-fn is_inapplicable(error: &Error) -> bool {
+pub(super) fn is_inapplicable(error: &Error) -> bool {
     matches!(error.reason(), Some(Reason::Inapplicable { .. }))
         && error.outcome() == quorate_client::Outcome::NotApplied
 }

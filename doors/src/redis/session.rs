@@ -86,7 +86,14 @@ fn keys(door: &Arc<Door>, (principal, db): (&Principal, usize), level: Option<Le
     let client = door.clients.of(principal);
     let bucket = client.bucket(door.node.config().redis.buckets[db].as_str());
     let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::level);
-    Arc::new(Keys { door: Arc::clone(door), level, client: client.id(), bucket, visit })
+    Arc::new(Keys {
+        door: Arc::clone(door),
+        level,
+        client: client.id(),
+        user: principal.user_name().cloned(),
+        bucket,
+        visit,
+    })
 }
 
 pub(super) fn ping(args: &[Bytes]) -> Answer {
