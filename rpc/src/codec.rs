@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 
 use bytes::{Bytes, BytesMut};
+use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -79,6 +80,40 @@ impl From<CodecError> for std::io::Error {
     }
 }
 
+/// Appends a value to `bytes`.
+///
+/// # Errors
+/// The value cannot be represented.
+pub fn encode(value: &impl Serialize, bytes: Vec<u8>) -> postcard::Result<Vec<u8>> {
+    postcard::serialize_with_flavor(value, Appended(bytes))
+}
+
+/// Most of what is written are numbers of a few bytes. A call of `memcpy` would cost more than they do.
+struct Appended(Vec<u8>);
+
+impl Flavor for Appended {
+    type Output = Vec<u8>;
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        match bytes.len() {
+            ..=10 => bytes.iter().for_each(|byte| self.0.push(*byte)),
+            _ => self.0.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Vec<u8>> {
+        Ok(self.0)
+    }
+}
+
 /// Decodes one whole frame.
 ///
 /// # Errors
@@ -99,7 +134,7 @@ impl<In, Out: Serialize> tokio_serde::Serializer<Out> for Postcard<In, Out> {
 
     fn serialize(mut self: Pin<&mut Self>, item: &Out) -> Result<Bytes, Self::Error> {
         let room = Vec::with_capacity((2 * self.last_bytes).clamp(ROOM_BYTES_MIN, ROOM_BYTES_MAX));
-        let bytes = postcard::to_io(item, room).map_err(CodecError::Encode)?;
+        let bytes = encode(item, room).map_err(CodecError::Encode)?;
         self.last_bytes = bytes.len();
         Ok(bytes.into())
     }

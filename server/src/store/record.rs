@@ -14,6 +14,7 @@
 use quorate_protocol::chain::ChainRecord;
 use quorate_protocol::record::OwnDots;
 use quorate_protocol::{KeyRecord, Siblings};
+use quorate_rpc::codec;
 use serde::{Deserialize, Serialize};
 
 /// Of records without a chain.
@@ -86,11 +87,11 @@ pub(super) fn encode(record: &KeyRecord) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(TYPICAL_BYTES);
     let encoded = if *chain == ChainRecord::default() {
         bytes.push(EVENTUAL);
-        postcard::to_io(&Eventual { own, eventual }, bytes)
+        codec::encode(&Eventual { own, eventual }, bytes)
     } else {
         bytes.push(CHAINED);
         let is_same = chain.accepted.as_ref().is_some_and(|accepted| accepted.state.siblings == *eventual);
-        postcard::to_io(&Chained { own, chain, eventual: (!is_same).then_some(eventual) }, bytes)
+        codec::encode(&Chained { own, chain, eventual: (!is_same).then_some(eventual) }, bytes)
     };
     encoded.expect("a record holds no sequence of unknown length")
 }
