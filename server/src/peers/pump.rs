@@ -4,6 +4,8 @@
 //! rule runs what else is ready, and does so up to [`TURNS_MAX`] times, as long as each turn brings more requests. On
 //! an idle node nothing else is ready, and a request goes at once; the busier the node, the longer a turn, and the more
 //! requests share a message. Answers and heartbeats that come meanwhile end a turn early and are handled after it.
+//! While turns bring nothing, they are mostly left out: the rounds of a busy key must not wait until the answers of the
+//! last round are written.
 //!
 //! A notification, which nobody waits for, goes with the next message for the peer, or after [`TOLD_WITHIN`] alone.
 //! Requests whose answers wait for the disk go in other messages than those whose answers do not.
@@ -45,6 +47,10 @@ const MESSAGES_MAX: usize = 256;
 /// Most yields before a message is sent.
 const TURNS_MAX: usize = 3;
 
+/// After so many messages in a row for which yielding brought nothing, only one in [`TRY_AGAIN_EVERY`] waits.
+const IN_VAIN_MAX: u64 = 8;
+const TRY_AGAIN_EVERY: u64 = 16;
+
 /// Longest delay of a notification that a state was chosen, which eventual reads then
 /// show.
 const TOLD_WITHIN: Duration = Duration::from_millis(2);
@@ -73,7 +79,7 @@ pub(super) async fn run(
     let mut ways = Ways::new(Instant::now());
     let mut messages = FuturesUnordered::new();
     let mut waiting = Vec::with_capacity(config.batch_max);
-    let mut told = Notifications::default();
+    let (mut told, mut turns) = (Notifications::default(), Turns::default());
     let mut layouts = node.layout_changed.subscribe();
     let begin = |batch: Batch| {
         node.metrics.messages.inc();
@@ -87,7 +93,7 @@ pub(super) async fn run(
                 if received == 0 {
                     return PeerTrouble::Broken;
                 }
-                gather(queue, &mut waiting, config.batch_max).await;
+                turns.gather(queue, &mut waiting, config.batch_max).await;
                 if !peer.is_up() {
                     // Sent by somebody who saw it up a moment ago. Dropped, they are answered with `PeerDown`.
                     waiting.clear();
@@ -151,21 +157,34 @@ async fn hear_beat(node: &Arc<Node>, peer: &Peer, connection: &Connection, pong:
     peer.answered(&node.tasks);
 }
 
-/// Yields, and collects the requests that arrive meanwhile.
-async fn gather<T>(queue: &mut mpsc::Receiver<T>, waiting: &mut Vec<T>, count_max: usize) {
-    for _ in 0..TURNS_MAX {
-        let before = waiting.len();
-        if before >= count_max {
+#[derive(Default)]
+struct Turns {
+    /// Messages since a turn has brought a request.
+    in_vain: u64,
+}
+
+impl Turns {
+    /// Yields, and collects the requests that arrive meanwhile.
+    async fn gather<T>(&mut self, queue: &mut mpsc::Receiver<T>, waiting: &mut Vec<T>, count_max: usize) {
+        self.in_vain += 1;
+        if self.in_vain > IN_VAIN_MAX && !self.in_vain.is_multiple_of(TRY_AGAIN_EVERY) {
             return;
         }
-        yield_now().await;
-        while waiting.len() < count_max
-            && let Ok(more) = queue.try_recv()
-        {
-            waiting.push(more);
-        }
-        if waiting.len() == before {
-            return;
+        for _ in 0..TURNS_MAX {
+            let before = waiting.len();
+            if before >= count_max {
+                return;
+            }
+            yield_now().await;
+            while waiting.len() < count_max
+                && let Ok(more) = queue.try_recv()
+            {
+                waiting.push(more);
+            }
+            if waiting.len() == before {
+                return;
+            }
+            self.in_vain = 0;
         }
     }
 }
@@ -336,8 +355,8 @@ mod tests {
     #[tokio::test]
     async fn a_message_waits_for_company_a_few_turns_and_takes_no_more_than_fits() {
         let (sender, mut queue) = mpsc::channel(64);
-        let mut waiting = vec![0];
-        gather(&mut queue, &mut waiting, 64).await;
+        let (mut waiting, mut turns) = (vec![0], Turns::default());
+        turns.gather(&mut queue, &mut waiting, 64).await;
         assert_eq!(waiting, [0], "nobody else is ready");
 
         let producer = sender.clone();
@@ -347,13 +366,28 @@ mod tests {
                 yield_now().await;
             }
         });
-        gather(&mut queue, &mut waiting, 64).await;
+        turns.gather(&mut queue, &mut waiting, 64).await;
         assert_eq!(waiting.len(), 1 + TURNS_MAX, "one a turn");
 
         while queue.recv().await != Some(10) {}
         (1..=3).for_each(|n| sender.try_send(n).expect("room"));
         let mut waiting = vec![0];
-        gather(&mut queue, &mut waiting, 2).await;
+        turns.gather(&mut queue, &mut waiting, 2).await;
         assert_eq!((waiting, queue.len()), (vec![0, 1], 2));
+    }
+
+    #[tokio::test]
+    async fn messages_stop_waiting_while_nobody_comes_and_wait_again_once_somebody_does() {
+        let ((sender, mut queue), mut turns) = (mpsc::channel(1), Turns::default());
+        for _ in 0..IN_VAIN_MAX {
+            turns.gather(&mut queue, &mut vec![()], 64).await;
+        }
+        let mut shared = Vec::new();
+        for _ in IN_VAIN_MAX..TRY_AGAIN_EVERY + 2 {
+            let (_one_may_wait_already, mut waiting) = (sender.try_send(()), vec![()]);
+            turns.gather(&mut queue, &mut waiting, 64).await;
+            shared.push(waiting.len() > 1);
+        }
+        assert_eq!(shared, [false, false, false, false, false, false, false, true, true, true]);
     }
 }
