@@ -3,6 +3,8 @@
 //! All of this is for progress. Clocks decide when somebody asks, never what is true.
 //!
 //! **Rules.**
+//! - Of many callers a round takes half. The other half gets its answers and asks again meanwhile. Otherwise rounds of
+//!   nearly all and rounds of one take turns. An operation that is left out is like one that came later.
 //! - What ends a transaction goes first. A request to vote goes before those of younger transactions.
 //! - *Upon a round after which all operations still wait for the key*: run no further one until something else comes,
 //!   or a while has passed: the outcome may have gone to another node.
@@ -24,6 +26,9 @@ use crate::ids::{OpId, Tick};
 use crate::log::Tail;
 use crate::notes::Mark;
 use crate::record::WriteMode;
+
+/// So many new operations a round always takes.
+const SHARE_MIN: usize = 16;
 
 /// For how many rounds' time a transaction may hold up an older one, and anything else.
 const PATIENCE_OF_OLDER: u64 = 3;
@@ -56,6 +61,11 @@ pub(super) struct Holders {
     chores: Vec<Chore>,
 }
 
+/// How many new operations a round takes, if so many callers were answered by the last one or waited for it to end.
+pub(super) fn share(callers: usize) -> usize {
+    callers.div_ceil(2).max(SHARE_MIN)
+}
+
 impl Waiting {
     fn transaction(&self) -> Option<&Transaction> {
         if let Change::Vote(transaction, _) = &self.operation.change { Some(transaction) } else { None }
@@ -79,6 +89,17 @@ impl Proposer {
             None => None,
         };
         self.queue.insert(place.unwrap_or(self.queue.len()), new);
+    }
+
+    /// Lets into a round that begins those that were in one before, and its share of the others.
+    pub(super) fn admit(&mut self) {
+        let mut new = 0;
+        for waiting in &mut self.queue {
+            new += usize::from(waiting.rounds == 0);
+            if waiting.rounds > 0 || new <= self.share {
+                waiting.rounds = waiting.rounds.saturating_add(1);
+            }
+        }
     }
 
     /// Whether an operation takes part in the present round: earlier promises may lack writes that it must see.
