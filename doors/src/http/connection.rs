@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::Request;
-use axum::http::header::AUTHORIZATION;
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH};
+use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -24,8 +24,9 @@ use quorate_server::Unread;
 use tower_service::Service;
 
 use super::login::Logins;
-use super::origin;
 use super::problem::Problem;
+use super::request::Asked;
+use super::{kv, origin};
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
@@ -55,9 +56,21 @@ async fn answer(mut request: Request<Incoming>, mut routes: Router, logins: &Log
     };
     // Who has not logged in is the first to lose its place. So is a stream of events, once it has begun.
     let _busy = (caller.principal != Principal::Nobody).then(|| caller.visit.asks());
+    if request.method() == Method::GET && names_key(request.uri().path()) {
+        // The router would cost this, the cheapest request, a twentieth more.
+        let mut response = kv::get(Asked::new(&mut request.into_parts().0, caller)).await.into_response();
+        let length = response.body().size_hint().exact();
+        response.headers_mut().extend(length.map(|length| (CONTENT_LENGTH, length.into())));
+        return Ok(response);
+    }
     request.extensions_mut().insert(caller);
     let Ok(response) = routes.call(request).await;
     Ok(response)
+}
+
+fn names_key(path: &str) -> bool {
+    let place = path.strip_prefix("/v1/kv/").and_then(|place| place.split_once('/'));
+    place.is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
 }
 
 pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyper::Result<()> {

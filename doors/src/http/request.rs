@@ -62,8 +62,8 @@ impl FromRequestParts<()> for Asked {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, (): &()) -> Result<Self, Infallible> {
-        let head = Head { uri: std::mem::take(&mut parts.uri), headers: std::mem::take(&mut parts.headers) };
-        Ok(Self { head, caller: parts.extensions.remove().expect("the connection has added it") })
+        let caller = parts.extensions.remove().expect("the connection has added it");
+        Ok(Self::new(parts, caller))
     }
 }
 
@@ -113,6 +113,10 @@ pub(super) fn parsed<T: FromStr<Err: Display>>(name: &str, value: &[u8]) -> Resu
 }
 
 impl Asked {
+    pub(super) fn new(parts: &mut Parts, caller: Arc<Caller>) -> Self {
+        Self { head: Head { uri: std::mem::take(&mut parts.uri), headers: std::mem::take(&mut parts.headers) }, caller }
+    }
+
     pub(super) fn door(&self) -> &Door {
         &self.caller.door
     }
