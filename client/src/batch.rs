@@ -18,10 +18,10 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{StreamExt, iter};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_protocol::outcome::{Failure, Outcome, Receipt};
-use quorate_protocol::session::attempts::Nature;
+use quorate_protocol::outcome::{Failure, Receipt};
+use quorate_protocol::session::attempts::{Alone, Nature};
 use quorate_protocol::validate::{check_key, check_write};
-use quorate_protocol::{Access, Attempt, Body, BucketProperties, Level, Tick};
+use quorate_protocol::{Access, Attempt, Body, BucketProperties, Level};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{WRITES_MAX, WriteContext, WriteReply, WriteRequest, Writes};
 use tarpc::client::RpcError;
@@ -126,10 +126,11 @@ impl Batch<'_> {
             match answer {
                 Ok(reply) => placed.push((place, Ok(Written::new(write.op, reply, driven.sendings)))),
                 Err(failure) => {
-                    let outcome = if driven.has_outstanding { Outcome::Unknown } else { failure.outcome };
+                    let alone = driven.leftover.alone(failure.outcome);
+                    let outcome = alone.outcome();
                     let error =
                         Error::Failed { operation: operation(write), coordinator, failure: Box::new(failure), outcome };
-                    failed.push(self.again(place, error, driven.may_begin_until, budget));
+                    failed.push(self.again(place, error, alone, budget));
                 }
             }
         }
@@ -160,11 +161,11 @@ impl Batch<'_> {
     }
 
     /// Goes on alone with a write that has failed in its call.
-    async fn again(&self, place: usize, error: Error, may_begin_until: Option<Tick>, budget: Budget) -> Placed {
+    async fn again(&self, place: usize, error: Error, alone: Alone, budget: Budget) -> Placed {
         let (key, value) = &self.pairs[place];
         let mut put = self.bucket.put(key, value.clone());
-        if let Some(op) = error.op().filter(|_| error.outcome() == Outcome::Unknown) {
-            sleep_until(budget.clock.instant(may_begin_until.unwrap_or(budget.started).after(1))).await;
+        if let (Alone::Again(from), Some(op)) = (alone, error.op()) {
+            sleep_until(budget.clock.instant(from)).await;
             put = put.op_id(op);
         }
         let may_help = error.is_retryable() && error.retry_after().is_none() && budget.micros_left() > 0;

@@ -585,7 +585,7 @@ enum LaneEnd {
 impl Name {
     /// The write has ended so.
     pub(crate) fn end<A>(mut self, driven: &Driven<A>) {
-        if matches!(self.end, LaneEnd::Abandoned) && !driven.has_outstanding {
+        if matches!(self.end, LaneEnd::Abandoned) && !driven.leftover.has_outstanding {
             self.end = driven.answered_by.map_or(LaneEnd::Released, LaneEnd::Confirmed);
         }
     }

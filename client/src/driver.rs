@@ -21,7 +21,7 @@ use quorate_protocol::notes::Notes;
 use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::attempts::{
-    Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
+    Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Leftover, Nature, Sending, Trouble,
 };
 use quorate_protocol::session::lanes::Lanes;
 use quorate_protocol::{Attempt, Level, Tick};
@@ -322,10 +322,7 @@ pub(crate) struct Driven<R> {
     pub(crate) sendings: u32,
     /// Who gave the good answer.
     pub(crate) answered_by: Option<NodeId>,
-    /// A copy of the operation may still be under way.
-    pub(crate) has_outstanding: bool,
-    /// Until when a sending of an eventual write may still begin.
-    pub(crate) may_begin_until: Option<Tick>,
+    pub(crate) leftover: Leftover,
 }
 
 /// Sends `request` to the candidates, in order and as often as it takes. Ends by the budget's deadline.
@@ -365,8 +362,7 @@ pub(crate) async fn drive<R: Request>(
                         had_link_trouble: story.had_link_trouble(),
                         sendings: u32::try_from(story.sent.len()).unwrap_or(u32::MAX),
                         answered_by: story.answered_by.filter(|_| end.is_ok()),
-                        has_outstanding: machine.has_outstanding(),
-                        may_begin_until: machine.may_begin_until(),
+                        leftover: machine.leftover(),
                         result: end.map_err(|gave_up| story.ended(gave_up)),
                     };
                 }

@@ -363,6 +363,11 @@ defects! {
         "A command at a strict level is applied to what its coordinator alone holds."
     RetryReplacesField "retry-replaces-field"
         "A field that is put again by a retry replaces what was put since the first try."
+    // Batches.
+    BatchForgetsSending "batch-forgets-sending"
+        "A write that one sending of its batch has refused is taken for not applied, although another one is under way."
+    BatchRenamesWrite "batch-renames-write"
+        "A write that has failed in its batch goes on as a new write, although it may have been applied."
 }
 
 impl Defect {
@@ -380,6 +385,8 @@ impl Defect {
                 | Self::OffsetBeforeEffect
                 | Self::OffsetAfterEffect
                 | Self::OffsetNotCompared
+                | Self::BatchForgetsSending
+                | Self::BatchRenamesWrite
         )
     }
 }

@@ -16,7 +16,7 @@ use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Seen;
 use quorate_protocol::session::attempts::{
-    AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
+    Alone, AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
 };
 use quorate_protocol::session::lanes::{CONFIRM_MICROS, Lanes};
 use quorate_protocol::{Attempt, Body, BootId, ClientId, Context, Level, OpId, Siblings, Tick};
@@ -59,6 +59,8 @@ pub(crate) enum ClientAlarm {
     Timer { operation: u64, timer: ClientTimer },
     /// Confirm to this node what no request has taken along.
     Confirm(NodeId),
+    /// Go on with the write that has failed in its batch.
+    Alone,
 }
 
 /// What a client acts with at one moment.
@@ -87,6 +89,19 @@ struct Underway {
     op: Option<OpId>,
     deadline: Tick,
     index: Index,
+    batched: Batched,
+}
+
+/// What a write has to do with a batch.
+#[derive(Debug)]
+enum Batched {
+    /// It is in one, whose last sending was this attempt.
+    In(Attempt),
+    Failed(Attempt, Alone, Box<Failure>),
+    /// It goes by itself. Its attempts count from 1 again, after those of its batch.
+    Not {
+        before: Attempt,
+    },
 }
 
 /// A client.
@@ -191,6 +206,23 @@ impl Client {
         };
         let hurry = if std::mem::take(&mut self.hurries) { HURRY } else { 1 };
         let deadline = env.now.after(env.options.client.deadline_micros / hurry);
+        let first = Attempt(matches!(intent.what, Doing::Settle(_)).into());
+        let machine = self.attempts(env, &intent, first, deadline);
+        let index = match &intent.what {
+            Doing::Settle(unsettled) => unsettled.index,
+            Doing::Read | Doing::Write { .. } | Doing::Change { .. } => self.record(env, &intent, op),
+        };
+        let batched = match (&intent.what, env.options.limits.traffic) {
+            (Doing::Write { .. }, Some(Traffic::Batch)) => Batched::In(first),
+            _ => Batched::Not { before: Attempt(0) },
+        };
+        let (fresh, sent) = (machine.clone(), Vec::new());
+        self.underway =
+            Some(Underway { number, machine, fresh, sent, answered_by: None, intent, op, deadline, index, batched });
+        self.step(env, ClientInput::Start);
+    }
+
+    fn attempts(&mut self, env: &ClientEnv<'_>, intent: &Intent, first: Attempt, deadline: Tick) -> Attempts {
         // The run's own client waits longer: a round has the time it takes in a healthy cluster.
         let patience = if self.id > env.options.clients { env.options.client.deadline_micros / 2 } else { 0 };
         let silence_micros = env.options.client.silence_micros.max(patience);
@@ -200,22 +232,13 @@ impl Client {
             options: env.options.core,
             ..AttemptOptions::default()
         };
-        let (nature, first) = match &intent.what {
-            Doing::Read => (Nature::Read, Attempt(0)),
-            Doing::Write { .. } => (Nature::Write, Attempt(0)),
-            Doing::Change { .. } => (Nature::Change, Attempt(0)),
-            Doing::Settle(_) => (Nature::Change, Attempt(1)),
+        let nature = match &intent.what {
+            Doing::Read => Nature::Read,
+            Doing::Write { .. } => Nature::Write,
+            Doing::Change { .. } | Doing::Settle(_) => Nature::Change,
         };
-        let candidates = if env.via.is_empty() { self.candidates(env, &intent) } else { env.via.clone() };
-        let machine = Attempts::new(attempts, candidates, nature, first, deadline, self.random.next());
-        let index = match &intent.what {
-            Doing::Settle(unsettled) => unsettled.index,
-            Doing::Read | Doing::Write { .. } | Doing::Change { .. } => self.record(env, &intent, op),
-        };
-        let fresh = machine.clone();
-        self.underway =
-            Some(Underway { number, machine, fresh, sent: Vec::new(), answered_by: None, intent, op, deadline, index });
-        self.step(env, ClientInput::Start);
+        let candidates = if env.via.is_empty() { self.candidates(env, intent) } else { env.via.clone() };
+        Attempts::new(attempts, candidates, nature, first, deadline, self.random.next())
     }
 
     fn record(&self, env: &mut ClientEnv<'_>, intent: &Intent, op: Option<OpId>) -> Index {
@@ -280,9 +303,47 @@ impl Client {
                 ClientInput::Provisional(call.sending, Good::Changed(changed))
             }
             Ok(good) => ClientInput::Answered(call.sending, good),
+            Err(Trouble::Failed(failure))
+                if matches!(self.underway, Some(Underway { batched: Batched::In(_), .. })) =>
+            {
+                return self.fail_in_batch(env, call.sending, failure);
+            }
             Err(trouble) => ClientInput::Troubled(call.sending, trouble),
         };
         self.step(env, input);
+    }
+
+    /// The batch is answered, whatever has become of this write.
+    fn fail_in_batch(&mut self, env: &mut ClientEnv<'_>, sending: Sending, failure: Failure) {
+        let Some(underway) = &mut self.underway else { return };
+        let Batched::In(last) = underway.batched else { return };
+        underway.machine.step(env.now, ClientInput::Answered(sending, ()), &mut Vec::new(), env.notes);
+        let alone = underway.machine.leftover().alone(failure.outcome);
+        self.count += 1;
+        (underway.number, underway.batched) = (self.count, Batched::Failed(last, alone, Box::new(failure)));
+        let from = if let Alone::Again(from) = alone { from.max(env.now) } else { env.now };
+        env.actions.push(ClientAction::Alarm(from, ClientAlarm::Alone));
+    }
+
+    /// Sends the write that has failed in its batch once more, if that may help.
+    pub(crate) fn go_on_alone(&mut self, env: &mut ClientEnv<'_>) {
+        let Some(mut underway) = self.underway.take() else { return };
+        let Batched::Failed(before, alone, failure) = underway.batched else { unreachable!("it has failed there") };
+        underway.batched = Batched::Not { before };
+        if !failure.reason.is_retryable() || env.now >= underway.deadline {
+            self.underway = Some(underway);
+            return self.fail(env, &GaveUp { outcome: alone.outcome(), last: None, sendings: 1, timed_out: false });
+        }
+        if alone == Alone::Anew {
+            let op = self.lanes.name_eventual(WALL_BEGIN_MS + env.now.0 / 1_000);
+            env.recorder.renamed(underway.index, op);
+            underway.op = Some(op);
+        }
+        let first = Attempt((alone != Alone::Anew).into());
+        underway.machine = self.attempts(env, &underway.intent, first, underway.deadline);
+        underway.sent.clear();
+        self.underway = Some(underway);
+        self.step(env, ClientInput::Start);
     }
 
     pub(crate) fn timer(&mut self, env: &mut ClientEnv<'_>, operation: u64, timer: ClientTimer) {
@@ -331,7 +392,12 @@ impl Client {
         let Intent { key, level, what } = underway.intent.clone();
         let what = match (what, underway.op) {
             (Doing::Write { body, seen }, Some(op)) => {
-                env.recorder.retried(underway.index, attempt);
+                let mut in_all = attempt;
+                match &mut underway.batched {
+                    Batched::In(last) | Batched::Failed(last, ..) => *last = attempt,
+                    Batched::Not { before } => in_all.0 += before.0,
+                }
+                env.recorder.retried(underway.index, in_all);
                 What::Write { op, attempt, begin_by, seen, body }
             }
             (Doing::Change { change, .. }, Some(op)) => {

@@ -20,6 +20,7 @@
 //!   what a real node says once for each connection. Nobody lies, and nothing is proven;
 //! - second pages and rests of comparing and purging: a partition has one key here, and work takes no time;
 //! - the client's side of transactions and logs, but for reading a log: tellers send and retry by themselves;
+//! - the other writes of a batch: a node serves each by itself, so a client here follows one of them;
 //! - users and quotas, which are checked before a request reaches the node;
 //! - new buckets, and recovery from the loss of a majority;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;

@@ -150,6 +150,8 @@ impl Options {
         let nodes = nodes.min(limits.nodes.unwrap_or(7)).max(replicas);
         let clients = u8::try_from(random.between(3, 6)).expect("at most 6");
         let traffic = limits.traffic.unwrap_or_else(|| Traffic::draw(seed));
+        // Only clients tell these two apart.
+        let traffic = if traffic == Traffic::Batch { Traffic::Eventual } else { traffic };
         let awkward = awkward(seed, traffic, &mut random);
         let keys = keys::draw(seed, traffic, replicas);
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);

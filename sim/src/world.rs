@@ -320,6 +320,7 @@ impl World {
             ClientAlarm::Confirm(node) => {
                 self.with_client(client, Vec::new(), |machine, env| machine.confirm(env, node))
             }
+            ClientAlarm::Alone => self.with_client(client, Vec::new(), Client::go_on_alone),
             ClientAlarm::Next => {
                 let Some((left, end)) = &mut self.workload else { return };
                 if *left == 0 || self.now > *end || !self.clients[&client].is_idle() {

@@ -108,6 +108,23 @@ fn collections_and_counters_merge_as_their_operations_say() {
     hold(Traffic::Types, SEEDS);
 }
 
+/// No value is shown after its time, and none comes back.
+#[test]
+fn values_expire_for_good() {
+    hold(Traffic::Expiry, SEEDS / 5);
+}
+
+#[test]
+fn a_write_of_a_batch_keeps_the_promises_of_a_single_one() {
+    hold(Traffic::Batch, SEEDS / 2);
+}
+
+#[test]
+fn transactions_are_strictly_serializable_and_logs_keep_their_order() {
+    hold(Traffic::Transactions, SEEDS / 2);
+    hold(Traffic::Log, SEEDS / 5);
+}
+
 /// Campaigns that always began at the same seed had the code fitted to it. What fails elsewhere is written down and
 /// stays fixed, as far as a seed still gives the same run.
 #[test]

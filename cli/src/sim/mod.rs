@@ -92,8 +92,8 @@ pub(crate) struct Sim {
     bug: Option<Defect>,
 
     /// What the keys are for: eventual, linearizable, mixed, once, repair, membership, scan, expiry, lock, watch,
-    /// transactions, log or types [default: drawn by the seed, one of the first four; with --bug the one under which it
-    /// shows].
+    /// transactions, log, types or batch [default: drawn by the seed, one of the first four; with --bug the one under
+    /// which it shows].
     ///
     /// eventual: no linearizable operations. linearizable: registers with nothing else. mixed: both on one key. once:
     /// counters, which show what was applied twice. repair: all kinds of key, and no hints, so that replicas get what
@@ -101,7 +101,7 @@ pub(crate) struct Sim {
     /// same, while others scan all keys. expiry: values that expire. lock: writes with fencing tokens. watch: somebody
     /// follows all keys.
     /// transactions: keys that are read and changed together. log: a log with its chunks, and a consumer.
-    /// types: collections and counters, changed at all levels.
+    /// types: collections and counters, changed at all levels. batch: as eventual, but each write is one of a batch.
     #[arg(long, value_name = "KIND", value_parser = one_of(Traffic::ALL), hide_possible_values = true)]
     workload: Option<Traffic>,
 

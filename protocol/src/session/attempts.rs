@@ -35,6 +35,7 @@
 //!   answer counts for nothing. The same goes for the failure that a function does not apply.
 //! - *Upon a failure that is recorded under the operation's name*: end, whatever became of other sendings; all are
 //!   answered so.
+//! - *Upon a write that has failed in a batch that was answered*: it goes on [`Alone`].
 //! - *Upon the deadline*: end with the last failure heard of, if any.
 //! - *Upon a refusal for age of an operation that was not applied*: end. Its client gives it a newer id and begins
 //!   anew.
@@ -457,8 +458,7 @@ impl Attempts {
     }
 
     /// The last tick at which some earlier sending may still begin.
-    #[must_use]
-    pub fn may_begin_until(&self) -> Option<Tick> {
+    fn may_begin_until(&self) -> Option<Tick> {
         if self.options.options.has(Defect::RetryOvertakesWrite) {
             return None;
         }
@@ -518,6 +518,13 @@ impl Attempts {
         !self.options.options.has(Defect::ConfirmedWhileOutstanding) && self.sent.iter().any(is_outstanding)
     }
 
+    /// What its sendings may still do. Asked when the operation is over.
+    #[must_use]
+    pub fn leftover(&self) -> Leftover {
+        let over_at = self.may_begin_until().unwrap_or(Tick(0)).after(1);
+        Leftover { has_outstanding: self.has_outstanding(), over_at, defect: self.options.options.defect }
+    }
+
     fn sendings(&self) -> u32 {
         u32::try_from(self.sent.len()).expect("sendings are bounded by sendings_max")
     }
@@ -533,6 +540,46 @@ impl Attempts {
 
     fn any_out(&self) -> bool {
         self.sent.iter().any(|sent| sent.fate == Fate::Out)
+    }
+}
+
+/// What the sendings of an operation that is over may still do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leftover {
+    /// See [`Attempts::has_outstanding`].
+    pub has_outstanding: bool,
+    /// From then on none of them begins.
+    over_at: Tick,
+    defect: Option<Defect>,
+}
+
+/// How a write goes on that has failed in a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Alone {
+    /// It was not applied. It may be sent as a new write at once.
+    Anew,
+    /// It may have been applied. From this tick on, its caller may be told so, or it may be sent again under its name.
+    Again(Tick),
+}
+
+impl Leftover {
+    /// Of a write of which the answer to its batch says this.
+    #[must_use]
+    pub fn alone(self, told: Outcome) -> Alone {
+        let is_unknown = match self.defect {
+            Some(Defect::BatchRenamesWrite) => false,
+            Some(Defect::BatchForgetsSending) => told == Outcome::Unknown,
+            _ => told == Outcome::Unknown || self.has_outstanding,
+        };
+        if is_unknown { Alone::Again(self.over_at) } else { Alone::Anew }
+    }
+}
+
+impl Alone {
+    /// What is known of the write so far.
+    #[must_use]
+    pub fn outcome(self) -> Outcome {
+        if self == Self::Anew { Outcome::NotApplied } else { Outcome::Unknown }
     }
 }
 

@@ -39,6 +39,8 @@ pub enum Traffic {
     Log,
     /// Hashes, sets, sorted sets, lists and counters, changed at all levels.
     Types,
+    /// As `Eventual`, but each write is one of a batch: its failure is part of a good answer.
+    Batch,
 }
 
 impl Traffic {
@@ -57,6 +59,7 @@ impl Traffic {
         Self::Transactions,
         Self::Log,
         Self::Types,
+        Self::Batch,
     ];
 
     /// Draws the traffic of a run: those from `Repair` on have to be asked for.
@@ -105,6 +108,9 @@ impl Traffic {
         }
         if (Defect::RemovalWithoutDot..=Defect::RetryReplacesField).contains(&bug) {
             return Some(Self::Types);
+        }
+        if matches!(bug, Defect::BatchForgetsSending | Defect::BatchRenamesWrite) {
+            return Some(Self::Batch);
         }
         let is_of_consensus = (Defect::CleanJudgedByReplier..=Defect::PromiseNotSynced).contains(&bug);
         (!is_of_consensus).then_some(Self::Eventual)
@@ -228,7 +234,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
         Workload::Counter,
     ];
     let workload = match traffic {
-        Traffic::Eventual => random.pick(&EVENTUAL),
+        Traffic::Eventual | Traffic::Batch => random.pick(&EVENTUAL),
         Traffic::Linearizable | Traffic::Log => Workload::Chain,
         Traffic::Transactions => random.pick(&[Workload::Chain, Workload::Increment, Workload::Mixed]),
         Traffic::Types => Workload::Mixed,
