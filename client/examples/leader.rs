@@ -7,7 +7,8 @@ use quorate_client::{Client, Lease};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let kv = Client::connect("127.0.0.1:7400,127.0.0.1:7401").await?;
+    let seeds = std::env::var("QUORATE_CLUSTER").unwrap_or_else(|_| "127.0.0.1:7400,127.0.0.1:7401".to_owned());
+    let kv = Client::connect(&seeds).await?;
     let me = format!("process {}", std::process::id());
     loop {
         println!("{me} waits to lead");

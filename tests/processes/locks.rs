@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use quorate_client::{Client, LockError, Outcome, Update};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-use crate::support::cli::quorate;
+use crate::support::cli::{Beside, quorate};
 use crate::support::cluster::{BINARY, TestCluster, spec};
 use crate::support::metrics::Metrics;
 use crate::support::wait::PATIENCE;
@@ -71,6 +71,9 @@ async fn a_command_runs_under_a_lock_and_ends_with_it() {
 
     cluster.cli(&["put", "data", "1"]).await.exits(0);
     lock(&["data"], "true").await.exits(2).says("\"data\" is no lock: its value does not expire");
+    // Data that expires looks like a lock that is held.
+    cluster.cli(&["put", "session", "kim", "--ttl", "1h"]).await.exits(0);
+    lock(&["session", "--wait", "0s"], "true").await.exits(4).says("\"session\" is held by \"kim\"");
     lock(&["job", "--ttl", "0s"], "true").await.exits(2).says("a value lives for 1 ms to 36500 days");
     cluster.cli(&["put", "k", "v", "--level", "quorum", "--fence", "1.1.1.1.1"]).await.exits(2);
 }
@@ -111,6 +114,46 @@ async fn programs_hold_locks_lose_them_and_share_permits() {
     let name = one.name().clone();
     one.release().await.expect("nodes are there");
     assert_eq!(permits().await.expect("free again").name(), &name);
+}
+
+#[tokio::test]
+async fn a_leader_that_stood_still_steps_back_and_may_lead_again() {
+    let cluster = TestCluster::start(spec(3)).await;
+    let leads = async |program: &mut Beside| while !program.line().await.ends_with(" leads") {};
+    let mut first = Beside::example("leader", &cluster);
+    leads(&mut first).await;
+    first.signal(Signal::SIGSTOP);
+    let mut second = Beside::example("leader", &cluster);
+    leads(&mut second).await;
+    first.signal(Signal::SIGCONT);
+    while !first.line().await.ends_with(" waits to lead") {}
+    drop(second);
+    leads(&mut first).await;
+}
+
+#[tokio::test]
+async fn a_job_that_stood_still_overwrites_nothing_and_its_program_goes_on() {
+    let cluster = TestCluster::start(spec(3)).await;
+    let (kv, mut program) = (cluster.client().await, Beside::example("semaphore", &cluster));
+    // On a busy machine a job may be done before it is stopped.
+    let (permit, told) = loop {
+        let line = program.line().await;
+        program.signal(Signal::SIGSTOP);
+        let (_, name) = line.split_once(" runs under ").unwrap_or_else(|| panic!("{line}"));
+        let permit = kv.lock(name).await.expect("it expires");
+        let result = format!("result:{name}");
+        kv.put(&result, "newer").fence(&permit).await.expect("it holds the permit");
+        program.signal(Signal::SIGCONT);
+        let told = program.line().await;
+        if !told.ends_with(" is done") {
+            let left = kv.get(&result).level(quorate_client::Level::Linearizable).await.expect("all nodes are up");
+            assert!(left.values().eq(["newer"].iter()), "{left:?}");
+            break (permit, told);
+        }
+    };
+    assert!(told.contains("a later holder of the lock has changed the key"), "{told}");
+    permit.release().await.expect("all nodes are up");
+    assert!(program.line().await.contains(" runs under "));
 }
 
 /// A method of locks was called `wait` too, and hid the one that blocks.

@@ -13,6 +13,7 @@ use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
 use crate::support::cli::run;
+use crate::support::cli::{Beside, quorate};
 use crate::support::cluster::{BINARY, N1, N2, N3, TestCluster, faulty, spec};
 use crate::support::wait::PATIENCE;
 
@@ -145,6 +146,11 @@ async fn a_log_has_one_order_for_everybody_and_can_be_followed_and_trimmed() {
     cluster.cli(&["log", "read", "orders", "--from", "0"]).await.exits(3).says("begins at position 199");
     let chunks = cluster.cli(&["count", "--prefix", "orders/log/", "--level", "linearizable"]).await.exits(0);
     assert_eq!(chunks.text(), "0\n");
+
+    let mut follower = Beside::start(quorate(&["log", "read", "orders", "--from", "201", "--follow"]), &cluster);
+    assert_eq!(follower.line().await, "201\tmilk");
+    cluster.cli(&["log", "push", "orders", "sugar"]).await.exits(0);
+    assert_eq!(follower.line().await, "202\tsugar");
 }
 
 #[tokio::test]

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use quorate_client::{Items, Level, Read, Session, Update};
 use tokio::time::timeout;
 
@@ -115,4 +118,34 @@ async fn the_command_line_follows_keys_and_refuses_what_none_can_be() {
     cluster.cli(&["watch", "k", "--bucket", "nowhere"]).await.exits(2).says("no bucket is called \"nowhere\"");
     cluster.cli(&["watch", "k", "--level", "any"]).await.exits(2).says("any");
     cluster.cli(&["watch"]).await.exits(2);
+}
+
+#[tokio::test]
+async fn ten_thousand_watchers_cost_little_memory_and_no_work_while_nothing_changes() {
+    let cluster = TestCluster::start(spec(1)).await;
+    let process = cluster.node(N1).expect("it is there").pid().expect("it runs");
+    // Its bytes in memory, and its processor time in hundredths of a second.
+    let used = || {
+        let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).expect("it runs");
+        let fields: Vec<&str> = stat.rsplit_once(") ").expect("it has a name").1.split(' ').collect();
+        let [user, system, pages] = [11, 12, 21].map(|place| fields[place].parse::<u64>().expect("a number"));
+        (pages * 4_096, user + system)
+    };
+    let (empty, _) = used();
+    let mut watches = Vec::new();
+    for client in 0..20 {
+        let kv = cluster.client().await;
+        let mut own: Vec<_> = (0..500).map(|key| kv.watch(format!("k{client}.{key}")).stream()).collect();
+        join_all(own.iter_mut().map(told)).await;
+        watches.extend(own);
+    }
+    let mut changes: FuturesUnordered<_> = watches.iter_mut().map(change).collect();
+    assert!(timeout(Duration::from_secs(2), changes.next()).await.is_err(), "nothing has changed");
+    let (_, before) = used();
+    assert!(timeout(Duration::from_secs(5), changes.next()).await.is_err(), "nothing has changed");
+    let (full, after) = used();
+    println!("{} MB, and {} ms of processor time in 5 s", (full - empty) / 1_000_000, (after - before) * 10);
+    assert!(full - empty < 100_000_000 && after - before < 25);
+    cluster.client().await.put("k7.77", "new").await.expect("it runs");
+    assert_eq!(changes.next().await, Some(holds("k7.77", Some("new"))));
 }

@@ -1,15 +1,19 @@
 //! The command line as a script sees it: arguments and stdin in; exit code, stdout and stderr out.
 
 use std::fmt;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 use super::cluster::{BINARY, TestCluster};
+use super::wait::PATIENCE;
 
 /// How long operations of commands may take that name no other time; as long as a busy machine needs.
 const TIMEOUT: &str = "20s";
@@ -35,6 +39,35 @@ pub(crate) fn quorate(arguments: &[&str]) -> Command {
     }
     command.args(arguments).kill_on_drop(true);
     command
+}
+
+/// A program that runs beside the test, and does not outlive it.
+pub(crate) struct Beside {
+    process: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl Beside {
+    pub(crate) fn start(mut command: Command, cluster: &TestCluster) -> Self {
+        command.env("QUORATE_CLUSTER", cluster.seeds()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut process = command.spawn().expect("`cargo test --workspace` builds it");
+        Self { lines: BufReader::new(process.stdout.take().expect("piped")).lines(), process }
+    }
+
+    /// Starts an example of the client.
+    pub(crate) fn example(name: &str, cluster: &TestCluster) -> Self {
+        Self::start(Command::new(Path::new(BINARY).with_file_name("examples").join(name)), cluster)
+    }
+
+    pub(crate) async fn line(&mut self) -> String {
+        let line = timeout(PATIENCE, self.lines.next_line()).await.expect("it says something");
+        line.expect("it is text").expect("it goes on")
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        let process = i32::try_from(self.process.id().expect("it runs")).expect("a process id");
+        kill(Pid::from_raw(process), signal).expect("it runs");
+    }
 }
 
 /// Runs a command without stdin.
