@@ -14,7 +14,7 @@ SHELL := /bin/bash
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 export PATH := $(PATH):$(HOME)/.cargo/bin
-export RIVAL
+export RIVAL GUIDED
 
 # Somewhere that needs no other user: under sudo there would be no Rust.
 PREFIX := $(HOME)/.local
@@ -43,16 +43,15 @@ planted: prepare ## build a binary whose nodes can be told to break a rule (--bu
 	@echo "$(BINARY)-planted"
 
 install: prepare ## build the fastest binary, and install it with its manual and completions, in ~/.local or PREFIX
-	cargo build --profile dist $(LOCKED) $(QUIET) </dev/null
-	install -D "$(CARGO_TARGET_DIR)/dist/quorate" "$(INSTALLED)/bin/quorate"
+	fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); install -D "$$fastest" "$(INSTALLED)/bin/quorate"
 	install -d "$(INSTALLED)/share/man/man1" "$(INSTALLED)/share/bash-completion/completions"
 	"$(INSTALLED)/bin/quorate" man >"$(INSTALLED)/share/man/man1/quorate.1"
 	"$(INSTALLED)/bin/quorate" completions bash >"$(INSTALLED)/share/bash-completion/completions/quorate"
 
 deb: prepare ## build the fastest binary, make a Debian package of it, and print its path
 	@scripts/prepare --deb </dev/null
-	cargo build --profile dist $(LOCKED) $(QUIET) </dev/null
-	@scripts/build-deb "$(CARGO_TARGET_DIR)/dist/quorate" "$(CARGO_TARGET_DIR)/deb" </dev/null
+	@fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); \
+		scripts/build-deb "$$fastest" "$(CARGO_TARGET_DIR)/deb" </dev/null
 
 demo: prepare ## run a real cluster with a prompt; ARGS='--nodes 5' and the like are passed on
 	$(build-binary)
