@@ -305,7 +305,7 @@ mod tests {
         for traffic in Traffic::ALL {
             let modes = keys(*traffic).filter(|key| key.write_mode == WriteMode::LinOnly);
             assert!(modes.clone().all(|key| matches!(key.workload, Workload::Chain | Workload::Increment)));
-            assert_eq!(modes.count() > 0, !matches!(traffic, Traffic::Eventual | Traffic::Types));
+            assert_eq!(modes.count() > 0, !matches!(traffic, Traffic::Eventual | Traffic::Batch | Traffic::Types));
         }
     }
 }
