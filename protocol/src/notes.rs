@@ -42,7 +42,7 @@ marks! {
     RetryFound,
     /// A retried write was found nowhere and applied.
     RetryReapplied,
-    /// A write was answered as unknown.
+    /// A write was answered as unknown, or a round was given up that may still be chosen.
     OutcomeUnknown,
     /// A level was refused because too few replicas were reachable.
     Unreachable,
