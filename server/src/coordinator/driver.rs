@@ -271,7 +271,12 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
 
     fn wake(&mut self, task: &mut Task<Key, Watch>, timer: Timer, at: Tick) {
         self.timers.insert((at, task.number, timer));
-        task.watch.timers.push((at, timer));
+        let (number, timers) = (task.number, &mut task.watch.timers);
+        if timers.spilled() {
+            // The proposer of a busy key lives for ever, and sets timers all the time.
+            timers.retain(|(at, timer)| self.timers.contains(&(*at, number, *timer)));
+        }
+        timers.push((at, timer));
     }
 
     fn forward(&mut self, _: u64, caller: Caller, _: Request<Key>, home: NodeId, needed: u8) {
