@@ -6,27 +6,33 @@
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use quorate_client::Client;
+use quorate_client::{Bucket, Client};
 
+/// As `quorate bench` has them.
 const TASKS: usize = 64;
+const CONNECTIONS: usize = 4;
+
 const SECONDS: u8 = 5;
 
-#[tokio::main(flavor = "current_thread")]
+#[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let kv = Client::connect(&std::env::var("QUORATE_CLUSTER")?).await?;
-    let bucket = std::env::args().nth(1).map_or_else(|| kv.default_bucket(), |name| kv.bucket(&name));
+    let (seeds, name) = (std::env::var("QUORATE_CLUSTER")?, std::env::args().nth(1).unwrap_or("default".to_owned()));
+    let clients = try_join_all((0..CONNECTIONS).map(|_| Client::connect(&seeds))).await?;
+    let bucket = clients[0].bucket(&name);
     let before = bucket.incr("visits", 0).await?;
     let end = Instant::now() + Duration::from_secs(SECONDS.into());
-    let count = async |_| {
-        let mut count = 0;
-        while Instant::now() < end {
-            bucket.incr("visits", 1).await?;
-            count += 1;
-        }
-        Ok::<i64, quorate_client::Error>(count)
-    };
-    let count: i64 = try_join_all((0..TASKS).map(count)).await?.into_iter().sum();
+    let tasks = clients.iter().cycle().take(TASKS).map(|kv| tokio::spawn(count_until(end, kv.bucket(&name))));
+    let count = try_join_all(tasks).await?.into_iter().sum::<Result<i64, _>>()?;
     let grown = bucket.incr("visits", 0).await? - before;
     println!("{count} increments, {} a second; the counter grew by {grown}", count / i64::from(SECONDS));
     Ok(())
+}
+
+async fn count_until(end: Instant, bucket: Bucket) -> Result<i64, quorate_client::Error> {
+    let mut count = 0;
+    while Instant::now() < end {
+        bucket.incr("visits", 1).await?;
+        count += 1;
+    }
+    Ok(count)
 }

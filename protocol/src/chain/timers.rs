@@ -15,7 +15,7 @@ pub(super) struct Timers {
     resend_armed: bool,
     /// The earliest deadline timer under way.
     deadline_armed: Option<Tick>,
-    /// When to look again at a key that is held, and the earliest timer under way for that.
+    /// When to look again at a key that is held or waits for callers, and the earliest timer under way for that.
     look_due: Tick,
     look_armed: Option<Tick>,
 }

@@ -3,8 +3,8 @@
 //! All of this is for progress. Clocks decide when somebody asks, never what is true.
 //!
 //! **Rules.**
-//! - Of many callers a round takes half. The other half gets its answers and asks again meanwhile. Otherwise rounds of
-//!   nearly all and rounds of one take turns. An operation that is left out is like one that came later.
+//! - *Upon a round that has answered many callers*: wait a moment for them to ask again. A round costs as much as
+//!   dozens of the operations in it, so one full round is faster than two half ones.
 //! - What ends a transaction goes first. A request to vote goes before those of younger transactions.
 //! - *Upon a round after which all operations still wait for the key*: run no further one until something else comes,
 //!   or a while has passed: the outcome may have gone to another node.
@@ -27,8 +27,12 @@ use crate::log::Tail;
 use crate::notes::Mark;
 use crate::record::WriteMode;
 
-/// So many new operations a round always takes.
-const SHARE_MIN: usize = 16;
+/// After a round that has answered so many callers, the next one waits for them.
+const GATHER_FROM: usize = 16;
+
+/// How long it waits at most: so many rounds' time, and so many microseconds.
+const GATHER_ROUNDS_MAX: u64 = 2;
+const GATHER_MICROS_MAX: u64 = 10_000;
 
 /// For how many rounds' time a transaction may hold up an older one, and anything else.
 const PATIENCE_OF_OLDER: u64 = 3;
@@ -61,11 +65,6 @@ pub(super) struct Holders {
     chores: Vec<Chore>,
 }
 
-/// How many new operations a round takes, if so many callers were answered by the last one or waited for it to end.
-pub(super) fn share(callers: usize) -> usize {
-    callers.div_ceil(2).max(SHARE_MIN)
-}
-
 impl Waiting {
     fn transaction(&self) -> Option<&Transaction> {
         if let Change::Vote(transaction, _) = &self.operation.change { Some(transaction) } else { None }
@@ -91,15 +90,21 @@ impl Proposer {
         self.queue.insert(place.unwrap_or(self.queue.len()), new);
     }
 
-    /// Lets into a round that begins those that were in one before, and its share of the others.
-    pub(super) fn admit(&mut self) {
-        let mut new = 0;
-        for waiting in &mut self.queue {
-            new += usize::from(waiting.rounds == 0);
-            if waiting.rounds > 0 || new <= self.share {
-                waiting.rounds = waiting.rounds.saturating_add(1);
-            }
+    /// Whether all are there that the next round has waited for. The end of a transaction waits for nobody.
+    pub(super) fn has_gathered(&self) -> bool {
+        let is_urgent = || self.queue.front().is_some_and(Waiting::ends_transaction);
+        matches!(self.phase, Phase::Gathering(callers) if self.queue.len() >= callers || is_urgent())
+    }
+
+    /// The time is over for which the next round was put off.
+    pub(super) fn stop_waiting(&mut self, now: Tick, out: &mut Out) {
+        match self.phase {
+            // Only a first phase shows what others have done.
+            Phase::HeldUp => self.promised_next = None,
+            Phase::Gathering(_) => {}
+            _ => return,
         }
+        self.begin(now, out);
     }
 
     /// Whether an operation takes part in the present round: earlier promises may lack writes that it must see.
@@ -206,11 +211,18 @@ impl Proposer {
         }
     }
 
-    /// After a round that took so many microseconds: begins the next one, unless it could do nothing.
-    pub(super) fn go_on(&mut self, now: Tick, round_micros: u64, out: &mut Out) {
+    /// After a round that answered so many and took so long: begins the next one, unless that is better put off.
+    pub(super) fn go_on(&mut self, now: Tick, (answered, round_micros): (usize, u64), out: &mut Out) {
         let is_held_up = |waiting: &Waiting| waiting.is_held_up;
         let Holders { votes, met, chores } = &mut self.holders;
         met.retain(|(id, _)| votes.in_the_way().any(|vote| vote.transaction.id == *id));
+        if answered >= GATHER_FROM
+            && votes.in_the_way().next().is_none()
+            && !self.queue.iter().any(Waiting::ends_transaction)
+        {
+            self.phase = Phase::Gathering(answered + self.queue.len());
+            return self.timers.look_at(now.after(GATHER_MICROS_MAX.min(GATHER_ROUNDS_MAX * round_micros)), out);
+        }
         if !self.queue.iter().any(is_held_up) || votes.in_the_way().next().is_none() {
             return self.begin(now, out);
         }
