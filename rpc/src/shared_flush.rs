@@ -7,6 +7,7 @@
 //! **Rules.**
 //! - *Upon a flush of two or more messages*: yield before later flushes, until [`PATIENCE`] of them in a row have
 //!   carried no second message.
+//! - *Upon a flush of [`ENOUGH`] messages*: do not yield. The far side works on them while others are served here.
 //! - *To yield*: ask to be polled again, and flush then. That is after all tasks that are ready now, unless there is
 //!   something to receive meanwhile, which the same task goes on with at once.
 
@@ -17,6 +18,9 @@ use futures::{Sink, Stream};
 
 /// Yielding stops after this many flushes without a second message.
 const PATIENCE: u32 = 8;
+
+/// So many messages gain little from more company.
+const ENOUGH: u32 = 8;
 
 /// A connection whose messages leave together when they come together.
 #[derive(Debug)]
@@ -68,7 +72,7 @@ impl<T: Sink<Out> + Unpin, Out> Sink<Out> for SharedFlush<T> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        if self.unflushed > 0 && self.patience > 0 && !self.has_waited {
+        if (1..ENOUGH).contains(&self.unflushed) && self.patience > 0 && !self.has_waited {
             self.has_waited = true;
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -164,6 +168,7 @@ mod tests {
         assert!((0..PATIENCE).all(|_| send(&mut shared, 1)));
         assert!(!send(&mut shared, 1));
         assert!(!send(&mut shared, 3) && send(&mut shared, 1));
+        assert!(!send(&mut shared, ENOUGH) && send(&mut shared, ENOUGH - 1));
     }
 
     #[test]
