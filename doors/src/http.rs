@@ -19,6 +19,7 @@ mod origin;
 mod problem;
 mod request;
 mod ring;
+mod runtime;
 mod transaction;
 mod watch;
 mod workload;

@@ -17,7 +17,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use quorate_node::access::Principal;
 use quorate_rpc::net::Stream;
 use quorate_server::Unread;
@@ -26,6 +26,7 @@ use tower_service::Service;
 use super::login::Logins;
 use super::problem::Problem;
 use super::request::Asked;
+use super::runtime::{Joining, SharedTimer};
 use super::{kv, origin};
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -89,6 +90,6 @@ pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyp
         }
     });
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(TRANSFER_MAX).max_buf_size(HEAD_BYTES_MAX);
-    http.serve_connection(TokioIo::new(stream), service).await
+    http.timer(SharedTimer::default()).header_read_timeout(TRANSFER_MAX).max_buf_size(HEAD_BYTES_MAX);
+    http.serve_connection(TokioIo::new(Joining(stream)), service).await
 }

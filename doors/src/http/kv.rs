@@ -1,12 +1,13 @@
 //! One key: `GET`, `PUT` and `DELETE`. A value travels as it is, with its content type.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::{self, Display, Write as _};
 use std::time::Duration;
 
 use axum::Json;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use quorate_client::{
     Body, Bucket, Cas, Change, ClientId, Context, Expect, Level, MediaType, OpId, Receipt, ReplicaStatus, Sibling,
     Token, Write,
@@ -253,20 +254,24 @@ fn multipart(siblings: &[Sibling]) -> Response {
 }
 
 fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, receipt: &Receipt) {
-    let mut timing = String::with_capacity(64);
-    let mut add = |name: &dyn Display, micros: u64, behind| {
-        write!(timing, "{name};dur={}.{:03}{behind}", micros / 1_000, micros % 1_000)
-            .expect("a string takes everything");
+    // One allocation for three headers.
+    let mut text = String::with_capacity(192);
+    let mut add = |words: fmt::Arguments<'_>| {
+        text.write_fmt(words).expect("a string takes everything");
+        text.len()
     };
+    let (level, timing) = (add(format_args!("{}", receipt.level)), add(format_args!("{context}")));
     for report in receipt.replicas.iter().filter(|report| report.status == ReplicaStatus::Answered) {
-        add(&report.node, report.micros, if report.stale { ";desc=stale, " } else { ", " });
+        let (micros, stale) = (report.micros, if report.stale { ";desc=stale" } else { "" });
+        add(format_args!("{};dur={}.{:03}{stale}, ", report.node, micros / 1_000, micros % 1_000));
     }
-    add(&"total", receipt.micros, "");
-    headers.insert(const { HeaderName::from_static("quorate-level") }, header(receipt.level));
-    headers.insert(const { HeaderName::from_static("quorate-context") }, header(context));
+    let end = add(format_args!("total;dur={}.{:03}", receipt.micros / 1_000, receipt.micros % 1_000));
+    let text = Bytes::from(text);
+    let part = |range| HeaderValue::from_maybe_shared(text.slice(range)).expect("it is printable ASCII");
+    headers.insert(const { HeaderName::from_static("quorate-level") }, part(0..level));
+    headers.insert(const { HeaderName::from_static("quorate-context") }, part(level..timing));
     headers.extend(token.map(|token| (ETAG, header(format_args!("\"{token}\"")))));
-    headers
-        .insert(const { HeaderName::from_static("server-timing") }, timing.try_into().expect("it is printable ASCII"));
+    headers.insert(const { HeaderName::from_static("server-timing") }, part(timing..end));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
 }
 

@@ -95,7 +95,10 @@ impl Head {
     }
 
     pub(super) fn query<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {
-        self.query_bytes(name).map(|value| parsed(name, &value)).transpose()
+        match self.pairs().find(|(found, _)| *found == name) {
+            Some((_, plain)) if !plain.contains(['%', '+']) => parsed(name, plain.as_bytes()).map(Some),
+            _ => self.query_bytes(name).map(|value| parsed(name, &value)).transpose(),
+        }
     }
 
     pub(super) fn header<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {

@@ -1,0 +1,130 @@
+//! The socket and the timer that hyper is given. Both spare a small request some of its cost.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use hyper::rt::{Sleep, Timer};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Pieces that have no more bytes together are joined.
+const JOINED_BYTES_MAX: usize = 1 << 10;
+
+/// Writes the head and the body of a small answer as one piece. Copying them costs less than `writev`.
+pub(super) struct Joining<S>(pub(super) S);
+
+impl<S: AsyncRead + Unpin> AsyncRead for Joining<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, into)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Joining<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let (mut joined, mut end) = ([0; JOINED_BYTES_MAX], 0);
+        for piece in pieces {
+            let Some(room) = joined.get_mut(end..end + piece.len()) else {
+                return Pin::new(&mut self.0).poll_write_vectored(cx, pieces);
+            };
+            room.copy_from_slice(piece);
+            end += piece.len();
+        }
+        self.poll_write(cx, &joined[..end])
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+/// One timer of the runtime for all waits of a connection's task. hyper begins a wait for each request, and nearly all
+/// are given up long before their end. So the timer stays as it is until it goes off, and is set anew only then.
+#[derive(Clone)]
+pub(super) struct SharedTimer(Arc<Mutex<Pin<Box<tokio::time::Sleep>>>>);
+
+impl Default for SharedTimer {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(Box::pin(tokio::time::sleep(Duration::MAX)))))
+    }
+}
+
+impl Timer for SharedTimer {
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
+        self.sleep_until(Instant::now() + duration)
+    }
+
+    fn sleep_until(&self, end: Instant) -> Pin<Box<dyn Sleep>> {
+        Box::pin(Wait { timer: self.clone(), end: end.into() })
+    }
+}
+
+struct Wait {
+    timer: SharedTimer,
+    end: tokio::time::Instant,
+}
+
+impl Sleep for Wait {}
+
+impl Future for Wait {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let mut timer = self.timer.0.lock();
+        if timer.deadline() < self.end {
+            ready!(timer.as_mut().poll(cx));
+        }
+        if timer.deadline() != self.end {
+            timer.as_mut().reset(self.end);
+        }
+        timer.as_mut().poll(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_wait_ends_at_its_own_time_whatever_was_given_up_before() {
+        let timer = SharedTimer::default();
+        for given_up in [Duration::from_millis(50), Duration::from_secs(3_600)] {
+            // waits for: nothing, it is given up at once
+            let _given_up = poll!(timer.sleep(given_up));
+            let (begun, length) = (Instant::now(), Duration::from_millis(150));
+            // waits for: the timer, which is what is tested
+            tokio::time::timeout(Duration::from_secs(60), timer.sleep(length)).await.expect("it ends");
+            assert!(begun.elapsed() >= length);
+        }
+    }
+
+    #[tokio::test]
+    async fn pieces_arrive_in_their_order_whether_they_are_joined_or_not() {
+        for length in [0, JOINED_BYTES_MAX - 4, JOINED_BYTES_MAX] {
+            let (mut stream, body) = (Joining(Vec::new()), vec![7; length]);
+            let written = stream.write_vectored(&[IoSlice::new(b"head"), IoSlice::new(&body)]).await.expect("memory");
+            assert_eq!((written, stream.0), (4 + length, [&b"head"[..], &body].concat()));
+        }
+    }
+}
