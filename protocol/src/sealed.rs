@@ -15,6 +15,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::context::Context;
 use crate::ids::BucketId;
@@ -109,15 +110,12 @@ impl ContextSeal {
     }
 
     fn tag(&self, bucket: BucketId, key: &[u8], payload: &[u8]) -> [u8; TAG_BYTES] {
-        let mut hasher = blake3::Hasher::new_keyed(&self.key);
-        hasher.update(&[VERSION]);
-        hasher.update(&bucket.0.to_be_bytes());
-        hasher.update(&(key.len() as u64).to_be_bytes());
-        hasher.update(key);
-        hasher.update(payload);
-        let mut tag = [0; TAG_BYTES];
-        tag.copy_from_slice(&hasher.finalize().as_bytes()[..TAG_BYTES]);
-        tag
+        // In one piece: a `Hasher` has two kilobytes.
+        let mut input = SmallVec::<[u8; 128]>::new();
+        for part in [&[VERSION][..], &bucket.0.to_be_bytes(), &(key.len() as u64).to_be_bytes(), key, payload] {
+            input.extend_from_slice(part);
+        }
+        *blake3::keyed_hash(&self.key, &input).as_bytes().first_chunk().expect("a hash is longer than a tag")
     }
 }
 

@@ -110,6 +110,9 @@ impl PreferenceList {
     /// The old one of two lists joined.
     #[must_use]
     pub fn old(&self) -> Self {
+        if !self.is_joined() {
+            return self.clone();
+        }
         let nodes: Arc<[NodeId]> = self.nodes[..usize::from(self.halves[0].count())].into();
         PreferenceList { halves: [self.halves[0]; 2], nodes }
     }

@@ -18,13 +18,13 @@
 //!   is cut off half done, because of a put that is cut off nobody can say whether it was applied.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use quorate_protocol::Body;
 use quorate_ring::Partitions;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Record;
 use super::source::{FileOffset, Placed, Records, SourceError};
@@ -110,8 +110,7 @@ fn read(
     batch_max: usize,
 ) -> Result<(), SourceError> {
     while let Some(sorted) = sorted(&mut records, partitions, SORTED_BATCHES.min(batch_max) * batch_max)? {
-        for Placed { end, record } in sorted {
-            let key = hash(&record);
+        for (key, Placed { end, record }) in sorted {
             let (queue, batch) = &mut lanes[usize::try_from(key % lanes.len() as u64).expect("a few lanes")];
             let is_full =
                 batch.records.len() >= batch_max || batch.bytes >= BATCH_BYTES_MAX || batch.keys.contains(&key);
@@ -130,27 +129,27 @@ fn read(
     Ok(())
 }
 
-/// The next records, by partition. Of a key that comes again, the second record is behind all first ones, and so on.
-fn sorted(records: &mut Records, partitions: Partitions, count_max: usize) -> Result<Option<Vec<Placed>>, SourceError> {
+/// The next records with the hashes of their keys, by partition. Of a key that comes again, the second record is behind
+/// all first ones, and so on.
+fn sorted(
+    records: &mut Records,
+    partitions: Partitions,
+    count_max: usize,
+) -> Result<Option<impl Iterator<Item = (u64, Placed)> + use<>>, SourceError> {
     let (mut sorted, mut times, mut all_bytes) = (BTreeMap::<_, Vec<_>>::new(), HashMap::<u64, u32>::new(), 0);
     for placed in records.take(count_max) {
         let placed = placed?;
-        let time = times.entry(hash(&placed.record)).or_default();
+        // Of the key alone: a record may name the bucket that others have without naming it.
+        let key = xxh3_64(&placed.record.key);
+        let time = times.entry(key).or_default();
         *time += 1;
         all_bytes += bytes(&placed.record);
-        sorted.entry((*time, partitions.of_key(&placed.record.key))).or_default().push(placed);
+        sorted.entry((*time, partitions.of_key(&placed.record.key))).or_default().push((key, placed));
         if all_bytes >= SORTED_BYTES_MAX {
             break;
         }
     }
-    Ok((!sorted.is_empty()).then(|| sorted.into_values().flatten().collect()))
-}
-
-/// Of the key alone: a record may name the bucket that others have without naming it.
-fn hash(record: &Record) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    record.key.hash(&mut hasher);
-    hasher.finish()
+    Ok((!sorted.is_empty()).then(|| sorted.into_values().flatten()))
 }
 
 fn bytes(record: &Record) -> usize {

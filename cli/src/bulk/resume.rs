@@ -12,7 +12,7 @@
 //!   one.
 //! - *Upon the end of a load without failures*: the file is removed.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,8 +25,8 @@ use super::source::FileOffset;
 #[derive(Debug)]
 pub(crate) struct Watermark {
     place: FileOffset,
-    /// Stored records with one before them that is not, by line, with their end.
-    ahead: BTreeMap<u64, FileOffset>,
+    /// The records behind that place: at which byte each ends, if it is stored.
+    ahead: VecDeque<Option<u64>>,
 }
 
 /// The contents of a progress file.
@@ -64,14 +64,17 @@ pub(crate) enum ResumeError {
 impl Watermark {
     /// Everything before `start` is stored.
     pub(crate) fn new(start: FileOffset) -> Self {
-        Self { place: start, ahead: BTreeMap::new() }
+        Self { place: start, ahead: VecDeque::new() }
     }
 
     /// A record that ends at `end` is stored.
     pub(crate) fn stored(&mut self, end: FileOffset) {
-        self.ahead.insert(end.lines, end);
-        while let Some(next) = self.ahead.remove(&(self.place.lines + 1)) {
-            self.place = next;
+        let Some(at) = end.lines.checked_sub(self.place.lines + 1).map(|at| at as usize) else { return };
+        self.ahead.resize(self.ahead.len().max(at + 1), None);
+        self.ahead[at] = Some(end.bytes);
+        while let Some(&Some(bytes)) = self.ahead.front() {
+            self.ahead.pop_front();
+            self.place = FileOffset { lines: self.place.lines + 1, bytes };
         }
     }
 
