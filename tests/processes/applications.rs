@@ -60,6 +60,7 @@ async fn the_page_of_what_applications_use_goes_as_it_says() {
     let said = said.join("\n");
     for shown in [
         "order:{kim}:3\t3 books\n3 keys printed; to go on: --after='order:{kim}:3'\norder:{kim}:4\t4 books",
+        "\n8\n",
         "a later holder of the lock has changed the key",
         "\nnew",
         "has no value",

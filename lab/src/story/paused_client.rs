@@ -5,14 +5,16 @@
 //! B     [waits for the lock, takes it] [writes]
 //! ```
 //!
-//! The lock is that of the client library; its *token* grows with every holder. The first run writes the file without a
-//! word of the lock. In the second each write comes with its holder's token, and the store refuses the lower one.
+//! The lock is that of the client library: a semaphore with one permit, whose holder names itself as an elected leader
+//! does. Its *token* grows with every holder. The first run writes the file without a word of the lock. In the second
+//! each write comes with its holder's token, and the store refuses the lower one.
 //!
 //! A takes the lock on a runtime of its own, which then runs no more: nothing renews or releases the lock. The store
 //! cannot tell that from a stopped process.
 //!
 //! Source: DDIA, figures 8-4 and 8-5.
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
 use quorate_client::{Client, Level, Token};
@@ -21,6 +23,7 @@ use super::StoryError;
 use super::record::{Claim, Ending, Run};
 use super::stage::{DEADLINE, LOCKS, N1, N2, N3, Stage};
 
+const PERMITS: NonZeroU16 = NonZeroU16::MIN;
 /// How long a holder may rely on the lock.
 const LEASE: Duration = Duration::from_millis(300);
 /// How long A is paused.
@@ -39,7 +42,8 @@ pub(super) async fn play(stage: &mut Stage, level: Level) -> Result<Run, StoryEr
     a.read(level).await;
     let is_fenced = level == Level::Linearizable;
     let ((), lease) = tokio::join!(a.pause(PAUSED, "paused"), async {
-        let lease = lock_of_b.lock(stage.locks().via(N2).lock(&lock).holder("B")).await.map_err(Box::new)?;
+        let lease =
+            lock_of_b.lock(stage.locks().via(N2).lock(&lock).permits(PERMITS).holder("B")).await.map_err(Box::new)?;
         b.read(level).await;
         b.fenced(is_fenced.then(|| lease.token())).write(level, "B").await;
         Ok::<_, StoryError>(lease)
@@ -63,7 +67,7 @@ async fn take_and_stand_still(seeds: String, lock: String) -> Result<Token, Stor
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(StoryError::Runtime)?;
         let client = runtime.block_on(Client::builder().seeds(&seeds).deadline(DEADLINE).connect())?;
-        let take = client.bucket(LOCKS).via(N1).lock(lock).holder("A").ttl(LEASE);
+        let take = client.bucket(LOCKS).via(N1).lock(lock).permits(PERMITS).holder("A").ttl(LEASE);
         Ok(runtime.block_on(take.into_future()).map_err(Box::new)?.token())
     };
     tokio::task::spawn_blocking(program).await.expect("taking a lock does not panic")
