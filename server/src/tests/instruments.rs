@@ -74,7 +74,8 @@ fn delays(node: &TestNode, peer: NodeId, direction: &str) -> (u64, u64) {
     let labels = format!("peer=\"{peer}\",direction=\"{direction}\"");
     let all = count(node, &format!("quorate_peer_delay_seconds_count{{{labels}}}"));
     let usual = count(node, &format!("quorate_peer_delay_seconds_bucket{{le=\"{SHOWS}\",{labels}}}"));
-    (all, all - usual)
+    // A heartbeat may have come between the two counts.
+    (all, all.saturating_sub(usual))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
