@@ -18,11 +18,14 @@
 //!   is cut off half done, because of a put that is cut off nobody can say whether it was applied.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::iter::from_fn;
+use std::sync::mpsc::{Receiver, sync_channel};
 
 use bytes::Bytes;
 use quorate_protocol::Body;
 use quorate_ring::Partitions;
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -61,12 +64,19 @@ struct Batch {
     bytes: usize,
 }
 
+impl Batch {
+    fn for_count(count: usize) -> Self {
+        let (records, ends) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        Self { records, ends, keys: HashSet::with_capacity(count), bytes: 0 }
+    }
+}
+
 /// Runs `work` on all records, on at most `at_a_time` of them at a time. It returns one result for each record of a
 /// batch. The results end with the records, with the first line that is none, or soon after `stop`.
 ///
 /// Must be called within a runtime.
 pub(crate) fn run<T, W, F>(
-    records: Records,
+    mut records: Records,
     partitions: Partitions,
     at_a_time: usize,
     stop: &CancellationToken,
@@ -94,8 +104,15 @@ where
     };
     let mut lanes: Vec<_> = (0..lanes).map(start_lane).collect();
     let batch_max = at_a_time / lanes.len();
-    tokio::task::spawn_blocking(move || {
-        if let Err(error) = read(records, partitions, &mut lanes, batch_max) {
+    // The next records are read while these are dealt out, or the lanes would run empty meanwhile.
+    let (hand_over, handed) = sync_channel(0);
+    spawn_blocking(move || {
+        let count_max = SORTED_BATCHES.min(batch_max) * batch_max;
+        let mut all = from_fn(|| sorted(&mut records, partitions, count_max).transpose());
+        let _stopped = all.try_for_each(|sorted| hand_over.send(sorted).ok());
+    });
+    spawn_blocking(move || {
+        if let Err(error) = deal_out(handed, &mut lanes, batch_max) {
             let _nobody_listens = results.blocking_send(Err(error));
         }
     });
@@ -103,18 +120,17 @@ where
 }
 
 /// Deals out the records, until there are no more or a lane has stopped.
-fn read(
-    mut records: Records,
-    partitions: Partitions,
+fn deal_out(
+    all: Receiver<Result<impl Iterator<Item = (u64, Placed)>, SourceError>>,
     lanes: &mut [(mpsc::Sender<Batch>, Batch)],
     batch_max: usize,
 ) -> Result<(), SourceError> {
-    while let Some(sorted) = sorted(&mut records, partitions, SORTED_BATCHES.min(batch_max) * batch_max)? {
-        for (key, Placed { end, record }) in sorted {
+    for sorted in all {
+        for (key, Placed { end, record }) in sorted? {
             let (queue, batch) = &mut lanes[usize::try_from(key % lanes.len() as u64).expect("a few lanes")];
             let is_full =
                 batch.records.len() >= batch_max || batch.bytes >= BATCH_BYTES_MAX || batch.keys.contains(&key);
-            if is_full && queue.blocking_send(std::mem::take(batch)).is_err() {
+            if is_full && queue.blocking_send(std::mem::replace(batch, Batch::for_count(batch_max))).is_err() {
                 return Ok(());
             }
             batch.bytes += bytes(&record);
@@ -136,7 +152,8 @@ fn sorted(
     partitions: Partitions,
     count_max: usize,
 ) -> Result<Option<impl Iterator<Item = (u64, Placed)> + use<>>, SourceError> {
-    let (mut sorted, mut times, mut all_bytes) = (BTreeMap::<_, Vec<_>>::new(), HashMap::<u64, u32>::new(), 0);
+    let (mut sorted, mut times, mut all_bytes) =
+        (BTreeMap::<_, Vec<_>>::new(), HashMap::<u64, u32>::with_capacity(count_max), 0);
     for placed in records.take(count_max) {
         let placed = placed?;
         // Of the key alone: a record may name the bucket that others have without naming it.

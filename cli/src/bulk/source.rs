@@ -9,6 +9,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use quorate_protocol::Body;
 
 use super::csv::{self, Columns, CsvError};
@@ -20,6 +21,9 @@ use crate::text::{InvalidInput, checked_key, checked_value};
 /// Longest line, in bytes: more than a key with the most siblings of the largest size in base64, and little enough to
 /// hold.
 pub(crate) const LINE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// Small keys and values share allocations of this size.
+const ROOM_BYTES: usize = 16 << 10;
 
 /// A file whose records are wanted.
 #[derive(Clone, Debug)]
@@ -86,6 +90,8 @@ pub(crate) struct Records {
     reader: BufReader<File>,
     place: FileOffset,
     line: Vec<u8>,
+    /// Where the next keys and values go.
+    room: BytesMut,
 }
 
 impl Source {
@@ -151,7 +157,13 @@ impl Source {
         let names = if self.format == Format::Csv && start.bytes == 0 { self.first_line()?.len() as u64 } else { 0 };
         let place = FileOffset { bytes: start.bytes + names, ..start };
         let file = self.reader(place.bytes).map_err(|source| self.unreadable(source))?;
-        Ok(Records { source: self.clone(), reader: BufReader::new(file), place, line: Vec::new() })
+        Ok(Records {
+            source: self.clone(),
+            reader: BufReader::new(file),
+            place,
+            line: Vec::new(),
+            room: BytesMut::new(),
+        })
     }
 
     /// The number of the line that begins behind so many bytes. A record can have several lines.
@@ -180,16 +192,23 @@ impl Source {
         SourceError::Read { path: self.path.clone(), source }
     }
 
-    fn decode(&self, line: &[u8]) -> Result<Record, LineError> {
+    fn decode(&self, line: &[u8], room: &mut BytesMut) -> Result<Record, LineError> {
+        let mut keep = |bytes: &[u8]| {
+            if room.capacity() < bytes.len() {
+                *room = BytesMut::with_capacity(bytes.len().max(ROOM_BYTES));
+            }
+            room.extend_from_slice(bytes);
+            room.split().freeze()
+        };
         let record = match self.format {
             Format::Tsv => {
                 let (key, value) = tsv::decode(line)?;
-                Record { bucket: None, key: key.into(), values: vec![Body::Value(value.into())] }
+                Record { bucket: None, key: keep(key.as_bytes()), values: vec![Body::Value(keep(value.as_bytes()))] }
             }
             Format::Jsonl => jsonl::decode(line)?,
             Format::Csv => {
                 let (key, value) = self.columns.decode(line)?;
-                Record { bucket: None, key: key.into(), values: vec![Body::Value(value.into())] }
+                Record { bucket: None, key: keep(key.as_bytes()), values: vec![Body::Value(keep(value.as_bytes()))] }
             }
         };
         checked_key(record.key.clone())?;
@@ -219,8 +238,11 @@ impl Records {
         }
         self.place = FileOffset { lines: self.place.lines + 1, bytes: self.place.bytes + bytes as u64 };
         let body = self.line.strip_suffix(b"\n").unwrap_or(&self.line);
-        let decoded =
-            if body.len() as u64 == LINE_BYTES_MAX { Err(LineError::TooLong) } else { self.source.decode(body) };
+        let decoded = if body.len() as u64 == LINE_BYTES_MAX {
+            Err(LineError::TooLong)
+        } else {
+            self.source.decode(body, &mut self.room)
+        };
         match decoded {
             Ok(record) => Ok(Some(Placed { end: self.place, record })),
             Err(source) => {

@@ -38,13 +38,13 @@ pub(crate) fn encode(key: &str, value: &str, line: &mut String) {
 }
 
 /// Reads one line, without its line feed, as key and value.
-pub(crate) fn decode(line: &[u8]) -> Result<(String, String), TsvError> {
+pub(crate) fn decode(line: &[u8]) -> Result<(Cow<'_, str>, Cow<'_, str>), TsvError> {
     let line = std::str::from_utf8(line).map_err(|error| TsvError::NotUtf8 { at: error.valid_up_to() })?;
     let (key, value) = line.split_once('\t').ok_or(TsvError::NoTab)?;
     if value.contains('\t') {
         return Err(TsvError::ManyTabs);
     }
-    Ok((unescape(key)?.into_owned(), unescape(value)?.into_owned()))
+    Ok((unescape(key)?, unescape(value)?))
 }
 
 fn escape(text: &str, line: &mut String) {
@@ -111,7 +111,7 @@ mod tests {
             encode(&key, &value, &mut line);
             let body = line.strip_suffix('\n').expect("a line ends");
             prop_assert!(!body.contains('\n') && body.matches('\t').count() == 1);
-            prop_assert_eq!(decode(body.as_bytes()), Ok((key, value)));
+            prop_assert_eq!(decode(body.as_bytes()), Ok((key.into(), value.into())));
         }
     }
 }
