@@ -85,12 +85,13 @@ impl Batch<'_> {
     /// The places of the pairs of each call.
     fn calls(&self) -> Vec<Vec<usize>> {
         let (mut calls, mut open) = (Vec::new(), BTreeMap::<NodeId, (Vec<usize>, usize)>::new());
+        let now = self.bucket.inner.clock.now();
         for (place, (key, value)) in self.pairs.iter().enumerate() {
             if check_key(key).is_err() || value.len() > CALL_BYTES_MAX {
                 continue;
             }
             let (homes, _) = self.snapshot.placed(self.info, self.snapshot.ring.partitions().of_key(key));
-            let answers = |home: &NodeId| self.snapshot.link(*home).standing().answers();
+            let answers = |home: &NodeId| self.snapshot.link(*home).health.standing(now).answers();
             let (places, bytes) = open.entry(homes.iter().find(answers).unwrap_or(homes.first())).or_default();
             if places.len() == WRITES_MAX || *bytes + value.len() > CALL_BYTES_MAX {
                 calls.push(std::mem::take(places));

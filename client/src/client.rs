@@ -248,17 +248,14 @@ impl Client {
     /// A bucket by its name. Whether it exists is found out by its first operation.
     #[must_use]
     pub fn bucket(&self, name: &str) -> Bucket {
-        Bucket { inner: Arc::clone(&self.inner), name: Arc::from(name), settings: self.settings.clone() }
+        let name = if name == DEFAULT_BUCKET { Arc::clone(&self.default_bucket) } else { Arc::from(name) };
+        Bucket { inner: Arc::clone(&self.inner), name, settings: self.settings.clone() }
     }
 
     /// The bucket `default`.
     #[must_use]
     pub fn default_bucket(&self) -> Bucket {
-        Bucket {
-            inner: Arc::clone(&self.inner),
-            name: Arc::clone(&self.default_bucket),
-            settings: self.settings.clone(),
-        }
+        self.bucket(DEFAULT_BUCKET)
     }
 
     /// A session that has seen nothing yet.

@@ -41,6 +41,12 @@ impl Context {
     pub fn sealed(&self) -> &SealedContext {
         &self.0
     }
+
+    /// Appends its text.
+    pub fn write_to(&self, text: &mut String) {
+        text.push_str(PREFIX);
+        URL_SAFE_NO_PAD.encode_string(self.0.as_bytes(), text);
+    }
 }
 
 impl From<SealedContext> for Context {
@@ -51,7 +57,9 @@ impl From<SealedContext> for Context {
 
 impl fmt::Display for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}", to_text(self.0.as_bytes()))
+        let mut text = String::new();
+        self.write_to(&mut text);
+        f.write_str(&text)
     }
 }
 

@@ -31,6 +31,7 @@ use quorate_rpc::kv::{
     ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
 };
 use quorate_rpc::transaction::{CommitReply, CommitRequest, SettleRequest};
+use smallvec::SmallVec;
 use tarpc::client::RpcError;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
@@ -341,7 +342,7 @@ pub(crate) async fn drive<R: Request>(
         Attempts::new(inner.options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
     let (mut notes, mut effects) = (Notes::default(), Vec::with_capacity(4));
     let mut timers = Timers::new(budget);
-    let mut out = Vec::new();
+    let mut out = SmallVec::new();
     let mut story = Story::default();
     let sleep = sleep_until(budget.end());
     tokio::pin!(sleep);
@@ -383,7 +384,7 @@ pub(crate) async fn drive<R: Request>(
 
 /// Waits for the first of a few sendings to end, and takes it out. `FuturesUnordered` would wake its task at once, and
 /// a caller that joins many operations takes that as a reason to yield: its requests would leave two by two.
-async fn first<F: Future + Unpin>(out: &mut Vec<F>) -> F::Output {
+async fn first<F: Future + Unpin>(out: &mut SmallVec<[F; 1]>) -> F::Output {
     poll_fn(|cx| {
         for place in 0..out.len() {
             if let Poll::Ready(brought) = out[place].poll_unpin(cx) {
@@ -458,7 +459,7 @@ struct Sent<'a> {
 /// What the sendings brought so far, for the error's text and the nodes' standing; the machine decides without it.
 #[derive(Default)]
 struct Story<'a> {
-    sent: Vec<Sent<'a>>,
+    sent: SmallVec<[Sent<'a>; 1]>,
     /// Who gave a good answer last.
     answered_by: Option<NodeId>,
     failure: Option<(NodeId, Failure)>,
@@ -551,12 +552,12 @@ fn tells_more(earlier: &Failure, later: &Failure) -> bool {
 /// The operation's timers, behind one sleeper.
 struct Timers {
     budget: Budget,
-    set: Vec<(Tick, ClientTimer)>,
+    set: SmallVec<[(Tick, ClientTimer); 2]>,
 }
 
 impl Timers {
     fn new(budget: Budget) -> Self {
-        Self { budget, set: Vec::with_capacity(2) }
+        Self { budget, set: SmallVec::new() }
     }
 
     fn set(&mut self, timer: ClientTimer, at: Tick) {

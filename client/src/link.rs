@@ -342,10 +342,6 @@ impl Link {
         self.health.trust();
         Ok(topology)
     }
-
-    pub(crate) fn standing(&self) -> crate::routing::Standing {
-        self.health.standing(self.settings.clock.now())
-    }
 }
 
 /// A node did not send the topology.

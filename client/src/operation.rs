@@ -11,6 +11,7 @@ use quorate_protocol::validate::{check_key, check_length, check_ttl};
 use quorate_protocol::{Access, Attempt, Level, OpId};
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadReply, ReadRequest};
+use smallvec::SmallVec;
 use tokio::time::timeout_at;
 
 use crate::client::Inner;
@@ -242,12 +243,13 @@ impl Inner {
         let draw = rand::random();
         let candidates = via.map(|node| vec![snapshot.link(node)]).unwrap_or_else(|| {
             let (homes, others) = snapshot.placed(info, partition);
-            let homes: Vec<_> = homes.iter().map(|node| snapshot.link(node)).collect();
+            let now = budget.clock.now();
+            let homes: SmallVec<[_; 4]> = homes.iter().map(|node| snapshot.link(node)).collect();
             let others = others.iter().map(|node| snapshot.link(*node));
             if request.wants_ring_order() {
-                routing::in_ring_order(&homes, others, |link| link.standing())
+                routing::in_ring_order(&homes, others, |link| link.health.standing(now))
             } else {
-                routing::order(&homes, others, |link| link.standing(), draw)
+                routing::order(&homes, others, |link| link.health.standing(now), draw)
             }
         });
         let driven = drive(request, &candidates, self, budget, draw).await;

@@ -15,6 +15,8 @@
 //!
 //! Sources: Mitzenmacher, *The Power of Two Choices in Randomized Load Balancing* (2001).
 
+use smallvec::SmallVec;
+
 /// Nodes beside the home replicas that an operation may go to. They only forward, so more than a few help nobody.
 const OTHERS_MAX: usize = 4;
 
@@ -48,9 +50,9 @@ impl Standing {
     }
 }
 
-/// A home replica, and its health when it was looked at: other operations may change that at any time, so each is
+/// Home replicas, and their health when they were looked at: other operations may change that at any time, so each is
 /// looked at once.
-type Seen<T> = (T, Standing);
+type Seen<T> = SmallVec<[(T, Standing); 4]>;
 
 /// Orders the candidates of one operation; `draw` is a fresh random number.
 pub(crate) fn order<T: Copy>(
@@ -82,22 +84,22 @@ pub(crate) fn in_ring_order<T: Copy>(
 }
 
 /// The home replicas from `start` on: those that answer, and those that failed lately.
-fn homes_from<T: Copy>(start: usize, homes: &[T], standing: impl Fn(T) -> Standing) -> (Vec<Seen<T>>, Vec<Seen<T>>) {
+fn homes_from<T: Copy>(start: usize, homes: &[T], standing: impl Fn(T) -> Standing) -> (Seen<T>, Seen<T>) {
     let drawn = homes[start..].iter().chain(&homes[..start]);
     drawn.map(|node| (*node, standing(*node))).partition(|(_, standing)| standing.answers())
 }
 
 /// Home replicas and other nodes, those that failed lately behind those that answer.
 fn ranked<T: Copy>(
-    answering: Vec<Seen<T>>,
-    failing: Vec<Seen<T>>,
+    answering: Seen<T>,
+    failing: Seen<T>,
     others: impl IntoIterator<Item = T>,
     standing: impl Fn(T) -> Standing,
 ) -> Vec<T> {
     let (others_answering, others_failing): (Vec<T>, Vec<T>) =
         others.into_iter().partition(|node| standing(*node).answers());
     let others_left = OTHERS_MAX - others_answering.len().min(OTHERS_MAX);
-    let nodes = |seen: Vec<Seen<T>>| seen.into_iter().map(|(node, _)| node);
+    let nodes = |seen: Seen<T>| seen.into_iter().map(|(node, _)| node);
     let first = nodes(answering).chain(others_answering.into_iter().take(OTHERS_MAX));
     first.chain(nodes(failing)).chain(others_failing.into_iter().take(others_left)).collect()
 }

@@ -128,8 +128,11 @@ impl Lanes {
         let goes_on = self.options.has(Defect::TimeNeverStepsBack);
         let is_ahead =
             |lane: &u16| self.last.get(lane).is_some_and(|(_, issued_ms)| *issued_ms > latest_ms) && !goes_on;
-        let near = |count| (wanted..wanted + count).map(|lane| lane % SPREAD).filter(|lane| !is_ahead(lane));
-        if let Some(lane) = near(PROBES).find(|lane| self.busy.insert(*lane)) {
+        let mut take_near = |count| {
+            let mut near = (wanted..wanted + count).map(|lane| lane % SPREAD);
+            near.find(|lane| !self.busy.contains(lane) && !is_ahead(lane) && self.busy.insert(*lane))
+        };
+        if let Some(lane) = take_near(PROBES) {
             return Some(lane);
         }
         if let Some(lane) = self.spare.iter().copied().find(|lane| !is_ahead(lane)) {
@@ -140,7 +143,7 @@ impl Lanes {
             self.unused += 1;
             return Some(self.unused - 1);
         }
-        near(SPREAD).find(|lane| self.busy.insert(*lane))
+        take_near(SPREAD)
     }
 
     /// The operation is over for the client, and no key remembers it: it was never sent, or did nothing.
