@@ -6,6 +6,8 @@
 //! **Rules.**
 //! - *Upon a command while none of its kind runs for the key*: it runs by itself.
 //! - *Otherwise* it waits. All that wait share the next request: of writes the last, of additions their sum.
+//! - *Upon the end of a request that many have shared*: wait a moment while they come back. Its syncs and messages
+//!   cost as much as dozens of commands.
 //! - Additions and subtractions do not share one. So no command would have overflowed unless their sum does.
 //! - *Upon a failure*: it is that of all. Of an unknown outcome all name the same operation.
 //! - Nothing is shared under a quota, which counts requests.
@@ -14,16 +16,27 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_client::{Body, Bucket, ClientId, Level};
 use quorate_node::access::quota::Quota;
 use tokio::sync::oneshot;
+use tokio::task::yield_now;
+use tokio::time::Instant;
 
 use super::Door;
 use super::keys::{Keys, is_inapplicable};
 use super::reply::Refusal;
+
+/// After a request that so many have shared, the next one waits a moment for them.
+const GATHER_FROM: usize = 8;
+
+/// It stops waiting after so many turns in which nobody came. They take microseconds on an idle node; a busy one stops
+/// after this time.
+const IN_VAIN_MAX: usize = 64;
+const GATHER_MAX: Duration = Duration::from_millis(2);
 
 /// A change that needs no look at its key.
 #[derive(Clone)]
@@ -104,6 +117,7 @@ fn next(shared: &Shared, name: &Name) -> Option<Vec<Waiting>> {
 /// Works until nobody waits.
 async fn work(door: Arc<Door>, bucket: Bucket, name: Name, mut waiting: Vec<Waiting>) {
     loop {
+        let answered = waiting.len();
         while let Some((count, change)) = joined(&mut waiting) {
             let mut sum = send(&door, &bucket, &name.key, change).await;
             for (change, tell) in waiting.drain(..count).rev() {
@@ -113,8 +127,22 @@ async fn work(door: Arc<Door>, bucket: Bucket, name: Name, mut waiting: Vec<Wait
                 }
             }
         }
+        if answered >= GATHER_FROM {
+            gather(answered, || door.shared.lock().get(&name).map_or(0, Vec::len)).await;
+        }
         let Some(more) = next(&door.shared, &name) else { return };
         waiting = more;
+    }
+}
+
+/// Gives way to other tasks while the clients that were just answered keep coming back.
+async fn gather(answered: usize, waiting: impl Fn() -> usize) {
+    let (mut there, mut in_vain) = (waiting(), 0);
+    let (all, begun) = (there + answered, Instant::now());
+    while there < all && in_vain < IN_VAIN_MAX && begun.elapsed() < GATHER_MAX {
+        yield_now().await;
+        let before = std::mem::replace(&mut there, waiting());
+        in_vain += usize::from(there == before);
     }
 }
 
@@ -144,4 +172,22 @@ async fn send(door: &Door, bucket: &Bucket, key: &Bytes, change: Blind) -> Sum {
         door.recent.note(key);
     }
     Ok(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_waits_while_clients_come_back_and_no_longer() {
+        let turns_if_back = async |back: usize| {
+            let looks = Cell::new(0);
+            gather(200, || 5 + looks.replace(looks.get() + 1).min(back)).await;
+            looks.get() - 1
+        };
+        assert_eq!(turns_if_back(usize::MAX).await, 200);
+        assert_eq!(turns_if_back(10).await, 10 + IN_VAIN_MAX);
+    }
 }
