@@ -23,10 +23,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::{pending, poll};
 use parking_lot::Mutex;
 use quorate_protocol::limits::FRAME_BYTES_MAX;
 use quorate_ring::NodeId;
@@ -290,6 +292,16 @@ impl Visit {
     /// Waits until others need its place or its memory more.
     pub(crate) async fn told_to_leave(&self) {
         self.leave.cancelled().await;
+    }
+
+    /// Does the work of a whole task, until the caller is to leave or the node stops. A task keeps its waker, so it
+    /// waits for the two once, and not anew with each request.
+    pub(crate) async fn until_told_to_leave(&self, stopping: &CancellationToken, mut work: Pin<&mut impl Future>) {
+        let (mut told, mut stopped) = (pin!(self.told_to_leave()), pin!(stopping.cancelled()));
+        let _looked_at_below = (poll!(&mut told), poll!(&mut stopped));
+        while !self.leave.is_cancelled() && poll!(&mut work).is_pending() && !stopping.is_cancelled() {
+            pending!();
+        }
     }
 
     /// It asks for something, for as long as the token is kept. The room is for until the answer is written.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::Write;
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -154,12 +155,8 @@ impl Running {
                 }
             };
             tokio::spawn(async move {
-                tokio::select! {
-                    biased;
-                    () = place.visit().told_to_leave() => {}
-                    () = serving => {}
-                    () = stopping.cancelled() => {}
-                }
+                let serving = pin!(serving);
+                place.visit().until_told_to_leave(&stopping, serving).await;
             });
         }
     }

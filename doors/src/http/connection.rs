@@ -5,6 +5,7 @@
 //! the connection when memory gets scarce.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
@@ -49,7 +51,7 @@ impl AsRef<[u8]> for Counted {
 }
 
 /// Answers a request, or says why it is not looked at.
-async fn answer(mut request: Request<Incoming>, mut routes: Router, logins: &Logins) -> Result<Response, Problem> {
+async fn answer(mut request: Request<Incoming>, routes: &Router, logins: &Logins) -> Result<Response, Problem> {
     origin::check(&request, logins.unknown.door.node.config())?;
     let caller = match logins.known(request.uri().path(), request.headers()) {
         Some(caller) => caller,
@@ -65,7 +67,7 @@ async fn answer(mut request: Request<Incoming>, mut routes: Router, logins: &Log
         return Ok(response);
     }
     request.extensions_mut().insert(caller);
-    let Ok(response) = routes.call(request).await;
+    let Ok(response) = Box::pin(routes.clone().call(request)).await;
     Ok(response)
 }
 
@@ -75,11 +77,10 @@ fn names_key(path: &str) -> bool {
 }
 
 pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyper::Result<()> {
-    let logins = Arc::new(logins);
+    let (routes, logins) = (&routes, &logins);
     let service = service_fn(move |request: Request<Incoming>| {
-        let (routes, logins) = (routes.clone(), Arc::clone(&logins));
-        async move {
-            let mut response = answer(request, routes, &logins).await.unwrap_or_else(Problem::into_response);
+        let mut answer = Box::pin(answer(request, routes, logins).map(|answer| {
+            let mut response = answer.unwrap_or_else(Problem::into_response);
             let visit = Arc::clone(&logins.unknown.visit);
             origin::mark(response.headers_mut());
             let count = move |bytes: Bytes| match bytes.len() {
@@ -87,6 +88,11 @@ pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyp
                 length => Bytes::from_owner(Counted { bytes, _held: visit.hold(length) }),
             };
             Ok::<_, Infallible>(response.map(|body| body.map_frame(move |frame| frame.map_data(&count))))
+        }));
+        // A request that is answered at once lets go of hyper's buffer before hyper would allocate another one.
+        match (&mut answer).now_or_never() {
+            Some(response) => ready(response).left_future(),
+            None => answer.right_future(),
         }
     });
     let mut http = http1::Builder::new();

@@ -1,6 +1,6 @@
 //! One key: `GET`, `PUT` and `DELETE`. A value travels as it is, with its content type.
 
-use std::fmt::{self, Display, Write as _};
+use std::fmt::{Display, Write as _};
 use std::time::Duration;
 
 use axum::Json;
@@ -101,7 +101,7 @@ pub(super) async fn get(asked: Asked) -> Result<Response, Problem> {
     };
     let mut response = match read.siblings() {
         [] => Problem::new(StatusCode::NOT_FOUND, "the key has no value").into_response(),
-        [only] => raw(only),
+        [only] => raw(only, asked.head.into_empty_headers()),
         several if wants_parts() => multipart(several),
         _ => (StatusCode::MULTIPLE_CHOICES, Json(Item::from(&read))).into_response(),
     };
@@ -222,9 +222,10 @@ fn operation(key: &str, body: &Body, now_ms: u64, user: Option<&UserName>) -> Re
     Ok(key.parse().unwrap_or(OpId { client, lane: 0, seq: 1, issued_ms: now_ms }))
 }
 
-fn raw(sibling: &Sibling) -> Response {
+fn raw(sibling: &Sibling, empty: HeaderMap) -> Response {
     let mut response = Response::new(sibling.value.clone().into());
     let headers = response.headers_mut();
+    *headers = empty;
     headers.reserve(10);
     match &sibling.media_type {
         Some(media_type) => {
@@ -256,16 +257,18 @@ fn multipart(siblings: &[Sibling]) -> Response {
 fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, receipt: &Receipt) {
     // One allocation for three headers.
     let mut text = String::with_capacity(192);
-    let mut add = |words: fmt::Arguments<'_>| {
-        text.write_fmt(words).expect("a string takes everything");
-        text.len()
-    };
-    let (level, timing) = (add(format_args!("{}", receipt.level)), add(format_args!("{context}")));
+    write!(text, "{}", receipt.level).expect("a string takes everything");
+    let level = text.len();
+    context.write_to(&mut text);
+    let timing = text.len();
     for report in receipt.replicas.iter().filter(|report| report.status == ReplicaStatus::Answered) {
-        let (micros, stale) = (report.micros, if report.stale { ";desc=stale" } else { "" });
-        add(format_args!("{};dur={}.{:03}{stale}, ", report.node, micros / 1_000, micros % 1_000));
+        text.extend(["n", itoa::Buffer::new().format(report.node.0)]);
+        add_duration(&mut text, report.micros);
+        text.push_str(if report.stale { ";desc=stale, " } else { ", " });
     }
-    let end = add(format_args!("total;dur={}.{:03}", receipt.micros / 1_000, receipt.micros % 1_000));
+    text.push_str("total");
+    add_duration(&mut text, receipt.micros);
+    let end = text.len();
     let text = Bytes::from(text);
     let part = |range| HeaderValue::from_maybe_shared(text.slice(range)).expect("it is printable ASCII");
     headers.insert(const { HeaderName::from_static("quorate-level") }, part(0..level));
@@ -273,6 +276,12 @@ fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, re
     headers.extend(token.map(|token| (ETAG, header(format_args!("\"{token}\"")))));
     headers.insert(const { HeaderName::from_static("server-timing") }, part(timing..end));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+}
+
+/// In milliseconds. With `write!` a read at `one` would cost a twentieth more.
+fn add_duration(text: &mut String, micros: u64) {
+    text.extend([";dur=", itoa::Buffer::new().format(micros / 1_000), "."]);
+    text.push_str(&itoa::Buffer::new().format(1_000 + micros % 1_000)[1..]);
 }
 
 fn header(text: impl Display) -> HeaderValue {

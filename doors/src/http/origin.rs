@@ -15,6 +15,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use quorate_config::Config;
 
 use super::problem::Problem;
+use super::request::header;
 
 pub(super) fn check<B>(request: &Request<B>, config: &Config) -> Result<(), Problem> {
     let headers = request.headers();
@@ -24,7 +25,7 @@ pub(super) fn check<B>(request: &Request<B>, config: &Config) -> Result<(), Prob
         return Err(Problem::new(StatusCode::FORBIDDEN, detail));
     }
     let is_own = |origin: &str| origin.split_once("://").is_some_and(|(_, named)| Some(named) == host);
-    let is_foreign = headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none")
+    let is_foreign = header(headers, "sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none")
         || headers.get(ORIGIN).is_some_and(|origin| !is_own(text(origin)));
     if is_foreign && request.uri().path() != "/" {
         return Err(Problem::new(StatusCode::FORBIDDEN, "requests from the pages of other sites are refused"));

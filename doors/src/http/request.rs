@@ -12,7 +12,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use percent_encoding::{percent_decode, percent_decode_str};
+use percent_encoding::percent_decode;
 use quorate_client::{Bucket, BucketProperties, Level, Reason};
 use quorate_server::Unread;
 use serde::de::DeserializeOwned;
@@ -70,8 +70,8 @@ impl FromRequestParts<()> for Asked {
 impl Head {
     /// Of a path like `/v1/kv/BUCKET/KEY`.
     pub(super) fn place(&self) -> KeyPath<'_> {
-        let mut parts = self.uri.path().splitn(5, '/').skip(3);
-        let mut next = || percent_decode_str(parts.next().unwrap_or_default());
+        let mut parts = self.uri.path().as_bytes().splitn(5, |byte| *byte == b'/').skip(3);
+        let mut next = || percent_decode(parts.next().unwrap_or_default());
         KeyPath { bucket: next().decode_utf8_lossy(), key: next().into() }
     }
 
@@ -102,12 +102,23 @@ impl Head {
     }
 
     pub(super) fn header<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Problem> {
-        self.headers.get(name).map(|value| parsed(name, value.as_bytes())).transpose()
+        header(&self.headers, name).map(|value| parsed(name, value.as_bytes())).transpose()
+    }
+
+    /// Its table of headers, for the answer. hyper gives that to the next request, so a connection needs only one.
+    pub(super) fn into_empty_headers(mut self) -> HeaderMap {
+        self.headers.clear();
+        self.headers
     }
 
     pub(super) fn named(&self) -> Result<Named, Problem> {
         Ok(Named { level: self.query("level")?.or(self.header("quorate-level")?) })
     }
+}
+
+/// The first header with a name in lower case. A look at the few that there are costs less than parsing the name.
+pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
+    headers.keys().find(|found| found.as_str() == name).and_then(|found| headers.get(found))
 }
 
 pub(super) fn parsed<T: FromStr<Err: Display>>(name: &str, value: &[u8]) -> Result<T, Problem> {

@@ -191,6 +191,11 @@ impl Connection {
         if self.running.len() == RUNNING_MAX || self.running_keys.contains(&args[0]) {
             self.finish().await;
         }
+        if self.running.is_empty() && self.input.is_empty() {
+            // There is nothing to run beside it.
+            let (answer, _held) = self.session.keys.run_held(command, &args).await;
+            return self.answer(answer);
+        }
         let (keys, key) = (Arc::clone(&self.session.keys), args[0].clone());
         let mut run = Box::pin(async move {
             let _held = held;
