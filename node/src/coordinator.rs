@@ -72,11 +72,32 @@ pub struct Coordinator<K, C, W> {
     proposers: BTreeMap<K, u64>,
     prepared: BTreeMap<K, PreparedBallot>,
     last: u64,
+    out: Outboxes,
+}
+
+/// One for each kind of machine. They are empty between two steps, so all operations share them.
+#[derive(Debug, Default)]
+struct Outboxes {
+    read: Outbox<Result<ReadAnswer, ReadFailure>>,
+    write: Outbox<Result<Written, WriteFailure>>,
+    look: Outbox<Result<Found, ReadFailure>>,
+    propose: Outbox<Answer>,
+}
+
+impl Outboxes {
+    /// Drops what a step has left behind that panicked. Another operation would apply it to its own key.
+    fn clear(&mut self) {
+        self.read.clear();
+        self.write.clear();
+        self.look.clear();
+        self.propose.clear();
+    }
 }
 
 impl<K, C, W> Default for Coordinator<K, C, W> {
     fn default() -> Self {
-        Self { operations: BTreeMap::new(), proposers: BTreeMap::new(), prepared: BTreeMap::new(), last: 0 }
+        let (operations, proposers, prepared, out) = Default::default();
+        Self { operations, proposers, prepared, last: 0, out }
     }
 }
 
@@ -91,10 +112,10 @@ struct Operation<K, C, W> {
 
 #[derive(Debug)]
 enum Machine<C> {
-    Read(Box<Read>, Outbox<Result<ReadAnswer, ReadFailure>>, Option<C>),
-    Write(Box<Write>, Outbox<Result<Written, WriteFailure>>, Option<C>),
-    Look(Box<ChainRead>, Outbox<Result<Found, ReadFailure>>, Option<Look<C>>),
-    Propose(Box<Proposer>, Outbox<Answer>, BTreeMap<Ticket, Asker<C>>, Spread),
+    Read(Box<Read>, Option<C>),
+    Write(Box<Write>, Option<C>),
+    Look(Box<ChainRead>, Option<Look<C>>),
+    Propose(Box<Proposer>, BTreeMap<Ticket, Asker<C>>, Spread),
 }
 
 impl<C> Machine<C> {
@@ -102,7 +123,7 @@ impl<C> Machine<C> {
     fn seen(&self) -> Context {
         match self {
             Self::Read(read, ..) => read.seen().clone(),
-            Self::Look(_, _, Some(look)) => look.seen.clone(),
+            Self::Look(_, Some(look)) => look.seen.clone(),
             Self::Look(..) | Self::Write(..) | Self::Propose(..) => Context::empty(),
         }
     }
@@ -121,7 +142,7 @@ impl<C> Machine<C> {
 #[derive(Debug)]
 enum Asker<C> {
     Change(C),
-    Look(Look<C>),
+    Look(Box<Look<C>>),
 }
 
 /// A linearizable read.
@@ -143,6 +164,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         caller: C,
         was_forwarded: bool,
     ) {
+        self.out.clear();
         if let What::Read { seen } = &mut request.what
             && !seen.is_empty()
         {
@@ -168,10 +190,10 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         let machine = match (plan, what) {
             (Plan::Look(plan), What::Read { seen }) => {
                 let look = Look { caller, seen, began: now, rounds: 0 };
-                Machine::Look(Box::new(ChainRead::new(plan, now)), Outbox::default(), Some(look))
+                Machine::Look(Box::new(ChainRead::new(plan, now)), Some(look))
             }
-            (Plan::Read(plan), _) => Machine::Read(Box::new(Read::new(plan, now)), Outbox::default(), Some(caller)),
-            (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Outbox::default(), Some(caller)),
+            (Plan::Read(plan), _) => Machine::Read(Box::new(Read::new(plan, now)), Some(caller)),
+            (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Some(caller)),
             _ => unreachable!("only reads look"),
         };
         self.start(driver, key, (place, level, deadline, begin_by), machine);
@@ -179,8 +201,9 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
 
     /// Tells an operation something that it waits for, or that comes late.
     pub fn hear<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, number: u64, input: Input) {
+        self.out.clear();
         if let Some(mut operation) = self.operations.remove(&number) {
-            operation.step(driver, input);
+            operation.step(driver, input, &mut self.out);
             self.run(driver, operation);
         }
     }
@@ -190,6 +213,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     /// they are, but with ballots of the newest ring epoch: other nodes draw theirs of it, which are above all earlier
     /// ones.
     pub fn moved<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D) {
+        self.out.clear();
         let mut moved = Vec::new();
         for (number, operation) in &mut self.operations {
             let task = &mut operation.task;
@@ -203,7 +227,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             if operation.is_read_under_way() {
                 self.begin_again(driver, *operation);
             } else {
-                operation.moved(driver);
+                operation.moved(driver, &mut self.out);
                 self.run(driver, operation);
             }
         }
@@ -220,14 +244,10 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         let key = task.key.clone();
         driver.ends(task);
         let machine = match (machine, plan) {
-            (Machine::Read(_, out, caller), Ok(Plan::Read(plan))) => {
-                Machine::Read(Box::new(Read::new(plan, now)), out, caller)
-            }
-            (Machine::Look(_, out, look), Ok(Plan::Look(plan))) => {
-                Machine::Look(Box::new(ChainRead::new(plan, now)), out, look)
-            }
-            (Machine::Read(_, _, caller), Err(failure)) => return reply(driver, caller, Err(failure)),
-            (Machine::Look(_, _, look), Err(failure)) => {
+            (Machine::Read(_, caller), Ok(Plan::Read(plan))) => Machine::Read(Box::new(Read::new(plan, now)), caller),
+            (Machine::Look(_, look), Ok(Plan::Look(plan))) => Machine::Look(Box::new(ChainRead::new(plan, now)), look),
+            (Machine::Read(_, caller), Err(failure)) => return reply(driver, caller, Err(failure)),
+            (Machine::Look(_, look), Err(failure)) => {
                 return reply(driver, look.map(|look| look.caller), Err(failure));
             }
             _ => unreachable!("a read is planned as what it was"),
@@ -278,7 +298,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             watch: W::default(),
         };
         let mut operation = Box::new(Operation { task, machine, is_behind: false });
-        operation.step(driver, Input::Start);
+        operation.step(driver, Input::Start, &mut self.out);
         self.run(driver, operation);
     }
 
@@ -288,14 +308,14 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         loop {
             self.carry_out(driver, &mut operation, &mut ready);
             if !ready.is_empty() {
-                operation.step(driver, ready.remove(0));
+                operation.step(driver, ready.remove(0), &mut self.out);
             } else if operation.is_done() {
                 return self.end(driver, *operation);
             } else if operation.has_answered()
                 && !std::mem::replace(&mut operation.is_behind, true)
                 && !driver.goes_on(&mut operation.task)
             {
-                operation.step(driver, Input::Timer(Timer::Deadline));
+                operation.step(driver, Input::Timer(Timer::Deadline), &mut self.out);
             } else {
                 break;
             }
@@ -312,16 +332,16 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     ) {
         let Operation { task, machine, .. } = operation;
         match machine {
-            Machine::Read(_, out, caller) => {
-                for effect in drain(driver, out) {
+            Machine::Read(_, caller) => {
+                while let Some(effect) = next(driver, &mut self.out.read) {
                     if let Some(answer) = ask(driver, task, ready, None, effect) {
                         driver.answers(task);
                         reply(driver, caller.take(), answer.map(Good::Read).map_err(read_failed));
                     }
                 }
             }
-            Machine::Write(_, out, caller) => {
-                for effect in drain(driver, out) {
+            Machine::Write(_, caller) => {
+                while let Some(effect) = next(driver, &mut self.out.write) {
                     if let Some(answer) = ask(driver, task, ready, None, effect) {
                         driver.answers(task);
                         let answer =
@@ -330,14 +350,14 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                     }
                 }
             }
-            Machine::Look(_, out, look) => {
-                for effect in drain(driver, out) {
+            Machine::Look(_, look) => {
+                while let Some(effect) = next(driver, &mut self.out.look) {
                     match (ask(driver, task, ready, None, effect), look.take()) {
                         (None, still) => *look = still,
                         (Some(_), None) => {}
                         (Some(Ok(Found::Round)), Some(looking)) => {
                             driver.answers(task);
-                            self.propose(driver, &task.key, Asker::Look(looking), identity(task.deadline));
+                            self.propose(driver, &task.key, Asker::Look(Box::new(looking)), identity(task.deadline));
                         }
                         (Some(Ok(Found::State { state, receipt })), Some(looking)) => {
                             driver.answers(task);
@@ -347,28 +367,18 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                     }
                 }
             }
-            Machine::Propose(proposer, out, askers, spread) => {
-                let mut effects = drain(driver, out);
-                while !effects.is_empty() {
-                    for effect in effects {
-                        if let Effect::Send { to, request } = &effect {
-                            spread.asks(*to, request);
-                        }
-                        let Some((ticket, answer)) = ask(driver, task, ready, Some(proposer), effect) else { continue };
-                        driver.decides(task, ticket, &answer);
-                        if let Some(look) = askers.remove(&ticket).and_then(|asker| decided(driver, asker, answer)) {
-                            let ticket = Ticket(self.number());
-                            submit(
-                                driver,
-                                task,
-                                (&mut **proposer, &mut *out, &mut *askers),
-                                ticket,
-                                Asker::Look(look),
-                                identity(task.deadline),
-                            );
-                        }
+            Machine::Propose(proposer, askers, spread) => {
+                while let Some(effect) = next(driver, &mut self.out.propose) {
+                    if let Effect::Send { to, request } = &effect {
+                        spread.asks(*to, request);
                     }
-                    effects = drain(driver, out);
+                    let Some((ticket, answer)) = ask(driver, task, ready, Some(proposer), effect) else { continue };
+                    driver.decides(task, ticket, &answer);
+                    if let Some(look) = askers.remove(&ticket).and_then(|asker| decided(driver, asker, answer)) {
+                        let (ticket, asker) = (Ticket(self.number()), Asker::Look(Box::new(look)));
+                        let at_work = (&mut **proposer, &mut self.out.propose, &mut *askers);
+                        submit(driver, task, at_work, ticket, asker, identity(task.deadline));
+                    }
                 }
                 while let Some((target, delta)) = spread.take_hint() {
                     // Nobody waits to hear what becomes of it.
@@ -384,12 +394,12 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     fn propose<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, key: &K, asker: Asker<C>, wish: Wish) {
         let Some(mut operation) = self.proposer_of(driver, key) else { return overloaded(driver, asker, &wish) };
         let ticket = Ticket(self.number());
-        if let Machine::Propose(proposer, out, askers, _) = &mut operation.machine {
+        if let Machine::Propose(proposer, askers, _) = &mut operation.machine {
             // Those that fill the queue may wait for the very end of a transaction.
             if askers.len() >= WAITING_MAX * (1 + usize::from(wish.change.ends_transaction())) {
                 overloaded(driver, asker, &wish);
             } else {
-                submit(driver, &mut operation.task, (&mut **proposer, out, askers), ticket, asker, wish);
+                submit(driver, &mut operation.task, (proposer, &mut self.out.propose, askers), ticket, asker, wish);
             }
         }
         self.run(driver, operation);
@@ -429,7 +439,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         let spread = Spread::new(task.place.homes.iter().filter(|home| *home != me));
         driver.begins(&mut task, &proposer, prepared);
         self.proposers.insert(key.clone(), task.number);
-        let machine = Machine::Propose(Box::new(proposer), Outbox::default(), BTreeMap::new(), spread);
+        let machine = Machine::Propose(Box::new(proposer), BTreeMap::new(), spread);
         Some(Box::new(Operation { task, machine, is_behind: false }))
     }
 
@@ -453,11 +463,11 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
 
 impl<K, C, W> Operation<K, C, W> {
     fn is_read_under_way(&self) -> bool {
-        matches!(self.machine, Machine::Read(_, _, Some(_)) | Machine::Look(_, _, Some(_)))
+        matches!(self.machine, Machine::Read(_, Some(_)) | Machine::Look(_, Some(_)))
     }
 
     /// Its key has other homes.
-    fn moved<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D) {
+    fn moved<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
         let Place { homes, partition, .. } = task.place.clone();
         let down = down(driver, &homes);
@@ -466,13 +476,13 @@ impl<K, C, W> Operation<K, C, W> {
             // A new home may not know yet that the write was replaced, or its key purged.
             Machine::Write(write, ..) if write.delta().is_some_and(|delta| is_replaced(driver, task, delta)) => {}
             // The level was possible with as many replicas; with others it is tried on as it was.
-            Machine::Write(write, out, _) => _ = write.moved(driver.now(), moved, out),
-            Machine::Propose(proposer, out, ..) => proposer.moved(driver.now(), moved, out),
+            Machine::Write(write, _) => _ = write.moved(driver.now(), moved, &mut out.write),
+            Machine::Propose(proposer, ..) => proposer.moved(driver.now(), moved, &mut out.propose),
             Machine::Read(..) | Machine::Look(..) => {}
         }
     }
 
-    fn step<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, mut input: Input) {
+    fn step<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, mut input: Input, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
         driver.hears(
             task,
@@ -481,12 +491,12 @@ impl<K, C, W> Operation<K, C, W> {
         );
         let now = driver.now();
         match machine {
-            Machine::Read(read, out, _) => read.step(now, input, out),
-            Machine::Write(write, out, _) => write.step(now, input, out),
-            Machine::Look(look, out, _) => look.step(now, input, out),
-            Machine::Propose(proposer, out, _, spread) => {
+            Machine::Read(read, _) => read.step(now, input, &mut out.read),
+            Machine::Write(write, _) => write.step(now, input, &mut out.write),
+            Machine::Look(look, _) => look.step(now, input, &mut out.look),
+            Machine::Propose(proposer, _, spread) => {
                 spread.hears(&input);
-                proposer.step(now, input, &driver.confirmed(), out);
+                proposer.step(now, input, &driver.confirmed(), &mut out.propose);
             }
         }
     }
@@ -494,8 +504,8 @@ impl<K, C, W> Operation<K, C, W> {
     /// Whether it has answered its caller. A proposer has many.
     fn has_answered(&self) -> bool {
         match &self.machine {
-            Machine::Read(_, _, caller) | Machine::Write(_, _, caller) => caller.is_none(),
-            Machine::Look(_, _, look) => look.is_none(),
+            Machine::Read(_, caller) | Machine::Write(_, caller) => caller.is_none(),
+            Machine::Look(_, look) => look.is_none(),
             Machine::Propose(..) => false,
         }
     }
@@ -506,7 +516,7 @@ impl<K, C, W> Operation<K, C, W> {
             Machine::Read(read, ..) => read.is_done(),
             Machine::Write(write, ..) => write.is_done(),
             Machine::Look(look, ..) => look.is_done(),
-            Machine::Propose(proposer, _, _, spread) => proposer.is_idle() && spread.is_done(),
+            Machine::Propose(proposer, _, spread) => proposer.is_idle() && spread.is_done(),
         }
     }
 }
@@ -613,10 +623,10 @@ fn submit<K, C, D: Driver<K, C>>(
     proposer.submit(driver.now(), ticket, wish, down, out);
 }
 
-/// Takes a machine's effects, and tells its marks.
-fn drain<K, C, D: Driver<K, C>, A>(driver: &mut D, out: &mut Outbox<A>) -> Vec<Effect<A>> {
+/// Takes a machine's next effect, and tells its marks.
+fn next<K, C, D: Driver<K, C>, A>(driver: &mut D, out: &mut Outbox<A>) -> Option<Effect<A>> {
     out.marks().into_iter().for_each(|mark| driver.mark(mark));
-    out.drain()
+    out.pop()
 }
 
 fn reply<K, C, D: Driver<K, C>>(driver: &mut D, caller: Option<C>, answer: Result<Good, Failure>) {
@@ -635,7 +645,7 @@ fn decided<K, C, D: Driver<K, C>>(driver: &mut D, asker: Asker<C>, answer: Resul
                 let is_behind =
                     !state.siblings.context().includes(&look.seen) && !driver.options().has(Defect::SessionNotAwaited);
                 if is_behind && look.rounds + 1 < ROUNDS_MAX {
-                    return Some(Look { rounds: look.rounds + 1, ..look });
+                    return Some(Look { rounds: look.rounds + 1, ..*look });
                 }
                 let micros = driver.now().since(look.began);
                 driver.answer(

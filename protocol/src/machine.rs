@@ -4,7 +4,7 @@
 //! driver drains and carries out. The machine never waits: whatever it waits for comes back as an input. Extra, late
 //! and repeated inputs are harmless.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
@@ -192,23 +192,26 @@ impl fmt::Display for Input {
     }
 }
 
+/// An empty outbox keeps room for so many effects.
+const EFFECTS_KEPT: usize = 128;
+
 /// Where a machine puts its effects and marks; the driver drains it after every step.
 #[derive(Clone, Debug)]
 pub struct Outbox<A> {
-    effects: Vec<Effect<A>>,
+    effects: VecDeque<Effect<A>>,
     notes: Notes,
 }
 
 impl<A> Default for Outbox<A> {
     fn default() -> Self {
-        Self { effects: Vec::new(), notes: Notes::default() }
+        Self { effects: VecDeque::new(), notes: Notes::default() }
     }
 }
 
 impl<A> Outbox<A> {
     /// Adds an effect.
     pub fn push(&mut self, effect: Effect<A>) {
-        self.effects.push(effect);
+        self.effects.push_back(effect);
     }
 
     /// Records that a branch was taken.
@@ -218,7 +221,22 @@ impl<A> Outbox<A> {
 
     /// Takes the effects in the order they were put in.
     pub fn drain(&mut self) -> Vec<Effect<A>> {
-        std::mem::take(&mut self.effects)
+        std::mem::take(&mut self.effects).into()
+    }
+
+    /// Takes the first of them. Some room stays for those of the next step.
+    pub fn pop(&mut self) -> Option<Effect<A>> {
+        if self.effects.is_empty() {
+            self.effects.shrink_to(EFFECTS_KEPT);
+            // The next ones go to the front, which the processor has in its cache.
+            self.effects.clear();
+        }
+        self.effects.pop_front()
+    }
+
+    /// Drops the effects.
+    pub fn clear(&mut self) {
+        self.effects.clear();
     }
 
     /// Takes the marks.
