@@ -196,7 +196,6 @@ impl Listed {
 
 /// What to do with another replica's answer about a key.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "it is matched as soon as it is made")]
 pub enum Taking {
     /// This replica takes it by this request.
     Apply(ReplicaRequest),
@@ -221,7 +220,7 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
     let is_ignored = options.has(Defect::UndecidedNotTaken)
         || (options.has(Defect::NewUndecidedNotTaken) && view.accepted.epoch >= epoch);
     if is_chosen && !view.accepted.is_zero() && view.state.is_some() {
-        let request = ChainRequest::Learn { ballot: view.accepted, state: view.state };
+        let request = ChainRequest::Learn { ballot: view.accepted, state: view.state.map(Box::new) };
         Taking::Apply(ReplicaRequest::Chain { epoch, request })
     } else if view.accepted <= ours || is_ignored {
         Taking::Nothing

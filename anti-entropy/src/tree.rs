@@ -132,14 +132,11 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
 
 /// What a replica has seen of the eventual writes to a key, as a number; 0 if that is all that its chain has seen.
 fn print_missed(seen: &Context, by_chain: &Context) -> u64 {
-    if by_chain.each_actor().all(|actor| matches!(actor, Actor::Chain(_))) {
+    let is_of_node = |(first, _): &(Dot, u64)| !matches!(first.actor, Actor::Chain(_));
+    if seen.spans().filter(is_of_node).eq(by_chain.spans().filter(is_of_node)) {
         return 0;
     }
-    let of_nodes = |context: &Context| context.without_actors(|actor| matches!(actor, Actor::Chain(_)));
-    let seen = of_nodes(seen);
-    if seen == of_nodes(by_chain) {
-        return 0;
-    }
+    let seen = seen.without_actors(|actor| matches!(actor, Actor::Chain(_)));
     xxh3_64(&postcard::to_stdvec(&seen).expect("a context has a known length"))
 }
 
@@ -172,6 +169,9 @@ impl KeyCounts {
     /// Of one key.
     #[must_use]
     pub fn of(key: &[u8], record: &KeyRecord) -> Self {
+        if record.is_empty() {
+            return Self::default();
+        }
         // That the accepted state was chosen may be known in memory only.
         let accepted = record.chain.accepted.as_ref().filter(|accepted| accepted.ballot > record.chain.decided);
         let versions = accepted.map_or(&record.eventual, |accepted| &accepted.state.siblings);
@@ -226,7 +226,7 @@ impl Difference {
 
 /// What a replica holds, by bucket and partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trees(BTreeMap<(BucketId, PartitionId), Tree>);
+pub struct Trees(BTreeMap<BucketId, Vec<Tree>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Tree {
@@ -305,19 +305,19 @@ impl Trees {
     /// A key's record changed.
     pub fn change(&mut self, place: (BucketId, PartitionId), difference: Difference) {
         let Difference { leaf, prints: [less, more], counts: [before, after] } = difference;
-        let tree = self.0.entry(place).or_default();
+        let tree = self.tree(place);
         tree.counts = tree.counts.less(before).and(after);
         tree.change(leaf, less, more);
     }
 
     /// From now on a partition's tree holds changes only, until [`Trees::counted`].
     pub fn begin(&mut self, bucket: BucketId, partition: PartitionId) {
-        self.0.insert((bucket, partition), Tree::default());
+        *self.tree((bucket, partition)) = Tree::default();
     }
 
     /// There is nothing in a partition any more. A count that is under way does not matter.
     pub fn empty(&mut self, bucket: BucketId, partition: PartitionId) {
-        self.0.insert((bucket, partition), Tree { is_counted: true, ..Tree::default() });
+        *self.tree((bucket, partition)) = Tree { is_counted: true, ..Tree::default() };
     }
 
     /// These are the prints of all keys, by leaf, and their counts, as of [`Trees::begin`].
@@ -327,7 +327,7 @@ impl Trees {
         prints: impl Iterator<Item = (u16, u64)>,
         counts: KeyCounts,
     ) {
-        let tree = self.0.entry((bucket, partition)).or_default();
+        let tree = self.tree((bucket, partition));
         if tree.is_counted {
             // Everything has gone meanwhile.
             return;
@@ -346,13 +346,13 @@ impl Trees {
     /// The same, if it is counted.
     #[must_use]
     pub fn counted_keys(&self, bucket: BucketId, partition: PartitionId) -> Option<KeyCounts> {
-        self.0.get(&(bucket, partition)).filter(|tree| tree.is_counted).map(|tree| tree.counts)
+        self.counted_tree(bucket, partition).map(|tree| tree.counts)
     }
 
     /// How many keys were deleted and still have a record to purge, as far as they are counted.
     #[must_use]
     pub fn all_deleted(&self) -> u64 {
-        self.0.values().filter(|tree| tree.is_counted).map(|tree| tree.counts.deleted).sum()
+        self.0.values().flatten().filter(|tree| tree.is_counted).map(|tree| tree.counts.deleted).sum()
     }
 
     /// A part's sum; none as long as it is not counted. `partitions` are those that the replicas have in common.
@@ -365,13 +365,25 @@ impl Trees {
             Part::Partition { bucket, partition, depth, index } => {
                 let width = FAN_OUT.checked_pow(u32::from(DEPTH.checked_sub(depth)?))?;
                 let first = index.checked_mul(width)?;
-                let tree = self.0.get(&(bucket, partition)).filter(|tree| tree.is_counted)?;
+                let tree = self.counted_tree(bucket, partition)?;
                 if depth == 0 && index == 0 {
                     return Some(tree.sum);
                 }
                 Some(tree.leaves.sum(first..=first.checked_add(width - 1)?))
             }
         }
+    }
+
+    fn tree(&mut self, (bucket, partition): (BucketId, PartitionId)) -> &mut Tree {
+        let (trees, at) = (self.0.entry(bucket).or_default(), usize::from(partition.0));
+        if trees.len() <= at {
+            trees.resize_with(at + 1, Tree::default);
+        }
+        &mut trees[at]
+    }
+
+    fn counted_tree(&self, bucket: BucketId, partition: PartitionId) -> Option<&Tree> {
+        self.0.get(&bucket)?.get(usize::from(partition.0)).filter(|tree| tree.is_counted)
     }
 }
 
@@ -413,7 +425,7 @@ mod tests {
         let state = ChainState::default().absorb(&record(1).eventual, ballot);
         let chosen = Accepted { ballot, state };
         let accepts = |mut record: KeyRecord| {
-            record.chain.accepted = Some(chosen.clone());
+            record.chain.accepted = Some(chosen.clone().into());
             record
         };
         let (has_it, mut missed_it) = (accepts(record(1)), accepts(KeyRecord::default()));

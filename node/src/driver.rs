@@ -1,6 +1,7 @@
 //! What a coordinator asks of whoever runs it: the server, or the simulator.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
 use quorate_protocol::chain::proposer::{Chore, PreparedBallot, Proposer};
@@ -159,7 +160,7 @@ pub trait Driver<K, C> {
     /// What clients have confirmed to this node.
     fn confirmed(&self) -> impl Deref<Target = Confirmed>;
     /// What this node has accepted of a key whose home it is.
-    fn accepted(&mut self, key: &K) -> Option<Accepted>;
+    fn accepted(&mut self, key: &K) -> Option<Arc<Accepted>>;
     /// The ballots of this process.
     fn ballots(&mut self) -> impl DerefMut<Target = Ballots>;
 

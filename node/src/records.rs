@@ -20,6 +20,8 @@
 
 mod slots;
 
+use std::sync::Arc;
+
 use quorate_protocol::chain::volatile::Volatile;
 use quorate_protocol::chain::{Accepted, Ballot, Past};
 use quorate_protocol::{BucketId, Context, Defect, KeyRecord, Options};
@@ -250,7 +252,7 @@ impl Records {
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn accepted<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<Option<Accepted>, H::Error> {
+    pub fn accepted<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<Option<Arc<Accepted>>, H::Error> {
         self.slots.update(key, |slot| Ok(slot.load(host)?.chain.accepted.clone()))
     }
 

@@ -121,7 +121,7 @@ mod tests {
 
     fn accept(counter: u64) -> ReplicaRequest {
         let proposal = Accepted { ballot: ballot(counter), state: ChainState::default() };
-        chain(ChainRequest::Accept { proposal, next: None, clean: false })
+        chain(ChainRequest::Accept { proposal: proposal.into(), next: None, clean: false })
     }
 
     fn accepted(from: NodeId, counter: u64) -> Input {

@@ -92,7 +92,7 @@ impl KeyRecord {
             return None;
         }
         let context = self.eventual.known().anywhere();
-        let Some(Accepted { ballot, state }) = &self.chain.accepted else { return Some(context) };
+        let Some(Accepted { ballot, state }) = self.chain.accepted.as_deref() else { return Some(context) };
         let has_ended = state.is_initial() || options.has(Defect::PurgedUnended);
         let is_over = has_ended && *ballot == self.chain.decided && state.siblings == self.eventual;
         is_over.then(|| context.with(Dot { actor: Actor::Chain(*ballot), n: 1 }))

@@ -250,7 +250,11 @@ fn consensus_of_nodes(lines: &mut String) {
     };
     line(lines, "chain read", &call(ChainRequest::Read { full: true }));
     line(lines, "prepare", &call(ChainRequest::Prepare { ballot: ballot(), known: Ballot::ZERO }));
-    line(lines, "accept", &call(ChainRequest::Accept { proposal: proposal(), next: Some(ballot()), clean: true }));
+    line(
+        lines,
+        "accept",
+        &call(ChainRequest::Accept { proposal: proposal().into(), next: Some(ballot()), clean: true }),
+    );
     line(lines, "learn", &call(ChainRequest::Learn { ballot: ballot(), state: None }));
     let view = View {
         accepted: ballot(),

@@ -34,7 +34,7 @@ pub(crate) use outcome::outcome;
 pub(crate) use read::{copy, read};
 pub(crate) use scan::scan;
 pub(crate) use shards::{Asker, Key, Shards};
-pub(crate) use write::{forwarded, write};
+pub(crate) use write::{forwarded, write, write_many};
 
 use crate::clock::micros;
 use crate::memory::Room;
@@ -50,7 +50,7 @@ pub(crate) struct Target {
 /// Who waits for a coordinator.
 #[derive(Debug)]
 pub(crate) struct Caller {
-    told: oneshot::Sender<Coordinated>,
+    told: oneshot::Sender<Result<Good, Failure>>,
     share: Share,
 }
 
@@ -68,45 +68,47 @@ impl Share {
     }
 }
 
-/// What a caller is told.
-enum Coordinated {
-    Answer(Result<Good, Failure>),
-    /// This home replica is to coordinate the write. The level needs so many.
-    Forward(NodeId, u8, Share),
-}
-
-impl std::fmt::Debug for Coordinated {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Answer(_) => "Answer",
-            Self::Forward(..) => "Forward",
-        })
-    }
+/// A home replica is to coordinate a write.
+#[derive(Debug)]
+struct Forward {
+    home: NodeId,
+    /// How many replicas the level needs.
+    needed: u8,
+    _share: Share,
 }
 
 /// Has a request served that has passed all checks. Dropping the wait changes nothing about it.
+///
+/// What is linearizable must go to the shard of its key, which has the key's proposer. Anything else may go to any.
+fn coordinate_or_forward(
+    node: &Arc<Node>,
+    shard: usize,
+    request: Request<Key>,
+    share: Share,
+    was_forwarded: bool,
+) -> Result<impl Future<Output = Result<Good, Failure>> + Unpin + use<>, Forward> {
+    let ((told, answer), mut forward) = (oneshot::channel(), None);
+    Shards::with(node, shard, |coordinator, driver| {
+        coordinator.begin(driver, request, Caller { told, share }, was_forwarded);
+        forward = driver.forward.take();
+    });
+    let gone =
+        |_the_node_has_stopped| Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) });
+    forward.map_or(Ok(answer.map(move |told| told.unwrap_or_else(gone))), Err)
+}
+
+/// The same for a read or a change.
 fn coordinate(
     node: &Arc<Node>,
     request: Request<Key>,
     share: Share,
-    was_forwarded: bool,
-) -> impl Future<Output = Coordinated> + Unpin + use<> {
-    let (told, answer) = oneshot::channel();
-    let caller = Caller { told, share };
-    Shards::with(node, request.key.shard(), |coordinator, driver| {
-        coordinator.begin(driver, request, caller, was_forwarded)
-    });
-    let gone =
-        || Coordinated::Answer(Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) }));
-    answer.map(move |told| told.unwrap_or_else(|_the_node_has_stopped| gone()))
+) -> impl Future<Output = Result<Good, Failure>> + use<> {
+    coordinate_or_forward(node, request.key.shard(), request, share, false).expect("only eventual writes are forwarded")
 }
 
 /// Serves a read, or a change that a task of the node asks for.
 pub(crate) async fn own(node: &Arc<Node>, request: Request<Key>) -> Result<Good, Failure> {
-    match coordinate(node, request, Share::default(), false).await {
-        Coordinated::Answer(answer) => answer,
-        Coordinated::Forward(..) => unreachable!("only eventual writes are forwarded"),
-    }
+    coordinate(node, request, Share::default()).await
 }
 
 /// What every request about one key says of it, and of the session that it belongs to.

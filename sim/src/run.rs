@@ -510,7 +510,7 @@ mod tests {
             let state = ChainState { inc: ballot(1), seq: *accepted, ..ChainState::default() };
             let chain = ChainRecord {
                 promised: ballot(*accepted),
-                accepted: Some(Accepted { ballot: ballot(*accepted), state }),
+                accepted: Some(Accepted { ballot: ballot(*accepted), state }.into()),
                 decided: if *decided > 0 { ballot(*decided) } else { Ballot::ZERO },
             };
             let record = KeyRecord { chain, ..KeyRecord::default() };

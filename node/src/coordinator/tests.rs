@@ -1,6 +1,8 @@
-//! What becomes of operations under way when a newer layout comes.
+//! What becomes of operations under way when a newer layout comes, or one of them panics.
 
 use std::ops::{Deref, DerefMut};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use quorate_protocol::BootId;
 use quorate_protocol::chain::acceptor::Rejected;
@@ -27,6 +29,11 @@ struct Stub {
     purged: Purged,
     confirmed: Confirmed,
     prepared: Vec<Ballot>,
+}
+
+fn stub() -> Stub {
+    let (purged, confirmed, prepared) = Default::default();
+    Stub { epoch: RingEpoch(1), ballots: Ballots::new(NodeId(9), BootId(1)), purged, confirmed, prepared }
 }
 
 impl Driver<u8, ()> for Stub {
@@ -89,7 +96,7 @@ impl Driver<u8, ()> for Stub {
     fn confirmed(&self) -> impl Deref<Target = Confirmed> {
         &self.confirmed
     }
-    fn accepted(&mut self, _: &u8) -> Option<Accepted> {
+    fn accepted(&mut self, _: &u8) -> Option<Arc<Accepted>> {
         None
     }
     fn ballots(&mut self) -> impl DerefMut<Target = Ballots> {
@@ -101,7 +108,8 @@ impl Driver<u8, ()> for Stub {
     fn mint(&mut self, _: &mut Task<u8, ()>, _: &Mint, _: Role) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
         unreachable!("a chain makes its dots itself")
     }
-    fn send(&mut self, _: &mut Task<u8, ()>, outgoing: Outgoing) {
+    fn send(&mut self, task: &mut Task<u8, ()>, outgoing: Outgoing) {
+        assert_eq!(task.key, KEY, "it knows no other key");
         if let ReplicaRequest::Chain { request: ChainRequest::Prepare { ballot, .. }, .. } = outgoing.request {
             self.prepared.push(ballot);
         }
@@ -121,13 +129,7 @@ impl Driver<u8, ()> for Stub {
 /// ballots were below those of nodes that had proposed since.
 #[test]
 fn a_proposer_under_way_draws_its_ballots_of_the_newest_ring_epoch() {
-    let mut driver = Stub {
-        epoch: RingEpoch(1),
-        ballots: Ballots::new(NodeId(9), BootId(1)),
-        purged: Purged::default(),
-        confirmed: Confirmed::default(),
-        prepared: Vec::new(),
-    };
+    let mut driver = stub();
     let mut coordinator = Coordinator::default();
     coordinator.begin(&mut driver, Request::own(KEY, Tick(1_000_000), Change::Identity), (), false);
     let (ballot, number) = (driver.prepared[0], coordinator.tasks().next().expect("it is under way").number);
@@ -141,4 +143,14 @@ fn a_proposer_under_way_draws_its_ballots_of_the_newest_ring_epoch() {
     }
     coordinator.hear(&mut driver, number, Input::Timer(Timer::Retry));
     assert!(driver.prepared[3] > limit, "{} is not above {limit}", driver.prepared[3]);
+}
+
+/// A server outlives the panic of a task.
+#[test]
+fn what_an_operation_that_panicked_had_still_to_send_is_not_sent_for_another_key() {
+    let (mut driver, mut coordinator) = (stub(), Coordinator::default());
+    let mut begin = |key| coordinator.begin(&mut driver, Request::own(key, Tick(9), Change::Identity), (), false);
+    assert!(catch_unwind(AssertUnwindSafe(|| begin(KEY + 1))).is_err());
+    begin(KEY);
+    assert_eq!(driver.prepared.len(), 3);
 }

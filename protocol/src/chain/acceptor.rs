@@ -25,6 +25,8 @@
 //! Sources: *Paxos Made Simple* §2.2; *CASPaxos* §2.2; ScyllaDB issue 6139 on accepting without comparing with the
 //! promise.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::ballot::Ballot;
@@ -47,8 +49,8 @@ pub struct Accepted {
 pub struct ChainRecord {
     /// Takes part in nothing below it.
     pub promised: Ballot,
-    /// What it accepted last.
-    pub accepted: Option<Accepted>,
+    /// What it accepted last. Behind a pointer, so that records are small to copy.
+    pub accepted: Option<Arc<Accepted>>,
     /// The highest ballot it knows to be chosen.
     pub decided: Ballot,
 }
@@ -134,7 +136,7 @@ impl ChainRecord {
     /// Outer: [`BallotUsedTwice`]; inner: [`Rejected`]. The record is unchanged.
     pub fn accept(
         &mut self,
-        proposal: &Accepted,
+        proposal: &Arc<Accepted>,
         next: Option<Ballot>,
         floor: Ballot,
         options: Options,
@@ -149,7 +151,7 @@ impl ChainRecord {
             return Ok(Err(Rejected { ballot: proposal.ballot, limit: self.promised.max(floor) }));
         } else {
             self.promised = self.promised.max(proposal.ballot);
-            self.accepted = Some(proposal.clone());
+            self.accepted = Some(Arc::clone(proposal));
         }
         self.promised = self.promised.max(next.unwrap_or_default());
         Ok(Ok(()))
@@ -163,13 +165,13 @@ impl ChainRecord {
         if chosen.ballot <= self.decided {
             return Ok(());
         }
-        if self.accepted_at() == chosen.ballot && self.accepted.as_ref() != Some(chosen) {
+        if self.accepted_at() == chosen.ballot && self.accepted.as_deref() != Some(chosen) {
             return Err(BallotUsedTwice { ballot: chosen.ballot });
         }
         self.decided = chosen.ballot;
         eventual.merge(&chosen.state.siblings);
         if self.accepted_at() < chosen.ballot {
-            self.accepted = Some(chosen.clone());
+            self.accepted = Some(Arc::new(chosen.clone()));
             self.promised = self.promised.max(chosen.ballot);
         }
         Ok(())
@@ -191,11 +193,11 @@ mod tests {
         Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) }
     }
 
-    fn proposal(counter: u64, value: &'static str) -> Accepted {
+    fn proposal(counter: u64, value: &'static str) -> Arc<Accepted> {
         let author = Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
         let (state, _) =
             ChainState::default().apply(&Change::Write(Body::Value(Bytes::from_static(value.as_bytes()))), author);
-        Accepted { ballot: ballot(counter), state }
+        Arc::new(Accepted { ballot: ballot(counter), state })
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! reader asks one replica for the state and the others for its ballot; a proposer says which state it has already.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +31,7 @@ pub enum ChainRequest {
     /// Accept a state.
     Accept {
         /// The state and its ballot.
-        proposal: Accepted,
+        proposal: Arc<Accepted>,
         /// Promise this ballot with it, for the same proposer's next state.
         next: Option<Ballot>,
         /// Only if every live eventual version here has been seen by the state.
@@ -41,7 +42,7 @@ pub enum ChainRequest {
         /// The ballot.
         ballot: Ballot,
         /// The state, for replicas that may not have accepted it.
-        state: Option<ChainState>,
+        state: Option<Box<ChainState>>,
     },
 }
 
@@ -116,7 +117,7 @@ impl ChainRequest {
         match self {
             Self::Read { .. } | Self::Prepare { .. } => 0,
             Self::Accept { proposal, .. } => proposal.state.bytes(),
-            Self::Learn { state, .. } => state.as_ref().map_or(0, ChainState::bytes),
+            Self::Learn { state, .. } => state.as_deref().map_or(0, ChainState::bytes),
         }
     }
 }

@@ -347,7 +347,7 @@ impl ChainRead {
     }
 
     fn accept_message(&self, repair: &Repair) -> ChainRequest {
-        ChainRequest::Accept { proposal: repair.chosen.clone(), next: None, clean: false }
+        ChainRequest::Accept { proposal: repair.chosen.clone().into(), next: None, clean: false }
     }
 
     fn accepted(&mut self, now: Tick, from: NodeId, ballot: Ballot, out: &mut Out) {
@@ -470,7 +470,7 @@ impl ChainRead {
             let knows = view.is_some_and(|view| view.decided >= chosen.ballot);
             if !knows && (holds || view.is_some()) {
                 let state = (!holds).then(|| chosen.state.clone());
-                self.send(node, ChainRequest::Learn { ballot: chosen.ballot, state }, out);
+                self.send(node, ChainRequest::Learn { ballot: chosen.ballot, state: state.map(Box::new) }, out);
             }
         }
     }

@@ -7,6 +7,8 @@
 //! The rules are those of [`super::acceptor`]; this module puts them into messages and leaves out what the asker has
 //! already.
 
+use std::sync::Arc;
+
 use super::acceptor::{Accepted, BallotUsedTwice, Past};
 use super::ballot::Ballot;
 use super::message::{ChainReply, ChainRequest, Promise, View};
@@ -41,14 +43,14 @@ pub fn apply(
         ChainRequest::Accept { proposal, next, clean } => {
             accept(record, past.promised, proposal, (*next, *clean), options, notes)
         }
-        ChainRequest::Learn { ballot, state } => learn(record, *ballot, state.as_ref()),
+        ChainRequest::Learn { ballot, state } => learn(record, *ballot, state.as_deref()),
     }
 }
 
 fn accept(
     record: &mut KeyRecord,
     floor: Ballot,
-    proposal: &Accepted,
+    proposal: &Arc<Accepted>,
     (next, clean): (Option<Ballot>, bool),
     options: Options,
     notes: &mut Notes,

@@ -43,7 +43,7 @@ impl Volatile {
     pub fn apply(self, record: &mut KeyRecord) {
         record.chain.promised = record.chain.promised.max(self.promised);
         if self.shows_more_than(record)
-            && let Some(Accepted { ballot, state }) = &record.chain.accepted
+            && let Some(Accepted { ballot, state }) = record.chain.accepted.as_deref()
         {
             record.chain.decided = *ballot;
             record.eventual.merge(&state.siblings);
@@ -159,7 +159,7 @@ mod tests {
         let proposal = Accepted { ballot: ballot(counter), state };
         record
             .chain
-            .accept(&proposal, None, Ballot::ZERO, Options::default())
+            .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
             .expect("one state")
             .expect("nothing promised");
         record

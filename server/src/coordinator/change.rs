@@ -10,7 +10,7 @@ use quorate_protocol::chain::operation::{Decision, Done};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed};
 
-use super::{Address, Coordinated, Share, Target, admit, coordinate, seal};
+use super::{Address, Share, Target, admit, coordinate, seal};
 use crate::metrics::{Ended, Op};
 use crate::node::{Admitted, Node};
 
@@ -45,10 +45,9 @@ pub(super) async fn decide(node: &Arc<Node>, target: &Target, what: What, admitt
     let (level, attempt) = (Level::Linearizable, what.attempt());
     let (what, room) = admit(node, target, level, what).map_err(|failure| failure.of(attempt))?;
     let Target { key, deadline } = target.clone();
-    match coordinate(node, Request { key, level, deadline, what }, Share::new(admitted, room), false).await {
-        Coordinated::Answer(Ok(Good::Decided(done))) => Ok(*done),
-        Coordinated::Answer(Err(failure)) => Err(failure),
-        Coordinated::Answer(Ok(_)) | Coordinated::Forward(..) => unreachable!("a change is decided"),
+    match coordinate(node, Request { key, level, deadline, what }, Share::new(admitted, room)).await? {
+        Good::Decided(done) => Ok(*done),
+        _ => unreachable!("a change is decided"),
     }
 }
 

@@ -30,7 +30,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::repairs::Repairs;
 use super::shards::{Asker, Key, Timers};
-use super::{Caller, Coordinated, micros};
+use super::{Caller, Forward, micros};
 use crate::memory::Room;
 use crate::metrics::Dropped;
 use crate::node::Node;
@@ -88,16 +88,18 @@ pub(super) struct ShardDriver<'a> {
     node: &'a Arc<Node>,
     shard: usize,
     timers: &'a mut Timers,
-    leaving: Vec<Leaving>,
+    leaving: SmallVec<[Leaving; 2]>,
+    /// Where the write that was just begun has to go instead.
+    pub(super) forward: Option<Forward>,
 }
 
 impl<'a> ShardDriver<'a> {
     pub(super) fn new(node: &'a Arc<Node>, shard: usize, timers: &'a mut Timers) -> Self {
-        Self { node, shard, timers, leaving: Vec::new() }
+        Self { node, shard, timers, leaving: SmallVec::new(), forward: None }
     }
 
     /// What is to leave now.
-    pub(super) fn done(self) -> Vec<Leaving> {
+    pub(super) fn done(self) -> SmallVec<[Leaving; 2]> {
         self.leaving
     }
 
@@ -208,7 +210,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         self.node.confirmed.read()
     }
 
-    fn accepted(&mut self, key: &Key) -> Option<Accepted> {
+    fn accepted(&mut self, key: &Key) -> Option<Arc<Accepted>> {
         self.node.store.accepted(key.stored()).ok().flatten()
     }
 
@@ -280,14 +282,13 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
     }
 
     fn forward(&mut self, _: u64, caller: Caller, _: Request<Key>, home: NodeId, needed: u8) {
-        // Whoever has given up waiting gets nothing forwarded.
-        let _ = caller.told.send(Coordinated::Forward(home, needed, caller.share));
+        self.forward = Some(Forward { home, needed, _share: caller.share });
     }
 
     fn answer(&mut self, caller: Caller, answer: Result<Good, Failure>) {
         drop(caller.share);
         // Whoever has given up waiting may still ask what became of it.
-        let _ = caller.told.send(Coordinated::Answer(answer));
+        let _ = caller.told.send(answer);
     }
 
     fn mark(&mut self, mark: Mark) {

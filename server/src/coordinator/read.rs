@@ -13,7 +13,7 @@ use quorate_protocol::{BucketId, Context, Level, Siblings};
 use quorate_rpc::kv::{Expiry, ReadReply, ReadRequest, Sibling};
 use quorate_rpc::peer::ReplicaCall;
 
-use super::{Address, Coordinated, Share, Target, coordinate};
+use super::{Address, Share, Target, coordinate};
 use crate::memory::Room;
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
@@ -29,10 +29,7 @@ pub(crate) async fn read(node: &Arc<Node>, request: ReadRequest) -> Result<ReadR
     let had_seen = seen.clone();
     let level = level.unwrap_or(key.bucket().level);
     let asked = Request { key: key.clone(), level, deadline, what: What::Read { seen } };
-    let answer = match coordinate(node, asked, Share::new(admitted, Room::default()), false).await {
-        Coordinated::Answer(answer) => answer,
-        Coordinated::Forward(..) => unreachable!("reads are coordinated where they arrive"),
-    };
+    let answer = coordinate(node, asked, Share::new(admitted, Room::default())).await;
     let took = Duration::from_micros(node.clock.tick().since(begun));
     node.metrics.answered(Op::Get, level, if answer.is_ok() { Ended::Ok } else { Ended::NotApplied }, took);
     let (siblings, token, receipt) =

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either, join, join_all};
 use quorate_node::coordinator::{NoAnswer, unanswered};
 use quorate_node::{Good, Request, What};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Seen;
-use quorate_protocol::{Body, Context, Tick};
+use quorate_protocol::{Body, Context, Level, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{Changed, Edit, WriteContext, WriteReply, WriteRequest};
 
 use super::change::{changed, failed};
-use super::{Address, Coordinated, Key, Share, Target, admit, coordinate, open, seal};
+use super::{Address, Forward, Key, Share, Target, admit, coordinate_or_forward, open, seal};
 use crate::memory::Room;
 use crate::metrics::{Ended, Op};
 use crate::node::Node;
@@ -22,52 +24,84 @@ type Answer = Result<WriteReply, Failure>;
 
 /// Writes one key for a client.
 pub(crate) async fn write(node: &Arc<Node>, request: WriteRequest) -> Answer {
-    serve(node, &request, false).await
+    begin(node, request, &mut None, false)?.await
 }
 
 /// Writes one key for a client of another node, which is no home replica of it.
 pub(crate) async fn forwarded(node: &Arc<Node>, request: WriteRequest) -> Answer {
-    serve(node, &request, true).await
+    begin(node, request, &mut None, true)?.await
 }
 
-async fn serve(node: &Arc<Node>, request: &WriteRequest, was_forwarded: bool) -> Answer {
+/// Writes many keys for a client. Those that are coordinated here go on by themselves, so their answers are taken one
+/// after the other.
+pub(crate) async fn write_many(node: &Arc<Node>, requests: Vec<WriteRequest>) -> Vec<Answer> {
+    let (mut here, mut elsewhere) = (Vec::with_capacity(requests.len()), Vec::new());
+    let mut shard = None;
+    for (place, request) in requests.into_iter().enumerate() {
+        match begin(node, request, &mut shard, false) {
+            Ok(Either::Left(answer)) => here.push(Ok(answer)),
+            Ok(Either::Right(answer)) => elsewhere.push(answer.map(move |answer| (place, answer))),
+            Err(failure) => here.push(Err(failure)),
+        }
+    }
+    let in_turn = async {
+        let mut answers = Vec::with_capacity(here.capacity());
+        for begun in here {
+            answers.push(async { begun?.await }.await);
+        }
+        answers
+    };
+    let (mut answers, others) = join(in_turn, join_all(elsewhere)).await;
+    others.into_iter().for_each(|(place, answer)| answers.insert(place, answer));
+    answers
+}
+
+/// Begins a write here (left), or returns the work of forwarding it (right). The eventual writes of a call share a
+/// `shard`, which then stays in the processor's cache.
+fn begin<'a>(
+    node: &'a Arc<Node>,
+    request: WriteRequest,
+    shard: &mut Option<usize>,
+    was_forwarded: bool,
+) -> Result<Either<impl Future<Output = Answer> + use<'a>, BoxFuture<'a, Answer>>, Failure> {
     let begun = node.clock.tick();
     node.hear_confirmed(request.op.client, request.confirmed);
     let refused = |failure: Failure| failure.of(request.attempt);
     let admitted = node.admit().map_err(refused)?;
-    let (key, level, deadline, session, told) = {
-        let (asked, session, room) = check(node, request, begun).map_err(refused)?;
-        (
-            asked.key.clone(),
-            asked.level,
-            asked.deadline,
-            session,
-            coordinate(node, asked, Share::new(admitted, room), was_forwarded),
-        )
-    };
-    let result = match told.await {
-        Coordinated::Answer(answer) => answer.and_then(|good| reply(node, &key, good, session)),
-        Coordinated::Forward(home, needed, _share) => {
-            let (sent, retry) = (node.clock.tick(), request.attempt.is_retry());
-            match Box::pin(forward(node, home, request.clone(), deadline)).await {
-                // The home replica has counted it.
-                Ok(answer) => return answer,
-                Err(no_answer) => {
-                    let (homes, took) =
-                        (node.placement.place(key.bucket(), key.key()).homes, node.clock.tick().since(sent));
-                    Err(unanswered(no_answer, retry, (home, needed), &homes, took, node.options))
-                }
-            }
-        }
-    };
+    let (asked, session, room) = check(node, &request, begun).map_err(refused)?;
     let op = match (&request.edit, &request.body) {
         (Some(_), _) => Op::Modify,
         (None, Body::Tombstone) => Op::Delete,
         (None, _) => Op::Put,
     };
-    let ended = result.as_ref().map_or_else(|failure| node.metrics.write_failed(failure), |_| Ended::Ok);
+    let (key, deadline, kind) = (asked.key.clone(), asked.deadline, (op, asked.level));
+    let shard =
+        if asked.level == Level::Linearizable { key.shard() } else { *shard.get_or_insert_with(|| key.shard()) };
+    Ok(match coordinate_or_forward(node, shard, asked, Share::new(admitted, room), was_forwarded) {
+        Ok(told) => Either::Left(
+            told.map(move |told| counted(node, kind, begun, told.and_then(|good| reply(node, &key, good, session)))),
+        ),
+        Err(to) => Either::Right(Box::pin(async move {
+            let (Forward { home, needed, _share }, retry) = (to, request.attempt.is_retry());
+            // If the home replica answers, it has counted the write.
+            forward(node, home, request, deadline).await.unwrap_or_else(|no_answer| {
+                let (homes, took) =
+                    (node.placement.place(key.bucket(), key.key()).homes, node.clock.tick().since(begun));
+                counted(
+                    node,
+                    kind,
+                    begun,
+                    Err(unanswered(no_answer, retry, (home, needed), &homes, took, node.options)),
+                )
+            })
+        })),
+    })
+}
+
+fn counted(node: &Node, (op, level): (Op, Level), begun: Tick, answer: Answer) -> Answer {
+    let ended = answer.as_ref().map_or_else(|failure| node.metrics.write_failed(failure), |_| Ended::Ok);
     node.metrics.answered(op, level, ended, Duration::from_micros(node.clock.tick().since(begun)));
-    result
+    answer
 }
 
 /// What is asked, what the session has seen, and memory for the value.

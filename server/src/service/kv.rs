@@ -14,10 +14,10 @@ use quorate_node::access::quota::{Payer, Usage};
 use quorate_node::layout::Layout;
 use quorate_node::runtime::Storage;
 use quorate_node::tasks::usage;
-use quorate_protocol::BucketId;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
+use quorate_protocol::{BucketId, Level};
 use quorate_rpc::kv::{
     Act, ChangeReply, ChangeRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply,
     LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest,
@@ -115,6 +115,11 @@ impl KeyValue for KvService {
             return Err(Failure::refused(Reason::Refused { refusal: Refusal::Malformed }));
         }
         node.metrics.batches.inc();
+        // The answer to a linearizable write holds its key's state, and so must not wait for other answers.
+        let is_eventual = |write: &WriteRequest| write.level.is_some_and(|level| level != Level::Linearizable);
+        if self.is_free() && writes.iter().all(is_eventual) {
+            return Ok(Box::pin(coordinator::write_many(node, writes)).await);
+        }
         // Each owns its request: the value of one that was refused does not stay while another one waits.
         let answers = join_all(writes.into_iter().map(|request| self.begin(KeyValueRequest::Write { request }))).await;
         let of_write = |answer| match answer {

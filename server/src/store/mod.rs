@@ -175,6 +175,8 @@ pub struct Shared {
     hints: hints::Hints,
     trees: Mutex<Trees>,
     written: written::Written,
+    /// The record of a key that has none. A clone of it needs no allocation.
+    absent: KeyRecord,
     /// Keys that have changed, for those who follow them.
     watched: watch::Listeners,
     /// Deleted keys whose records are gone.
@@ -199,7 +201,7 @@ impl Host for &Shared {
         // A count that is under way may add the key, and end, between these looks: so there is a third.
         let is_unknown = || !self.written.may_have(key.as_bytes());
         if is_unknown() && self.trees.lock().counted_keys(key.bucket(), key.partition()).is_some() && is_unknown() {
-            return Ok((KeyRecord::default(), 0));
+            return Ok((self.absent.clone(), 0));
         }
         let stored = database.record(key.as_bytes()).map_err(|error| self.database.failed(&database, error))?;
         let record =
@@ -349,6 +351,7 @@ impl Store {
             hints,
             trees: Mutex::default(),
             written: written::Written::new(),
+            absent: KeyRecord::default(),
             watched: watch::listeners(options.rules),
             purged,
             rules: options.rules,
@@ -438,7 +441,7 @@ impl Store {
     ///
     /// # Errors
     /// `Engine` if RocksDB cannot read, `DamagedRecord` if the bytes are no record.
-    pub fn accepted(&self, key: &StorageKey) -> Result<Option<Accepted>, StoreError> {
+    pub fn accepted(&self, key: &StorageKey) -> Result<Option<Arc<Accepted>>, StoreError> {
         self.with(key, |records, host| records.accepted(host, key))
     }
 

@@ -84,7 +84,7 @@ struct StoredChained {
 /// The record's bytes.
 pub(super) fn encode(record: &KeyRecord) -> Vec<u8> {
     let KeyRecord { own, eventual, chain } = record;
-    let mut bytes = Vec::with_capacity(TYPICAL_BYTES);
+    let mut bytes = Vec::with_capacity(TYPICAL_BYTES + chain.accepted.as_ref().map_or(0, |it| it.state.bytes()));
     let encoded = if *chain == ChainRecord::default() {
         bytes.push(EVENTUAL);
         codec::encode(&Eventual { own, eventual }, bytes)
@@ -244,7 +244,7 @@ mod tests {
         let proposal = changed(&state, 9, &put(b"heron"));
         undecided
             .chain
-            .accept(&proposal, None, Ballot::ZERO, Options::default())
+            .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
             .expect("one state")
             .expect("high enough");
         assert_eq!(decode(&encode(&undecided)), Ok(undecided), "two states then, both kept");
@@ -293,7 +293,7 @@ mod tests {
                     let proposal = changed(&state.absorb(&record.eventual, ballot(counter)), counter, &change);
                     record
                         .chain
-                        .accept(&proposal, None, Ballot::ZERO, Options::default())
+                        .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
                         .expect("one state")
                         .expect("high enough");
                 }

@@ -264,7 +264,7 @@ pub(super) async fn left_behind(nodes: &[&TestNode], key: &'static str, value: &
     let (state, _) = ChainState::default().apply(&Change::Write(Body::Value(bytes(value))), author);
     let proposal = Accepted { ballot, state };
     for node in nodes {
-        let request = ChainRequest::Accept { proposal: proposal.clone(), next: None, clean: false };
+        let request = ChainRequest::Accept { proposal: proposal.clone().into(), next: None, clean: false };
         let request = ReplicaRequest::Chain { epoch: node.node.placement.epoch(), request };
         let call = ReplicaCall { bucket: BucketId(0), key: key.into(), micros_left: 0, request };
         let reply = super::serve_one(&node.node, &call, false).await;
@@ -326,7 +326,7 @@ async fn a_promise_is_kept_and_an_acceptance_is_on_disk() {
     let reply = super::serve_one(&n1.node, &call, false).await;
     assert!(matches!(reply, ReplicaReply::Chain(_)), "{reply:?}");
     let held = record(&n1.node, "k").expect("there");
-    assert_eq!((held.chain.promised, held.chain.accepted), (ballot, Some(left)));
+    assert_eq!((held.chain.promised, held.chain.accepted), (ballot, Some(left.into())));
     let commits = n1.node.store.counters().writes;
     assert_eq!(super::serve_one(&n1.node, &call, false).await, reply, "said again");
     let lower = ChainRequest::Prepare { ballot: Ballot { counter: 1_500, ..ballot }, known: Ballot::ZERO };

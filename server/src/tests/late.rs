@@ -13,7 +13,7 @@ use quorate_rpc::tarpc::{ClientMessage, Request, Response};
 use quorate_rpc::transport::{Transport, framed};
 
 use super::{N1, N2, TestCluster, TestNode, put};
-use crate::coordinator::write;
+use crate::coordinator::{write, write_many};
 use quorate_node::StorageKey;
 
 /// Far more than a write takes to begin.
@@ -120,6 +120,31 @@ async fn a_forwarded_blind_write_must_begin_in_time_by_the_home_replicas_clock()
         let refused = write(&n1.node, due(&n1, request, -1_000_000)).await.map_err(told);
         assert_eq!(refused.err(), Some(too_late()), "others ahead: {others_ahead}");
     }
+}
+
+#[tokio::test]
+async fn each_write_of_a_call_has_its_own_answer_whether_it_is_forwarded_late_or_refused() {
+    let mut cluster = TestCluster::of(4, &[]).await;
+    let nodes: Vec<TestNode> = (1..=4).map(|number| cluster.start(quorate_ring::NodeId(number))).collect();
+    nodes.iter().for_each(TestNode::connect);
+    let n1 = &nodes[0];
+    for other in &nodes[1..] {
+        n1.until_up(other.node.me()).await;
+    }
+    let key = |place: usize| Bytes::from(if place % 7 == 3 { String::new() } else { format!("k{place}") });
+    let is_late = |place: usize| place % 5 == 1;
+    let request = |place| {
+        let request = WriteRequest { key: key(place), ..put("k", "v", Level::One) };
+        due(n1, request, if is_late(place) { -1_000_000 } else { 20_000_000 })
+    };
+    let answers = write_many(&n1.node, (0..100).map(request).collect()).await;
+    assert_eq!(answers.len(), 100);
+    for (place, answer) in answers.iter().enumerate() {
+        assert_eq!(answer.is_err(), is_late(place) || key(place).is_empty(), "{place}: {answer:?}");
+        assert!(answer.iter().all(|reply| n1.node.seal.open(BucketId(0), &key(place), &reply.context).is_ok()));
+    }
+    let forwarded = answers.iter().flatten().filter(|reply| reply.receipt.coordinator != N1).count();
+    assert!((1..50).contains(&forwarded), "{forwarded}");
 }
 
 /// Writes that their clients had given up during a partition were all applied when it healed.

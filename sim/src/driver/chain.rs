@@ -1,6 +1,7 @@
 //! Watches the linearizable chains on a node for the judge of the run: what is proposed, promised and accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quorate_protocol::OpId;
 use quorate_protocol::chain::message::{ChainReply, ChainRequest};
@@ -51,7 +52,7 @@ pub(super) struct Basis {
     /// What those who promised have accepted.
     accepted: BTreeMap<NodeId, Ballot>,
     /// What it proposed last: without promises, it extends that.
-    last: Option<Accepted>,
+    last: Option<Arc<Accepted>>,
     /// What it extends without promises as long as it has proposed nothing: the prepared ballot of the one before it.
     chosen: Ballot,
     /// Operations that came while it waited for the promises of the present round.
@@ -107,7 +108,7 @@ impl Basis {
     /// does not.
     pub(super) fn proposed(&mut self, proposer: Option<&Proposer>, request: &ChainRequest) -> Option<Sight> {
         let ChainRequest::Accept { proposal, .. } = request else { return None };
-        let Some(proposer) = proposer else { return Some(Sight::Proposed(proposal.clone(), None)) };
+        let Some(proposer) = proposer else { return Some(Sight::Proposed(Accepted::clone(proposal), None)) };
         if self.last.as_ref() == Some(proposal) {
             return None;
         }
@@ -118,7 +119,7 @@ impl Basis {
             _ => None,
         };
         Some(Sight::Proposed(
-            proposal.clone(),
+            Accepted::clone(proposal),
             Some(Growth { base, added: proposer.underway().filter_map(applied).collect() }),
         ))
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
 use futures::channel::oneshot;
 use quorate_anti_entropy::{Hint, HintLimits};
@@ -217,7 +218,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         &self.node.process.confirmed
     }
 
-    fn accepted(&mut self, key: &Key) -> Option<Accepted> {
+    fn accepted(&mut self, key: &Key) -> Option<Arc<Accepted>> {
         let accepted = self.node.with_records(self.env, |records, host| records.accepted(host, &key.stored()));
         accepted.expect("a simulated disk can be read")
     }

@@ -128,7 +128,8 @@ impl World {
         let away = self.away();
         Key::of_clients(&self.options).find_map(|key| {
             let homes = self.placed(key).homes.iter().filter(|home| !away.contains(home));
-            let mut states = homes.filter_map(|home| Some((home, self.nodes[&home].view(key).chain.accepted?.state)));
+            let mut states =
+                homes.filter_map(|home| Some((home, self.nodes[&home].view(key).chain.accepted?.state.clone())));
             let (home, id) =
                 states.find_map(|(home, it)| Some((home, it.votes.iter().find(|it| it.holds())?.transaction.id)))?;
             let words =

@@ -4,7 +4,8 @@
 //!
 //! **Rules.**
 //! - *Upon a round that has answered many callers*: wait a moment for them to ask again. A round costs as much as
-//!   dozens of the operations in it, so one full round is faster than two half ones.
+//!   dozens of the operations in it, so one full round is faster than two half ones. But if many others keep coming
+//!   during the rounds, callers do not take turns, and only a few rounds wait.
 //! - What ends a transaction goes first. A request to vote goes before those of younger transactions.
 //! - *Upon a round after which all operations still wait for the key*: run no further one until something else comes,
 //!   or a while has passed: the outcome may have gone to another node.
@@ -33,6 +34,10 @@ const GATHER_FROM: usize = 16;
 /// How long it waits at most: so many rounds' time, and so many microseconds.
 const GATHER_ROUNDS_MAX: u64 = 2;
 const GATHER_MICROS_MAX: u64 = 10_000;
+
+/// While many come during each round, only the first few of every so many rounds wait.
+const CROWDED_TRIES: u8 = 3;
+const CROWDED_ROUNDS: u8 = 128;
 
 /// For how many rounds' time a transaction may hold up an older one, and anything else.
 const PATIENCE_OF_OLDER: u64 = 3;
@@ -216,7 +221,11 @@ impl Proposer {
         let is_held_up = |waiting: &Waiting| waiting.is_held_up;
         let Holders { votes, met, chores } = &mut self.holders;
         met.retain(|(id, _)| votes.in_the_way().any(|vote| vote.transaction.id == *id));
+        if answered >= GATHER_FROM {
+            self.crowded = if self.queue.len() >= answered / 4 { (self.crowded + 1) % CROWDED_ROUNDS } else { 0 };
+        }
         if answered >= GATHER_FROM
+            && self.crowded <= CROWDED_TRIES
             && votes.in_the_way().next().is_none()
             && !self.queue.iter().any(Waiting::ends_transaction)
         {

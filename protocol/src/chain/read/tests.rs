@@ -14,7 +14,12 @@ fn bytes(text: &'static str) -> Bytes {
 
 /// Lets only `node` accept a further put, as if its proposer had died then.
 fn accept_at(cluster: &mut Cluster, node: u64, value: &'static str) -> Accepted {
-    let base = cluster.records[&NodeId(node)].chain.accepted.clone().map(|accepted| accepted.state).unwrap_or_default();
+    let base = cluster.records[&NodeId(node)]
+        .chain
+        .accepted
+        .clone()
+        .map(|accepted| accepted.state.clone())
+        .unwrap_or_default();
     let drawn = cluster.draw(NodeId(3), cluster.records[&NodeId(node)].chain.promised);
     let author = Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None };
     let proposal =
@@ -22,7 +27,7 @@ fn accept_at(cluster: &mut Cluster, node: u64, value: &'static str) -> Accepted 
     cluster
         .record(node)
         .chain
-        .accept(&proposal, None, Ballot::ZERO, Options::default())
+        .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
         .expect("one state")
         .expect("nothing higher");
     proposal
@@ -113,7 +118,7 @@ fn what_is_missing_is_judged_against_the_newest_state_not_the_repliers_own() {
         cluster
             .record(1)
             .chain
-            .accept(&lost, None, Ballot::ZERO, Options::default())
+            .accept(&lost.clone().into(), None, Ballot::ZERO, Options::default())
             .expect("one state")
             .expect("nothing higher");
         // Another state won elsewhere, without it.

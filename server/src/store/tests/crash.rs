@@ -71,14 +71,19 @@ fn a_kill_loses_no_promise_and_no_accepted_state() {
     };
     let mut promised = act(&|chain| chain.prepare(ballot(5), Ballot::ZERO).expect("higher"));
     assert_eq!(promised.promised, ballot(5));
-    assert!(promised.accept(&proposal(4, "late"), None, Ballot::ZERO, Options::default()).expect("one state").is_err());
+    assert!(
+        promised
+            .accept(&proposal(4, "late").into(), None, Ballot::ZERO, Options::default())
+            .expect("one state")
+            .is_err()
+    );
     let accepted = act(&|chain| {
         chain
-            .accept(&proposal(5, "v"), Some(ballot(9)), Ballot::ZERO, Options::default())
+            .accept(&proposal(5, "v").into(), Some(ballot(9)), Ballot::ZERO, Options::default())
             .expect("one state")
             .expect("promised")
     });
-    assert_eq!((accepted.accepted, accepted.promised), (Some(proposal(5, "v")), ballot(9)));
+    assert_eq!((accepted.accepted, accepted.promised), (Some(proposal(5, "v").into()), ballot(9)));
 }
 
 /// T17 again, for promises that are in no record.
@@ -134,7 +139,7 @@ fn what_was_learnt_is_held_once_until_it_is_written_and_not_again() {
     let store = place.init();
     let author = Authorship { ballot: ballot(5), hlc: Hlc(1), op: None };
     let (state, _) = ChainState::default().apply(&Change::Write(Body::Value("a".into())), author);
-    let accept = |record: &mut KeyRecord| record.chain.accepted = Some(Accepted { ballot: ballot(5), state });
+    let accept = |record: &mut KeyRecord| record.chain.accepted = Some(Accepted { ballot: ballot(5), state }.into());
     let ((), commit) = store.update(&key("k"), Durability::Synced, accept).expect("open");
     let learn =
         |counter| store.with(&key("k"), |records, host| records.learn(host, &key("k"), ballot(counter))).expect("open");
