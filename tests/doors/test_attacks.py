@@ -79,3 +79,15 @@ def test_a_time_to_live_that_overflows_is_refused(cluster):
 @pytest.mark.parametrize("path", ["v1/kv/default/absent", "v1/cluster", "nowhere"])
 def test_another_site_cannot_tell_answers_apart(cluster, path):
     assert get(f"{cluster.url()}/{path}").headers["Cross-Origin-Resource-Policy"] == "same-origin"
+
+
+def test_a_request_behind_an_answer_that_nobody_reads_holds_no_lock():
+    with demo() as cluster, socket.socket() as stuck:
+        eventually(lambda: put(f"{cluster.url()}/v1/kv/default/big?level=all", bytes(MIB)).ok)
+        stuck.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2048)
+        stuck.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 500)
+        stuck.connect(("127.0.0.1", cluster.port("http")))
+        large = b"GET /v1/kv/default/big?level=all HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\nx"
+        stuck.sendall(large + b"GET /v1/cluster HTTP/1.1\r\n\r\n")
+        assert stuck.recv(1)
+        assert get(f"{cluster.url()}/v1/cluster", timeout=PATIENCE).ok

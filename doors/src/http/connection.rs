@@ -5,7 +5,6 @@
 //! the connection when memory gets scarce.
 
 use std::convert::Infallible;
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,7 +78,8 @@ fn names_key(path: &str) -> bool {
 pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyper::Result<()> {
     let (routes, logins) = (&routes, &logins);
     let service = service_fn(move |request: Request<Incoming>| {
-        let mut answer = Box::pin(answer(request, routes, logins).map(|answer| {
+        // It must not begin before hyper polls it. hyper may be stuck with the last answer, and it may take a lock.
+        answer(request, routes, logins).map(|answer| {
             let mut response = answer.unwrap_or_else(Problem::into_response);
             let visit = Arc::clone(&logins.unknown.visit);
             origin::mark(response.headers_mut());
@@ -88,12 +88,7 @@ pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyp
                 length => Bytes::from_owner(Counted { bytes, _held: visit.hold(length) }),
             };
             Ok::<_, Infallible>(response.map(|body| body.map_frame(move |frame| frame.map_data(&count))))
-        }));
-        // A request that is answered at once lets go of hyper's buffer before hyper would allocate another one.
-        match (&mut answer).now_or_never() {
-            Some(response) => ready(response).left_future(),
-            None => answer.right_future(),
-        }
+        })
     });
     let mut http = http1::Builder::new();
     http.timer(SharedTimer::default()).header_read_timeout(TRANSFER_MAX).max_buf_size(HEAD_BYTES_MAX);
