@@ -1,7 +1,8 @@
 //! Following keys: being told what they hold whenever that changes.
 //!
-//! **Promise.** The last state of every key is told, none is told after a newer one, and what was skipped in between is
-//! said ([`Read::unseen`]). Broken connections, nodes that die and members that change are not noticed.
+//! **Promise.** The last state of every key is told, and none after a newer one that any replica still has. If states
+//! were skipped, [`Read::unseen`] is above 1. Broken connections, nodes that die and members that change are not
+//! noticed.
 //!
 //! ```no_run
 //! # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -34,6 +35,7 @@ use futures::future::{BoxFuture, pending, ready};
 use futures::stream::{FuturesUnordered, StreamExt, unfold};
 use futures::{FutureExt, TryStreamExt};
 use quorate_node::watch::Followed;
+use quorate_protocol::outcome::{Reason, ReplicaStatus};
 use quorate_protocol::session::watch::{News, Position, Watch as Machine, WatchEffect};
 use quorate_protocol::{Dot, Level};
 use quorate_ring::NodeId;
@@ -60,8 +62,8 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// How long to wait before something that failed is tried again.
 const AGAIN: Duration = Duration::from_millis(300);
 
-/// After so many failed reads, forget what the session has seen of a key: all that it knows of may have been
-/// purged.
+/// After so many reads in a row at which no replica had what the session has seen of a key, forget that. It was purged,
+/// or lost with a disk.
 const BEHIND_MAX: u32 = 30;
 
 /// Deleted keys that are remembered, so that a replica which has not heard of it brings nothing back.
@@ -166,7 +168,7 @@ enum Event {
     Read(Bytes, u32, Result<Read, Error>),
     /// The next key of a list, or its end.
     Found(Items<Read>, Option<Result<Read, Error>>),
-    /// It is time to read a key again, after so many failures.
+    /// It is time to read a key again, which has seemed lost so many times in a row.
     Again(Bytes, u32),
     ListAgain,
 }
@@ -243,7 +245,7 @@ impl Following {
         }
     }
 
-    /// Reads a key after so many failures.
+    /// Reads a key that has seemed lost so many times in a row.
     fn read(&self, key: Bytes, tries: u32) -> BoxFuture<'static, Event> {
         let get = self.watch.bucket.get(&key).session(&self.session);
         async move { Event::Read(key, tries, get.await) }.boxed()
@@ -265,10 +267,10 @@ impl Following {
             Event::Topology => self.look_for_members(),
             Event::Read(_, _, Ok(read)) => self.has_read(read),
             Event::Read(key, tries, Err(error)) if error.is_retryable() => {
-                work.push(later(AGAIN, Event::Again(key, tries + 1)));
+                work.push(later(AGAIN, Event::Again(key, if seems_lost(&error) { tries + 1 } else { 0 })));
             }
             Event::Again(key, tries) => {
-                if tries % BEHIND_MAX == 0 {
+                if tries >= BEHIND_MAX {
                     self.session.forget(&self.watch.bucket.name, &key);
                 }
                 let read = self.read(key, tries);
@@ -336,6 +338,13 @@ impl Following {
             self.next_expiries.insert((at, key.clone()));
         }
     }
+}
+
+/// Whether no replica has what was told of a key. One that does not answer may have it.
+fn seems_lost(error: &Error) -> bool {
+    use ReplicaStatus::{Down, Refused, TimedOut};
+    error.reason() == Some(&Reason::Behind)
+        && !error.replicas().iter().any(|report| matches!(report.status, Down | Refused(_) | TimedOut))
 }
 
 /// What a key shows: two reads that show the same show the same writes.

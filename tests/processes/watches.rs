@@ -73,6 +73,27 @@ async fn the_last_state_of_every_key_is_told_although_nodes_die() {
     assert_eq!(change(&mut updates).await, holds("user:3", None), "it has expired");
 }
 
+/// After thirty failed reads a watch forgot what it had told, and told the old value of another replica.
+#[tokio::test]
+async fn a_watch_does_not_go_back_while_the_only_replica_with_its_state_is_down() {
+    let mut cluster = TestCluster::start(spec(3)).await;
+    let kv = cluster.client().await;
+    kv.put("k", "old").level(Level::All).await.expect("all are there");
+    for node in [N2, N3] {
+        cluster.kill(node).expect("it runs");
+    }
+    let new = kv.put("k", "new").level(Level::One).await.expect("one is there");
+    let mut updates = kv.default_bucket().deadline(Duration::from_millis(100)).watch("k").level(Level::One).stream();
+    assert_eq!(change(&mut updates).await, holds("k", Some("new")));
+    cluster.kill(N1).expect("it runs");
+    cluster.start_again(N2).expect("it starts");
+    cluster.restart(N3).await.expect("it starts");
+    assert_eq!(timeout(Duration::from_secs(18), change(&mut updates)).await.ok(), None);
+    cluster.restart(N1).await.expect("it starts");
+    kv.put("k", "newest").context(new.context()).await.expect("a majority is there");
+    assert_eq!(change(&mut updates).await, holds("k", Some("newest")));
+}
+
 #[tokio::test]
 async fn a_session_goes_on_where_its_last_watch_has_ended() {
     let cluster = TestCluster::start(spec(3)).await;
