@@ -81,8 +81,9 @@ async fn a_watch_does_not_go_back_while_the_only_replica_with_its_state_is_down(
     kv.put("k", "old").level(Level::All).await.expect("all are there");
     for node in [N2, N3] {
         cluster.kill(node).expect("it runs");
+        cluster.until_sees(N1, node, false).await;
     }
-    let new = kv.put("k", "new").level(Level::One).await.expect("one is there");
+    let new = kv.default_bucket().via(N1).put("k", "new").level(Level::One).await.expect("one is there");
     let mut updates = kv.default_bucket().deadline(Duration::from_millis(100)).watch("k").level(Level::One).stream();
     assert_eq!(change(&mut updates).await, holds("k", Some("new")));
     cluster.kill(N1).expect("it runs");
