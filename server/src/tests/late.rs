@@ -134,7 +134,7 @@ async fn each_write_of_a_call_has_its_own_answer_whether_it_is_forwarded_late_or
     let key = |place: usize| Bytes::from(if place % 7 == 3 { String::new() } else { format!("k{place}") });
     let is_late = |place: usize| place % 5 == 1;
     let request = |place| {
-        let request = WriteRequest { key: key(place), ..put("k", "v", Level::One) };
+        let request = WriteRequest { key: key(place), context: WriteContext::Concurrent, ..put("k", "v", Level::One) };
         due(n1, request, if is_late(place) { -1_000_000 } else { 20_000_000 })
     };
     let answers = write_many(&n1.node, (0..100).map(request).collect()).await;
