@@ -33,25 +33,29 @@ const RECLAIM_LAST: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct Purger {
     expired_due: Tick,
+    /// The first part that the last round had no time for, and whether it looked for expired values.
+    left: Option<(usize, bool)>,
     /// Records removed since their space came back last.
     removed: u64,
 }
 
 impl Purger {
-    /// One round. What is left one interval after it `began` is for the next one.
+    /// One round. What is left one interval after it `began` is for the next one, which begins there.
     pub(super) async fn purge(&mut self, node: &impl Runtime, began: Tick) {
         let every = node.tasks().timing.compare_every;
-        let (with_expired, until) = (began >= self.expired_due, node.now().after(every));
+        let until = node.now().after(every);
+        let (first, with_expired) = self.left.take().unwrap_or((0, began >= self.expired_due));
         if with_expired {
             self.expired_due = began.after(every.saturating_mul(EXPIRED_SELDOM));
         }
-        for part in node.layout().parts() {
+        for (place, part) in node.layout().parts().into_iter().enumerate().skip(first) {
             let counts = node.storage().with_trees(|trees| trees.counts(part.0, part.1));
             let is_worth_it = counts.deleted > 0 || (with_expired && counts.expiring > 0);
-            if is_worth_it
-                && node.now() < until
-                && let Err(error) = self.purge_part(node, part).await
-            {
+            if is_worth_it && node.now() >= until {
+                self.left = Some((place, with_expired));
+                break;
+            }
+            if is_worth_it && let Err(error) = self.purge_part(node, part).await {
                 tracing::debug!(%error, "records of deleted keys stay for now");
                 // Anything else would stop the next part too.
                 if !matches!(error, Interrupted::RefusedHere(Refusal::Damaged)) {
