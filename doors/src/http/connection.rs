@@ -9,26 +9,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::{Body, HttpBody};
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
 use http_body_util::BodyExt;
-use hyper::body::{Body, Incoming};
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_node::access::Principal;
 use quorate_rpc::net::Stream;
-use quorate_server::Unread;
+use quorate_server::{Unread, Visit};
 use tower_service::Service;
 
+use super::kv::Reading;
 use super::login::Logins;
+use super::origin;
 use super::problem::Problem;
 use super::request::Asked;
 use super::runtime::{Joining, SharedTimer};
-use super::{kv, origin};
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
@@ -49,8 +51,8 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-/// Answers a request, or says why it is not looked at.
-async fn answer(mut request: Request<Incoming>, routes: &Router, logins: &Logins) -> Result<Response, Problem> {
+/// Any request, on its way through the router.
+async fn route(mut request: Request<Incoming>, routes: &Router, logins: &Logins) -> Result<Response, Problem> {
     origin::check(&request, logins.unknown.door.node.config())?;
     let caller = match logins.known(request.uri().path(), request.headers()) {
         Some(caller) => caller,
@@ -58,16 +60,29 @@ async fn answer(mut request: Request<Incoming>, routes: &Router, logins: &Logins
     };
     // Who has not logged in is the first to lose its place. So is a stream of events, once it has begun.
     let _busy = (caller.principal != Principal::Nobody).then(|| caller.visit.asks());
-    if request.method() == Method::GET && names_key(request.uri().path()) {
-        // The router would cost this, the cheapest request, a twentieth more.
-        let mut response = kv::get(Asked::new(&mut request.into_parts().0, caller)).await.into_response();
-        let length = response.body().size_hint().exact();
-        response.headers_mut().extend(length.map(|length| (CONTENT_LENGTH, length.into())));
-        return Ok(response);
-    }
     request.extensions_mut().insert(caller);
-    let Ok(response) = Box::pin(routes.clone().call(request)).await;
+    let Ok(response) = routes.clone().call(request).await;
     Ok(response)
+}
+
+/// Answers a request. The cheapest one, the read of a key by a caller who has logged in, goes around the router.
+///
+/// No work may begin before hyper polls it. hyper may be stuck with the last answer, and the work may take a lock.
+fn answer(
+    request: Request<Incoming>,
+    routes: &Router,
+    logins: &Logins,
+) -> impl Future<Output = Result<Response, Problem>> {
+    let path = request.uri().path();
+    let reader = (request.method() == Method::GET && names_key(path)).then(|| logins.known(path, request.headers()));
+    let Some(caller) = reader.flatten() else { return Box::pin(route(request, routes, logins)).left_future() };
+    let reading = origin::check(&request, caller.door.node.config())
+        .and_then(|()| Reading::of(Asked::new(&mut request.into_parts().0, caller)));
+    let read = async move {
+        let _busy = logins.unknown.visit.asks();
+        reading?.answer().await
+    };
+    read.right_future()
 }
 
 fn names_key(path: &str) -> bool {
@@ -75,19 +90,31 @@ fn names_key(path: &str) -> bool {
     place.is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
 }
 
+/// Lets the pieces of an answer count as the connection's memory.
+fn count(response: &mut Response, visit: &Arc<Visit>) {
+    match response.body().size_hint().exact() {
+        Some(length) if length <= SMALL_BYTES as u64 => return,
+        // The counting body does not know its length.
+        Some(length) => drop(response.headers_mut().insert(CONTENT_LENGTH, length.into())),
+        None => {}
+    }
+    let visit = Arc::clone(visit);
+    let count = move |bytes: Bytes| match bytes.len() {
+        ..=SMALL_BYTES => bytes,
+        length => Bytes::from_owner(Counted { bytes, _held: visit.hold(length) }),
+    };
+    let body = response.body_mut();
+    *body = Body::new(std::mem::take(body).map_frame(move |frame| frame.map_data(&count)));
+}
+
 pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyper::Result<()> {
     let (routes, logins) = (&routes, &logins);
-    let service = service_fn(move |request: Request<Incoming>| {
-        // It must not begin before hyper polls it. hyper may be stuck with the last answer, and it may take a lock.
+    let service = service_fn(move |request| {
         answer(request, routes, logins).map(|answer| {
             let mut response = answer.unwrap_or_else(Problem::into_response);
-            let visit = Arc::clone(&logins.unknown.visit);
             origin::mark(response.headers_mut());
-            let count = move |bytes: Bytes| match bytes.len() {
-                ..=SMALL_BYTES => bytes,
-                length => Bytes::from_owner(Counted { bytes, _held: visit.hold(length) }),
-            };
-            Ok::<_, Infallible>(response.map(|body| body.map_frame(move |frame| frame.map_data(&count))))
+            count(&mut response, &logins.unknown.visit);
+            Ok::<_, Infallible>(response)
         })
     });
     let mut http = http1::Builder::new();

@@ -8,8 +8,9 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, E
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures::FutureExt;
 use quorate_client::{
-    Body, Bucket, Cas, Change, ClientId, Context, Expect, Level, MediaType, OpId, Receipt, ReplicaStatus, Sibling,
+    Body, Bucket, Cas, Change, ClientId, Context, Expect, Get, Level, MediaType, OpId, Receipt, ReplicaStatus, Sibling,
     Token, Write,
 };
 use quorate_node::access::UserName;
@@ -93,20 +94,37 @@ pub(super) struct Done {
     (status = 404, description = "The key has no value.", body = Problem, content_type = "application/problem+json"),
 ))]
 pub(super) async fn get(asked: Asked) -> Result<Response, Problem> {
-    asked.head.takes(&[])?;
-    let KeyPath { bucket, key } = asked.head.place();
-    let read = asked.bucket(&bucket)?.get(key).await?;
-    let wants_parts = || {
-        asked.head.header::<String>("accept").is_ok_and(|all| all.is_some_and(|all| all.contains("multipart/mixed")))
-    };
-    let mut response = match read.siblings() {
-        [] => Problem::new(StatusCode::NOT_FOUND, "the key has no value").into_response(),
-        [only] => raw(only, asked.head.into_empty_headers()),
-        several if wants_parts() => multipart(several),
-        _ => (StatusCode::MULTIPLE_CHOICES, Json(Item::from(&read))).into_response(),
-    };
-    describe(response.headers_mut(), read.context(), read.token(), read.receipt());
-    Ok(response)
+    Reading::of(asked)?.answer().await
+}
+
+/// A read that has not begun. It refers to no byte of its request, so the connection can use its buffer again.
+pub(super) struct Reading {
+    read: <Get as IntoFuture>::IntoFuture,
+    wants_parts: bool,
+    empty: HeaderMap,
+}
+
+impl Reading {
+    pub(super) fn of(asked: Asked) -> Result<Self, Problem> {
+        asked.head.takes(&[])?;
+        let KeyPath { bucket, key } = asked.head.place();
+        let read = asked.bucket(&bucket)?.get(key).into_future();
+        Ok(Self { read, wants_parts: asked.head.accepts("multipart/mixed"), empty: asked.head.into_empty_headers() })
+    }
+
+    pub(super) fn answer(self) -> impl Future<Output = Result<Response, Problem>> {
+        self.read.map(move |read| {
+            let read = read?;
+            let mut response = match read.siblings() {
+                [] => Problem::new(StatusCode::NOT_FOUND, "the key has no value").into_response(),
+                [only] => raw(only, self.empty),
+                several if self.wants_parts => multipart(several),
+                _ => (StatusCode::MULTIPLE_CHOICES, Json(Item::from(&read))).into_response(),
+            };
+            describe(response.headers_mut(), read.context(), read.token(), read.receipt());
+            Ok(response)
+        })
+    }
 }
 
 /// Write a key
@@ -273,7 +291,9 @@ fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, re
     let part = |range| HeaderValue::from_maybe_shared(text.slice(range)).expect("it is printable ASCII");
     headers.insert(const { HeaderName::from_static("quorate-level") }, part(0..level));
     headers.insert(const { HeaderName::from_static("quorate-context") }, part(level..timing));
-    headers.extend(token.map(|token| (ETAG, header(format_args!("\"{token}\"")))));
+    if let Some(token) = token {
+        headers.insert(ETAG, header(format_args!("\"{token}\"")));
+    }
     headers.insert(const { HeaderName::from_static("server-timing") }, part(timing..end));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
 }

@@ -105,6 +105,10 @@ impl Head {
         header(&self.headers, name).map(|value| parsed(name, value.as_bytes())).transpose()
     }
 
+    pub(super) fn accepts(&self, media_type: &str) -> bool {
+        header(&self.headers, "accept").and_then(|all| all.to_str().ok()).is_some_and(|all| all.contains(media_type))
+    }
+
     /// Its table of headers, for the answer. hyper gives that to the next request, so a connection needs only one.
     pub(super) fn into_empty_headers(mut self) -> HeaderMap {
         self.headers.clear();
