@@ -68,6 +68,11 @@ fn pure_crates_call_nothing_impure() {
 }
 
 #[test]
+fn planted_bugs_live_in_code_that_ships() {
+    none(&words::planted_in_simulator(&Tree::read().sources));
+}
+
+#[test]
 fn nothing_is_left_over() {
     none(&words::leftovers(&Tree::read().sources));
 }

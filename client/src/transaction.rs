@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_protocol::chain::state::{Inapplicable, number};
 use quorate_protocol::chain::votes::{Part, Update};
 use quorate_protocol::chain::{Expect, Function};
-use quorate_protocol::log::LogChange;
+use quorate_protocol::log::{self, LogChange};
 use quorate_protocol::outcome::{Excess, Reason};
 use quorate_protocol::{Body, Level};
 use tokio::time::{Instant, sleep};
@@ -32,6 +32,8 @@ pub struct Transaction {
     pub(crate) commit: Commit,
     read: BTreeMap<Name, Read>,
     budget: Budget,
+    /// The key of the consumer whose position it moves.
+    pub(crate) position: Option<Name>,
 }
 
 impl Transaction {
@@ -141,7 +143,13 @@ impl Transaction {
             let (Part { expect, .. }, _) = self.commit.parts.entry(name).or_default();
             *expect = read.token().map(|token| Expect::Token(token.into()));
         }
-        self.commit.run(self.budget).await.map(drop)
+        let options = self.commit.bucket.inner.options.options;
+        for parts in log::commits(std::mem::take(&mut self.commit.parts), self.position.as_ref(), options) {
+            let mut commit = self.commit.clone();
+            commit.parts = parts;
+            commit.run(self.budget).await?;
+        }
+        Ok(())
     }
 }
 
@@ -157,7 +165,7 @@ pub(crate) async fn run<T, E: From<TransactionError>>(
     let mut conflicts = 0;
     loop {
         let began = Instant::now();
-        let mut transaction = Transaction { commit: bucket.commit(), read: BTreeMap::new(), budget };
+        let mut transaction = Transaction { commit: bucket.commit(), read: BTreeMap::new(), budget, position: None };
         transaction.commit.since_ms = since_ms;
         let decided = decide(&mut transaction).await;
         let conflict = match transaction.end(decided.is_ok()).await {

@@ -22,6 +22,7 @@
 //!
 //! Source: DDIA chapter 9, total order broadcast from linearizable storage.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -275,6 +276,19 @@ pub async fn read<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
 pub fn consumed(read: Token, next: u64, options: Options) -> Part {
     let expect = (!options.has(Defect::OffsetNotCompared)).then_some(Expect::Token(read));
     Part { expect, update: Some(Update::Write(Body::Value(next.to_string().into()))) }
+}
+
+/// The commits in which a transaction sends its parts. There is only one: if it moves the `position` of a consumer, that
+/// must go together with the effects.
+pub fn commits<K: Ord, P>(mut parts: BTreeMap<K, P>, position: Option<&K>, options: Options) -> Vec<BTreeMap<K, P>> {
+    let mut moved = || position.and_then(|key| parts.remove_entry(key)).into_iter().collect();
+    let mut commits = match options.defect {
+        Some(Defect::OffsetBeforeEffect) => vec![moved(), parts],
+        Some(Defect::OffsetAfterEffect) => [moved(), parts].into_iter().rev().collect(),
+        _ => vec![parts],
+    };
+    commits.retain(|parts| !parts.is_empty());
+    commits
 }
 
 #[cfg(test)]

@@ -77,6 +77,20 @@ pub(crate) fn impure(sources: &[Source]) -> Vec<Violation> {
     .collect()
 }
 
+/// Planted bugs that the simulator acts on itself. Finding one would say nothing about the code that ships.
+pub(crate) fn planted_in_simulator(sources: &[Source]) -> Vec<Violation> {
+    // These choose a workload or a script for a bug.
+    let may_name = ["sim/src/options", "sim/src/script"];
+    let acts = |path: &str| path.starts_with("sim/src/") && !may_name.iter().any(|it| path.starts_with(it));
+    let banned = [("Defect::", "plant it in the code that ships")];
+    let mut violations = Vec::new();
+    for source in sources.iter().filter(|source| acts(&source.path)) {
+        let shipped = source.lines().filter(|line| !line.test);
+        violations.extend(shipped.flat_map(|line| found(source, line.number, line.code, &banned)));
+    }
+    violations
+}
+
 /// Unfinished code, notes to oneself, tests ignored without a reason, and names that begin with `get_`.
 pub(crate) fn leftovers(sources: &[Source]) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -233,4 +247,10 @@ fn a_sleeping_test_is_found() {
 fn a_path_of_one_machine_is_found() {
     let text = format!("cd {0}work/main\nsrc{0}work/x $HOME{0}root/\n\"{0}home/kim/x\"", '/');
     assert_eq!(lines_of(&machine_paths(&[Text::new("Makefile", &text)])), [1, 3]);
+}
+
+#[test]
+fn a_bug_that_the_simulator_plants_in_itself_is_found() {
+    let count = |path| planted_in_simulator(&[Source::new(path, "if options.has(Defect::Any) {}")]).len();
+    assert_eq!(["sim/src/teller.rs", "sim/src/options.rs", "node/src/lib.rs"].map(count), [1, 0, 0]);
 }

@@ -13,7 +13,7 @@ use quorate_protocol::chain::operation::Decision;
 use quorate_protocol::chain::votes::{Part, Update};
 use quorate_protocol::chain::{Change, Function};
 use quorate_protocol::log::{self, LogChange, Page, Unreadable};
-use quorate_protocol::{Defect, Level, Outcome, Tick};
+use quorate_protocol::{Level, Outcome, Tick};
 
 use super::{Did, Teller, Wish, name_of, text, values};
 use crate::judge::Violation;
@@ -126,13 +126,8 @@ impl Teller {
         let effect = Update::Modify(Function::Append(format!("{position} ").into()));
         let moved = log::consumed(token, position + 1, self.options.core);
         let parts = [(POSITION, moved), (EFFECTS, Part { expect: None, update: Some(effect) })];
-        let first = match self.options.core.defect {
-            Some(Defect::OffsetBeforeEffect) => 0,
-            Some(Defect::OffsetAfterEffect) => 1,
-            _ => return self.commit(self.name(), &parts).await.ok().map(drop),
-        };
-        for part in [first, 1 - first] {
-            let committed = self.commit(self.name(), &parts[part..=part]).await;
+        for parts in log::commits(parts.into(), Some(&POSITION), self.options.core) {
+            let committed = self.commit(self.name(), &Vec::from_iter(parts)).await;
             matches!(committed, Ok(Did::Commit(Verdict::Committed(_)))).then_some(())?;
         }
         Some(())
