@@ -61,5 +61,5 @@ pub use moves::Moves;
 pub use purged::Purged;
 pub use queue::{Full, Queue};
 pub use records::Records;
-pub use request::{Good, Request, Takes, What};
+pub use request::{Extras, Good, Request, Takes, What};
 pub use undecided::Undecided;

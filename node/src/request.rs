@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_protocol::chain::operation::Done;
 use quorate_protocol::chain::state::{Function, Token};
+use quorate_protocol::chain::votes::{Part, Update};
 use quorate_protocol::chain::{self, ChainState};
 use quorate_protocol::collection::Command;
 use quorate_protocol::eventual::read::ReadAnswer;
@@ -11,7 +12,7 @@ use quorate_protocol::outcome::{Reason, Receipt, Sized};
 use quorate_protocol::record::WriteMode;
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::validate::{check_body, check_commands, check_function, check_length, check_ttl, check_write};
-use quorate_protocol::{Attempt, Body, Context, Level, OpId, Tick};
+use quorate_protocol::{Attempt, Body, BucketProperties, Context, Level, OpId, Tick};
 
 /// A client's request about the key `K`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,11 +132,22 @@ impl What {
         }
     }
 
-    /// As it is served at this level: a put, delete or command at linearizable changes the key by consensus.
+    /// What a client wants, as it is served. Every write and change of one key passes here.
     ///
     /// # Errors
-    /// A value is too long, or the bucket takes no such write.
-    pub fn at(self, level: Level, bucket: Takes<'_>) -> Result<Self, Reason> {
+    /// A value is too long, a time to live is invalid, or the level or the bucket does not allow it.
+    pub fn admit(
+        self,
+        level: Level,
+        extras: Extras,
+        bucket: Takes<'_>,
+        now_ms: impl Fn() -> u64,
+    ) -> Result<Self, Reason> {
+        self.expiring(extras.ttl_ms, now_ms)?.at(level, bucket)?.fenced(extras.fence)
+    }
+
+    /// As it is served at this level: a put, delete or command at linearizable changes the key by consensus.
+    fn at(self, level: Level, bucket: Takes<'_>) -> Result<Self, Reason> {
         for value in self.values() {
             check_length(Sized::Value, value.len())?;
         }
@@ -161,9 +173,7 @@ impl What {
         }
         let Self::Write { op, attempt, begin_by, seen, body } = self else { return Ok(self) };
         check_write(level, seen == Seen::Blind, bucket.write_mode, bucket.name)?;
-        if seen == Seen::Blind && !bucket.blind_writes {
-            return Err(Reason::BlindWriteRefused { bucket: bucket.name.to_owned() });
-        }
+        bucket.check_blind(seen == Seen::Blind)?;
         if level != Level::Linearizable {
             return Ok(Self::Write { op, attempt, begin_by, seen, body });
         }
@@ -171,12 +181,9 @@ impl What {
     }
 
     /// The same, with the value that it puts expiring after `ttl_ms`, if that is given.
-    ///
-    /// # Errors
-    /// It is zero, or too long.
-    pub fn expiring(mut self, ttl_ms: Option<u64>, now_ms: impl Fn() -> u64) -> Result<Self, Reason> {
+    fn expiring(mut self, ttl_ms: Option<u64>, now_ms: impl Fn() -> u64) -> Result<Self, Reason> {
         let Some(ttl_ms) = ttl_ms else { return Ok(self) };
-        let at_ms = now_ms().saturating_add(check_ttl(ttl_ms)?);
+        let at_ms = expiry_ms(ttl_ms, now_ms())?;
         match &mut self {
             Self::Write { body, .. }
             | Self::Change { change: chain::Change::Write(body) | chain::Change::Cas { body, .. }, .. } => {
@@ -189,10 +196,7 @@ impl What {
     }
 
     /// The same, done only if the key was not changed with a greater fencing token.
-    ///
-    /// # Errors
-    /// It is not done by consensus.
-    pub fn fenced(self, fence: Option<Token>) -> Result<Self, Reason> {
+    fn fenced(self, fence: Option<Token>) -> Result<Self, Reason> {
         let Some(fence) = fence else { return Ok(self) };
         let Self::Change { op, attempt, change } = self else { return Err(Reason::FencedBelowLinearizable) };
         Ok(Self::Change { op, attempt, change: chain::Change::Fenced { fence, change: Box::new(change) } })
@@ -210,6 +214,19 @@ impl What {
     }
 }
 
+fn expiry_ms(ttl_ms: u64, now_ms: u64) -> Result<u64, Reason> {
+    Ok(now_ms.saturating_add(check_ttl(ttl_ms)?))
+}
+
+/// What a client may add to a write or a change.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Extras {
+    /// The value that it puts expires after this time.
+    pub ttl_ms: Option<u64>,
+    /// It is done only if the key was not changed with a greater fencing token.
+    pub fence: Option<Token>,
+}
+
 /// Which writes a bucket takes.
 #[derive(Clone, Copy, Debug)]
 pub struct Takes<'a> {
@@ -219,6 +236,35 @@ pub struct Takes<'a> {
     pub write_mode: WriteMode,
     /// Whether it takes those without a context.
     pub blind_writes: bool,
+}
+
+impl<'a> Takes<'a> {
+    /// Those of a bucket.
+    #[must_use]
+    pub fn of(bucket: &'a BucketProperties) -> Self {
+        Self { name: bucket.name.as_str(), write_mode: bucket.write_mode, blind_writes: bucket.blind_writes }
+    }
+
+    /// What a transaction wants of one key, as it is served.
+    ///
+    /// # Errors
+    /// The bucket takes no such write, or the time to live is invalid.
+    pub fn admit(self, mut part: Part, ttl_ms: Option<u64>, now_ms: u64) -> Result<Part, Reason> {
+        if let Some(Update::Write(body)) = &mut part.update {
+            self.check_blind(part.expect.is_none())?;
+            if let Some(ttl_ms) = ttl_ms {
+                *body = body.expiring(Some(expiry_ms(ttl_ms, now_ms)?));
+            }
+        }
+        Ok(part)
+    }
+
+    fn check_blind(self, is_blind: bool) -> Result<(), Reason> {
+        if is_blind && !self.blind_writes {
+            return Err(Reason::BlindWriteRefused { bucket: self.name.to_owned() });
+        }
+        Ok(())
+    }
 }
 
 /// A good answer.

@@ -49,6 +49,8 @@ pub trait Runtime {
     fn now_ms(&self) -> u64;
     /// The earliest that the time of day can be.
     fn earliest_ms(&self) -> u64;
+    /// The latest that it can be.
+    fn latest_ms(&self) -> u64;
     /// Waits until it is so late.
     fn sleep_until(&self, at: Tick) -> impl Future<Output = ()>;
     /// Lets other work of the process run.

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use quorate_node::{Good, Request, Takes, What};
+use quorate_node::{Extras, Good, Request, Takes, What};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::validate::check_key;
 use quorate_protocol::{BucketId, Context, Level, SealedContext, Tick};
@@ -130,10 +130,9 @@ impl Address<'_> {
 }
 
 /// Checks what a client wants, and takes memory for the values that it brings.
-fn admit(node: &Node, target: &Target, level: Level, what: What) -> Result<(What, Room), Failure> {
-    let bucket = target.key.bucket();
-    let takes = Takes { name: bucket.name.as_str(), write_mode: bucket.write_mode, blind_writes: bucket.blind_writes };
-    let what = what.at(level, takes).map_err(Failure::refused)?;
+fn admit(node: &Node, target: &Target, level: Level, what: What, extras: Extras) -> Result<(What, Room), Failure> {
+    let what = what.admit(level, extras, Takes::of(target.key.bucket()), || node.clock.latest_ms());
+    let what = what.map_err(Failure::refused)?;
     let room = node.room(what.values().map(Bytes::len).sum())?;
     Ok((what, room))
 }

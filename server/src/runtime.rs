@@ -122,6 +122,10 @@ impl Runtime for Node {
         self.clock.now_ms()
     }
 
+    fn latest_ms(&self) -> u64 {
+        self.clock.latest_ms()
+    }
+
     fn earliest_ms(&self) -> u64 {
         self.clock.earliest_ms()
     }

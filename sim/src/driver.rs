@@ -33,7 +33,6 @@ use quorate_node::layout::{Layout, Placed};
 use quorate_node::ledger::Blocks;
 use quorate_node::question::{Answer, Question, RangeRequest};
 use quorate_node::runtime::{Runtime, StoredPart};
-use quorate_node::tasks::commit::Rest;
 use quorate_node::tasks::{compare, finish, hints, layouts, scan, serve, transactions};
 use quorate_node::watch::Watched;
 use quorate_node::{Clock, Ledger, Moment, Records, Request, WriteSeq, moves};
@@ -429,6 +428,11 @@ impl Node {
         self.process.clock.earliest_ms(self.moment(env))
     }
 
+    /// The latest that it can be.
+    fn latest_ms(&self, env: &Env<'_>) -> u64 {
+        self.process.clock.latest_ms(self.moment(env))
+    }
+
     /// What its clocks show.
     fn moment(&self, env: &Env<'_>) -> Moment {
         Moment { tick: env.now, wall_ms: self.wall_ms(env) }
@@ -555,24 +559,32 @@ impl Node {
 
     fn work_for_teller(&mut self, env: &Env<'_>, JobCall { call, job, micros_left }: JobCall) {
         let deadline = env.now.after(micros_left);
-        let refusal = self.refusal().map(|refusal| Reason::Refused { refusal });
-        let refusal = refusal.or(self.is_overloaded.then_some(Reason::Overloaded));
+        let admitted = match job {
+            Job::Plain(request) => self.admit(env, request).map(Job::Plain),
+            job => self.takes_requests().map(|()| job),
+        };
         self.spawn(async move |node| {
-            let mut rest = Rest::NOTHING;
-            let did = match (job, refusal) {
-                (_, Some(reason)) => Err(Failure::refused(reason)),
-                (Job::Commit(commit), _) => {
-                    let verdict;
-                    (verdict, rest) = transactions::commit(node, &commit, deadline).await;
-                    verdict.map(Did::Commit)
+            let answer =
+                |did| node.with(|node, env| node.send(env, Address::Client(call.0), Payload::Did(call, Box::new(did))));
+            match admitted {
+                Err(reason) => answer(Err(Failure::refused(reason))),
+                Ok(Job::Commit(commit)) => {
+                    let (id, keys) = (commit.transaction.id, &commit.transaction.keys);
+                    if let Err(failure) = transactions::check(node, id, keys, &commit.parts) {
+                        return answer(Err(failure));
+                    }
+                    // Some clients ask for it.
+                    let until_written = id.seq.is_multiple_of(8);
+                    transactions::commit(node, &commit, deadline, until_written, |it| answer(it.map(Did::Commit)))
+                        .await;
                 }
-                (Job::Settle(it), _) => transactions::outcome(node, (it.id, &it.keys), deadline).await.map(Did::Settle),
-                (Job::Plain(Request { key, level, what, .. }), _) => {
-                    node.coordinate(Request { key: key.stored(), level, deadline, what }).await.map(Did::Plain)
+                Ok(Job::Settle(it)) => {
+                    answer(transactions::outcome(node, (it.id, &it.keys), deadline).await.map(Did::Settle))
                 }
-            };
-            node.with(|node, env| node.send(env, Address::Client(call.0), Payload::Did(call, Box::new(did))));
-            transactions::finish(node, rest).await;
+                Ok(Job::Plain(Request { key, level, what, .. })) => {
+                    answer(node.coordinate(Request { key: key.stored(), level, deadline, what }).await.map(Did::Plain));
+                }
+            }
         });
     }
 

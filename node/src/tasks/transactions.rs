@@ -9,14 +9,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use futures::StreamExt;
-use futures::future::{join, join_all, select};
+use futures::future::{join, join_all, maybe_done, select};
 use futures::stream::FuturesUnordered;
 use quorate_protocol::chain::Change;
 use quorate_protocol::chain::proposer::Chore;
-use quorate_protocol::chain::votes::{KeyName, Transaction};
+use quorate_protocol::chain::votes::{KeyName, Part, Transaction};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::tally::Needed;
+use quorate_protocol::validate::{check_issued, check_transaction};
 use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
@@ -26,7 +27,7 @@ use crate::access::{Grant, User};
 use crate::coordinator::NoAnswer;
 use crate::question::{Answer, FINISHED_MAX, Proposal, Question};
 use crate::runtime::{Event, Runtime};
-use crate::tasks::commit::{self, Chains, Commit, Rest, Said, Verdict};
+use crate::tasks::commit::{self, Chains, Commit, Said, Verdict};
 use crate::{Good, Request, StorageKey, What};
 
 /// Chores that wait, and that are done at a time. One that is dropped comes up again.
@@ -143,29 +144,49 @@ pub(super) async fn settle(node: &impl Runtime, transaction: &Transaction) {
     commit::settle(&Cluster::own(node), transaction).await;
 }
 
-/// Commits a client's transaction. Whoever has answered the client hands the rest to [`finish`].
-pub async fn commit(node: &impl Runtime, commit: &Commit, deadline: Tick) -> (Result<Verdict, Failure>, Rest) {
-    // A key that cannot vote would keep the others held until it can.
-    if let Some(reason) = commit.transaction.keys.iter().find_map(|key| out_of_reach(node, key)) {
-        return (Err(Failure::refused(reason).of(commit.attempt)), Rest::NOTHING);
-    }
-    commit::commit(&Cluster { node, deadline: Some(deadline) }, commit).await
+/// Checks a client's transaction.
+///
+/// # Errors
+/// It is beyond a limit, or its name is far ahead of the clock.
+pub fn check(node: &impl Runtime, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
+    check_transaction(keys, parts).and(check_issued(&id, node.latest_ms())).map_err(Failure::refused)
 }
 
-/// Does what is left of a commit.
-pub async fn finish(node: &impl Runtime, rest: Rest) {
-    rest.finish(&Cluster::own(node)).await;
+/// Commits a transaction that has passed [`check`]. The client gets its `answer` before the keys have the outcome, unless
+/// it waits `until_written`.
+pub async fn commit(
+    node: &impl Runtime,
+    commit: &Commit,
+    deadline: Tick,
+    until_written: bool,
+    answer: impl FnOnce(Result<Verdict, Failure>),
+) {
+    // A key that cannot vote would keep the others held until it can.
+    if let Some(reason) = commit.transaction.keys.iter().find_map(|key| out_of_reach(node, key)) {
+        return answer(Err(Failure::refused(reason).of(commit.attempt)));
+    }
+    let (resolution, rest) = commit::commit(&Cluster { node, deadline: Some(deadline) }, commit).await;
+    let cluster = Cluster::own(node);
+    let mut rest = pin!(maybe_done(rest.finish(&cluster)));
+    if until_written && matches!(resolution, Ok(Verdict::Committed(_))) {
+        // The answer must not wait beyond the deadline for a key that is silent.
+        let now = node.now();
+        select(&mut rest, pin!(node.sleep_until(now.after(deadline.since(now) / 2)))).await;
+    }
+    answer(resolution);
+    rest.await;
 }
 
 /// See [`commit::outcome`].
 ///
 /// # Errors
-/// As there.
+/// As there, and as for [`check`].
 pub async fn outcome(
     node: &impl Runtime,
     (id, keys): (OpId, &[KeyName]),
     deadline: Tick,
 ) -> Result<crate::outcome::OutcomeReply, Failure> {
+    check(node, id, keys, &vec![Part::default(); keys.len()])?;
     commit::outcome(&Cluster { node, deadline: Some(deadline) }, id, keys).await
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::{Good, Request, What};
+use quorate_node::{Extras, Good, Request, What};
 use quorate_protocol::Level;
 use quorate_protocol::chain::Token;
 use quorate_protocol::chain::operation::{Decision, Done};
@@ -24,10 +24,8 @@ pub(crate) async fn change(node: &Arc<Node>, request: ChangeRequest) -> Result<C
     let address = Address { bucket, key: &key, session: session.as_ref(), micros_left };
     let (target, session) = address.check(node, begun).map_err(refused)?;
     let kind = Op::of(&change);
-    let what = What::of_client(&key, op, attempt, change);
-    let what = what.and_then(|what| what.expiring(ttl_ms, || node.clock.latest_ms())?.fenced(fence));
-    let what = what.map_err(|reason| refused(Failure::refused(reason)))?;
-    let decided = decide(node, &target, what, admitted).await;
+    let what = What::of_client(&key, op, attempt, change).map_err(|reason| refused(Failure::refused(reason)))?;
+    let decided = decide(node, &target, what, Extras { ttl_ms, fence }, admitted).await;
     let decided = decided.and_then(|done| Ok((changed(&done)?, done)));
     let ended = match &decided {
         Ok(((Changed::Applied { .. }, _), _)) => Ended::Ok,
@@ -41,9 +39,15 @@ pub(crate) async fn change(node: &Arc<Node>, request: ChangeRequest) -> Result<C
 }
 
 /// Has a change decided.
-pub(super) async fn decide(node: &Arc<Node>, target: &Target, what: What, admitted: Admitted) -> Result<Done, Failure> {
+pub(super) async fn decide(
+    node: &Arc<Node>,
+    target: &Target,
+    what: What,
+    extras: Extras,
+    admitted: Admitted,
+) -> Result<Done, Failure> {
     let (level, attempt) = (Level::Linearizable, what.attempt());
-    let (what, room) = admit(node, target, level, what).map_err(|failure| failure.of(attempt))?;
+    let (what, room) = admit(node, target, level, what, extras).map_err(|failure| failure.of(attempt))?;
     let Target { key, deadline } = target.clone();
     match coordinate(node, Request { key, level, deadline, what }, Share::new(admitted, room)).await? {
         Good::Decided(done) => Ok(*done),

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_node::Takes;
 use quorate_node::tasks::commit::{Commit, KeyAnswer, Verdict};
 use quorate_node::tasks::transactions;
 use quorate_protocol::Level;
-use quorate_protocol::chain::votes::{Part, Transaction, Update};
+use quorate_protocol::chain::votes::{Part, Transaction};
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::validate::{check_issued, check_transaction, check_ttl};
 use quorate_rpc::kv::OutcomeReply;
 use quorate_rpc::transaction::{CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest};
 use tokio::sync::oneshot;
@@ -31,20 +31,8 @@ pub(crate) async fn commit(node: &Arc<Node>, request: CommitRequest) -> Result<C
     let (commit, share) = admit(node, request).map_err(|failure| failure.of(attempt))?;
     let (tell, told) = oneshot::channel();
     node.spawn(move |node| async move {
-        let (verdict, rest) = transactions::commit(&*node, &commit, deadline).await;
-        if until_written && matches!(verdict, Ok(Verdict::Committed(_))) {
-            // The verdict must not wait beyond the deadline for a key that does not answer.
-            let time_left = Duration::from_micros(deadline.since(node.clock.tick()) / 2);
-            let mut rest = std::pin::pin!(transactions::finish(&*node, rest));
-            let is_finished = tokio::time::timeout(time_left, &mut rest).await.is_ok();
-            let _its_client_may_have_left = tell.send(verdict);
-            if !is_finished {
-                rest.await;
-            }
-        } else {
-            let _its_client_may_have_left = tell.send(verdict);
-            transactions::finish(&*node, rest).await;
-        }
+        // Its client may have left.
+        transactions::commit(&*node, &commit, deadline, until_written, |verdict| drop(tell.send(verdict))).await;
         drop(share);
     });
     let gone = Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) };
@@ -72,8 +60,12 @@ fn admit(node: &Node, request: CommitRequest) -> Result<(Commit, Share), Failure
     let admitted = node.admit()?;
     let CommitRequest { id, attempt, since_ms, parts, .. } = request;
     let keys: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
-    let parts = parts.into_iter().map(|part| checked(node, part)).collect::<Result<Vec<_>, _>>()?;
-    check_transaction(&keys, &parts).and(check_issued(&id, node.clock.latest_ms())).map_err(Failure::refused)?;
+    let now_ms = node.clock.latest_ms();
+    let admit = |KeyPart { key, part, ttl_ms }| {
+        Takes::of(&*node.bucket(key.bucket)?).admit(part, ttl_ms, now_ms).map_err(Failure::refused)
+    };
+    let parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, _>>()?;
+    transactions::check(node, id, &keys, &parts)?;
     let only_reads = parts.iter().all(|part| part.update.is_none());
     let reads = parts.iter().filter(|part| only_reads || part.is_get()).count();
     // Each key's vote has the names of all.
@@ -85,26 +77,10 @@ fn admit(node: &Node, request: CommitRequest) -> Result<(Commit, Share), Failure
     Ok((Commit { transaction, parts, attempt }, Share::new(admitted, room)))
 }
 
-/// A part that its bucket takes, with the time at which its value expires.
-fn checked(node: &Node, KeyPart { key, mut part, ttl_ms }: KeyPart) -> Result<Part, Failure> {
-    let bucket = node.bucket(key.bucket)?;
-    if let Some(Update::Write(body)) = &mut part.update {
-        if part.expect.is_none() && !bucket.blind_writes {
-            return Err(Failure::refused(Reason::BlindWriteRefused { bucket: bucket.name.to_string() }));
-        }
-        if let Some(ttl_ms) = ttl_ms.map(check_ttl).transpose().map_err(Failure::refused)? {
-            *body = body.expiring(Some(node.clock.latest_ms().saturating_add(ttl_ms)));
-        }
-    }
-    Ok(part)
-}
-
 /// Says what became of a transaction, and ends it if that was open.
 pub(crate) async fn settle(node: &Arc<Node>, request: SettleRequest) -> Result<OutcomeReply, Failure> {
     let _admitted = node.admit()?;
     let SettleRequest { id, keys, micros_left } = request;
     keys.iter().try_for_each(|key| node.bucket(key.bucket).map(drop))?;
-    check_transaction(&keys, &vec![Part::default(); keys.len()]).map_err(Failure::refused)?;
-    check_issued(&id, node.clock.latest_ms()).map_err(Failure::refused)?;
     transactions::outcome(&**node, (id, &keys), deadline(node, node.clock.tick(), micros_left)).await
 }

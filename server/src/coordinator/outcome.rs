@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_node::{Request, What};
+use quorate_node::{Extras, Request, What};
 use quorate_protocol::Attempt;
 use quorate_protocol::chain::Change;
 use quorate_protocol::outcome::{Failure, Outcome};
@@ -23,7 +23,8 @@ pub(crate) async fn outcome(node: &Arc<Node>, request: OutcomeRequest) -> Result
     if !settle || !found.can_be_settled() {
         return Ok(found);
     }
-    let done = decide(node, &target, What::Change { op, attempt: Attempt(1), change: Change::Settle }, admitted).await;
+    let what = What::Change { op, attempt: Attempt(1), change: Change::Settle };
+    let done = decide(node, &target, what, Extras::default(), admitted).await;
     let done = done.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?;
     OutcomeReply::settled(&done, &op).map_err(|reason| failed(reason, Outcome::NotApplied, &done))
 }

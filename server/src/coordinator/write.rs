@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, join, join_all};
 use quorate_node::coordinator::{NoAnswer, unanswered};
-use quorate_node::{Good, Request, What};
+use quorate_node::{Extras, Good, Request, What};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Seen;
 use quorate_protocol::{Body, Context, Level, Tick};
@@ -119,10 +119,8 @@ fn check(node: &Node, request: &WriteRequest, begun: Tick) -> Result<(Request<Ke
         Some(Edit { command, age_ms }) => What::Edit { op: *op, attempt: *attempt, begin_by, command, age_ms },
         None => What::Write { op: *op, attempt: *attempt, begin_by, seen, body: request.body.clone() },
     };
-    let what = what.expiring(request.ttl_ms, || node.clock.latest_ms()).map_err(Failure::refused)?;
     let level = request.level.unwrap_or(target.key.bucket().level);
-    let (what, room) = admit(node, &target, level, what)?;
-    let what = what.fenced(request.fence).map_err(Failure::refused)?;
+    let (what, room) = admit(node, &target, level, what, Extras { ttl_ms: request.ttl_ms, fence: request.fence })?;
     let Target { key, deadline } = target;
     Ok((Request { key, level, deadline, what }, session, room))
 }

@@ -8,8 +8,8 @@ use futures::channel::oneshot;
 use quorate_anti_entropy::{Hint, HintLimits};
 use quorate_node::replica::Served;
 use quorate_node::{
-    AfterSync, Coordinator, Driver, Good as Answer, Outgoing, Patience, Place, Purged, Request as Asked, Takes, Task,
-    WriteSeq,
+    AfterSync, Coordinator, Driver, Extras, Good as Answer, Outgoing, Patience, Place, Purged, Request as Asked, Takes,
+    Task, WriteSeq,
 };
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket as Turn};
 use quorate_protocol::chain::proposer::{Chore, PreparedBallot, Proposer};
@@ -76,15 +76,16 @@ impl Node {
         });
     }
 
-    fn admit(&self, env: &Env<'_>, asked: Asked<Key>) -> Result<Asked<Key>, Reason> {
-        if let Some(refusal) = self.refusal() {
-            return Err(Reason::Refused { refusal });
-        }
-        if self.is_overloaded {
-            return Err(Reason::Overloaded);
-        }
-        let write_mode = env.options.write_mode(asked.key);
-        let what = asked.what.at(asked.level, Takes { name: "lin", write_mode, blind_writes: true })?;
+    /// Whether it takes the requests of clients at present.
+    pub(super) fn takes_requests(&self) -> Result<(), Reason> {
+        let refusal = self.refusal().map(|refusal| Reason::Refused { refusal });
+        refusal.or(self.is_overloaded.then_some(Reason::Overloaded)).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn admit(&self, env: &Env<'_>, asked: Asked<Key>) -> Result<Asked<Key>, Reason> {
+        self.takes_requests()?;
+        let bucket = Takes { name: "lin", write_mode: env.options.write_mode(asked.key), blind_writes: true };
+        let what = asked.what.admit(asked.level, Extras::default(), bucket, || self.latest_ms(env))?;
         Ok(Asked { what, ..asked })
     }
 

@@ -78,6 +78,10 @@ impl Runtime for Handle {
         self.with(|node, env| node.now_ms(env))
     }
 
+    fn latest_ms(&self) -> u64 {
+        self.with(|node, env| node.latest_ms(env))
+    }
+
     fn earliest_ms(&self) -> u64 {
         self.with(|node, env| node.earliest_ms(env))
     }
