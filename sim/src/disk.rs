@@ -55,6 +55,8 @@ pub(crate) enum Change {
     Hint(NodeId, u64, Hint),
     HintGone(NodeId, u64),
     Node(NodeRecord),
+    /// A run of a peer was accepted.
+    Peer(NodeId, Sighting),
     /// All that is remembered of deleted keys.
     Purged(Box<Purged>),
 }
@@ -72,6 +74,7 @@ impl Image {
                 self.hints.remove(&(*target, *seq));
             }
             Change::Node(node) => self.node = node.clone(),
+            Change::Peer(peer, sighting) => _ = self.node.known.insert(*peer, *sighting),
             Change::Purged(purged) => self.purged.clone_from(purged),
         }
     }
@@ -157,9 +160,9 @@ impl<W> Disk<W> {
     }
 
     /// Notes what a peer says that it holds. A real node writes that along with something else.
-    pub(crate) fn told(&mut self, peer: NodeId, position: Position) {
+    pub(crate) fn told(&mut self, peer: NodeId, Sighting { run, position }: Sighting) {
         for image in [&mut self.durable, &mut self.current] {
-            if let Some(known) = image.node.known.get_mut(&peer) {
+            if let Some(known) = image.node.known.get_mut(&peer).filter(|known| known.run == run) {
                 known.position = known.position.max(position);
             }
         }

@@ -481,12 +481,16 @@ impl Node {
             self.hear_vouch(env, sender);
         }
         self.heard(env, from, &message.payload);
-        if !is_greeted || sender.layout.epoch() <= self.process.acts_by {
+        // A forwarded write and its answer carry no layout.
+        let has_layout = is_greeted && !matches!(message.payload, Payload::Call { .. } | Payload::Answer { .. });
+        if !has_layout || sender.layout.epoch() <= self.process.acts_by {
             return self.dispatch(env, *message);
         }
         let layout = Arc::clone(&sender.layout);
         self.spawn(async move |node| {
-            if layouts::learn(node, &layout).await.is_ok() {
+            // A node that cannot learn the layout serves no request by it, but takes the answers to its own.
+            let is_request = matches!(message.payload, Payload::Replica { .. } | Payload::Question(..));
+            if layouts::learn(node, &layout).await.is_ok() || !is_request {
                 node.with(|node, env| node.dispatch(env, *message));
             }
         });

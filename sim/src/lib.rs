@@ -18,8 +18,11 @@
 //! - the server's side of the traits by which the node asks for time, messages and the disk;
 //! - the hello: who accepts whose data directory is decided by the cores that real nodes run, but each message carries
 //!   what a real node says once for each connection. Nobody lies, and nothing is proven;
+//! - connections between nodes: [`Contact`](quorate_node::Contact) decides who is down, but a heartbeat says whether
+//!   its sender hears the receiver, where a real node answers a ping;
 //! - second pages and rests of comparing and purging: a partition has one key here, and work takes no time;
 //! - the client's side of transactions and logs, but for reading a log: tellers send and retry by themselves;
+//! - the rule of the client that a watch at `one` waits for the only replica with its state;
 //! - the other writes of a batch: a node serves each by itself, so a client here follows one of them;
 //! - users and quotas, which are checked before a request reaches the node;
 //! - new buckets, and recovery from the loss of a majority;

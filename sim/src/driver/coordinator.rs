@@ -277,7 +277,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
             return None;
         }
         let (bucket, key) = (task.key.stored().bucket(), task.key.stored().key().to_vec().into());
-        let hint = Hint { bucket, key, delta, epoch: node.epoch(), kept_ms: node.now_ms(env), only_copy };
+        let hint = Hint { bucket, key, delta, epoch: task.place.partition.epoch, kept_ms: node.now_ms(env), only_copy };
         let change = Change::Hint(target, node.disk.number_hint(), hint);
         node.write(env, change);
         Some(node.disk.queue().last())

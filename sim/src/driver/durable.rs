@@ -55,7 +55,7 @@ impl Node {
                 }
                 Change::Node(node) => self.process.ledger.reserved(node.own.reserved()),
                 Change::Hint(target, ..) => self.handle().news[&target].raise(),
-                Change::HintGone(..) | Change::Purged(_) => {}
+                Change::HintGone(..) | Change::Peer(..) | Change::Purged(_) => {}
             }
         }
         // Whichever sync it was, perhaps that of a later write.

@@ -32,21 +32,20 @@ impl Node {
     /// Whether the sender comes with all that this node was told it holds. Remembers its run and how much it holds now.
     pub(super) fn accepts(&mut self, env: &mut Env<'_>, sender: &Sender) -> bool {
         let Sender { identity: Identity { node, run, .. }, runs, position, .. } = sender;
-        let record = &self.disk.current().node;
-        let known = record.known.get(node).copied();
+        let known = self.disk.current().node.known.get(node).copied();
+        let sighting = Sighting { run: *run, position: *position };
         let since = known.map_or(Since::Same, |known| runs.since(known.run));
         match Meeting::with(*run, Asked { run: known.map(|known| known.run), since }, known, env.options.core) {
             Meeting::Overtaken | Meeting::Copied => return false,
-            Meeting::Known => self.disk.told(*node, *position),
+            Meeting::Known => self.disk.told(*node, sighting),
             Meeting::New if self.has_room() => {
-                let mut record = record.clone();
-                record.known.insert(*node, Sighting { run: *run, position: *position });
-                let told = self.disk.write_synced(Change::Node(record));
+                let told = self.disk.write_synced(Change::Peer(*node, sighting));
                 self.after_sync(env, told);
                 self.send(env, Address::Node(*node), Payload::Vouch);
             }
-            // Without room it acknowledges no write, so it may go on without this memory.
-            Meeting::New => {}
+            // Without room it acknowledges no write, so it may go on while this one waits.
+            Meeting::New if self.disk.takes_writes() => self.write(env, Change::Peer(*node, sighting)),
+            Meeting::New => _ = self.disk.write(Change::Peer(*node, sighting)),
         }
         true
     }
