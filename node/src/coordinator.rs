@@ -44,7 +44,7 @@ use quorate_ring::{NodeId, PreferenceList};
 
 use self::effects::{Ready, ask, down};
 use self::plan::{Plan, plan};
-use crate::driver::{Driver, Kind, Place, Task};
+use crate::driver::{Driver, Kind, Location, Task};
 use crate::replica::Served;
 use crate::request::{Good, Request, What};
 use crate::spread::Spread;
@@ -284,7 +284,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         &mut self,
         driver: &mut D,
         key: K,
-        (place, level, deadline, begin_by): (Place, Level, Tick, Option<Tick>),
+        (place, level, deadline, begin_by): (Location, Level, Tick, Option<Tick>),
         machine: Machine<C>,
     ) {
         let task = Task {
@@ -469,7 +469,7 @@ impl<K, C, W> Operation<K, C, W> {
     /// Its key has other homes.
     fn moved<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
-        let Place { homes, partition, .. } = task.place.clone();
+        let Location { homes, partition, .. } = task.place.clone();
         let down = down(driver, &homes);
         let moved = Moved { homes, down, epoch: partition.epoch, since: partition.since };
         match machine {

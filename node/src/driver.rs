@@ -22,7 +22,7 @@ use crate::request::{Good, Request};
 
 /// Where a key lives, and what its bucket allows.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Location {
     /// Its home replicas.
     pub homes: PreferenceList,
     /// What this node is to its partition.
@@ -67,7 +67,7 @@ pub struct Task<K, W> {
     /// The key.
     pub key: K,
     /// Where that lived when it began.
-    pub place: Place,
+    pub place: Location,
     /// The level.
     pub level: Level,
     /// When it is over at the latest.
@@ -138,7 +138,7 @@ pub trait Driver<K, C> {
     /// How long to wait.
     fn patience(&self) -> Patience;
     /// Where a key lives.
-    fn place(&self, key: &K) -> Place;
+    fn place(&self, key: &K) -> Location;
     /// Whether a node answers. This one always does.
     fn is_up(&self, node: NodeId) -> bool;
     /// See [`Layout::is_going`](crate::layout::Layout::is_going), of this node and the layout in force right now.

@@ -53,7 +53,7 @@ pub mod watch;
 pub use clock::{Clock, Moment};
 pub use contact::Contact;
 pub use coordinator::Coordinator;
-pub use driver::{AfterSync, Driver, Kind, Outgoing, Patience, Place, Task};
+pub use driver::{AfterSync, Driver, Kind, Location, Outgoing, Patience, Task};
 pub use host::{Host, WriteSeq};
 pub use key::StorageKey;
 pub use ledger::{Ledger, NodeRecord};

@@ -11,7 +11,7 @@ use arc_swap::{ArcSwap, Guard};
 use quorate_config::Config;
 use quorate_node::layout::{Group, Layout, Placed, possible};
 use quorate_node::moves::{acting_role, role};
-use quorate_node::{Place, register};
+use quorate_node::{Location, register};
 use quorate_protocol::BucketId;
 use quorate_protocol::bucket::{BucketProperties, Counts};
 use quorate_protocol::chain::{Ballot, Past};
@@ -153,21 +153,21 @@ impl Placement {
     }
 
     /// Where a bucket's key lives.
-    pub(crate) fn place(&self, bucket: &BucketProperties, key: &[u8]) -> Place {
+    pub(crate) fn place(&self, bucket: &BucketProperties, key: &[u8]) -> Location {
         let map = self.map();
         let partition = map.ring.partitions().of_key(key);
         self.place_in(&map, bucket, partition).expect("there are groups for every possible replica count")
     }
 
     /// Where a bucket's part of a whole partition lives. None if there is no such partition.
-    pub(crate) fn place_partition(&self, bucket: &BucketProperties, partition: PartitionId) -> Option<Place> {
+    pub(crate) fn place_partition(&self, bucket: &BucketProperties, partition: PartitionId) -> Option<Location> {
         self.place_in(&self.map(), bucket, partition)
     }
 
     /// The same by a layout that the caller holds.
-    pub(crate) fn place_in(&self, map: &Map, bucket: &BucketProperties, partition: PartitionId) -> Option<Place> {
+    pub(crate) fn place_in(&self, map: &Map, bucket: &BucketProperties, partition: PartitionId) -> Option<Location> {
         let placed = map.layout.get(map.layout.group(bucket, partition))?;
-        Some(Place {
+        Some(Location {
             homes: placed.homes.clone(),
             siblings_max: bucket.siblings_max,
             may_count: bucket.counts == Counts::Merge,

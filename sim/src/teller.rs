@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use quorate_node::outcome::OutcomeReply;
-use quorate_node::tasks::commit::{Commit, Verdict};
+use quorate_node::tasks::commit::{Commit, Resolution};
 use quorate_node::{Good, Request, What};
 use quorate_protocol::chain::Token;
 use quorate_protocol::chain::votes::{KeyName, Part, Transaction};
@@ -49,7 +49,7 @@ pub(crate) enum Job {
 /// What the node answers.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Did {
-    Commit(Verdict),
+    Commit(Resolution),
     Settle(OutcomeReply),
     Plain(Good),
 }
@@ -256,8 +256,8 @@ impl fmt::Display for Job {
 impl fmt::Display for Did {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Commit(Verdict::Committed(_)) => f.write_str("committed"),
-            Self::Commit(Verdict::Aborted(why)) => write!(f, "aborted: {why:?}"),
+            Self::Commit(Resolution::Committed(_)) => f.write_str("committed"),
+            Self::Commit(Resolution::Aborted(why)) => write!(f, "aborted: {why:?}"),
             Self::Settle(fate) => write!(f, "{fate:?}"),
             Self::Plain(good) => match crate::message::Good::of(good.clone()) {
                 Ok(good) => good.fmt(f),

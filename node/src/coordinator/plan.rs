@@ -14,7 +14,7 @@ use quorate_ring::NodeId;
 use super::effects::down;
 use super::nobody_there;
 use crate::contact::may_lack_writes;
-use crate::driver::{Driver, Place};
+use crate::driver::{Driver, Location};
 use crate::request::{Request, What};
 
 /// How a request is served.
@@ -29,7 +29,7 @@ pub(super) enum Plan {
 pub(super) fn plan<K, C, D: Driver<K, C>>(
     driver: &mut D,
     request: &Request<K>,
-    place: &Place,
+    place: &Location,
     was_forwarded: bool,
 ) -> Result<Plan, Failure> {
     let (me, options, epoch, patience) = (driver.me(), driver.options(), place.partition.epoch, driver.patience());
@@ -88,7 +88,11 @@ pub(super) fn plan<K, C, D: Driver<K, C>>(
 }
 
 /// A write, as it is given its dot.
-fn mint<K, C>(driver: &mut impl Driver<K, C>, what: &What, &Place { siblings_max, may_count, .. }: &Place) -> Mint {
+fn mint<K, C>(
+    driver: &mut impl Driver<K, C>,
+    what: &What,
+    &Location { siblings_max, may_count, .. }: &Location,
+) -> Mint {
     let (hlc, op) = (driver.stamp(), what.op());
     let blind = Mint { seen: Seen::Blind, body: Body::Tombstone, op, hlc, siblings_max, may_count, edit: None };
     match what {

@@ -54,7 +54,7 @@ impl Driver<u8, ()> for Stub {
     fn patience(&self) -> Patience {
         Patience { hedge_after: 1_000, hint_after: 1_000, resend_after: 1_000 }
     }
-    fn place(&self, _: &u8) -> Place {
+    fn place(&self, _: &u8) -> Location {
         let homes = PreferenceList::new([1, 2, 3].map(NodeId).to_vec()).expect("distinct");
         let partition = PartitionRecord {
             epoch: self.epoch,
@@ -63,7 +63,7 @@ impl Driver<u8, ()> for Stub {
             write_mode: WriteMode::Mixed,
             past: Past::default(),
         };
-        Place { homes, partition, siblings_max: 8, may_count: false }
+        Location { homes, partition, siblings_max: 8, may_count: false }
     }
     fn is_up(&self, _: NodeId) -> bool {
         true

@@ -105,7 +105,7 @@ pub struct Commit {
 
 /// What became of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Verdict {
+pub enum Resolution {
     /// All of it was applied. A key that has forgotten it since has no answer.
     Committed(Vec<Option<KeyAnswer>>),
     /// Nothing of it was, or ever will be.
@@ -254,16 +254,16 @@ impl Rest {
 }
 
 /// Commits a transaction, or finds out what became of it.
-pub async fn commit(chains: &impl Chains, commit: &Commit) -> (Result<Verdict, Failure>, Rest) {
+pub async fn commit(chains: &impl Chains, commit: &Commit) -> (Result<Resolution, Failure>, Rest) {
     let Commit { transaction, parts, attempt } = commit;
     let (options, only_reads) = (chains.options(), parts.iter().all(|part| part.update.is_none()));
     // One that has been tried under another name for a while has looked in vain already.
     let has_looked = parts.len() > 1 && transaction.id.issued_ms.saturating_sub(transaction.since_ms) > LOOKED_MS;
     if only_reads
         && !has_looked
-        && let Some(verdict) = snapshot(chains, commit).await.transpose()
+        && let Some(resolution) = snapshot(chains, commit).await.transpose()
     {
-        return (verdict, Rest::NOTHING);
+        return (resolution, Rest::NOTHING);
     }
     // Once all keys have voted, it is too late to refuse it for reading too much.
     let gets = || parts.iter().enumerate().filter(|(_, part)| part.is_get()).map(|(place, _)| place);
@@ -280,32 +280,32 @@ pub async fn commit(chains: &impl Chains, commit: &Commit) -> (Result<Verdict, F
     }
     // One that only reads leaves no votes behind.
     let outcome = if only_reads && count.is_committed() { Some(false) } else { count.outcome() };
-    let verdict = match count.aborted() {
-        Some(aborted) => Ok(Verdict::Aborted(aborted)),
+    let resolution = match count.aborted() {
+        Some(aborted) => Ok(Resolution::Aborted(aborted)),
         // Somebody else has ended it, and what it read is not remembered.
-        None if only_reads && count.has(is_applied) => Ok(Verdict::Aborted(Aborted::Settled)),
+        None if only_reads && count.has(is_applied) => Ok(Resolution::Aborted(Aborted::Settled)),
         None if only_reads && count.is_committed() && gets().any(|place| !count.has_values(place)) => {
             Err(Failure::refused(Reason::Excess(Excess::Read)))
         }
         None if count.is_committed() => {
-            Ok(Verdict::Committed(count.0.into_iter().map(|said| said?.ok()?.answer()).collect()))
+            Ok(Resolution::Committed(count.0.into_iter().map(|said| said?.ok()?.answer()).collect()))
         }
         None if count.has(is_forgotten) && options.has(Defect::ForgottenTakenForAborted) => {
-            Ok(Verdict::Aborted(Aborted::Settled))
+            Ok(Resolution::Aborted(Aborted::Settled))
         }
         None if only_reads => Err(Failure { outcome: Outcome::NotApplied, ..count.failure() }),
         None => Err(count.failure().of(*attempt)),
     };
-    let is_unheard = outcome.is_none() && matches!(&verdict, Err(failure) if failure.outcome == Outcome::NotApplied);
+    let is_unheard = outcome.is_none() && matches!(&resolution, Err(failure) if failure.outcome == Outcome::NotApplied);
     let is_over = transaction.keys.len() == 1 || (is_unheard && !only_reads);
-    (verdict, Rest((!is_over).then(|| (Arc::clone(transaction), outcome))))
+    (resolution, Rest((!is_over).then(|| (Arc::clone(transaction), outcome))))
 }
 
 /// Reads the keys of a transaction that changes nothing, without holding them. None if they keep changing.
 async fn snapshot(
     chains: &impl Chains,
     Commit { transaction, parts, .. }: &Commit,
-) -> Result<Option<Verdict>, Failure> {
+) -> Result<Option<Resolution>, Failure> {
     // A version that the client names was there before it asked: that is as good as a first look.
     let named = |part: &Part| if let Some(Expect::Token(token)) = part.expect { Some(token) } else { None };
     let is_enough = parts.len() == 1 || parts.iter().all(|part| named(part).is_some());
@@ -314,7 +314,7 @@ async fn snapshot(
         let found = look(chains, &transaction.keys).await?;
         let is_broken = |(part, state): (&Part, &ChainState)| part.expect.as_ref().is_some_and(|it| !state.meets(it));
         if let Some(place) = parts.iter().zip(&found).position(is_broken) {
-            return Ok(Some(Verdict::Aborted(Aborted::Conflict(place))));
+            return Ok(Some(Resolution::Aborted(Aborted::Conflict(place))));
         }
         // A chain may begin without a change of the key.
         let tokens: Vec<_> = found.iter().map(|state| (state.seq > 0).then(|| state.token())).collect();
@@ -326,7 +326,7 @@ async fn snapshot(
                     siblings: part.is_get().then_some(state.siblings),
                 })
             };
-            return Ok(Some(Verdict::Committed(parts.iter().zip(found).map(answer).collect())));
+            return Ok(Some(Resolution::Committed(parts.iter().zip(found).map(answer).collect())));
         }
         before = Some(tokens);
     }

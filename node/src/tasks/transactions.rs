@@ -27,7 +27,7 @@ use crate::access::{Grant, User};
 use crate::coordinator::NoAnswer;
 use crate::question::{Answer, FINISHED_MAX, Proposal, Question};
 use crate::runtime::{Event, Runtime};
-use crate::tasks::commit::{self, Chains, Commit, Said, Verdict};
+use crate::tasks::commit::{self, Chains, Commit, Resolution, Said};
 use crate::{Good, Request, StorageKey, What};
 
 /// Chores that wait, and that are done at a time. One that is dropped comes up again.
@@ -159,7 +159,7 @@ pub async fn commit(
     commit: &Commit,
     deadline: Tick,
     until_written: bool,
-    answer: impl FnOnce(Result<Verdict, Failure>),
+    answer: impl FnOnce(Result<Resolution, Failure>),
 ) {
     // A key that cannot vote would keep the others held until it can.
     if let Some(reason) = commit.transaction.keys.iter().find_map(|key| out_of_reach(node, key)) {
@@ -168,7 +168,7 @@ pub async fn commit(
     let (resolution, rest) = commit::commit(&Cluster { node, deadline: Some(deadline) }, commit).await;
     let cluster = Cluster::own(node);
     let mut rest = pin!(maybe_done(rest.finish(&cluster)));
-    if until_written && matches!(resolution, Ok(Verdict::Committed(_))) {
+    if until_written && matches!(resolution, Ok(Resolution::Committed(_))) {
         // The answer must not wait beyond the deadline for a key that is silent.
         let now = node.now();
         select(&mut rest, pin!(node.sleep_until(now.after(deadline.since(now) / 2)))).await;

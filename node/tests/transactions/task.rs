@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use quorate_node::outcome::OutcomeReply;
-use quorate_node::tasks::commit::{self, Chains, Commit, Said, Verdict};
+use quorate_node::tasks::commit::{self, Chains, Commit, Resolution, Said};
 use quorate_protocol::chain::operation::Decision;
 use quorate_protocol::chain::state::number;
 use quorate_protocol::chain::votes::{KeyName, Part, Transaction, Update};
@@ -185,15 +185,17 @@ async fn run(scenario: &Scenario, place: usize, chains: &Replay<'_>) {
 }
 
 async fn send(chains: &Replay<'_>, commit: &Commit) {
-    let (verdict, rest) = commit::commit(chains, commit).await;
-    chains.progress.borrow_mut().told = Some(match verdict {
-        Ok(Verdict::Committed(keys)) if commit.parts[0].is_get() => {
+    let (resolution, rest) = commit::commit(chains, commit).await;
+    chains.progress.borrow_mut().told = Some(match resolution {
+        Ok(Resolution::Committed(keys)) if commit.parts[0].is_get() => {
             Told::Numbers(keys.iter().flatten().flat_map(|key| &key.siblings).map(number_of).collect())
         }
-        Ok(Verdict::Committed(_)) => Told::Outcome(true),
-        Ok(Verdict::Aborted(_)) if !commit.parts[0].is_get() => Told::Outcome(false),
+        Ok(Resolution::Committed(_)) => Told::Outcome(true),
+        Ok(Resolution::Aborted(_)) if !commit.parts[0].is_get() => Told::Outcome(false),
         // That speaks of this sending alone.
-        Ok(Verdict::Aborted(_)) | Err(Failure { outcome: Outcome::NotApplied | Outcome::Unknown, .. }) => Told::Nothing,
+        Ok(Resolution::Aborted(_)) | Err(Failure { outcome: Outcome::NotApplied | Outcome::Unknown, .. }) => {
+            Told::Nothing
+        }
     });
     rest.finish(chains).await;
 }

@@ -104,7 +104,7 @@ impl Edited {
         if touched.contains(&Place::Value) {
             delta.live = after.live.clone();
         }
-        delta.known.settle();
+        delta.known.normalize();
         if delta.known.bytes() > AHEAD_BYTES_MAX { self.after.clone() } else { Siblings(Arc::new(delta)) }
     }
 }
@@ -191,7 +191,7 @@ fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblin
     Siblings(Arc::new(editor.content))
 }
 
-type Told = Result<Bytes, Inapplicable>;
+type EditResult = Result<Bytes, Inapplicable>;
 
 fn told(number: impl ToString) -> Bytes {
     number.to_string().into()
@@ -212,7 +212,7 @@ impl Editor {
         self.writer.options.has(defect)
     }
 
-    fn run(&mut self, command: &Command) -> Told {
+    fn run(&mut self, command: &Command) -> EditResult {
         let found = self.content.kind();
         let is_expected = |kind: Option<Kind>| match command {
             Command::Expire(_) => kind.is_some() || self.writer.is_chain(),
@@ -298,7 +298,7 @@ impl Editor {
         told(count)
     }
 
-    fn add(&mut self, counter: &Counter, by: i64) -> Told {
+    fn add(&mut self, counter: &Counter, by: i64) -> EditResult {
         let is_chain = self.writer.is_chain();
         let place = match counter {
             Counter::Value => Place::Value,
@@ -333,7 +333,7 @@ impl Editor {
         self.content.live = SortedMap::of(dot, Version { body: body.clone(), hlc, op });
     }
 
-    fn add_score(&mut self, member: &Bytes, by: f64, only: Only) -> Told {
+    fn add_score(&mut self, member: &Bytes, by: f64, only: Only) -> EditResult {
         let place = Place::Scored(member.clone());
         let old = self.text(&place);
         if only.if_present.is_some_and(|is_present| is_present != old.is_some()) {

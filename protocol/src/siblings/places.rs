@@ -127,7 +127,7 @@ impl Known {
 
     pub(super) fn insert(&mut self, dot: Dot) {
         self.seen.insert(dot);
-        self.settle();
+        self.normalize();
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
@@ -135,11 +135,11 @@ impl Known {
         for (place, ahead) in other.ahead.iter().filter(|(_, ahead)| !self.seen.includes(ahead)) {
             self.ahead.entry(place.clone()).or_default().merge(ahead);
         }
-        self.settle();
+        self.normalize();
     }
 
     /// Leaves in `ahead` only what `seen` lacks, so that equal knowledge is an equal value.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn normalize(&mut self) {
         self.ahead.retain(|_, ahead| {
             *ahead = ahead.beyond(&self.seen);
             !ahead.is_empty()

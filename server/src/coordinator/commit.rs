@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::Takes;
-use quorate_node::tasks::commit::{Commit, KeyAnswer, Verdict};
+use quorate_node::tasks::commit::{Commit, KeyAnswer, Resolution};
 use quorate_node::tasks::transactions;
 use quorate_protocol::Level;
 use quorate_protocol::chain::votes::{Part, Transaction};
@@ -32,14 +32,14 @@ pub(crate) async fn commit(node: &Arc<Node>, request: CommitRequest) -> Result<C
     let (tell, told) = oneshot::channel();
     node.spawn(move |node| async move {
         // Its client may have left.
-        transactions::commit(&*node, &commit, deadline, until_written, |verdict| drop(tell.send(verdict))).await;
+        transactions::commit(&*node, &commit, deadline, until_written, |resolution| drop(tell.send(resolution))).await;
         drop(share);
     });
     let gone = Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) };
-    let verdict = told.await.unwrap_or(Err(gone));
-    let ended = match &verdict {
-        Ok(Verdict::Committed(_)) => Ended::Ok,
-        Ok(Verdict::Aborted(_)) => Ended::Conflict,
+    let resolution = told.await.unwrap_or(Err(gone));
+    let ended = match &resolution {
+        Ok(Resolution::Committed(_)) => Ended::Ok,
+        Ok(Resolution::Aborted(_)) => Ended::Conflict,
         Err(failure) => node.metrics.write_failed(failure),
     };
     let took = Duration::from_micros(node.clock.tick().since(begun));
@@ -49,9 +49,9 @@ pub(crate) async fn commit(node: &Arc<Node>, request: CommitRequest) -> Result<C
         result,
         siblings: siblings.map(|siblings| shown(node, Level::Linearizable, &siblings)),
     };
-    Ok(match verdict? {
-        Verdict::Committed(keys) => CommitReply::Committed(keys.into_iter().map(|key| key.map(reply)).collect()),
-        Verdict::Aborted(why) => CommitReply::Aborted(why),
+    Ok(match resolution? {
+        Resolution::Committed(keys) => CommitReply::Committed(keys.into_iter().map(|key| key.map(reply)).collect()),
+        Resolution::Aborted(why) => CommitReply::Aborted(why),
     })
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
 use quorate_node::replica::{FALLBACK_KEYS_MAX, Minter, Served};
 use quorate_node::runtime::Runtime;
-use quorate_node::{AfterSync, Driver, Good, Kind, Outgoing, Patience, Place, Purged, Request, Task, WriteSeq};
+use quorate_node::{AfterSync, Driver, Good, Kind, Location, Outgoing, Patience, Purged, Request, Task, WriteSeq};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
 use quorate_protocol::chain::proposer::Chore;
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
@@ -160,7 +160,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         Patience { hedge_after, hint_after, resend_after: RESEND_MICROS }
     }
 
-    fn place(&self, key: &Key) -> Place {
+    fn place(&self, key: &Key) -> Location {
         let place = self.node.placement.place_partition(key.bucket(), key.stored().partition());
         place.expect("there are groups for every possible replica count")
     }

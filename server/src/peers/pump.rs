@@ -75,7 +75,7 @@ pub(super) async fn run(
     let config = &node.config.peer;
     let mut heartbeat =
         Heartbeat::new(config.heartbeat_interval, config.heartbeat_timeout, Arc::clone(&connection.signs));
-    let mut beats = FuturesUnordered::new();
+    let mut pings = FuturesUnordered::new();
     let mut ways = Ways::new(Instant::now());
     let mut messages = FuturesUnordered::new();
     let mut waiting = Vec::with_capacity(config.batch_max);
@@ -121,15 +121,15 @@ pub(super) async fn run(
                 if contact.needs_new_connection() {
                     return PeerTrouble::Silent;
                 }
-                if beats.is_empty() {
-                    beats.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
+                if pings.is_empty() {
+                    pings.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
                 }
             }
             Ok(()) = layouts.changed() => {
                 // Whoever hears of it late turns away nobody meanwhile, and is turned away by others.
-                beats.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
+                pings.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
             }
-            Some(outcome) = beats.next() => match outcome {
+            Some(outcome) = pings.next() => match outcome {
                 Beat::Heard(pong, exchange) => {
                     heartbeat.heard();
                     node.metrics.peer_delays(peer.node, ways.measure(&exchange));

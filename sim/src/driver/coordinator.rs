@@ -8,8 +8,8 @@ use futures::channel::oneshot;
 use quorate_anti_entropy::{Hint, HintLimits};
 use quorate_node::replica::Served;
 use quorate_node::{
-    AfterSync, Coordinator, Driver, Extras, Good as Answer, Outgoing, Patience, Place, Purged, Request as Asked, Takes,
-    Task, WriteSeq,
+    AfterSync, Coordinator, Driver, Extras, Good as Answer, Location, Outgoing, Patience, Purged, Request as Asked,
+    Takes, Task, WriteSeq,
 };
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket as Turn};
 use quorate_protocol::chain::proposer::{Chore, PreparedBallot, Proposer};
@@ -163,8 +163,8 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         }
     }
 
-    fn place(&self, key: &Key) -> Place {
-        Place {
+    fn place(&self, key: &Key) -> Location {
+        Location {
             homes: self.node.placed(*key).homes.clone(),
             partition: self.node.partition(self.env, *key),
             siblings_max: self.env.options.node.siblings_max,

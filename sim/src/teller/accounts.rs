@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
 use quorate_checker::transactions::{self, Access, Transaction};
 use quorate_node::outcome::OutcomeReply;
-use quorate_node::tasks::commit::Verdict;
+use quorate_node::tasks::commit::Resolution;
 use quorate_node::{Good, Request, What};
 use quorate_protocol::chain::votes::{Part, Update};
 use quorate_protocol::chain::{ChainState, Change, Expect, Function, Token};
@@ -128,7 +128,7 @@ impl Teller {
     async fn transact(&self, parts: Vec<(Key, Part)>, mut reads: Vec<Read>) -> bool {
         let (call, id) = (self.now(), self.name());
         let ending = self.commit(id, &parts).await;
-        if let Ok(Did::Commit(Verdict::Committed(answers))) = &ending {
+        if let Ok(Did::Commit(Resolution::Committed(answers))) = &ending {
             for ((key, _), answer) in parts.iter().zip(answers) {
                 let found = |siblings: &Siblings| Some((*key, answer.as_ref()?.token, values(siblings)));
                 reads.extend(answer.as_ref().and_then(|answer| answer.siblings.as_ref()).and_then(found));
@@ -175,10 +175,11 @@ impl Teller {
 
 fn ended(ending: &Ending) -> Ended {
     match ending {
-        Ok(Did::Commit(Verdict::Committed(_)) | Did::Settle(OutcomeReply::Applied { .. }) | Did::Plain(_)) => Ended::Ok,
-        Ok(Did::Commit(Verdict::Aborted(_)) | Did::Settle(OutcomeReply::NotApplied(_))) | Err(Outcome::NotApplied) => {
-            Ended::Fail
+        Ok(Did::Commit(Resolution::Committed(_)) | Did::Settle(OutcomeReply::Applied { .. }) | Did::Plain(_)) => {
+            Ended::Ok
         }
+        Ok(Did::Commit(Resolution::Aborted(_)) | Did::Settle(OutcomeReply::NotApplied(_)))
+        | Err(Outcome::NotApplied) => Ended::Fail,
         Ok(Did::Settle(OutcomeReply::Unknown(_))) | Err(Outcome::Unknown) => Ended::Unknown,
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
-use quorate_node::tasks::commit::Verdict;
+use quorate_node::tasks::commit::Resolution;
 use quorate_node::{Good, What};
 use quorate_protocol::chain::operation::Decision;
 use quorate_protocol::chain::votes::{Part, Update};
@@ -90,10 +90,10 @@ impl Teller {
         } else {
             let part = Part { expect: None, update: Some(Update::Modify(Function::Log(push))) };
             match self.commit(self.name(), &[(TAIL, part), (EFFECTS, Part::default())]).await {
-                Ok(Did::Commit(Verdict::Committed(keys))) => {
+                Ok(Did::Commit(Resolution::Committed(keys))) => {
                     Ok(keys[0].as_ref().and_then(|key| key.result.as_deref().map(number)))
                 }
-                Ok(Did::Commit(Verdict::Aborted(_))) => Err(Outcome::NotApplied),
+                Ok(Did::Commit(Resolution::Aborted(_))) => Err(Outcome::NotApplied),
                 Ok(_) => Err(Outcome::Unknown),
                 Err(outcome) => Err(outcome),
             }
@@ -128,7 +128,7 @@ impl Teller {
         let parts = [(POSITION, moved), (EFFECTS, Part { expect: None, update: Some(effect) })];
         for parts in log::commits(parts.into(), Some(&POSITION), self.options.core) {
             let committed = self.commit(self.name(), &Vec::from_iter(parts)).await;
-            matches!(committed, Ok(Did::Commit(Verdict::Committed(_)))).then_some(())?;
+            matches!(committed, Ok(Did::Commit(Resolution::Committed(_)))).then_some(())?;
         }
         Some(())
     }
