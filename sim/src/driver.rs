@@ -41,7 +41,7 @@ use quorate_protocol::chain::{Ballot, Ballots, Confirmed, Past};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::runs::{Position, Run, RunId, Runs, Sighting};

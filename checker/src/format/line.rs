@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Deserialize;
+use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Deserializer, SeqAccess, Visitor};
 
 use super::error::Problem;
@@ -124,12 +125,8 @@ impl<'de: 'a, 'a> Deserialize<'de> for Values<'a> {
                 Ok(Values::One(Text(Cow::Owned(text.to_owned()))))
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-                let mut texts = Vec::new();
-                while let Some(text) = list.next_element()? {
-                    texts.push(text);
-                }
-                Ok(Values::Many(texts))
+            fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Self::Value, A::Error> {
+                Vec::deserialize(SeqAccessDeserializer::new(list)).map(Values::Many)
             }
         }
 
@@ -199,20 +196,20 @@ impl Shape {
         use serde_json::Value as Json;
         let texts = |list: &[Json]| list.iter().all(Json::is_string);
         match (self, json) {
-            (Self::Whole, json) => json.is_null() || json.is_u64(),
-            (Self::Count, json) => json.is_null() || json.as_u64().is_some_and(|count| u32::try_from(count).is_ok()),
-            (Self::Bool, json) => json.is_null() || json.is_boolean(),
-            (Self::Text, json) => json.is_null() || json.is_string(),
+            (_, Json::Null) => true,
+            (Self::Whole, json) => json.is_u64(),
+            (Self::Count, json) => json.as_u64().is_some_and(|count| u32::try_from(count).is_ok()),
+            (Self::Bool, json) => json.is_boolean(),
+            (Self::Text, json) => json.is_string(),
             (Self::Texts, Json::Array(list)) | (Self::Values, Json::Array(list)) => texts(list),
-            (Self::Texts, json) => json.is_null(),
-            (Self::Values, json) => json.is_null() || json.is_string(),
-            (Self::OneOf(words, _), json) => json.is_null() || json.as_str().is_some_and(|text| words.contains(&text)),
-            (Self::Object, json) => json.is_null() || json.is_object(),
+            (Self::Values, json) => json.is_string(),
+            (Self::OneOf(words, _), json) => json.as_str().is_some_and(|text| words.contains(&text)),
+            (Self::Object, json) => json.is_object(),
             (Self::Versions, Json::Array(list)) => list.iter().all(|version| {
                 let fine = |value: &Json| value.is_null() || value.is_string();
                 version.get("dot").is_some_and(Json::is_string) && version.get("value").is_some_and(fine)
             }),
-            (Self::Versions, json) => json.is_null(),
+            (Self::Texts | Self::Versions, _) => false,
         }
     }
 }

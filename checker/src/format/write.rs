@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use crate::history::{Action, FinalState, History, Kind, Names, Operation, Outcome, Seen, ValueId, WordId};
 
@@ -13,7 +13,7 @@ use crate::history::{Action, FinalState, History, Kind, Names, Operation, Outcom
 /// What the sink says; what was written before is still there.
 pub fn write(history: &History, mut out: impl Write) -> io::Result<()> {
     if !history.header.is_empty() {
-        line(&HeaderLine { header: &history.header }, &mut out)?;
+        line(&BTreeMap::from([("header", &history.header)]), &mut out)?;
     }
     for operation in &history.operations {
         line(&OperationLine::of(&history.names, operation), &mut out)?;
@@ -22,12 +22,6 @@ pub fn write(history: &History, mut out: impl Write) -> io::Result<()> {
         write_final(&history.names, state, &mut out)?;
     }
     out.flush()
-}
-
-/// The line that says what a run was.
-#[derive(Serialize)]
-struct HeaderLine<'a> {
-    header: &'a BTreeMap<String, serde_json::Value>,
 }
 
 /// Writes one replica's final state of one key.
@@ -85,16 +79,16 @@ pub(crate) struct OperationLine<'a> {
     op_id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<&'a str>,
-    #[serde(skip_serializing_if = "Words::is_empty")]
-    asked: Words<'a>,
-    #[serde(skip_serializing_if = "Words::is_empty")]
-    stale: Words<'a>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    asked: Vec<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stale: Vec<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     covers: Option<Values<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shown: Option<Values<'a>>,
-    #[serde(skip_serializing_if = "Words::is_empty")]
-    dots: Words<'a>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    dots: Vec<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     attempts: Option<u32>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -106,12 +100,14 @@ pub(crate) struct OperationLine<'a> {
 impl<'a> OperationLine<'a> {
     pub(crate) fn of(names: &'a Names, operation: &'a Operation) -> Self {
         let one = |value: ValueId| Values::One(names.value_text(value));
+        let many = |values: &[ValueId]| Values::Many(values.iter().map(|value| names.value_text(*value)).collect());
         let all = |seen: &'a Seen| match seen {
             Seen::Absent => Values::Null,
             Seen::One(value) => one(*value),
-            Seen::Many(values) => Values::Many(names, values),
+            Seen::Many(values) => many(values),
         };
         let word = |word: WordId| names.word_text(word);
+        let words = |words: &[WordId]| words.iter().copied().map(word).collect();
         let (value, expect, observed) = match &operation.action {
             Action::Read { seen } => (Some(seen.as_ref().map_or(Values::Null, all)), None, None),
             Action::Write { value } => (Some(one(*value)), None, None),
@@ -136,11 +132,11 @@ impl<'a> OperationLine<'a> {
             token: detail.and_then(|detail| detail.token).map(word),
             op_id: detail.and_then(|detail| detail.op_id).map(word),
             node: detail.and_then(|detail| detail.node).map(word),
-            asked: Words(names, detail.map_or(&[], |detail| &detail.asked)),
-            stale: Words(names, detail.map_or(&[], |detail| &detail.stale)),
-            covers: detail.and_then(|detail| detail.covers.as_deref()).map(|values| Values::Many(names, values)),
-            shown: detail.and_then(|detail| detail.shown.as_deref()).map(|values| Values::Many(names, values)),
-            dots: Words(names, detail.map_or(&[], |detail| &detail.dots)),
+            asked: words(detail.map_or(&[], |detail| &detail.asked)),
+            stale: words(detail.map_or(&[], |detail| &detail.stale)),
+            covers: detail.and_then(|detail| detail.covers.as_deref()).map(many),
+            shown: detail.and_then(|detail| detail.shown.as_deref()).map(many),
+            dots: words(detail.map_or(&[], |detail| &detail.dots)),
             attempts: detail.and_then(|detail| detail.attempts),
             refused: detail.is_some_and(|detail| detail.refused),
             update: detail.is_some_and(|detail| detail.update),
@@ -148,34 +144,12 @@ impl<'a> OperationLine<'a> {
     }
 }
 
+#[derive(Serialize)]
+#[serde(untagged)]
 enum Values<'a> {
     Null,
     One(&'a str),
-    Many(&'a Names, &'a [ValueId]),
-}
-
-impl Serialize for Values<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Null => serializer.serialize_none(),
-            Self::One(text) => serializer.serialize_str(text),
-            Self::Many(names, values) => serializer.collect_seq(values.iter().map(|value| names.value_text(*value))),
-        }
-    }
-}
-
-struct Words<'a>(&'a Names, &'a [WordId]);
-
-impl Words<'_> {
-    fn is_empty(&self) -> bool {
-        self.1.is_empty()
-    }
-}
-
-impl Serialize for Words<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.1.iter().map(|word| self.0.word_text(*word)))
-    }
+    Many(Vec<&'a str>),
 }
 
 fn line(line: &impl Serialize, mut out: impl Write) -> io::Result<()> {

@@ -9,10 +9,10 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::answer::{Answer, text};
@@ -72,13 +72,13 @@ impl History {
     /// [`HistoryError`] if anything could not be written; the first such error counts.
     pub fn finish(self) -> Result<(), HistoryError> {
         let Self { path, file, .. } = self;
-        let file = file.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let file = file.into_inner();
         file.and_then(|mut file| file.flush()).map_err(|source| HistoryError { path, source })
     }
 
     /// Keeps the first error for [`History::finish`]: a worker cannot do anything about it.
     fn write(&self, piece: &[u8]) {
-        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut file = self.file.lock();
         if let Ok(writer) = file.as_mut()
             && let Err(error) = writer.write_all(piece)
         {

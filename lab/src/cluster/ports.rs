@@ -10,7 +10,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Which ports the nodes of a cluster listen on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +69,7 @@ impl Reservation {
             if reservation.ports.len() == count {
                 break;
             }
-            if !TAKEN.lock().unwrap_or_else(PoisonError::into_inner).insert(port) {
+            if !TAKEN.lock().insert(port) {
                 continue;
             }
             match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
@@ -111,7 +112,7 @@ impl Drop for Reservation {
 }
 
 fn forget(ports: &[u16]) {
-    let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut taken = TAKEN.lock();
     for port in ports {
         taken.remove(port);
     }

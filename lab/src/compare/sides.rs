@@ -25,10 +25,11 @@ use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_ring::NodeId;
 use quorate_rpc::net::{Listener, Network, Stream, Tcp};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -97,8 +98,7 @@ impl Sides {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Each change is one assignment: a panic cannot leave it half done.
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.lock()
     }
 }
 
@@ -243,7 +243,7 @@ mod tests {
     impl Network for Ends {
         fn connect<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
             let (near, far) = duplex(1024);
-            self.0.lock().expect("no panic").push(far);
+            self.0.lock().push(far);
             Box::pin(async move { Ok(Box::new(near) as Stream) })
         }
 
@@ -254,11 +254,11 @@ mod tests {
 
     impl Ends {
         fn take(&self) -> DuplexStream {
-            self.0.lock().expect("no panic").remove(0)
+            self.0.lock().remove(0)
         }
 
         fn count(&self) -> usize {
-            self.0.lock().expect("no panic").len()
+            self.0.lock().len()
         }
     }
 
@@ -403,7 +403,7 @@ mod tests {
     async fn a_connection_made_while_the_sides_part_is_handed_over_when_they_are_joined() {
         let ends = Arc::new(Parting::default());
         let sides = Sides::over(Arc::clone(&ends) as Arc<dyn Network>, [(N2, "n2".to_owned())]);
-        *ends.sides.lock().expect("no panic") = Some(sides.clone());
+        *ends.sides.lock() = Some(sides.clone());
         let network = sides.network(N1);
         let mut connecting = network.connect("n2");
         assert!((&mut connecting).now_or_never().is_none());
@@ -421,7 +421,7 @@ mod tests {
 
     impl Network for Parting {
         fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
-            if let Some(sides) = &*self.sides.lock().expect("no panic") {
+            if let Some(sides) = &*self.sides.lock() {
                 sides.separate(&apart());
             }
             self.inner.connect(address)

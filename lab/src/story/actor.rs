@@ -4,9 +4,10 @@
 //! that of its answer on the one clock of the [`Recorder`], and with what the client was told, not what somebody
 //! concluded from it. The order of the record is that in which operations ended.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_client::{Bucket, Change, Context, Error, Expect, Level, NodeId, OpId, Token, Write};
 
 use super::record::{Act, Operation, Pause};
@@ -37,8 +38,7 @@ impl Recorder {
     }
 
     pub(super) fn recorded(&self) -> MutexGuard<'_, Recorded> {
-        // Whoever panicked while writing down ends the story anyway.
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recorded.lock()
     }
 }
 

@@ -10,9 +10,10 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_client::{Bucket, Client, Level, NodeId};
 use quorate_protocol::record::WriteMode;
 use tokio::task::JoinSet;
@@ -291,7 +292,7 @@ impl Watch {
                 loop {
                     if let Ok(read) = bucket.get(&key).level(Level::One).deadline(Duration::from_millis(500)).await {
                         let values: Vec<String> = read.values().map(text).collect();
-                        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut seen = seen.lock();
                         if seen[index].last() != Some(&values) {
                             let now = recorder.now();
                             seen[index].seen.push((now, values));
@@ -305,11 +306,11 @@ impl Watch {
     }
 
     fn copies(self) -> Vec<Copies> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.seen.lock().clone()
     }
 
     fn last(&self, node: NodeId) -> Option<Vec<String>> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen.lock();
         seen.iter().find(|copies| copies.node == node)?.last().map(<[String]>::to_vec)
     }
 }
