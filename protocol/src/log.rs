@@ -278,8 +278,8 @@ pub fn consumed(read: Token, next: u64, options: Options) -> Part {
     Part { expect, update: Some(Update::Write(Body::Value(next.to_string().into()))) }
 }
 
-/// The commits in which a transaction sends its parts. There is only one: if it moves the `position` of a consumer, that
-/// must go together with the effects.
+/// The commits in which a transaction sends its parts. There is only one: if it moves the `position` of a consumer,
+/// that must go together with the effects.
 pub fn commits<K: Ord, P>(mut parts: BTreeMap<K, P>, position: Option<&K>, options: Options) -> Vec<BTreeMap<K, P>> {
     let mut moved = || position.and_then(|key| parts.remove_entry(key)).into_iter().collect();
     let mut commits = match options.defect {

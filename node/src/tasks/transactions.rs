@@ -152,8 +152,8 @@ pub fn check(node: &impl Runtime, id: OpId, keys: &[KeyName], parts: &[Part]) ->
     check_transaction(keys, parts).and(check_issued(&id, node.latest_ms())).map_err(Failure::refused)
 }
 
-/// Commits a transaction that has passed [`check`]. The client gets its `answer` before the keys have the outcome, unless
-/// it waits `until_written`.
+/// Commits a transaction that has passed [`check`]. The client gets its `answer` before the keys have the outcome,
+/// unless it waits `until_written`.
 pub async fn commit(
     node: &impl Runtime,
     commit: &Commit,
