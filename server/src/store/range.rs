@@ -6,8 +6,7 @@
 //! Each partition has its own keys in order, so there is one walk for each, and the next key is the least of those at
 //! which they stand.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_node::key::{PREFIX_BYTES, prefix};
@@ -16,12 +15,33 @@ use quorate_protocol::BucketId;
 use quorate_protocol::replica::Refusal;
 use quorate_ring::PartitionId;
 use quorate_rpc::peer::RangeRequest;
+use rocksdb::DBRawIterator;
 
 use super::database::Database;
 use super::error::StoreError;
 
 /// Most partitions that are walked over at a time: a walk holds on to a block of each table file that it is in.
 const WALKS_MAX: usize = 256;
+
+/// A walk that stands at a larger record lets go of its blocks, and begins anew when its turn has come.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// The walks that wait for their turn.
+#[derive(Default)]
+struct Walks<'a> {
+    by_key: BTreeMap<(Bytes, PartitionId), Option<DBRawIterator<'a>>>,
+    failed: Vec<(PartitionId, rocksdb::Error)>,
+}
+
+impl<'a> Walks<'a> {
+    fn add(&mut self, partition: PartitionId, walk: DBRawIterator<'a>) {
+        let Some((key, value)) = walk.item() else {
+            return self.failed.extend(walk.status().err().map(|error| (partition, error)));
+        };
+        let (key, is_kept) = (Bytes::copy_from_slice(&key[PREFIX_BYTES..]), value.len() <= KEPT_BYTES_MAX);
+        self.by_key.insert((key, partition), is_kept.then_some(walk));
+    }
+}
 
 /// The first keys of a range in these partitions. One that is damaged is refused.
 pub(super) fn range(
@@ -46,41 +66,39 @@ fn first_of(
     until: Option<&Bytes>,
 ) -> Result<HeldPage, StoreError> {
     let engine = database.open()?;
-    let (mut page, mut walks, mut next) = (HeldPage::default(), Vec::new(), BinaryHeap::new());
+    let (mut page, mut walks) = (HeldPage::default(), Walks::default());
     let (first, end) = request.range.bounds();
+    let begin = |partition, from: &[u8]| {
+        engine.records_sharing_blocks(&at(partition, request.bucket, from), upper(partition, request.bucket, &end))
+    };
     for partition in partitions.iter().copied() {
         if database.open_part((request.bucket, partition)).is_err() {
             page.refused.push((partition, Refusal::Damaged));
             continue;
         }
-        let walk = engine
-            .records_sharing_blocks(&at(partition, request.bucket, &first), upper(partition, request.bucket, &end));
-        next.extend(walk.key().map(|key| Reverse((Bytes::copy_from_slice(&key[PREFIX_BYTES..]), walks.len()))));
-        walks.push((partition, walk));
+        walks.add(partition, begin(partition, &first));
     }
-    let mut bytes = 0;
-    while let Some(Reverse((key, place))) = next.pop() {
+    let (mut bytes, mut goes_on) = (0, true);
+    while goes_on && let Some(((key, partition), walk)) = walks.by_key.pop_first() {
         if until.is_some_and(|until| key > *until) {
             break;
         }
-        let (partition, walk) = &mut walks[place];
-        let record = database.decode(walk.key().unwrap_or_default(), walk.value().unwrap_or_default())?;
-        let goes_on =
-            page.push(HeldKey::new(*partition, key, record, request.with_values, now_ms), &mut bytes, request.keys_max);
-        walk.next();
-        next.extend(walk.key().map(|key| Reverse((Bytes::copy_from_slice(&key[PREFIX_BYTES..]), place))));
-        if !goes_on {
-            if !next.is_empty() {
-                page.cut();
-            }
-            break;
+        let mut walk = walk.unwrap_or_else(|| begin(partition, &key));
+        // One that begins anew may find that its record is gone.
+        if let Some((stored, value)) = walk.item().filter(|(stored, _)| stored[PREFIX_BYTES..] == key) {
+            let held = HeldKey::new(partition, key, database.decode(stored, value)?, request.with_values, now_ms);
+            goes_on = page.push(held, &mut bytes, request.keys_max);
+            walk.next();
         }
+        walks.add(partition, walk);
     }
-    for (partition, walk) in &walks {
-        if let Err(error) = walk.status().map_err(|error| database.failed(&engine, error)) {
-            tracing::warn!(%partition, %error, "a partition could not be read for a scan");
-            page.refuse(*partition, error.refusal());
-        }
+    if !goes_on && !walks.by_key.is_empty() {
+        page.cut();
+    }
+    for (partition, error) in walks.failed {
+        let error = database.failed(&engine, error);
+        tracing::warn!(%partition, %error, "a partition could not be read for a scan");
+        page.refuse(partition, error.refusal());
     }
     Ok(page)
 }
