@@ -51,5 +51,6 @@ mod write_back;
 pub use connections::{Unread, Visit};
 pub use join::{JoinError, joining};
 pub use login::open_tls;
+pub use memory::Room;
 pub use running::{Running, Visitor};
 pub use server::{ServeError, ServeOptions, Surroundings, serve_in, start};

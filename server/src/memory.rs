@@ -9,6 +9,7 @@
 //! | requests: the values they bring, and those that replicas answer | half of the whole |
 //! | of these, what goes on behind answers | a quarter |
 //! | of these, the large states that proposers work on | an eighth |
+//! | of these, the values that Redis commands compute | an eighth |
 //! | of these, what waits for one other node or is under way to it | a quarter |
 //!
 //! What is small is not counted, since its number is bounded. For the rest it costs an addition to an atomic number,
@@ -31,6 +32,7 @@ pub(crate) struct Budget {
     /// For those of them that continue after their answer.
     pub(crate) background: Arc<Memory>,
     states: Arc<Memory>,
+    computed: Arc<Memory>,
     part_bytes_max: usize,
 }
 
@@ -39,13 +41,18 @@ impl Budget {
     pub(crate) fn new(bytes: usize) -> Self {
         let (requests, part_bytes_max) = (Memory::new(bytes / 2), bytes / 4);
         let (background, states) = (requests.part(part_bytes_max), requests.part(bytes / 8));
-        Self { background, states, requests, part_bytes_max }
+        Self { background, states, computed: requests.part(bytes / 8), requests, part_bytes_max }
     }
 
     /// Room for a proposer whose key has a state of so many bytes: for that, the next one, and its record. The largest
     /// state fits if it is alone.
     pub(crate) fn for_state(&self, bytes: usize) -> Option<Room> {
         self.states.take((3 * bytes).saturating_sub(PROPOSER_BYTES).min(self.states.bytes_max))
+    }
+
+    /// Room for values that a door has computed. The largest fit if they are alone.
+    pub(crate) fn for_computed(&self, bytes: usize) -> Option<Room> {
+        self.computed.take(bytes.min(self.computed.bytes_max))
     }
 
     /// For those requests that wait for one other node or are under way to it.
@@ -107,7 +114,7 @@ impl Memory {
 
 /// Room that was taken, until it is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Room {
+pub struct Room {
     of: Option<Arc<Memory>>,
     bytes: usize,
 }

@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use crate::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
 use crate::audit::Asker;
 use crate::connections::{Guest, Visit};
+use crate::memory::Room;
 use crate::node::Node;
 use crate::server::{ServeError, stop};
 use crate::service::KvService;
@@ -105,6 +106,15 @@ impl Running {
     /// The time from which a time to live counts, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         self.0.node.clock.latest_ms()
+    }
+
+    /// Memory for values that a door has computed and not yet written, if there is as much.
+    pub fn room(&self, bytes: usize) -> Option<Room> {
+        let room = self.0.node.memory.for_computed(bytes);
+        if room.is_none() {
+            self.0.node.metrics.overloaded.inc();
+        }
+        room
     }
 
     /// Whether it was started with `--enable-faults`.

@@ -54,6 +54,11 @@ impl Cell {
         }
     }
 
+    /// About how much memory it takes.
+    pub(super) fn bytes(&self) -> usize {
+        self.body.value().map_or(0, Bytes::len)
+    }
+
     pub(super) fn exists(&mut self) -> bool {
         self.read().value().is_some()
     }
@@ -110,7 +115,7 @@ impl Cell {
     /// Does what a node does at `linearizable`.
     pub(super) fn edit(&mut self, Edit(command, reply): Edit) -> Answer {
         let entries = Collection::of(self.read()).map_or(0, |found| found.entries().len());
-        self.work += self.body.value().map_or(0, Bytes::len) + entries * ENTRY_WORK_BYTES + 1;
+        self.work += self.bytes() + entries * ENTRY_WORK_BYTES + 1;
         if self.work > WORK_BYTES_MAX {
             return Err(Refusal::new("ERR too many changes of a large collection in one transaction"));
         }

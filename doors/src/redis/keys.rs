@@ -12,7 +12,7 @@ use quorate_client::{
 use quorate_node::access::UserName;
 use quorate_protocol::bucket::Counts;
 use quorate_protocol::record::WriteMode;
-use quorate_server::Visit;
+use quorate_server::{Room, Visit};
 
 use super::Door;
 use super::cell::{Cell, Edit, Step};
@@ -182,8 +182,12 @@ impl Keys {
             return Ok(reply);
         }
         // The step deals with siblings, and knows the errors of Redis.
-        let (mut trial, args) = (Cell::new(Body::Tombstone, self.door.node.now_ms()), args.to_vec());
-        let by_node = step(&mut trial, &args).ok().and(trial.by_node);
+        let by_node = {
+            // It may become large, so it must not wait with the command.
+            let mut trial = Cell::new(Body::Tombstone, self.door.node.now_ms());
+            step(&mut trial, args).ok().and(trial.by_node)
+        };
+        let args = args.to_vec();
         Box::pin(self.update(key, None, Box::new(move |cell| step(cell, &args)), by_node)).await
     }
 
@@ -215,6 +219,8 @@ impl Keys {
         let is_count = self.merges_counts() && cell.value().is_ok_and(|it| it.is_some_and(|it| integer(&it).is_ok()));
         let is_collection = cell.kind().is_some();
         let reply = step(&mut cell, args)?;
+        drop(read);
+        let _room = self.door.room(cell.bytes() + reply.bytes())?;
         match (cell.exists(), cell.commands()) {
             (_, Some([])) if is_collection => {}
             (_, Some([command])) => _ = self.bucket.edit(key, command.clone()).await?,
@@ -255,6 +261,13 @@ impl Door {
     /// One of the rules of a bucket, if that exists.
     pub(super) fn rule<T>(&self, bucket: &str, rule: impl FnOnce(&BucketProperties) -> T) -> Option<T> {
         self.node.layout().buckets().values().find(|rules| rules.name.as_str() == bucket).map(rule)
+    }
+
+    /// Memory for cells and replies while their write is under way. A command of a few bytes can make a large value.
+    pub(super) fn room(&self, bytes: usize) -> Result<Room, Refusal> {
+        self.node
+            .room(bytes)
+            .ok_or(Refusal::new("OVERLOADED too many large values are being changed; not applied, try again"))
     }
 
     /// What a read found, as one value.

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_client::{Commit, Level, Token, TransactionError};
 use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use quorate_protocol::outcome::Excess;
 use tokio::time::{Instant, sleep};
 
 use super::cell::Cell;
@@ -198,8 +199,10 @@ impl Keys {
         }
         let begun = Instant::now();
         let reply = apply(queued, db, &mut cells)?;
-        give_way(begun).await;
+        drop(found);
         cells.retain(|_, cell| cell.was_written);
+        let _room = self.door.room(reply.bytes() + cells.values().map(Cell::bytes).sum::<usize>())?;
+        give_way(begun).await;
         if cells.is_empty() {
             return Ok(Some(reply));
         }
@@ -229,6 +232,10 @@ fn apply(queued: &Queued, db: usize, cells: &mut BTreeMap<Name, Cell>) -> Answer
         bytes += reply.bytes();
         if bytes > REPLY_BYTES_MAX {
             return Err(TOO_LONG);
+        }
+        // No node would take them.
+        if cells.values().map(Cell::bytes).sum::<usize>() > COMMAND_BYTES_MAX {
+            return Err(format!("ERR {}; not applied", Excess::Values).into());
         }
         replies.push(reply);
     }

@@ -20,6 +20,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::{Bucket, ClientId, Error, Level, Token, TransactionError};
 use quorate_protocol::limits::COMMANDS_MAX;
+use quorate_server::Room;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -120,12 +121,16 @@ async fn turn(door: &Door, bucket: &Bucket, key: &Bytes, updates: &[Update]) -> 
     let read = bucket.get(key).await?;
     let token = read.token().expect("a linearizable read has a token");
     let (mut cell, mut answers, mut bytes) = (door.cell(bucket.name(), read.siblings())?, Vec::new(), 0);
+    drop(read);
+    let mut room = Room::default();
     for update in updates {
         let begun = Instant::now();
         let is_overtaken = update.watched.is_some_and(|watched| watched != token || cell.was_written);
         let answer = if is_overtaken { Ok(Reply::NilArray) } else { (update.change)(&mut cell) };
         bytes += answer.as_ref().map_or(0, Reply::bytes);
         answers.push(answer);
+        drop(room);
+        room = door.room(cell.bytes() + bytes)?;
         // What is left of the limits of an operation must do for the next update.
         if bytes + cell.work > TURN_BYTES_MAX || cell.commands().is_some_and(|it| it.len() >= COMMANDS_MAX / 4) {
             break;
