@@ -41,7 +41,7 @@ use quorate_protocol::{Dot, Level};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::NewsRequest;
 use quorate_rpc::kv::Sibling;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::bucket::Bucket;
@@ -55,6 +55,9 @@ use crate::session::{SESSION_KEYS_MAX, Session};
 
 /// Keys and prefixes that a client can follow at a time: each takes the place of a request on every connection.
 pub const WATCHES_MAX: usize = 512;
+
+/// Keys that one watch reads at a time. It holds their values for as long as its program takes no update.
+pub const WATCH_READS_MAX: usize = 32;
 
 /// How long a node lets a question wait.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -147,6 +150,8 @@ struct Following {
     machine: Machine<Bytes, Vec<(Dot, u64)>>,
     effects: Vec<WatchEffect<Bytes>>,
     work: FuturesUnordered<BoxFuture<'static, Event>>,
+    /// A permit for each read under way.
+    reads: Arc<Semaphore>,
     ready: VecDeque<Update>,
     /// When values may have expired. Their keys are read then.
     expiries: BTreeMap<Bytes, Instant>,
@@ -188,6 +193,7 @@ impl Following {
             machine,
             effects: Vec::new(),
             work: FuturesUnordered::new(),
+            reads: Arc::new(Semaphore::new(WATCH_READS_MAX)),
             ready: VecDeque::new(),
             expiries: BTreeMap::new(),
             next_expiries: BTreeSet::new(),
@@ -248,7 +254,12 @@ impl Following {
     /// Reads a key that has seemed lost so many times in a row.
     fn read(&self, key: Bytes, tries: u32) -> BoxFuture<'static, Event> {
         let get = self.watch.bucket.get(&key).session(&self.session);
-        async move { Event::Read(key, tries, get.await) }.boxed()
+        let reads = Arc::clone(&self.reads);
+        async move {
+            let _permit = reads.acquire().await;
+            Event::Read(key, tries, get.await)
+        }
+        .boxed()
     }
 
     fn take(&mut self, came: Event) -> Result<(), Error> {

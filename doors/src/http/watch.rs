@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 use std::hash::BuildHasher;
+use std::sync::Arc;
 
 use axum::response::Response;
 use futures::StreamExt;
 use futures::stream::iter;
-use quorate_client::{SESSION_KEYS_MAX, Update};
+use quorate_client::{SESSION_KEYS_MAX, Update, WATCH_READS_MAX};
 
 use super::json::{Item, event, events};
 use super::problem::Problem;
@@ -39,19 +40,28 @@ pub(super) async fn watch(asked: Asked) -> Result<Response, Problem> {
     };
     let first = updates.next().await.transpose()?;
     let (mut told, mut held, mut is_up_to_date) = (HashSet::new(), asked.caller.visit.hold(0), false);
-    Ok(events(iter(first.map(Ok)).chain(updates).map(move |update| match update {
-        Ok(Update::Key(read)) => {
-            if told.len() < SESSION_KEYS_MAX && told.insert(told.hasher().hash_one(read.key())) {
-                held.grow(KEY_BYTES + 2 * read.key().len());
+    let (visit, mut largest) = (Arc::clone(&asked.caller.visit), 0);
+    Ok(events(iter(first.map(Ok)).chain(updates).flat_map(move |update| {
+        let event = match update {
+            Ok(Update::Key(read)) => {
+                if told.len() < SESSION_KEYS_MAX && told.insert(told.hasher().hash_one(read.key())) {
+                    held.grow(KEY_BYTES + 2 * read.key().len());
+                }
+                largest = read.values().map(|value| value.len()).sum::<usize>().max(largest);
+                let mut item = Item::from(&read);
+                item.skipped = Some(read.unseen().saturating_sub(1)).filter(|skipped| is_up_to_date && *skipped > 0);
+                event("key", item)
             }
-            let mut item = Item::from(&read);
-            item.skipped = Some(read.unseen().saturating_sub(1)).filter(|skipped| is_up_to_date && *skipped > 0);
-            event("key", item)
-        }
-        Ok(Update::UpToDate) => {
-            is_up_to_date = true;
-            event("up-to-date", true)
-        }
-        Err(error) => event("problem", Problem::from(error)),
+            Ok(Update::UpToDate) => {
+                is_up_to_date = true;
+                event("up-to-date", true)
+            }
+            Err(error) => event("problem", Problem::from(error)),
+        };
+        // About what the watch has read ahead. It counts until the reader wants the next event.
+        let ahead = visit.hold(largest * told.len().min(WATCH_READS_MAX));
+        iter([event]).inspect(move |_| {
+            let _held = &ahead;
+        })
     })))
 }
