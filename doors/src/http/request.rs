@@ -106,7 +106,7 @@ impl Head {
     }
 
     pub(super) fn accepts(&self, media_type: &str) -> bool {
-        header(&self.headers, "accept").and_then(|all| all.to_str().ok()).is_some_and(|all| all.contains(media_type))
+        header(&self.headers, "accept").is_some_and(|all| String::from_utf8_lossy(all.as_bytes()).contains(media_type))
     }
 
     /// Its table of headers, for the answer. hyper gives that to the next request, so a connection needs only one.
