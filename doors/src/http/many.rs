@@ -6,6 +6,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use quorate_client::{Body, Bucket, Level, Scan};
 use quorate_protocol::bounded::at_most;
@@ -160,19 +161,13 @@ pub(super) async fn batch(asked: Asked, body: axum::body::Body) -> Result<Json<O
         Ok((checked.level.into_iter().fold(asked.bucket(&checked.bucket)?, Bucket::level), checked))
     };
     let mut left = operations.into_iter().map(prepare).collect::<Result<Vec<_>, Problem>>()?;
-    let (mut results, mut held) = (Vec::new(), asked.caller.visit.hold(0));
+    let (mut results, held) = (Vec::new(), Mutex::new(asked.caller.visit.hold(0)));
     while !left.is_empty() {
         yield_now().await;
         let mut keys = HashSet::new();
         let count = left.iter().take(AT_ONCE_MAX).take_while(|(_, operation)| keys.insert(&operation.key)).count();
-        let wave: Vec<_> = left.drain(..count).map(|(bucket, operation)| operation.run(bucket, &asked)).collect();
-        for (mut outcome, _held) in join_all(wave).await {
-            if held.grow(0) > BATCH_BYTES_MAX {
-                outcome.leave_out_values();
-            }
-            held.grow(outcome.bytes());
-            results.push(outcome);
-        }
+        let wave: Vec<_> = left.drain(..count).map(|(bucket, operation)| operation.run(bucket, &held)).collect();
+        results.extend(join_all(wave).await);
     }
     Ok(Json(Outcomes { results }))
 }
@@ -202,7 +197,9 @@ impl Operation {
 }
 
 impl Checked {
-    async fn run(self, bucket: Bucket, asked: &Asked) -> (Outcome, Unread) {
+    /// `held` is the memory of the whole answer. Once that is full, values are left out.
+    async fn run(self, bucket: Bucket, held: &Mutex<Unread>) -> Outcome {
+        let is_full = || held.lock().grow(0) > BATCH_BYTES_MAX;
         let mut item = Item::named(&self.key);
         let status = match self.write {
             Some((body, terms)) => terms.write(bucket, &self.key, body).await.map(|done| {
@@ -210,17 +207,23 @@ impl Checked {
                     (Some(done.context.to_string()), done.token.map(|token| token.to_string()));
                 StatusCode::NO_CONTENT
             }),
-            None => bucket.get(&self.key).await.map_err(Problem::from).map(|read| {
+            None => bucket.get(&self.key).await.map_err(Problem::from).and_then(|read| {
+                if is_full() && !read.siblings().is_empty() {
+                    return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "the answer is full: read this key again"));
+                }
                 item = Item::from(&read);
-                [StatusCode::NOT_FOUND, StatusCode::OK, StatusCode::MULTIPLE_CHOICES][read.siblings().len().min(2)]
+                Ok([StatusCode::NOT_FOUND, StatusCode::OK, StatusCode::MULTIPLE_CHOICES][read.siblings().len().min(2)])
             }),
         };
         let outcome = match status {
             Ok(status) => Outcome { status: status.as_u16(), item, problem: None },
-            Err(problem) => Outcome { status: problem.0.status, item, problem: Some(problem) },
+            Err(mut problem) => {
+                problem.0.current.take_if(|_| is_full());
+                Outcome { status: problem.0.status, item, problem: Some(problem) }
+            }
         };
-        let held = asked.caller.visit.hold(outcome.bytes());
-        (outcome, held)
+        held.lock().grow(outcome.bytes());
+        outcome
     }
 }
 
@@ -228,15 +231,6 @@ impl Outcome {
     fn bytes(&self) -> usize {
         let current = self.problem.iter().flat_map(|problem| problem.0.current.iter().flatten());
         self.item.bytes() + current.map(Value::bytes).sum::<usize>()
-    }
-
-    fn leave_out_values(&mut self) {
-        if let Some(problem) = &mut self.problem {
-            problem.0.current = None;
-        } else if matches!(self.status, 200 | 300) {
-            let problem = Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "the answer is full: read this key again");
-            *self = Self { status: problem.0.status, item: Item::default(), problem: Some(problem) };
-        }
     }
 }
 
