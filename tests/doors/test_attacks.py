@@ -7,9 +7,10 @@ import socket
 from pathlib import Path
 
 import pytest
-from requests import delete, get, put
+from requests import delete, get, post, put
 
 from conftest import PATIENCE, demo, eventually
+from resp import encode
 
 MIB = 1 << 20
 
@@ -41,6 +42,40 @@ def test_large_batches_that_nobody_reads_do_not_fill_the_memory():
             assert peak_mib(cluster) < 1000
 
 
+def test_a_batch_leaves_out_values_once_its_answer_is_full():
+    with demo("--nodes", "1") as cluster:
+        for key in range(12):
+            eventually(lambda: put(f"{cluster.url()}/v1/kv/default/{key}", b"v" * MIB).ok)
+        batch = {"operations": [{"op": "get", "key": str(key)} for key in range(13)]}
+        results = post(f"{cluster.url()}/v1/batch", json=batch).json()["results"]
+        assert sorted(result["status"] for result in results) == [200] * 8 + [404] + [413] * 4
+        assert [result["key"] for result in results] == list(map(str, range(13)))
+
+
+@pytest.mark.parametrize("before, after", [(b"", b""), (encode("MULTI"), encode("EXEC"))], ids=["pipeline", "multi"])
+def test_small_commands_that_make_large_values_do_not_fill_the_memory(before, after):
+    with demo("--nodes", "1", "--set", "node.request_memory=128 MiB") as cluster, contextlib.ExitStack() as stack:
+        address = ("127.0.0.1", cluster.port())
+        sockets = [stack.enter_context(socket.create_connection(address, 3 * PATIENCE)) for _ in range(40)]
+        for number, each in enumerate(sockets):
+            commands = b"".join(encode("SETRANGE", f"{number}.{key}", MIB - 1, "x") for key in range(64))
+            each.sendall(before + commands + after + encode("QUIT"))
+        for each in sockets:
+            while each.recv(MIB):
+                pass
+        assert peak_mib(cluster) < 1000
+        eventually(lambda: cluster.connect()("SETRANGE", "later", MIB - 1, "x") == MIB)
+
+
+def test_what_a_watch_has_read_ahead_counts_while_nobody_reads_it():
+    with demo("--nodes", "1") as cluster:
+        for key in range(32):
+            eventually(lambda: put(f"{cluster.url()}/v1/kv/default/k{key}", b"v" * MIB).ok)
+        with unread(cluster, "GET /v1/watch?prefix=k HTTP/1.1\r\n\r\n", 8):
+            eventually(lambda: cluster.metric("quorate_connection_bytes") > 8 * 2 * MIB)
+        eventually(lambda: cluster.metric("quorate_connection_bytes") < MIB)
+
+
 def test_a_scan_does_not_unpack_a_large_record_for_each_partition():
     with demo("--nodes", "1") as cluster:
         # This key is in one of the last partitions.
@@ -54,6 +89,17 @@ def test_a_scan_does_not_unpack_a_large_record_for_each_partition():
         cluster.nodes[0]["process"] = int(re.search(r"process_id:(\d+)", str(redis("INFO")))[1])
         assert eventually(lambda: get(f"{cluster.url()}/v1/kv/default?values=false")).json()["items"] == [{"key": "x"}]
         assert peak_mib(cluster) < 400
+
+
+def test_a_scan_does_not_hold_a_large_record_of_each_partition():
+    with demo("--nodes", "1", "--set", "store.block_cache=16 MiB", "--set", "store.write_buffer=8 MiB") as cluster:
+        url, keys = f"{cluster.url()}/v1/kv/default", [f"{number:03}" for number in range(400)]
+        for key in keys:
+            eventually(lambda: put(f"{url}/{key}", bytes(1 if key.endswith("0") else MIB)).ok)
+        before = peak_mib(cluster)
+        page = eventually(lambda: get(f"{url}?values=false&limit=100")).json()
+        assert [item["key"] for item in page["items"]] == keys[:100]
+        assert peak_mib(cluster) - before < 80
 
 
 def test_streams_do_not_lock_others_out():
