@@ -114,6 +114,12 @@ impl Watch {
     /// Begins to follow the keys when polled. The stream ends after an error only, which says that what is wanted
     /// cannot be had.
     pub fn stream(self) -> Items<Update> {
+        self.counted_stream().0
+    }
+
+    /// The same, with a function that tells how many keys the stream is reading ahead.
+    pub fn counted_stream(self) -> (Items<Update>, impl Fn() -> usize + Send) {
+        let reads = Arc::new(Semaphore::new(WATCH_READS_MAX));
         let next = |following: Option<Result<Following, Error>>| async {
             let mut following = match following? {
                 Ok(following) => following,
@@ -124,7 +130,8 @@ impl Watch {
                 Err(error) => Some((Err(error), None)),
             }
         };
-        Items::new(unfold(Some(Following::begin(self)), next).boxed())
+        let updates = unfold(Some(Following::begin(self, Arc::clone(&reads))), next);
+        (Items::new(updates.boxed()), move || WATCH_READS_MAX - reads.available_permits())
     }
 
     fn subject(&self) -> Subject {
@@ -179,7 +186,7 @@ enum Event {
 }
 
 impl Following {
-    fn begin(watch: Watch) -> Result<Self, Error> {
+    fn begin(watch: Watch, reads: Arc<Semaphore>) -> Result<Self, Error> {
         let Bucket { inner, name, settings } = &watch.bucket;
         let place = Arc::clone(&inner.watches).try_acquire_owned().map_err(|_full| Error::TooManyWatches {
             operation: Box::new(operation(Verb::Watch, watch.subject(), name, settings.level)),
@@ -193,7 +200,7 @@ impl Following {
             machine,
             effects: Vec::new(),
             work: FuturesUnordered::new(),
-            reads: Arc::new(Semaphore::new(WATCH_READS_MAX)),
+            reads,
             ready: VecDeque::new(),
             expiries: BTreeMap::new(),
             next_expiries: BTreeSet::new(),

@@ -73,6 +73,8 @@ def test_what_a_watch_has_read_ahead_counts_while_nobody_reads_it():
             eventually(lambda: put(f"{cluster.url()}/v1/kv/default/k{key}", b"v" * MIB).ok)
         with unread(cluster, "GET /v1/watch?prefix=k HTTP/1.1\r\n\r\n", 8):
             eventually(lambda: cluster.metric("quorate_connection_bytes") > 8 * 2 * MIB)
+            # A list reads no key ahead: an honest reader must not be closed for that.
+            assert cluster.metric("quorate_connection_bytes") < 8 * 2.5 * MIB
         eventually(lambda: cluster.metric("quorate_connection_bytes") < MIB)
 
 

@@ -1,6 +1,6 @@
 //! Following keys, as server-sent events.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
@@ -33,21 +33,23 @@ const KEY_BYTES: usize = 512;
 pub(super) async fn watch(asked: Asked) -> Result<Response, Problem> {
     asked.head.takes(&["bucket", "key", "prefix"])?;
     let bucket = asked.bucket(&asked.bucket_name()?)?;
-    let mut updates = match (asked.head.query_bytes("key"), asked.head.query_bytes("prefix")) {
-        (Some(key), None) => bucket.watch(key).stream(),
-        (None, Some(prefix)) => bucket.watch_prefix(prefix).stream(),
+    let watch = match (asked.head.query_bytes("key"), asked.head.query_bytes("prefix")) {
+        (Some(key), None) => bucket.watch(key),
+        (None, Some(prefix)) => bucket.watch_prefix(prefix),
         _ => return Err(Problem::invalid("give exactly one of key and prefix")),
     };
+    let (mut updates, reads_ahead) = watch.counted_stream();
     let first = updates.next().await.transpose()?;
     let (mut told, mut held, mut is_up_to_date) = (HashSet::new(), asked.caller.visit.hold(0), false);
-    let (visit, mut largest) = (Arc::clone(&asked.caller.visit), 0);
+    let (visit, mut last_sizes) = (Arc::clone(&asked.caller.visit), VecDeque::new());
     Ok(events(iter(first.map(Ok)).chain(updates).flat_map(move |update| {
         let event = match update {
             Ok(Update::Key(read)) => {
                 if told.len() < SESSION_KEYS_MAX && told.insert(told.hasher().hash_one(read.key())) {
                     held.grow(KEY_BYTES + 2 * read.key().len());
                 }
-                largest = read.values().map(|value| value.len()).sum::<usize>().max(largest);
+                last_sizes.truncate(WATCH_READS_MAX);
+                last_sizes.push_front(read.values().map(|value| value.len()).sum::<usize>());
                 let mut item = Item::from(&read);
                 item.skipped = Some(read.unseen().saturating_sub(1)).filter(|skipped| is_up_to_date && *skipped > 0);
                 event("key", item)
@@ -58,8 +60,8 @@ pub(super) async fn watch(asked: Asked) -> Result<Response, Problem> {
             }
             Err(error) => event("problem", Problem::from(error)),
         };
-        // About what the watch has read ahead. It counts until the reader wants the next event.
-        let ahead = visit.hold(largest * told.len().min(WATCH_READS_MAX));
+        // The watch holds a page and its reads until the reader wants more. They are taken to be like the last keys.
+        let ahead = visit.hold(last_sizes.iter().take(1 + reads_ahead()).sum());
         iter([event]).inspect(move |_| {
             let _held = &ahead;
         })
