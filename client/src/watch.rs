@@ -42,6 +42,7 @@ use quorate_ring::NodeId;
 use quorate_rpc::kv::NewsRequest;
 use quorate_rpc::kv::Sibling;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::bucket::Bucket;
@@ -264,7 +265,7 @@ impl Following {
         let reads = Arc::clone(&self.reads);
         async move {
             let _permit = reads.acquire().await;
-            Event::Read(key, tries, get.await)
+            Event::Read(key, tries, in_a_task(get.into_future().boxed()).await)
         }
         .boxed()
     }
@@ -377,11 +378,25 @@ fn later(pause: Duration, came: Event) -> BoxFuture<'static, Event> {
 }
 
 fn next_of(mut list: Items<Read>) -> BoxFuture<'static, Event> {
-    async move {
+    let found = async move {
         let next = list.next().await;
         Event::Found(list, next)
+    };
+    in_a_task(found.boxed()).boxed()
+}
+
+/// Lets a request that has begun run to its end, even if nobody polls the watch. Within a node, as for HTTP, it holds
+/// memory that other requests need. Dropping the future ends the request.
+async fn in_a_task<T: Send + 'static>(mut request: BoxFuture<'static, T>) -> T {
+    if let Some(answer) = (&mut request).now_or_never() {
+        return answer;
     }
-    .boxed()
+    let mut task = JoinSet::from_iter([request]);
+    match task.join_next().await.expect("there is one") {
+        Ok(answer) => answer,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_the_runtime_stops) => pending().await,
+    }
 }
 
 /// Asks a node for news. Waits a little if it has none to give.
