@@ -50,13 +50,17 @@ pub(crate) struct Target {
 /// Who waits for a coordinator.
 #[derive(Debug)]
 pub(crate) struct Caller {
-    told: oneshot::Sender<Result<Good, Failure>>,
+    told: oneshot::Sender<(Result<Good, Failure>, AnswerRoom)>,
     share: Share,
 }
 
+/// An operation's room for replies and for the key's state. An answer keeps it until the caller's task has its turn,
+/// which takes long on a busy node. So a caller must poll its request or drop it, even while its client does not read.
+type AnswerRoom = [Room; 2];
+
 /// What a request takes of the node's limits until it is answered, whether or not anybody still waits for that.
 #[derive(Debug, Default)]
-struct Share {
+pub(crate) struct Share {
     _admitted: Option<Admitted>,
     /// For the value that it brings.
     _room: Room,
@@ -94,11 +98,11 @@ fn coordinate_or_forward(
     });
     let gone =
         |_the_node_has_stopped| Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) });
-    forward.map_or(Ok(answer.map(move |told| told.unwrap_or_else(gone))), Err)
+    forward.map_or(Ok(answer.map(move |told| told.map_or_else(gone, |(answer, _room)| answer))), Err)
 }
 
 /// The same for a read or a change.
-fn coordinate(
+pub(crate) fn coordinate(
     node: &Arc<Node>,
     request: Request<Key>,
     share: Share,

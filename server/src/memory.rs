@@ -12,8 +12,7 @@
 //! | of these, the values that Redis commands compute | an eighth |
 //! | of these, what waits for one other node or is under way to it | a quarter |
 //!
-//! What is small is not counted, since its number is bounded. For the rest it costs an addition to an atomic number,
-//! and one back.
+//! What is small is not counted, since its number is bounded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -82,17 +81,14 @@ impl Memory {
     }
 
     /// Bytes in use.
-    #[cfg(test)]
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
     /// Takes room for so many bytes, if there is as much.
     pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Option<Room> {
-        if bytes <= SMALL_BYTES {
-            return Some(Room::default());
-        }
-        self.add(bytes).then(|| Room { of: Some(Arc::clone(self)), bytes })
+        let mut room = Room::default();
+        room.grow(self, bytes).then_some(room)
     }
 
     fn add(&self, bytes: usize) -> bool {
@@ -112,35 +108,40 @@ impl Memory {
     }
 }
 
-/// Room that was taken, until it is dropped.
-#[derive(Debug, Default)]
-pub struct Room {
-    of: Option<Arc<Memory>>,
-    bytes: usize,
+/// Room that was taken, until it and all its clones are dropped.
+#[derive(Clone, Debug, Default)]
+pub struct Room(Option<Arc<Taken>>);
+
+#[derive(Debug)]
+struct Taken {
+    of: Arc<Memory>,
+    bytes: AtomicUsize,
 }
 
 impl Room {
     /// Takes so much more room that it has at least `bytes`, if there is as much.
     pub(crate) fn grow_to(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
-        bytes <= self.bytes || self.grow(memory, bytes - self.bytes)
+        let taken = self.0.as_ref().map_or(0, |taken| taken.bytes.load(Ordering::Relaxed));
+        self.grow(memory, bytes.saturating_sub(taken))
     }
 
     /// Takes further room of the same kind, if there is as much.
     pub(crate) fn grow(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
-        let Some(mut more) = memory.take(bytes) else { return false };
-        match &self.of {
-            None => *self = more,
-            Some(_) => self.bytes += std::mem::take(&mut more.bytes),
+        if bytes <= SMALL_BYTES {
+            return true;
         }
-        true
+        let fits = memory.add(bytes);
+        if fits {
+            let taken = self.0.get_or_insert_with(|| Arc::new(Taken { of: Arc::clone(memory), bytes: 0.into() }));
+            taken.bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+        fits
     }
 }
 
-impl Drop for Room {
+impl Drop for Taken {
     fn drop(&mut self) {
-        if let Some(memory) = &self.of {
-            memory.give_back(self.bytes);
-        }
+        self.of.give_back(*self.bytes.get_mut());
     }
 }
 

@@ -94,6 +94,8 @@ pub(crate) struct Metrics {
     pub(crate) overloaded: Counter,
     /// Answers replaced by a refusal because their reader is too slow.
     pub(crate) answers_refused: Counter,
+    /// Bytes that requests hold.
+    pub(crate) request_bytes: Gauge,
     /// Bytes that connections hold.
     pub(crate) connection_bytes: Gauge,
     connections_closed: Family<ClosedLabels, Counter>,
@@ -151,6 +153,7 @@ impl Metrics {
             replica_requests: Counter::default(),
             overloaded: Counter::default(),
             answers_refused: Counter::default(),
+            request_bytes: Gauge::default(),
             connection_bytes: Gauge::default(),
             connections_closed: Family::default(),
             cut_short: Counter::default(),
@@ -228,6 +231,7 @@ impl Metrics {
             "Answers replaced by a refusal: too many bytes waited for their reader",
             self.answers_refused.clone(),
         );
+        r.register("request_bytes", "Bytes of large values that requests under way hold", self.request_bytes.clone());
         r.register(
             "connection_bytes",
             "Bytes of large requests that have not arrived whole and of large answers that wait for their reader",

@@ -406,6 +406,7 @@ impl Node {
     /// All metrics, brought up to date.
     pub(crate) fn render_metrics(&self) -> String {
         let peers = self.peers.all().into_iter().map(|peer| (peer.node, peer.is_up()));
+        self.metrics.request_bytes.set(i64::try_from(self.memory.requests.held()).unwrap_or(i64::MAX));
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
         self.metrics.refresh(&self.store, self.placement.epoch().0, self.tasks.undecided().len(), peers);
         let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());

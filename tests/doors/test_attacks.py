@@ -78,6 +78,15 @@ def test_what_a_watch_has_read_ahead_counts_while_nobody_reads_it():
         eventually(lambda: cluster.metric("quorate_connection_bytes") < MIB)
 
 
+def test_watches_that_nobody_reads_leave_the_memory_for_requests_to_others():
+    with demo() as cluster:
+        batch = {"operations": [{"op": "put", "key": f"k{key}", "value": "v" * (MIB // 5)} for key in range(32)]}
+        with unread(cluster, "GET /v1/watch?prefix=k&level=all HTTP/1.1\r\n\r\n", 16):
+            for _ in range(4):
+                eventually(lambda: post(f"{cluster.url(2)}/v1/batch", json=batch).ok)
+            eventually(lambda: cluster.metric("quorate_request_bytes") == 0)
+
+
 def test_a_scan_does_not_unpack_a_large_record_for_each_partition():
     with demo("--nodes", "1") as cluster:
         # This key is in one of the last partitions.

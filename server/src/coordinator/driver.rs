@@ -30,7 +30,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::repairs::Repairs;
 use super::shards::{Asker, Key, Timers};
-use super::{Caller, Forward, micros};
+use super::{AnswerRoom, Caller, Forward, micros};
 use crate::memory::Room;
 use crate::metrics::Dropped;
 use crate::node::Node;
@@ -57,10 +57,16 @@ pub(super) struct Watch {
     /// Room for what was received.
     room: Room,
     /// Room for the state that a proposer has begun with.
-    state: Option<Room>,
+    state: Room,
     timers: SmallVec<[(Tick, Timer); 2]>,
     /// The node waits for it before it stops.
     behind: Option<TaskTrackerToken>,
+}
+
+impl Watch {
+    fn answer_room(&self) -> AnswerRoom {
+        [self.room.clone(), self.state.clone()]
+    }
 }
 
 /// A request that leaves when the shard's lock is free.
@@ -89,13 +95,15 @@ pub(super) struct ShardDriver<'a> {
     shard: usize,
     timers: &'a mut Timers,
     leaving: SmallVec<[Leaving; 2]>,
+    /// Goes with the next answer.
+    answer_room: AnswerRoom,
     /// Where the write that was just begun has to go instead.
     pub(super) forward: Option<Forward>,
 }
 
 impl<'a> ShardDriver<'a> {
     pub(super) fn new(node: &'a Arc<Node>, shard: usize, timers: &'a mut Timers) -> Self {
-        Self { node, shard, timers, leaving: SmallVec::new(), forward: None }
+        Self { node, shard, timers, leaving: SmallVec::new(), answer_room: AnswerRoom::default(), forward: None }
     }
 
     /// What is to leave now.
@@ -288,7 +296,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
     fn answer(&mut self, caller: Caller, answer: Result<Good, Failure>) {
         drop(caller.share);
         // Whoever has given up waiting may still ask what became of it.
-        let _ = caller.told.send(answer);
+        let _ = caller.told.send((answer, std::mem::take(&mut self.answer_room)));
     }
 
     fn mark(&mut self, mark: Mark) {
@@ -329,22 +337,23 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
     }
 
     fn has_room(&mut self, watch: &mut Watch, bytes: usize) -> bool {
-        watch.state = self.node.memory.for_state(bytes);
-        watch.state.is_some()
+        self.node.memory.for_state(bytes).map(|room| watch.state = room).is_some()
     }
 
     fn begins(&mut self, task: &mut Task<Key, Watch>, _: &Proposer, _: Option<PreparedBallot>) {
         task.watch.behind = Some(self.node.background.token());
     }
 
-    fn decides(&mut self, _: &mut Task<Key, Watch>, _: Ticket, answer: &Result<Done, NotDone>) {
+    fn decides(&mut self, task: &mut Task<Key, Watch>, _: Ticket, answer: &Result<Done, NotDone>) {
         if let Ok(done) = answer {
+            self.answer_room = task.watch.answer_room();
             self.node.metrics.lin_rounds.observe(f64::from(done.receipt.rounds));
         }
     }
 
     fn answers(&mut self, task: &mut Task<Key, Watch>) {
         task.watch.repairs.answered();
+        self.answer_room = task.watch.answer_room();
         // Before the answer: whoever has it may stop the node.
         task.watch.behind = Some(self.node.background.token());
     }

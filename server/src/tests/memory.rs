@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::{N1, TestCluster, TestNode, count, envelope, put, read};
 use crate::audit::Asker;
+use crate::coordinator::{self, Key, Share};
 use crate::service::KvService;
 
 const MIB: usize = 1 << 20;
@@ -92,6 +93,25 @@ async fn answers_that_nobody_reads_cost_no_more_than_allowed() {
         .await;
     assert_relieved(&n1).await;
     drop(slow);
+}
+
+/// 900 reads of a large key once took 1.7 GB: answers counted nowhere while their tasks waited for a turn.
+#[tokio::test]
+async fn an_answer_counts_until_its_caller_takes_it() {
+    let n1 = TestCluster::of(1, &[]).await.start(N1);
+    let (node, held) = (&n1.node, || n1.node.memory.requests.held());
+    coordinator::write(node, put("k", vec![b'v'; MIB], Level::One)).await.expect("written");
+    let key = Key::new(node, node.bucket(read("k", Level::One).bucket).expect("it exists"), "k".into());
+    // The first linearizable read needs a proposer, and the second does not.
+    for level in [Level::One, Level::Linearizable, Level::Linearizable] {
+        super::eventually("nothing is held", || held() == 0).await;
+        let request = quorate_node::Request::look(key.clone(), node.clock.tick().after(60_000_000));
+        let answer = coordinator::coordinate(node, quorate_node::Request { level, ..request }, Share::default());
+        super::eventually("the operation has ended", || node.background.is_empty()).await;
+        assert!(held() >= MIB, "at {level}");
+        answer.await.expect("read");
+    }
+    super::eventually("nothing is held", || held() == 0).await;
 }
 
 /// Questions for metrics that were cancelled at once took 500 threads and 1.5 GB.
