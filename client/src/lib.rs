@@ -97,5 +97,5 @@ pub use topology::InvalidTopology;
 pub use transaction::Transaction;
 pub use typed::{JsonBucket, TypedError, TypedRead, UPDATE_TRIES_MAX, Updated};
 pub use value::IntoBytes;
-pub use watch::{Update, WATCH_READS_MAX, WATCHES_MAX, Watch};
+pub use watch::{Update, WATCHES_MAX, Watch, WatchHost};
 pub use write::{Write, Written};

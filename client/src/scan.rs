@@ -139,8 +139,11 @@ impl<T: Send + 'static> Scan<T> {
 
     /// Begins to scan when polled.
     pub fn stream(self) -> Items<T> {
-        let pages = stream::unfold(Some(self), |scan| async { scan?.next().await });
-        Items::new(pages.flat_map(stream::iter).boxed())
+        Items::new(self.pages().flat_map(stream::iter).boxed())
+    }
+
+    pub(crate) fn pages(self) -> impl Stream<Item = Vec<Result<T, Error>>> {
+        stream::unfold(Some(self), |scan| async { scan?.next().await })
     }
 
     /// The next page, and the rest of the scan.

@@ -24,6 +24,8 @@
 //! [`Session`]: a program that writes its session down, and goes on with it days later, is told exactly what has
 //! changed.
 
+mod host;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::IntoFuture;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -32,17 +34,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, pending, ready};
-use futures::stream::{FuturesUnordered, StreamExt, unfold};
+use futures::stream::{FuturesUnordered, StreamExt, iter, unfold};
 use futures::{FutureExt, TryStreamExt};
 use quorate_node::watch::Followed;
 use quorate_protocol::outcome::{Reason, ReplicaStatus};
+use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::{News, Position, Watch as Machine, WatchEffect};
 use quorate_protocol::{Dot, Level};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::NewsRequest;
 use quorate_rpc::kv::Sibling;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::bucket::Bucket;
@@ -53,18 +55,22 @@ use crate::link::call_context;
 use crate::operation::operation;
 use crate::scan::Items;
 use crate::session::{SESSION_KEYS_MAX, Session};
+use host::Host;
+
+pub use host::WatchHost;
 
 /// Keys and prefixes that a client can follow at a time: each takes the place of a request on every connection.
 pub const WATCHES_MAX: usize = 512;
 
 /// Keys that one watch reads at a time. It holds their values for as long as its program takes no update.
-pub const WATCH_READS_MAX: usize = 32;
+const READS_MAX: usize = 32;
 
 /// How long a node lets a question wait.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// How long to wait before something that failed is tried again.
 const AGAIN: Duration = Duration::from_millis(300);
+const AGAIN_OVERLOADED_MAX: Duration = Duration::from_secs(5);
 
 /// After so many reads in a row at which no replica had what the session has seen of a key, forget that. It was purged,
 /// or lost with a disk.
@@ -81,6 +87,7 @@ pub struct Watch {
     name: Bytes,
     is_key: bool,
     session: Option<Session>,
+    host: Host,
 }
 
 /// What a watcher is told.
@@ -95,7 +102,7 @@ pub enum Update {
 
 impl Watch {
     pub(crate) fn new(bucket: Bucket, name: Bytes, is_key: bool) -> Self {
-        Self { bucket, name, is_key, session: None }
+        Self { bucket, name, is_key, session: None, host: Host::default() }
     }
 
     /// The level at which keys are read, instead of the bucket's. At `linearizable` every state that is told was the
@@ -112,15 +119,15 @@ impl Watch {
         self
     }
 
+    /// For a server that watches on behalf of its clients: it counts the watch's memory, and runs its requests.
+    pub fn host(mut self, host: impl WatchHost + 'static) -> Self {
+        self.host = Host::new(host);
+        self
+    }
+
     /// Begins to follow the keys when polled. The stream ends after an error only, which says that what is wanted
     /// cannot be had.
     pub fn stream(self) -> Items<Update> {
-        self.counted_stream().0
-    }
-
-    /// The same, with a function that tells how many keys the stream is reading ahead.
-    pub fn counted_stream(self) -> (Items<Update>, impl Fn() -> usize + Send) {
-        let reads = Arc::new(Semaphore::new(WATCH_READS_MAX));
         let next = |following: Option<Result<Following, Error>>| async {
             let mut following = match following? {
                 Ok(following) => following,
@@ -131,8 +138,7 @@ impl Watch {
                 Err(error) => Some((Err(error), None)),
             }
         };
-        let updates = unfold(Some(Following::begin(self, Arc::clone(&reads))), next);
-        (Items::new(updates.boxed()), move || WATCH_READS_MAX - reads.available_permits())
+        Items::new(unfold(Some(Following::begin(self)), next).boxed())
     }
 
     fn subject(&self) -> Subject {
@@ -141,12 +147,28 @@ impl Watch {
 
     /// All keys with what they hold.
     fn list(&self) -> Items<Read> {
-        if !self.is_key {
-            return self.bucket.scan().prefix(&self.name).stream();
-        }
-        let get = self.bucket.get(&self.name).into_future().into_stream();
-        let is_there = |read: &Read| !read.siblings().is_empty();
-        Items::new(get.try_filter(move |read| ready(is_there(read))).boxed())
+        let pages = if self.is_key {
+            let get = self.bucket.get(&self.name).into_future().into_stream();
+            get.try_filter(|read| ready(!read.siblings().is_empty())).map(|read| vec![read]).boxed()
+        } else {
+            self.bucket.scan().prefix(&self.name).pages().boxed()
+        };
+        let host = self.host.clone();
+        let keys = pages.flat_map(move |page| {
+            let held = host.hold(page.iter().flatten());
+            iter(page).inspect(move |_| {
+                let _held = &held;
+            })
+        });
+        Items::new(keys.boxed())
+    }
+
+    fn next_of(&self, mut list: Items<Read>) -> BoxFuture<'static, Event> {
+        let found = async move {
+            let next = list.next().await;
+            Event::Found(list, next)
+        };
+        self.host.clone().run(found.boxed()).boxed()
     }
 }
 
@@ -187,7 +209,7 @@ enum Event {
 }
 
 impl Following {
-    fn begin(watch: Watch, reads: Arc<Semaphore>) -> Result<Self, Error> {
+    fn begin(watch: Watch) -> Result<Self, Error> {
         let Bucket { inner, name, settings } = &watch.bucket;
         let place = Arc::clone(&inner.watches).try_acquire_owned().map_err(|_full| Error::TooManyWatches {
             operation: Box::new(operation(Verb::Watch, watch.subject(), name, settings.level)),
@@ -201,7 +223,7 @@ impl Following {
             machine,
             effects: Vec::new(),
             work: FuturesUnordered::new(),
-            reads,
+            reads: Arc::new(Semaphore::new(READS_MAX)),
             ready: VecDeque::new(),
             expiries: BTreeMap::new(),
             next_expiries: BTreeSet::new(),
@@ -254,7 +276,7 @@ impl Following {
             WatchEffect::Read(key) => self.read(key, 0),
             WatchEffect::List => {
                 self.is_up_to_date = false;
-                next_of(self.watch.list())
+                self.watch.next_of(self.watch.list())
             }
         }
     }
@@ -262,10 +284,13 @@ impl Following {
     /// Reads a key that has seemed lost so many times in a row.
     fn read(&self, key: Bytes, tries: u32) -> BoxFuture<'static, Event> {
         let get = self.watch.bucket.get(&key).session(&self.session);
-        let reads = Arc::clone(&self.reads);
+        let (reads, host) = (Arc::clone(&self.reads), self.watch.host.clone());
         async move {
             let _permit = reads.acquire().await;
-            Event::Read(key, tries, in_a_task(get.into_future().boxed()).await)
+            let counter = host.clone();
+            let read = get.into_future().map(move |read| (counter.hold(read.iter()), read));
+            let (_held, read) = host.run(read.boxed()).await;
+            Event::Read(key, tries, read)
         }
         .boxed()
     }
@@ -286,7 +311,8 @@ impl Following {
             Event::Topology => self.look_for_members(),
             Event::Read(_, _, Ok(read)) => self.has_read(read),
             Event::Read(key, tries, Err(error)) if error.is_retryable() => {
-                work.push(later(AGAIN, Event::Again(key, if seems_lost(&error) { tries + 1 } else { 0 })));
+                let tries = if seems_lost(&error) { tries + 1 } else { 0 };
+                work.push(later(pause_after(&error), Event::Again(key, tries)));
             }
             Event::Again(key, tries) => {
                 if tries >= BEHIND_MAX {
@@ -296,7 +322,7 @@ impl Following {
                 self.work.push(read);
             }
             Event::Found(list, Some(Ok(read))) => {
-                work.push(next_of(list));
+                work.push(watch.next_of(list));
                 if machine.found(read.key().clone(), shown(&read), effects) {
                     let (name, seen) = (&self.watch.bucket.name, read.context().sealed().clone());
                     self.session.remember(name, read.key(), seen, true).expect("it has no bound");
@@ -304,7 +330,9 @@ impl Following {
                 }
             }
             Event::Found(_, None) => machine.has_listed(true, effects),
-            Event::Found(_, Some(Err(error))) if error.is_retryable() => work.push(later(AGAIN, Event::ListAgain)),
+            Event::Found(_, Some(Err(error))) if error.is_retryable() => {
+                work.push(later(pause_after(&error), Event::ListAgain))
+            }
             Event::Read(_, _, Err(error)) | Event::Found(_, Some(Err(error))) => return Err(error),
             Event::ListAgain => machine.has_listed(false, effects),
         }
@@ -377,26 +405,11 @@ fn later(pause: Duration, came: Event) -> BoxFuture<'static, Event> {
     sleep(pause).map(|()| came).boxed()
 }
 
-fn next_of(mut list: Items<Read>) -> BoxFuture<'static, Event> {
-    let found = async move {
-        let next = list.next().await;
-        Event::Found(list, next)
-    };
-    in_a_task(found.boxed()).boxed()
-}
-
-/// Lets a request that has begun run to its end, even if nobody polls the watch. Within a node, as for HTTP, it holds
-/// memory that other requests need. Dropping the future ends the request.
-async fn in_a_task<T: Send + 'static>(mut request: BoxFuture<'static, T>) -> T {
-    if let Some(answer) = (&mut request).now_or_never() {
-        return answer;
-    }
-    let mut task = JoinSet::from_iter([request]);
-    match task.join_next().await.expect("there is one") {
-        Ok(answer) => answer,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_the_runtime_stops) => pending().await,
-    }
+/// How long to wait after a failure. Many watches that all come back at once would keep a node overloaded.
+fn pause_after(error: &Error) -> Duration {
+    let is_overloaded = error.reason() == Some(&Reason::Overloaded)
+        || error.replicas().iter().any(|report| report.status == ReplicaStatus::Refused(Refusal::Overloaded));
+    if is_overloaded { rand::random_range(AGAIN..AGAIN_OVERLOADED_MAX) } else { AGAIN }
 }
 
 /// Asks a node for news. Waits a little if it has none to give.

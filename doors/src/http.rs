@@ -55,6 +55,7 @@ struct Door {
     /// With the rights of the node itself: to ask about the cluster.
     client: Client,
     clients: Arc<Clients>,
+    pace: Arc<Pace>,
     cluster: Cached<cluster::Cluster>,
     repair: Cached<ring::Repair>,
     /// Allows one change of faults at a time.
@@ -88,16 +89,17 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         node: node.clone(),
         client: clients.of(&node.principal()),
         clients: Arc::clone(clients),
+        pace: Arc::default(),
         cluster: Cached::default(),
         repair: Cached::default(),
         breaking: Mutex::default(),
         workloads: Arc::new(Semaphore::new(workload::WORKLOADS_MAX)),
     });
     for Bound { socket, level, .. } in listeners {
-        let (door, routes, pace) = (Arc::clone(&door), routes(), Arc::<Pace>::default());
+        let (door, routes) = (Arc::clone(&door), routes());
         let serve = move |Visitor { stream, visit, shown }| {
             let logins = login::Logins::new(&door, level, visit, shown);
-            pace.clone().run(connection::serve(stream, routes.clone(), logins))
+            Arc::clone(&door.pace).run(connection::serve(stream, routes.clone(), logins))
         };
         tokio::spawn(node.clone().accept(socket, [WHEN_FULL, WHEN_PLAIN], serve));
     }

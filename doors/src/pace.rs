@@ -22,7 +22,7 @@ const LONG: Duration = Duration::from_millis(1);
 const WORK_MAX: Duration = Duration::from_millis(50);
 const REST: Duration = Duration::from_millis(2);
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Pace {
     /// Of long turns since the last rest.
     worked_micros: AtomicU64,

@@ -78,6 +78,30 @@ def test_what_a_watch_has_read_ahead_counts_while_nobody_reads_it():
         eventually(lambda: cluster.metric("quorate_connection_bytes") < MIB)
 
 
+def test_a_watch_counts_large_values_that_follow_small_ones():
+    def read_until(text, seen=b""):
+        while text not in seen:
+            seen = seen[-len(text):] + (reader.recv(4096) or pytest.fail("the connection was closed"))
+
+    with demo() as cluster, socket.socket() as reader:
+        url = f"{cluster.url()}/v1/kv/default"
+        # With such small buffers one value stalls the watch. Then it hears of all later keys at once.
+        reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        reader.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1000)
+        reader.settimeout(PATIENCE)
+        reader.connect(("127.0.0.1", cluster.port("http")))
+        reader.sendall(b"GET /v1/watch?prefix=k HTTP/1.1\r\n\r\n")
+        read_until(b"up-to-date")
+        eventually(lambda: put(f"{url}/k-first?level=all", b"v" * (MIB // 2)).ok)
+        read_until(b"k-first")
+        for key in range(32):
+            eventually(lambda: put(f"{url}/k-later{key}?level=all", b"v" * MIB).ok)
+        # The first news may name one key only.
+        for _ in range(3):
+            read_until(b"k-later")
+        eventually(lambda: cluster.metric("quorate_connection_bytes") > 12 * MIB)
+
+
 def test_watches_that_nobody_reads_leave_the_memory_for_requests_to_others():
     with demo() as cluster:
         batch = {"operations": [{"op": "put", "key": f"k{key}", "value": "v" * (MIB // 5)} for key in range(32)]}

@@ -1,20 +1,40 @@
 //! Following keys, as server-sent events.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use axum::response::Response;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::iter;
-use quorate_client::{SESSION_KEYS_MAX, Update, WATCH_READS_MAX};
+use quorate_client::{SESSION_KEYS_MAX, Update, WatchHost};
+use quorate_server::Visit;
 
 use super::json::{Item, event, events};
 use super::problem::Problem;
 use super::request::{Asked, Named};
+use crate::pace::Pace;
 
 /// What a watch remembers of each key that it has told, beside some copies of the key.
 const KEY_BYTES: usize = 512;
+
+/// A watch takes its turns with the door's other work, and its memory is that of its connection.
+#[derive(Debug)]
+struct Host {
+    pace: Arc<Pace>,
+    visit: Arc<Visit>,
+}
+
+impl WatchHost for Host {
+    fn spawn(&self, request: BoxFuture<'static, ()>) {
+        tokio::spawn(Arc::clone(&self.pace).run(request));
+    }
+
+    fn hold(&self, bytes: usize) -> Box<dyn Send> {
+        Box::new(self.visit.hold(bytes))
+    }
+}
 
 /// Follow a key or a prefix
 ///
@@ -38,32 +58,23 @@ pub(super) async fn watch(asked: Asked) -> Result<Response, Problem> {
         (None, Some(prefix)) => bucket.watch_prefix(prefix),
         _ => return Err(Problem::invalid("give exactly one of key and prefix")),
     };
-    let (mut updates, reads_ahead) = watch.counted_stream();
+    let host = Host { pace: Arc::clone(&asked.door().pace), visit: Arc::clone(&asked.caller.visit) };
+    let mut updates = watch.host(host).stream();
     let first = updates.next().await.transpose()?;
     let (mut told, mut held, mut is_up_to_date) = (HashSet::new(), asked.caller.visit.hold(0), false);
-    let (visit, mut last_sizes) = (Arc::clone(&asked.caller.visit), VecDeque::new());
-    Ok(events(iter(first.map(Ok)).chain(updates).flat_map(move |update| {
-        let event = match update {
-            Ok(Update::Key(read)) => {
-                if told.len() < SESSION_KEYS_MAX && told.insert(told.hasher().hash_one(read.key())) {
-                    held.grow(KEY_BYTES + 2 * read.key().len());
-                }
-                last_sizes.truncate(WATCH_READS_MAX);
-                last_sizes.push_front(read.values().map(|value| value.len()).sum::<usize>());
-                let mut item = Item::from(&read);
-                item.skipped = Some(read.unseen().saturating_sub(1)).filter(|skipped| is_up_to_date && *skipped > 0);
-                event("key", item)
+    Ok(events(iter(first.map(Ok)).chain(updates).map(move |update| match update {
+        Ok(Update::Key(read)) => {
+            if told.len() < SESSION_KEYS_MAX && told.insert(told.hasher().hash_one(read.key())) {
+                held.grow(KEY_BYTES + 2 * read.key().len());
             }
-            Ok(Update::UpToDate) => {
-                is_up_to_date = true;
-                event("up-to-date", true)
-            }
-            Err(error) => event("problem", Problem::from(error)),
-        };
-        // The watch holds a page and its reads until the reader wants more. They are taken to be like the last keys.
-        let ahead = visit.hold(last_sizes.iter().take(1 + reads_ahead()).sum());
-        iter([event]).inspect(move |_| {
-            let _held = &ahead;
-        })
+            let mut item = Item::from(&read);
+            item.skipped = Some(read.unseen().saturating_sub(1)).filter(|skipped| is_up_to_date && *skipped > 0);
+            event("key", item)
+        }
+        Ok(Update::UpToDate) => {
+            is_up_to_date = true;
+            event("up-to-date", true)
+        }
+        Err(error) => event("problem", Problem::from(error)),
     })))
 }
