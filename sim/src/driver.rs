@@ -556,7 +556,7 @@ impl Node {
             (Key::of_clients(env.options).map(Key::partition).collect(), env.now.after(micros_left));
         let request = RangeRequest { epoch: self.epoch(), bucket: BUCKET, partitions, range, with_values, keys_max };
         self.spawn(async move |node| {
-            let page = scan::page(node, request, (level, false), deadline, || Ok(())).await.map(Page::of);
+            let page = scan::page(node, request, (level, false), deadline, |_| Ok(())).await.map(Page::of);
             node.with(|node, env| node.send(env, Address::Client(client), Payload::Page(number, Box::new(page))));
         });
     }

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import select
 import socket
 from pathlib import Path
 
@@ -109,6 +110,23 @@ def test_watches_that_nobody_reads_leave_the_memory_for_requests_to_others():
             for _ in range(4):
                 eventually(lambda: post(f"{cluster.url(2)}/v1/batch", json=batch).ok)
             eventually(lambda: cluster.metric("quorate_request_bytes") == 0)
+
+
+def test_a_scan_that_waits_for_a_replica_counts_the_large_keys_of_the_others():
+    def is_counted():
+        address = ("127.0.0.1", cluster.port("http"))
+        with cluster.fault("pause n3", "resume n3"), socket.create_connection(address, PATIENCE) as asker:
+            asker.sendall(b"GET /v1/kv/default?level=all HTTP/1.1\r\n\r\n")
+            while not select.select([asker], [], [], 0.02)[0]:
+                if cluster.metric("quorate_request_bytes") > 12 * MIB:
+                    return True
+
+    with demo() as cluster:
+        url = f"{cluster.url()}/v1/kv/default/k?level=all"
+        unseen = {"Quorate-Context": eventually(lambda: get(url).headers.get("Quorate-Context"))}
+        for _ in range(8):
+            eventually(lambda: put(url, bytes(MIB), headers=unseen).ok)
+        eventually(is_counted)
 
 
 def test_a_scan_does_not_unpack_a_large_record_for_each_partition():

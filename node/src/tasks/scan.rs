@@ -13,7 +13,8 @@ use super::down;
 use crate::coordinator::NoAnswer;
 use crate::question::{Answer, Question, RangeRequest};
 use crate::range::{
-    Found, HeldPage, KEYS_MAX, PATIENCE, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan, has_moved, may_list,
+    Found, HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, PATIENCE, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan,
+    has_moved, may_list,
 };
 use crate::runtime::Runtime;
 use crate::{Request, What};
@@ -21,7 +22,7 @@ use crate::{Request, What};
 /// How long to wait for news of a newer layout, by which the replicas that were asked act already, in microseconds.
 const HEARS_WITHIN: u64 = 50_000;
 
-/// Reads a page. It begins again if keys move meanwhile. `reserve` takes memory for the answer of one node.
+/// Reads a page. It begins again if keys move meanwhile. `reserve` takes memory for the answers of nodes.
 ///
 /// # Errors
 /// Why there is no page.
@@ -30,7 +31,7 @@ pub async fn page<M>(
     mut request: RangeRequest,
     (level, finishes): (Level, bool),
     deadline: Tick,
-    reserve: impl Fn() -> Result<M, Failure>,
+    reserve: impl Fn(usize) -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
     node.serves().map_err(refused)?;
     request.range.check().map_err(Failure::refused)?;
@@ -82,7 +83,7 @@ async fn attempt<M>(
     node: &impl Runtime,
     request: &RangeRequest,
     plan: ScanPlan,
-    reserve: &impl Fn() -> Result<M, Failure>,
+    reserve: &impl Fn(usize) -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
     let (level, deadline) = (if plan.finishes { Level::Linearizable } else { plan.level }, plan.deadline);
     let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
@@ -93,12 +94,16 @@ async fn attempt<M>(
         for effect in effects.drain(..) {
             match effect {
                 ScanEffect::Finish(answer) => return answer,
-                ScanEffect::Ask { .. } => memory.push(reserve()?),
+                ScanEffect::Ask { .. } => memory.push(reserve(PAGE_BYTES)?),
                 ScanEffect::Read(_) | ScanEffect::SetTimer(..) => {}
             }
             work.push(carry_out(node, request, (level, deadline), effect));
         }
         input = work.next().await.expect("its deadline ends it");
+        if let ScanInput::Held(_, Ok(page)) = &input {
+            // Its last key may be far larger than a page.
+            memory.push(reserve(page.keys.iter().map(HeldKey::bytes).sum::<usize>().saturating_sub(PAGE_BYTES))?);
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_node::question::RangeRequest;
-use quorate_node::range::{Found, PAGE_BYTES, ScanPage};
+use quorate_node::range::{Found, ScanPage};
 use quorate_node::tasks::scan::page;
 use quorate_protocol::bucket::BucketProperties;
 use quorate_protocol::outcome::{Failure, Reason};
@@ -31,7 +31,7 @@ pub(crate) async fn scan(node: &Arc<Node>, request: ScanRequest) -> Result<ScanR
     let (level, deadline) = (request.level.unwrap_or(bucket.level), deadline(node, begun, request.micros_left));
     let epoch = node.placement.acts_by();
     let request = RangeRequest { epoch, bucket: bucket.id, partitions, range, with_values, keys_max };
-    let page = page(&**node, request, (level, finishes && with_values), deadline, || node.room(PAGE_BYTES)).await;
+    let page = page(&**node, request, (level, finishes && with_values), deadline, |bytes| node.room(bytes)).await;
     let took = Duration::from_micros(node.clock.tick().since(begun));
     node.metrics.answered(Op::Scan, level, if page.is_ok() { Ended::Ok } else { Ended::NotApplied }, took);
     page.map(|page| told(node, &bucket, with_values, page))
