@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Sink, SinkExt, Stream, StreamExt};
 use quorate_rpc::tarpc::{ClientMessage, Request, Response, ServerError};
+use tokio::task::coop::unconstrained;
 
 use super::unsent::{Unsent, Weighed};
 use crate::connections::{Unread, Visit};
@@ -100,7 +101,8 @@ where
         let mut call =
             Call { id, visit: self.visit, work: Some((work, room)), waker: Waker::noop().clone(), _busy: busy };
         // Many need no other node and no disk. The others are looked at again before the task sleeps.
-        match (&mut call).now_or_never().flatten() {
+        // An answer that is ready must not wait for tokio's budget: hundreds would, and take all memory for requests.
+        match unconstrained(&mut call).now_or_never().flatten() {
             Some(response) => self.send(cx, response)?,
             None => self.under_way.push(call),
         }
