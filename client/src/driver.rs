@@ -30,7 +30,7 @@ use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, KeyValueRequest, KeyValueResponse, OutcomeReply, OutcomeRequest, ReadReply,
     ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
 };
-use quorate_rpc::transaction::{CommitReply, CommitRequest, SettleRequest};
+use quorate_rpc::kv::{CommitReply, CommitRequest, SettleRequest};
 use smallvec::SmallVec;
 use tarpc::client::RpcError;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};

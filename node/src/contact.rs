@@ -22,6 +22,10 @@ use crate::tasks::Signal;
 /// silent for as long again as the partition has lasted, since it tries ever more seldom; a new connection does not.
 const TIMEOUTS_MAX: u64 = 4;
 
+/// Shorter round-trip times count as equal, and so do longer ones for a proposer. In microseconds.
+const RTT_MICROS_MIN: u64 = 500;
+const RTT_MICROS_MAX: u64 = 50_000;
+
 /// Contact with one peer.
 #[derive(Clone, Copy, Debug)]
 pub struct Contact {
@@ -105,6 +109,18 @@ impl Contact {
     pub fn is_made_up(&self) -> bool {
         self.compared_at().is_some()
     }
+}
+
+/// Orders replicas for a read by their round-trip time: this node, which has none, comes first. Times are grouped by
+/// powers of two, so that noise between equals does not send everybody to one replica.
+#[must_use]
+pub fn distance(rtt_micros: Option<u64>) -> impl Ord {
+    rtt_micros.map(|micros| (micros / RTT_MICROS_MIN).checked_ilog2())
+}
+
+/// What a round takes with homes of these round-trip times: the measure of how long a beaten proposer waits.
+pub fn round_trip(rtt_micros: impl Iterator<Item = u64>) -> u64 {
+    rtt_micros.max().unwrap_or(0).clamp(RTT_MICROS_MIN, RTT_MICROS_MAX)
 }
 
 /// Those of some nodes that are not up.

@@ -45,6 +45,7 @@ use quorate_ring::{NodeId, PreferenceList};
 use self::effects::{Ready, ask, down};
 use self::plan::{Plan, plan};
 use crate::driver::{Driver, Kind, Location, Task};
+use crate::memory::Held;
 use crate::replica::Served;
 use crate::request::{Good, Request, What};
 use crate::spread::Spread;
@@ -180,7 +181,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         }
         let place = driver.place(&request.key);
         let plan = match plan(driver, &request, &place, was_forwarded) {
-            Ok(Plan::Forward(home, needed)) => return driver.forward(self.number(), caller, request, home, needed),
+            Ok(Plan::Forward(home, needed)) => return driver.forward(caller, home, needed),
             Ok(plan) => plan,
             Err(failure) => return driver.answer(caller, Err(failure.of(request.what.attempt()))),
         };
@@ -256,7 +257,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     }
 
     /// A number that nothing else here has.
-    pub fn number(&mut self) -> u64 {
+    fn number(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
@@ -295,6 +296,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             level,
             deadline,
             begin_by,
+            held: Held::default(),
             watch: W::default(),
         };
         let mut operation = Box::new(Operation { task, machine, is_behind: false });
@@ -313,8 +315,9 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                 return self.end(driver, *operation);
             } else if operation.has_answered()
                 && !std::mem::replace(&mut operation.is_behind, true)
-                && !driver.goes_on(&mut operation.task)
+                && !operation.task.held.goes_on(driver.memory())
             {
+                driver.is_cut_short();
                 operation.step(driver, Input::Timer(Timer::Deadline), &mut self.out);
             } else {
                 break;
@@ -411,11 +414,9 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         if let Some(operation) = known.and_then(|number| self.operations.remove(&number)) {
             return Some(operation);
         }
-        let (place, local, mut watch) = (driver.place(key), driver.accepted(key), W::default());
+        let (place, local, watch) = (driver.place(key), driver.accepted(key), W::default());
         let bytes = local.as_ref().map_or(0, |local| local.state.bytes());
-        if !driver.has_room(&mut watch, bytes) {
-            return None;
-        }
+        let held = Held::of_proposer(driver.memory(), bytes)?;
         // Taking the entry removes it.
         let prepared = self.prepared.remove(key);
         let plan = ProposerPlan {
@@ -432,9 +433,9 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         };
         let now = driver.now();
         let proposer = Proposer::new(plan, now);
-        let (number, level) = (self.number(), Level::Linearizable);
+        let (number, kind, level) = (self.number(), Kind::Propose, Level::Linearizable);
         let mut task =
-            Task { number, kind: Kind::Propose, key: key.clone(), place, level, deadline: now, begin_by: None, watch };
+            Task { number, kind, key: key.clone(), place, level, deadline: now, begin_by: None, held, watch };
         let me = driver.me();
         let spread = Spread::new(task.place.homes.iter().filter(|home| *home != me));
         driver.begins(&mut task, &proposer, prepared);
@@ -484,11 +485,10 @@ impl<K, C, W> Operation<K, C, W> {
 
     fn step<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, mut input: Input, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
-        driver.hears(
-            task,
-            if let Machine::Propose(proposer, ..) = machine { Some(proposer) } else { None },
-            &mut input,
-        );
+        if let Input::Reply { reply, .. } = &mut input {
+            task.held.take(driver.memory(), reply, (task.kind == Kind::Propose).then(|| task.place.homes.len()));
+        }
+        driver.hears(task, if let Machine::Propose(proposer, ..) = machine { Some(proposer) } else { None }, &input);
         let now = driver.now();
         match machine {
             Machine::Read(read, _) => read.step(now, input, &mut out.read),

@@ -16,9 +16,10 @@ use quorate_protocol::{Context, Level, Options, SealedContext, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use crate::host::WriteSeq;
+use crate::memory::{Budget, Held};
 use crate::purged::Purged;
 use crate::replica::Served;
-use crate::request::{Good, Request};
+use crate::request::Good;
 
 /// Where a key lives, and what its bucket allows.
 #[derive(Clone, Debug)]
@@ -74,6 +75,8 @@ pub struct Task<K, W> {
     pub deadline: Tick,
     /// When an eventual write must have begun.
     pub begin_by: Option<Tick>,
+    /// Its memory.
+    pub held: Held,
     /// Whatever its driver keeps with it.
     pub watch: W,
 }
@@ -137,6 +140,8 @@ pub trait Driver<K, C> {
     fn options(&self) -> Options;
     /// How long to wait.
     fn patience(&self) -> Patience;
+    /// Memory for requests.
+    fn memory(&self) -> &Budget;
     /// Where a key lives.
     fn place(&self, key: &K) -> Location;
     /// Whether a node answers. This one always does.
@@ -190,9 +195,8 @@ pub trait Driver<K, C> {
     fn send(&mut self, task: &mut Task<K, Self::Watch>, outgoing: Outgoing);
     /// Wakes the operation at this tick.
     fn wake(&mut self, task: &mut Task<K, Self::Watch>, timer: Timer, at: Tick);
-    /// Has a home replica coordinate a write, and answers the caller with what that says. `number` is for this;
-    /// `needed` are the replicas that the level needs.
-    fn forward(&mut self, number: u64, caller: C, request: Request<K>, home: NodeId, needed: u8);
+    /// Gives a write back to its caller: `home` is to coordinate it. The level needs so many replicas.
+    fn forward(&mut self, caller: C, home: NodeId, needed: u8);
     /// Hands a chore of a key's proposer to [`Transactions::add`](crate::tasks::transactions::Transactions::add).
     fn add_chore(&mut self, key: &K, chore: Chore);
     /// Answers a caller.
@@ -201,13 +205,9 @@ pub trait Driver<K, C> {
     /// A branch was taken.
     fn mark(&mut self, _: Mark) {}
     /// An operation is about to hear something.
-    fn hears(&mut self, _: &mut Task<K, Self::Watch>, _: Option<&Proposer>, _: &mut Input) {}
+    fn hears(&mut self, _: &mut Task<K, Self::Watch>, _: Option<&Proposer>, _: &Input) {}
     /// An operation is about to ask a replica.
     fn asks(&mut self, _: &mut Task<K, Self::Watch>, _: Option<&Proposer>, _: NodeId, _: &ReplicaRequest) {}
-    /// A proposer would begin with a state of so many bytes. False if there is no memory for that.
-    fn has_room(&mut self, _: &mut Self::Watch, _: usize) -> bool {
-        true
-    }
     /// A proposer begins to serve a key, from where the one before it has left off.
     fn begins(&mut self, _: &mut Task<K, Self::Watch>, _: &Proposer, _: Option<PreparedBallot>) {}
     /// A proposer was given an operation.
@@ -218,10 +218,8 @@ pub trait Driver<K, C> {
     fn rests(&mut self, _: &mut Task<K, Self::Watch>, _: &Proposer) {}
     /// An operation is about to answer its caller.
     fn answers(&mut self, _: &mut Task<K, Self::Watch>) {}
-    /// An operation has answered and has more to do. False if it is to end now, as at its deadline.
-    fn goes_on(&mut self, _: &mut Task<K, Self::Watch>) -> bool {
-        true
-    }
+    /// An operation has answered, and has no room for what is left to do.
+    fn is_cut_short(&mut self) {}
     /// An operation has nothing left to do.
     fn ends(&mut self, _: Task<K, Self::Watch>) {}
 }

@@ -7,9 +7,13 @@
 //! The partition comes first, so that one partition can be scanned, counted, shipped or dropped alone. Big-endian
 //! numbers sort as bytes, so a scan of a bucket yields its keys in byte order.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::sync::Arc;
 
-use quorate_protocol::BucketId;
+use bytes::Bytes;
+use quorate_protocol::sealed::ContextSeal;
+use quorate_protocol::{BucketId, BucketProperties, Context, SealedContext};
 use quorate_ring::PartitionId;
 use smallvec::SmallVec;
 
@@ -89,6 +93,74 @@ impl fmt::Debug for StorageKey {
         f.write_str("StorageKey(")?;
         self.0[..shown].iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
         f.write_str(if shown < self.0.len() { "..)" } else { ")" })
+    }
+}
+
+/// The key of a request, with its bucket and its place. Cheap to clone.
+#[derive(Clone)]
+pub struct Key(Arc<Located>);
+
+struct Located {
+    bucket: Arc<BucketProperties>,
+    name: Bytes,
+    stored: StorageKey,
+}
+
+impl Key {
+    /// The key of this name.
+    #[must_use]
+    pub fn new(bucket: Arc<BucketProperties>, name: Bytes, stored: StorageKey) -> Self {
+        Self(Arc::new(Located { bucket, name, stored }))
+    }
+
+    /// Its bucket, as it was when the request came.
+    #[must_use]
+    pub fn bucket(&self) -> &BucketProperties {
+        &self.0.bucket
+    }
+
+    /// As its client knows it.
+    #[must_use]
+    pub fn name(&self) -> &Bytes {
+        &self.0.name
+    }
+
+    /// Where its record lies.
+    #[must_use]
+    pub fn stored(&self) -> &StorageKey {
+        &self.0.stored
+    }
+
+    /// A context of it, as clients are given it.
+    #[must_use]
+    pub fn seal(&self, seal: &ContextSeal, context: &Context) -> SealedContext {
+        seal.seal(self.0.bucket.id, &self.0.name, context)
+    }
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.stored.fmt(f)
+    }
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.stored == other.0.stored
+    }
+}
+
+impl Eq for Key {}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.stored.cmp(&other.0.stored)
     }
 }
 

@@ -427,17 +427,18 @@ impl Layout {
         })
     }
 
+    /// Into how many partitions keys are divided. A layout that is not made from a ring may lack the last of them.
+    pub fn partitions(&self) -> Partitions {
+        let count = u16::try_from(self.groups.values().last().map_or(0, Vec::len).next_power_of_two());
+        count.ok().and_then(|count| Partitions::new(count).ok()).expect("no more groups than a ring can have")
+    }
+
     /// The ring of those who are to stay. The groups are where it places them, or on the way there.
-    ///
-    /// # Panics
-    /// If there are no groups.
     pub fn ring(&self) -> RingSpec {
-        let count = self.groups.values().last().map_or(0, Vec::len);
-        let partitions = u16::try_from(count).ok().and_then(|count| Partitions::new(count).ok());
         let stays = self.members.iter().filter(|(_, site)| site.membership == Membership::Stays);
         RingSpec {
             epoch: self.epoch,
-            partitions: partitions.expect("a layout of a ring has as many groups as the ring has partitions"),
+            partitions: self.partitions(),
             members: stays.map(|(id, site)| Member { id: *id, zone: site.zone.clone(), weight: site.weight }).collect(),
             headroom: self.headroom,
         }

@@ -3,7 +3,8 @@
 //! **Promise.** The server and the simulator run this code: what the simulator finds out about it is true of the node
 //! that ships.
 //!
-//! - [`coordinator`]: from a [`request`] to its answer; it has a [`driver`] do what it cannot;
+//! - [`service`]: from a client's request of the [`api`] to its reply, within the limits of [`memory`];
+//! - [`coordinator`]: from a checked [`request`] to its answer; it has a [`driver`] do what it cannot;
 //! - [`outcome`]: what became of an operation whose client does not know;
 //! - [`tasks`]: healing, moves and scans; they have a [`runtime`] send each [`question`] and read the disk;
 //! - [`range`]: the next page of a bucket's keys, in their order over all partitions;
@@ -24,6 +25,7 @@
 //! - [`host`]: what a replica asks of whoever runs it.
 
 pub mod access;
+pub mod api;
 pub mod clock;
 pub mod comparison;
 pub mod contact;
@@ -34,6 +36,7 @@ pub mod host;
 pub mod key;
 pub mod layout;
 pub mod ledger;
+pub mod memory;
 pub mod moves;
 pub mod outcome;
 pub mod purged;
@@ -45,6 +48,7 @@ pub mod register;
 pub mod replica;
 pub mod request;
 pub mod runtime;
+pub mod service;
 mod spread;
 pub mod tasks;
 pub mod undecided;

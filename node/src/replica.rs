@@ -17,14 +17,46 @@ use quorate_protocol::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{
     Edit, Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply, mint, needs_fresh_epoch,
 };
-use quorate_protocol::{Actor, Context, Defect, KeyEpoch, KeyRecord, Level, Options, Siblings};
+use quorate_protocol::validate::check_key;
+use quorate_protocol::{Actor, Context, Defect, KeyEpoch, KeyRecord, Level, Options, Siblings, Tick};
 use quorate_ring::NodeId;
 
 use crate::host::{Host, WriteSeq};
 use crate::key::StorageKey;
 use crate::purged::Purged;
 use crate::records::{Keeping, Records};
+use crate::tasks::Tasks;
 use crate::undecided::Left;
+
+/// A node's replica, as whoever runs the node has it at hand.
+pub trait Replica {
+    /// See [`Runtime::serves`](crate::runtime::Runtime::serves).
+    ///
+    /// # Errors
+    /// As there.
+    fn serves(&self) -> Result<(), Refusal>;
+    /// The current tick.
+    fn now(&self) -> Tick;
+    /// What the node's tasks share.
+    fn tasks(&self) -> &Tasks;
+    /// See [`Clock::follow`](crate::Clock::follow).
+    fn follow(&mut self, sent: &Siblings);
+    /// Runs [`Records::serve`] under the terms of the layout in force.
+    fn apply(&mut self, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served;
+}
+
+/// Serves one request, of this node's own coordinator or of another node.
+pub fn serve(mut replica: impl Replica, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served {
+    if let Err(refusal) = replica.serves().and(check_key(key.key()).or(Err(Refusal::Malformed))) {
+        return Served::refused(refusal);
+    }
+    if let Some(sent) = brought(request) {
+        replica.follow(sent);
+    }
+    let served = replica.apply(key, request, is_hint);
+    replica.tasks().served(key, &served, is_hint, || replica.now());
+    served
+}
 
 /// Under which conditions a replica serves a request.
 #[derive(Clone, Copy, Debug)]
@@ -355,8 +387,7 @@ impl Records {
 }
 
 /// The versions that a request brings: their clocks are followed.
-#[must_use]
-pub fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
+pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
     match request {
         ReplicaRequest::Replicate { delta, .. } => Some(delta),
         ReplicaRequest::Chain { request: ChainRequest::Accept { proposal, .. }, .. } => Some(&proposal.state.siblings),

@@ -286,6 +286,16 @@ pub enum Good {
 }
 
 impl Good {
+    /// What became of a change.
+    ///
+    /// # Panics
+    /// If the request was no change.
+    #[must_use]
+    pub fn into_done(self) -> Done {
+        let Self::Decided(done) = self else { unreachable!("a change is decided") };
+        *done
+    }
+
     /// The key's newest chosen state: what a linearizable read has found, or a change has left behind.
     ///
     /// # Panics

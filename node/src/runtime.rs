@@ -11,7 +11,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::{BucketId, KeyRecord, OpId, Options, Tick};
+use quorate_protocol::{BucketId, KeyRecord, Options, Tick};
 use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring, RingEpoch};
 
 use crate::coordinator::NoAnswer;
@@ -115,8 +115,6 @@ pub trait Runtime {
     fn serve(&self, bucket: BucketId, key: &[u8], request: &ReplicaRequest, is_hint: bool) -> Served;
     /// Has this node's coordinator serve a read, or a change by consensus.
     fn coordinate(&self, request: Request<StorageKey>) -> impl Future<Output = Result<Good, Failure>>;
-    /// See [`Confirmed::finish`](quorate_protocol::chain::Confirmed::finish).
-    fn finished(&self, transactions: &[OpId]);
 
     /// Reads one page of durable records. `pick` says what is kept of each, if anything, and how many bytes that takes.
     fn walk<T: Send + 'static>(

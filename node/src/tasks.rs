@@ -31,16 +31,18 @@ use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use std::task::Poll;
 
 use futures::future::{Either, select};
 use futures::task::AtomicWaker;
 use quorate_anti_entropy::HandoffOptions;
+use quorate_protocol::chain::{Confirmation, Confirmed};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{KeyRecord, Tick};
+use quorate_protocol::{ClientId, KeyRecord, OpId, Tick};
 use quorate_ring::{NodeId, RingEpoch};
 
+use crate::access::quota::Meters;
 use crate::coordinator::NoAnswer;
 use crate::question::{Answer, Question};
 use crate::replica::Served;
@@ -75,6 +77,8 @@ pub struct Timing {
     pub note_within: u64,
     /// For a replica's answer to a read, before a further one is asked.
     pub hedge_after: u64,
+    /// For the answer to a client, whatever it asks for.
+    pub deadline_max: u64,
     /// How hints are delivered.
     pub handoff: HandoffOptions,
 }
@@ -82,7 +86,11 @@ pub struct Timing {
 /// What the tasks of one process share.
 #[derive(Debug)]
 pub struct Tasks {
-    timing: Timing,
+    pub(crate) timing: Timing,
+    /// Operations that keys need not remember any more.
+    confirmed: RwLock<Confirmed>,
+    /// How much of their rates users and buckets have used.
+    meters: Mutex<Meters>,
     /// Of transactions.
     pub transactions: transactions::Transactions,
     moves: Mutex<Moves>,
@@ -109,6 +117,8 @@ impl Tasks {
     pub fn new(timing: Timing) -> Self {
         Self {
             timing,
+            confirmed: RwLock::default(),
+            meters: Mutex::default(),
             transactions: transactions::Transactions::default(),
             moves: Mutex::default(),
             undecided: Mutex::default(),
@@ -125,7 +135,7 @@ impl Tasks {
     }
 
     /// Notes what the node's replica has done with a request about a key.
-    pub fn served(&self, key: &StorageKey, served: &Served, is_background: bool, now: impl FnOnce() -> Tick) {
+    pub(crate) fn served(&self, key: &StorageKey, served: &Served, is_background: bool, now: impl FnOnce() -> Tick) {
         if let Some(left) = served.left {
             self.undecided().note(key, left, now());
         }
@@ -140,6 +150,26 @@ impl Tasks {
         if !self.has_served.load(Ordering::Relaxed) {
             self.has_served.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Operations that keys need not remember any more.
+    pub fn confirmed(&self) -> RwLockReadGuard<'_, Confirmed> {
+        self.confirmed.read().expect("nobody panics while it notes an operation")
+    }
+
+    /// A client says so of some of its operations.
+    pub fn confirm(&self, client: ClientId, confirmations: &[Confirmation]) {
+        self.confirmed.write().expect("nobody panics while it notes an operation").hear(client, confirmations);
+    }
+
+    /// See [`Confirmed::finish`].
+    fn finished(&self, transactions: &[OpId]) {
+        let mut confirmed = self.confirmed.write().expect("nobody panics while it notes an operation");
+        transactions.iter().for_each(|transaction| confirmed.finish(*transaction));
+    }
+
+    pub(crate) fn meters(&self) -> MutexGuard<'_, Meters> {
+        self.meters.lock().expect("nobody panics while it counts")
     }
 
     /// Keys of which this node has accepted a state without knowing that it is chosen.
@@ -302,6 +332,7 @@ mod tests {
             agree_within: 1,
             note_within: 1,
             hedge_after: 1,
+            deadline_max: 1,
             handoff,
         });
         let counting = tasks.lock_layout().now_or_never().expect("it is free");

@@ -508,6 +508,18 @@ pub struct Failure {
     pub replicas: Vec<ReplicaReport>,
 }
 
+impl From<Reason> for Failure {
+    fn from(reason: Reason) -> Self {
+        Self::refused(reason)
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::refused(Reason::Refused { refusal })
+    }
+}
+
 impl Failure {
     /// A refusal before any replica was asked.
     #[must_use]

@@ -42,6 +42,12 @@ impl SealedContext {
     pub fn as_bytes(&self) -> &bytes::Bytes {
         &self.0
     }
+
+    /// The context inside, unchecked: for traces and judges. A node must use [`ContextSeal::open`].
+    #[must_use]
+    pub fn peek(&self) -> Option<Context> {
+        postcard::from_bytes(self.0.get(HEADER_BYTES..)?).ok()
+    }
 }
 
 impl fmt::Debug for SealedContext {
@@ -103,7 +109,8 @@ impl ContextSeal {
         let (header, payload) = bytes.split_at(HEADER_BYTES);
         let expected = self.tag(bucket, key, payload);
         // Constant-time: comparing blake3 hashes, not slices, leaks nothing about how much of the tag was right.
-        if blake3::hash(&header[1..]) != blake3::hash(&expected) {
+        let as_hash = |tag: &[u8]| blake3::Hash::from_bytes(std::array::from_fn(|at| tag[at % TAG_BYTES]));
+        if as_hash(&header[1..]) != as_hash(&expected) {
             return Err(InvalidContext);
         }
         postcard::from_bytes(payload).ok().ok_or(InvalidContext)

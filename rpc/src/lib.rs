@@ -34,7 +34,6 @@ pub mod peer;
 pub mod proof;
 pub mod shared_flush;
 pub mod tls;
-pub mod transaction;
 pub mod transport;
 
 pub use tarpc;

@@ -41,6 +41,7 @@ use quorate_rpc::admin::{Faults, LinkFault};
 use quorate_rpc::hello::{
     self, Caller, Challenge, Class, Hello, HelloRefusal, HelloReply, Host, NodeWelcome, Standing, Welcome,
 };
+use quorate_rpc::kv::{Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest};
 use quorate_rpc::kv::{
     ChangeReply, ChangeRequest, Changed, ConfirmRequest, Edit, Expiry, KeyValueRequest, KeyValueResponse,
     LayoutRequest, NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, ReadReply, ReadRequest,
@@ -48,7 +49,6 @@ use quorate_rpc::kv::{
 };
 use quorate_rpc::peer::{Calls, Header, PeerRequest, PeerResponse, Pong, RangeRequest, ReplicaCall, Replies};
 use quorate_rpc::proof::{PeerKey, Side};
-use quorate_rpc::transaction::{Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest};
 use serde::Serialize;
 
 fn key() -> Bytes {

@@ -11,8 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_node::access::Principal;
+use quorate_node::tasks::layouts::Stage;
 use quorate_rpc::kv::Act;
 
 use crate::node::Node;
@@ -63,21 +65,20 @@ impl Audit {
 }
 
 impl Node {
-    /// Does something for an administrator, with a line before and a line after.
-    pub(crate) async fn audited<T, E>(
-        &self,
-        asker: &Asker,
-        what: impl ToString,
-        work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, E> {
+    /// What writes the lines of one act of an administrator.
+    pub(crate) fn auditor(&self, asker: &Asker, what: String) -> impl Fn(Stage) -> BoxFuture<'static, ()> + use<> {
         let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.clock.now_ms())).to_string();
         let from = asker.from.map_or_else(|| "a door".to_owned(), |from| from.to_string());
-        let act =
-            Act { at, who: asker.principal.to_string(), from, what: what.to_string(), outcome: "begun".to_owned() };
-        write(self.shared(), act.clone()).await;
-        let result = work.await;
-        write(self.shared(), Act { outcome: if result.is_ok() { "done" } else { "unknown" }.to_owned(), ..act }).await;
-        result
+        let (node, act) =
+            (self.shared(), Act { at, who: asker.principal.to_string(), from, what, outcome: String::new() });
+        move |stage| {
+            let outcome = match stage {
+                Stage::Begun => "begun",
+                Stage::Done => "done",
+                Stage::Unknown => "unknown",
+            };
+            Box::pin(write(Arc::clone(&node), Act { outcome: outcome.to_owned(), ..act.clone() }))
+        }
     }
 }
 

@@ -1,161 +1,139 @@
-//! What clients ask, on its way to this node's [`Coordinator`](quorate_node::Coordinator) and back.
+//! Runs the node's [`service`] and its [`Coordinator`](quorate_node::Coordinator) on tokio.
 //!
 //! ```text
-//!   read, write, change, outcome: check, unseal ──> shards ──> Coordinator ──> driver: replica, peers, store, timers
-//!                  seal, count <── answer ─────────────────────────┘
+//!   service ──> shards ──> Coordinator ──> driver: replica, peers, store, timers
+//!      └────── answer <─────────┘
 //! ```
-//!
-//! A request is checked completely before any replica is asked. What is decided then is decided in `quorate_node`.
 
-mod change;
-mod commit;
 mod driver;
-mod outcome;
-mod read;
 mod repairs;
-mod scan;
 mod shards;
-mod write;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use bytes::Bytes;
 use futures::FutureExt;
-use quorate_node::{Extras, Good, Request, Takes, What};
+use futures::future::Map;
+use prometheus_client::metrics::gauge::Gauge;
+use quorate_node::coordinator::NoAnswer;
+use quorate_node::key::Key;
+use quorate_node::memory::{Budget, Room};
+use quorate_node::service::{self, Forward, Measure, Origin, Service, Share};
+use quorate_node::{Good, Request};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::validate::check_key;
-use quorate_protocol::{BucketId, Context, Level, SealedContext, Tick};
+use quorate_protocol::sealed::ContextSeal;
+use quorate_protocol::{BucketId, BucketProperties, Level, Tick};
 use quorate_ring::NodeId;
-use tokio::sync::oneshot;
+use quorate_rpc::kv::{CommitReply, CommitRequest, WriteReply, WriteRequest};
+use tokio::sync::oneshot::error::RecvError;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-pub(crate) use change::change;
-pub(crate) use commit::{commit, settle};
-pub(crate) use outcome::outcome;
-pub(crate) use read::{copy, read};
-pub(crate) use scan::scan;
-pub(crate) use shards::{Asker, Key, Shards};
-pub(crate) use write::{forwarded, write, write_many};
+pub(crate) use shards::{Asker, Shards};
 
-use crate::clock::micros;
-use crate::memory::Room;
-use crate::node::{Admitted, Node};
-
-/// A key, and until when an operation on it is of use.
-#[derive(Clone)]
-pub(crate) struct Target {
-    pub(crate) key: Key,
-    pub(crate) deadline: Tick,
-}
+use crate::node::Node;
+use crate::peers::{context, no_answer};
 
 /// Who waits for a coordinator.
 #[derive(Debug)]
 pub(crate) struct Caller {
-    told: oneshot::Sender<(Result<Good, Failure>, AnswerRoom)>,
-    share: Share,
+    told: oneshot::Sender<Told>,
+    share: Share<Permit>,
 }
 
-/// An operation's room for replies and for the key's state. An answer keeps it until the caller's task has its turn,
-/// which takes long on a busy node. So a caller must poll its request or drop it, even while its client does not read.
-type AnswerRoom = [Room; 2];
+/// An answer keeps its room until the caller's task has its turn, which takes long on a busy node. So a caller must
+/// poll its request or drop it, even while its client does not read.
+type Told = (Result<Good, Failure>, [Room; 2]);
 
-/// What a request takes of the node's limits until it is answered, whether or not anybody still waits for that.
-#[derive(Debug, Default)]
-pub(crate) struct Share {
-    _admitted: Option<Admitted>,
-    /// For the value that it brings.
-    _room: Room,
-}
-
-impl Share {
-    fn new(admitted: Admitted, room: Room) -> Self {
-        Self { _admitted: Some(admitted), _room: room }
-    }
-}
-
-/// A home replica is to coordinate a write.
+/// A place among the requests in flight.
 #[derive(Debug)]
-struct Forward {
-    home: NodeId,
-    /// How many replicas the level needs.
-    needed: u8,
-    _share: Share,
+pub(crate) struct Permit {
+    in_flight: Gauge,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// Has a request served that has passed all checks. Dropping the wait changes nothing about it.
-///
-/// What is linearizable must go to the shard of its key, which has the key's proposer. Anything else may go to any.
-fn coordinate_or_forward(
-    node: &Arc<Node>,
-    shard: usize,
-    request: Request<Key>,
-    share: Share,
-    was_forwarded: bool,
-) -> Result<impl Future<Output = Result<Good, Failure>> + Unpin + use<>, Forward> {
-    let ((told, answer), mut forward) = (oneshot::channel(), None);
-    Shards::with(node, shard, |coordinator, driver| {
-        coordinator.begin(driver, request, Caller { told, share }, was_forwarded);
-        forward = driver.forward.take();
-    });
-    let gone =
-        |_the_node_has_stopped| Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::ShuttingDown) });
-    forward.map_or(Ok(answer.map(move |told| told.map_or_else(gone, |(answer, _room)| answer))), Err)
-}
-
-/// The same for a read or a change.
-pub(crate) fn coordinate(
-    node: &Arc<Node>,
-    request: Request<Key>,
-    share: Share,
-) -> impl Future<Output = Result<Good, Failure>> + use<> {
-    coordinate_or_forward(node, request.key.shard(), request, share, false).expect("only eventual writes are forwarded")
-}
-
-/// Serves a read, or a change that a task of the node asks for.
-pub(crate) async fn own(node: &Arc<Node>, request: Request<Key>) -> Result<Good, Failure> {
-    coordinate(node, request, Share::default()).await
-}
-
-/// What every request about one key says of it, and of the session that it belongs to.
-struct Address<'a> {
-    bucket: BucketId,
-    key: &'a Bytes,
-    session: Option<&'a SealedContext>,
-    micros_left: u64,
-}
-
-impl Address<'_> {
-    /// The key, and what the session has seen of it.
-    fn check(&self, node: &Node, now: Tick) -> Result<(Target, Option<Context>), Failure> {
-        check_key(self.key).map_err(Failure::refused)?;
-        let key = Key::new(node, node.bucket(self.bucket)?, self.key.clone());
-        let session = self.session.map(|sealed| open(node, &key, sealed)).transpose()?;
-        Ok((Target { key, deadline: deadline(node, now, self.micros_left) }, session))
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.in_flight.dec();
     }
 }
 
-/// Checks what a client wants, and takes memory for the values that it brings.
-fn admit(node: &Node, target: &Target, level: Level, what: What, extras: Extras) -> Result<(What, Room), Failure> {
-    let what = what.admit(level, extras, Takes::of(target.key.bucket()), || node.clock.latest_ms());
-    let what = what.map_err(Failure::refused)?;
-    let room = node.room(what.values().map(Bytes::len).sum())?;
-    Ok((what, room))
+impl Service for Node {
+    type Permit = Permit;
+    type Answer = Map<oneshot::Receiver<Told>, fn(Result<Told, RecvError>) -> Result<Good, Failure>>;
+
+    fn permit(&self) -> Result<Permit, Reason> {
+        if self.draining.load(Ordering::Relaxed) {
+            return Err(Reason::ShuttingDown);
+        }
+        let Ok(permit) = Arc::clone(&self.admission).try_acquire_owned() else {
+            self.metrics.overloaded.inc();
+            return Err(Reason::Overloaded);
+        };
+        self.metrics.in_flight.inc();
+        Ok(Permit { in_flight: self.metrics.in_flight.clone(), _permit: permit })
+    }
+
+    fn memory(&self) -> &Budget {
+        &self.memory
+    }
+
+    fn seal(&self) -> &ContextSeal {
+        &self.seal
+    }
+
+    fn bucket(&self, id: BucketId, _: &[u8]) -> Option<Arc<BucketProperties>> {
+        self.placement.bucket(id)
+    }
+
+    fn begin(
+        &self,
+        request: Request<Key>,
+        share: Share<Permit>,
+        origin: Origin<'_>,
+    ) -> Result<Self::Answer, Forward<Permit>> {
+        // Eventual writes need no proposer. Those of a batch share a shard, which then stays in the processor's cache.
+        let shard = match origin {
+            Origin::Batch(first) if request.level != Level::Linearizable => shards::of(first),
+            _ => shards::of(&request.key),
+        };
+        let ((told, answer), mut forward) = (oneshot::channel(), None);
+        Shards::with(self, shard, |coordinator, driver| {
+            coordinator.begin(driver, request, Caller { told, share }, matches!(origin, Origin::Forwarded));
+            forward = driver.forward.take();
+        });
+        let answer: Self::Answer = answer.map(|told| told.map_err(stopped)?.0);
+        forward.map_or(Ok(answer), Err)
+    }
+
+    async fn forward(&self, home: NodeId, mut request: WriteRequest) -> Result<Result<WriteReply, Failure>, NoAnswer> {
+        let connection = self.peers.peer(home).and_then(|peer| peer.connection()).ok_or(NoAnswer::NobodyThere)?;
+        // If it has passed meanwhile, it has passed there too.
+        request.begin_by = request.begin_by.map(|begin_by| connection.tick_at(Tick(begin_by)));
+        connection.calls.forward(context(Duration::from_micros(request.micros_left)), request).await.map_err(no_answer)
+    }
+
+    fn measure(&self, measure: Measure<'_>) {
+        match measure {
+            Measure::Answered(op, level, begun, ending) => {
+                self.metrics.answered(op, level, ending, Duration::from_micros(self.clock.tick().since(begun)));
+            }
+            Measure::NoRoom => _ = self.metrics.overloaded.inc(),
+            Measure::Siblings(level) => self.metrics.conflict(level),
+            Measure::Scanned(level, keys) => self.metrics.scanned(level, keys),
+            Measure::Collection(bytes) => self.metrics.collection_left(bytes),
+        }
+    }
 }
 
-/// Opens a context that a client sent back.
-fn open(node: &Node, key: &Key, sealed: &SealedContext) -> Result<Context, Failure> {
-    node.seal.open(key.bucket().id, key.key(), sealed).map_err(|_invalid| Failure::refused(Reason::InvalidContext))
+/// Commits a transaction in a task of its own, which goes on if the client leaves.
+pub(crate) async fn commit(node: &Node, request: CommitRequest) -> Result<CommitReply, Failure> {
+    let (checked, (tell, told)) = (service::check_commit(node, request)?, oneshot::channel());
+    node.spawn(move |node| async move { service::commit(&*node, checked, |reply| drop(tell.send(reply))).await });
+    told.await.map_err(stopped)?
 }
 
-/// The tick by which a request must be answered.
-fn deadline(node: &Node, now: Tick, micros_left: u64) -> Tick {
-    now.after(micros_left.min(micros(node.config.coordination.deadline_max)))
-}
-
-/// What the client may be told to have seen, and what its session has seen then.
-fn seal(node: &Node, key: &Key, context: &Context, session: Option<Context>) -> (SealedContext, Option<SealedContext>) {
-    let session = session.map(|mut seen| {
-        seen.merge(context);
-        key.seal(node, &seen)
-    });
-    (key.seal(node, context), session)
+/// The node has stopped before it answered.
+fn stopped(_: RecvError) -> Failure {
+    Failure { outcome: Outcome::Unknown, ..Reason::ShuttingDown.into() }
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use quorate_config::Origin;
 use quorate_node::access::Principal;
-use quorate_node::layout::{Layout, LayoutChange, Objection};
-use quorate_node::runtime::{Runtime, StoredPart};
-use quorate_node::tasks::layouts::{AgreeError, agree, learn, recover, tell};
+use quorate_node::layout::{Layout, LayoutChange};
+use quorate_node::runtime::StoredPart;
+use quorate_node::tasks::{layouts, serve};
 use quorate_protocol::BucketProperties;
+use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, RingEpoch};
 use quorate_rpc::hello::{Class, Hello, introduce};
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
@@ -39,19 +40,14 @@ pub(crate) fn log_change(me: NodeId, before: &Layout, layout: &Layout, dropping:
     }
 }
 
-/// Hears what a peer says of the layout. False if it has a newer one that cannot be put in force: then nothing that it
-/// asks is to be answered.
-pub(crate) async fn hear(node: &Node, peer: NodeId, header: &Header) -> bool {
+/// Hears what a peer says of the layout, see [`serve::hear`].
+pub(crate) async fn hear(node: &Node, peer: NodeId, header: &Header) -> Result<(), Refusal> {
     if let Some(peer) = node.peers.peer(peer) {
         peer.acts_by(header.epoch);
     }
-    let Some(layout) = &header.layout else { return true };
+    let Some(layout) = &header.layout else { return Ok(()) };
     // Boxed: it is rare, and would enlarge every call.
-    let learnt = Box::pin(learn(node, layout)).await;
-    if let Err(error) = &learnt {
-        tracing::warn!(%peer, epoch = %layout.epoch(), %error, "a newer layout is not in force here");
-    }
-    learnt.is_ok()
+    Box::pin(serve::hear(node, peer, layout)).await
 }
 
 /// Somebody wants a member to come or go, or a bucket to be made or changed. Keys begin to move by themselves. Returns
@@ -61,38 +57,15 @@ pub(crate) async fn change(node: &Node, asker: &Asker, request: LayoutRequest) -
     if asker.principal == Principal::Anybody && !request.is_proven(node.peer_key.as_ref()) {
         return Err(NotChanged::NotProven);
     }
-    let layout = node.placement.layout();
-    match request.change.objection(request.epoch, &layout, |other| node.is_up(other)) {
-        Some(Objection::Outdated) => return Err(NotChanged::Changed),
-        Some(Objection::Answers(node)) => return Err(NotChanged::Answers { node }),
-        None => {}
-    }
-    if let Some((member, address)) = request.change.address_to_check()
-        && !is_at(node, member, address).await
-    {
-        return Err(NotChanged::NotThere { node: member, address: address.to_owned() });
-    }
-    let next = layout.changed(&request.change)?;
-    let disagreed = |error: AgreeError| NotChanged::Disagreed { why: error.to_string() };
-    if !request.change.needs_agreement() {
-        tracing::warn!(epoch = %next.epoch(), "an operator has the cluster go on without most copies of some keys");
-        node.audited(asker, &request.change, recover(node, next)).await.map_err(disagreed)?;
-    } else if next != *layout {
-        let agreed = async {
-            agree(node, Some(&next)).await.map_err(disagreed)?;
-            if *node.placement.layout() == next { Ok(()) } else { Err(NotChanged::Changed) }
-        };
-        node.audited(asker, &request.change, agreed).await?;
-    }
-    tell(node).await;
+    let audit = node.auditor(asker, request.change.to_string());
+    layouts::change(node, (&request.change, request.epoch), |member, at| is_at(node, member, at), audit).await?;
     Ok(node.placement.layout())
 }
 
-/// Whether a member answers at an address. With a wrong one it is cut off, and those who would have to agree on the
-/// right one may be cut off like it.
-async fn is_at(node: &Node, member: NodeId, address: &str) -> bool {
+/// Whether a member answers at an address.
+async fn is_at(node: &Node, member: NodeId, address: String) -> bool {
     let hello = Hello::of_client(Some(node.config.cluster.id.as_str()), Class::Client);
-    let greet = async { introduce(&mut node.network.connect(address).await?, &hello).await };
+    let greet = async { introduce(&mut node.network.connect(&address).await?, &hello).await };
     let welcome = timeout(node.config.peer.connect_timeout, greet).await;
     welcome.is_ok_and(|welcome| welcome.is_ok_and(|welcome| welcome.node == member))
 }

@@ -18,6 +18,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate_anti_entropy::Trees;
 use quorate_node::runtime::Storage;
+use quorate_node::service::{Ending, Op};
 use quorate_protocol::Level;
 use quorate_protocol::chain::state::Inapplicable;
 use quorate_protocol::outcome::{Failure, Reason};
@@ -29,10 +30,10 @@ use crate::store::{PROPERTIES, Store};
 use crate::times;
 
 use labels::{
-    ClosedLabels, DelayLabels, DroppedLabels, LevelLabel, LevelLabels, MessageLabels, PeerLabels, RepairLabels,
-    RequestLabels, Way,
+    ClosedLabels, DelayLabels, DroppedLabels, Ended, LevelLabel, LevelLabels, MessageLabels, OpLabel, PeerLabels,
+    RepairLabels, RequestLabels, Way,
 };
-pub(crate) use labels::{Dropped, Ended, MessageKind, Op, RepairKind, WhyClosed};
+pub(crate) use labels::{Dropped, MessageKind, RepairKind, WhyClosed};
 
 /// Bucket bounds of request durations, in seconds: from a local read to a total deadline.
 const DURATION_BOUNDS: [f64; 14] =
@@ -326,9 +327,9 @@ impl Metrics {
                 &[Op::Get, Op::Scan, Op::Put, Op::Delete, Op::Modify]
             }
         };
-        for op in ops {
+        for op in ops.iter().copied().map(OpLabel) {
             for outcome in op.endings() {
-                drop(self.requests.get_or_create(&RequestLabels { op: *op, level, outcome: *outcome }));
+                drop(self.requests.get_or_create(&RequestLabels { op, level, outcome: *outcome }));
             }
         }
         if is_read {
@@ -342,21 +343,21 @@ impl Metrics {
     }
 
     /// A request was answered.
-    pub(crate) fn answered(&self, op: Op, level: Level, ended: Ended, took: Duration) {
-        let labels = RequestLabels { op, level: LevelLabel(level), outcome: ended };
+    pub(crate) fn answered(&self, op: Op, level: Level, ending: Ending<'_>, took: Duration) {
+        let ended = match ending {
+            Ending::Ok => Ended::Ok,
+            Ending::Conflict => Ended::Conflict,
+            Ending::Failed(failure) => failure.outcome.into(),
+        };
+        if let Ending::Failed(Failure { reason: Reason::Inapplicable { why: Inapplicable::LockLost }, .. }) = ending {
+            self.writes_fenced.inc();
+        }
+        let labels = RequestLabels { op: OpLabel(op), level: LevelLabel(level), outcome: ended };
         self.durations.get_or_create(&labels).observe(took.as_secs_f64());
         self.requests.get_or_create(&labels).inc();
         if ended == Ended::Unknown {
             self.unknown.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc();
         }
-    }
-
-    /// A write has failed. Returns how it ended.
-    pub(crate) fn write_failed(&self, failure: &Failure) -> Ended {
-        if matches!(failure.reason, Reason::Inapplicable { why: Inapplicable::LockLost }) {
-            self.writes_fenced.inc();
-        }
-        failure.outcome.into()
     }
 
     /// A read brought a replica up to date.

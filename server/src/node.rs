@@ -3,25 +3,20 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::RwLock;
-use prometheus_client::metrics::gauge::Gauge;
 use quorate_config::Config;
-use quorate_node::access::quota::Meters;
-use quorate_node::register;
+use quorate_node::memory::Budget;
 use quorate_node::tasks::Tasks;
-use quorate_protocol::bucket::BucketProperties;
-use quorate_protocol::chain::{Ballots, Confirmation, Confirmed};
-use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::chain::Ballots;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::runs::Runs;
 use quorate_protocol::sealed::ContextSeal;
-use quorate_protocol::{BootId, BucketId, ClientId, KeyEpoch, Options};
+use quorate_protocol::{BootId, KeyEpoch, Options};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::Doors;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::Tls;
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -33,7 +28,6 @@ use crate::coordinator::Shards;
 use crate::faults::FaultTable;
 use crate::healing::Healing;
 use crate::login::Logins;
-use crate::memory::{Budget, Room};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::scrub::Scrub;
@@ -68,8 +62,6 @@ pub(crate) struct Node {
     /// Its certificates, if it has some. Then they are in `network` too.
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) logins: Logins,
-    /// How much of their quotas users and buckets have used.
-    pub(crate) meters: parking_lot::Mutex<Meters>,
     pub(crate) audit: Audit,
     /// Where else it is reached.
     pub(crate) doors: Doors,
@@ -98,8 +90,6 @@ pub(crate) struct Node {
     pub(crate) shards: Shards,
     /// What its proposers draw.
     pub(crate) ballots: parking_lot::Mutex<Ballots>,
-    /// Operations that their clients have confirmed, which keys need not remember.
-    pub(crate) confirmed: RwLock<Confirmed>,
     /// What its tasks share.
     pub(crate) tasks: Tasks,
     /// Tells whenever a newer layout is in force.
@@ -124,30 +114,10 @@ pub(crate) struct Inspections {
     by_operators: Arc<Mutex<()>>,
 }
 
-/// A client request that was let in. Whoever works on it holds this, not whoever waits: that one may give up.
-#[derive(Debug)]
-pub(crate) struct Admitted {
-    in_flight: Gauge,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Drop for Admitted {
-    fn drop(&mut self) {
-        self.in_flight.dec();
-    }
-}
-
 impl Node {
     /// This node's id.
     pub(crate) fn me(&self) -> NodeId {
         self.id
-    }
-
-    /// A client's request says that an earlier operation need not be remembered any more.
-    pub(crate) fn hear_confirmed(&self, client: ClientId, confirmed: Option<Confirmation>) {
-        if let Some(confirmation) = confirmed {
-            self.confirmed.write().hear(client, &[confirmation]);
-        }
     }
 
     /// Why the node serves no client and is no replica at present, if so.
@@ -162,31 +132,6 @@ impl Node {
         }
         let refusal = self.refusal().map(|refusal| format!("this node {refusal}"));
         refusal.or_else(|| (!self.store.is_writable()).then(|| "the store takes no writes".to_owned()))
-    }
-
-    /// Lets a client request in, or refuses it at once.
-    pub(crate) fn admit(&self) -> Result<Admitted, Failure> {
-        if self.draining.load(Ordering::Relaxed) {
-            return Err(Failure::refused(Reason::ShuttingDown));
-        }
-        if let Some(refusal) = self.refusal() {
-            return Err(Failure::refused(Reason::Refused { refusal }));
-        }
-        let Ok(permit) = Arc::clone(&self.admission).try_acquire_owned() else {
-            self.metrics.overloaded.inc();
-            return Err(Failure::refused(Reason::Overloaded));
-        };
-        self.metrics.in_flight.inc();
-        self.tasks.client_came();
-        Ok(Admitted { in_flight: self.metrics.in_flight.clone(), _permit: permit })
-    }
-
-    /// Takes memory for the values of a client's request, or refuses it at once.
-    pub(crate) fn room(&self, bytes: usize) -> Result<Room, Failure> {
-        self.memory.requests.take(bytes).ok_or_else(|| {
-            self.metrics.overloaded.inc();
-            Failure::refused(Reason::Overloaded)
-        })
     }
 
     /// Looks at the whole node on a thread that may block, in the turn of whoever asks.
@@ -210,12 +155,5 @@ impl Node {
             Ok(seen) => seen,
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         }
-    }
-
-    /// The properties of a bucket that clients can use. Whoever made the bucket told this node, if it was up; otherwise
-    /// it hears of it with the next message from another one.
-    pub(crate) fn bucket(&self, id: BucketId) -> Result<Arc<BucketProperties>, Failure> {
-        let bucket = self.placement.bucket(id).filter(|_| id != register::BUCKET);
-        bucket.ok_or_else(|| Failure::refused(Reason::Refused { refusal: Refusal::UnknownBucket }))
     }
 }

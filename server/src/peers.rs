@@ -20,8 +20,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
-use quorate_node::Contact;
+use quorate_node::contact::{self, Contact};
 use quorate_node::layout::Site;
+use quorate_node::memory::{Budget, Memory};
 use quorate_node::tasks::{Tasks, hints};
 use quorate_protocol::Tick;
 use quorate_protocol::far_clock::FarClock;
@@ -41,7 +42,6 @@ use heartbeat::Signs;
 
 use crate::clock::micros;
 use crate::layout;
-use crate::memory::{Budget, Memory};
 use crate::node::Node;
 
 /// A request on its way to a peer.
@@ -270,21 +270,18 @@ impl Peers {
         self.by_node.load().get(&node).is_some_and(|peer| peer.is_up())
     }
 
-    /// About how long the slowest of `homes` that answers takes to do so, in microseconds; zero if that is not known.
+    /// See [`contact::round_trip`].
     pub(crate) fn rtt_micros(&self, homes: &PreferenceList) -> u64 {
         let by_node = self.by_node.load();
         let peers = homes.iter().filter_map(|node| by_node.get(&node)).filter(|peer| peer.is_up());
-        peers.map(|peer| peer.rtt_micros()).max().unwrap_or(0)
+        contact::round_trip(peers.map(|peer| peer.rtt_micros()))
     }
 
     /// `homes` in the order in which to ask them: `me` first, then by how fast they answered last.
     pub(crate) fn preferred(&self, me: NodeId, homes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
         let by_node = self.by_node.load();
         let mut order: Vec<NodeId> = homes.into_iter().collect();
-        // Grouped by powers of two, so that noise between equals does not send everybody to one replica.
-        order.sort_by_key(|node| {
-            by_node.get(node).map_or(0, |peer| 1 + (peer.rtt_micros() / 500).checked_ilog2().map_or(0, |x| x + 1))
-        });
+        order.sort_by_key(|node| contact::distance(by_node.get(node).map(|peer| peer.rtt_micros())));
         debug_assert!(!order.contains(&me) || order.first() == Some(&me), "this node has no distance to itself");
         order
     }

@@ -1,37 +1,55 @@
-//! This node's own replica, at work on its store. What it answers, and what an answer waits for, is decided in
-//! [`quorate_node::replica`].
+//! This node's own replica, at work on its store. [`quorate_node::replica`] decides.
 
 use quorate_node::StorageKey;
-use quorate_node::replica::{Served, Terms, brought};
+use quorate_node::replica::{self, Replica, Served, Terms};
+use quorate_node::tasks::Tasks;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::validate::check_key;
+use quorate_protocol::{Siblings, Tick};
 
 use crate::node::Node;
+use crate::topology::Map;
 
-/// Applies one request, of this node's own coordinator or of another node's.
-pub(crate) fn apply(node: &Node, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served {
-    if let Some(refusal) = node.refusal() {
-        return Served::refused(refusal);
+/// Serves one request. A newer layout waits until that is done.
+pub(crate) fn serve(node: &Node, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served {
+    replica::serve(Acting { node, map: &node.placement.map() }, key, request, is_hint)
+}
+
+/// The node, and the layout that it acts by.
+struct Acting<'a> {
+    node: &'a Node,
+    map: &'a Map,
+}
+
+impl Replica for Acting<'_> {
+    fn serves(&self) -> Result<(), Refusal> {
+        self.node.refusal().map_or(Ok(()), Err)
     }
-    // A newer layout waits until what is done by this one is done.
-    let (acting, bucket) = (node.placement.map(), key.bucket());
-    if check_key(key.key()).is_err() {
-        return Served::refused(Refusal::Malformed);
+
+    fn now(&self) -> Tick {
+        self.node.clock.tick()
     }
-    let Some(properties) = acting.buckets.get(&bucket) else { return Served::refused(Refusal::UnknownBucket) };
-    if let Some(sent) = brought(request) {
-        node.clock.follow(sent);
+
+    fn tasks(&self) -> &Tasks {
+        &self.node.tasks
     }
-    let Some(place) = node.placement.place_in(&acting, properties, key.partition()) else {
-        return Served::refused(Refusal::Malformed);
-    };
-    let terms =
-        Terms { partition: place.partition, syncs_weak: properties.fsync_before_ack, is_hint, options: node.options };
-    let served = node.store.serve(key, request, &terms);
-    if let ReplicaReply::Refused(Refusal::BallotUsedTwice) = &served.reply {
-        node.metrics.ballots_used_twice.inc();
-        tracing::error!(%bucket, %request, "two states came with one ballot: a proposer is broken");
+
+    fn follow(&mut self, sent: &Siblings) {
+        self.node.clock.follow(sent);
     }
-    node.tasks.served(key, &served, is_hint, || node.clock.tick());
-    served
+
+    fn apply(&mut self, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served {
+        let Self { node, map } = *self;
+        let Some(bucket) = map.buckets.get(&key.bucket()) else { return Served::refused(Refusal::UnknownBucket) };
+        let Some(place) = node.placement.place_in(map, bucket, key.partition()) else {
+            return Served::refused(Refusal::Malformed);
+        };
+        let terms =
+            Terms { partition: place.partition, syncs_weak: bucket.fsync_before_ack, is_hint, options: node.options };
+        let served = node.store.serve(key, request, &terms);
+        if let ReplicaReply::Refused(Refusal::BallotUsedTwice) = &served.reply {
+            node.metrics.ballots_used_twice.inc();
+            tracing::error!(bucket = %bucket.id, %request, "two states came with one ballot: a proposer is broken");
+        }
+        served
+    }
 }

@@ -8,23 +8,25 @@ use bytes::Bytes;
 use quorate_anti_entropy::HandoffOptions;
 use quorate_config::Config;
 use quorate_node::coordinator::NoAnswer;
+use quorate_node::key::Key;
 use quorate_node::layout::Layout;
 use quorate_node::question::{Answer, Question, RangeRequest};
 use quorate_node::range::HeldPage;
 use quorate_node::replica::Served;
 use quorate_node::runtime::{Event, Page, Runtime, StoredPart, Walk};
+use quorate_node::service::{self, Share};
 use quorate_node::tasks::layouts::{self, LearnError};
 use quorate_node::tasks::{Tasks, Timing, compare, finish, hints, transactions, usage};
 use quorate_node::{Good, Request, StorageKey};
-use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::{BucketId, KeyRecord, OpId, Options, Tick};
+use quorate_protocol::{BucketId, KeyRecord, Options, Tick};
 use quorate_ring::{NodeId, PlacementError, PreferenceList, Ring, RingEpoch};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::clock::micros;
-use crate::coordinator::{self, Key, Shards};
+use crate::coordinator::Shards;
 use crate::node::Node;
 use crate::peers::{self, Peers};
 use crate::store::{Store, StoreError};
@@ -45,6 +47,7 @@ pub(crate) fn timing(config: &Config, options: Options) -> Timing {
         agree_within: 5_000_000,
         note_within: micros(config.peer.connect_timeout),
         hedge_after: micros(config.coordination.hedge_after),
+        deadline_max: micros(config.coordination.deadline_max),
         handoff: HandoffOptions {
             batch_max: config.hints.replay_batch,
             backoff_micros_min: micros(config.hints.replay_backoff_min),
@@ -230,7 +233,7 @@ impl Runtime for Node {
     }
 
     fn move_operations(&self) {
-        Shards::moved(&self.shared());
+        Shards::moved(self);
     }
 
     fn announce_layout(&self) {
@@ -243,19 +246,13 @@ impl Runtime for Node {
     }
 
     fn serve(&self, bucket: BucketId, key: &[u8], request: &ReplicaRequest, is_hint: bool) -> Served {
-        crate::replica::apply(self, &self.locate(bucket, key), request, is_hint)
+        crate::replica::serve(self, &self.locate(bucket, key), request, is_hint)
     }
 
     async fn coordinate(&self, Request { key, level, deadline, what }: Request<StorageKey>) -> Result<Good, Failure> {
-        let unknown = || Failure::refused(Reason::Refused { refusal: Refusal::UnknownBucket });
-        let key =
-            Key::new(self, self.placement.bucket(key.bucket()).ok_or_else(unknown)?, Bytes::copy_from_slice(key.key()));
-        coordinator::own(&self.shared(), Request { key, level, deadline, what }).await
-    }
-
-    fn finished(&self, transactions: &[OpId]) {
-        let mut confirmed = self.confirmed.write();
-        transactions.iter().for_each(|transaction| confirmed.finish(*transaction));
+        let bucket = self.placement.bucket(key.bucket()).ok_or(Refusal::UnknownBucket)?;
+        let key = Key::new(bucket, Bytes::copy_from_slice(key.key()), self.locate(key.bucket(), key.key()));
+        service::coordinate(self, Request { key, level, deadline, what }, Share::default()).await
     }
 
     async fn walk<T: Send + 'static>(

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::future::join_all;
-use parking_lot::RwLock;
 use quorate_config::{Address, ByteSize, Config, Secret};
 use quorate_node::layout::Layout;
+use quorate_node::memory::Budget;
 use quorate_node::runtime::Storage;
 use quorate_node::tasks::{Tasks, layouts};
 use quorate_protocol::sealed::ContextSeal;
@@ -43,7 +43,6 @@ use crate::faults::FaultTable;
 use crate::healing::{self, Healing};
 use crate::join::JoinError;
 use crate::login::{Logins, open_tls};
-use crate::memory::Budget;
 use crate::metrics::Metrics;
 use crate::node::{Inspections, Node, WALKS_MAX};
 use crate::peers::Peers;
@@ -297,7 +296,6 @@ pub(crate) fn open(
         refusals: Seldom::default(),
         tls: None,
         logins: Logins::default(),
-        meters: parking_lot::Mutex::default(),
         audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
         connections: Connections::new(shares.clients, members, request_memory / 2, Arc::clone(&metrics)),
         memory,
@@ -310,7 +308,6 @@ pub(crate) fn open(
         vouching,
         shards: Shards::default(),
         ballots: parking_lot::Mutex::new(opened.last.ballots(config.node.id, protocol)),
-        confirmed: RwLock::default(),
         tasks: Tasks::new(runtime::timing(&config, protocol)),
         layout_changed: watch::Sender::default(),
         scrub: Scrub::default(),

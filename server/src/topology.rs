@@ -152,13 +152,6 @@ impl Placement {
         self.map().ring.partitions().of_key(key)
     }
 
-    /// Where a bucket's key lives.
-    pub(crate) fn place(&self, bucket: &BucketProperties, key: &[u8]) -> Location {
-        let map = self.map();
-        let partition = map.ring.partitions().of_key(key);
-        self.place_in(&map, bucket, partition).expect("there are groups for every possible replica count")
-    }
-
     /// Where a bucket's part of a whole partition lives. None if there is no such partition.
     pub(crate) fn place_partition(&self, bucket: &BucketProperties, partition: PartitionId) -> Option<Location> {
         self.place_in(&self.map(), bucket, partition)

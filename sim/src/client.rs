@@ -8,24 +8,25 @@ mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_checker::history::Outcome as Ending;
-use quorate_node::What;
-use quorate_protocol::chain::operation::Decision;
+use quorate_node::api::{
+    ChangeReply, Changed, OutcomeReply, OutcomeRequest, ReadReply, WriteContext, WriteReply, WriteRequest,
+};
 use quorate_protocol::chain::state::Inapplicable;
 use quorate_protocol::chain::{Change, Confirmation, Function, Token};
 use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::replica::Seen;
 use quorate_protocol::session::attempts::{
     Alone, AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
 };
 use quorate_protocol::session::lanes::{CONFIRM_MICROS, Lanes};
-use quorate_protocol::{Attempt, Body, BootId, ClientId, Context, Level, OpId, Siblings, Tick};
+use quorate_protocol::{Actor, Attempt, Body, ClientId, Dot, Level, OpId, SealedContext, Tick};
 use quorate_ring::NodeId;
 
 pub(crate) use self::workload::{Doing, Ended, Intent, Unsettled};
 use self::workload::{Known, LOCK};
+use crate::call::{Call, Caller, Mutation, Reply, Request, opened, values};
 use crate::driver::WALL_BEGIN_MS;
-use crate::message::{Address, Call, Changed, Good, Key, Request};
+use crate::message::{Address, BUCKET, Key};
 use crate::options::{Options, Traffic};
 use crate::random::Random;
 use crate::recorder::{Begun, Index, Put, Recorder};
@@ -112,7 +113,7 @@ pub(crate) struct Client {
     lanes: Lanes,
     random: Random,
     /// The context seen per key, if this client keeps a session.
-    session: Option<BTreeMap<Key, Context>>,
+    session: Option<BTreeMap<Key, SealedContext>>,
     /// What it read or wrote last of each key.
     read: BTreeMap<Key, Known>,
     underway: Option<Underway>,
@@ -250,10 +251,10 @@ impl Client {
             _ => None,
         };
         let shown = match &intent.what {
-            Doing::Write { seen: Seen::Context(_), .. } if shows_all => {
+            Doing::Write { seen: WriteContext::Seen(_), .. } if shows_all => {
                 self.read.get(&intent.key).map(|known| known.values.as_slice())
             }
-            Doing::Write { seen: Seen::Nothing, .. } => Some(&[][..]),
+            Doing::Write { seen: WriteContext::Concurrent, .. } => Some(&[][..]),
             Doing::Write { .. } | Doing::Read | Doing::Change { .. } | Doing::Settle(_) => None,
         };
         let begun = Begun {
@@ -291,7 +292,7 @@ impl Client {
     }
 
     /// A coordinator has answered, or the way to it has failed.
-    pub(crate) fn answered(&mut self, env: &mut ClientEnv<'_>, call: Call, brought: Result<Good, Trouble>) {
+    pub(crate) fn answered(&mut self, env: &mut ClientEnv<'_>, call: Call, brought: Result<Reply, Trouble>) {
         if !self.is_waiting(call.operation) {
             return;
         }
@@ -299,8 +300,8 @@ impl Client {
             underway.answered_by = underway.sent.get(call.sending.0 as usize).copied();
         }
         let input = match brought {
-            Ok(Good::Changed(changed)) if matches!(changed.decision, Decision::Conflict { recorded: false, .. }) => {
-                ClientInput::Provisional(call.sending, Good::Changed(changed))
+            Ok(reply @ Reply::Change(ChangeReply { changed: Changed::Conflict { recorded: false, .. }, .. })) => {
+                ClientInput::Provisional(call.sending, reply)
             }
             Ok(good) => ClientInput::Answered(call.sending, good),
             Err(Trouble::Failed(failure))
@@ -352,7 +353,7 @@ impl Client {
         }
     }
 
-    fn step(&mut self, env: &mut ClientEnv<'_>, input: ClientInput<Good>) {
+    fn step(&mut self, env: &mut ClientEnv<'_>, input: ClientInput<Reply>) {
         let Some(underway) = &mut self.underway else { return };
         let mut effects = Vec::new();
         underway.machine.step(env.now, input, &mut effects, env.notes);
@@ -387,103 +388,125 @@ impl Client {
     ) {
         let Some(underway) = &mut self.underway else { return };
         underway.sent.push(to);
-        let confirmed = underway.op.and_then(|op| self.lanes.taken_along(&op, to));
-        let (operation, deadline) = (underway.number, underway.deadline);
-        let Intent { key, level, what } = underway.intent.clone();
-        let what = match (what, underway.op) {
-            (Doing::Write { body, seen }, Some(op)) => {
+        let (Intent { key, level, what }, micros_left) = (&underway.intent, underway.deadline.since(env.now));
+        let (key, session) = (*key, self.session.as_ref().and_then(|seen| seen.get(key)).cloned());
+        let mut mutation = |session| {
+            let op = underway.op.expect("it has a name");
+            Mutation { key, op, attempt, session, micros_left, confirmed: self.lanes.taken_along(&op, to) }
+        };
+        let request = match what {
+            Doing::Read => Request::read(key, *level, session, micros_left),
+            Doing::Write { body, seen } => {
                 let mut in_all = attempt;
                 match &mut underway.batched {
                     Batched::In(last) | Batched::Failed(last, ..) => *last = attempt,
                     Batched::Not { before } => in_all.0 += before.0,
                 }
                 env.recorder.retried(underway.index, in_all);
-                What::Write { op, attempt, begin_by, seen, body }
+                let write = mutation(session).write(*level, body.clone(), seen.clone());
+                Request::Write(WriteRequest { begin_by: begin_by.map(|at| at.0), ..write })
             }
-            (Doing::Change { change, .. }, Some(op)) => {
+            Doing::Change { change, .. } => {
                 env.recorder.retried(underway.index, attempt);
-                What::Change { op, attempt, change }
+                mutation(session).change(change)
             }
-            (Doing::Settle(_), Some(op)) => What::Change { op, attempt, change: Change::Settle },
-            (Doing::Read | Doing::Write { .. } | Doing::Change { .. } | Doing::Settle(_), _) => {
-                What::Read { seen: self.session_context(key) }
+            &Doing::Settle(Unsettled { op, settle, .. }) => {
+                Request::Outcome(OutcomeRequest { bucket: BUCKET, key: key.name(), op, settle, micros_left })
             }
         };
-        let call = Call { issuer: Address::Client(self.id), boot: BootId(0), operation, sending };
-        env.actions.push(ClientAction::Send(
-            to,
-            call,
-            Box::new(Request { asked: quorate_node::Request { key, level, deadline, what }, confirmed }),
-        ));
+        let call = Call { issuer: Address::Client(self.id), by: Caller::Client, operation: underway.number, sending };
+        env.actions.push(ClientAction::Send(to, call, Box::new(request)));
     }
 
-    fn session_context(&self, key: Key) -> Context {
-        self.session.as_ref().and_then(|seen| seen.get(&key)).cloned().unwrap_or_default()
-    }
-
-    fn succeed(&mut self, env: &mut ClientEnv<'_>, good: Good) {
+    fn succeed(&mut self, env: &mut ClientEnv<'_>, reply: Reply) {
         let Some(underway) = self.underway.take() else { return };
-        let key = underway.intent.key;
-        let seen = match &good {
-            Good::Read { siblings, .. } => siblings.context(),
-            Good::Written { context } => context,
-            Good::Changed(changed) => &changed.seen,
+        let (Intent { key, what, .. }, index) = (&underway.intent, underway.index);
+        let seen = match &reply {
+            Reply::Read(read, _) => Some(&read.context),
+            Reply::Write(WriteReply { session, context, .. }) | Reply::Change(ChangeReply { session, context, .. }) => {
+                session.as_ref().or(Some(context))
+            }
+            _ => None,
         };
-        if let Some(session) = &mut self.session {
-            session.entry(key).or_default().merge(seen);
+        if let (Some(session), Some(seen)) = (&mut self.session, seen) {
+            session.insert(*key, seen.clone());
         }
-        let mut ended = Ended::Succeeded;
-        match good {
-            Good::Read { siblings, token } => self.has_read(env, &underway, &siblings, token),
-            Good::Written { context } => {
-                env.recorder.end(env.now, underway.index, Ending::Ok);
-                if let Doing::Write { body, .. } = &underway.intent.what {
-                    self.has_written(key, body, context, None);
-                }
+        let ended = match (reply, what) {
+            (Reply::Read(ReadReply { siblings, context, token, .. }, _), _) => {
+                let values = values(&siblings);
+                env.recorder.read(env.now, index, &values, token.map(|token| (token, opened(&context))));
+                self.read.insert(*key, Known { context: Some(context), values, token });
+                Ended::Succeeded
             }
-            Good::Changed(changed) => {
-                env.recorder.changed(env.now, underway.index, &changed);
-                if matches!(changed.decision, Decision::Conflict { .. }) {
-                    ended = Ended::Conflicted;
-                }
-                self.has_changed(key, &underway.intent.what, changed);
+            (Reply::Write(WriteReply { token: Some(token), result, context, .. }), _) => {
+                self.has_changed(env, &underway, Changed::Applied { result }, token, context)
             }
-        }
+            (Reply::Write(written), Doing::Write { body, .. }) => {
+                env.recorder.end(env.now, index, Ending::Ok);
+                self.has_written(*key, body, written.context, None);
+                Ended::Succeeded
+            }
+            (Reply::Change(it), _) => self.has_changed(env, &underway, it.changed, it.token, it.context),
+            (Reply::Outcome(OutcomeReply::Applied { token: Some(token), result }), _) => {
+                env.recorder.changed(env.now, index, &Changed::Applied { result }, token);
+                // The answer has no context: no session sees the change.
+                if self.session.is_some() {
+                    env.recorder.without_session(index);
+                }
+                Ended::Succeeded
+            }
+            (Reply::Outcome(OutcomeReply::NotApplied(_)), _) => {
+                env.recorder.end(env.now, index, Ending::Fail);
+                Ended::Failed(Outcome::NotApplied)
+            }
+            (Reply::Outcome(_), _) => Ended::Failed(Outcome::Unknown),
+            (reply, _) => unreachable!("{reply:?} does not answer {what:?}"),
+        };
         self.release(env, &underway);
         env.actions.push(ClientAction::Done(ended));
     }
 
-    fn has_read(&mut self, env: &mut ClientEnv<'_>, underway: &Underway, siblings: &Siblings, token: Option<Token>) {
-        env.recorder.read(env.now, underway.index, siblings, token);
-        let values = siblings.visible().iter().filter_map(|(_, version)| version.value().cloned()).collect();
-        self.read.insert(underway.intent.key, Known { context: siblings.context().clone(), values, token });
-    }
-
     /// The context of a write can be used for the next one, as that of a read can.
-    fn has_written(&mut self, key: Key, body: &Body, context: Context, token: Option<Token>) {
+    fn has_written(&mut self, key: Key, body: &Body, context: SealedContext, token: Option<Token>) {
         if self.random.chance(800) {
             let values = body.value().cloned().into_iter().collect();
-            self.read.insert(key, Known { context, values, token });
+            self.read.insert(key, Known { context: Some(context), values, token });
         }
     }
 
-    fn has_changed(&mut self, key: Key, what: &Doing, Changed { decision, context, .. }: Changed) {
+    fn has_changed(
+        &mut self,
+        env: &mut ClientEnv<'_>,
+        underway: &Underway,
+        changed: Changed,
+        token: Token,
+        context: SealedContext,
+    ) -> Ended {
+        env.recorder.changed(env.now, underway.index, &changed, token);
+        let (key, seen) = (underway.intent.key, opened(&context));
+        let ended = if matches!(changed, Changed::Conflict { .. }) { Ended::Conflicted } else { Ended::Succeeded };
+        let (session, dot) = (self.session.as_ref(), Dot { actor: Actor::Chain(token.inc), n: token.seq });
+        if ended == Ended::Succeeded && dot.n > 0 && session.is_some_and(|seen| !opened(&seen[&key]).covers(dot)) {
+            env.recorder.not_in_session.push((underway.index, dot));
+        }
         // What was decided earlier may have been replaced.
-        let (Doing::Change { change, .. }, false) = (what, context.is_empty()) else { return };
-        match (decision, change.without_fence()) {
+        let (Doing::Change { change, .. }, false) = (&underway.intent.what, seen.is_empty()) else { return ended };
+        env.recorder.answered.push((underway.index, seen));
+        match (changed, change.without_fence()) {
             // It says whether there was a value, and not which.
             (_, Change::Modify(Function::Expire(_))) => {}
-            (Decision::Applied { token, result: Some(result) }, _) => {
+            (Changed::Applied { result: Some(result) }, _) => {
                 self.has_written(key, &Body::Value(result), context, Some(token));
             }
-            (Decision::Applied { token, .. }, Change::Write(body) | Change::Cas { body, .. }) => {
+            (Changed::Applied { .. }, Change::Write(body) | Change::Cas { body, .. }) => {
                 self.has_written(key, body, context, Some(token))
             }
-            (Decision::Conflict { token, current: Some(values), .. }, _) => {
-                self.read.insert(key, Known { context, values, token: Some(token) });
+            (Changed::Conflict { current: Some(values), .. }, _) => {
+                self.read.insert(key, Known { context: Some(context), values, token: Some(token) });
             }
             _ => {}
         }
+        ended
     }
 
     fn fail(&mut self, env: &mut ClientEnv<'_>, gave_up: &GaveUp) {
@@ -510,8 +533,8 @@ impl Client {
                 Ended::Unanswered
             }
             // A coordinator that only could not settle it says nothing of the change.
-            Doing::Settle(_) if refused != Some(&Reason::Settled) => Ended::Failed(Outcome::Unknown),
-            Doing::Write { .. } | Doing::Change { .. } | Doing::Settle(_) => {
+            Doing::Settle(_) => Ended::Failed(Outcome::Unknown),
+            Doing::Write { .. } | Doing::Change { .. } => {
                 let ending = if outcome == Outcome::NotApplied { Ending::Fail } else { Ending::Unknown };
                 env.recorder.end(env.now, underway.index, ending);
                 Ended::Failed(outcome)
@@ -519,7 +542,7 @@ impl Client {
         };
         self.settles = false;
         if let (Doing::Change { .. }, Outcome::Unknown, Some(op)) = (&underway.intent.what, outcome, underway.op) {
-            self.unknown = Some(Unsettled { key: underway.intent.key, op, index: underway.index });
+            self.unknown = Some(Unsettled { key: underway.intent.key, op, index: underway.index, settle: true });
             self.settles = self.random.chance(env.options.client.settle_permille);
         }
         // A later operation of its lane would settle it, too.

@@ -5,7 +5,7 @@
 //! | here | stands in for |
 //! |---|---|
 //! | `executor`, `runtime` | tokio, under the node's tasks |
-//! | `coordinator`, `forward`, `replica`, `watch` | the calls of clients and peers, and timers |
+//! | `service`, `coordinator`, `replica`, `watch` | the calls of clients and peers, and timers |
 //! | `host`, `durable` | RocksDB and the group commit |
 //! | `peers` | connections: their hello and heartbeats |
 //! | `chain` | nothing: it watches proposers for the judge |
@@ -14,11 +14,11 @@ mod chain;
 mod coordinator;
 mod durable;
 mod executor;
-mod forward;
 mod host;
 mod peers;
 mod replica;
 mod runtime;
+mod service;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,19 +29,18 @@ use std::task::Waker;
 use futures::channel::oneshot;
 use quorate_anti_entropy::Trees;
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::layout::{Layout, Placed};
+use quorate_node::layout::{Layout, LayoutChange, Placed};
 use quorate_node::ledger::Blocks;
-use quorate_node::question::{Answer, Question, RangeRequest};
-use quorate_node::runtime::{Runtime, StoredPart};
-use quorate_node::tasks::{compare, finish, hints, layouts, scan, serve, transactions};
+use quorate_node::question::{Answer, Question};
+use quorate_node::runtime::StoredPart;
+use quorate_node::tasks::{compare, finish, hints, layouts, serve, transactions};
 use quorate_node::watch::Watched;
-use quorate_node::{Clock, Ledger, Moment, Records, Request, WriteSeq, moves};
+use quorate_node::{Clock, Ledger, Moment, Records, WriteSeq, moves};
 use quorate_protocol::chain::message::ChainReply;
-use quorate_protocol::chain::{Ballot, Ballots, Confirmed, Past};
+use quorate_protocol::chain::{Ballot, Ballots, Past};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::runs::{Position, Run, RunId, Runs, Sighting};
@@ -53,18 +52,17 @@ use quorate_ring::{NodeId, RingEpoch};
 use self::coordinator::Operations;
 pub(crate) use self::durable::Waiter;
 use self::executor::Executor;
-use self::forward::Forwarded;
 use self::peers::Peer;
+use self::service::Forwarded;
 use self::watch::Listener;
 pub(crate) use self::watch::Watching;
+use crate::call::Call;
 use crate::census::Sight;
 use crate::clock::Monotonic;
 use crate::disk::{Change, Disk, NodeRecord};
-use crate::message::{Address, BUCKET, Identity, JobCall, Key, Message, Payload, Sender, Ticket};
+use crate::message::{Address, Identity, Key, Message, Payload, Sender, Ticket};
 use crate::options::Options;
 use crate::random::Random;
-use crate::scan::{Page, PageCall};
-use crate::teller::{Did, Job};
 
 /// How often nodes tell each other that they live, in microseconds.
 pub(crate) const HEARTBEAT_MICROS: u64 = 500_000;
@@ -114,7 +112,7 @@ pub(crate) enum Alarm {
         timer: Timer,
     },
     /// The time of a write that was handed on is up.
-    Forwarded(u64),
+    Forwarded(Box<Call>),
     /// A task has slept.
     Task(Waker),
     /// The time for the answer to a task's question is up.
@@ -202,10 +200,12 @@ struct Process {
     coordinator: Option<Operations>,
     /// What operations are to hear then.
     inbox: VecDeque<(u64, Input)>,
-    forwarded: BTreeMap<u64, Forwarded>,
+    /// Where the write that was just begun has to go instead, and how many replicas it needs.
+    forward: Option<(NodeId, u8)>,
+    forwarded: BTreeMap<Call, Forwarded>,
+    /// Counts them.
+    forwards: u64,
     ballots: Option<Ballots>,
-    /// Operations that their clients have confirmed.
-    confirmed: Confirmed,
     /// Up to this ballot the process before may have promised, for any key.
     promise_floor: Ballot,
     peers: BTreeMap<NodeId, Peer>,
@@ -348,6 +348,14 @@ impl Node {
         self.spawn(async move |node| _ = compare::with(node, peer).await);
     }
 
+    /// An operator asks for a change.
+    pub(crate) fn change_layout(&mut self, change: LayoutChange) {
+        let epoch = self.layout.epoch();
+        self.spawn(async move |node| {
+            drop(layouts::change(node, (&change, epoch), async |_, _| true, async |_| ()).await)
+        });
+    }
+
     /// Somebody wants this layout next.
     pub(crate) fn want(&mut self, next: Layout) {
         self.spawn(async move |node| drop(layouts::agree(node, Some(&next)).await));
@@ -471,7 +479,7 @@ impl Node {
     /// A message has arrived.
     pub(crate) fn receive(&mut self, env: &mut Env<'_>, message: Box<Message>) {
         let (Address::Node(from), Some(sender)) = (message.from, &message.sender) else {
-            return self.dispatch(env, *message);
+            return self.dispatch(env, *message, None);
         };
         let is_greeted = !matches!(message.payload, Payload::Broken | Payload::NotYou { .. });
         if is_greeted {
@@ -484,28 +492,28 @@ impl Node {
         // A forwarded write and its answer carry no layout.
         let has_layout = is_greeted && !matches!(message.payload, Payload::Call { .. } | Payload::Answer { .. });
         if !has_layout || sender.layout.epoch() <= self.process.acts_by {
-            return self.dispatch(env, *message);
+            return self.dispatch(env, *message, None);
         }
         let layout = Arc::clone(&sender.layout);
         self.spawn(async move |node| {
-            // A node that cannot learn the layout serves no request by it, but takes the answers to its own.
-            let is_request = matches!(message.payload, Payload::Replica { .. } | Payload::Question(..));
-            if layouts::learn(node, &layout).await.is_ok() || !is_request {
-                node.with(|node, env| node.dispatch(env, *message));
-            }
+            let refusal = serve::hear(node, from, &layout).await.err();
+            node.with(|node, env| node.dispatch(env, *message, refusal));
         });
     }
 
-    fn dispatch(&mut self, env: &mut Env<'_>, message: Message) {
+    /// Hands a message on. What a peer asks in it may meet a `refusal`, or full queues.
+    fn dispatch(&mut self, env: &mut Env<'_>, message: Message, refusal: Option<Refusal>) {
+        let refusal = refusal.or(self.is_overloaded.then_some(Refusal::Overloaded));
         match message.payload {
-            Payload::Call { call, request } => self.call(env, call, request, matches!(message.from, Address::Node(_))),
-            Payload::Confirmed { client, confirmed } => self.process.confirmed.hear(client, &confirmed),
-            Payload::Answer { call, answer } => self.forward_answered(env, call, Ok(*answer)),
-            Payload::NobodyThere { call } => self.forward_answered(env, call, Err(NoAnswer::NobodyThere)),
-            Payload::CallLost { call } => self.forward_answered(env, call, Err(NoAnswer::Broken)),
-            Payload::Replica { ticket, key, deadline, request } => {
-                self.replica(env, message.from, ticket, key, deadline, request)
-            }
+            Payload::Call { call, request } => self.call(call, request),
+            Payload::Confirmed { client, confirmed } => self.handle().tasks.confirm(client, &confirmed),
+            Payload::Answer { call, answer } => self.forward_ended(call, Ok(*answer)),
+            Payload::NobodyThere { call } => self.forward_ended(call, Err(NoAnswer::NobodyThere)),
+            Payload::CallLost { call } => self.forward_ended(call, Err(NoAnswer::Broken)),
+            Payload::Replica { ticket, key, deadline, request } => match refusal {
+                Some(it) => self.send(env, message.from, Payload::Reply { ticket, reply: ReplicaReply::Refused(it) }),
+                None => self.replica(env, message.from, ticket, key, deadline, request),
+            },
             Payload::Reply { ticket, reply } => {
                 let Address::Node(from) = message.from else { return };
                 if ticket.is_awaited && ticket.boot == self.identity().boot {
@@ -517,30 +525,27 @@ impl Node {
                 self.change_vouching(env, |vouching| vouching.heard(from, false));
             }
             Payload::NotYou { .. } => {}
-            Payload::Question(ticket, question) => self.answer(message.from, ticket, question),
+            Payload::Question(ticket, question) => match refusal {
+                Some(refusal) => self.send(env, message.from, Payload::Response(ticket, Answer::Refused(refusal))),
+                None => self.answer(message.from, ticket, question),
+            },
             Payload::Response(ticket, answer) => {
                 if let Some(at) = self.process.asked.iter().position(|asked| asked.ticket == ticket) {
                     // A scan may have ended without it.
                     let _ = self.process.asked.remove(at).answer.send(Ok(answer));
                 }
             }
-            Payload::Scan(call) => self.scan(env, *call),
             Payload::Watching(Watching::Ask(number, since)) => {
-                self.asked_for_news(env, message.from, number, since);
+                self.asked_for_news(message.from, number, since);
             }
-            Payload::Job(call) => self.work_for_teller(env, *call),
-            Payload::Watching(Watching::News(..)) | Payload::Page(..) | Payload::Did(..) => {}
-            Payload::Broken | Payload::Heartbeat { .. } | Payload::Vouch => {}
+            Payload::Broken | Payload::Heartbeat { .. } | Payload::Vouch | Payload::Watching(Watching::News(..)) => {}
         }
     }
 
     fn answer(&mut self, to: Address, ticket: Ticket, question: Question) {
-        let (Address::Node(peer), is_overloaded) = (to, self.is_overloaded) else { return };
+        let Address::Node(peer) = to else { return };
         self.spawn(async move |node| {
-            let answer = match is_overloaded {
-                true => Answer::Refused(Refusal::Overloaded),
-                false => serve::answer(node, peer, question).await,
-            };
+            let answer = serve::answer(node, peer, question).await;
             node.with(|node, env| node.send(env, to, Payload::Response(ticket, answer)));
         });
     }
@@ -550,53 +555,11 @@ impl Node {
         self.process.asked.extract_if(.., |asked| which(asked)).for_each(|asked| _ = asked.answer.send(Err(why)));
     }
 
-    fn scan(&mut self, env: &Env<'_>, call: PageCall) {
-        let PageCall { client, number, level, range, with_values, keys_max, micros_left } = call;
-        let (partitions, deadline) =
-            (Key::of_clients(env.options).map(Key::partition).collect(), env.now.after(micros_left));
-        let request = RangeRequest { epoch: self.epoch(), bucket: BUCKET, partitions, range, with_values, keys_max };
-        self.spawn(async move |node| {
-            let page = scan::page(node, request, (level, false), deadline, |_| Ok(())).await.map(Page::of);
-            node.with(|node, env| node.send(env, Address::Client(client), Payload::Page(number, Box::new(page))));
-        });
-    }
-
-    fn work_for_teller(&mut self, env: &Env<'_>, JobCall { call, job, micros_left }: JobCall) {
-        let deadline = env.now.after(micros_left);
-        let admitted = match job {
-            Job::Plain(request) => self.admit(env, request).map(Job::Plain),
-            job => self.takes_requests().map(|()| job),
-        };
-        self.spawn(async move |node| {
-            let answer =
-                |did| node.with(|node, env| node.send(env, Address::Client(call.0), Payload::Did(call, Box::new(did))));
-            match admitted {
-                Err(reason) => answer(Err(Failure::refused(reason))),
-                Ok(Job::Commit(commit)) => {
-                    let (id, keys) = (commit.transaction.id, &commit.transaction.keys);
-                    if let Err(failure) = transactions::check(node, id, keys, &commit.parts) {
-                        return answer(Err(failure));
-                    }
-                    // Some clients ask for it.
-                    let until_written = id.seq.is_multiple_of(8);
-                    transactions::commit(node, &commit, deadline, until_written, |it| answer(it.map(Did::Commit)))
-                        .await;
-                }
-                Ok(Job::Settle(it)) => {
-                    answer(transactions::outcome(node, (it.id, &it.keys), deadline).await.map(Did::Settle))
-                }
-                Ok(Job::Plain(Request { key, level, what, .. })) => {
-                    answer(node.coordinate(Request { key: key.stored(), level, deadline, what }).await.map(Did::Plain));
-                }
-            }
-        });
-    }
-
     /// Something that this node wanted to be woken for.
     pub(crate) fn wake(&mut self, env: &mut Env<'_>, alarm: Alarm) {
         match alarm {
             Alarm::Operation { number, timer } => self.feed(env, number, Input::Timer(timer)),
-            Alarm::Forwarded(number) => self.forward_ended(env, number, Err(NoAnswer::TimedOut)),
+            Alarm::Forwarded(call) => self.forward_ended(*call, Err(NoAnswer::TimedOut)),
             Alarm::Task(waker) => waker.wake(),
             Alarm::Question => self.give_up(NoAnswer::TimedOut, |asked| asked.until <= env.now),
             Alarm::Heartbeat => self.heartbeat(env),

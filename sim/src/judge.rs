@@ -129,6 +129,7 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
     judged.violations.extend(expired);
     judged.violations.extend(lock::judge(recorder));
     judged.violations.extend(chain::unseen(recorder, &|index| recorder.lost.contains(&index)));
+    judged.violations.extend(chain::not_in_session(recorder));
     Judged { facts, ..judged }
 }
 

@@ -36,6 +36,7 @@
 //!
 //! Sources: FoundationDB (SIGMOD'21) §4; TigerBeetle's VOPR; Groce et al., *Swarm Testing* (ISSTA'12).
 
+mod call;
 pub mod campaign;
 mod census;
 mod client;

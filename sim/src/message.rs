@@ -3,25 +3,22 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_anti_entropy::Part;
 use quorate_node::layout::{Group, Layout, Placed};
 use quorate_node::question::{Answer, Calls, Question};
 use quorate_node::runtime::StoredPart;
-use quorate_node::{StorageKey, What, register};
-use quorate_protocol::chain::operation::Decision;
-use quorate_protocol::chain::state::{Expect, Function};
-use quorate_protocol::chain::{self, Confirmation, Token};
+use quorate_node::{StorageKey, register};
+use quorate_protocol::chain::Confirmation;
 use quorate_protocol::outcome::Failure;
-use quorate_protocol::replica::{ReplicaReply, ReplicaRequest, Seen};
+use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::runs::{Position, RunId, Runs};
-use quorate_protocol::session::attempts::Sending;
-use quorate_protocol::{Attempt, Body, BootId, BucketId, ClientId, Context, Siblings, Tick};
+use quorate_protocol::{BootId, BucketId, ClientId, Tick};
 use quorate_ring::{NodeId, PartitionId};
 
+use crate::call::{Call, Doing, Reply, Request, ShortId, Shown};
 use crate::driver::Watching;
 use crate::options::Options;
-use crate::scan::{Page, PageCall};
-use crate::teller::{Did, Job, ShortId};
 
 /// Who sends or receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -63,6 +60,11 @@ impl Key {
     pub(crate) fn all(options: &Options) -> impl Iterator<Item = Self> + use<> {
         let has_register = options.has_moves;
         Self::of_clients(options).chain(has_register.then_some(Self::REGISTER))
+    }
+
+    /// As clients name it.
+    pub(crate) fn name(self) -> Bytes {
+        Bytes::copy_from_slice(self.stored().key())
     }
 
     /// Where its record lies.
@@ -143,65 +145,6 @@ pub(crate) struct Sender {
     pub(crate) layout: Arc<Layout>,
 }
 
-/// Which request an answer belongs to, as its issuer counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Call {
-    pub(crate) issuer: Address,
-    /// The issuer's boot, if it is a node: answers to a dead process are dropped.
-    pub(crate) boot: BootId,
-    pub(crate) operation: u64,
-    pub(crate) sending: Sending,
-}
-
-/// What a client wants.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Request {
-    pub(crate) asked: quorate_node::Request<Key>,
-    /// An earlier operation of the same client that need not be remembered any more.
-    pub(crate) confirmed: Option<Confirmation>,
-}
-
-/// A coordinator's good answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Good {
-    /// `token` is the version, if the level has versions.
-    Read {
-        siblings: Siblings,
-        token: Option<Token>,
-    },
-    Written {
-        context: Context,
-    },
-    Changed(Changed),
-}
-
-impl Good {
-    /// As clients are told here: without receipts, and with contexts as they are.
-    pub(crate) fn of(answer: quorate_node::Good) -> Result<Self, Failure> {
-        use quorate_node::Good::{Decided, Read, State, Written};
-        Ok(match answer {
-            Read(read) => Self::Read { siblings: read.siblings, token: None },
-            State { state, .. } => Self::Read { token: Some(state.token()), siblings: state.siblings },
-            Written(written) => Self::Written { context: written.context },
-            Decided(done) => {
-                done.failure().map_or(Ok(()), Err)?;
-                let seen = done.state.siblings.context().clone();
-                Self::Changed(Changed { decision: done.decision, context: done.context, seen })
-            }
-        })
-    }
-}
-
-/// What became of a change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Changed {
-    pub(crate) decision: Decision,
-    /// What the change had seen, and itself; nothing if it was found to have been decided earlier.
-    pub(crate) context: Context,
-    /// What its client has seen now.
-    pub(crate) seen: Context,
-}
-
 /// Which operation or question an answer is for, at the node that asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Ticket {
@@ -209,15 +152,6 @@ pub(crate) struct Ticket {
     pub(crate) number: u64,
     /// Whether anybody is to hear the answer.
     pub(crate) is_awaited: bool,
-}
-
-/// What a teller wants.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct JobCall {
-    /// The teller, and which of its wishes this is.
-    pub(crate) call: (u8, u64),
-    pub(crate) job: Job,
-    pub(crate) micros_left: u64,
 }
 
 /// Large ones are boxed: a heartbeat would be as large, and is copied several times.
@@ -236,7 +170,7 @@ pub(crate) enum Payload {
     /// To whoever called.
     Answer {
         call: Call,
-        answer: Box<Result<Good, Failure>>,
+        answer: Box<Result<Reply, Failure>>,
     },
     /// The call found nobody listening.
     NobodyThere {
@@ -260,14 +194,6 @@ pub(crate) enum Payload {
     Question(Ticket, Question),
     /// To that task.
     Response(Ticket, Answer),
-    /// From whoever scans.
-    Scan(Box<PageCall>),
-    /// To whoever scans, see [`PageCall::number`].
-    Page((usize, u64), Box<Result<Page, Failure>>),
-    /// From a teller.
-    Job(Box<JobCall>),
-    /// To a teller, see [`JobCall::call`].
-    Did((u8, u64), Box<Result<Did, Failure>>),
     /// About keys that somebody follows.
     Watching(Watching),
     /// The connection to the sender broke.
@@ -297,10 +223,7 @@ impl Payload {
 
     /// Whether the network never repeats it. Whoever sends a request again says so, as with a real connection.
     pub(crate) fn is_sent_once(&self) -> bool {
-        matches!(
-            self,
-            Self::Call { .. } | Self::Job(_) | Self::Question(_, Question::Propose(_)) | Self::Heartbeat { .. }
-        )
+        matches!(self, Self::Call { .. } | Self::Question(_, Question::Propose(_)) | Self::Heartbeat { .. })
     }
 
     /// Whether nodes send it of themselves, so often that no trace shows it.
@@ -326,28 +249,13 @@ impl Payload {
 
     /// When whoever asks stops waiting. No two clocks show the same, so on its way a message says how long that is.
     pub(crate) fn deadline(&mut self) -> Option<&mut Tick> {
-        match self {
-            Self::Call { request, .. } => Some(&mut request.asked.deadline),
-            Self::Replica { deadline, .. } => Some(deadline),
-            _ => None,
-        }
+        if let Self::Replica { deadline, .. } = self { Some(deadline) } else { None }
     }
 
-    /// The last moment at which an eventual write may begin.
-    pub(crate) fn begin_by(&mut self) -> Option<&mut Tick> {
-        match self {
-            Self::Call { request, .. } => match &mut request.asked.what {
-                What::Write { begin_by, .. } | What::Edit { begin_by, .. } => begin_by.as_mut(),
-                What::Read { .. } | What::Change { .. } | What::Own(_) => None,
-            },
-            _ => None,
-        }
-    }
-
-    /// Whether it asks for an eventual write.
-    pub(crate) fn is_eventual_write(&self) -> bool {
-        let Self::Call { request, .. } = self else { return false };
-        matches!(request.asked.what, What::Write { begin_by: Some(_), .. })
+    /// The last moment at which an eventual write may begin, if it asks for one.
+    pub(crate) fn begin_by(&mut self) -> Option<&mut u64> {
+        let Self::Call { request, .. } = self else { return None };
+        if let Request::Write(write) = &mut **request { write.begin_by.as_mut() } else { None }
     }
 }
 
@@ -369,35 +277,23 @@ impl fmt::Display for Message {
 impl fmt::Display for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Call { call, request } => write!(f, "{request} {call}"),
+            Self::Call { call, request } => write!(f, "{request}{call}"),
             Self::Confirmed { confirmed, .. } => {
                 f.write_str("confirmed")?;
-                confirmed.iter().try_for_each(|confirmation| write!(f, " {}", ShownConfirmation(*confirmation)))
+                confirmed.iter().try_for_each(|it| write!(f, " {}.{}", it.lane, it.seq))
             }
             Self::Answer { call, answer } => match &**answer {
-                Ok(good) => write!(f, "{good} {call}"),
-                Err(failure) => write!(f, "failed: {}, {} {call}", failure.reason, failure.outcome),
+                Ok(good) => write!(f, "{good}{call}"),
+                Err(failure) => write!(f, "failed: {}, {}{call}", failure.reason, failure.outcome),
             },
-            Self::NobodyThere { call } => write!(f, "nobody there {call}"),
-            Self::CallLost { call } => write!(f, "connection lost {call}"),
+            Self::NobodyThere { call } => write!(f, "nobody there{call}"),
+            Self::CallLost { call } => write!(f, "connection lost{call}"),
             Self::Replica { ticket, key, request, .. } => write!(f, "{key} {request} op={}", ticket.number),
             Self::Reply { ticket, reply } => write!(f, "{} op={}", show_reply(reply), ticket.number),
             Self::Broken => f.write_str("connection broke"),
             Self::Heartbeat { hears_you, .. } => write!(f, "beat{}", if *hears_you { "" } else { ", not hearing you" }),
             Self::Question(_, question) => f.write_str(&show_question(question)),
             Self::Response(_, answer) => f.write_str(&show_answer(answer)),
-            Self::Scan(call) => {
-                write!(f, "scan from {} at {}", or(call.range.after.as_deref(), "the start"), call.level)
-            }
-            Self::Page(_, page) => match &**page {
-                Ok(page) => page.fmt(f),
-                Err(failure) => write!(f, "no page: {failure}"),
-            },
-            Self::Job(call) => call.job.fmt(f),
-            Self::Did(_, did) => match &**did {
-                Ok(did) => did.fmt(f),
-                Err(failure) => write!(f, "failed: {}, {}", failure.reason, failure.outcome),
-            },
             Self::Watching(Watching::Ask(question, since)) => write!(f, "news? {question} since {since:?}"),
             Self::Watching(Watching::News(question, news)) => {
                 write!(f, "news {question}")?;
@@ -407,12 +303,6 @@ impl fmt::Display for Payload {
             Self::Vouch => f.write_str("accepts you"),
             Self::NotYou { yours } => write!(f, "you lack what {} had", yours.node),
         }
-    }
-}
-
-impl fmt::Display for Call {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "({}#{}.{})", self.issuer, self.operation, self.sending.0)
     }
 }
 
@@ -480,154 +370,6 @@ fn list<T>(items: &[T], show: impl Fn(&T) -> String) -> String {
 }
 
 /// The name of a key, if there is one.
-fn or(key: Option<&[u8]>, otherwise: &str) -> String {
+pub(crate) fn or(key: Option<&[u8]>, otherwise: &str) -> String {
     key.map_or(otherwise.to_owned(), |key| Key::named(key).to_string())
-}
-
-impl fmt::Display for Request {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { asked: quorate_node::Request { key, level, what, .. }, confirmed } = self;
-        if let Some(confirmation) = confirmed {
-            write!(f, "confirmed {}, ", ShownConfirmation(*confirmation))?;
-        }
-        match what {
-            What::Read { .. } => write!(f, "get {key} at {level}"),
-            What::Own(change) => write!(f, "{} {key}", Doing(change)),
-            What::Write { body: Body::Tombstone, attempt, seen, .. } => {
-                write!(f, "delete {key} at {level}{}{}", Retry(*attempt), Saw(seen))
-            }
-            What::Write { body, attempt, seen, .. } => {
-                write!(f, "put {key} {} at {level}{}{}", Putting(body), Retry(*attempt), Saw(seen))
-            }
-            What::Edit { attempt, command, .. } => write!(f, "{command:?} {key} at {level}{}", Retry(*attempt)),
-            What::Change { attempt, change, .. } => write!(f, "{} {key} at {level}{}", Doing(change), Retry(*attempt)),
-        }
-    }
-}
-
-/// An operation's place on its lane.
-struct ShownConfirmation(Confirmation);
-
-impl fmt::Display for ShownConfirmation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.0.lane, self.0.seq)
-    }
-}
-
-/// A value, and whether it expires.
-struct Putting<'a>(&'a Body);
-
-impl fmt::Display for Putting<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0.value().map_or(&[][..], |value| value).escape_ascii())?;
-        if self.0.expires_ms().is_some() { f.write_str(" for a while") } else { Ok(()) }
-    }
-}
-
-struct Doing<'a>(&'a chain::Change);
-
-impl fmt::Display for Doing<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            chain::Change::Identity => f.write_str("settle what there is of"),
-            chain::Change::Settle => f.write_str("settle"),
-            chain::Change::Vote(..) => f.write_str("vote"),
-            chain::Change::Poll => f.write_str("poll"),
-            chain::Change::Outcome { is_committed } => f.write_str(if *is_committed { "commit" } else { "abort" }),
-            chain::Change::Modify(Function::Log(change)) => write!(f, "{change:?}"),
-            chain::Change::Modify(Function::Edit(commands)) => write!(f, "{commands:?}"),
-            chain::Change::Fenced { fence, change } => write!(f, "{} under {fence}", Self(change)),
-            chain::Change::End { .. } => f.write_str("end the chain of"),
-            chain::Change::Write(Body::Tombstone) => f.write_str("delete"),
-            chain::Change::Write(body) => write!(f, "put {}", Putting(body)),
-            chain::Change::Cas { expect, body } => {
-                match expect {
-                    Expect::Token(token) => write!(f, "cas {token}")?,
-                    Expect::Absent => f.write_str("cas absent")?,
-                    Expect::Value(value) => write!(f, "cas {}", value.escape_ascii())?,
-                }
-                match body {
-                    body @ (Body::Value(_) | Body::Expiring { .. } | Body::Typed(_)) => {
-                        write!(f, " to {}", Putting(body))
-                    }
-                    Body::Tombstone => f.write_str(" to absent"),
-                }
-            }
-            chain::Change::Modify(Function::Increment(by)) => write!(f, "increment by {by}"),
-            chain::Change::Modify(Function::Append(tail)) => write!(f, "append {}", tail.escape_ascii()),
-            chain::Change::Modify(Function::SetIfGreater(than)) => write!(f, "set if greater {than}"),
-            chain::Change::Modify(Function::Expire(None)) => f.write_str("persist"),
-            chain::Change::Modify(Function::Expire(Some(_))) => f.write_str("expire"),
-        }
-    }
-}
-
-struct Retry(Attempt);
-
-impl fmt::Display for Retry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_retry() { write!(f, ", attempt {}", self.0.0) } else { Ok(()) }
-    }
-}
-
-struct Saw<'a>(&'a Seen);
-
-impl fmt::Display for Saw<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Seen::Context(context) => write!(f, " having seen {context}"),
-            Seen::Blind => f.write_str(" blindly"),
-            Seen::Nothing => f.write_str(" beside all others"),
-        }
-    }
-}
-
-impl fmt::Display for Good {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Read { siblings, token } => {
-                let visible = siblings.visible();
-                f.write_str(if visible.is_empty() { "holds nothing" } else { "holds" })?;
-                for (dot, version) in visible {
-                    let value = version.value().map(|value| value.escape_ascii().to_string()).unwrap_or_default();
-                    write!(f, " {value} ({dot})")?;
-                }
-                write!(f, " {}", siblings.context())?;
-                token.map_or(Ok(()), |token| write!(f, " version {token}"))
-            }
-            Self::Written { context } => write!(f, "written {context}"),
-            Self::Changed(changed) => changed.fmt(f),
-        }
-    }
-}
-
-impl fmt::Display for Changed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Shown(&self.decision).fmt(f)
-    }
-}
-
-struct Shown<'a>(&'a Decision);
-
-impl fmt::Display for Shown<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            Decision::Voted { token, .. } => write!(f, "yes, for version {token}"),
-            Decision::Applied { token, result } => {
-                write!(f, "applied, version {token}")?;
-                result.as_ref().map_or(Ok(()), |result| write!(f, ", result {}", result.escape_ascii()))
-            }
-            Decision::Conflict { token, current, recorded } => {
-                write!(f, "conflict{} at version {token}", if *recorded { "" } else { ", unrecorded," })?;
-                let current = current.as_deref().unwrap_or_default();
-                current.iter().try_for_each(|value| write!(f, " {}", value.escape_ascii()))
-            }
-            Decision::Inapplicable { why, .. } => why.fmt(f),
-            Decision::Settled => f.write_str("settled"),
-            Decision::Superseded => f.write_str("superseded"),
-            Decision::TooOld { .. } => f.write_str("too old"),
-            Decision::TooNew => f.write_str("too new"),
-            Decision::Crowded => f.write_str("crowded"),
-        }
-    }
 }

@@ -54,6 +54,8 @@ pub(crate) struct Recorder {
     by_version: BTreeSet<Index>,
     /// What the answers of linearizable operations had seen.
     pub(crate) answered: Vec<(Index, Context)>,
+    /// Linearizable changes that are missing in their session afterwards, each with its dot.
+    pub(crate) not_in_session: Vec<(Index, Dot)>,
     /// The operations that say when a value expires, with when that is; nothing if it is to stay.
     pub(crate) expiries: Vec<(Index, Option<u64>)>,
     /// Changes that came with a fencing token.
@@ -202,13 +204,13 @@ impl Recorder {
         }
     }
 
-    pub(super) fn seen(&mut self, siblings: &Siblings) -> Seen {
-        let mut values: Vec<ValueId> = siblings
-            .visible()
-            .iter()
-            .filter_map(|(_, version)| version.value())
-            .map(|value| self.value(value))
-            .collect();
+    /// An operation does not belong to its client's session after all: it gets a process of its own.
+    pub(crate) fn without_session(&mut self, index: Index) {
+        self.history.operations[index].process = 100_000 + index as u64;
+    }
+
+    pub(super) fn seen(&mut self, values: &[Bytes]) -> Seen {
+        let mut values: Vec<ValueId> = values.iter().map(|value| self.value(value)).collect();
         values.sort_unstable();
         values.dedup();
         match values.as_slice() {

@@ -5,16 +5,17 @@
 //! knows nothing of pages: it compares what was found with the history of the writes.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use bytes::Bytes;
 use quorate_checker::history::{Action, History, Nanos, Operation, Outcome};
 use quorate_checker::level::Promise;
-use quorate_node::range::{Range, ScanPage};
+use quorate_node::api::{ScanReply, ScanRequest};
+use quorate_node::range::Range;
 use quorate_protocol::{Level, Tick};
 
+use crate::call::values;
 use crate::judge::Violation;
-use crate::message::Key;
+use crate::message::{BUCKET, Key};
 use crate::options::Options;
 use crate::random::Random;
 use crate::recorder::{Index, Recorder};
@@ -24,45 +25,6 @@ pub(crate) const SCANNERS: usize = 2;
 
 /// Longest pause between two scans, in microseconds.
 const PAUSE_MICROS_MAX: u64 = 500_000;
-
-/// A page that is wanted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PageCall {
-    /// The client through which it is asked for.
-    pub(crate) client: u8,
-    /// Which scan, and which question of it.
-    pub(crate) number: (usize, u64),
-    pub(crate) level: Level,
-    pub(crate) range: Range,
-    pub(crate) with_values: bool,
-    pub(crate) keys_max: u32,
-    pub(crate) micros_left: u64,
-}
-
-/// What it shows: the values of each key, or nothing if the key could not be read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Page {
-    keys: Vec<(Bytes, Option<Vec<Bytes>>)>,
-    next: Option<Bytes>,
-}
-
-impl Page {
-    pub(crate) fn of(page: ScanPage) -> Self {
-        let values = |siblings: &quorate_protocol::Siblings| {
-            siblings.visible().into_iter().filter_map(|(_, version)| version.value().cloned()).collect()
-        };
-        let keys = page.keys.into_iter().map(|(key, found)| (key, found.ok().map(|found| values(&found.siblings))));
-        Self { keys: keys.collect(), next: page.next }
-    }
-}
-
-impl fmt::Display for Page {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("page")?;
-        self.keys.iter().try_for_each(|(key, _)| write!(f, " {}", Key::named(key)))?;
-        self.next.as_ref().map_or(Ok(()), |next| write!(f, ", go on behind {}", Key::named(next)))
-    }
-}
 
 /// A scan, from its first question to its last page.
 #[derive(Clone, Debug)]
@@ -112,8 +74,8 @@ impl Scanner {
         self.scan.is_some()
     }
 
-    /// What it asks next, of a node of its choice.
-    pub(crate) fn ask(&mut self, number: usize, client: u8, now: Tick, micros_left: u64) -> PageCall {
+    /// What it asks next, and the number of that question.
+    pub(crate) fn ask(&mut self, now: Tick, micros_left: u64) -> (ScanRequest, u64) {
         let (random, levels) = (&mut self.random, &self.levels);
         let scan = self.scan.get_or_insert_with(|| Scanned {
             level: random.pick(levels),
@@ -126,8 +88,9 @@ impl Scanner {
         });
         self.asked += 1;
         let range = Range { after: scan.after.clone(), ..Range::default() };
-        let (level, with_values, keys_max) = (scan.level, scan.with_values, scan.keys_max);
-        PageCall { client, number: (number, self.asked), level, range, with_values, keys_max, micros_left }
+        let (level, with_values, keys_max) = (Some(scan.level), scan.with_values, scan.keys_max);
+        let (bucket, partition, finishes) = (BUCKET, None, false);
+        (ScanRequest { bucket, range, partition, with_values, keys_max, level, finishes, micros_left }, self.asked)
     }
 
     /// Draws one of some nodes.
@@ -141,9 +104,11 @@ impl Scanner {
     }
 
     /// Takes a page. Returns the scan if that was its last one.
-    pub(crate) fn take(&mut self, now: Tick, page: Page) -> Option<Scanned> {
+    pub(crate) fn take(&mut self, now: Tick, page: ScanReply) -> Option<Scanned> {
         let scan = self.scan.as_mut()?;
-        scan.found.extend(page.keys.into_iter().map(|(key, values)| (Key::named(&key), values)));
+        scan.found.extend(
+            page.keys.into_iter().map(|it| (Key::named(&it.key), it.found.ok().map(|it| values(&it.siblings)))),
+        );
         scan.after = page.next;
         if scan.after.is_some() {
             return None;

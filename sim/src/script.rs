@@ -50,10 +50,10 @@ mod transcript;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_node::api::WriteContext;
 use quorate_node::layout::Membership;
 use quorate_protocol::chain::Change;
 use quorate_protocol::chain::state::{Expect, Function};
-use quorate_protocol::replica::Seen;
 use quorate_protocol::{Body, Level, Tick};
 use quorate_ring::NodeId;
 
@@ -272,12 +272,12 @@ impl Play {
         if self.written.insert(value.clone()) { Ok(Bytes::from(value)) } else { Err(Mistake::WrittenTwice { value }) }
     }
 
-    fn seen(&self, client: u8, sight: Sight) -> Result<Seen, Mistake> {
+    fn seen(&self, client: u8, sight: Sight) -> Result<WriteContext, Mistake> {
         match sight {
-            Sight::Blind => Ok(Seen::Blind),
-            Sight::Concurrent => Ok(Seen::Nothing),
+            Sight::Blind => Ok(WriteContext::Blind),
+            Sight::Concurrent => Ok(WriteContext::Concurrent),
             Sight::Context => match self.world.clients[&client].last_seen(KEY) {
-                Seen::Nothing => Err(Mistake::NothingSeen { client }),
+                WriteContext::Concurrent => Err(Mistake::NothingSeen { client }),
                 seen => Ok(seen),
             },
         }

@@ -7,28 +7,25 @@ mod log;
 mod types;
 
 use std::cell::RefCell;
-use std::fmt;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use quorate_node::outcome::OutcomeReply;
-use quorate_node::tasks::commit::{Commit, Resolution};
-use quorate_node::{Good, Request, What};
-use quorate_protocol::chain::Token;
-use quorate_protocol::chain::votes::{KeyName, Part, Transaction};
+use quorate_node::api::{CommitRequest, KeyPart, SettleRequest, WriteRequest};
+use quorate_protocol::chain::votes::{KeyName, Part};
+use quorate_protocol::chain::{Change, Token};
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::session::lanes::Lanes;
-use quorate_protocol::{Attempt, ClientId, Context, Level, OpId, Siblings, Tick};
+use quorate_protocol::{Attempt, ClientId, Level, OpId, Siblings, Tick};
 use quorate_ring::NodeId;
 
 pub(crate) use self::accounts::Accounts;
 pub(crate) use self::log::Logged;
 pub(crate) use self::types::Typed;
+use crate::call::{Mutation, Reply, Request, values};
 use crate::driver::WALL_BEGIN_MS;
 use crate::message::{BUCKET, Key};
 use crate::options::{Options, Traffic};
@@ -37,28 +34,11 @@ use crate::random::Random;
 /// How often a request is sent at most.
 const SENDINGS_MAX: u32 = 3;
 
-/// What a teller asks of a node.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Job {
-    Commit(Commit),
-    Settle(Arc<Transaction>),
-    /// An operation on one key. Its deadline is that of the job.
-    Plain(Request<Key>),
-}
-
-/// What the node answers.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Did {
-    Commit(Resolution),
-    Settle(OutcomeReply),
-    Plain(Good),
-}
-
 /// What a teller waits for.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a teller has few, and nearly all are jobs")]
+#[expect(clippy::large_enum_variant, reason = "a teller has few, and nearly all are requests")]
 pub(crate) enum Wish {
-    Answer(Job),
+    Answer(Request),
     Pause(u64),
 }
 
@@ -78,7 +58,7 @@ pub(crate) struct Desk {
     pub(crate) now: Tick,
     pub(crate) wish: Option<Wish>,
     /// What came of it: none in there if only time has passed.
-    pub(crate) heard: Option<Option<Result<Did, Failure>>>,
+    pub(crate) heard: Option<Option<Result<Reply, Failure>>>,
     pub(crate) random: Random,
     /// The only node to ask.
     pub(crate) via: Option<NodeId>,
@@ -98,7 +78,7 @@ pub(crate) struct Teller {
 }
 
 /// What is known of a request after its last sending.
-type Ending = Result<Did, Outcome>;
+type Ending = Result<Reply, Outcome>;
 
 impl Teller {
     pub(crate) fn new(number: u8, options: &Rc<Options>, books: &Rc<RefCell<Books>>) -> Self {
@@ -153,7 +133,7 @@ impl Teller {
         format!("t{}.{}", self.number, desk.values).into()
     }
 
-    async fn wait(&self, wish: Wish) -> Option<Result<Did, Failure>> {
+    async fn wait(&self, wish: Wish) -> Option<Result<Reply, Failure>> {
         self.desk.borrow_mut().wish = Some(wish);
         poll_fn(|_| self.desk.borrow_mut().heard.take().map_or(Poll::Pending, Poll::Ready)).await
     }
@@ -165,21 +145,21 @@ impl Teller {
     }
 
     /// Sends a request until it is answered.
-    async fn send(&self, op: Option<OpId>, job: impl Fn(Attempt) -> Job) -> Ending {
+    async fn send(&self, op: Option<OpId>, request: impl Fn(Attempt) -> Request) -> Ending {
         let (mut attempt, mut answer) = (Attempt(0), None);
         for _ in 0..SENDINGS_MAX {
-            let job = job(attempt);
-            if let Job::Plain(Request { what: What::Edit { command, .. }, .. }) = &job
+            let request = request(attempt);
+            if let Request::Write(WriteRequest { edit: Some(edit), level, .. }) = &request
+                && *level != Some(Level::Linearizable)
                 && attempt.is_retry()
-                && !command.is_repeatable()
+                && !edit.command.is_repeatable()
             {
                 break;
             }
-            let heard = self.wait(Wish::Answer(job)).await;
+            let heard = self.wait(Wish::Answer(request)).await;
             let failure = match heard {
-                Some(Ok(Did::Plain(Good::Decided(done)))) if done.failure().is_some() => done.failure(),
-                Some(Ok(did)) => {
-                    answer = Some(did);
+                Some(Ok(reply)) => {
+                    answer = Some(reply);
                     break;
                 }
                 Some(Err(failure)) => Some(failure),
@@ -198,93 +178,43 @@ impl Teller {
         answer.ok_or(if attempt.is_retry() { Outcome::Unknown } else { Outcome::NotApplied })
     }
 
-    async fn plain(&self, key: Key, level: Level, op: Option<OpId>, what: impl Fn(Attempt) -> What) -> Ending {
-        self.send(op, |attempt| Job::Plain(Request { key, level, deadline: Tick(0), what: what(attempt) })).await
+    fn mutation(&self, key: Key, op: OpId, attempt: Attempt) -> Mutation {
+        Mutation { key, op, attempt, session: None, micros_left: self.options.client.deadline_micros, confirmed: None }
     }
 
-    /// The versions of a key, and at `linearizable` its token.
-    async fn get(&self, key: Key, level: Level) -> Result<(Siblings, Token), Outcome> {
-        match self.plain(key, level, None, |_| What::Read { seen: Context::empty() }).await? {
-            Did::Plain(Good::Read(read)) => Ok((read.siblings, Token::default())),
-            Did::Plain(Good::State { state, .. }) => Ok((state.siblings.clone(), state.token())),
-            did => unreachable!("{did:?} answers no read"),
+    /// Changes a key by consensus.
+    async fn propose(&self, key: Key, op: OpId, change: &Change) -> Ending {
+        self.send(Some(op), |attempt| self.mutation(key, op, attempt).change(change)).await
+    }
+
+    /// The values of a key, at `linearizable` its token, and all its versions.
+    async fn get(&self, key: Key, level: Level) -> Result<(Vec<Bytes>, Token, Siblings), Outcome> {
+        match self.send(None, |_| Request::read(key, level, None, self.options.client.deadline_micros)).await? {
+            Reply::Read(read, held) => Ok((values(&read.siblings), read.token.unwrap_or_default(), held)),
+            reply => unreachable!("{reply:?} answers no read"),
         }
     }
 
     /// Commits a transaction. If nobody says what became of it, it may ask.
     async fn commit(&self, id: OpId, parts: &[(Key, Part)]) -> Ending {
-        let keys = parts.iter().map(|(key, _)| name_of(*key)).collect();
-        let transaction = Arc::new(Transaction { id, since_ms: id.issued_ms, keys });
-        let parts: Vec<Part> = parts.iter().map(|(_, part)| part.clone()).collect();
-        let job =
-            |attempt| Job::Commit(Commit { transaction: Arc::clone(&transaction), parts: parts.clone(), attempt });
-        let ending = self.send(Some(id), job).await;
-        let writes = parts.iter().any(|part| part.update.is_some());
+        let keys = || parts.iter().map(|(key, _)| KeyName { bucket: BUCKET, key: key.name() });
+        // Some clients ask for it.
+        let (until_written, micros_left) = (id.seq.is_multiple_of(8), self.options.client.deadline_micros);
+        let request = |attempt| {
+            let parts = keys().zip(parts).map(|(key, (_, part))| KeyPart { key, part: part.clone(), ttl_ms: None });
+            let (since_ms, parts) = (id.issued_ms, parts.collect());
+            Request::Commit(CommitRequest { id, attempt, since_ms, parts, until_written, micros_left })
+        };
+        let ending = self.send(Some(id), request).await;
+        let writes = parts.iter().any(|(_, part)| part.update.is_some());
         if ending == Err(Outcome::Unknown) && writes && self.draw(|random| random.chance(500)) {
-            return self.send(None, |_| Job::Settle(Arc::clone(&transaction))).await.or(ending);
+            let settle = |_| Request::Settle(SettleRequest { id, keys: keys().collect(), micros_left });
+            return self.send(None, settle).await.or(ending);
         }
         ending
     }
 }
 
-fn name_of(key: Key) -> KeyName {
-    KeyName { bucket: BUCKET, key: Bytes::copy_from_slice(key.stored().key()) }
-}
-
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-fn values(siblings: &Siblings) -> Vec<Bytes> {
-    siblings.visible().into_iter().filter_map(|(_, version)| version.value().cloned()).collect()
-}
-
-impl fmt::Display for Job {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Commit(Commit { transaction, parts, attempt }) => {
-                write!(f, "commit {} try {}:", ShortId(transaction.id), attempt.0)?;
-                let mut parts = transaction.keys.iter().zip(parts);
-                parts.try_for_each(|(name, part)| write!(f, " {} {}", Key::named(&name.key), ShownPart(part)))
-            }
-            Self::Settle(transaction) => write!(f, "settle {}", ShortId(transaction.id)),
-            Self::Plain(asked) => crate::message::Request { asked: asked.clone(), confirmed: None }.fmt(f),
-        }
-    }
-}
-
-impl fmt::Display for Did {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Commit(Resolution::Committed(_)) => f.write_str("committed"),
-            Self::Commit(Resolution::Aborted(why)) => write!(f, "aborted: {why:?}"),
-            Self::Settle(fate) => write!(f, "{fate:?}"),
-            Self::Plain(good) => match crate::message::Good::of(good.clone()) {
-                Ok(good) => good.fmt(f),
-                Err(failure) => failure.reason.fmt(f),
-            },
-        }
-    }
-}
-
-/// A transaction in a trace: its teller, its lane, and its place on that.
-pub(crate) struct ShortId(pub(crate) OpId);
-
-impl fmt::Display for ShortId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "T{}.{}.{}", self.0.client.0 % 1_000, self.0.lane, self.0.seq)
-    }
-}
-
-struct ShownPart<'a>(&'a Part);
-
-impl fmt::Display for ShownPart<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match (&self.0.expect, &self.0.update) {
-            (None, None) => "get",
-            (Some(_), None) => "check",
-            (None, Some(_)) => "change",
-            (Some(_), Some(_)) => "check and change",
-        })
-    }
 }

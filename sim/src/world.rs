@@ -28,7 +28,7 @@ use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::record::WriteMode;
 use quorate_protocol::runs::{Position, RunId, Sighting};
-use quorate_protocol::session::attempts::Trouble;
+use quorate_protocol::session::attempts::{Sending, Trouble};
 use quorate_protocol::tally::Needed;
 use quorate_protocol::{BucketProperties, Level, Tick};
 use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, RingEpoch, RingSpec, Weight};
@@ -38,6 +38,7 @@ use self::crash_point::CrashPoint;
 use self::scans::Scans;
 use self::tellers::Tellers;
 use self::watch::Follower;
+use crate::call::{Call, Caller, Request};
 use crate::campaign::Tally;
 use crate::census::{Census, Sight};
 use crate::client::{Client, ClientAction, ClientAlarm, ClientEnv, Ended, Intent};
@@ -46,7 +47,7 @@ use crate::disk::Disk;
 use crate::driver::{Action, Alarm, EPOCH, Env, Node, State, Waiter};
 use crate::fault::{ActiveFault, Episode, FaultKind, Strike, off_ms};
 use crate::judge::expiry::EXPIRY_OFF_MS;
-use crate::message::{Address, BUCKET, Call, Identity, Key, Message, Payload};
+use crate::message::{Address, BUCKET, Identity, Key, Message, Payload};
 use crate::network::Network;
 use crate::options::{Options, Traffic};
 use crate::random::Random;
@@ -263,7 +264,7 @@ impl World {
                 self.reach_client(client, *message);
             }
             Address::Node(node) => match self.nodes[&node].state {
-                State::Running if self.shaky.contains_key(&node) && message.payload.is_eventual_write() => {
+                State::Running if self.shaky.contains_key(&node) && message.payload.begin_by().is_some() => {
                     self.shake(node, message)
                 }
                 State::Running => {
@@ -287,7 +288,9 @@ impl World {
     /// Nobody listens where the message went.
     fn refuse(&mut self, message: Message) {
         let payload = match message.payload {
-            Payload::Call { call, .. } => Payload::NobodyThere { call },
+            Payload::Call { call: call @ Call { by: Caller::Client | Caller::Node(_), .. }, .. } => {
+                Payload::NobodyThere { call }
+            }
             Payload::Replica { .. } => Payload::Broken,
             _ => return,
         };
@@ -296,11 +299,13 @@ impl World {
 
     fn reach_client(&mut self, client: u8, message: Message) {
         let (call, brought) = match message.payload {
-            Payload::Answer { call, answer } => (call, answer.map_err(Trouble::Failed)),
+            Payload::Answer { call, answer } => match call.by {
+                Caller::Teller => return self.tell((client, call.operation), Some(*answer)),
+                Caller::Scanner(scanner) => return self.has_page((scanner, call.operation), *answer),
+                Caller::Client | Caller::Node(_) => (call, answer.map_err(Trouble::Failed)),
+            },
             Payload::NobodyThere { call } => (call, Err(Trouble::NotSent)),
             Payload::CallLost { call } => (call, Err(Trouble::Lost)),
-            Payload::Page(number, answer) => return self.has_page(number, *answer),
-            Payload::Did(call, did) => return self.tell(call, Some(*did)),
             Payload::Watching(said) => return self.hear_news(message.from, said),
             _ => return,
         };
@@ -469,12 +474,7 @@ impl World {
             match action {
                 ClientAction::Send(to, call, request) => {
                     self.calls.entry(to).or_default().insert((client, call));
-                    self.send(Message {
-                        from: Address::Client(client),
-                        to: Address::Node(to),
-                        sender: None,
-                        payload: Payload::Call { call, request },
-                    });
+                    self.call(to, call, request);
                 }
                 ClientAction::Confirm(to, of, confirmed) => {
                     let payload = Payload::Confirmed { client: of, confirmed };
@@ -496,6 +496,16 @@ impl World {
         }
     }
 
+    fn call(&mut self, to: NodeId, call: Call, request: Box<Request>) {
+        let payload = Payload::Call { call, request };
+        self.send(Message { from: call.issuer, to: Address::Node(to), sender: None, payload });
+    }
+
+    /// A teller or a scanner asks a node. It hears an answer or nothing.
+    fn ask(&mut self, (client, by): (u8, Caller), operation: u64, to: NodeId, request: Request) {
+        self.call(to, Call { issuer: Address::Client(client), by, operation, sending: Sending(0) }, Box::new(request));
+    }
+
     /// What the clock of a node shows, or that of a client, which is the clock of the run.
     fn clock_of(&self, address: Address, at: Tick) -> Tick {
         if let Address::Node(node) = address { self.nodes[&node].clock.shows(at) } else { at }
@@ -509,7 +519,7 @@ impl World {
             *deadline = Tick(deadline.since(now));
         }
         if let (Address::Node(to), Some(begin_by)) = (message.to, message.payload.begin_by()) {
-            *begin_by = self.translated(message.from, to, *begin_by);
+            *begin_by = self.translated(message.from, to, Tick(*begin_by)).0;
         }
         self.post(message);
     }

@@ -27,7 +27,7 @@ use quorate_rpc::kv::{
     NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest,
     ScannedKey, ScannedValue, UnknownWhy, WriteContext, WriteReply, WriteRequest, Writes,
 };
-use quorate_rpc::transaction::{CommitReply, CommitRequest, SettleRequest};
+use quorate_rpc::kv::{CommitReply, CommitRequest, SettleRequest};
 use quorate_rpc::transport;
 use tarpc::context;
 use tarpc::server::{BaseChannel, Channel};

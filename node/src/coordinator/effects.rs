@@ -49,6 +49,8 @@ pub(super) fn ask<K, C, D: Driver<K, C>, A>(
         }
         Effect::Mint { mint, role } => match driver.mint(task, &mint, role) {
             Ok((minted, after)) => {
+                // A write that has looked at the key holds all of it, in several copies.
+                task.held.bytes += minted.delta.bytes() + mint.edit.as_ref().map_or(0, |edit| edit.found.bytes());
                 // Whatever the store answers comes after the dot.
                 ready.insert(0, Input::Minted(minted));
                 if after.is_some() || role == Role::Home {

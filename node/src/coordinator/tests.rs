@@ -18,6 +18,7 @@ use quorate_ring::RingEpoch;
 use super::*;
 use crate::driver::{AfterSync, Outgoing, Patience};
 use crate::host::WriteSeq;
+use crate::memory::Budget;
 use crate::purged::Purged;
 
 const KEY: u8 = 7;
@@ -26,6 +27,7 @@ const KEY: u8 = 7;
 struct Stub {
     epoch: RingEpoch,
     ballots: Ballots,
+    memory: Budget,
     purged: Purged,
     confirmed: Confirmed,
     prepared: Vec<Ballot>,
@@ -33,7 +35,14 @@ struct Stub {
 
 fn stub() -> Stub {
     let (purged, confirmed, prepared) = Default::default();
-    Stub { epoch: RingEpoch(1), ballots: Ballots::new(NodeId(9), BootId(1)), purged, confirmed, prepared }
+    Stub {
+        epoch: RingEpoch(1),
+        ballots: Ballots::new(NodeId(9), BootId(1)),
+        memory: Budget::new(1 << 30),
+        purged,
+        confirmed,
+        prepared,
+    }
 }
 
 impl Driver<u8, ()> for Stub {
@@ -64,6 +73,9 @@ impl Driver<u8, ()> for Stub {
             past: Past::default(),
         };
         Location { homes, partition, siblings_max: 8, may_count: false }
+    }
+    fn memory(&self) -> &Budget {
+        &self.memory
     }
     fn is_up(&self, _: NodeId) -> bool {
         true
@@ -121,7 +133,7 @@ impl Driver<u8, ()> for Stub {
         unreachable!("it writes nothing")
     }
     fn wake(&mut self, _: &mut Task<u8, ()>, _: Timer, _: Tick) {}
-    fn forward(&mut self, _: u64, (): (), _: Request<u8>, _: NodeId, _: u8) {}
+    fn forward(&mut self, (): (), _: NodeId, _: u8) {}
     fn answer(&mut self, (): (), _: Result<Good, Failure>) {}
 }
 

@@ -19,11 +19,12 @@ use quorate_protocol::chain::ChainState;
 use quorate_protocol::outcome::Reason;
 use quorate_protocol::record::Role;
 use quorate_protocol::replica::Refusal;
-use quorate_ring::{NodeId, PlacementError};
+use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
 use super::compare::{AGAIN, ask_sums, is_unreadable, sum};
 use super::{tell_all, wait};
-use crate::layout::{Damage, Group, Layout};
+use crate::api::NotChanged;
+use crate::layout::{Damage, Group, Layout, LayoutChange, Objection};
 use crate::moves::{begins_anew, role, without};
 use crate::question::{Question, Taken};
 use crate::register::{self, Step};
@@ -53,6 +54,17 @@ pub enum AgreeError {
     /// This node cannot act by it.
     #[error(transparent)]
     NotLearnt(#[from] LearnError),
+}
+
+/// How far something has come that an operator has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It is about to be done.
+    Begun,
+    /// It was done.
+    Done,
+    /// It may have been done, or may be yet.
+    Unknown,
 }
 
 /// Takes the steps that are due, as long as the node runs.
@@ -136,11 +148,49 @@ async fn chosen(node: &impl Runtime, request: Request<StorageKey>) -> Result<Cha
     node.coordinate(request).await.map(Good::into_state).map_err(|failure| AgreeError::Failed(failure.reason))
 }
 
-/// Goes on by a layout that the register has not chosen, because most of its homes may be gone for good.
+/// An operator wants a change of the layout of `epoch`. Returns when all members that are up know of it.
+///
+/// `is_at` tells whether a member answers at an address: with a wrong one it is cut off, and those who would have to
+/// agree on the right one may be cut off like it. `audit` writes a line of the audit log.
 ///
 /// # Errors
-/// The node goes on by the one that it has.
-pub async fn recover(node: &impl Runtime, layout: Layout) -> Result<(), AgreeError> {
+/// Why it was not made, or is not known to be.
+pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
+    node: &impl Runtime,
+    (change, epoch): (&LayoutChange, RingEpoch),
+    is_at: impl FnOnce(NodeId, String) -> A,
+    audit: impl Fn(Stage) -> B,
+) -> Result<(), NotChanged> {
+    let layout = node.layout();
+    match change.objection(epoch, &layout, |other| node.is_up(other)) {
+        Some(Objection::Outdated) => return Err(NotChanged::Changed),
+        Some(Objection::Answers(node)) => return Err(NotChanged::Answers { node }),
+        None => {}
+    }
+    if let Some((member, address)) = change.address_to_check()
+        && !is_at(member, address.to_owned()).await
+    {
+        return Err(NotChanged::NotThere { node: member, address: address.to_owned() });
+    }
+    let next = layout.changed(change)?;
+    if next != *layout {
+        audit(Stage::Begun).await;
+        let made = match change.needs_agreement() {
+            true => agree(node, Some(&next)).await.map(|()| *node.layout() == next),
+            false => recover(node, next).await.map(|()| true),
+        };
+        audit(if matches!(made, Ok(true)) { Stage::Done } else { Stage::Unknown }).await;
+        if !made.map_err(|error| NotChanged::Disagreed { why: error.to_string() })? {
+            return Err(NotChanged::Changed);
+        }
+    }
+    tell(node).await;
+    Ok(())
+}
+
+/// Goes on by a layout that the register has not chosen, because most of its homes may be gone for good.
+async fn recover(node: &impl Runtime, layout: Layout) -> Result<(), AgreeError> {
+    tracing::warn!(epoch = %layout.epoch(), "an operator has the cluster go on without most copies of some keys");
     learn(node, &Arc::new(layout)).await?;
     if let Err(error) = agree(node, None).await {
         tracing::debug!(%error, "the register will hold the new layout as soon as it can be written");

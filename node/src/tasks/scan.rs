@@ -33,14 +33,14 @@ pub async fn page<M>(
     deadline: Tick,
     reserve: impl Fn(usize) -> Result<M, Failure>,
 ) -> Result<ScanPage, Failure> {
-    node.serves().map_err(refused)?;
+    node.serves()?;
     request.range.check().map_err(Failure::refused)?;
     if request.keys_max == 0 {
         return Err(Failure::refused(Reason::LimitOfZero));
     }
     request.keys_max = request.keys_max.min(KEYS_MAX);
     loop {
-        let plan = ScanPlan { finishes, ..plan(node, &request, level, deadline).map_err(refused)? };
+        let plan = ScanPlan { finishes, ..plan(node, &request, level, deadline)? };
         let page = attempt(node, &request, plan, &reserve).await;
         if !page.as_ref().is_err_and(has_moved) {
             return page;
@@ -51,10 +51,6 @@ pub async fn page<M>(
         }
         request.epoch = node.epoch();
     }
-}
-
-fn refused(refusal: Refusal) -> Failure {
-    Failure::refused(Reason::Refused { refusal })
 }
 
 /// Where the keys of a range live, by the layout in force.

@@ -1,16 +1,30 @@
-//! Answering other nodes. Whoever runs the node has had it learn the sender's layout before.
+//! Answering other nodes. Whoever runs the node has had it [`hear`] the sender's layout before.
+
+use std::sync::Arc;
 
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
 use super::{Throttle, compare, layouts, purge, scan, transactions, usage};
+use crate::layout::Layout;
 use crate::question::{Answer, Calls, Question, ReplicaCall};
 use crate::replica::{Served, brought};
 use crate::runtime::{Runtime, Storage};
 
 /// Requests of clients that are served in a row before others have a turn.
 const IN_A_ROW: usize = 128;
+
+/// Learns the layout that has come with a peer's message, before anything else of the message is looked at.
+///
+/// # Errors
+/// What all requests of the message are answered with. Its answers to this node's own requests count all the same.
+pub async fn hear(node: &impl Runtime, peer: NodeId, layout: &Arc<Layout>) -> Result<(), Refusal> {
+    layouts::learn(node, layout).await.map_err(|error| {
+        tracing::warn!(%peer, epoch = %layout.epoch(), %error, "a newer layout is not in force here");
+        Refusal::StoreFailed
+    })
+}
 
 /// Answers what a task of another node asks.
 pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> Answer {
@@ -30,7 +44,7 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
         }
         Question::Propose(proposal) => Ok(Answer::Proposed(Box::new(transactions::propose(node, *proposal).await))),
         Question::Finished(ids) => {
-            node.finished(&ids);
+            node.tasks().finished(&ids);
             Ok(Answer::Done)
         }
         Question::Store(layout) => layouts::store_ahead(node, &layout).await.map(|()| Answer::Done),

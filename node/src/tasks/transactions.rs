@@ -212,7 +212,7 @@ fn first_home(node: &impl Runtime, key: &KeyName) -> NodeId {
 /// The key has not decided.
 pub(super) async fn propose(node: &impl Runtime, proposal: Proposal) -> Result<Said, Failure> {
     let Proposal { key, id, change, micros_left } = proposal;
-    node.serves().map_err(|refusal| Failure::refused(Reason::Refused { refusal }))?;
+    node.serves()?;
     let (key, deadline) = (node.locate(key.bucket, &key.key), node.now().after(micros_left));
     let is_get = matches!(&change, Change::Vote(_, part) if part.is_get());
     let what = match (id, change) {
@@ -222,10 +222,8 @@ pub(super) async fn propose(node: &impl Runtime, proposal: Proposal) -> Result<S
         (Some(op), change) => What::Change { op, attempt: Attempt(0), change },
         (None, change) => What::Own(change),
     };
-    match node.coordinate(Request { key, level: Level::Linearizable, deadline, what }).await? {
-        Good::Decided(done) => Ok(Said::decided(*done, is_get)),
-        _ => unreachable!("a change is decided"),
-    }
+    let done = node.coordinate(Request { key, level: Level::Linearizable, deadline, what }).await?.into_done();
+    Ok(Said::decided(done, is_get))
 }
 
 /// The keys of the cluster, as one node reaches them.
@@ -318,7 +316,7 @@ impl<R: Runtime> Chains for Cluster<'_, R> {
 
     fn finished(&self, transaction: &Transaction) {
         let (node, shared) = (self.node, &self.node.tasks().transactions);
-        node.finished(&[transaction.id]);
+        node.tasks().finished(&[transaction.id]);
         let homes: BTreeSet<NodeId> = transaction.keys.iter().map(|key| first_home(node, key)).collect();
         for home in homes.into_iter().filter(|home| *home != node.me()) {
             let mut finished = shared.finished();

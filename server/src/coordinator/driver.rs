@@ -1,17 +1,16 @@
 //! What the coordinator's wishes come to on this node: its store, its peers, its clock.
-//!
-//! What replicas answer takes room in the node's memory for requests; an answer that finds none counts as refused. What
-//! goes on behind an answer takes room in a part of it. Where there is none an operation ends at once, as at its
-//! deadline: a write keeps its hints now rather than later, a read leaves the repair to the next one.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
+use quorate_node::key::Key;
+use quorate_node::memory::{Budget, Room};
 use quorate_node::replica::{FALLBACK_KEYS_MAX, Minter, Served};
 use quorate_node::runtime::Runtime;
-use quorate_node::{AfterSync, Driver, Good, Kind, Location, Outgoing, Patience, Purged, Request, Task, WriteSeq};
+use quorate_node::service::Forward;
+use quorate_node::{AfterSync, Driver, Good, Kind, Location, Outgoing, Patience, Purged, Task, WriteSeq};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
 use quorate_protocol::chain::proposer::Chore;
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
@@ -21,7 +20,7 @@ use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::Role;
-use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaRequest};
 use quorate_protocol::{Context, Options, SealedContext, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 use quorate_rpc::peer::ReplicaCall;
@@ -29,44 +28,25 @@ use smallvec::SmallVec;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::repairs::Repairs;
-use super::shards::{Asker, Key, Timers};
-use super::{AnswerRoom, Caller, Forward, micros};
-use crate::memory::Room;
+use super::shards::{Asker, Timers};
+use super::{Caller, Permit};
+use crate::clock::micros;
 use crate::metrics::Dropped;
 use crate::node::Node;
 use crate::peers::{Queued, ReplyTo};
 use crate::replica;
 
-/// What an operation holds beside its values, roughly, in bytes.
-const OPERATION_BYTES: usize = 4 << 10;
-
 /// How long to wait for an answer before a proposer's message is sent again, in microseconds. Messages are lost with
 /// their connection only, which is noticed; this is for what is lost otherwise.
 const RESEND_MICROS: u64 = 250_000;
-
-/// What a message and its answer take at least, in microseconds: the measure of how long beaten proposers wait.
-const RTT_MICROS_MIN: u64 = 500;
-const RTT_MICROS_MAX: u64 = 50_000;
 
 /// What is kept with an operation.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     repairs: Repairs,
-    /// Bytes of what was written or received.
-    held_bytes: usize,
-    /// Room for what was received.
-    room: Room,
-    /// Room for the state that a proposer has begun with.
-    state: Room,
     timers: SmallVec<[(Tick, Timer); 2]>,
     /// The node waits for it before it stops.
     behind: Option<TaskTrackerToken>,
-}
-
-impl Watch {
-    fn answer_room(&self) -> AnswerRoom {
-        [self.room.clone(), self.state.clone()]
-    }
 }
 
 /// A request that leaves when the shard's lock is free.
@@ -91,19 +71,19 @@ impl Leaving {
 
 /// Whoever works on a shard's operations.
 pub(super) struct ShardDriver<'a> {
-    node: &'a Arc<Node>,
+    node: &'a Node,
     shard: usize,
     timers: &'a mut Timers,
     leaving: SmallVec<[Leaving; 2]>,
     /// Goes with the next answer.
-    answer_room: AnswerRoom,
+    answer_room: [Room; 2],
     /// Where the write that was just begun has to go instead.
-    pub(super) forward: Option<Forward>,
+    pub(super) forward: Option<Forward<Permit>>,
 }
 
 impl<'a> ShardDriver<'a> {
-    pub(super) fn new(node: &'a Arc<Node>, shard: usize, timers: &'a mut Timers) -> Self {
-        Self { node, shard, timers, leaving: SmallVec::new(), answer_room: AnswerRoom::default(), forward: None }
+    pub(super) fn new(node: &'a Node, shard: usize, timers: &'a mut Timers) -> Self {
+        Self { node, shard, timers, leaving: SmallVec::new(), answer_room: Default::default(), forward: None }
     }
 
     /// What is to leave now.
@@ -119,13 +99,13 @@ impl<'a> ShardDriver<'a> {
     }
 
     fn asker(&self, number: u64) -> Asker {
-        Asker { node: Arc::clone(self.node), shard: self.shard, number }
+        Asker { node: self.node.shared(), shard: self.shard, number }
     }
 
     fn hint(&self, task: &Task<Key, Watch>, target: NodeId, delta: Siblings, only_copy: bool) -> Option<WriteSeq> {
         let hint = Hint {
             bucket: task.key.bucket().id,
-            key: task.key.key().clone(),
+            key: task.key.name().clone(),
             delta,
             epoch: task.place.partition.epoch,
             kept_ms: self.node.clock.now_ms(),
@@ -168,6 +148,10 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         Patience { hedge_after, hint_after, resend_after: RESEND_MICROS }
     }
 
+    fn memory(&self) -> &Budget {
+        &self.node.memory
+    }
+
     fn place(&self, key: &Key) -> Location {
         let place = self.node.placement.place_partition(key.bucket(), key.stored().partition());
         place.expect("there are groups for every possible replica count")
@@ -199,7 +183,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
     }
 
     fn rtt_micros(&self, homes: &PreferenceList) -> u64 {
-        self.node.peers.rtt_micros(homes).clamp(RTT_MICROS_MIN, RTT_MICROS_MAX)
+        self.node.peers.rtt_micros(homes)
     }
 
     fn stamp(&mut self) -> Hlc {
@@ -207,7 +191,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
     }
 
     fn seal(&self, key: &Key, context: &Context) -> SealedContext {
-        key.seal(self.node, context)
+        key.seal(&self.node.seal, context)
     }
 
     fn purged(&self) -> impl Deref<Target = Purged> {
@@ -215,7 +199,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
     }
 
     fn confirmed(&self) -> impl Deref<Target = Confirmed> {
-        self.node.confirmed.read()
+        self.node.tasks.confirmed()
     }
 
     fn accepted(&mut self, key: &Key) -> Option<Arc<Accepted>> {
@@ -227,7 +211,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
     }
 
     fn serve(&mut self, task: &mut Task<Key, Watch>, request: &ReplicaRequest) -> Served {
-        replica::apply(self.node, task.key.stored(), request, false)
+        replica::serve(self.node, task.key.stored(), request, false)
     }
 
     fn mint(
@@ -242,9 +226,6 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         let minter = Minter { me, role, fallback_keys_max: FALLBACK_KEYS_MAX, epoch_floor, level, syncs_weak, options };
         let (minted, after) =
             node.store.mint(task.key.stored(), minter, mint, || task.is_late(|| node.clock.tick()))?;
-        // A write that has looked at the key holds all of it, in several copies.
-        let found = mint.edit.as_ref().map_or(0, |edit| edit.found.bytes());
-        task.watch.held_bytes += minted.delta.bytes() + found;
         node.metrics.collection_left(minted.collection_bytes);
         Ok((minted, after))
     }
@@ -275,7 +256,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
 
     fn send(&mut self, task: &mut Task<Key, Watch>, Outgoing { to, request, deadline, is_awaited }: Outgoing) {
         let asker = is_awaited.then(|| self.asker(task.number));
-        let call = ReplicaCall { bucket: task.key.bucket().id, key: task.key.key().clone(), micros_left: 0, request };
+        let call = ReplicaCall { bucket: task.key.bucket().id, key: task.key.name().clone(), micros_left: 0, request };
         self.leaving.push(Leaving { to, call, deadline, asker });
     }
 
@@ -289,8 +270,8 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         timers.push((at, timer));
     }
 
-    fn forward(&mut self, _: u64, caller: Caller, _: Request<Key>, home: NodeId, needed: u8) {
-        self.forward = Some(Forward { home, needed, _share: caller.share });
+    fn forward(&mut self, caller: Caller, home: NodeId, needed: u8) {
+        self.forward = Some(Forward { home, needed, share: caller.share });
     }
 
     fn answer(&mut self, caller: Caller, answer: Result<Good, Failure>) {
@@ -308,25 +289,12 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         };
     }
 
-    fn hears(&mut self, task: &mut Task<Key, Watch>, _: Option<&Proposer>, input: &mut Input) {
+    fn hears(&mut self, task: &mut Task<Key, Watch>, _: Option<&Proposer>, input: &Input) {
         if matches!(input, Input::BallotRefused) {
             tracing::error!("a ballot is too far ahead to be followed: a proposer is broken");
         }
-        let Input::Reply { from, reply } = input else { return };
-        let (requests, bytes) = (&self.node.memory.requests, reply.bytes());
-        let Watch { room, held_bytes, repairs, .. } = &mut task.watch;
-        let has_room = match task.kind {
-            // For the key's state, as each of its homes may send it.
-            Kind::Propose => room.grow_to(requests, bytes * task.place.homes.len()),
-            Kind::Read | Kind::Write | Kind::Look => room.grow(requests, bytes),
-        };
-        if has_room {
-            *held_bytes += bytes;
-        } else {
-            *reply = ReplicaReply::Refused(Refusal::Overloaded);
-        }
-        if matches!(task.kind, Kind::Read | Kind::Look) {
-            repairs.replied(task.level, *from, reply, &self.node.metrics);
+        if let (Input::Reply { from, reply }, Kind::Read | Kind::Look) = (input, task.kind) {
+            task.watch.repairs.replied(task.level, *from, reply, &self.node.metrics);
         }
     }
 
@@ -336,36 +304,26 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         }
     }
 
-    fn has_room(&mut self, watch: &mut Watch, bytes: usize) -> bool {
-        self.node.memory.for_state(bytes).map(|room| watch.state = room).is_some()
-    }
-
     fn begins(&mut self, task: &mut Task<Key, Watch>, _: &Proposer, _: Option<PreparedBallot>) {
         task.watch.behind = Some(self.node.background.token());
     }
 
     fn decides(&mut self, task: &mut Task<Key, Watch>, _: Ticket, answer: &Result<Done, NotDone>) {
         if let Ok(done) = answer {
-            self.answer_room = task.watch.answer_room();
+            self.answer_room = task.held.for_answer();
             self.node.metrics.lin_rounds.observe(f64::from(done.receipt.rounds));
         }
     }
 
     fn answers(&mut self, task: &mut Task<Key, Watch>) {
         task.watch.repairs.answered();
-        self.answer_room = task.watch.answer_room();
+        self.answer_room = task.held.for_answer();
         // Before the answer: whoever has it may stop the node.
         task.watch.behind = Some(self.node.background.token());
     }
 
-    fn goes_on(&mut self, task: &mut Task<Key, Watch>) -> bool {
-        let Watch { room, held_bytes, .. } = &mut task.watch;
-        *room = Room::default();
-        let has_room = room.grow(&self.node.memory.background, OPERATION_BYTES + task.key.key().len() + *held_bytes);
-        if !has_room {
-            self.node.metrics.cut_short.inc();
-        }
-        has_room
+    fn is_cut_short(&mut self) {
+        self.node.metrics.cut_short.inc();
     }
 
     fn ends(&mut self, task: Task<Key, Watch>) {

@@ -4,20 +4,17 @@
 //! brings an answer, the task that tells what is durable, the one that keeps time. What the step sends leaves after the
 //! lock is free, so that an answer that comes at once finds it free.
 
-use std::cmp::Ordering as Order;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::Coordinator;
 #[cfg(test)]
 use quorate_node::Kind;
-use quorate_node::{Coordinator, StorageKey};
-use quorate_protocol::bucket::BucketProperties;
+use quorate_node::key::Key;
+use quorate_protocol::Tick;
 use quorate_protocol::machine::{Input, Timer};
-use quorate_protocol::{Context, SealedContext, Tick};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 use xxhash_rust::xxh3::xxh3_64;
@@ -33,69 +30,9 @@ const _: () = assert!(COUNT.is_power_of_two());
 /// No timer is set.
 const NEVER: u64 = u64::MAX;
 
-/// A key with its bucket, and where both lie.
-#[derive(Clone)]
-pub(crate) struct Key(Arc<Located>);
-
-struct Located {
-    bucket: Arc<BucketProperties>,
-    key: Bytes,
-    stored: StorageKey,
-}
-
-impl Key {
-    pub(crate) fn new(node: &Node, bucket: Arc<BucketProperties>, key: Bytes) -> Self {
-        let stored = StorageKey::new(node.placement.partition(&key), bucket.id, &key);
-        Self(Arc::new(Located { bucket, key, stored }))
-    }
-
-    pub(crate) fn bucket(&self) -> &Arc<BucketProperties> {
-        &self.0.bucket
-    }
-
-    pub(crate) fn key(&self) -> &Bytes {
-        &self.0.key
-    }
-
-    /// Where its record lies.
-    pub(crate) fn stored(&self) -> &StorageKey {
-        &self.0.stored
-    }
-
-    /// A context of it, as clients are given it.
-    pub(crate) fn seal(&self, node: &Node, context: &Context) -> SealedContext {
-        node.seal.seal(self.0.bucket.id, &self.0.key, context)
-    }
-
-    pub(super) fn shard(&self) -> usize {
-        usize::try_from(xxh3_64(self.0.stored.as_bytes()) & (COUNT as u64 - 1)).expect("below the number of shards")
-    }
-}
-
-impl fmt::Debug for Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.stored.fmt(f)
-    }
-}
-
-impl PartialEq for Key {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.stored == other.0.stored
-    }
-}
-
-impl Eq for Key {}
-
-impl PartialOrd for Key {
-    fn partial_cmp(&self, other: &Self) -> Option<Order> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Key {
-    fn cmp(&self, other: &Self) -> Order {
-        self.0.stored.cmp(&other.0.stored)
-    }
+/// The shard of a key, which has its proposer.
+pub(super) fn of(key: &Key) -> usize {
+    usize::try_from(xxh3_64(key.stored().as_bytes()) & (COUNT as u64 - 1)).expect("below the number of shards")
 }
 
 pub(super) type Operations = Coordinator<Key, Caller, Watch>;
@@ -129,7 +66,7 @@ impl Default for Shards {
 
 impl Shards {
     /// Works on the operations of a shard.
-    pub(super) fn with(node: &Arc<Node>, shard: usize, work: impl FnOnce(&mut Operations, &mut ShardDriver<'_>)) {
+    pub(super) fn with(node: &Node, shard: usize, work: impl FnOnce(&mut Operations, &mut ShardDriver<'_>)) {
         let mut state = node.shards.shards[shard].lock();
         let Shard { operations, timers } = &mut *state;
         let mut driver = ShardDriver::new(node, shard, timers);
@@ -150,7 +87,7 @@ impl Shards {
     }
 
     /// Keys live elsewhere from now on: lets all operations go on there.
-    pub(crate) fn moved(node: &Arc<Node>) {
+    pub(crate) fn moved(node: &Node) {
         (0..COUNT).for_each(|shard| Self::with(node, shard, |operations, driver| operations.moved(driver)));
     }
 

@@ -1,41 +1,21 @@
 //! What samples of the node's metrics are told apart by, and how that is spelled.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
-use quorate_protocol::chain::Change;
+use quorate_node::service::Op;
+use quorate_protocol::Level;
 use quorate_protocol::outcome::Outcome;
-use quorate_protocol::{Body, Level};
 
 /// Which operation a request was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Op {
-    Get,
-    Put,
-    Delete,
-    Scan,
-    Cas,
-    Modify,
-    Commit,
-}
+pub(super) struct OpLabel(pub(super) Op);
 
-impl Op {
-    /// That of a change by consensus.
-    pub(crate) fn of(change: &Change) -> Self {
-        match change {
-            Change::Write(Body::Tombstone) => Self::Delete,
-            Change::Write(_) => Self::Put,
-            Change::Cas { .. } => Self::Cas,
-            Change::Fenced { change, .. } => Self::of(change),
-            Change::Modify(_) | Change::Identity | Change::Settle | Change::End { .. } => Self::Modify,
-            Change::Vote(..) | Change::Poll | Change::Outcome { .. } => Self::Commit,
-        }
-    }
-
+impl OpLabel {
     /// The ways in which it can end.
     pub(super) fn endings(self) -> &'static [Ended] {
-        match self {
-            Self::Get | Self::Scan => &[Ended::Ok, Ended::NotApplied],
-            Self::Put | Self::Delete | Self::Modify => &[Ended::Ok, Ended::NotApplied, Ended::Unknown],
-            Self::Cas | Self::Commit => &[Ended::Ok, Ended::Conflict, Ended::NotApplied, Ended::Unknown],
+        match self.0 {
+            Op::Get | Op::Scan => &[Ended::Ok, Ended::NotApplied],
+            Op::Put | Op::Delete | Op::Modify => &[Ended::Ok, Ended::NotApplied, Ended::Unknown],
+            Op::Cas | Op::Commit => &[Ended::Ok, Ended::Conflict, Ended::NotApplied, Ended::Unknown],
         }
     }
 }
@@ -69,16 +49,16 @@ impl EncodeLabelValue for LevelLabel {
     }
 }
 
-impl EncodeLabelValue for Op {
+impl EncodeLabelValue for OpLabel {
     fn encode(&self, encoder: &mut LabelValueEncoder) -> Result<(), std::fmt::Error> {
-        let text = match self {
-            Self::Get => "get",
-            Self::Put => "put",
-            Self::Delete => "delete",
-            Self::Scan => "scan",
-            Self::Cas => "cas",
-            Self::Modify => "modify",
-            Self::Commit => "commit",
+        let text = match self.0 {
+            Op::Get => "get",
+            Op::Put => "put",
+            Op::Delete => "delete",
+            Op::Scan => "scan",
+            Op::Cas => "cas",
+            Op::Modify => "modify",
+            Op::Commit => "commit",
         };
         EncodeLabelValue::encode(&text, encoder)
     }
@@ -161,7 +141,7 @@ impl EncodeLabelValue for WhyClosed {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct RequestLabels {
-    pub(super) op: Op,
+    pub(super) op: OpLabel,
     pub(super) level: LevelLabel,
     pub(super) outcome: Ended,
 }

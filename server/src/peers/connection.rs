@@ -186,7 +186,7 @@ pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Dur
     }
     let (answer, header) = answered?;
     node.store.peer_told(to, connection.run, header.position);
-    layout::hear(node, to, &header).await;
+    let _answers_count = layout::hear(node, to, &header).await;
     Ok(answer)
 }
 

@@ -146,7 +146,7 @@ pub(super) async fn run(
 async fn hear_beat(node: &Arc<Node>, peer: &Peer, connection: &Connection, pong: &Pong, exchange: &Exchange) {
     peer.rtt_micros.store(exchange.round_trip_micros(), Ordering::Relaxed);
     node.store.peer_told(peer.node, connection.run, pong.header.position);
-    layout::hear(node, peer.node, &pong.header).await;
+    let _answers_count = layout::hear(node, peer.node, &pong.header).await;
     connection.clock.lock().hear(Tick(pong.tick), node.clock.tick());
     if let Some(ahead_ms) = node.clock.hear(peer.node, pong.wall_ms, exchange.round_trip_micros()) {
         tracing::warn!(
@@ -254,7 +254,7 @@ async fn send(node: &Arc<Node>, peer: &Peer, channel: &PeerChannel, Batch { call
     match channel.call(context(within), PeerRequest::Replica { calls: Calls(calls), header: peer.header(node) }).await {
         Ok(PeerResponse::Replica(answers)) => {
             // Before the answers: they may be refusals of what was asked by an earlier layout.
-            layout::hear(node, peer.node, &answers.header).await;
+            let _answers_count = layout::hear(node, peer.node, &answers.header).await;
             for (reply, answer) in replies.into_iter().zip(answers.replies) {
                 reply.answer(answer);
             }

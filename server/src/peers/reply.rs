@@ -1,11 +1,11 @@
 //! Where the answer to a replica request goes.
 
+use quorate_node::memory::Room;
 use quorate_protocol::machine::Input;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
 use crate::coordinator::Asker;
-use crate::memory::Room;
 
 /// Answers one request of one operation, exactly once: dropping it unanswered says that the peer is down. Not to be
 /// dropped by whoever works on the operation.

@@ -1,7 +1,6 @@
 //! What clients may ask.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,19 +12,21 @@ use quorate_anti_entropy::Trees;
 use quorate_node::access::quota::{Payer, Usage};
 use quorate_node::layout::Layout;
 use quorate_node::runtime::Storage;
+use quorate_node::service;
+use quorate_node::tasks::layouts::Stage;
 use quorate_node::tasks::usage;
+use quorate_protocol::BucketId;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
-use quorate_protocol::{BucketId, Level};
 use quorate_rpc::kv::{
     Act, ChangeReply, ChangeRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply,
     LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest,
     ScanReply, ScanRequest, Sibling, Status, Topology, WriteReply, WriteRequest, Writes,
 };
+use quorate_rpc::kv::{CommitReply, CommitRequest, SettleRequest};
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
-use quorate_rpc::transaction::{CommitReply, CommitRequest, SettleRequest};
 
 use super::calls::Work;
 use crate::audit::Asker;
@@ -33,12 +34,6 @@ use crate::coordinator;
 use crate::healing;
 use crate::layout;
 use crate::node::Node;
-
-/// The part of its time after which a client that waits for news is told that there is none.
-const PATIENCE: f64 = 0.9;
-
-/// The longest that it waits, whatever it asks for.
-const WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// One client's connection.
 #[derive(Clone)]
@@ -60,13 +55,13 @@ impl KvService {
     pub(super) fn serve_call(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         match (self.serving(), message) {
             (Ok(node), KeyValueRequest::Read { request }) => {
-                coordinator::read(node, request).map(|answer| Ok(KeyValueResponse::Read(answer))).boxed()
+                service::read(node, request).map(|answer| Ok(KeyValueResponse::Read(answer))).boxed()
             }
             (Ok(node), KeyValueRequest::Write { request }) => {
-                coordinator::write(node, request).map(|answer| Ok(KeyValueResponse::Write(answer))).boxed()
+                service::write(node, request).map(|answer| Ok(KeyValueResponse::Write(answer))).boxed()
             }
             (Ok(node), KeyValueRequest::Change { request }) => {
-                coordinator::change(node, request).map(|answer| Ok(KeyValueResponse::Change(answer))).boxed()
+                service::change(node, request).map(|answer| Ok(KeyValueResponse::Change(answer))).boxed()
             }
             (_, message) => self.clone().serve().serve(Context::current(), message).boxed(),
         }
@@ -75,11 +70,10 @@ impl KvService {
     /// Does what is done at once for an operator, with a line in the audit log.
     async fn act(&self, what: &str, act: impl FnOnce(&Node)) {
         if self.is_operators {
-            let work = async {
-                act(&self.node);
-                Ok::<(), Infallible>(())
-            };
-            let Ok(()) = self.node.audited(&self.asker, what, work).await;
+            let audit = self.node.auditor(&self.asker, what.to_owned());
+            audit(Stage::Begun).await;
+            act(&self.node);
+            audit(Stage::Done).await;
         }
     }
 
@@ -89,36 +83,26 @@ impl KvService {
     }
 
     /// The node, for who may read and write.
-    fn serving(&self) -> Result<&Arc<Node>, Failure> {
-        if self.is_operators {
-            Err(Failure::refused(Reason::Refused { refusal: Refusal::Malformed }))
-        } else {
-            Ok(&self.node)
-        }
+    fn serving(&self) -> Result<&Node, Failure> {
+        if self.is_operators { Err(Refusal::Malformed.into()) } else { Ok(&self.node) }
     }
 }
 
 impl KeyValue for KvService {
     async fn read(self, _: Context, request: ReadRequest) -> Result<ReadReply, Failure> {
-        Box::pin(coordinator::read(self.serving()?, request)).await
+        Box::pin(service::read(self.serving()?, request)).await
     }
 
     async fn write(self, _: Context, request: WriteRequest) -> Result<WriteReply, Failure> {
-        Box::pin(coordinator::write(self.serving()?, request)).await
+        Box::pin(service::write(self.serving()?, request)).await
     }
 
     async fn write_many(self, _: Context, Writes(writes): Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure> {
         let node = self.serving()?;
-        drop(node.admit()?);
-        // What they tell might not fit into one answer.
-        if writes.iter().any(|write| write.edit.is_some()) {
-            return Err(Failure::refused(Reason::Refused { refusal: Refusal::Malformed }));
-        }
+        let go_together = service::check_batch(node, &writes)?;
         node.metrics.batches.inc();
-        // The answer to a linearizable write holds its key's state, and so must not wait for other answers.
-        let is_eventual = |write: &WriteRequest| write.level.is_some_and(|level| level != Level::Linearizable);
-        if self.is_free() && writes.iter().all(is_eventual) {
-            return Ok(Box::pin(coordinator::write_many(node, writes)).await);
+        if go_together && self.is_free() {
+            return Ok(Box::pin(service::write_many(node, writes)).await);
         }
         // Each owns its request: the value of one that was refused does not stay while another one waits.
         let answers = join_all(writes.into_iter().map(|request| self.begin(KeyValueRequest::Write { request }))).await;
@@ -130,11 +114,11 @@ impl KeyValue for KvService {
     }
 
     async fn change(self, _: Context, request: ChangeRequest) -> Result<ChangeReply, Failure> {
-        Box::pin(coordinator::change(self.serving()?, request)).await
+        Box::pin(service::change(self.serving()?, request)).await
     }
 
     async fn outcome(self, _: Context, request: OutcomeRequest) -> Result<OutcomeReply, Failure> {
-        Box::pin(coordinator::outcome(self.serving()?, request)).await
+        Box::pin(service::outcome(self.serving()?, request)).await
     }
 
     async fn commit(self, _: Context, request: CommitRequest) -> Result<CommitReply, Failure> {
@@ -142,11 +126,11 @@ impl KeyValue for KvService {
     }
 
     async fn settle(self, _: Context, request: SettleRequest) -> Result<OutcomeReply, Failure> {
-        Box::pin(coordinator::settle(self.serving()?, request)).await
+        Box::pin(service::settle(self.serving()?, request)).await
     }
 
     async fn scan(self, _: Context, request: ScanRequest) -> Result<ScanReply, Failure> {
-        Box::pin(coordinator::scan(self.serving()?, request)).await
+        Box::pin(service::scan(self.serving()?, request)).await
     }
 
     async fn news(self, _: Context, request: NewsRequest) -> Result<News<Bytes>, Failure> {
@@ -154,7 +138,7 @@ impl KeyValue for KvService {
     }
 
     async fn copy(self, _: Context, bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
-        Box::pin(coordinator::copy(self.serving()?, bucket, key)).await
+        Box::pin(service::copy(self.serving()?, bucket, key)).await
     }
 
     async fn doors(self, _: Context) -> Doors {
@@ -219,15 +203,13 @@ impl KeyValue for KvService {
     }
 
     async fn confirm(self, _: Context, ConfirmRequest { client, confirmed }: ConfirmRequest) {
-        self.node.confirmed.write().hear(client, &confirmed);
+        self.node.tasks.confirm(client, &confirmed);
     }
 }
 
-/// Says which keys have changed, once some have. Whoever waits for that asks nothing of the node meanwhile.
+/// Says which keys have changed, once some have.
 async fn news(node: &Node, request: NewsRequest) -> Result<News<Bytes>, Failure> {
-    drop(node.admit()?);
-    node.bucket(request.followed.bucket)?;
-    let patience = Duration::from_micros(request.micros_left).min(WAIT_MAX).mul_f64(PATIENCE);
+    let patience = Duration::from_micros(service::patience_for_news(node, &request)?);
     tokio::select! {
         news = node.store.news(request.followed, request.since, patience) => Ok(news),
         () = node.stopping.cancelled() => Err(Failure::refused(Reason::ShuttingDown)),

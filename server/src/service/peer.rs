@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use quorate_node::question::{Answer, Question};
+use quorate_node::service;
 use quorate_node::tasks::serve;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
@@ -18,7 +19,6 @@ use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
 
 use super::calls::Work;
-use crate::coordinator;
 use crate::layout;
 use crate::node::Node;
 
@@ -43,8 +43,8 @@ impl PeerService {
         }
     }
 
-    /// Hears what the other node says of itself. False if it must not be answered.
-    async fn hear(&self, header: &Header) -> bool {
+    /// Hears what the other node says of itself, and may refuse what it asks.
+    async fn hear(&self, header: &Header) -> Result<(), Refusal> {
         self.node.store.peer_told(self.from, self.run, header.position);
         layout::hear(&self.node, self.from, header).await
     }
@@ -53,26 +53,26 @@ impl PeerService {
 impl Peer for PeerService {
     async fn replica(self, _: Context, Calls(calls): Calls, header: Header) -> Replies {
         let replies = match self.hear(&header).await {
-            true => serve::replica(&*self.node, &calls, false).await,
-            false => vec![ReplicaReply::Refused(Refusal::StoreFailed); calls.len()],
+            Ok(()) => serve::replica(&*self.node, &calls, false).await,
+            Err(refusal) => vec![ReplicaReply::Refused(refusal); calls.len()],
         };
         Replies { replies, header: layout::header(&self.node, header.epoch) }
     }
 
     async fn forward(self, _: Context, request: WriteRequest) -> Result<WriteReply, Failure> {
-        Box::pin(coordinator::forwarded(&self.node, request)).await
+        Box::pin(service::forwarded(&*self.node, request)).await
     }
 
     async fn ping(self, _: Context, header: Header) -> Pong {
-        self.hear(&header).await;
+        let _it_asks_nothing = self.hear(&header).await;
         let node = &self.node;
         Pong { wall_ms: node.clock.wall_ms(), tick: node.clock.tick().0, header: layout::header(node, header.epoch) }
     }
 
     async fn ask(self, _: Context, question: Question, header: Header) -> (Answer, Header) {
         let answer = match self.hear(&header).await {
-            true => Box::pin(serve::answer(&*self.node, self.from, question)).await,
-            false => Answer::Refused(Refusal::StoreFailed),
+            Ok(()) => Box::pin(serve::answer(&*self.node, self.from, question)).await,
+            Err(refusal) => Answer::Refused(refusal),
         };
         (answer, layout::header(&self.node, header.epoch))
     }

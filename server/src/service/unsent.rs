@@ -12,18 +12,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_node::memory::SMALL_BYTES;
 use quorate_node::question::Answer;
 use quorate_protocol::SealedContext;
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_rpc::admin::AdminResponse;
+use quorate_rpc::kv::CommitReply;
 use quorate_rpc::kv::{ChangeReply, Changed, KeyValueResponse, ScannedKey, WriteReply};
 use quorate_rpc::peer::PeerResponse;
-use quorate_rpc::transaction::CommitReply;
 use serde::{Serialize, Serializer};
 
 use crate::connections::{Unread, Visit};
-use crate::memory::SMALL_BYTES;
 
 /// An answer that knows how large it is.
 pub(crate) trait Weighed {

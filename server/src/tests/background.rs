@@ -1,9 +1,9 @@
 //! What goes on behind an answer, and what if there is too much of it.
 
+use quorate_node::service::write;
 use quorate_protocol::Level;
 
 use super::{N1, N2, N3, TestCluster, TestNode, put};
-use crate::coordinator::write;
 
 /// n1 of three, which takes the others for up; they never answer.
 async fn among_the_silent() -> TestNode {
@@ -25,7 +25,7 @@ fn hints(n1: &TestNode) -> (usize, usize) {
 #[tokio::test]
 async fn a_write_waits_for_silent_replicas_behind_its_answer() {
     let n1 = among_the_silent().await;
-    write(&n1.node, put("k", "v", Level::One)).await.expect("n1 has it");
+    write(&*n1.node, put("k", "v", Level::One)).await.expect("n1 has it");
     assert_eq!((n1.node.background.len(), hints(&n1)), (1, (0, 0)));
     assert!(n1.node.memory.background.held() > 0, "it is counted");
 }
@@ -35,7 +35,7 @@ async fn a_write_that_finds_no_room_behind_its_answer_keeps_its_hints_at_once() 
     let n1 = among_the_silent().await;
     let quarter = usize::try_from(n1.node.config.node.request_memory.as_u64()).expect("64 bits") / 4;
     let _taken = n1.node.memory.background.take(quarter).expect("nothing goes on yet");
-    write(&n1.node, put("k", "v", Level::One)).await.expect("n1 has it");
+    write(&*n1.node, put("k", "v", Level::One)).await.expect("n1 has it");
     assert_eq!((n1.node.background.len(), hints(&n1)), (0, (1, 1)));
     assert_eq!(n1.node.metrics.cut_short.get(), 1);
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_node::service;
 use quorate_node::tasks::finish;
 use quorate_protocol::chain::state::{Authorship, Expect, Function};
 use quorate_protocol::chain::{Accepted, Ballot, ChainRequest, ChainState, Change};
@@ -17,7 +18,6 @@ use quorate_rpc::kv::{
 use quorate_rpc::peer::ReplicaCall;
 
 use super::{N1, N2, N3, TestCluster, TestNode, put, read};
-use crate::coordinator;
 use crate::node::Node;
 use quorate_node::StorageKey;
 
@@ -50,12 +50,12 @@ fn op(seq: u64) -> OpId {
 
 async fn lin_put(node: &TestNode, key: &'static str, value: &str, seq: u64) -> quorate_rpc::kv::WriteReply {
     let request = WriteRequest { op: op(seq), ..put(key, value, Level::Linearizable) };
-    coordinator::write(&node.node, request).await.expect("a majority is there")
+    service::write(&*node.node, request).await.expect("a majority is there")
 }
 
 /// The values and the token that a linearizable read shows.
 async fn lin_get(node: &TestNode, key: &'static str) -> (Vec<Bytes>, quorate_protocol::chain::Token) {
-    let reply = coordinator::read(&node.node, read(key, Level::Linearizable)).await.expect("a majority is there");
+    let reply = service::read(&*node.node, read(key, Level::Linearizable)).await.expect("a majority is there");
     (reply.siblings.into_iter().map(|sibling| sibling.value).collect(), reply.token.expect("linearizable"))
 }
 
@@ -95,22 +95,21 @@ async fn what_one_node_writes_every_node_reads_and_compares_with() {
     let (values, token) = lin_get(&n2, "k").await;
     assert_eq!((values, Some(token)), (vec![bytes("a")], written.token));
     let request = change("k", cas(Expect::Token(token), "b"), op(2), 0);
-    let reply = coordinator::change(&n3.node, request.clone()).await.expect("a majority is there");
+    let reply = service::change(&*n3.node, request.clone()).await.expect("a majority is there");
     assert_eq!(reply.changed, Changed::Applied { result: None });
     assert!(reply.token > token, "tokens grow");
-    let beaten =
-        coordinator::change(&n1.node, ChangeRequest { op: op(3), ..request }).await.expect("a majority is there");
+    let beaten = service::change(&*n1.node, ChangeRequest { op: op(3), ..request }).await.expect("a majority is there");
     let found = Changed::Conflict { current: Some(vec![bytes("b")]), recorded: false };
     assert_eq!((beaten.changed, beaten.token), (found, reply.token));
     for (node, sum) in [(&n1, "5"), (&n2, "10"), (&n3, "15")] {
         let op = OpId { client: ClientId(8), ..op(sum.parse().expect("a number")) };
-        let reply = coordinator::change(&node.node, change("n", Change::Modify(Function::Increment(5)), op, 0))
+        let reply = service::change(&*node.node, change("n", Change::Modify(Function::Increment(5)), op, 0))
             .await
             .expect("there");
         assert_eq!(reply.changed, Changed::Applied { result: Some(bytes(sum)) });
     }
     let deleted = WriteRequest { op: op(4), body: Body::Tombstone, ..put("k", "", Level::Linearizable) };
-    let deleted = coordinator::write(&n2.node, deleted).await.expect("a majority is there");
+    let deleted = service::write(&*n2.node, deleted).await.expect("a majority is there");
     assert_eq!(lin_get(&n3, "k").await, (vec![], deleted.token.expect("linearizable")));
     assert!(deleted.token > Some(reply.token));
 }
@@ -139,10 +138,12 @@ async fn a_retry_through_another_node_gets_the_first_answer_and_is_applied_once(
     lin_put(&n1, "k", "1", 1).await;
     let own = OpId { client: ClientId(9), ..op(1) };
     let request = |attempt| change("k", cas(Expect::Value(bytes("1")), "4"), own, attempt);
-    let first = coordinator::change(&n1.node, request(0)).await.expect("a majority is there");
+    let first = service::change(&*n1.node, request(0)).await.expect("a majority is there");
     let other = change("k", cas(Expect::Value(bytes("4")), "2"), op(2), 0);
-    assert_eq!(coordinator::change(&n2.node, other).await.expect("there").changed, Changed::Applied { result: None });
-    let again = coordinator::change(&n3.node, request(1)).await.expect("a majority is there");
+    assert_eq!(service::change(&*n2.node, other).await.expect("there").changed, Changed::Applied { result: None });
+    let again = service::change(&*n3.node, request(1)).await.expect("a majority is there");
+    let (session, own) = (again.session.as_ref().and_then(|it| it.peek()), first.context.peek().expect("sealed"));
+    assert!(session.is_some_and(|seen| seen.includes(&own)), "its session sees the change");
     assert_eq!((again.changed, again.token), (first.changed, first.token));
     assert_eq!(lin_get(&n1, "k").await.0, [bytes("2")]);
 }
@@ -152,14 +153,14 @@ async fn eventual_writes_of_the_same_key_enter_the_chain_once_and_lose_nothing()
     let [n1, n2, n3] = three(&[]).await;
     let chained = lin_put(&n1, "k", "chain", 1).await;
     let beside = WriteRequest { context: WriteContext::Concurrent, op: op(2), ..put("k", "beside", Level::Quorum) };
-    coordinator::write(&n2.node, beside).await.expect("a majority is there");
+    service::write(&*n2.node, beside).await.expect("a majority is there");
     let (values, token) = lin_get(&n3, "k").await;
     assert_eq!(values.len(), 2);
     assert!(Some(token) > chained.token, "the eventual write was ordered after it");
     assert_eq!(n3.node.metrics.lin_absorptions.get(), 1);
     assert_eq!(lin_get(&n1, "k").await, (values, token), "once");
     let merged = change("k", cas(Expect::Token(token), "both"), op(3), 0);
-    assert_eq!(coordinator::change(&n1.node, merged).await.expect("there").changed, Changed::Applied { result: None });
+    assert_eq!(service::change(&*n1.node, merged).await.expect("there").changed, Changed::Applied { result: None });
     // The news that it was chosen may reach the slowest replica before the state does. That one then finds out itself.
     for node in [&n1, &n2, &n3] {
         node.node.spawn(|node| async move { quorate_node::tasks::finish::run(&*node).await });
@@ -170,7 +171,7 @@ async fn eventual_writes_of_the_same_key_enter_the_chain_once_and_lose_nothing()
             .all(|node| record(&node.node, "k").is_some_and(|record| record.eventual.live_count() == 1))
     })
     .await;
-    let strict = coordinator::read(&n2.node, read("k", Level::All)).await.expect("all are there");
+    let strict = service::read(&*n2.node, read("k", Level::All)).await.expect("all are there");
     let shown: Vec<Bytes> = strict.siblings.into_iter().map(|sibling| sibling.value).collect();
     assert_eq!((shown, strict.token), (vec![bytes("both")], None), "eventual reads see it then");
 }
@@ -182,10 +183,10 @@ async fn two_of_three_nodes_are_enough_and_one_is_not() {
     assert_eq!(lin_get(&n2, "k").await.0, [bytes("a")]);
     let mut cluster = TestCluster::of(3, &[]).await;
     let alone = cluster.start(N1);
-    let refused = coordinator::write(&alone.node, put("k", "v", Level::Linearizable)).await.expect_err("one of three");
+    let refused = service::write(&*alone.node, put("k", "v", Level::Linearizable)).await.expect_err("one of three");
     assert_eq!((refused.reason, refused.outcome), (Reason::Unreachable { needed: 2, alive: 1 }, Outcome::NotApplied));
     let retry = WriteRequest { attempt: Attempt(1), ..put("k", "v", Level::Linearizable) };
-    assert_eq!(coordinator::write(&alone.node, retry).await.expect_err("one of three").outcome, Outcome::Unknown);
+    assert_eq!(service::write(&*alone.node, retry).await.expect_err("one of three").outcome, Outcome::Unknown);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,7 +194,7 @@ async fn a_bucket_of_linearizable_writes_refuses_all_others_everywhere() {
     let [n1, n2, n3] = three(&["bucket=[{name='locks', write_mode='lin_only'}]"]).await;
     let locks = n1.node.config.bucket("locks").expect("declared").id;
     let eventual = WriteRequest { bucket: locks, ..put("k", "v", Level::One) };
-    let refused = coordinator::write(&n1.node, eventual).await.err();
+    let refused = service::write(&*n1.node, eventual).await.err();
     assert_eq!(refused, Some(Failure::refused(Reason::LinOnlyBucket { bucket: "locks".to_owned() })));
     let delta = quorate_protocol::Siblings::delta(
         quorate_protocol::Context::empty(),
@@ -212,11 +213,11 @@ async fn a_bucket_of_linearizable_writes_refuses_all_others_everywhere() {
     for seq in 1..=5 {
         // At the bucket's own level.
         let request = WriteRequest { bucket: locks, level: None, op: op(seq), ..put("k", "v", Level::One) };
-        coordinator::write(&n2.node, request).await.expect("a majority is there");
+        service::write(&*n2.node, request).await.expect("a majority is there");
     }
     assert_eq!(n2.node.metrics.lin_sticky.get(), 4, "all but the first took one round trip");
     let eventual = quorate_rpc::kv::ReadRequest { bucket: locks, ..read("k", Level::All) };
-    let shown = async || coordinator::read(&n1.node, eventual.clone()).await.expect("reads may be eventual").siblings;
+    let shown = async || service::read(&*n1.node, eventual.clone()).await.expect("reads may be eventual").siblings;
     // A replica shows a state once it knows that it was chosen and holds it durably, which may be after the answer.
     let is_shown = async { while shown().await.len() != 1 {} };
     tokio::time::timeout(crate::tests::PATIENCE, is_shown).await.expect("in time");
@@ -228,7 +229,7 @@ async fn a_linearizable_write_takes_no_context() {
     let seen = lin_put(&n1, "k", "a", 1).await.context;
     for context in [WriteContext::Seen(seen), WriteContext::Concurrent] {
         let request = WriteRequest { context, op: op(2), ..put("k", "b", Level::Linearizable) };
-        let refused = coordinator::write(&n1.node, request).await.err();
+        let refused = service::write(&*n1.node, request).await.err();
         assert_eq!(refused, Some(Failure::refused(Reason::ContextAtLinearizable)));
     }
 }
@@ -237,23 +238,23 @@ async fn a_linearizable_write_takes_no_context() {
 async fn the_outcome_of_an_operation_can_be_asked_for_and_settled() {
     let [n1, n2, n3] = three(&[]).await;
     let written = lin_put(&n1, "k", "a", 1).await;
-    let told = coordinator::outcome(&n2.node, ask("k", op(1), false)).await;
+    let told = service::outcome(&*n2.node, ask("k", op(1), false)).await;
     assert_eq!(told, Ok(OutcomeReply::Applied { token: written.token, result: None }));
     let lost = OpId { client: ClientId(9), ..op(5) };
-    let told = coordinator::outcome(&n2.node, ask("k", lost, false)).await;
+    let told = service::outcome(&*n2.node, ask("k", lost, false)).await;
     assert_eq!(told, Ok(OutcomeReply::Unknown(UnknownWhy::NotContained)));
-    let told = coordinator::outcome(&n3.node, ask("k", lost, true)).await;
+    let told = service::outcome(&*n3.node, ask("k", lost, true)).await;
     assert_eq!(told, Ok(OutcomeReply::NotApplied(NotAppliedWhy::Settled)));
     let late = WriteRequest { op: lost, attempt: Attempt(1), ..put("k", "late", Level::Linearizable) };
-    let refused = coordinator::write(&n1.node, late).await.expect_err("it was settled");
+    let refused = service::write(&*n1.node, late).await.expect_err("it was settled");
     assert_eq!((refused.reason, refused.outcome), (Reason::Settled, Outcome::NotApplied));
     let eventual = OpId { client: ClientId(10), lane: OpId::EVENTUAL, ..op(1) };
     let beside = WriteRequest { op: eventual, context: WriteContext::Concurrent, ..put("k", "e", Level::Quorum) };
-    coordinator::write(&n1.node, beside).await.expect("a majority is there");
-    let told = coordinator::outcome(&n2.node, ask("k", eventual, true)).await;
+    service::write(&*n1.node, beside).await.expect("a majority is there");
+    let told = service::outcome(&*n2.node, ask("k", eventual, true)).await;
     assert_eq!(told, Ok(OutcomeReply::Applied { token: None, result: None }));
     lin_put(&n1, "k", "over it", 2).await;
-    let told = coordinator::outcome(&n2.node, ask("k", eventual, true)).await;
+    let told = service::outcome(&*n2.node, ask("k", eventual, true)).await;
     assert_eq!(told, Ok(OutcomeReply::Unknown(UnknownWhy::Eventual)), "it was applied, read and replaced");
 }
 
@@ -286,7 +287,7 @@ async fn a_coordinator_that_dies_after_accept_leaves_nothing_undecided_for_long(
         [&n1, &n2].iter().all(|node| record(&node.node, "k").is_some_and(|record| record.chain.decided == left.ballot))
     })
     .await;
-    let shown = coordinator::read(&n2.node, read("k", Level::One)).await.expect("n2 answers");
+    let shown = service::read(&*n2.node, read("k", Level::One)).await.expect("n2 answers");
     assert_eq!(shown.siblings.len(), 1, "eventual reads see it now");
 }
 
@@ -342,7 +343,7 @@ async fn an_operation_is_decided_although_nobody_waits_for_it_any_more() {
     let request = put("k", "dropped", Level::Linearizable);
     // On a busy machine it may be answered before anybody can turn away.
     if let Ok(answer) =
-        tokio::time::timeout(std::time::Duration::ZERO, async { coordinator::write(&node, request).await }).await
+        tokio::time::timeout(std::time::Duration::ZERO, async { service::write(&*node, request).await }).await
     {
         answer.expect("all nodes are up");
     }
@@ -358,7 +359,7 @@ async fn many_writers_of_one_key_are_all_served() {
         let node = Arc::clone(&nodes[usize::try_from(client % 3).expect("small")].node);
         tokio::spawn(async move {
             let op = OpId { client: ClientId(100 + u128::from(client)), ..op(1) };
-            coordinator::change(&node, change("n", Change::Modify(Function::Increment(1)), op, 0)).await
+            service::change(&*node, change("n", Change::Modify(Function::Increment(1)), op, 0)).await
         })
     });
     for reply in futures::future::join_all(tasks).await {
@@ -389,10 +390,10 @@ async fn a_large_state_is_worked_on_only_while_there_is_memory_for_it() {
     super::eventually("the write has reached all", is_at_rest).await;
     let all = n1.node.memory.for_state(1 << 30).expect("the largest state fits if it is alone");
     let append = |seq| change("large", Change::Modify(Function::Append(bytes("y"))), op(seq), 0);
-    let refused = coordinator::change(&n1.node, append(2)).await.expect_err("others have the memory");
+    let refused = service::change(&*n1.node, append(2)).await.expect_err("others have the memory");
     assert_eq!((refused.reason, refused.outcome), (Reason::Overloaded, Outcome::NotApplied));
     lin_put(&n1, "small", "x", 3).await;
     drop(all);
-    coordinator::change(&n1.node, append(4)).await.expect("there is room again");
+    service::change(&*n1.node, append(4)).await.expect("there is room again");
     assert_eq!(lin_get(&n1, "large").await.0[0].len(), 100_001);
 }

@@ -1,18 +1,18 @@
 //! A node that was told to break a rule breaks it, wherever the rule is kept.
 
+use quorate_node::service;
 use quorate_protocol::{BucketId, Defect, Level};
 
 use super::chain::left_behind;
 use super::repairs::one_ahead;
 use super::{N1, N2, N3, TestCluster, TestNode, count, envelope, read};
-use crate::coordinator;
 use quorate_node::StorageKey;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_synchronous_repair_a_strict_read_repairs_behind_its_answer() {
     let mut cluster = TestCluster::of(3, &[]).await;
     let [n1, n2, n3] = one_ahead([N1, N2, N3].map(|node| cluster.start_with(node, Defect::NoSynchronousRepair))).await;
-    coordinator::read(&n1.node, read("k", Level::All)).await.expect("all answer");
+    service::read(&*n1.node, read("k", Level::All)).await.expect("all answer");
     n1.node.background.close();
     n1.node.background.wait().await;
     assert_eq!(count(&n1, "quorate_read_repairs_total{kind=\"blocking\",level=\"all\"}"), 0);
@@ -26,7 +26,7 @@ async fn read_of_undecided(nodes: [TestNode; 2]) -> (bool, bool) {
     nodes[0].until_up(N2).await;
     nodes[1].until_up(N1).await;
     left_behind(&[&nodes[0]], "k", "undecided").await;
-    let found = coordinator::read(&nodes[0].node, read("k", Level::Linearizable)).await.expect("a majority is there");
+    let found = service::read(&*nodes[0].node, read("k", Level::Linearizable)).await.expect("a majority is there");
     let (bucket, key) = (BucketId(0), b"k");
     let n2 = &nodes[1].node;
     let accepted = n2.store.accepted(&StorageKey::new(n2.placement.partition(key), bucket, key)).expect("it reads");

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_node::service;
 use quorate_protocol::Level;
 use quorate_ring::NodeId;
 use quorate_rpc::admin::{Faults, LinkFault};
 use tokio::task::JoinSet;
 
 use super::{N1, N2, TestCluster, TestNode, count, eventually, put, read};
-use crate::coordinator;
 
 /// Long enough that the machine's own delays are short beside it.
 const SLOW: Duration = Duration::from_millis(80);
@@ -34,10 +34,10 @@ fn messages(node: &TestNode, kind: &str) -> u64 {
 async fn a_message_and_its_answer_count_once_each_where_they_are_sent() {
     // No heartbeat but the first.
     let [n1, n2] = pair(&["peer.heartbeat_interval=20s", "peer.heartbeat_timeout=25s"]).await;
-    coordinator::write(&n1.node, put("k", "v", Level::All)).await.expect("both store it");
+    service::write(&*n1.node, put("k", "v", Level::All)).await.expect("both store it");
     assert_eq!((messages(&n1, "request"), messages(&n2, "reply")), (1, 1), "the write, and that it is stored");
     assert_eq!((messages(&n2, "request"), messages(&n1, "reply")), (0, 0));
-    coordinator::read(&n2.node, read("k", Level::All)).await.expect("both answer");
+    service::read(&*n2.node, read("k", Level::All)).await.expect("both answer");
     assert_eq!((messages(&n2, "request"), messages(&n1, "reply")), (1, 1));
     // Each has sent one, and answered one.
     assert_eq!((messages(&n1, "heartbeat"), messages(&n2, "heartbeat")), (2, 2));
@@ -58,7 +58,7 @@ async fn requests_that_come_a_turn_apart_share_a_message() {
             for _ in 0..turns {
                 tokio::task::yield_now().await;
             }
-            coordinator::read(&node, read("k", Level::All)).await
+            service::read(&*node, read("k", Level::All)).await
         });
     }
     while let Some(answer) = crowd.join_next().await {
@@ -100,7 +100,7 @@ async fn a_slow_link_shows_in_its_own_direction() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_record_that_becomes_durable_is_timed() {
     let [n1, n2] = pair(&[]).await;
-    coordinator::write(&n1.node, put("k", "v", Level::All)).await.expect("both store it");
+    service::write(&*n1.node, put("k", "v", Level::All)).await.expect("both store it");
     for node in [&n1, &n2] {
         // It is noted after the writer was told.
         eventually("the write is timed", || count(node, "quorate_commit_duration_seconds_count") == 1).await;

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use quorate_node::key::Key;
+use quorate_node::runtime::Runtime;
+use quorate_node::service::{self, Share};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::{BucketId, Level};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, WriteRequest};
@@ -16,7 +19,6 @@ use tokio::time::timeout;
 
 use super::{N1, TestCluster, TestNode, count, envelope, put, read};
 use crate::audit::Asker;
-use crate::coordinator::{self, Key, Share};
 use crate::service::KvService;
 
 const MIB: usize = 1 << 20;
@@ -99,14 +101,15 @@ async fn answers_that_nobody_reads_cost_no_more_than_allowed() {
 #[tokio::test]
 async fn an_answer_counts_until_its_caller_takes_it() {
     let n1 = TestCluster::of(1, &[]).await.start(N1);
-    let (node, held) = (&n1.node, || n1.node.memory.requests.held());
-    coordinator::write(node, put("k", vec![b'v'; MIB], Level::One)).await.expect("written");
-    let key = Key::new(node, node.bucket(read("k", Level::One).bucket).expect("it exists"), "k".into());
+    let (node, held) = (&*n1.node, || n1.node.memory.requests.held());
+    service::write(node, put("k", vec![b'v'; MIB], Level::One)).await.expect("written");
+    let id = read("k", Level::One).bucket;
+    let key = Key::new(node.placement.bucket(id).expect("it exists"), "k".into(), node.locate(id, b"k"));
     // The first linearizable read needs a proposer, and the second does not.
     for level in [Level::One, Level::Linearizable, Level::Linearizable] {
         super::eventually("nothing is held", || held() == 0).await;
         let request = quorate_node::Request::look(key.clone(), node.clock.tick().after(60_000_000));
-        let answer = coordinator::coordinate(node, quorate_node::Request { level, ..request }, Share::default());
+        let answer = service::coordinate(node, quorate_node::Request { level, ..request }, Share::default());
         super::eventually("the operation has ended", || node.background.is_empty()).await;
         assert!(held() >= MIB, "at {level}");
         answer.await.expect("read");

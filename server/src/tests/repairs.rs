@@ -1,13 +1,13 @@
 //! Repairs are counted when they happened.
 
 use bytes::Bytes;
+use quorate_node::service;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, Level, Siblings, Version};
 use quorate_rpc::peer::ReplicaCall;
 
 use super::{N1, N2, N3, TestCluster, TestNode, count, read};
-use crate::coordinator;
 
 /// Three nodes, of which n2 alone holds a write of `k`.
 async fn with_one_ahead() -> [TestNode; 3] {
@@ -33,7 +33,7 @@ pub(super) async fn one_ahead(nodes: [TestNode; 3]) -> [TestNode; 3] {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_at_one_counts_what_it_repairs_behind_its_answer() {
     let [n1, n2, n3] = with_one_ahead().await;
-    coordinator::read(&n1.node, read("k", Level::One)).await.expect("n1 answers");
+    service::read(&*n1.node, read("k", Level::One)).await.expect("n1 answers");
     n1.node.background.close();
     n1.node.background.wait().await;
     assert_eq!(count(&n1, "quorate_read_repairs_total{kind=\"background\",level=\"one\"}"), 2);
@@ -45,7 +45,7 @@ async fn a_read_at_one_counts_what_it_repairs_behind_its_answer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_strict_read_counts_what_it_repairs_before_its_answer() {
     let [n1, n2, n3] = with_one_ahead().await;
-    coordinator::read(&n1.node, read("k", Level::All)).await.expect("all answer");
+    service::read(&*n1.node, read("k", Level::All)).await.expect("all answer");
     n1.node.background.close();
     n1.node.background.wait().await;
     assert_eq!(count(&n1, "quorate_read_repairs_total{kind=\"blocking\",level=\"all\"}"), 2);

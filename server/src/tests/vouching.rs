@@ -1,6 +1,7 @@
 //! A new node serves once a majority of the other members vouch for it.
 
 use quorate_node::range::Range;
+use quorate_node::service;
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::runs::{Position, RunId, Since};
@@ -12,7 +13,7 @@ use quorate_rpc::kv::ScanRequest;
 use quorate_rpc::peer::{RangeRequest, ReplicaCall};
 
 use super::{N1, N2, N3, TestCluster, TestNode, envelope, put, read};
-use crate::{coordinator, vouching};
+use crate::vouching;
 
 fn not_vouched() -> Failure {
     Failure::refused(Reason::Refused { refusal: Refusal::NotVouched })
@@ -31,10 +32,10 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
     let mut cluster = TestCluster::of(3, &[]).await;
     let n1 = cluster.start_new(N1);
     begin(&n1);
-    let failure = coordinator::write(&n1.node, put("k", "v", Level::One)).await.expect_err("it is new");
+    let failure = service::write(&*n1.node, put("k", "v", Level::One)).await.expect_err("it is new");
     assert_eq!((&failure, failure.outcome, failure.reason.is_retryable()), (&not_vouched(), Outcome::NotApplied, true));
-    assert_eq!(coordinator::forwarded(&n1.node, put("k", "v", Level::Any)).await.err(), Some(not_vouched()));
-    assert_eq!(coordinator::read(&n1.node, read("k", Level::One)).await.err(), Some(not_vouched()));
+    assert_eq!(service::forwarded(&*n1.node, put("k", "v", Level::Any)).await.err(), Some(not_vouched()));
+    assert_eq!(service::read(&*n1.node, read("k", Level::One)).await.err(), Some(not_vouched()));
     let (bucket, partition) = (BucketId(0), PartitionId(0));
     let range = Range::default();
     let scan = ScanRequest {
@@ -47,7 +48,7 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
         level: Some(Level::One),
         micros_left: 1_000_000,
     };
-    assert_eq!(coordinator::scan(&n1.node, scan).await.err(), Some(not_vouched()));
+    assert_eq!(service::scan(&*n1.node, scan).await.err(), Some(not_vouched()));
 
     let call =
         ReplicaCall { bucket, key: "k".into(), micros_left: 1_000_000, request: ReplicaRequest::Read { strict: None } };
@@ -76,7 +77,7 @@ async fn a_new_cluster_serves_when_its_nodes_have_met() {
     loop {
         nodes[0].until_up(N2).await;
         nodes[0].until_up(N3).await;
-        match coordinator::write(&nodes[0].node, put("k", "v", Level::All)).await {
+        match service::write(&*nodes[0].node, put("k", "v", Level::All)).await {
             Err(Failure { reason: Reason::Unreachable { .. }, .. }) => {}
             written => break drop(written.expect("all serve")),
         }
@@ -132,5 +133,5 @@ async fn a_cluster_of_one_serves_at_once() {
     let mut cluster = TestCluster::of(1, &[]).await;
     let n1 = cluster.start_new(N1);
     begin(&n1);
-    coordinator::write(&n1.node, put("k", "v", Level::One)).await.expect("there is nobody to ask");
+    service::write(&*n1.node, put("k", "v", Level::One)).await.expect("there is nobody to ask");
 }

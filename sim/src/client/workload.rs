@@ -3,10 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
+use quorate_node::api::WriteContext;
 use quorate_protocol::chain::state::{Expect, Function};
 use quorate_protocol::chain::{Change, Token};
-use quorate_protocol::replica::Seen;
-use quorate_protocol::{Body, Context, Level, OpId};
+use quorate_protocol::{Body, Level, OpId, SealedContext};
 
 use super::Client;
 use crate::collection::Collection;
@@ -36,7 +36,7 @@ pub(crate) enum Doing {
     Read,
     Write {
         body: Body,
-        seen: Seen,
+        seen: WriteContext,
     },
     /// A linearizable change; `expected` are the values that a compare-and-set's expectation stands for.
     Change {
@@ -53,12 +53,14 @@ pub(crate) struct Unsettled {
     pub(super) key: Key,
     pub(super) op: OpId,
     pub(super) index: Index,
+    /// If not, its client only asks what became of it.
+    pub(super) settle: bool,
 }
 
 /// What a client knows of a key: what it read or wrote last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Known {
-    pub(super) context: Context,
+    pub(super) context: Option<SealedContext>,
     pub(super) values: Vec<Bytes>,
     /// The version, if the level had versions.
     pub(super) token: Option<Token>,
@@ -68,6 +70,7 @@ impl Client {
     /// Draws the next operation of the workload.
     pub(crate) fn draw(&mut self, options: &Options, done: u32) -> Intent {
         if let (true, Some(unsettled)) = (std::mem::take(&mut self.settles), self.unknown) {
+            let unsettled = Unsettled { settle: !done.is_multiple_of(4), ..unsettled };
             return Intent { key: unsettled.key, level: Level::Linearizable, what: Doing::Settle(unsettled) };
         }
         let key = match self.update {
@@ -106,7 +109,7 @@ impl Client {
         match options.workload {
             Workload::Register => match self.random.below(10) {
                 0..=3 => Doing::Read,
-                4..=6 => self.put(Seen::Blind),
+                4..=6 => self.put(WriteContext::Blind),
                 7..=8 => {
                     let seen = self.last_seen(key);
                     self.put(seen)
@@ -119,7 +122,7 @@ impl Client {
             }
             Workload::Siblings => match self.random.below(10) {
                 0..=3 => Doing::Read,
-                4..=7 => self.put(Seen::Nothing),
+                4..=7 => self.put(WriteContext::Concurrent),
                 _ => {
                     let seen = self.last_seen(key);
                     self.put(seen)
@@ -132,8 +135,8 @@ impl Client {
             }
             Workload::Chain => self.chain(key),
             Workload::Mixed => match self.random.below(10) {
-                0 => self.put(Seen::Blind),
-                1 => self.put(Seen::Nothing),
+                0 => self.put(WriteContext::Blind),
+                1 => self.put(WriteContext::Concurrent),
                 2 => {
                     let seen = self.last_seen(key);
                     self.put(seen)
@@ -190,8 +193,8 @@ impl Client {
     }
 
     /// The context of what it read or wrote last of a key; nothing if it did neither.
-    pub(crate) fn last_seen(&self, key: Key) -> Seen {
-        self.read.get(&key).map_or(Seen::Nothing, |known| Seen::Context(known.context.clone()))
+    pub(crate) fn last_seen(&self, key: Key) -> WriteContext {
+        self.read.get(&key).and_then(|known| known.context.clone()).map_or(WriteContext::Concurrent, WriteContext::Seen)
     }
 
     /// The values that it read or wrote last of a key.
@@ -210,7 +213,7 @@ impl Client {
         self.unknown
     }
 
-    fn put(&mut self, seen: Seen) -> Doing {
+    fn put(&mut self, seen: WriteContext) -> Doing {
         let body = Body::Value(self.value());
         Doing::Write { body, seen }
     }
@@ -218,7 +221,7 @@ impl Client {
     fn delete(&mut self, key: Key) -> Doing {
         Doing::Write {
             body: Body::Tombstone,
-            seen: if self.random.chance(500) { Seen::Blind } else { self.last_seen(key) },
+            seen: if self.random.chance(500) { WriteContext::Blind } else { self.last_seen(key) },
         }
     }
 
@@ -238,7 +241,7 @@ impl Client {
         } else {
             merged.add(self.id, self.written);
         }
-        let seen = Seen::Context(known.context);
+        let seen = self.last_seen(key);
         Doing::Write { body: Body::Value(merged.to_value()), seen }
     }
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use futures::channel::oneshot;
 use quorate_anti_entropy::{Hint, HintLimits};
+use quorate_node::memory::Budget;
 use quorate_node::replica::Served;
 use quorate_node::{
-    AfterSync, Coordinator, Driver, Extras, Good as Answer, Location, Outgoing, Patience, Purged, Request as Asked,
-    Takes, Task, WriteSeq,
+    AfterSync, Coordinator, Driver, Good, Location, Outgoing, Patience, Purged, Request, Task, WriteSeq,
 };
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket as Turn};
 use quorate_protocol::chain::proposer::{Chore, PreparedBallot, Proposer};
@@ -17,27 +17,25 @@ use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
-use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::Role;
 use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
 use quorate_protocol::{Context, Options, SealedContext, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::chain::Basis;
+use super::service::SEAL;
 use super::{Action, Alarm, Env, Node, Waiter, say};
 use crate::census::Sight;
 use crate::disk::Change;
-use crate::message::{Address, Call, Good, Key, Payload, Request, Ticket};
+use crate::message::{Address, BUCKET, Key, Payload, Ticket};
 use crate::options::Traffic;
 
+/// The memory of a node that is overloaded.
+static NO_MEMORY: LazyLock<Budget> = LazyLock::new(|| Budget::new(0));
+
 /// Who wants an answer.
-#[derive(Debug)]
-pub(super) enum Caller {
-    /// A client, or a node that forwards its request.
-    Remote(Call, Box<Request>),
-    /// A task of the node itself.
-    Task(oneshot::Sender<Result<Answer, Failure>>),
-}
+type Caller = oneshot::Sender<Result<Good, Failure>>;
 
 /// What is kept with an operation.
 #[derive(Debug, Default)]
@@ -52,41 +50,21 @@ pub(super) type Operations = Coordinator<Key, Caller, Watch>;
 
 /// A node at a moment, without its coordinator.
 pub(super) struct SimDriver<'a, 'b> {
-    node: &'a mut Node,
-    env: &'a mut Env<'b>,
+    pub(super) node: &'a mut Node,
+    pub(super) env: &'a mut Env<'b>,
 }
 
 impl Node {
-    /// A client's operation, or one that another node forwards.
-    pub(super) fn call(&mut self, env: &mut Env<'_>, call: Call, request: Box<Request>, was_forwarded: bool) {
-        let Request { asked, confirmed } = Request::clone(&request);
-        if let (Some(op), Some(confirmation)) = (asked.what.op(), confirmed) {
-            self.process.confirmed.hear(op.client, &[confirmation]);
-        }
-        let attempt = asked.what.attempt();
-        let asked = match self.admit(env, asked) {
-            Ok(asked) => asked,
-            Err(reason) => {
-                let answer = Box::new(Err(Failure::refused(reason).of(attempt)));
-                return self.send(env, call.issuer, Payload::Answer { call, answer });
-            }
-        };
-        self.coordinate(env, |coordinator, driver| {
-            coordinator.begin(driver, asked, Caller::Remote(call, request), was_forwarded)
-        });
-    }
-
-    /// Whether it takes the requests of clients at present.
-    pub(super) fn takes_requests(&self) -> Result<(), Reason> {
-        let refusal = self.refusal().map(|refusal| Reason::Refused { refusal });
-        refusal.or(self.is_overloaded.then_some(Reason::Overloaded)).map_or(Ok(()), Err)
-    }
-
-    pub(super) fn admit(&self, env: &Env<'_>, asked: Asked<Key>) -> Result<Asked<Key>, Reason> {
-        self.takes_requests()?;
-        let bucket = Takes { name: "lin", write_mode: env.options.write_mode(asked.key), blind_writes: true };
-        let what = asked.what.admit(asked.level, Extras::default(), bucket, || self.latest_ms(env))?;
-        Ok(Asked { what, ..asked })
+    /// Hands a request to the coordinator.
+    pub(super) fn begin(
+        &mut self,
+        env: &mut Env<'_>,
+        request: Request<Key>,
+        was_forwarded: bool,
+    ) -> oneshot::Receiver<Result<Good, Failure>> {
+        let (caller, answer) = oneshot::channel();
+        self.coordinate(env, |coordinator, driver| coordinator.begin(driver, request, caller, was_forwarded));
+        answer
     }
 
     /// Has the coordinator do something, and tells it what came of it at once.
@@ -206,9 +184,12 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         self.node.process.clock.stamp(now)
     }
 
-    /// Contexts travel unsealed here; whoever is refused reads again.
-    fn seal(&self, _: &Key, _: &Context) -> SealedContext {
-        SealedContext::from_bytes(bytes::Bytes::new())
+    fn seal(&self, key: &Key, context: &Context) -> SealedContext {
+        SEAL.seal(BUCKET, &key.name(), context)
+    }
+
+    fn memory(&self) -> &Budget {
+        if self.node.is_overloaded { &NO_MEMORY } else { &self.node.handle().memory }
     }
 
     fn purged(&self) -> impl Deref<Target = Purged> {
@@ -216,7 +197,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
     }
 
     fn confirmed(&self) -> impl Deref<Target = Confirmed> {
-        &self.node.process.confirmed
+        self.node.handle().tasks.confirmed()
     }
 
     fn accepted(&mut self, key: &Key) -> Option<Arc<Accepted>> {
@@ -287,36 +268,20 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         self.env.actions.push(Action::Alarm(at, Alarm::Operation { number: task.number, timer }));
     }
 
-    fn forward(&mut self, number: u64, caller: Caller, _: Asked<Key>, home: NodeId, needed: u8) {
-        match caller {
-            Caller::Remote(call, request) => self.node.forward(self.env, number, call, request, home, needed),
-            // A teller has come to the wrong node.
-            Caller::Task(task) => _ = task.send(Err(Failure::refused(Reason::Unreachable { needed, alive: 0 }))),
-        }
+    fn forward(&mut self, _: Caller, home: NodeId, needed: u8) {
+        self.node.process.forward = Some((home, needed));
     }
 
-    fn answer(&mut self, caller: Caller, answer: Result<Answer, Failure>) {
-        match caller {
-            Caller::Remote(call, _) => {
-                self.node.send(
-                    self.env,
-                    call.issuer,
-                    Payload::Answer { call, answer: Box::new(answer.and_then(Good::of)) },
-                );
-            }
-            Caller::Task(task) => _ = task.send(answer),
-        }
-    }
-
-    fn goes_on(&mut self, _: &mut Task<Key, Self::Watch>) -> bool {
-        !self.node.is_overloaded
+    fn answer(&mut self, caller: Caller, answer: Result<Good, Failure>) {
+        // A scan may have ended without it.
+        let _ = caller.send(answer);
     }
 
     fn mark(&mut self, mark: Mark) {
         self.env.actions.push(Action::Mark(mark));
     }
 
-    fn hears(&mut self, task: &mut Task<Key, Watch>, proposer: Option<&Proposer>, input: &mut Input) {
+    fn hears(&mut self, task: &mut Task<Key, Watch>, proposer: Option<&Proposer>, input: &Input) {
         if let Some(proposer) = proposer {
             task.watch.basis.hear(proposer, input);
         }

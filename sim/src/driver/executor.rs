@@ -17,6 +17,7 @@ use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use quorate_anti_entropy::HandoffOptions;
+use quorate_node::memory::Budget;
 use quorate_node::tasks::{Signal, Tasks, Timing};
 use quorate_node::undecided::FINISH_MICROS;
 use quorate_protocol::Tick;
@@ -31,6 +32,7 @@ pub(crate) struct Handle {
     pub(super) me: NodeId,
     pub(super) options: Options,
     pub(super) tasks: Tasks,
+    pub(super) memory: Budget,
     /// For each peer: it has come up or gone down, or a hint for it is durable.
     pub(super) news: BTreeMap<NodeId, Signal>,
     lent: RefCell<Option<Lent>>,
@@ -81,7 +83,8 @@ impl Wake for Woken {
 impl Executor {
     pub(super) fn new(me: NodeId, peers: impl Iterator<Item = NodeId>, options: &Options) -> Self {
         let (tasks, news) = (Tasks::new(timing(options)), peers.map(|peer| (peer, Signal::default())).collect());
-        let handle = Rc::new(Handle { me, options: options.clone(), tasks, news, lent: RefCell::default() });
+        let memory = Budget::new(1 << 30);
+        let handle = Rc::new(Handle { me, options: options.clone(), tasks, memory, news, lent: RefCell::default() });
         Self { handle, running: Some(FuturesUnordered::new()), spawned: Vec::new(), woken: Arc::default() }
     }
 }
@@ -104,6 +107,7 @@ fn timing(options: &Options) -> Timing {
         agree_within: FINISH_MICROS,
         note_within: 2 * options.network.delay_micros_max + options.node.sync_micros_max / 4,
         hedge_after: options.node.hedge_after_micros,
+        deadline_max: u64::MAX,
         handoff: HandoffOptions {
             batch_max: options.node.hint_batch_max,
             backoff_micros_min: 100_000,
@@ -120,8 +124,8 @@ impl Node {
     }
 
     /// What the tasks of its process share.
-    pub(super) fn handle(&mut self) -> &Rc<Handle> {
-        &self.executor().handle
+    pub(super) fn handle(&self) -> &Rc<Handle> {
+        &self.process.executor.as_ref().expect("a process runs").handle
     }
 
     /// Begins a task.

@@ -106,10 +106,9 @@ impl Node {
         for number in self.waiting_for(peer) {
             self.feed(env, number, Input::PeerDown(peer));
         }
-        let forwarded: Vec<u64> =
-            self.process.forwarded.iter().filter(|(_, call)| call.to == peer).map(|(number, _)| *number).collect();
-        for number in forwarded {
-            self.forward_ended(env, number, Err(NoAnswer::Broken));
+        let forwarded = self.process.forwarded.iter().filter(|(_, (home, _))| *home == peer);
+        for call in forwarded.map(|(call, _)| *call).collect::<Vec<_>>() {
+            self.forward_ended(call, Err(NoAnswer::Broken));
         }
     }
 

@@ -2,21 +2,44 @@
 
 use quorate_node::question::ReplicaCall;
 use quorate_node::records::{Keeping, Rest};
-use quorate_node::replica::{Minter, Served, Terms, brought};
-use quorate_node::tasks::serve;
+use quorate_node::replica::{self, Minter, Replica, Served, Terms};
+use quorate_node::tasks::{Tasks, serve};
 use quorate_node::{StorageKey, Task, WriteSeq};
 use quorate_protocol::chain::message::{ChainReply, ChainRequest};
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::record::{KeyRecord, Role};
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply};
-use quorate_protocol::{Actor, Tick};
+use quorate_protocol::{Actor, Siblings, Tick};
 
-use super::coordinator::Watch;
+use super::coordinator::{SimDriver, Watch};
 use super::{Action, Env, MintRecord, Node, mark, say};
 use crate::census::{ChainPosition, Sight};
 use crate::message::{Address, Key, Payload, Ticket};
 use crate::options::Traffic;
+
+impl Replica for SimDriver<'_, '_> {
+    fn serves(&self) -> Result<(), Refusal> {
+        self.node.refusal().map_or(Ok(()), Err)
+    }
+
+    fn now(&self) -> Tick {
+        self.env.now
+    }
+
+    fn tasks(&self) -> &Tasks {
+        &self.node.handle().tasks
+    }
+
+    fn follow(&mut self, sent: &Siblings) {
+        let now = self.node.moment(self.env);
+        self.node.process.clock.follow(sent, now);
+    }
+
+    fn apply(&mut self, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served {
+        self.node.apply(self.env, Key::of(key), request, is_hint)
+    }
+}
 
 impl Node {
     /// A request of another node.
@@ -29,9 +52,6 @@ impl Node {
         deadline: Tick,
         request: ReplicaRequest,
     ) {
-        if self.is_overloaded {
-            return self.send(env, to, Payload::Reply { ticket, reply: ReplicaReply::Refused(Refusal::Overloaded) });
-        }
         let (stored, micros_left) = (key.stored(), deadline.since(env.now));
         let calls = [ReplicaCall { bucket: stored.bucket(), key: stored.key().to_vec().into(), micros_left, request }];
         self.spawn(async move |node| {
@@ -44,13 +64,11 @@ impl Node {
     }
 
     pub(super) fn serve(&mut self, env: &mut Env<'_>, key: Key, request: &ReplicaRequest, is_hint: bool) -> Served {
-        if let Some(refusal) = self.refusal() {
-            return Served::refused(refusal);
-        }
-        if let Some(sent) = brought(request) {
-            let now = self.moment(env);
-            self.process.clock.follow(sent, now);
-        }
+        replica::serve(SimDriver { node: self, env }, &key.stored(), request, is_hint)
+    }
+
+    /// Applies a request to a record, and tells the judge what has changed.
+    fn apply(&mut self, env: &mut Env<'_>, key: Key, request: &ReplicaRequest, is_hint: bool) -> Served {
         let before = self.latest(env, key);
         let syncs_weak = env.options.syncs_weak(key);
         let terms = Terms { partition: self.partition(env, key), syncs_weak, is_hint, options: env.options.core };
@@ -72,7 +90,6 @@ impl Node {
         if after != before {
             note_change(env, key, &before, &after);
         }
-        self.handle().tasks.served(&key.stored(), &served, is_hint, || env.now);
         served
     }
 

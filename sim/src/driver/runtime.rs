@@ -23,10 +23,9 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::{Actor, BucketId, KeyRecord, OpId, Options, Tick};
+use quorate_protocol::{Actor, BucketId, KeyRecord, Options, Tick};
 use quorate_ring::{NodeId, PlacementError, PreferenceList, Ring, RingEpoch};
 
-use super::coordinator::Caller;
 use super::executor::Handle;
 use super::host::DiskHost;
 use super::{Action, Alarm, Asked, Env, Node, Waiter};
@@ -34,7 +33,7 @@ use crate::disk::{Change, NodeRecord};
 use crate::message::{Address, Key, Payload, Ticket};
 
 /// A task waits for a channel whose other end dies with it.
-const SAME_PROCESS: &str = "the process answers its own tasks";
+pub(super) const SAME_PROCESS: &str = "the process answers its own tasks";
 
 impl Runtime for Handle {
     type Storage = Self;
@@ -208,15 +207,8 @@ impl Runtime for Handle {
     }
 
     async fn coordinate(&self, Request { key, level, deadline, what }: Request<StorageKey>) -> Result<Good, Failure> {
-        let ((answer, answered), request) = (oneshot::channel(), Request { key: Key::of(&key), level, deadline, what });
-        self.with(|node, env| {
-            node.coordinate(env, |coordinator, driver| coordinator.begin(driver, request, Caller::Task(answer), false));
-        });
-        answered.await.expect(SAME_PROCESS)
-    }
-
-    fn finished(&self, transactions: &[OpId]) {
-        self.with(|node, _| transactions.iter().for_each(|id| node.process.confirmed.finish(*id)));
+        let request = Request { key: Key::of(&key), level, deadline, what };
+        self.with(|node, env| node.begin(env, request, false)).await.expect(SAME_PROCESS)
     }
 
     async fn walk<T: Send + 'static>(

@@ -1,8 +1,9 @@
 //! Telling a client that follows all keys which of them have changed.
 
 use bytes::Bytes;
-use quorate_node::StorageKey;
+use quorate_node::api::NewsRequest;
 use quorate_node::watch::Followed;
+use quorate_node::{StorageKey, service};
 use quorate_protocol::session::watch::{News, Position};
 
 use super::{Env, Node};
@@ -21,14 +22,17 @@ pub(crate) enum Watching {
 pub(super) type Listener = (Address, u64);
 
 impl Node {
-    pub(super) fn asked_for_news(&mut self, env: &mut Env<'_>, from: Address, number: u64, since: Option<Position>) {
-        if self.refusal().is_some() {
-            return;
-        }
-        let all = Followed { bucket: BUCKET, name: Bytes::new(), is_key: false };
-        if let Err(news) = self.process.watched.ask(all, since, (from, number)) {
-            self.tell_news(env, vec![((from, number), news)]);
-        }
+    pub(super) fn asked_for_news(&mut self, from: Address, number: u64, since: Option<Position>) {
+        let followed = Followed { bucket: BUCKET, name: Bytes::new(), is_key: false };
+        let request = NewsRequest { followed, since, micros_left: u64::MAX };
+        self.spawn(async move |node| {
+            if service::patience_for_news(node, &request).is_ok()
+                && let Err(news) =
+                    node.with(|node, _| node.process.watched.ask(request.followed, since, (from, number)))
+            {
+                node.with(|node, env| node.tell_news(env, vec![((from, number), news)]));
+            }
+        });
     }
 
     /// Readers may find something new of these keys.

@@ -93,6 +93,14 @@ pub(super) fn unseen(recorder: &Recorder, vanished: &dyn Fn(usize) -> bool) -> V
     violations
 }
 
+/// A session has seen each change that its client was told to be applied. A stale read would show it too, but seldom.
+pub(super) fn not_in_session(recorder: &Recorder) -> impl Iterator<Item = Violation> {
+    recorder.not_in_session.iter().filter(|(_, dot)| !recorder.purged.covers(*dot)).map(|(index, dot)| {
+        let words = format!("#{index} was applied as {dot}, and the reads of its session need not show it");
+        Violation { operations: vec![*index], ..Violation::new("context-too-small", words) }
+    })
+}
+
 fn acked(recorder: &Recorder) -> BTreeMap<KeyId, Vec<Acked>> {
     let history = &recorder.history;
     let mut dots = BTreeMap::<Index, Vec<Dot>>::new();

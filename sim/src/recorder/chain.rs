@@ -6,14 +6,14 @@
 
 use bytes::Bytes;
 use quorate_checker::history::{Action, Outcome, Seen};
-use quorate_protocol::chain::operation::Decision;
+use quorate_node::api::Changed;
 use quorate_protocol::chain::state::Expect;
 use quorate_protocol::chain::{ChainState, Change, Function, Token};
-use quorate_protocol::{Actor, Body, OpId, Siblings, Tick};
+use quorate_protocol::{Actor, Body, Context, OpId, Tick};
 
 use super::{Given, Index, Recorder};
 use crate::census::Census;
-use crate::message::{Changed, Key};
+use crate::message::Key;
 
 impl Recorder {
     /// What a change is in a history, when it begins.
@@ -42,35 +42,35 @@ impl Recorder {
     }
 
     /// A read ended well.
-    pub(crate) fn read(&mut self, now: Tick, index: Index, siblings: &Siblings, token: Option<Token>) {
+    pub(crate) fn read(&mut self, now: Tick, index: Index, values: &[Bytes], linearizable: Option<(Token, Context)>) {
         self.end(now, index, Outcome::Ok);
-        let seen = self.seen(siblings);
+        let seen = self.seen(values);
         if let Action::Read { seen: read } = &mut self.history.operations[index].action {
             *read = Some(seen);
         }
-        if let Some(token) = token {
+        if let Some((token, context)) = linearizable {
             self.tell_token(index, token);
-            self.answered.push((index, siblings.context().clone()));
+            self.answered.push((index, context));
         }
     }
 
     /// A change was decided.
-    pub(crate) fn changed(&mut self, now: Tick, index: Index, changed: &Changed) {
-        match &changed.decision {
-            Decision::Applied { token, result } => {
+    pub(crate) fn changed(&mut self, now: Tick, index: Index, changed: &Changed, token: Token) {
+        match changed {
+            Changed::Applied { result } => {
                 if let Some(guarded) = self.guarded.get_mut(&index) {
-                    guarded.version = Some(*token);
+                    guarded.version = Some(token);
                 }
                 // Whoever changes when a value expires is not told which it was.
                 let says_nothing = self.expiries.iter().any(|(expiry, _)| *expiry == index)
                     && matches!(self.history.operations[index].action, Action::Read { .. });
                 self.end(now, index, if says_nothing { Outcome::Fail } else { Outcome::Ok });
-                self.tell_token(index, *token);
+                self.tell_token(index, token);
                 self.amounts_to(index, result.as_ref());
             }
-            Decision::Conflict { token, current, .. } => {
+            Changed::Conflict { current, .. } => {
                 self.end(now, index, Outcome::Fail);
-                self.tell_token(index, *token);
+                self.tell_token(index, token);
                 self.observed(index, current.as_deref());
                 // The version may be another and the values the same: the key was deleted twice, or a tombstone came to
                 // it.
@@ -79,16 +79,6 @@ impl Recorder {
                     detail.refused = says_nothing;
                 }
             }
-            Decision::Inapplicable { .. }
-            | Decision::Voted { .. }
-            | Decision::Settled
-            | Decision::Superseded
-            | Decision::TooOld { .. }
-            | Decision::TooNew
-            | Decision::Crowded => unreachable!("these are failures to a client"),
-        }
-        if !changed.context.is_empty() {
-            self.answered.push((index, changed.context.clone()));
         }
     }
 

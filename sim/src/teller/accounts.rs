@@ -5,16 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
 use quorate_checker::transactions::{self, Access, Transaction};
-use quorate_node::outcome::OutcomeReply;
-use quorate_node::tasks::commit::Resolution;
-use quorate_node::{Good, Request, What};
+use quorate_node::api::{CommitReply, KeyReply, OutcomeReply, WriteContext};
 use quorate_protocol::chain::votes::{Part, Update};
 use quorate_protocol::chain::{ChainState, Change, Expect, Function, Token};
 use quorate_protocol::context::{Actor, Dot};
-use quorate_protocol::replica::Seen;
-use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Siblings, Tick};
+use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Tick};
 
-use super::{Did, Ending, Job, ShortId, Teller, Wish, text, values};
+use super::{Ending, Teller, Wish, text};
+use crate::call::{Reply, Request, ShortId, values};
 use crate::census::Census;
 use crate::judge::Violation;
 use crate::message::Key;
@@ -100,11 +98,11 @@ impl Teller {
 
     async fn read(&self, key: Key) -> Option<Read> {
         let call = self.now();
-        let (siblings, token) = self.get(key, Level::Linearizable).await.ok()?;
+        let (values, token, siblings) = self.get(key, Level::Linearizable).await.ok()?;
         if token.seq > 0 && !siblings.context().covers(Dot { actor: Actor::Chain(token.inc), n: token.seq }) {
             self.books.borrow_mut().accounts.uncovered.push((key, token));
         }
-        let read = (key, token, values(&siblings));
+        let read = (key, token, values);
         self.note(call, None, Ended::Ok, vec![read.clone()], Vec::new());
         Some(read)
     }
@@ -128,10 +126,11 @@ impl Teller {
     async fn transact(&self, parts: Vec<(Key, Part)>, mut reads: Vec<Read>) -> bool {
         let (call, id) = (self.now(), self.name());
         let ending = self.commit(id, &parts).await;
-        if let Ok(Did::Commit(Resolution::Committed(answers))) = &ending {
+        if let Ok(Reply::Commit(CommitReply::Committed(answers))) = &ending {
             for ((key, _), answer) in parts.iter().zip(answers) {
-                let found = |siblings: &Siblings| Some((*key, answer.as_ref()?.token, values(siblings)));
-                reads.extend(answer.as_ref().and_then(|answer| answer.siblings.as_ref()).and_then(found));
+                if let Some(KeyReply { token, siblings: Some(siblings), .. }) = answer {
+                    reads.push((*key, *token, values(siblings)));
+                }
             }
         }
         let updates = parts.into_iter().filter_map(|(key, part)| Some((key, part.update?))).collect();
@@ -148,22 +147,20 @@ impl Teller {
             Update::Modify(function) => Change::Modify(function),
         };
         let op = self.name();
-        let what = |attempt| What::Change { op, attempt, change: change.clone() };
-        let ending = self.plain(key, Level::Linearizable, Some(op), what).await;
+        let ending = self.propose(key, op, &change).await;
         self.note(call, Some(op), ended(&ending), Vec::new(), vec![(key, update)]);
     }
 
     async fn eventually(&self, key: Key) {
         if self.workload(key) != Workload::Mixed || self.draw(|random| random.chance(250)) {
-            let shown = self.get(key, Level::One).await.map(|(siblings, _)| values(&siblings)).unwrap_or_default();
+            let shown = self.get(key, Level::One).await.map(|(values, ..)| values).unwrap_or_default();
             return self.books.borrow_mut().accounts.shown.extend(shown.into_iter().map(|value| (key, value)));
         }
         let value = self.value();
         let op = self.desk.borrow_mut().lanes.name_eventual(0);
         let body = Body::Value(value.clone());
-        let what = What::Write { op, attempt: Attempt(0), begin_by: None, seen: Seen::Nothing, body };
-        let job = Job::Plain(Request { key, level: Level::Quorum, deadline: Tick(0), what });
-        let is_acknowledged = matches!(self.wait(Wish::Answer(job)).await, Some(Ok(Did::Plain(Good::Written(_)))));
+        let write = self.mutation(key, op, Attempt(0)).write(Level::Quorum, body, WriteContext::Concurrent);
+        let is_acknowledged = matches!(self.wait(Wish::Answer(Request::Write(write))).await, Some(Ok(_)));
         self.books.borrow_mut().accounts.eventual.push((key, value, is_acknowledged.then(|| self.now())));
     }
 
@@ -175,12 +172,10 @@ impl Teller {
 
 fn ended(ending: &Ending) -> Ended {
     match ending {
-        Ok(Did::Commit(Resolution::Committed(_)) | Did::Settle(OutcomeReply::Applied { .. }) | Did::Plain(_)) => {
-            Ended::Ok
-        }
-        Ok(Did::Commit(Resolution::Aborted(_)) | Did::Settle(OutcomeReply::NotApplied(_)))
+        Ok(Reply::Commit(CommitReply::Aborted(_)) | Reply::Outcome(OutcomeReply::NotApplied(_)))
         | Err(Outcome::NotApplied) => Ended::Fail,
-        Ok(Did::Settle(OutcomeReply::Unknown(_))) | Err(Outcome::Unknown) => Ended::Unknown,
+        Ok(Reply::Outcome(OutcomeReply::Unknown(_))) | Err(Outcome::Unknown) => Ended::Unknown,
+        Ok(_) => Ended::Ok,
     }
 }
 

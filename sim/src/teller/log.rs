@@ -7,15 +7,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
-use quorate_node::tasks::commit::Resolution;
-use quorate_node::{Good, What};
-use quorate_protocol::chain::operation::Decision;
+use quorate_node::api::{ChangeReply, Changed, CommitReply};
 use quorate_protocol::chain::votes::{Part, Update};
 use quorate_protocol::chain::{Change, Function};
 use quorate_protocol::log::{self, LogChange, Page, Unreadable};
 use quorate_protocol::{Level, Outcome, Tick};
 
-use super::{Did, Teller, Wish, name_of, text, values};
+use super::{Teller, Wish, text};
+use crate::call::Reply;
 use crate::judge::Violation;
 use crate::message::{CHUNK_ENTRIES, FIRST_CHUNK, Key};
 
@@ -69,14 +68,11 @@ impl Teller {
     }
 
     async fn change_log(&self, change: LogChange) -> Result<Option<u64>, Outcome> {
-        let (op, change) = (self.name(), Change::Modify(Function::Log(change)));
-        let what = |attempt| What::Change { op, attempt, change: change.clone() };
-        match self.plain(TAIL, Level::Linearizable, Some(op), what).await? {
-            Did::Plain(Good::Decided(done)) => match done.decision {
-                Decision::Applied { result, .. } => Ok(result.as_deref().map(number)),
-                other => unreachable!("{other:?} is a failure"),
-            },
-            did => unreachable!("{did:?} answers no change"),
+        match self.propose(TAIL, self.name(), &Change::Modify(Function::Log(change))).await? {
+            Reply::Change(ChangeReply { changed: Changed::Applied { result }, .. }) => {
+                Ok(result.as_deref().map(number))
+            }
+            reply => unreachable!("{reply:?} answers no change"),
         }
     }
 
@@ -90,10 +86,10 @@ impl Teller {
         } else {
             let part = Part { expect: None, update: Some(Update::Modify(Function::Log(push))) };
             match self.commit(self.name(), &[(TAIL, part), (EFFECTS, Part::default())]).await {
-                Ok(Did::Commit(Resolution::Committed(keys))) => {
+                Ok(Reply::Commit(CommitReply::Committed(keys))) => {
                     Ok(keys[0].as_ref().and_then(|key| key.result.as_deref().map(number)))
                 }
-                Ok(Did::Commit(Resolution::Aborted(_))) => Err(Outcome::NotApplied),
+                Ok(Reply::Commit(CommitReply::Aborted(_))) => Err(Outcome::NotApplied),
                 Ok(_) => Err(Outcome::Unknown),
                 Err(outcome) => Err(outcome),
             }
@@ -108,8 +104,8 @@ impl Teller {
     }
 
     async fn read_log(&self, from: u64, level: Level) -> Option<Result<Page, Unreadable>> {
-        let get = |key: Bytes, level| async move { self.get(Key::named(&key), level).await.map(|(it, _)| values(&it)) };
-        let read = log::read(get, &name_of(TAIL).key, (from, level), self.options.core).await.ok()?;
+        let get = |key: Bytes, level| async move { self.get(Key::named(&key), level).await.map(|(values, ..)| values) };
+        let read = log::read(get, &TAIL.name(), (from, level), self.options.core).await.ok()?;
         let logged = &mut self.books.borrow_mut().log;
         match &read {
             Ok(page) => logged.shown.extend((from..).zip(page.entries.clone())),
@@ -120,23 +116,23 @@ impl Teller {
     }
 
     async fn consume(&self) -> Option<()> {
-        let (position, token) = self.get(POSITION, Level::Linearizable).await.ok()?;
-        let position = values(&position).first().map_or(0, |position| number(position));
+        let (position, token, _) = self.get(POSITION, Level::Linearizable).await.ok()?;
+        let position = position.first().map_or(0, |position| number(position));
         self.read_log(position, Level::One).await?.ok()?.entries.first()?;
         let effect = Update::Modify(Function::Append(format!("{position} ").into()));
         let moved = log::consumed(token, position + 1, self.options.core);
         let parts = [(POSITION, moved), (EFFECTS, Part { expect: None, update: Some(effect) })];
         for parts in log::commits(parts.into(), Some(&POSITION), self.options.core) {
             let committed = self.commit(self.name(), &Vec::from_iter(parts)).await;
-            matches!(committed, Ok(Did::Commit(Resolution::Committed(_)))).then_some(())?;
+            matches!(committed, Ok(Reply::Commit(CommitReply::Committed(_)))).then_some(())?;
         }
         Some(())
     }
 
     /// What the consumer has processed.
     async fn trim(&self) {
-        let Ok((position, _)) = self.get(POSITION, Level::One).await else { return };
-        let before = values(&position).first().map_or(0, |position| number(position));
+        let Ok((position, ..)) = self.get(POSITION, Level::One).await else { return };
+        let before = position.first().map_or(0, |position| number(position));
         let trimmed = self.books.borrow().log.trimmed.max(before);
         self.books.borrow_mut().log.trimmed = trimmed;
         let _ = self.change_log(LogChange::Trim(before)).await;
@@ -162,8 +158,7 @@ impl Teller {
                 Err(_) => from += 1,
             }
         };
-        let shown =
-            async |key| Some(values(&self.get(key, Level::Linearizable).await.ok()?.0).pop().unwrap_or_default());
+        let shown = async |key| Some(self.get(key, Level::Linearizable).await.ok()?.0.pop().unwrap_or_default());
         let (position, effects) = (shown(POSITION).await?, text(&shown(EFFECTS).await?));
         let position = if position.is_empty() { 0 } else { number(&position) };
         if !effects.split_whitespace().map(str::to_owned).eq((0..position).map(|at| at.to_string())) {

@@ -5,14 +5,13 @@ mod judge;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quorate_checker::history::Outcome as Ended;
-use quorate_node::{Good, What};
-use quorate_protocol::chain::{Change, Function};
+use quorate_node::api::{Edit, WriteContext, WriteRequest};
 use quorate_protocol::collection::{Command, Counter, End, Kind};
-use quorate_protocol::replica::Seen;
 use quorate_protocol::{Body, Context, Dot, Level, OpId, Outcome, Siblings, Tick};
 use quorate_ring::NodeId;
 
-use super::{Did, Teller, Wish};
+use super::{Teller, Wish};
+use crate::call::{Reply, Request};
 use crate::driver::MintRecord;
 use crate::message::Key;
 use crate::random::Random;
@@ -119,19 +118,17 @@ impl Teller {
 
     async fn change(&self, key: Key, level: Level, does: Does) {
         let (op, call) = (self.name(), self.now());
-        let what = |attempt| match (does.clone(), level) {
-            (Does::Write(body), Level::Linearizable) => What::Change { op, attempt, change: Change::Write(body) },
-            (Does::Write(body), _) => What::Write { op, attempt, begin_by: None, seen: Seen::Blind, body },
-            (Does::Command(command), Level::Linearizable) => {
-                What::Change { op, attempt, change: Change::Modify(Function::Edit(vec![command])) }
-            }
-            (Does::Command(command), _) => {
-                What::Edit { op, attempt, begin_by: None, command, age_ms: self.now().since(call) / 1_000 }
+        let write = |attempt, body| self.mutation(key, op, attempt).write(level, body, WriteContext::Blind);
+        let request = |attempt| match does.clone() {
+            Does::Write(body) => Request::Write(write(attempt, body)),
+            Does::Command(command) => {
+                let edit = Edit { command, age_ms: self.now().since(call) / 1_000 };
+                Request::Write(WriteRequest { edit: Some(Box::new(edit)), ..write(attempt, Body::Tombstone) })
             }
         };
-        let (ended, dot) = match self.plain(key, level, Some(op), what).await {
-            Ok(Did::Plain(Good::Written(written))) => (Ended::Ok, Some(written.dot)),
-            Ok(_) => (Ended::Ok, None),
+        let (ended, dot) = match self.send(Some(op), request).await {
+            Ok(Reply::Write(written)) => (Ended::Ok, written.dot),
+            Ok(reply) => unreachable!("{reply:?} answers no write"),
             Err(Outcome::NotApplied) => (Ended::Fail, None),
             Err(Outcome::Unknown) => (Ended::Unknown, None),
         };
@@ -139,7 +136,7 @@ impl Teller {
     }
 
     async fn look(&self, key: Key, level: Level, by: Seer) -> bool {
-        let Ok((held, _)) = self.get(key, level).await else { return false };
+        let Ok((.., held)) = self.get(key, level).await else { return false };
         self.books.borrow_mut().types.sightings.push(Sighting { key, by, at: self.now(), held });
         true
     }

@@ -67,8 +67,9 @@ impl World {
         for node in asked {
             let layout = Arc::clone(self.nodes[&node].layout());
             let is_operator = self.options.has_ring && !(self.is_lossless() && random.chance(LOST_PERMILLE / 2));
-            let next = if is_operator { self.operate(node, &mut random) } else { self.next(&layout, &mut random) };
-            if let Some(next) = next {
+            if is_operator {
+                self.operate(node, &mut random);
+            } else if let Some(next) = self.next(&layout, &mut random) {
                 self.with_node(node, |node, _| node.want(next));
             }
         }
@@ -196,8 +197,7 @@ impl World {
         let away = self.away();
         let Some(node) = self.up().next() else { return false };
         if self.nodes[&node].layout().is_paused() {
-            let next = self.nodes[&node].layout().changed(&LayoutChange::Pause(false)).expect("a pause can end");
-            self.with_node(node, |node, _| node.want(next));
+            self.with_node(node, |node, _| node.change_layout(LayoutChange::Pause(false)));
             return true;
         }
         self.ask_for(node, |next| {

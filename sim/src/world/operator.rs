@@ -24,16 +24,11 @@ pub(super) fn founders(options: &Options) -> usize {
 }
 
 impl World {
-    /// Asks a node for some change. Returns the layout that the node wants then, unless it refuses.
-    pub(super) fn operate(&mut self, asked: NodeId, random: &mut Random) -> Option<Layout> {
-        let layout = Arc::clone(self.nodes[&asked].layout());
-        let change = self.some_change(&layout, random);
-        if change.objection(layout.epoch(), &layout, |other| self.nodes[&asked].is_up(other)).is_some() {
-            return None;
-        }
-        let next = layout.changed(&change).ok().filter(|next| *next != *layout)?;
+    /// Asks a node for some change.
+    pub(super) fn operate(&mut self, asked: NodeId, random: &mut Random) {
+        let change = self.some_change(self.nodes[&asked].layout(), random);
         self.trace.say(self.now, format_args!("{asked} is asked for {change:?}"));
-        Some(next)
+        self.with_node(asked, |node, _| node.change_layout(change));
     }
 
     fn some_change(&self, layout: &Layout, random: &mut Random) -> LayoutChange {

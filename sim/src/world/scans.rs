@@ -5,9 +5,9 @@ use quorate_protocol::outcome::Failure;
 use quorate_ring::NodeId;
 
 use super::{Event, World};
+use crate::call::{Caller, Reply, Request};
 use crate::judge::Violation;
-use crate::message::{Address, Message, Payload};
-use crate::scan::{Page, SCANNERS, Scanned, Scanner, judge};
+use crate::scan::{SCANNERS, Scanned, Scanner, judge};
 
 /// Pause after a page that failed, in microseconds.
 const RETRY_MICROS: u64 = 50_000;
@@ -45,29 +45,27 @@ impl World {
         if !machine.is_waiting(asked) || !machine.is_at_work() && now > self.scans.end {
             return;
         }
-        let call = machine.ask(scanner, client, now, micros_left);
-        let (to, asked) = (Address::Node(machine.pick(&nodes)), call.number.1);
-        let payload = Payload::Scan(Box::new(call));
+        let ((request, asked), to) = (machine.ask(now, micros_left), machine.pick(&nodes));
         self.schedule(now.after(micros_left), Event::Scan { scanner, asked });
-        self.post(Message { from: Address::Client(client), to, sender: None, payload });
+        self.ask((client, Caller::Scanner(scanner)), asked, to, Request::Scan(request));
     }
 
     /// A page has come, or will not.
-    pub(super) fn has_page(&mut self, (scanner, asked): (usize, u64), answer: Result<Page, Failure>) {
+    pub(super) fn has_page(&mut self, (scanner, asked): (usize, u64), answer: Result<Reply, Failure>) {
         let machine = &mut self.scans.scanners[scanner];
         if !machine.is_waiting(asked) {
             return;
         }
         let asked = machine.answered();
         let wait = match answer {
-            Ok(page) => match machine.take(self.now, page) {
+            Ok(Reply::Scan(page)) => match machine.take(self.now, page) {
                 Some(scan) => {
                     self.scans.done.push(scan);
                     machine.pause()
                 }
                 None => 0,
             },
-            Err(_failure) => RETRY_MICROS,
+            _ => RETRY_MICROS,
         };
         self.schedule(self.now.after(wait), Event::Scan { scanner, asked });
     }

@@ -11,13 +11,13 @@ use quorate_protocol::outcome::Failure;
 use quorate_ring::NodeId;
 
 use super::{Event, World};
+use crate::call::{Caller, Reply, ShortId};
 use crate::driver::HEARTBEAT_MICROS;
 use crate::fault::FaultKind;
 use crate::judge::Violation;
-use crate::message::Message;
-use crate::message::{Address, JobCall, Key, Payload};
+use crate::message::Key;
 use crate::options::Traffic;
-use crate::teller::{Books, Did, Job, ShortId, Teller, Wish};
+use crate::teller::{Books, Teller, Wish};
 
 /// Time after the heal within which no key is held any more, in microseconds.
 const RELEASE_MICROS: u64 = 20_000_000;
@@ -65,7 +65,7 @@ impl World {
     }
 
     /// What a teller waits for has come, or its time is up.
-    pub(super) fn tell(&mut self, (number, wish): (u8, u64), heard: Option<Result<Did, Failure>>) {
+    pub(super) fn tell(&mut self, (number, wish): (u8, u64), heard: Option<Result<Reply, Failure>>) {
         let (teller, _, waits_for) = &self.tellers.at_work[usize::from(number) - 1];
         if *waits_for == wish {
             teller.desk.borrow_mut().heard = Some(heard);
@@ -85,11 +85,8 @@ impl World {
         let wait = match desk.wish.take() {
             None => return,
             Some(Wish::Pause(micros)) => micros,
-            Some(Wish::Answer(job)) => {
-                let homes = match &job {
-                    Job::Plain(request) => self.homes[usize::from(request.key.0)].as_slice(),
-                    Job::Commit(_) | Job::Settle(_) => &[],
-                };
+            Some(Wish::Answer(request)) => {
+                let homes = request.key().map_or(&[][..], |key| self.homes[usize::from(key.0)].as_slice());
                 let is_first = !homes.is_empty() && !desk.random.chance(self.options.client.wander_permille);
                 let nodes = match self.options.traffic {
                     // Changes merge only if different nodes make them.
@@ -98,9 +95,7 @@ impl World {
                     _ => &up,
                 };
                 let drawn = if nodes.is_empty() { NodeId(1) } else { desk.random.pick(nodes) };
-                let to = Address::Node(desk.via.unwrap_or(drawn));
-                let payload = Payload::Job(Box::new(JobCall { call, job, micros_left }));
-                self.post(Message { from: Address::Client(number), to, sender: None, payload });
+                self.ask((number, Caller::Teller), call.1, desk.via.unwrap_or(drawn), request);
                 // The last one, who looks at everything, is patient.
                 let is_impatient = number <= self.options.clients && desk.random.chance(300);
                 if is_impatient { self.options.client.silence_micros } else { micros_left + micros_left / 8 }

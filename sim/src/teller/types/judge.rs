@@ -14,10 +14,11 @@ use quorate_protocol::siblings::{Known, Place};
 use quorate_protocol::{Actor, Dot, Level, Siblings, Tick};
 
 use super::{Asked, Does, Seer, Sighting, TRIES, Typed};
+use crate::call::ShortId;
 use crate::census::Census;
 use crate::judge::Violation;
 use crate::message::Key;
-use crate::teller::{ShortId, text};
+use crate::teller::text;
 
 /// One application of an operation.
 struct Applied<'a> {

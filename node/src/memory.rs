@@ -1,8 +1,8 @@
 //! Memory for requests under way, bounded for the whole node.
 //!
 //! **Promise.** The values of all requests together take at most half of `node.request_memory`; the other half is for
-//! what connections have received or written in part, see [`crate::connections`]. Whoever asks for more is refused at
-//! once, and everybody else goes on.
+//! what connections have received or written in part. Whoever asks for more is refused at once, and everybody else goes
+//! on.
 //!
 //! | what takes room | at most |
 //! |---|---|
@@ -13,23 +13,34 @@
 //! | of these, what waits for one other node or is under way to it | a quarter |
 //!
 //! What is small is not counted, since its number is bounded.
+//!
+//! **Rules.**
+//! - *Upon a replica's reply that finds no room*: it counts as refused.
+//! - *Upon an operation that has answered and finds no room to go on*: it ends at once, as at its deadline. A write
+//!   keeps its hints now rather than later, and a read leaves the repair to the next one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quorate_protocol::limits::KEY_BYTES_MAX;
+use quorate_protocol::replica::{Refusal, ReplicaReply};
+
 /// What is no larger is not counted.
-pub(crate) const SMALL_BYTES: usize = 1 << 10;
+pub const SMALL_BYTES: usize = 1 << 10;
 
 /// What a proposer with a small state takes. It is counted with the request that makes it, if that makes several.
-pub(crate) const PROPOSER_BYTES: usize = 16 << 10;
+pub const PROPOSER_BYTES: usize = 16 << 10;
+
+/// What an operation holds beside its values, roughly.
+const OPERATION_BYTES: usize = 4 << 10;
 
 /// What requests of a node may take.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub struct Budget {
     /// For all requests.
-    pub(crate) requests: Arc<Memory>,
+    pub requests: Arc<Memory>,
     /// For those of them that continue after their answer.
-    pub(crate) background: Arc<Memory>,
+    pub background: Arc<Memory>,
     states: Arc<Memory>,
     computed: Arc<Memory>,
     part_bytes_max: usize,
@@ -37,7 +48,7 @@ pub(crate) struct Budget {
 
 impl Budget {
     /// Divides up `node.request_memory`.
-    pub(crate) fn new(bytes: usize) -> Self {
+    pub fn new(bytes: usize) -> Self {
         let (requests, part_bytes_max) = (Memory::new(bytes / 2), bytes / 4);
         let (background, states) = (requests.part(part_bytes_max), requests.part(bytes / 8));
         Self { background, states, computed: requests.part(bytes / 8), requests, part_bytes_max }
@@ -45,25 +56,68 @@ impl Budget {
 
     /// Room for a proposer whose key has a state of so many bytes: for that, the next one, and its record. The largest
     /// state fits if it is alone.
-    pub(crate) fn for_state(&self, bytes: usize) -> Option<Room> {
+    pub fn for_state(&self, bytes: usize) -> Option<Room> {
         self.states.take((3 * bytes).saturating_sub(PROPOSER_BYTES).min(self.states.bytes_max))
     }
 
     /// Room for values that a door has computed. The largest fit if they are alone.
-    pub(crate) fn for_computed(&self, bytes: usize) -> Option<Room> {
+    pub fn for_computed(&self, bytes: usize) -> Option<Room> {
         self.computed.take(bytes.min(self.computed.bytes_max))
     }
 
     /// For those requests that wait for one other node or are under way to it.
-    pub(crate) fn for_one_peer(&self) -> Arc<Memory> {
+    pub fn for_one_peer(&self) -> Arc<Memory> {
         self.requests.part(self.part_bytes_max)
+    }
+}
+
+/// What one operation of the coordinator holds.
+#[derive(Debug, Default)]
+pub struct Held {
+    /// Of what it has written or received.
+    pub(crate) bytes: usize,
+    replies: Room,
+    /// For the state that a proposer has begun with.
+    state: Room,
+}
+
+impl Held {
+    /// Of a proposer that begins with a state of so many bytes, if there is room.
+    pub(crate) fn of_proposer(budget: &Budget, bytes: usize) -> Option<Self> {
+        Some(Self { state: budget.for_state(bytes)?, ..Self::default() })
+    }
+
+    /// Takes room for a reply, or makes a refusal of it. A proposer keeps only the last one of each of its `homes`.
+    pub(crate) fn take(&mut self, budget: &Budget, reply: &mut ReplicaReply, homes: Option<usize>) {
+        let bytes = reply.bytes();
+        let has_room = match homes {
+            Some(homes) => self.replies.grow_to(&budget.requests, bytes * homes),
+            None => self.replies.grow(&budget.requests, bytes),
+        };
+        if has_room {
+            self.bytes += bytes;
+        } else {
+            *reply = ReplicaReply::Refused(Refusal::Overloaded);
+        }
+    }
+
+    /// Whether there is room to go on behind the answer.
+    pub(crate) fn goes_on(&mut self, budget: &Budget) -> bool {
+        self.replies = Room::default();
+        self.replies.grow(&budget.background, OPERATION_BYTES + KEY_BYTES_MAX + self.bytes)
+    }
+
+    /// Its room, to be kept with an answer until the caller has taken that.
+    #[must_use]
+    pub fn for_answer(&self) -> [Room; 2] {
+        [self.replies.clone(), self.state.clone()]
     }
 }
 
 /// A bounded number of bytes. It can be a part of another one: what is taken from the part is taken from the whole as
 /// well.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub struct Memory {
     bytes_max: usize,
     held: AtomicUsize,
     whole: Option<Arc<Memory>>,
@@ -81,12 +135,12 @@ impl Memory {
     }
 
     /// Bytes in use.
-    pub(crate) fn held(&self) -> usize {
+    pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
     /// Takes room for so many bytes, if there is as much.
-    pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Option<Room> {
+    pub fn take(self: &Arc<Self>, bytes: usize) -> Option<Room> {
         let mut room = Room::default();
         room.grow(self, bytes).then_some(room)
     }
@@ -120,14 +174,14 @@ struct Taken {
 
 impl Room {
     /// Takes so much more room that it has at least `bytes`, if there is as much.
-    pub(crate) fn grow_to(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
+    fn grow_to(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
         let taken = self.0.as_ref().map_or(0, |taken| taken.bytes.load(Ordering::Relaxed));
         self.grow(memory, bytes.saturating_sub(taken))
     }
 
     /// Takes further room of the same kind, if there is as much.
-    pub(crate) fn grow(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
-        if bytes <= SMALL_BYTES {
+    fn grow(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
+        if bytes <= SMALL_BYTES.min(memory.bytes_max) {
             return true;
         }
         let fits = memory.add(bytes);

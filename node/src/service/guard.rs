@@ -1,0 +1,314 @@
+//! Rights and quotas, checked for each call of a client before it is begun.
+//!
+//! What a right allows and when a quota is reached is in [`crate::access`].
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use quorate_protocol::chain::Change;
+use quorate_protocol::chain::state::Function;
+use quorate_protocol::chain::votes::{KeyName, Update};
+use quorate_protocol::collection::{Command, Counter};
+use quorate_protocol::log::LogChange;
+use quorate_protocol::outcome::Reason;
+use quorate_protocol::{Body, BucketId, ClientId, Level};
+use smallvec::SmallVec;
+
+use super::{Service, read};
+use crate::access::quota::{Cost, Payer, Quota, Rates};
+use crate::access::{Principal, Right};
+use crate::api::{
+    ChangeRequest, CommitRequest, KeyPart, OutcomeRequest, ReadRequest, SettleRequest, Sibling, WriteContext,
+    WriteRequest,
+};
+use crate::layout::Layout;
+use crate::watch::Followed;
+
+/// How long a refusal for a quota is held back, in milliseconds. A client that tries again at once then costs little.
+/// The time is random: refusals that leave together come back together, and others would wait behind that burst.
+const REFUSAL_PAUSE_MS: Range<u64> = 50..250;
+
+/// So many keys of a scan cost as much as one operation.
+const KEYS_PER_OPERATION: u64 = 10;
+
+/// How long the look at a key of a full bucket may take, in microseconds.
+const LOOK_MICROS: u64 = 100_000;
+
+/// Who pays for a call, each with its rates.
+pub type Payers = SmallVec<[(Payer, Rates); 2]>;
+
+/// What a call needs.
+#[derive(Debug)]
+pub enum Need<'a> {
+    /// A login.
+    Login,
+    /// The right `admin:*`.
+    Cluster,
+    /// To be of the user whose client this is.
+    Client(ClientId),
+    /// A right to some keys.
+    Keys(Keys<'a>),
+    /// A transaction.
+    Several(Vec<Keys<'a>>),
+}
+
+/// A call about a key, or about all that begin so.
+#[derive(Debug)]
+pub struct Keys<'a> {
+    right: Right,
+    bucket: BucketId,
+    key: &'a Bytes,
+    /// Whose operation it names.
+    client: Option<ClientId>,
+    /// Whether it counts against quotas.
+    is_metered: bool,
+    value: Option<Value<'a>>,
+}
+
+/// What a write brings.
+#[derive(Clone, Copy, Debug)]
+struct Value<'a> {
+    bytes: usize,
+    /// Which of the values of the key it replaces. None if it stores nothing.
+    replaces: Option<&'a WriteContext>,
+    /// It goes to a log, whose entries end up in further keys.
+    is_pushed: bool,
+}
+
+impl<'a> Need<'a> {
+    /// Of a read of a key, or of all that begin so.
+    #[must_use]
+    pub fn read(bucket: BucketId, key: &'a Bytes) -> Self {
+        Self::Keys(Keys::read(bucket, key))
+    }
+
+    /// Of a question for news. It is checked again before the answer, which may take minutes.
+    #[must_use]
+    pub fn follow(followed: &'a Followed) -> Self {
+        Self::Keys(Keys { is_metered: false, ..Keys::read(followed.bucket, &followed.name) })
+    }
+
+    /// Of a write.
+    #[must_use]
+    pub fn write(request: &'a WriteRequest) -> Self {
+        let value = match &request.edit {
+            Some(edit) => Some(edited(std::slice::from_ref(&edit.command))),
+            None => put(&request.body, &request.context),
+        };
+        Self::Keys(Keys::written(request.bucket, &request.key, request.op.client, value))
+    }
+
+    /// Of a change.
+    #[must_use]
+    pub fn change(request: &'a ChangeRequest) -> Self {
+        let value = match &request.change {
+            Change::Write(body) | Change::Cas { body, .. } => put(body, &WriteContext::Blind),
+            Change::Modify(function) => computed(function),
+            // These are refused to clients.
+            _ => None,
+        };
+        Self::Keys(Keys::written(request.bucket, &request.key, request.op.client, value))
+    }
+
+    /// Of a question about an operation.
+    #[must_use]
+    pub fn outcome(request: &'a OutcomeRequest) -> Self {
+        Self::Keys(Keys::written(request.bucket, &request.key, request.op.client, None))
+    }
+
+    /// Of a transaction.
+    #[must_use]
+    pub fn commit(request: &'a CommitRequest) -> Self {
+        let of_part = |KeyPart { key, part, .. }: &'a KeyPart| {
+            let value = match &part.update {
+                None => return Keys { client: Some(request.id.client), ..Keys::read(key.bucket, &key.key) },
+                Some(Update::Write(body)) => put(body, &WriteContext::Blind),
+                Some(Update::Modify(function)) => computed(function),
+            };
+            Keys::written(key.bucket, &key.key, request.id.client, value)
+        };
+        Self::Several(request.parts.iter().map(of_part).collect())
+    }
+
+    /// Of a question about a transaction.
+    #[must_use]
+    pub fn settle(request: &'a SettleRequest) -> Self {
+        let of_key = |key: &'a KeyName| Keys { client: Some(request.id.client), ..Keys::read(key.bucket, &key.key) };
+        Self::Several(request.keys.iter().map(of_key).collect())
+    }
+}
+
+impl<'a> Keys<'a> {
+    fn read(bucket: BucketId, key: &'a Bytes) -> Self {
+        Self { right: Right::Read, bucket, key, client: None, is_metered: true, value: None }
+    }
+
+    fn written(bucket: BucketId, key: &'a Bytes, client: ClientId, value: Option<Value<'a>>) -> Self {
+        Self { right: Right::Write, client: Some(client), value, ..Self::read(bucket, key) }
+    }
+}
+
+impl<'a> Value<'a> {
+    fn new(bytes: usize, replaces: Option<&'a WriteContext>) -> Self {
+        Self { bytes, replaces, is_pushed: false }
+    }
+}
+
+/// What a put stores.
+fn put<'a>(body: &Body, replaces: &'a WriteContext) -> Option<Value<'a>> {
+    body.value().map(|value| Value::new(value.len(), Some(replaces)))
+}
+
+/// What a function stores.
+fn computed(function: &Function) -> Option<Value<'static>> {
+    let bytes = function.values().map(Bytes::len).sum();
+    match function {
+        Function::Append(_) => Some(Value::new(bytes, Some(&WriteContext::Concurrent))),
+        Function::Log(LogChange::Push(_)) => {
+            Some(Value { is_pushed: true, ..Value::new(bytes, Some(&WriteContext::Concurrent)) })
+        }
+        Function::Increment(_) | Function::SetIfGreater(_) => Some(Value::new(bytes, Some(&WriteContext::Blind))),
+        Function::Expire(_) | Function::Log(_) => None,
+        Function::Edit(commands) => Some(edited(commands)),
+    }
+}
+
+/// What commands bring. What they store is taken for more, whatever it replaces.
+fn edited(commands: &[Command]) -> Value<'static> {
+    let stores =
+        |command: &Command| command.only_adds() || matches!(command, Command::AddScore { .. } | Command::Set(..));
+    let bytes = commands.iter().map(|command| command.values().iter().map(Bytes::len).sum::<usize>()).sum();
+    let is_counter = matches!(commands, [Command::Add(Counter::Value, _)]);
+    let replaces = if is_counter { &WriteContext::Blind } else { &WriteContext::Concurrent };
+    Value::new(bytes, commands.iter().any(stores).then_some(replaces))
+}
+
+/// Whether there is nothing to check for a caller.
+#[must_use]
+pub fn is_free(principal: &Principal, layout: &Layout) -> bool {
+    *principal == Principal::Anybody && layout.access().quotas.is_empty()
+}
+
+/// Charges for an answer of so many bytes, with so many keys of a scan.
+///
+/// # Errors
+/// It only shows something (`is_read`), and is withheld: its payers owe too much.
+pub fn charge(
+    node: &impl Service,
+    payers: &Payers,
+    (bytes, keys): (usize, usize),
+    is_read: bool,
+) -> Result<(), Reason> {
+    let cost = Cost { operations: keys as u64 / KEYS_PER_OPERATION, bytes: bytes as u64 };
+    let mut meters = node.tasks().meters();
+    if is_read {
+        return meters.hand_out(node.now(), payers, cost);
+    }
+    meters.charge(node.now(), payers, cost);
+    Ok(())
+}
+
+/// Holds back a refusal for a quota, for a time that is `drawn` at random. Its client has that much less to wait.
+pub async fn hold_back(node: &impl Service, retry_after_ms: &mut u64, drawn: impl FnOnce(Range<u64>) -> u64) {
+    let pause_ms = drawn(REFUSAL_PAUSE_MS);
+    node.sleep_until(node.now().after(pause_ms * 1_000)).await;
+    *retry_after_ms = retry_after_ms.saturating_sub(pause_ms).max(1);
+}
+
+/// Checks the calls of one caller.
+#[derive(Debug)]
+pub struct Guard<'a, S> {
+    /// The node.
+    pub node: &'a S,
+    /// The caller.
+    pub principal: &'a Principal,
+    /// Seconds since 1970, by the clock that certificates are checked with.
+    pub now_s: u64,
+}
+
+impl<S: Service> Guard<'_, S> {
+    /// Waits until a call may begin. Returns who pays for its answer.
+    ///
+    /// # Errors
+    /// The caller lacks a right, or is beyond a quota.
+    pub async fn admit(&self, need: Need<'_>) -> Result<Payers, Reason> {
+        let (layout, principal, now_s) = (self.node.layout(), self.principal, self.now_s);
+        principal.logged_in(&layout, now_s)?;
+        match need {
+            Need::Login => Ok(Payers::new()),
+            Need::Cluster => principal.may(&layout, now_s, (Right::Admin, None, b"")).map(|()| Payers::new()),
+            Need::Client(client) => self.owns(client).then(Payers::new).ok_or(Reason::ForeignOperation),
+            Need::Keys(keys) => self.admit_keys(&layout, keys).await,
+            Need::Several(several) => {
+                let mut payers = Payers::new();
+                for keys in several {
+                    let mut more = Box::pin(self.admit_keys(&layout, keys)).await?;
+                    more.retain(|payer| !payers.contains(payer));
+                    payers.extend(more);
+                }
+                Ok(payers)
+            }
+        }
+    }
+
+    /// Whether the operations of a client are the caller's.
+    fn owns(&self, client: ClientId) -> bool {
+        self.principal.user_name().is_none_or(|name| name.client(client) == client)
+    }
+
+    async fn admit_keys(&self, layout: &Layout, keys: Keys<'_>) -> Result<Payers, Reason> {
+        let (principal, now_s) = (self.principal, self.now_s);
+        let user = principal.logged_in(layout, now_s)?;
+        let bucket = layout.buckets().get(&keys.bucket).map(|bucket| &bucket.name);
+        principal.may(layout, now_s, (keys.right, bucket, keys.key))?;
+        if !keys.client.is_none_or(|client| self.owns(client)) {
+            return Err(Reason::ForeignOperation);
+        }
+        let of_user = principal.user_name().zip(user).filter(|(_, user)| user.quota != Quota::default());
+        let of_bucket = bucket.and_then(|bucket| layout.access().quotas.get_key_value(bucket));
+        let quotas = of_user.map(|(name, user)| (Payer::User(name.clone()), user.quota)).into_iter();
+        let quotas: SmallVec<[_; 2]> =
+            quotas.chain(of_bucket.map(|(name, quota)| (Payer::Bucket(name.clone()), *quota))).collect();
+        let limited = quotas.iter().filter(|(_, quota)| keys.is_metered && quota.rates != Rates::default());
+        let payers: Payers = limited.map(|(payer, quota)| (payer.clone(), quota.rates)).collect();
+        if !payers.is_empty() {
+            let cost =
+                Cost { operations: 1, bytes: (keys.key.len() + keys.value.map_or(0, |value| value.bytes)) as u64 };
+            let wait = self.node.tasks().meters().admit(self.node.now(), &payers, cost)?;
+            if wait > 0 {
+                self.node.sleep_until(self.node.now().after(wait)).await;
+            }
+        }
+        if let Some(Value { bytes, replaces: Some(replaces), .. }) = keys.value {
+            for (payer, quota) in quotas.iter().filter(|(_, quota)| quota.limits_size()) {
+                self.has_room(&keys, (payer, quota), (bytes, replaces)).await?;
+            }
+        }
+        Ok(payers)
+    }
+
+    /// Who is full may still write what adds nothing. Only then is the key looked at.
+    async fn has_room(
+        &self,
+        keys: &Keys<'_>,
+        (payer, quota): (&Payer, &Quota),
+        (bytes, replaces): (usize, &WriteContext),
+    ) -> Result<(), Reason> {
+        let held = self.node.tasks().usage().of(payer);
+        let Err(full) = quota.takes(payer, held, (true, true)) else { return Ok(()) };
+        let (bucket, key) = (keys.bucket, keys.key.clone());
+        // Replicas show a linearizable write a moment after it was acknowledged; two of them do so sooner than one.
+        let look = ReadRequest { bucket, key, level: Some(Level::Quorum), seen: None, micros_left: LOOK_MICROS };
+        let Ok(found) = Box::pin(read(self.node, look)).await else { return Err(full) };
+        let is_replaced = |sibling: &&Sibling| match replaces {
+            WriteContext::Seen(sealed) => {
+                self.node.seal().open(bucket, keys.key, sealed).is_ok_and(|seen| seen.covers(sibling.dot))
+            }
+            WriteContext::Blind => true,
+            WriteContext::Concurrent => false,
+        };
+        let freed = found.siblings.iter().filter(is_replaced).map(|it| it.value.len()).reduce(usize::saturating_add);
+        let adds_key = found.siblings.is_empty() || keys.value.is_some_and(|value| value.is_pushed);
+        quota.takes(payer, held, (adds_key, freed.is_none_or(|freed| bytes > freed)))
+    }
+}

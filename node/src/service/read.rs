@@ -1,0 +1,142 @@
+//! A client's reads: of one key, of a page of keys, and of which keys have changed.
+
+use bytes::Bytes;
+use quorate_protocol::limits::ANSWER_BYTES_MAX;
+use quorate_protocol::outcome::{Failure, Outcome, Reason};
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::{BucketId, Context, Level, Siblings};
+
+use super::{Ending, Measure, Op, Service, admit, bucket, coordinate, deadline, locate, open, room, share};
+use crate::api::{
+    Expiry, NewsRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
+};
+use crate::question::{RangeRequest, ReplicaCall};
+use crate::range::Found;
+use crate::tasks::{scan::page, serve};
+use crate::{Good, Request, What};
+
+/// The longest that a client waits for news, whatever it asks for: a day, in microseconds.
+const WAIT_MAX: u64 = 24 * 60 * 60 * 1_000_000;
+
+/// Reads one key.
+pub fn read(node: &impl Service, request: ReadRequest) -> impl Future<Output = Result<ReadReply, Failure>> {
+    read_observed(node, request, |_| ())
+}
+
+/// The same. `observe` is shown all that the reply is made of.
+///
+/// # Errors
+/// The request is refused, or its level was not reached.
+pub async fn read_observed(
+    node: &impl Service,
+    request: ReadRequest,
+    observe: impl FnOnce(&Siblings),
+) -> Result<ReadReply, Failure> {
+    let (begun, permit) = (node.now(), admit(node)?);
+    let key = locate(node, request.bucket, &request.key)?;
+    let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
+    let (level, deadline) = (request.level.unwrap_or(key.bucket().level), deadline(node, begun, request.micros_left));
+    let share = share(node, permit, 0)?;
+    let what = What::Read { seen: seen.clone() };
+    let answer = coordinate(node, Request { key: key.clone(), level, deadline, what }, share).await;
+    let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });
+    node.measure(Measure::Answered(Op::Get, level, begun, Ending::of(&answer)));
+    let (siblings, token, receipt) = match answer? {
+        Good::Read(answer) => (answer.siblings, None, answer.receipt),
+        Good::State { state, receipt } => (state.siblings.clone(), Some(state.token()), receipt),
+        Good::Written(_) | Good::Decided(_) => unreachable!("a read finds something"),
+    };
+    if siblings.bytes() > ANSWER_BYTES_MAX {
+        let reason = Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX);
+        return Err(Failure { reason, outcome: Outcome::NotApplied, replicas: receipt.replicas });
+    }
+    observe(&siblings);
+    let (context, unseen) = (key.seal(node.seal(), siblings.context()), unseen(&siblings, &seen));
+    Ok(ReadReply { siblings: shown(node, level, &siblings), context, token, unseen, receipt })
+}
+
+/// What this node's own replica holds of a key.
+///
+/// # Errors
+/// The node or its replica refuses.
+pub async fn copy(node: &impl Service, id: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
+    let _permit = admit(node)?;
+    bucket(node, id, &key)?;
+    let call = ReplicaCall { bucket: id, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
+    match serve::replica(node, &[call], false).await.pop() {
+        Some(ReplicaReply::State { siblings }) => Ok(shown(node, Level::One, &siblings)),
+        Some(ReplicaReply::Refused(refusal)) => Err(refusal.into()),
+        _ => unreachable!("a read is answered with a state"),
+    }
+}
+
+/// Reads a page of keys.
+///
+/// # Errors
+/// The request is refused, or its level was not reached for some partition.
+pub async fn scan(node: &impl Service, request: ScanRequest) -> Result<ScanReply, Failure> {
+    let (begun, _permit) = (node.now(), admit(node)?);
+    let ScanRequest { range, with_values, keys_max, partition: only, finishes, .. } = request;
+    let (bucket, layout) = (bucket(node, request.bucket, &range.prefix)?, node.layout());
+    let exists = |partition| layout.of_part((bucket.id, partition)).is_some();
+    if !only.is_none_or(exists) {
+        return Err(Refusal::Malformed.into());
+    }
+    let mut partitions = range.partitions(layout.partitions());
+    partitions.retain(|partition| only.map_or_else(|| exists(*partition), |only| *partition == only));
+    let (level, deadline) = (request.level.unwrap_or(bucket.level), deadline(node, begun, request.micros_left));
+    let request = RangeRequest { epoch: node.epoch(), bucket: bucket.id, partitions, range, with_values, keys_max };
+    let page = page(node, request, (level, finishes && with_values), deadline, |bytes| room(node, bytes)).await;
+    node.measure(Measure::Answered(Op::Scan, level, begun, Ending::of(&page)));
+    let page = page?;
+    node.measure(Measure::Scanned(page.receipt.level, page.keys.len()));
+    let value = |key: &Bytes, Found { siblings, state, .. }| ScannedValue {
+        siblings: if with_values { shown(node, page.receipt.level, &siblings) } else { Vec::new() },
+        context: with_values.then(|| node.seal().seal(bucket.id, key, siblings.context())),
+        token: state,
+    };
+    let keys = page.keys.into_iter().map(|(key, found)| ScannedKey { found: found.map(|it| value(&key, it)), key });
+    Ok(ScanReply { keys: keys.collect(), next: page.next, receipt: page.receipt })
+}
+
+/// After how many microseconds a client that waits for [news](crate::watch) is told that there are none. It takes
+/// nothing of the node's limits meanwhile.
+///
+/// # Errors
+/// The request is refused.
+pub fn patience_for_news(node: &impl Service, request: &NewsRequest) -> Result<u64, Failure> {
+    admit(node)?;
+    bucket(node, request.followed.bucket, &request.followed.name)?;
+    Ok(request.micros_left.min(WAIT_MAX) * 9 / 10)
+}
+
+/// About how many changes of a key whoever had seen so much has missed: none if it had seen all values that there are.
+fn unseen(siblings: &Siblings, had_seen: &Context) -> u64 {
+    let mut values = siblings.live().filter(|(_, version)| version.value().is_some()).peekable();
+    let has_seen_all = siblings.is_plain() && values.peek().is_some() && values.all(|(dot, _)| had_seen.covers(dot));
+    if has_seen_all { 0 } else { siblings.context().dots().saturating_sub(had_seen.dots()) }
+}
+
+/// The values that a client is shown, oldest first.
+pub(super) fn shown(node: &impl Service, level: Level, siblings: &Siblings) -> Vec<Sibling> {
+    let (versions, now_ms) = (siblings.visible().into_iter(), node.earliest_ms());
+    let expiry = |at_ms: u64| Expiry { at_ms, left_ms: at_ms.saturating_sub(now_ms) };
+    let shown: Vec<Sibling> = versions
+        .filter_map(|(dot, version)| {
+            let value = version.value()?.clone();
+            let expiry = version.body.expires_ms().map(expiry);
+            Some(Sibling {
+                value,
+                dot,
+                hlc: version.hlc,
+                op: version.op,
+                expiry,
+                media_type: version.body.media_type().cloned(),
+            })
+        })
+        .collect();
+    if shown.len() > 1 {
+        node.measure(Measure::Siblings(level));
+    }
+    shown
+}

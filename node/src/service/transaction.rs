@@ -1,0 +1,91 @@
+//! A client's transaction. [`tasks::commit`](crate::tasks::commit) decides what becomes of it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_protocol::chain::votes::{Part, Transaction};
+use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
+use quorate_protocol::outcome::Failure;
+use quorate_protocol::{Level, Tick};
+
+use super::read::shown;
+use super::{Ending, Measure, Op, Service, Share, admit, bucket, deadline, share};
+use crate::Takes;
+use crate::api::{CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest};
+use crate::memory::PROPOSER_BYTES;
+use crate::tasks::commit::{Commit, KeyAnswer, Resolution};
+use crate::tasks::transactions;
+
+/// Memory that is set aside for each key whose values are read, up to what a transaction may read.
+const READ_BYTES: usize = 64 * 1024;
+
+/// A transaction that has passed all checks.
+#[derive(Debug)]
+pub struct Checked<P> {
+    commit: Commit,
+    begun: Tick,
+    deadline: Tick,
+    until_written: bool,
+    _share: Share<P>,
+}
+
+/// Checks a transaction, and takes memory for it.
+///
+/// # Errors
+/// It is refused.
+pub fn check_commit<S: Service>(node: &S, request: CommitRequest) -> Result<Checked<S::Permit>, Failure> {
+    let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left } = request;
+    let check = || {
+        let (begun, permit, now_ms) = (node.now(), admit(node)?, node.latest_ms());
+        let keys: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
+        let admit = |KeyPart { key, part, ttl_ms }| {
+            Ok(Takes::of(&*bucket(node, key.bucket, &key.key)?).admit(part, ttl_ms, now_ms)?)
+        };
+        let parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
+        transactions::check(node, id, &keys, &parts)?;
+        let only_reads = parts.iter().all(|part| part.update.is_none());
+        let reads = parts.iter().filter(|part| only_reads || part.is_get()).count();
+        // Each key's vote has the names of all.
+        let names = keys.len() * keys.iter().map(|name| name.key.len()).sum::<usize>();
+        let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
+        let bytes = names + values + keys.len() * PROPOSER_BYTES + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
+        let commit = Commit { transaction: Arc::new(Transaction { id, since_ms, keys }), parts, attempt };
+        let deadline = deadline(node, begun, micros_left);
+        Ok(Checked { commit, begun, deadline, until_written, _share: share(node, permit, bytes)? })
+    };
+    check().map_err(|failure: Failure| failure.of(attempt))
+}
+
+/// Commits a transaction. This goes on after the `answer`, and must be run to its end even if the client leaves.
+pub async fn commit<S: Service>(
+    node: &S,
+    checked: Checked<S::Permit>,
+    answer: impl FnOnce(Result<CommitReply, Failure>),
+) {
+    let (level, begun) = (Level::Linearizable, checked.begun);
+    let of_key = |KeyAnswer { token, result, siblings }| KeyReply {
+        token,
+        result,
+        siblings: siblings.map(|siblings| shown(node, level, &siblings)),
+    };
+    let reply = |resolution: Result<Resolution, Failure>| {
+        let ending =
+            if let Ok(Resolution::Aborted(_)) = resolution { Ending::Conflict } else { Ending::of(&resolution) };
+        node.measure(Measure::Answered(Op::Commit, level, begun, ending));
+        answer(resolution.map(|resolution| match resolution {
+            Resolution::Committed(keys) => CommitReply::Committed(keys.into_iter().map(|it| it.map(of_key)).collect()),
+            Resolution::Aborted(why) => CommitReply::Aborted(why),
+        }));
+    };
+    transactions::commit(node, &checked.commit, checked.deadline, checked.until_written, reply).await;
+}
+
+/// Says what became of a transaction, and ends it if that was open.
+///
+/// # Errors
+/// There is no answer now.
+pub async fn settle(node: &impl Service, request: SettleRequest) -> Result<OutcomeReply, Failure> {
+    let (_permit, SettleRequest { id, keys, micros_left }) = (admit(node)?, request);
+    keys.iter().try_for_each(|key| bucket(node, key.bucket, &key.key).map(drop))?;
+    transactions::outcome(node, (id, &keys), deadline(node, node.now(), micros_left)).await
+}

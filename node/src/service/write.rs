@@ -1,0 +1,274 @@
+//! A client's writes and changes of one key, and its question what became of one.
+
+use futures::FutureExt;
+use futures::future::{Either, join, join_all};
+use quorate_protocol::chain::operation::{Decision, Done};
+use quorate_protocol::chain::{Change, Confirmation};
+use quorate_protocol::outcome::{Failure, Outcome, Reason};
+use quorate_protocol::replica::{Refusal, Seen};
+use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, SealedContext, Tick};
+
+use super::{Ending, Forward, Measure, Op, Origin, Service, Share, admit, coordinate, deadline, locate, open, share};
+use crate::api::{
+    ChangeReply, ChangeRequest, Changed, Edit, OutcomeReply, OutcomeRequest, WriteContext, WriteReply, WriteRequest,
+};
+use crate::coordinator::unanswered;
+use crate::key::Key;
+use crate::{Extras, Good, Request, Takes, What};
+
+type Answer = Result<WriteReply, Failure>;
+
+/// A write or a change that has passed all checks.
+struct Checked<P> {
+    request: Request<Key>,
+    share: Share<P>,
+    pending: Pending,
+}
+
+/// What is kept of it until it is answered.
+struct Pending {
+    key: Key,
+    /// What its session has seen.
+    session: Option<Context>,
+    op: Op,
+    level: Level,
+    begun: Tick,
+}
+
+/// Puts or deletes one key, or applies a command to it.
+///
+/// # Errors
+/// It says whether the write may have been applied.
+pub async fn write(node: &impl Service, request: WriteRequest) -> Answer {
+    let begun = begin(node, check_write(node, &request)?, request, Origin::Direct);
+    begun.await
+}
+
+/// The same for a client of another node.
+///
+/// # Errors
+/// As there.
+pub async fn forwarded(node: &impl Service, request: WriteRequest) -> Answer {
+    let begun = begin(node, check_write(node, &request)?, request, Origin::Forwarded);
+    begun.await
+}
+
+/// Checks a batch as a whole. True if it may go to [`write_many`]. The answer to a linearizable write holds its key's
+/// state, and so must not wait there for other answers.
+///
+/// # Errors
+/// None of its writes is begun.
+pub fn check_batch(node: &impl Service, writes: &[WriteRequest]) -> Result<bool, Failure> {
+    admit(node)?;
+    // What commands tell might not fit into one answer.
+    if writes.iter().any(|write| write.edit.is_some()) {
+        return Err(Refusal::Malformed.into());
+    }
+    Ok(writes.iter().all(|write| write.level.is_some_and(|level| level != Level::Linearizable)))
+}
+
+/// Writes many keys. Those that are coordinated here go on by themselves, so their answers are taken one after the
+/// other.
+pub async fn write_many(node: &impl Service, requests: Vec<WriteRequest>) -> Vec<Answer> {
+    let (mut here, mut elsewhere, mut first) = (Vec::with_capacity(requests.len()), Vec::new(), None);
+    for (place, request) in requests.into_iter().enumerate() {
+        let begun = check_write(node, &request).map(|checked| {
+            let first = first.get_or_insert_with(|| checked.request.key.clone());
+            begin(node, checked, request, Origin::Batch(first))
+        });
+        match begun {
+            Ok(Either::Left(answer)) => here.push(Ok(answer)),
+            Ok(Either::Right(answer)) => elsewhere.push(answer.map(move |answer| (place, answer))),
+            Err(failure) => here.push(Err(failure)),
+        }
+    }
+    let in_turn = async {
+        let mut answers = Vec::with_capacity(here.capacity());
+        for begun in here {
+            answers.push(async { begun?.await }.await);
+        }
+        answers
+    };
+    let (mut answers, others) = join(in_turn, join_all(elsewhere)).await;
+    others.into_iter().for_each(|(place, answer)| answers.insert(place, answer));
+    answers
+}
+
+/// Changes one key by consensus.
+///
+/// # Errors
+/// It says whether the change may have been applied.
+pub async fn change(node: &impl Service, request: ChangeRequest) -> Result<ChangeReply, Failure> {
+    let Checked { request, share, mut pending } = check_change(node, request)?;
+    let reply = coordinate(node, request, share).await.and_then(|good| pending.changed(node, good.into_done()));
+    let is_conflict = matches!(reply, Ok(ChangeReply { changed: Changed::Conflict { .. }, .. }));
+    pending.ended(node, if is_conflict { Ending::Conflict } else { Ending::of(&reply) });
+    reply
+}
+
+/// Says what became of an operation, and settles it if the client wants that. See [`crate::outcome`].
+///
+/// # Errors
+/// There is no answer now. That says nothing about the operation.
+pub async fn outcome(node: &impl Service, request: OutcomeRequest) -> Result<OutcomeReply, Failure> {
+    let (op, permit) = (request.op, admit(node)?);
+    let (key, deadline) =
+        (locate(node, request.bucket, &request.key)?, deadline(node, node.now(), request.micros_left));
+    let state = coordinate(node, Request::look(key.clone(), deadline), Share::default()).await?.into_state();
+    let found = OutcomeReply::found(&state, &op, &node.tasks().confirmed());
+    if !request.settle || !found.can_be_settled() {
+        return Ok(found);
+    }
+    if node.options().has(Defect::SettledByLooking) {
+        return Ok(OutcomeReply::NotApplied(crate::outcome::NotAppliedWhy::Settled));
+    }
+    let (what, share) = (What::Change { op, attempt: Attempt(1), change: Change::Settle }, share(node, permit, 0)?);
+    let done = coordinate(node, Request { key, level: Level::Linearizable, deadline, what }, share).await;
+    let done = done.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?.into_done();
+    OutcomeReply::settled(&done, &op).map_err(|reason| Failure { replicas: done.receipt.replicas, ..reason.into() })
+}
+
+/// Begins a write here (left), or returns the work of forwarding it (right).
+fn begin<'a, S: Service>(
+    node: &'a S,
+    Checked { request, share, mut pending }: Checked<S::Permit>,
+    asked: WriteRequest,
+    origin: Origin<'_>,
+) -> Either<impl Future<Output = Answer> + use<'a, S>, impl Future<Output = Answer> + use<'a, S>> {
+    let deadline = request.deadline;
+    match node.begin(request, share, origin) {
+        Ok(answer) => Either::Left(answer.map(move |answer| {
+            let reply = answer.and_then(|good| pending.written(node, good));
+            pending.ended(node, Ending::of(&reply));
+            reply
+        })),
+        // Boxed: it is rare, and would enlarge every write.
+        Err(to) => Either::Right(Box::pin(forward(node, to, asked, deadline, pending))),
+    }
+}
+
+/// Has a home replica coordinate a write. If that answers, it has counted the write.
+async fn forward<S: Service>(
+    node: &S,
+    Forward { home, needed, share: _share }: Forward<S::Permit>,
+    request: WriteRequest,
+    deadline: Tick,
+    pending: Pending,
+) -> Answer {
+    let is_retry = request.attempt.is_retry();
+    let answer = node.forward(home, WriteRequest { micros_left: deadline.since(node.now()), ..request }).await;
+    answer.unwrap_or_else(|no_answer| {
+        let (layout, took) = (node.layout(), node.now().since(pending.begun));
+        let homes = &layout.of(layout.group(pending.key.bucket(), pending.key.stored().partition())).homes;
+        let failure = unanswered(no_answer, is_retry, (home, needed), homes, took, node.options());
+        pending.ended(node, Ending::Failed(&failure));
+        Err(failure)
+    })
+}
+
+fn check_write<S: Service>(node: &S, request: &WriteRequest) -> Result<Checked<S::Permit>, Failure> {
+    let &WriteRequest { op, attempt, ttl_ms, fence, micros_left, .. } = request;
+    let check = || {
+        let permit = admit_confirming(node, op, request.confirmed)?;
+        let (key, begin_by) = (locate(node, request.bucket, &request.key)?, request.begin_by.map(Tick));
+        let seen = match &request.context {
+            WriteContext::Seen(sealed) => Seen::Context(open(node, &key, sealed)?),
+            WriteContext::Blind => Seen::Blind,
+            WriteContext::Concurrent => Seen::Nothing,
+        };
+        let what = match request.edit.as_deref().cloned() {
+            Some(Edit { command, age_ms }) => What::Edit { op, attempt, begin_by, command, age_ms },
+            None => What::Write { op, attempt, begin_by, seen, body: request.body.clone() },
+        };
+        let level = request.level.unwrap_or(key.bucket().level);
+        check(node, permit, (key, level, what), Extras { ttl_ms, fence }, request.session.as_ref(), micros_left)
+    };
+    check().map_err(|failure| failure.of(attempt))
+}
+
+fn check_change<S: Service>(node: &S, request: ChangeRequest) -> Result<Checked<S::Permit>, Failure> {
+    let ChangeRequest { bucket, key, change, ttl_ms, fence, op, attempt, session, micros_left, confirmed } = request;
+    let check = || {
+        let permit = admit_confirming(node, op, confirmed)?;
+        let asked = (locate(node, bucket, &key)?, Level::Linearizable, What::of_client(&key, op, attempt, change)?);
+        check(node, permit, asked, Extras { ttl_ms, fence }, session.as_ref(), micros_left)
+    };
+    check().map_err(|failure| failure.of(attempt))
+}
+
+/// What a request confirms counts even if it is refused.
+fn admit_confirming<S: Service>(node: &S, op: OpId, confirmed: Option<Confirmation>) -> Result<S::Permit, Failure> {
+    if let Some(confirmation) = confirmed {
+        node.tasks().confirm(op.client, &[confirmation]);
+    }
+    admit(node)
+}
+
+/// Checks what a client wants, and takes memory for the values that it brings.
+fn check<S: Service>(
+    node: &S,
+    permit: S::Permit,
+    (key, level, what): (Key, Level, What),
+    extras: Extras,
+    session: Option<&SealedContext>,
+    micros_left: u64,
+) -> Result<Checked<S::Permit>, Failure> {
+    let (begun, session) = (node.now(), session.map(|sealed| open(node, &key, sealed)).transpose()?);
+    let op = match &what {
+        What::Write { body, .. } | What::Change { change: Change::Write(body), .. } => {
+            if matches!(body, Body::Tombstone) { Op::Delete } else { Op::Put }
+        }
+        What::Change { change: Change::Cas { .. }, .. } => Op::Cas,
+        _ => Op::Modify,
+    };
+    let what = what.admit(level, extras, Takes::of(key.bucket()), || node.latest_ms())?;
+    let share = share(node, permit, what.values().map(|value| value.len()).sum())?;
+    let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), what };
+    Ok(Checked { request, share, pending: Pending { key, session, op, level, begun } })
+}
+
+impl Pending {
+    fn written(&mut self, node: &impl Service, good: Good) -> Answer {
+        if let Good::Written(written) = good {
+            let (context, session) = self.seal(node, &written.context);
+            let (dot, result, receipt) = (Some(written.dot), written.result, written.receipt);
+            return Ok(WriteReply { dot, context, session, result, token: None, receipt });
+        }
+        let done = good.into_done();
+        let bytes = done.state.siblings.collection_bytes();
+        let ChangeReply { changed, token, context, session, receipt } = self.changed(node, done)?;
+        let Changed::Applied { result } = changed else {
+            // Its name was used before, for a compare-and-set.
+            return Err(Failure { replicas: receipt.replicas, ..Reason::Superseded.into() });
+        };
+        node.measure(Measure::Collection(bytes));
+        Ok(WriteReply { dot: None, context, session, result, token: Some(token), receipt })
+    }
+
+    fn changed(&mut self, node: &impl Service, done: Done) -> Result<ChangeReply, Failure> {
+        let (changed, token) = match done.decision {
+            Decision::Applied { token, result } => (Changed::Applied { result }, token),
+            Decision::Conflict { token, current, recorded } => (Changed::Conflict { current, recorded }, token),
+            _ => return Err(done.failure().expect("it was not applied, and met no conflict")),
+        };
+        // A repeated answer has an empty context, but its session must see the change (decision 11).
+        if done.context.is_empty() && !node.options().has(Defect::RepeatedAnswerNotInSession) {
+            self.session.get_or_insert_default().merge(done.state.siblings.context());
+        }
+        let (context, session) = self.seal(node, &done.context);
+        Ok(ChangeReply { changed, token, context, session, receipt: done.receipt })
+    }
+
+    /// What the client may be told to have seen, and what its session has seen then.
+    fn seal(&mut self, node: &impl Service, context: &Context) -> (SealedContext, Option<SealedContext>) {
+        let session = self.session.as_mut().map(|seen| {
+            seen.merge(context);
+            self.key.seal(node.seal(), seen)
+        });
+        (self.key.seal(node.seal(), context), session)
+    }
+
+    fn ended(&self, node: &impl Service, ending: Ending<'_>) {
+        node.measure(Measure::Answered(self.op, self.level, self.begun, ending));
+    }
+}
