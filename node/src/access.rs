@@ -11,6 +11,7 @@
 //! - Each right includes the lesser ones: a write may answer with what the key holds.
 
 mod grant;
+pub mod login;
 pub mod quota;
 
 use std::collections::BTreeMap;

@@ -5,6 +5,7 @@
 //!
 //! - [`service`]: from a client's request of the [`api`] to its reply, within the limits of [`memory`];
 //! - [`coordinator`]: from a checked [`request`] to its answer; it has a [`driver`] do what it cannot;
+//! - [`access`], [`guests`]: who is let in and may do what, and which connection gives way to another;
 //! - [`outcome`]: what became of an operation whose client does not know;
 //! - [`tasks`]: healing, moves and scans; they have a [`runtime`] send each [`question`] and read the disk;
 //! - [`range`]: the next page of a bucket's keys, in their order over all partitions;
@@ -32,6 +33,7 @@ pub mod contact;
 pub mod coordinator;
 pub mod driver;
 mod fallback;
+pub mod guests;
 pub mod host;
 pub mod key;
 pub mod layout;

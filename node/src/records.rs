@@ -55,6 +55,16 @@ pub struct Rest {
     pub sweeps_with_room: u32,
 }
 
+impl Rest {
+    /// While so many `writes` wait for the disk. Keys that rest must not crowd them out, and so rest longer while the
+    /// disk is busy. Most are written again meanwhile anyway.
+    #[must_use]
+    pub fn new(sweeps: u32, writes: usize) -> Self {
+        const BUSY_MIN: usize = 4;
+        Self { sweeps, sweeps_with_room: if writes >= BUSY_MIN { 12 * sweeps } else { sweeps } }
+    }
+}
+
 /// The records of some keys.
 #[derive(Debug, Default)]
 pub struct Records {

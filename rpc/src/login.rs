@@ -1,54 +1,11 @@
 //! How a caller says who it is, beside a certificate, and why it is not believed.
 
-use std::fmt;
-
-use quorate_node::access::Principal;
+use quorate_node::access::login::Denied;
+pub use quorate_node::access::login::{Login, SECRET_BYTES_MAX};
 use quorate_protocol::outcome::Micros;
 use serde::{Deserialize, Serialize};
 
 use crate::tls::TlsTrouble;
-
-/// Longest password or token, in bytes.
-pub const SECRET_BYTES_MAX: usize = 512;
-
-/// Who a caller claims to be. It counts in place of a certificate.
-#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Login {
-    /// A user, with its password or one of its tokens.
-    Secret {
-        /// The user's name.
-        user: String,
-        /// The password or token.
-        secret: String,
-    },
-    /// A node asks for somebody who has logged in at one of its doors.
-    For(Principal),
-}
-
-impl Login {
-    /// Whether a secret has the form of a token.
-    #[must_use]
-    pub fn is_token(secret: &str) -> bool {
-        let is_random = |digits: &str| digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-        secret.rsplit_once('.').is_some_and(|(_, digits)| is_random(digits))
-    }
-
-    /// By a token, which is its user's name, a dot, and random digits.
-    #[must_use]
-    pub fn token(token: &str) -> Self {
-        let (user, _) = token.rsplit_once('.').unwrap_or_default();
-        Self::Secret { user: user.to_owned(), secret: token.to_owned() }
-    }
-}
-
-impl fmt::Debug for Login {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Secret { user, .. } => write!(f, "Login({user:?})"),
-            Self::For(principal) => write!(f, "Login(for {principal})"),
-        }
-    }
-}
 
 /// Why a node does not let a caller in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
@@ -83,4 +40,16 @@ pub enum LoginRefusal {
     /// Faults are for administrators.
     #[error("making faults needs the right admin:*")]
     NoAdmin,
+}
+
+impl From<Denied> for LoginRefusal {
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::NoLogin => Self::NoLogin,
+            Denied::Wrong => Self::Wrong,
+            Denied::Throttled { retry_after_ms } => Self::Throttled { retry_after_ms },
+            Denied::Revoked => Self::Revoked,
+            Denied::NotThatNode => Self::NotThatNode,
+        }
+    }
 }

@@ -1,5 +1,5 @@
 //! Accepting connections: one task each, the hello within a time-out, then the service of its class. Who finds a place
-//! is decided in [`crate::connections`].
+//! is decided in [`quorate_node::guests`].
 //!
 //! **Promise.** A caller that speaks another protocol, is slow, floods or lies costs a bounded number of connections,
 //! requests and bytes, and a few log lines per second at most; it never stops the loop or disturbs the other
@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_node::access::{Credential, Principal, Right};
+use quorate_node::contact::{self, Unwelcome};
+use quorate_node::guests::{Full, Guest};
 use quorate_protocol::runs::RunId;
 use quorate_ring::NodeId;
 use quorate_rpc::admin::Admin;
@@ -29,7 +31,7 @@ use quorate_rpc::transport::{framed_for_client, framed_under};
 use tokio::time::timeout;
 
 use crate::audit::Asker;
-use crate::connections::{Full, Guest, Permit, Visit};
+use crate::connections::{Permit, Visit};
 use crate::counted::Sent;
 use crate::faults::Faulty;
 use crate::identity;
@@ -233,12 +235,7 @@ async fn greet_node(
     let speaker = identity::speaker(node);
     let asked = node.store.peer_run(from);
     let said = challenge_node(stream, hello, &speaker, asked).await?;
-    let admitted = match node.placement.layout().is_former_member(from) {
-        // Said only now, with the proof: it stops the caller from serving.
-        true => Err(HelloRefusal::FormerMember { node: from }),
-        false => take_permit(node, Guest::Node(from), place),
-    };
-    let accepted = match admitted {
+    let accepted = match welcome(node, hello, from).and_then(|()| take_permit(node, Guest::Node(from), place)) {
         Ok(()) => identity::accept(node, from, asked, said.standing).await,
         Err(refusal) => Err(refusal),
     };
@@ -247,6 +244,14 @@ async fn greet_node(
         |remembers| Host { standing: identity::standing(node, remembered), tick: node.clock.tick().0, remembers };
     answer_node(stream, hello, &speaker, &said, accepted.clone().map(host)).await?;
     accepted.map(|_| said.standing.run).map_err(HelloError::Refused)
+}
+
+fn welcome(node: &Node, hello: &Hello, from: NodeId) -> Result<(), HelloRefusal> {
+    contact::welcome(&node.placement.layout(), (node.me(), from), hello.topology).map_err(|unwelcome| match unwelcome {
+        Unwelcome::OtherCluster => HelloRefusal::OtherTopology,
+        Unwelcome::Unknown => HelloRefusal::UnknownNode { node: from },
+        Unwelcome::Former => HelloRefusal::FormerMember { node: from },
+    })
 }
 
 /// Refuses a hello that is not for this node; otherwise says which node it claims to be from, if any.
@@ -262,15 +267,11 @@ fn check(node: &Node, hello: &Hello) -> Result<Option<NodeId>, HelloRefusal> {
         (Class::Peer | Class::Bulk, Some(from)) if from.to != node.me() => {
             Err(HelloRefusal::OtherNode { node: node.me() })
         }
-        (Class::Peer | Class::Bulk, Some(_)) if hello.topology != node.placement.origin() => {
-            Err(HelloRefusal::OtherTopology)
-        }
-        (Class::Peer | Class::Bulk, Some(from))
-            if node.peers.peer(from.node).is_none() && !node.placement.layout().is_former_member(from.node) =>
-        {
-            Err(HelloRefusal::UnknownNode { node: from.node })
-        }
-        (Class::Peer | Class::Bulk, Some(from)) => Ok(Some(from.node)),
+        (Class::Peer | Class::Bulk, Some(from)) => match welcome(node, hello, from.node) {
+            // That is said later, with a proof: it stops the caller from serving.
+            Ok(()) | Err(HelloRefusal::FormerMember { .. }) => Ok(Some(from.node)),
+            Err(refusal) => Err(refusal),
+        },
         (Class::Client | Class::Admin | Class::Operator, Some(_)) | (Class::Peer | Class::Bulk, None) => {
             Err(HelloRefusal::Malformed)
         }

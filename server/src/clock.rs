@@ -86,7 +86,8 @@ impl Clock {
         self.time.lock().follow(sent, self.moment());
     }
 
-    fn moment(&self) -> Moment {
+    /// What both clocks show.
+    pub(crate) fn moment(&self) -> Moment {
         Moment { tick: self.tick(), wall_ms: self.wall_ms() }
     }
 }

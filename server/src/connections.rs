@@ -1,61 +1,25 @@
-//! Connections to this node, and which to close when places or memory run low.
-//!
-//! **Promise.** Other nodes and operators always find a place, whatever clients and strangers do. What connections hold
-//! of messages that have not arrived whole, and of answers that their reader does not take, is at most half of
-//! `node.request_memory` together.
-//!
-//! | who | places |
-//! |---|---|
-//! | a newcomer, which has not introduced itself | [`NEWCOMERS_MAX`] |
-//! | a client | `node.connections_max` |
-//! | another node that has shown who it is | [`OF_A_NODE_MAX`] for each |
-//! | an operator, who may ask how the node is | [`OPERATORS_MAX`] |
-//! | a scraper, over HTTP | [`SCRAPERS_MAX`] |
-//!
-//! *When all places for newcomers are taken*: close the oldest one from the address that has the most.
-//!
-//! *When all places of another kind are taken*: close a connection that has not asked for anything, again from the
-//! address that has the most of those; or else the one that has been idle longest. If all are busy, refuse the new one.
-//!
-//! *Upon too much memory*: close the connection whose bytes have waited the longest, bytes times time. An honest one
-//! takes its answers and finishes its requests, so it is not that one.
+//! Connections to this node, with the places and the memory that they hold. [`guests`] decides which to close.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use futures::{pending, poll};
 use parking_lot::Mutex;
+use quorate_node::guests::{self, Activity, Full, Guest, Network, others_max};
 use quorate_protocol::limits::FRAME_BYTES_MAX;
-use quorate_ring::NodeId;
 use quorate_rpc::frame::Watch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock::micros;
 use crate::metrics::{Metrics, WhyClosed};
-
-/// Connections whose caller has not been welcomed yet. Each gets as long as it takes so many others to come.
-pub(crate) const NEWCOMERS_MAX: usize = 128;
-
-/// Connections of one other node: one for requests, one for hints, and what is left of those that broke silently.
-pub(crate) const OF_A_NODE_MAX: usize = 4;
-
-/// Connections of operators, who ask something and leave.
-pub(crate) const OPERATORS_MAX: usize = 16;
-
-/// Connections over HTTP.
-pub(crate) const SCRAPERS_MAX: usize = 16;
 
 /// Connections that have been told to close and may not have done so yet. Beyond, new ones wait for them.
 pub(crate) const LEAVING_MAX: usize = 32;
-
-/// A client that has asked for something keeps its place for so long while it is idle.
-const IDLE_MIN: Duration = Duration::from_secs(1);
 
 /// Most bytes of one connection that wait for its reader: a few of the longest answers, so that a quick reader never
 /// meets the limit.
@@ -64,25 +28,6 @@ pub(crate) const UNSENT_BYTES_MAX: usize = 4 * FRAME_BYTES_MAX;
 /// What each request takes until its answer is written, however small both are: its task, its place in tables, and a
 /// receipt.
 pub(crate) const REQUEST_BYTES: usize = 4 << 10;
-
-/// Who is at the other end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Guest {
-    /// Nobody knows yet.
-    Newcomer,
-    /// A client.
-    Client,
-    /// Another node.
-    Node(NodeId),
-    /// Somebody who looks after the cluster.
-    Operator,
-    /// Somebody who fetches metrics over HTTP.
-    Scraper,
-}
-
-/// There is no place for another client: all are busy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Full;
 
 /// All connections that others have made to a node.
 #[derive(Debug)]
@@ -169,24 +114,10 @@ impl Connections {
     /// Sees to it that there is a place for one more.
     fn make_place(&self, open: &mut Open, guest: Guest) -> Result<(), Full> {
         let visits = open.by_guest.entry(guest).or_default();
-        let places = match guest {
-            Guest::Client => self.clients_max,
-            Guest::Newcomer => NEWCOMERS_MAX,
-            Guest::Node(_) => OF_A_NODE_MAX,
-            Guest::Operator => OPERATORS_MAX,
-            Guest::Scraper => SCRAPERS_MAX,
-        };
-        if visits.len() < places {
-            return Ok(());
-        }
-        let leaves = match guest {
-            Guest::Client => oldest_of_the_crowd(visits.iter().filter(|(_, visit)| !visit.has_asked())).or_else(|| {
-                let idle = visits.iter().filter_map(|(number, visit)| Some((visit.idle()?, Reverse(*number))));
-                idle.max().map(|(_, number)| number.0)
-            }),
-            Guest::Newcomer | Guest::Node(_) | Guest::Operator | Guest::Scraper => oldest_of_the_crowd(visits.iter()),
-        };
-        let visit = leaves.and_then(|number| visits.remove(&number)).ok_or(Full)?;
+        let now = Instant::now();
+        let open = visits.iter().map(|(number, visit)| (*number, visit.activity(now)));
+        let leaves = guests::make_place(guest, self.clients_max, open)?;
+        let Some(visit) = leaves.and_then(|number| visits.remove(&number)) else { return Ok(()) };
         visit.leave.cancel();
         self.metrics.connection_closed(WhyClosed::Place);
         tracing::debug!(?guest, "connection closed: others need its place");
@@ -195,11 +126,13 @@ impl Connections {
 
     /// Has those connections closed whose bytes have waited the longest, until the rest holds no more than allowed.
     fn free_memory(&self) {
-        let mut open = self.open.lock();
+        let (mut open, now) = (self.open.lock(), Instant::now());
         // Connections told to close are not listed; their bytes are freed soon.
         let mut held: usize = open.visits().map(|(.., visit)| visit.bytes.load(Ordering::Relaxed)).sum();
         while held > self.bytes_max {
-            let Some((guest, number, _)) = open.visits().max_by_key(|(.., visit)| visit.burden()) else { return };
+            let Some((guest, number, _)) = open.visits().max_by_key(|(.., visit)| visit.activity(now).burden()) else {
+                return;
+            };
             let Some(visit) = open.by_guest.get_mut(&guest).and_then(|visits| visits.remove(&number)) else { return };
             let bytes = visit.bytes.load(Ordering::Relaxed);
             held -= bytes.min(held);
@@ -217,28 +150,6 @@ impl Connections {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
-}
-
-/// An IPv6 network counts as one address: one caller may own very many addresses in it.
-fn origin(caller: IpAddr) -> IpAddr {
-    match caller.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into(),
-        address @ IpAddr::V4(_) => address,
-    }
-}
-
-/// The oldest connection of the address that has the most. A caller that floods evicts only its own.
-fn oldest_of_the_crowd<'a>(visits: impl Iterator<Item = (&'a u64, &'a Arc<Visit>)>) -> Option<u64> {
-    let mut crowds: BTreeMap<IpAddr, (usize, Reverse<u64>)> = BTreeMap::new();
-    for (number, visit) in visits {
-        crowds.entry(visit.origin()).or_insert((0, Reverse(*number))).0 += 1;
-    }
-    crowds.into_values().max().map(|(_, Reverse(oldest))| oldest)
-}
-
-/// Connections that are not of clients, at most.
-pub(crate) fn others_max(members: usize) -> usize {
-    NEWCOMERS_MAX + OF_A_NODE_MAX * members + OPERATORS_MAX + SCRAPERS_MAX
 }
 
 impl Open {
@@ -285,8 +196,8 @@ impl Visit {
     }
 
     /// The address that it counts under.
-    pub(crate) fn origin(&self) -> IpAddr {
-        origin(self.caller.ip())
+    pub(crate) fn network(&self) -> Network {
+        Network::of(self.caller.ip())
     }
 
     /// Waits until others need its place or its memory more.
@@ -306,26 +217,19 @@ impl Visit {
 
     /// It asks for something, for as long as the token is kept. The room is for until the answer is written.
     pub fn asks(self: &Arc<Self>) -> (Arc<()>, Unread) {
-        let micros = u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.asked.store(micros.max(1), Ordering::Relaxed);
+        self.asked.store(micros(self.begun.elapsed()).max(1), Ordering::Relaxed);
         (Arc::clone(&self.requests), self.hold(REQUEST_BYTES))
     }
 
-    fn since_asked(&self) -> Duration {
-        self.begun.elapsed().saturating_sub(Duration::from_micros(self.asked.load(Ordering::Relaxed)))
-    }
-
-    fn has_asked(&self) -> bool {
-        self.asked.load(Ordering::Relaxed) > 0
-    }
-
-    /// For how long it has been idle, if that is long enough to give up its place.
-    fn idle(&self) -> Option<Duration> {
-        Some(self.since_asked()).filter(|idle| Arc::strong_count(&self.requests) == 1 && *idle >= IDLE_MIN)
-    }
-
-    fn burden(&self) -> u128 {
-        self.bytes.load(Ordering::Relaxed) as u128 * (1 + self.since_asked().as_micros())
+    fn activity(&self, now: Instant) -> Activity {
+        let asked = self.asked.load(Ordering::Relaxed);
+        Activity {
+            from: self.network(),
+            has_asked: asked > 0,
+            quiet_for: micros(now - self.begun).saturating_sub(asked),
+            is_busy: Arc::strong_count(&self.requests) > 1,
+            bytes: self.bytes.load(Ordering::Relaxed),
+        }
     }
 
     /// Takes room for an answer until it is written, unless too many wait already.
@@ -400,7 +304,11 @@ impl Drop for Unread {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures::FutureExt;
+    use quorate_node::guests::{IDLE_MIN, NEWCOMERS_MAX, OF_A_NODE_MAX, OPERATORS_MAX};
+    use quorate_ring::NodeId;
     use tokio::time::advance;
 
     use super::*;
@@ -439,7 +347,7 @@ mod tests {
         assert_eq!(clients.iter().map(must_leave).collect::<Vec<_>>(), [false, true, false]);
         let under_way = (clients[0].visit().asks(), fourth.visit().asks());
         assert!(guest(&connections, Guest::Client).await.is_err(), "two are busy, and one was a moment ago");
-        advance(IDLE_MIN).await;
+        advance(Duration::from_micros(IDLE_MIN)).await;
         let fifth = guest(&connections, Guest::Client).await.expect("one has become idle");
         assert!(must_leave(&clients[2]) && !must_leave(&clients[0]) && !must_leave(&fourth));
         drop((under_way, fifth));

@@ -32,7 +32,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 pub(crate) use shards::{Asker, Shards};
 
 use crate::node::Node;
-use crate::peers::{context, no_answer};
+use crate::peers::context;
 
 /// Who waits for a coordinator.
 #[derive(Debug)]
@@ -107,10 +107,11 @@ impl Service for Node {
     }
 
     async fn forward(&self, home: NodeId, mut request: WriteRequest) -> Result<Result<WriteReply, Failure>, NoAnswer> {
-        let connection = self.peers.peer(home).and_then(|peer| peer.connection()).ok_or(NoAnswer::NobodyThere)?;
+        let peer = self.peers.peer(home).ok_or(NoAnswer::NobodyThere)?;
+        let connection = peer.connection().ok_or(NoAnswer::NobodyThere)?;
         // If it has passed meanwhile, it has passed there too.
         request.begin_by = request.begin_by.map(|begin_by| connection.tick_at(Tick(begin_by)));
-        connection.calls.forward(context(Duration::from_micros(request.micros_left)), request).await.map_err(no_answer)
+        peer.answer(connection.calls.forward(context(Duration::from_micros(request.micros_left)), request)).await
     }
 
     fn measure(&self, measure: Measure<'_>) {

@@ -6,7 +6,9 @@
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use crate::connections::{LEAVING_MAX, others_max};
+use quorate_node::guests::others_max;
+
+use crate::connections::LEAVING_MAX;
 
 /// Table files that the store keeps open, where there are descriptors enough.
 const TABLES_MAX: usize = 512;

@@ -19,11 +19,12 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse};
+use quorate_node::guests::Guest;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::accept::ACCEPT_PAUSE;
-use crate::connections::{Guest, Permit};
+use crate::connections::Permit;
 use crate::node::Node;
 
 /// Serves until the node stops.

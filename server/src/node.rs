@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use quorate_config::Config;
+use quorate_node::access::login::Logins;
 use quorate_node::memory::Budget;
 use quorate_node::tasks::Tasks;
 use quorate_protocol::chain::Ballots;
@@ -27,7 +28,6 @@ use crate::connections::Connections;
 use crate::coordinator::Shards;
 use crate::faults::FaultTable;
 use crate::healing::Healing;
-use crate::login::Logins;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::scrub::Scrub;
@@ -61,7 +61,9 @@ pub(crate) struct Node {
     pub(crate) network: Arc<dyn Network>,
     /// Its certificates, if it has some. Then they are in `network` too.
     pub(crate) tls: Option<Arc<Tls>>,
-    pub(crate) logins: Logins,
+    pub(crate) logins: parking_lot::Mutex<Logins>,
+    /// Held while a password is hashed.
+    pub(crate) hashing: Arc<Mutex<()>>,
     pub(crate) audit: Audit,
     /// Where else it is reached.
     pub(crate) doors: Doors,

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use quorate_node::contact::{self, Contact};
+use quorate_node::coordinator::NoAnswer;
 use quorate_node::layout::Site;
 use quorate_node::memory::{Budget, Memory};
 use quorate_node::tasks::{Tasks, hints};
@@ -30,12 +31,13 @@ use quorate_protocol::runs::RunId;
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use quorate_rpc::kv::PeerTrouble;
 use quorate_rpc::peer::{Header, PeerChannel, PeerClient, ReplicaCall};
+use quorate_rpc::tarpc::client::RpcError;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 #[cfg(test)]
 pub(crate) use connection::dial;
-pub(crate) use connection::{ask, context, no_answer};
+pub(crate) use connection::{ask, context};
 pub(crate) use reply::ReplyTo;
 
 use heartbeat::Signs;
@@ -131,6 +133,15 @@ impl Peer {
     /// The connection, for calls that are not gathered.
     pub(crate) fn connection(&self) -> Option<Arc<Connection>> {
         self.is_up().then(|| self.connection.load_full()).flatten()
+    }
+
+    /// Waits for the answer to a call, but not for a peer that is down.
+    pub(crate) async fn answer<T>(&self, call: impl Future<Output = Result<T, RpcError>>) -> Result<T, NoAnswer> {
+        let mut up = self.watch();
+        tokio::select! {
+            answered = call => answered.map_err(connection::no_answer),
+            _ = up.wait_for(|is_up| !is_up) => Err(NoAnswer::Broken),
+        }
     }
 
     /// Sends a request, or answers it at once with `PeerDown` or `Overloaded`.

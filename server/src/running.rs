@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quorate_config::Config;
 use quorate_node::access::{Principal, Right};
+use quorate_node::guests::Guest;
 use quorate_node::layout::Layout;
 use quorate_node::memory::Room;
 use quorate_protocol::BucketProperties;
@@ -25,7 +26,7 @@ use tokio::time::timeout;
 
 use crate::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
 use crate::audit::Asker;
-use crate::connections::{Guest, Visit};
+use crate::connections::Visit;
 use crate::node::Node;
 use crate::server::{ServeError, stop};
 use crate::service::KvService;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use quorate_config::{Address, ByteSize, Config, Secret};
+use quorate_node::access::login::Logins;
 use quorate_node::layout::Layout;
 use quorate_node::memory::Budget;
 use quorate_node::runtime::Storage;
@@ -42,7 +43,7 @@ use crate::descriptors::{Shares, TooFewFiles};
 use crate::faults::FaultTable;
 use crate::healing::{self, Healing};
 use crate::join::JoinError;
-use crate::login::{Logins, open_tls};
+use crate::login::open_tls;
 use crate::metrics::Metrics;
 use crate::node::{Inspections, Node, WALKS_MAX};
 use crate::peers::Peers;
@@ -295,7 +296,8 @@ pub(crate) fn open(
         inspections: Inspections::default(),
         refusals: Seldom::default(),
         tls: None,
-        logins: Logins::default(),
+        logins: Logins::new(rand::random()).into(),
+        hashing: Arc::default(),
         audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
         connections: Connections::new(shares.clients, members, request_memory / 2, Arc::clone(&metrics)),
         memory,

@@ -28,6 +28,7 @@ use std::task::Waker;
 
 use futures::channel::oneshot;
 use quorate_anti_entropy::Trees;
+use quorate_node::contact::{Unwelcome, welcome};
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::layout::{Layout, LayoutChange, Placed};
 use quorate_node::ledger::Blocks;
@@ -483,10 +484,15 @@ impl Node {
         };
         let is_greeted = !matches!(message.payload, Payload::Broken | Payload::NotYou { .. });
         if is_greeted {
-            if !self.accepts(env, sender) {
-                return self.send(env, message.from, Payload::NotYou { yours: sender.identity });
+            // Without a ring all nodes of the run count as members.
+            let welcomed = env.options.has_ring.then(|| welcome(&self.layout, (self.id, from), sender.layout.origin()));
+            match welcomed.unwrap_or(Ok(())) {
+                Ok(()) if self.accepts(env, sender) => self.hear_vouch(env, sender),
+                Ok(()) | Err(Unwelcome::Former) => {
+                    return self.send(env, message.from, Payload::NotYou { yours: sender.identity });
+                }
+                Err(Unwelcome::OtherCluster | Unwelcome::Unknown) => return,
             }
-            self.hear_vouch(env, sender);
         }
         self.heard(env, from, &message.payload);
         // A forwarded write and its answer carry no layout.

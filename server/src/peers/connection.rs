@@ -176,11 +176,7 @@ pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Dur
     let is_of_clients = matches!(question, Question::Range(_) | Question::Propose(_) | Question::Finished(_));
     let is_bulk = !is_short && !is_of_clients;
     let connection = if is_bulk { bulk(node, &peer, &main).await? } else { Arc::clone(&main) };
-    let mut up = peer.watch();
-    let answered = tokio::select! {
-        answered = connection.calls.ask(context(within), question, peer.header(node)) => answered.map_err(no_answer),
-        _ = up.wait_for(|is_up| !is_up) => Err(NoAnswer::Broken),
-    };
+    let answered = peer.answer(connection.calls.ask(context(within), question, peer.header(node))).await;
     if is_bulk && answered.is_err() {
         main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));
     }
@@ -200,7 +196,7 @@ async fn bulk(node: &Node, peer: &Peer, main: &Connection) -> Result<Arc<Connect
 }
 
 /// What it means to the node that a call has failed.
-pub(crate) fn no_answer(error: RpcError) -> NoAnswer {
+pub(super) fn no_answer(error: RpcError) -> NoAnswer {
     tracing::debug!(%error, "a call to a peer got no answer");
     match error {
         // For the number of calls, before it was looked at.

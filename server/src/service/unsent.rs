@@ -198,6 +198,7 @@ impl<A: Serialize> Serialize for Unsent<A> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_node::guests::Guest;
     use quorate_protocol::hlc::Hlc;
     use quorate_protocol::runs::Position;
     use quorate_protocol::{Actor, Body, Context as Seen, Dot, KeyEpoch, Siblings, Version};
@@ -205,7 +206,7 @@ mod tests {
     use quorate_rpc::peer::{Header, Replies};
 
     use super::*;
-    use crate::connections::{Connections, Guest, UNSENT_BYTES_MAX};
+    use crate::connections::{Connections, UNSENT_BYTES_MAX};
     use crate::metrics::Metrics;
     use crate::times;
 

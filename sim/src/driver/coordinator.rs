@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use futures::channel::oneshot;
 use quorate_anti_entropy::{Hint, HintLimits};
@@ -24,15 +24,11 @@ use quorate_protocol::{Context, Options, SealedContext, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::chain::Basis;
-use super::service::SEAL;
 use super::{Action, Alarm, Env, Node, Waiter, say};
 use crate::census::Sight;
 use crate::disk::Change;
 use crate::message::{Address, BUCKET, Key, Payload, Ticket};
 use crate::options::Traffic;
-
-/// The memory of a node that is overloaded.
-static NO_MEMORY: LazyLock<Budget> = LazyLock::new(|| Budget::new(0));
 
 /// Who wants an answer.
 type Caller = oneshot::Sender<Result<Good, Failure>>;
@@ -185,11 +181,11 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
     }
 
     fn seal(&self, key: &Key, context: &Context) -> SealedContext {
-        SEAL.seal(BUCKET, &key.name(), context)
+        self.node.handle().seal.seal(BUCKET, &key.name(), context)
     }
 
     fn memory(&self) -> &Budget {
-        if self.node.is_overloaded { &NO_MEMORY } else { &self.node.handle().memory }
+        if self.node.is_overloaded { &self.node.handle().no_memory } else { &self.node.handle().memory }
     }
 
     fn purged(&self) -> impl Deref<Target = Purged> {

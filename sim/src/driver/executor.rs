@@ -21,6 +21,7 @@ use quorate_node::memory::Budget;
 use quorate_node::tasks::{Signal, Tasks, Timing};
 use quorate_node::undecided::FINISH_MICROS;
 use quorate_protocol::Tick;
+use quorate_protocol::sealed::ContextSeal;
 use quorate_ring::NodeId;
 
 use super::{Action, Env, HEARTBEAT_MICROS, Node};
@@ -33,6 +34,9 @@ pub(crate) struct Handle {
     pub(super) options: Options,
     pub(super) tasks: Tasks,
     pub(super) memory: Budget,
+    /// What its operations find while it is overloaded.
+    pub(super) no_memory: Budget,
+    pub(super) seal: ContextSeal,
     /// For each peer: it has come up or gone down, or a hint for it is durable.
     pub(super) news: BTreeMap<NodeId, Signal>,
     lent: RefCell<Option<Lent>>,
@@ -83,8 +87,9 @@ impl Wake for Woken {
 impl Executor {
     pub(super) fn new(me: NodeId, peers: impl Iterator<Item = NodeId>, options: &Options) -> Self {
         let (tasks, news) = (Tasks::new(timing(options)), peers.map(|peer| (peer, Signal::default())).collect());
-        let memory = Budget::new(1 << 30);
-        let handle = Rc::new(Handle { me, options: options.clone(), tasks, memory, news, lent: RefCell::default() });
+        let (memory, no_memory, seal) = (Budget::new(1 << 30), Budget::new(0), ContextSeal::new("simulation", None));
+        let (options, lent) = (options.clone(), RefCell::default());
+        let handle = Rc::new(Handle { me, options, tasks, memory, no_memory, seal, news, lent });
         Self { handle, running: Some(FuturesUnordered::new()), spawned: Vec::new(), woken: Arc::default() }
     }
 }

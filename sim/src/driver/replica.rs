@@ -100,7 +100,7 @@ impl Node {
 
     /// Writes what only memory has held of keys for so many heartbeats.
     pub(super) fn write_back(&mut self, env: &mut Env<'_>, heartbeats: u32) {
-        let held = self.process.records.sweep(Rest { sweeps: heartbeats, sweeps_with_room: heartbeats }, usize::MAX);
+        let held = self.process.records.sweep(Rest::new(heartbeats, self.disk.queue().len()), usize::MAX);
         self.write_held(env, &held);
     }
 

@@ -1,6 +1,6 @@
 //! Hands the calls of clients to the node's [`service`], and carries the writes that it forwards.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::channel::oneshot::{self, Canceled};
@@ -22,9 +22,6 @@ use super::runtime::SAME_PROCESS;
 use super::{Action, Alarm, Node};
 use crate::call::{Call, Caller, Reply, Request};
 use crate::message::{Address, Key, Payload};
-
-/// The key for contexts, in all runs.
-pub(super) static SEAL: LazyLock<ContextSeal> = LazyLock::new(|| ContextSeal::new("simulation", None));
 
 /// The home replica that coordinates a write for this node, and who waits for it.
 pub(super) type Forwarded = (NodeId, oneshot::Sender<Result<Result<Reply, Failure>, NoAnswer>>);
@@ -82,7 +79,7 @@ impl Service for Handle {
     }
 
     fn seal(&self) -> &ContextSeal {
-        &SEAL
+        &self.seal
     }
 
     /// Each key has a write mode of its own, as if it had a bucket of its own.

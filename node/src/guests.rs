@@ -1,0 +1,139 @@
+//! Connections to this node, and which to close when places or memory run low.
+//!
+//! **Promise.** Other nodes and operators always find a place, whatever clients and strangers do. What connections hold
+//! of messages that have not arrived whole, and of answers that their reader does not take, is at most half of
+//! `node.request_memory` together.
+//!
+//! | who | places |
+//! |---|---|
+//! | a newcomer, which has not introduced itself | [`NEWCOMERS_MAX`] |
+//! | a client | `node.connections_max` |
+//! | another node that has shown who it is | [`OF_A_NODE_MAX`] for each |
+//! | an operator, who may ask how the node is | [`OPERATORS_MAX`] |
+//! | a scraper, over HTTP | [`SCRAPERS_MAX`] |
+//!
+//! *When all places for newcomers are taken*: close the oldest one from the address that has the most.
+//!
+//! *When all places of another kind are taken*: close a connection that has not asked for anything, again from the
+//! address that has the most of those; or else the one that has been idle longest. If all are busy, refuse the new one.
+//!
+//! *Upon too much memory*: close the connection whose bytes have waited the longest, bytes times time. An honest one
+//! takes its answers and finishes its requests, so it is not that one.
+
+use core::net::IpAddr;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use quorate_ring::NodeId;
+
+/// Connections whose caller has not been welcomed yet. Each gets as long as it takes so many others to come.
+pub const NEWCOMERS_MAX: usize = 128;
+
+/// Connections of one other node: one for requests, one for hints, and what is left of those that broke silently.
+pub const OF_A_NODE_MAX: usize = 4;
+
+/// Connections of operators, who ask something and leave.
+pub const OPERATORS_MAX: usize = 16;
+
+/// Connections over HTTP.
+pub const SCRAPERS_MAX: usize = 16;
+
+/// A client that has asked for something keeps its place for so many microseconds while it is idle.
+pub const IDLE_MIN: u64 = 1_000_000;
+
+/// Who is at the other end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Guest {
+    /// Nobody knows yet.
+    Newcomer,
+    /// A client.
+    Client,
+    /// Another node.
+    Node(NodeId),
+    /// Somebody who looks after the cluster.
+    Operator,
+    /// Somebody who fetches metrics over HTTP.
+    Scraper,
+}
+
+/// There is no place for another client: all are busy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Full;
+
+/// The address under which a caller counts. An IPv6 network is one: a caller may own very many addresses in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Network(u128);
+
+impl Network {
+    /// That of a caller.
+    #[must_use]
+    pub fn of(caller: IpAddr) -> Self {
+        match caller.to_canonical() {
+            IpAddr::V6(address) => Self(address.to_bits() & !u128::from(u64::MAX)),
+            IpAddr::V4(address) => Self(address.to_ipv6_mapped().to_bits()),
+        }
+    }
+}
+
+/// What a connection does at present.
+#[derive(Clone, Copy, Debug)]
+pub struct Activity {
+    /// Where it comes from.
+    pub from: Network,
+    /// Whether it has ever asked for something.
+    pub has_asked: bool,
+    /// Microseconds since it last did, or else since it was made.
+    pub quiet_for: u64,
+    /// Whether a request of it is under way.
+    pub is_busy: bool,
+    /// What it holds.
+    pub bytes: usize,
+}
+
+impl Activity {
+    /// The connection with the greatest burden is closed first when memory runs low.
+    #[must_use]
+    pub fn burden(self) -> u128 {
+        self.bytes as u128 * (1 + u128::from(self.quiet_for))
+    }
+}
+
+/// Which connection has to close for one more of its kind, if any. Those that are `open` come with their numbers, the
+/// oldest first.
+///
+/// # Errors
+/// The new one is refused.
+pub fn make_place(
+    guest: Guest,
+    clients_max: usize,
+    open: impl ExactSizeIterator<Item = (u64, Activity)> + Clone,
+) -> Result<Option<u64>, Full> {
+    let places = match guest {
+        Guest::Client => clients_max,
+        Guest::Newcomer => NEWCOMERS_MAX,
+        Guest::Node(_) => OF_A_NODE_MAX,
+        Guest::Operator => OPERATORS_MAX,
+        Guest::Scraper => SCRAPERS_MAX,
+    };
+    if open.len() < places {
+        return Ok(None);
+    }
+    let crowd = open.clone().filter(|(_, it)| guest != Guest::Client || !it.has_asked);
+    let idle = open.filter(|(_, it)| !it.is_busy && it.quiet_for >= IDLE_MIN);
+    let longest = || idle.max_by_key(|(number, it)| (it.quiet_for, Reverse(*number))).map(|(number, _)| number);
+    oldest_of_the_crowd(crowd).or_else(longest).map(Some).ok_or(Full)
+}
+
+/// The oldest connection of the address that has the most. A caller that floods evicts only its own.
+fn oldest_of_the_crowd(open: impl Iterator<Item = (u64, Activity)>) -> Option<u64> {
+    let mut crowds: BTreeMap<Network, (usize, Reverse<u64>)> = BTreeMap::new();
+    for (number, activity) in open {
+        crowds.entry(activity.from).or_insert((0, Reverse(number))).0 += 1;
+    }
+    crowds.into_values().max().map(|(_, Reverse(oldest))| oldest)
+}
+
+/// Connections that are not of clients, at most.
+pub fn others_max(members: usize) -> usize {
+    NEWCOMERS_MAX + OF_A_NODE_MAX * members + OPERATORS_MAX + SCRAPERS_MAX
+}
