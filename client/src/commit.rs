@@ -21,8 +21,7 @@ use quorate_protocol::log::LogChange;
 use quorate_protocol::outcome::{Excess, Outcome, Reason};
 use quorate_protocol::validate::check_transaction;
 use quorate_protocol::{Attempt, Body, Level, OpId};
-use quorate_rpc::kv::Sibling;
-use quorate_rpc::kv::{Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest};
+use quorate_rpc::kv::{Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest, Sibling};
 use tokio::time::sleep;
 
 use crate::bucket::Bucket;

@@ -27,10 +27,9 @@ use quorate_protocol::session::lanes::Lanes;
 use quorate_protocol::{Attempt, Level, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, Changed, KeyValueRequest, KeyValueResponse, OutcomeReply, OutcomeRequest, ReadReply,
-    ReadRequest, ScanReply, ScanRequest, WriteReply, WriteRequest,
+    ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyValueRequest, KeyValueResponse, OutcomeReply,
+    OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, WriteReply, WriteRequest,
 };
-use quorate_rpc::kv::{CommitReply, CommitRequest, SettleRequest};
 use smallvec::SmallVec;
 use tarpc::client::RpcError;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};

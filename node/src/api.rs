@@ -9,7 +9,7 @@ use quorate_protocol::collection::{Collection, Command, Kind};
 use quorate_protocol::context::DOT_BYTES;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::limits::{ANSWER_BYTES_MAX, CONTEXT_LEN_MAX, TRANSACTION_KEYS_MAX};
-use quorate_protocol::outcome::{Failure, Reason, Receipt};
+use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt};
 use quorate_protocol::session::lanes::CONFIRMATIONS_MAX;
 use quorate_protocol::session::watch::Position;
 use quorate_protocol::{Attempt, Body, BucketId, ClientId, Dot, Level, MediaType, OpId, SealedContext};
@@ -395,12 +395,45 @@ pub struct SettleRequest {
 }
 
 impl CommitReply {
+    /// Makes an answer small that finds no memory on its way out.
+    pub fn shed(answer: &mut Result<Self, Failure>) {
+        if let Ok(Self::Committed(_)) = answer {
+            *answer = Err(ask_again());
+        }
+    }
+
     /// Roughly how many bytes it takes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let Self::Committed(keys) = self else { return 0 };
         let siblings = keys.iter().flatten().flat_map(|key| key.siblings.iter().flatten());
         size_of_val(&keys[..]) + siblings.map(|sibling| sibling.value.len()).sum::<usize>()
+    }
+}
+
+/// What is said in place of the reply to a write that finds no memory on its way out. Its client asks again, and is
+/// told what was applied.
+pub(crate) fn ask_again() -> Failure {
+    Failure { outcome: Outcome::Unknown, ..Reason::Overloaded.into() }
+}
+
+impl WriteReply {
+    /// Makes an answer small that finds no memory on its way out. Only a linearizable write can be asked for again.
+    pub fn shed(answer: &mut Result<Self, Failure>) {
+        if let Ok(Self { result: Some(_), token: Some(_), .. }) = answer {
+            *answer = Err(ask_again());
+        }
+    }
+}
+
+impl ChangeReply {
+    /// Makes an answer small that finds no memory on its way out. What a conflict has found need not be said.
+    pub fn shed(answer: &mut Result<Self, Failure>) {
+        match answer {
+            Ok(Self { changed: Changed::Conflict { current, .. }, .. }) => *current = None,
+            Ok(Self { changed: Changed::Applied { result: Some(_) }, .. }) => *answer = Err(ask_again()),
+            _ => {}
+        }
     }
 }
 

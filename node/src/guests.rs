@@ -20,7 +20,6 @@
 //! *Upon too much memory*: close the connection whose bytes have waited the longest, bytes times time. An honest one
 //! takes its answers and finishes its requests, so it is not that one.
 
-use core::net::IpAddr;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -65,13 +64,11 @@ pub struct Full;
 pub struct Network(u128);
 
 impl Network {
-    /// That of a caller.
+    /// That of a caller with this IPv6 address, or this IPv4 address mapped to one.
     #[must_use]
-    pub fn of(caller: IpAddr) -> Self {
-        match caller.to_canonical() {
-            IpAddr::V6(address) => Self(address.to_bits() & !u128::from(u64::MAX)),
-            IpAddr::V4(address) => Self(address.to_ipv6_mapped().to_bits()),
-        }
+    pub fn of(address: u128) -> Self {
+        let is_ipv4 = address >> 32 == 0xffff;
+        Self(if is_ipv4 { address } else { address & !u128::from(u64::MAX) })
     }
 }
 

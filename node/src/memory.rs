@@ -22,7 +22,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_protocol::limits::KEY_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 
 /// What is no larger is not counted.
@@ -104,7 +103,7 @@ impl Held {
     /// Whether there is room to go on behind the answer.
     pub(crate) fn goes_on(&mut self, budget: &Budget) -> bool {
         self.replies = Room::default();
-        self.replies.grow(&budget.background, OPERATION_BYTES + KEY_BYTES_MAX + self.bytes)
+        self.replies.grow(&budget.background, OPERATION_BYTES + self.bytes)
     }
 
     /// Its room, to be kept with an answer until the caller has taken that.

@@ -105,6 +105,14 @@ pub enum Answer {
 }
 
 impl Answer {
+    /// Makes it small, because it finds no memory on its way out. A vote that was cast must not pass for refused.
+    pub fn shed(&mut self) {
+        match self {
+            Self::Proposed(said) => **said = Err(crate::api::ask_again()),
+            _ => *self = Self::Refused(Refusal::Overloaded),
+        }
+    }
+
     /// Roughly how many bytes it takes, if it can be large.
     #[must_use]
     pub fn bytes(&self) -> usize {

@@ -31,7 +31,7 @@ use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::task::Poll;
 
 use futures::future::{Either, select};
@@ -154,22 +154,22 @@ impl Tasks {
 
     /// Operations that keys need not remember any more.
     pub fn confirmed(&self) -> RwLockReadGuard<'_, Confirmed> {
-        self.confirmed.read().expect("nobody panics while it notes an operation")
+        self.confirmed.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A client says so of some of its operations.
     pub fn confirm(&self, client: ClientId, confirmations: &[Confirmation]) {
-        self.confirmed.write().expect("nobody panics while it notes an operation").hear(client, confirmations);
+        self.confirmed.write().unwrap_or_else(PoisonError::into_inner).hear(client, confirmations);
     }
 
     /// See [`Confirmed::finish`].
     fn finished(&self, transactions: &[OpId]) {
-        let mut confirmed = self.confirmed.write().expect("nobody panics while it notes an operation");
+        let mut confirmed = self.confirmed.write().unwrap_or_else(PoisonError::into_inner);
         transactions.iter().for_each(|transaction| confirmed.finish(*transaction));
     }
 
     pub(crate) fn meters(&self) -> MutexGuard<'_, Meters> {
-        self.meters.lock().expect("nobody panics while it counts")
+        self.meters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keys of which this node has accepted a state without knowing that it is chosen.

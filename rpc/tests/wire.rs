@@ -41,11 +41,11 @@ use quorate_rpc::admin::{Faults, LinkFault};
 use quorate_rpc::hello::{
     self, Caller, Challenge, Class, Hello, HelloRefusal, HelloReply, Host, NodeWelcome, Standing, Welcome,
 };
-use quorate_rpc::kv::{Aborted, CommitReply, CommitRequest, KeyPart, KeyReply, SettleRequest};
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, Changed, ConfirmRequest, Edit, Expiry, KeyValueRequest, KeyValueResponse,
-    LayoutRequest, NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, ReadReply, ReadRequest,
-    ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling, UnknownWhy, WriteContext, WriteReply, WriteRequest,
+    Aborted, ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, ConfirmRequest, Edit, Expiry, KeyPart,
+    KeyReply, KeyValueRequest, KeyValueResponse, LayoutRequest, NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply,
+    OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, Sibling,
+    UnknownWhy, WriteContext, WriteReply, WriteRequest,
 };
 use quorate_rpc::peer::{Calls, Header, PeerRequest, PeerResponse, Pong, RangeRequest, ReplicaCall, Replies};
 use quorate_rpc::proof::{PeerKey, Side};

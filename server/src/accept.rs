@@ -268,6 +268,8 @@ fn check(node: &Node, hello: &Hello) -> Result<Option<NodeId>, HelloRefusal> {
             Err(HelloRefusal::OtherNode { node: node.me() })
         }
         (Class::Peer | Class::Bulk, Some(from)) => match welcome(node, hello, from.node) {
+            // The layout with it is only half in force.
+            Ok(()) if node.peers.peer(from.node).is_none() => Err(HelloRefusal::UnknownNode { node: from.node }),
             // That is said later, with a proof: it stops the caller from serving.
             Ok(()) | Err(HelloRefusal::FormerMember { .. }) => Ok(Some(from.node)),
             Err(refusal) => Err(refusal),

@@ -197,7 +197,10 @@ impl Visit {
 
     /// The address that it counts under.
     pub(crate) fn network(&self) -> Network {
-        Network::of(self.caller.ip())
+        Network::of(match self.caller {
+            SocketAddr::V4(caller) => caller.ip().to_ipv6_mapped().to_bits(),
+            SocketAddr::V6(caller) => caller.ip().to_bits(),
+        })
     }
 
     /// Waits until others need its place or its memory more.

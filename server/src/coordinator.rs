@@ -6,7 +6,6 @@
 //! ```
 
 mod driver;
-mod repairs;
 mod shards;
 
 use std::sync::Arc;

@@ -47,7 +47,7 @@ pub(crate) async fn accept(
     match stored {
         Ok(()) => Ok(true),
         Err(StoreError::DiskFull) => {
-            tracing::warn!(%peer, "peer could not be remembered: the disk is full");
+            tracing::debug!(%peer, "peer could not be remembered: the disk is full");
             Ok(false)
         }
         Err(error) => {

@@ -4,9 +4,9 @@
 //! consistency: `quorate-node` does, and this crate carries out what it says.
 //!
 //! ```text
-//!                    accept.rs         coordinator/              quorate-node
-//!   client -- kv --> service/kv ----> read, write, change ----> Coordinator
-//!                                          driver.rs <-------------- | what it asks
+//!                    accept.rs                 quorate-node
+//!   client -- kv --> service/kv ----> service ----------------> Coordinator
+//!                              coordinator/driver.rs <-------------- | what it asks
 //!                                          |        \
 //!                             replica.rs (here)      peers/ (there) --> other nodes
 //!                                          |

@@ -5,6 +5,7 @@
 mod access;
 mod healing;
 mod labels;
+mod repairs;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,6 +35,7 @@ use labels::{
     RepairLabels, RequestLabels, Way,
 };
 pub(crate) use labels::{Dropped, MessageKind, RepairKind, WhyClosed};
+pub(crate) use repairs::Repairs;
 
 /// Bucket bounds of request durations, in seconds: from a local read to a total deadline.
 const DURATION_BOUNDS: [f64; 14] =

@@ -139,6 +139,7 @@ impl Peer {
     pub(crate) async fn answer<T>(&self, call: impl Future<Output = Result<T, RpcError>>) -> Result<T, NoAnswer> {
         let mut up = self.watch();
         tokio::select! {
+            biased;
             answered = call => answered.map_err(connection::no_answer),
             _ = up.wait_for(|is_up| !is_up) => Err(NoAnswer::Broken),
         }

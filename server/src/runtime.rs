@@ -146,7 +146,7 @@ impl Runtime for Node {
     }
 
     fn is_accepted_by(&self, nodes: &PreferenceList) -> bool {
-        self.vouching.is_accepted_by(nodes, self.id)
+        self.vouching.is_accepted_by(nodes)
     }
 
     fn peers(&self) -> Vec<NodeId> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_protocol::Options;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::vouching::{self, Directory, PATIENCE_MICROS};
-use quorate_ring::{NodeId, PreferenceList};
+use quorate_ring::NodeId;
 use quorate_rpc::hello::HelloRefusal;
 use tokio::sync::watch;
 
@@ -44,8 +44,8 @@ impl Vouching {
     }
 
     /// Whether all of these nodes but this one have accepted its run.
-    pub(crate) fn is_accepted_by(&self, nodes: &PreferenceList, me: NodeId) -> bool {
-        self.words.borrow().is_accepted_by(nodes.iter().filter(|node| *node != me))
+    pub(crate) fn is_accepted_by(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
+        self.words.borrow().is_accepted_by(nodes)
     }
 
     /// A peer refuses this node's data directory: what it holds is not what it promised to hold.

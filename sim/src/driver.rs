@@ -483,11 +483,15 @@ impl Node {
             return self.dispatch(env, *message, None);
         };
         let is_greeted = !matches!(message.payload, Payload::Broken | Payload::NotYou { .. });
+        // A forwarded write and its answer carry no layout and no position.
+        let has_header = is_greeted && !matches!(message.payload, Payload::Call { .. } | Payload::Answer { .. });
         if is_greeted {
             // Without a ring all nodes of the run count as members.
             let welcomed = env.options.has_ring.then(|| welcome(&self.layout, (self.id, from), sender.layout.origin()));
+            // The connections of a former member stay open for a moment.
+            let welcomed = welcomed.filter(|welcomed| *welcomed != Err(Unwelcome::Former) || env.random.chance(200));
             match welcomed.unwrap_or(Ok(())) {
-                Ok(()) if self.accepts(env, sender) => self.hear_vouch(env, sender),
+                Ok(()) if self.accepts(env, sender, has_header) => self.hear_vouch(env, sender),
                 Ok(()) | Err(Unwelcome::Former) => {
                     return self.send(env, message.from, Payload::NotYou { yours: sender.identity });
                 }
@@ -495,9 +499,7 @@ impl Node {
             }
         }
         self.heard(env, from, &message.payload);
-        // A forwarded write and its answer carry no layout.
-        let has_layout = is_greeted && !matches!(message.payload, Payload::Call { .. } | Payload::Answer { .. });
-        if !has_layout || sender.layout.epoch() <= self.process.acts_by {
+        if !has_header || sender.layout.epoch() <= self.process.acts_by {
             return self.dispatch(env, *message, None);
         }
         let layout = Arc::clone(&sender.layout);
@@ -551,7 +553,7 @@ impl Node {
     fn answer(&mut self, to: Address, ticket: Ticket, question: Question) {
         let Address::Node(peer) = to else { return };
         self.spawn(async move |node| {
-            let answer = serve::answer(node, peer, question).await;
+            let answer = node.leaving(serve::answer(node, peer, question).await, Answer::shed);
             node.with(|node, env| node.send(env, to, Payload::Response(ticket, answer)));
         });
     }

@@ -16,7 +16,7 @@
 //! - the wire's encoding, tarpc, RocksDB, threads. A disk's torn page is a shorter log, because the log's checksums
 //!   make it one;
 //! - the server's side of the traits by which the node asks for time, messages and the disk;
-//! - the hello: who accepts whose data directory is decided by the cores that real nodes run, but each message carries
+//! - the hello: who accepts which peer and data directory is decided by the node, but each message carries
 //!   what a real node says once for each connection. Nobody lies, and nothing is proven;
 //! - connections between nodes: [`Contact`](quorate_node::Contact) decides who is down, but a heartbeat says whether
 //!   its sender hears the receiver, where a real node answers a ping;
@@ -24,15 +24,13 @@
 //! - the client's side of transactions and logs, but for reading a log: tellers send and retry by themselves;
 //! - the rule of the client that a watch at `one` waits for the only replica with its state;
 //! - the other writes of a batch: a node serves each by itself, so a client here follows one of them;
-//! - users and quotas, which are checked before a request reaches the node;
+//! - logins, users, quotas, and the places of connections: `quorate-node` has these rules, but no run uses them;
 //! - new buckets, and recovery from the loss of a majority;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;
-//! - what a client asks of a node beside reads, writes and changes: a time to live comes as a moment, and the answer
-//!   to [`outcome`](quorate_node::outcome) is not judged, only the round that settles an operation;
-//! - the context that a refusal for too many siblings carries: clients read again;
+//! - a time to live that counts from the request: it comes as a moment;
 //! - the limits of sizes, but for that of a key's state, which scripts lower; and how queues and memory fill up.
-//!   The fault `overload` makes them full: requests are refused, and nothing goes on behind an answer.
+//!   The fault `overload` makes them full: requests are refused, and operations under way find no memory.
 //!
 //! Sources: FoundationDB (SIGMOD'21) §4; TigerBeetle's VOPR; Groce et al., *Swarm Testing* (ISSTA'12).
 

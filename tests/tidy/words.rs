@@ -42,7 +42,8 @@ const IMPURE: &[(&str, &str)] = &[
 /// Where some of that may stand: a task is a machine that the compiler writes, see decision 23.
 const OF_TASKS: &[(&[&str], &str)] = &[
     (&["async", "await"], "node/src/tasks"),
-    (&["Mutex"], "node/src/tasks.rs"),
+    (&["async", "await"], "node/src/service"),
+    (&["Mutex", "RwLock"], "node/src/tasks.rs"),
     (&["Mutex"], "node/src/tasks/transactions.rs"),
     (&["async", "await"], "sim/src/driver"),
     // Clients of transactions and logs are tasks too. The real one and the simulated one read a log by one function.

@@ -23,11 +23,11 @@ use quorate_protocol::{Actor, BootId, BucketId, Context, Dot, KeyEpoch, SealedCo
 use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
 use quorate_rpc::kv::{
-    ChangeReply, ChangeRequest, Changed, ConfirmRequest, Expiry, KeyValue, LayoutRequest, NewsRequest, NotAppliedWhy,
-    NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest,
-    ScannedKey, ScannedValue, UnknownWhy, WriteContext, WriteReply, WriteRequest, Writes,
+    ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, ConfirmRequest, Expiry, KeyValue, LayoutRequest,
+    NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest,
+    ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, UnknownWhy, WriteContext, WriteReply,
+    WriteRequest, Writes,
 };
-use quorate_rpc::kv::{CommitReply, CommitRequest, SettleRequest};
 use quorate_rpc::transport;
 use tarpc::context;
 use tarpc::server::{BaseChannel, Channel};

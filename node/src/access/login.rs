@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn new_guesses_are_blocked_ever_longer_and_only_for_that_user_and_address() {
-        let guesser = |address: u8, user: &str| (Network::of([10, 0, 0, address].into()), user.parse().ok());
+        let guesser = |address: u8, user: &str| (Network::of(u128::from(address) << 64), user.parse().ok());
         let (mut logins, mut waits, mut now) = (Logins::new([0; 32]), Vec::new(), Tick(0));
         for guess in [0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9] {
             logins.fail(guesser(1, "kim"), blake3::hash(&[guess]), now);
@@ -266,7 +266,7 @@ mod tests {
     fn guessing_is_blocked_from_ever_new_addresses() {
         let mut logins = Logins::new([0; 32]);
         let mut guess = |address: u32, now| {
-            let (from, secret) = (Network::of(address.to_be_bytes().into()), blake3::hash(&address.to_be_bytes()));
+            let (from, secret) = (Network::of(u128::from(address) << 64), blake3::hash(&address.to_be_bytes()));
             let guesser = logins.counted_as((from, "kim".parse().ok()), now);
             logins.may_guess(&guesser, now).map(|()| logins.fail(guesser, secret, now)).is_ok()
         };

@@ -221,8 +221,15 @@ fn check<S: Service>(
         What::Change { change: Change::Cas { .. }, .. } => Op::Cas,
         _ => Op::Modify,
     };
-    let what = what.admit(level, extras, Takes::of(key.bucket()), || node.latest_ms())?;
-    let share = share(node, permit, what.values().map(|value| value.len()).sum())?;
+    let attempt = what.attempt();
+    let refused = |failure: Failure| {
+        let failure = failure.of(attempt);
+        node.measure(Measure::Answered(op, level, begun, Ending::Failed(&failure)));
+        failure
+    };
+    let what = what.admit(level, extras, Takes::of(key.bucket()), || node.latest_ms());
+    let what = what.map_err(|reason| refused(reason.into()))?;
+    let share = share(node, permit, what.values().map(|value| value.len()).sum()).map_err(refused)?;
     let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), what };
     Ok(Checked { request, share, pending: Pending { key, session, op, level, begun } })
 }

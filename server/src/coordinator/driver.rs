@@ -27,11 +27,10 @@ use quorate_rpc::peer::ReplicaCall;
 use smallvec::SmallVec;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::repairs::Repairs;
 use super::shards::{Asker, Timers};
 use super::{Caller, Permit};
 use crate::clock::micros;
-use crate::metrics::Dropped;
+use crate::metrics::{Dropped, Repairs};
 use crate::node::Node;
 use crate::peers::{Queued, ReplyTo};
 use crate::replica;

@@ -1,5 +1,6 @@
 //! Making the connection to a peer, and making it again.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +32,9 @@ use crate::{identity, layout};
 /// their deadlines decide.
 const WAITING_MAX: usize = 4_096;
 
+/// How often to ask a peer that could not remember this process.
+const GREET_EVERY: Duration = Duration::from_secs(2);
+
 /// Keeps a peer connected until the node stops.
 pub(super) async fn keep(node: Arc<Node>, peer: Arc<Peer>, mut queue: mpsc::Receiver<Queued>) {
     loop {
@@ -42,6 +46,7 @@ pub(super) async fn keep(node: Arc<Node>, peer: Arc<Peer>, mut queue: mpsc::Rece
         peer.connection.store(Some(Arc::clone(&connection)));
         let trouble = tokio::select! {
             trouble = pump::run(&node, &peer, &connection, &mut queue) => trouble,
+            never = greet_until_remembered(&node, &peer) => match never {},
             () = identity::replaced(&node, peer.node, connection.run) => PeerTrouble::Broken,
             () = peer.ended.cancelled() => {
                 peer.connection.store(None);
@@ -52,6 +57,15 @@ pub(super) async fn keep(node: Arc<Node>, peer: Arc<Peer>, mut queue: mpsc::Rece
         peer.connection.store(None);
         peer.went_down(trouble, node.clock.tick());
     }
+}
+
+/// A peer says in its hello only whether it remembers this process. While its disk is full it cannot.
+async fn greet_until_remembered(node: &Node, peer: &Peer) -> Infallible {
+    while !node.vouching.is_accepted_by([peer.node]) {
+        tokio::time::sleep(GREET_EVERY).await;
+        drop(dial(node, peer.node, &peer.address, Class::Bulk).await);
+    }
+    std::future::pending().await
 }
 
 /// Answers with `PeerDown` whatever is still queued, or is put there yet by somebody who saw the peer up a moment ago.

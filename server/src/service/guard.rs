@@ -93,9 +93,9 @@ fn refusal(request: &Call, reason: Reason) -> Answer {
     let failure = Failure::refused(reason);
     Ok(match request {
         Call::Read { .. } => Said::Read(Err(failure)),
-        Call::Write { .. } => Said::Write(Err(failure)),
+        Call::Write { request } => Said::Write(Err(failure.of(request.attempt))),
         Call::WriteMany { .. } => Said::WriteMany(Err(failure)),
-        Call::Change { .. } => Said::Change(Err(failure)),
+        Call::Change { request } => Said::Change(Err(failure.of(request.attempt))),
         Call::Outcome { .. } => Said::Outcome(Err(failure)),
         Call::Commit { request } => Said::Commit(Err(failure.of(request.attempt))),
         Call::Settle { .. } => Said::Settle(Err(failure)),

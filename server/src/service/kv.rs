@@ -20,11 +20,11 @@ use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
 use quorate_rpc::kv::{
-    Act, ChangeReply, ChangeRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest, KeyValueResponse, LayoutReply,
-    LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest, PartitionStatus, ReadReply, ReadRequest,
-    ScanReply, ScanRequest, Sibling, Status, Topology, WriteReply, WriteRequest, Writes,
+    Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest,
+    KeyValueResponse, LayoutReply, LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
+    PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, Status, Topology,
+    WriteReply, WriteRequest, Writes,
 };
-use quorate_rpc::kv::{CommitReply, CommitRequest, SettleRequest};
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
 

@@ -13,13 +13,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_node::memory::SMALL_BYTES;
-use quorate_node::question::Answer;
 use quorate_protocol::SealedContext;
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
+use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_rpc::admin::AdminResponse;
-use quorate_rpc::kv::CommitReply;
-use quorate_rpc::kv::{ChangeReply, Changed, KeyValueResponse, ScannedKey, WriteReply};
+use quorate_rpc::kv::{ChangeReply, Changed, CommitReply, KeyValueResponse, ScannedKey, WriteReply};
 use quorate_rpc::peer::PeerResponse;
 use serde::{Serialize, Serializer};
 
@@ -29,7 +27,7 @@ use crate::connections::{Unread, Visit};
 pub(crate) trait Weighed {
     /// Roughly how many bytes of it another answer could do without.
     fn bytes(&self) -> usize;
-    /// Replaces what is large by a refusal. The answers to mutations stay: what they say is true.
+    /// Replaces what is large by a refusal, as far as the node allows that.
     fn refuse(&mut self);
 }
 
@@ -53,10 +51,6 @@ impl Weighed for AdminResponse {
     }
 
     fn refuse(&mut self) {}
-}
-
-fn ask_again() -> Failure {
-    Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::Overloaded) }
 }
 
 impl Weighed for KeyValueResponse {
@@ -112,23 +106,14 @@ impl Weighed for KeyValueResponse {
             Self::Metrics(text) => text.clear(),
             Self::Partitions(partitions) => partitions.clear(),
             Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
-            // What a conflict found need not be said.
-            Self::Change(Ok(ChangeReply { changed: Changed::Conflict { current, .. }, .. })) => *current = None,
-            // Its client asks again, and finds it committed.
-            Self::Commit(answer @ Ok(CommitReply::Committed(_))) => *answer = Err(ask_again()),
-            // The same goes for what a command has popped.
-            Self::Write(answer @ Ok(WriteReply { result: Some(_), token: Some(_), .. })) => *answer = Err(ask_again()),
-            Self::Change(answer @ Ok(ChangeReply { changed: Changed::Applied { result: Some(_) }, .. })) => {
-                *answer = Err(ask_again());
-            }
+            Self::Write(answer) => WriteReply::shed(answer),
+            Self::Change(answer) => ChangeReply::shed(answer),
+            Self::Commit(answer) => CommitReply::shed(answer),
             Self::Copy(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Audit(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
-            Self::Write(_)
-            | Self::Usage(_)
+            Self::Usage(_)
             | Self::Doors(_)
             | Self::WriteMany(_)
-            | Self::Change(_)
-            | Self::Commit(_)
             | Self::Settle(_)
             | Self::Outcome(_)
             | Self::Topology(_)
@@ -159,7 +144,7 @@ impl Weighed for PeerResponse {
                     *state = ReplicaReply::Refused(Refusal::Overloaded);
                 }
             }
-            Self::Ask((answer, _)) => *answer = Answer::Refused(Refusal::Overloaded),
+            Self::Ask((answer, _)) => answer.shed(),
             Self::Forward(_) | Self::Ping(_) => {}
         }
     }

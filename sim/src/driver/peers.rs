@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::rc::Rc;
 
-use quorate_node::Contact;
+use quorate_node::contact::{self, Contact};
 use quorate_node::coordinator::NoAnswer;
 use quorate_protocol::machine::Input;
 use quorate_protocol::runs::{Asked, Meeting, Sighting, Since};
@@ -30,14 +30,15 @@ impl Default for Peer {
 
 impl Node {
     /// Whether the sender comes with all that this node was told it holds. Remembers its run and how much it holds now.
-    pub(super) fn accepts(&mut self, env: &mut Env<'_>, sender: &Sender) -> bool {
+    pub(super) fn accepts(&mut self, env: &mut Env<'_>, sender: &Sender, has_position: bool) -> bool {
         let Sender { identity: Identity { node, run, .. }, runs, position, .. } = sender;
         let known = self.disk.current().node.known.get(node).copied();
         let sighting = Sighting { run: *run, position: *position };
         let since = known.map_or(Since::Same, |known| runs.since(known.run));
         match Meeting::with(*run, Asked { run: known.map(|known| known.run), since }, known, env.options.core) {
             Meeting::Overtaken | Meeting::Copied => return false,
-            Meeting::Known => self.disk.told(*node, sighting),
+            Meeting::Known if has_position => self.disk.told(*node, sighting),
+            Meeting::Known => {}
             Meeting::New if self.has_room() => {
                 let told = self.disk.write_synced(Change::Peer(*node, sighting));
                 self.after_sync(env, told);
@@ -76,10 +77,10 @@ impl Node {
         let (now, handle) = (self.moment(env), Rc::clone(self.handle()));
         let Some(peer) = self.process.peers.get_mut(&from) else { return };
         let was_up = peer.contact.is_up();
-        peer.heard |= *payload != Payload::Broken;
+        peer.heard |= !matches!(payload, Payload::Broken);
         match payload {
-            // Whoever answers has heard this node.
-            Payload::Heartbeat { hears_you: true, .. } | Payload::Reply { .. } | Payload::Answer { .. } => {
+            // It stands for the answer to a ping.
+            Payload::Heartbeat { hears_you: true, .. } => {
                 peer.contact.answered(&handle.tasks.compare_now);
             }
             Payload::Heartbeat { .. } if was_up => peer.contact.lost(env.now),
@@ -91,7 +92,7 @@ impl Node {
             // Every reading counts here, however old. That this node's own clock is wrong is for an operator to hear.
             let _ = self.process.clock.hear(from, *wall_ms, 0, now);
         }
-        if was_up != is_up || *payload == Payload::Broken {
+        if was_up != is_up || matches!(payload, Payload::Broken) {
             self.peer_changed(env, from, is_up);
         }
     }
@@ -138,10 +139,10 @@ impl Node {
         node == self.id || self.process.peers.get(&node).is_some_and(|peer| peer.contact.is_up())
     }
 
-    /// Some nodes in the order in which to ask them: itself, then those that can be reached.
+    /// Some nodes in the order in which to ask them, if all others are equally far.
     pub(super) fn preferred(&self, env: &mut Env<'_>, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
         env.random.shuffle(&mut nodes);
-        nodes.sort_by_key(|node| (!self.is_up(*node), *node != self.id));
+        nodes.sort_by_key(|node| contact::distance((*node != self.id).then_some(0)));
         nodes
     }
 }

@@ -133,6 +133,9 @@ impl Runtime for Handle {
     }
 
     async fn ask(&self, peer: NodeId, question: Question, micros: u64) -> Result<Answer, NoAnswer> {
+        if !self.is_up(peer) {
+            return Err(NoAnswer::NobodyThere);
+        }
         let (answer, answered) = oneshot::channel();
         self.with(|node, env| {
             node.process.questions += 1;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::channel::oneshot::{self, Canceled};
 use futures::future::Map;
-use quorate_node::api::{WriteReply, WriteRequest};
+use quorate_node::api::{ChangeReply, CommitReply, WriteReply, WriteRequest};
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::memory::Budget;
 use quorate_node::service::{self, Forward, Origin, Service, Share};
@@ -45,13 +45,20 @@ impl Node {
                 Request::Write(request) if matches!(call.by, Caller::Node(_)) => {
                     service::forwarded(node, request).await.map(Reply::Write)
                 }
-                Request::Write(request) => service::write(node, request).await.map(Reply::Write),
-                Request::Change(request) => service::change(node, request).await.map(Reply::Change),
+                Request::Write(request) => {
+                    node.leaving(service::write(node, request).await, WriteReply::shed).map(Reply::Write)
+                }
+                Request::Change(request) => {
+                    node.leaving(service::change(node, request).await, ChangeReply::shed).map(Reply::Change)
+                }
                 Request::Outcome(request) => Box::pin(service::outcome(node, request)).await.map(Reply::Outcome),
                 Request::Scan(request) => Box::pin(service::scan(node, request)).await.map(Reply::Scan),
                 Request::Settle(request) => Box::pin(service::settle(node, request)).await.map(Reply::Outcome),
                 Request::Commit(request) => match service::check_commit(node, request) {
-                    Ok(it) => return Box::pin(service::commit(node, it, |it| answer(it.map(Reply::Commit)))).await,
+                    Ok(checked) => {
+                        let answer = |reply| answer(node.leaving(reply, CommitReply::shed).map(Reply::Commit));
+                        return Box::pin(service::commit(node, checked, answer)).await;
+                    }
                     Err(failure) => Err(failure),
                 },
             });
@@ -63,6 +70,16 @@ impl Node {
         if let Some((_, waiting)) = self.process.forwarded.remove(&call) {
             waiting.send(answer).expect(SAME_PROCESS);
         }
+    }
+}
+
+impl Handle {
+    /// An answer on its way out. It finds no memory if the node has become overloaded meanwhile.
+    pub(super) fn leaving<A>(&self, mut answer: A, shed: fn(&mut A)) -> A {
+        if self.with(|node, _| node.is_overloaded) {
+            shed(&mut answer);
+        }
+        answer
     }
 }
 

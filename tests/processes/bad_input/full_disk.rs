@@ -110,6 +110,27 @@ async fn assert_kept(cluster: &TestCluster, receipts: &[Receipt]) {
     }
 }
 
+/// It once waited for ever: a peer says whether it remembers a node only when that connects.
+#[tokio::test]
+async fn a_node_that_started_while_its_peer_was_full_serves_when_there_is_space() {
+    let Some(disk) = SmallDisk::mount() else { return };
+    let settings = vec!["store.write_buffer=1 MiB".to_owned()];
+    let spec = ClusterSpec { dir: Dir::Kept(disk.path().to_owned()), settings, ..spec(3) };
+    let mut cluster = TestCluster::start(spec).await;
+    let ballast = disk.path().join("n1/ballast");
+    std::fs::write(&ballast, vec![0; 12 << 20]).expect("there is space");
+    fill(&cluster.direct(N1).await).await;
+    [N2, N3].into_iter().for_each(|node| cluster.kill(node).expect("it runs"));
+    cluster.restart(N2).await.unwrap_or_else(|error| panic!("{error}"));
+    cluster.until_sees(N2, N1, true).await;
+    std::fs::remove_file(&ballast).expect("removed");
+    eventually("n2 serves", async || {
+        let refusal = cluster.answering(N2).await.refusal;
+        seen(refusal.is_none(), refusal)
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_full_disk_refuses_writes_serves_reads_and_costs_the_cluster_nothing() {
     let Some(disk) = SmallDisk::mount() else { return };

@@ -12,11 +12,11 @@ use quorate_protocol::chain::{ChainReply, ChainRequest};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_ring::NodeId;
 
-use crate::metrics::{Metrics, RepairKind};
+use super::{Metrics, RepairKind};
 
 /// The repairs of one read.
 #[derive(Debug, Default)]
-pub(super) struct Repairs {
+pub(crate) struct Repairs {
     answered: bool,
     stale: BTreeSet<NodeId>,
     under_way: BTreeMap<NodeId, RepairKind>,
@@ -24,12 +24,12 @@ pub(super) struct Repairs {
 
 impl Repairs {
     /// The read has its answer; repairs from here on are behind it.
-    pub(super) fn answered(&mut self) {
+    pub(crate) fn answered(&mut self) {
         self.answered = true;
     }
 
     /// The read sends a request.
-    pub(super) fn sent(&mut self, level: Level, to: NodeId, request: &ReplicaRequest, metrics: &Metrics) {
+    pub(crate) fn sent(&mut self, level: Level, to: NodeId, request: &ReplicaRequest, metrics: &Metrics) {
         let (ReplicaRequest::Replicate { .. } | ReplicaRequest::Chain { request: ChainRequest::Accept { .. }, .. }) =
             request
         else {
@@ -42,7 +42,7 @@ impl Repairs {
     }
 
     /// A replica answers.
-    pub(super) fn replied(&mut self, level: Level, from: NodeId, reply: &ReplicaReply, metrics: &Metrics) {
+    pub(crate) fn replied(&mut self, level: Level, from: NodeId, reply: &ReplicaReply, metrics: &Metrics) {
         let has_it = match reply {
             ReplicaReply::Stored => true,
             ReplicaReply::Chain(reply) => matches!(**reply, ChainReply::Accepted { .. }),
