@@ -67,6 +67,7 @@ impl Runs {
     /// # Panics
     /// Before the first start.
     #[must_use]
+    #[inline]
     pub fn current(&self) -> RunId {
         self.0.last().expect("a node that runs was started").id
     }

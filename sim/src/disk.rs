@@ -12,6 +12,7 @@
 //! from the second.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_anti_entropy::tree::{KeyCounts, leaf, print};
@@ -22,6 +23,7 @@ use quorate_protocol::runs::{Position, Runs, Sighting};
 use quorate_protocol::{KeyRecord, Options};
 use quorate_ring::NodeId;
 
+use crate::by_node::ByNode;
 use crate::message::Key;
 use crate::random::Random;
 
@@ -30,11 +32,11 @@ use crate::random::Random;
 pub(crate) struct NodeRecord {
     pub(crate) own: quorate_node::NodeRecord,
     /// All starts on this disk.
-    pub(crate) runs: Arc<Runs>,
+    pub(crate) runs: Rc<Runs>,
     /// It was put back from a copy, and has not been accepted since.
     pub(crate) is_copy: bool,
     /// What every peer has said that it holds.
-    pub(crate) known: BTreeMap<NodeId, Sighting>,
+    pub(crate) known: ByNode<Sighting>,
     /// The newest layout that it has heard of.
     pub(crate) layout: Arc<Layout>,
 }
@@ -74,7 +76,7 @@ impl Image {
                 self.hints.remove(&(*target, *seq));
             }
             Change::Node(node) => self.node = node.clone(),
-            Change::Peer(peer, sighting) => _ = self.node.known.insert(*peer, *sighting),
+            Change::Peer(peer, sighting) => self.node.known.insert(*peer, *sighting),
             Change::Purged(purged) => self.purged.clone_from(purged),
         }
     }
@@ -162,7 +164,7 @@ impl<W> Disk<W> {
     /// Notes what a peer says that it holds. A real node writes that along with something else.
     pub(crate) fn told(&mut self, peer: NodeId, Sighting { run, position }: Sighting) {
         for image in [&mut self.durable, &mut self.current] {
-            if let Some(known) = image.node.known.get_mut(&peer).filter(|known| known.run == run) {
+            if let Some(known) = image.node.known.value_mut(&peer).filter(|known| known.run == run) {
                 known.position = known.position.max(position);
             }
         }

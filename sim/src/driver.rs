@@ -23,6 +23,7 @@ mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -57,6 +58,7 @@ use self::peers::Peer;
 use self::service::Forwarded;
 use self::watch::Listener;
 pub(crate) use self::watch::Watching;
+use crate::by_node::ByNode;
 use crate::call::Call;
 use crate::census::Sight;
 use crate::clock::Monotonic;
@@ -198,7 +200,7 @@ struct Process {
     records: Records,
     ledger: Ledger,
     /// Away while it does something.
-    coordinator: Option<Operations>,
+    coordinator: Option<Box<Operations>>,
     /// What operations are to hear then.
     inbox: VecDeque<(u64, Input)>,
     /// Where the write that was just begun has to go instead, and how many replicas it needs.
@@ -209,7 +211,7 @@ struct Process {
     ballots: Option<Ballots>,
     /// Up to this ballot the process before may have promised, for any key.
     promise_floor: Ballot,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: ByNode<Peer>,
     trees: Trees,
     executor: Option<Executor>,
     asked: Vec<Asked>,
@@ -233,11 +235,11 @@ impl Node {
         id: NodeId,
         clock: Monotonic,
         first: RunId,
-        known: BTreeMap<NodeId, Sighting>,
+        known: ByNode<Sighting>,
         layout: Arc<Layout>,
         (compares, options): (bool, quorate_protocol::Options),
     ) -> Self {
-        let runs = Arc::new(Runs(vec![Run { id: first, began_at: Position::default() }]));
+        let runs = Rc::new(Runs(vec![Run { id: first, began_at: Position::default() }]));
         let record = NodeRecord { runs, known, layout: Arc::clone(&layout), ..NodeRecord::default() };
         Self {
             id,
@@ -296,13 +298,13 @@ impl Node {
         let mut runs = Runs::clone(&last.runs);
         // No two processes of a node start at one time, also not on copies of a disk.
         runs.0.push(Run { id: RunId(env.now.0 + 1), began_at: self.disk.position() });
-        let record = NodeRecord { own: ledger.record().clone(), runs: Arc::new(runs), ..last.clone() };
+        let record = NodeRecord { own: ledger.record().clone(), runs: Rc::new(runs), ..last.clone() };
         self.disk.write_synced(Change::Node(record));
         let peers = (1..=env.options.nodes).map(|number| NodeId(u64::from(number))).filter(|node| *node != self.id);
-        let peers: BTreeMap<NodeId, Peer> = peers.map(|node| (node, Peer::default())).collect();
+        let peers: ByNode<Peer> = peers.map(|node| (node, Peer::default())).collect();
         self.process = Process {
             clock: Clock::new(env.options.core),
-            coordinator: Some(Operations::default()),
+            coordinator: Some(Box::default()),
             ledger,
             ballots: Some(last.own.ballots(self.id, env.options.core)),
             promise_floor: last.own.promise_floor(env.options.core),
@@ -470,7 +472,7 @@ impl Node {
         let remembers = record.known.get(&peer).map(|known| known.run);
         Sender {
             identity: self.identity(),
-            runs: Arc::clone(&record.runs),
+            runs: Rc::clone(&record.runs),
             position: self.disk.position(),
             remembers,
             layout: Arc::clone(&self.layout),
@@ -480,7 +482,7 @@ impl Node {
     /// A message has arrived.
     pub(crate) fn receive(&mut self, env: &mut Env<'_>, message: Box<Message>) {
         let (Address::Node(from), Some(sender)) = (message.from, &message.sender) else {
-            return self.dispatch(env, *message, None);
+            return self.dispatch(env, message, None);
         };
         let is_greeted = !matches!(message.payload, Payload::Broken | Payload::NotYou { .. });
         // A forwarded write and its answer carry no layout and no position.
@@ -500,17 +502,17 @@ impl Node {
         }
         self.heard(env, from, &message.payload);
         if !has_header || sender.layout.epoch() <= self.process.acts_by {
-            return self.dispatch(env, *message, None);
+            return self.dispatch(env, message, None);
         }
         let layout = Arc::clone(&sender.layout);
         self.spawn(async move |node| {
             let refusal = serve::hear(node, from, &layout).await.err();
-            node.with(|node, env| node.dispatch(env, *message, refusal));
+            node.with(|node, env| node.dispatch(env, message, refusal));
         });
     }
 
     /// Hands a message on. What a peer asks in it may meet a `refusal`, or full queues.
-    fn dispatch(&mut self, env: &mut Env<'_>, message: Message, refusal: Option<Refusal>) {
+    fn dispatch(&mut self, env: &mut Env<'_>, message: Box<Message>, refusal: Option<Refusal>) {
         let refusal = refusal.or(self.is_overloaded.then_some(Refusal::Overloaded));
         match message.payload {
             Payload::Call { call, request } => self.call(call, request),

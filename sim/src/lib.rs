@@ -34,6 +34,7 @@
 //!
 //! Sources: FoundationDB (SIGMOD'21) §4; TigerBeetle's VOPR; Groce et al., *Swarm Testing* (ISSTA'12).
 
+mod by_node;
 mod call;
 pub mod campaign;
 mod census;

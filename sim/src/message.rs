@@ -1,6 +1,7 @@
 //! What travels between clients and nodes, and how a trace shows it.
 
 use std::fmt;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -137,7 +138,7 @@ pub(crate) struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sender {
     pub(crate) identity: Identity,
-    pub(crate) runs: Arc<Runs>,
+    pub(crate) runs: Rc<Runs>,
     pub(crate) position: Position,
     /// The run of the receiver that it has accepted.
     pub(crate) remembers: Option<RunId>,

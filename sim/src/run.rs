@@ -514,7 +514,12 @@ mod tests {
                 decided: if *decided > 0 { ballot(*decided) } else { Ballot::ZERO },
             };
             let record = KeyRecord { chain, ..KeyRecord::default() };
-            world.nodes.get_mut(&home).expect("nodes stay").disk.write_synced(Change::Record(Key(0), Box::new(record)));
+            world
+                .nodes
+                .value_mut(&home)
+                .expect("nodes stay")
+                .disk
+                .write_synced(Change::Record(Key(0), Box::new(record)));
         }
         decided(&world).iter().map(|violation| violation.kind).collect()
     }

@@ -188,7 +188,7 @@ impl Play {
 
     fn must_play(&self, who: Address) -> Result<(), Mistake> {
         let plays = match who {
-            Address::Node(node) => self.world.nodes.contains_key(&node),
+            Address::Node(node) => self.world.nodes.get(&node).is_some(),
             Address::Client(client) => self.world.clients.contains_key(&client),
         };
         if plays { Ok(()) } else { Err(nobody(who)) }
@@ -321,7 +321,7 @@ impl Play {
             return Err(Mistake::NotNow { fault });
         }
         if let Fault::Start(node) = fault {
-            self.world.nodes.get_mut(&node).expect("nodes stay").trust();
+            self.world.nodes.value_mut(&node).expect("nodes stay").trust();
         }
         Ok(())
     }

@@ -38,6 +38,7 @@ use self::crash_point::CrashPoint;
 use self::scans::Scans;
 use self::tellers::Tellers;
 use self::watch::Follower;
+use crate::by_node::ByNode;
 use crate::call::{Call, Caller, Request};
 use crate::campaign::Tally;
 use crate::census::{Census, Sight};
@@ -99,7 +100,7 @@ pub(crate) struct World {
     queue: Agenda<Event>,
     /// Room for what a node does in one step.
     actions: Vec<Action>,
-    pub(crate) nodes: BTreeMap<NodeId, Box<Node>>,
+    pub(crate) nodes: ByNode<Box<Node>>,
     pub(crate) clients: BTreeMap<u8, Client>,
     /// Home replicas by key: what all nodes will hear of in the end.
     pub(crate) homes: Vec<PreferenceList>,
@@ -123,9 +124,9 @@ pub(crate) struct World {
     /// What is known of the clocks of nodes at the other ends of connections.
     far_clocks: BTreeMap<(Address, NodeId), FarClock>,
     clock_random: Random,
-    node_random: BTreeMap<NodeId, Random>,
+    node_random: ByNode<Random>,
     /// What faults do to each node.
-    fault_random: BTreeMap<NodeId, Random>,
+    fault_random: ByNode<Random>,
     pub(crate) recorder: Recorder,
     pub(crate) census: Census,
     pub(crate) tally: Tally,
@@ -208,7 +209,7 @@ impl World {
         if self.options.traffic == Traffic::Expiry {
             ms %= EXPIRY_OFF_MS;
         }
-        self.nodes.get_mut(&node).expect("nodes stay").skew_ms = ms;
+        self.nodes.value_mut(&node).expect("nodes stay").skew_ms = ms;
         self.trace.say(self.now, format_args!("clock of {node} is off by {ms}ms"));
         *self.tally.faults.entry(FaultKind::Skew).or_default() += 1;
     }
@@ -373,8 +374,8 @@ impl World {
 
     fn with_node(&mut self, node: NodeId, act: impl FnOnce(&mut Node, &mut Env<'_>)) {
         let mut actions = std::mem::take(&mut self.actions);
-        let machine = self.nodes.get_mut(&node).expect("nodes stay");
-        let random = self.node_random.get_mut(&node).expect("nodes stay");
+        let machine = self.nodes.value_mut(&node).expect("nodes stay");
+        let random = self.node_random.value_mut(&node).expect("nodes stay");
         let clock = machine.clock;
         let mut env =
             Env { now: clock.shows(self.now), run: self.now, random, options: &self.options, actions: &mut actions };

@@ -1,6 +1,5 @@
 //! What a node's coordinator sees here: virtual time and network, the simulated disk, and whoever watches the run.
 
-use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -22,6 +21,7 @@ use quorate_protocol::record::Role;
 use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
 use quorate_protocol::{Context, Options, SealedContext, Siblings, Tick};
 use quorate_ring::{NodeId, PreferenceList};
+use smallvec::SmallVec;
 
 use super::chain::Basis;
 use super::{Action, Alarm, Env, Node, Waiter, say};
@@ -36,8 +36,8 @@ type Caller = oneshot::Sender<Result<Good, Failure>>;
 /// What is kept with an operation.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// Requests that are out, by replica.
-    out: BTreeMap<NodeId, u32>,
+    /// To whom each request went that is not answered.
+    out: SmallVec<[NodeId; 6]>,
     /// Of a proposer.
     pub(super) basis: Basis,
 }
@@ -78,16 +78,19 @@ impl Node {
 
     /// Tells an operation something, now or as soon as the coordinator has done with what it is at.
     pub(super) fn feed(&mut self, env: &mut Env<'_>, number: u64, input: Input) {
-        self.process.inbox.push_back((number, input));
-        if self.process.coordinator.is_some() {
-            self.coordinate(env, |_, _| ());
+        if self.process.coordinator.is_none() {
+            return self.process.inbox.push_back((number, input));
         }
+        self.coordinate(env, |coordinator, driver| {
+            note_heard(coordinator, number, &input);
+            coordinator.hear(driver, number, input);
+        });
     }
 
     /// Operations that wait for a node.
     pub(super) fn waiting_for(&self, node: NodeId) -> Vec<u64> {
-        let tasks = self.process.coordinator.iter().flat_map(Coordinator::tasks);
-        tasks.filter(|task| task.watch.out.contains_key(&node)).map(|task| task.number).collect()
+        let tasks = self.process.coordinator.iter().flat_map(|coordinator| coordinator.tasks());
+        tasks.filter(|task| task.watch.out.contains(&node)).map(|task| task.number).collect()
     }
 }
 
@@ -96,15 +99,8 @@ fn note_heard(coordinator: &mut Operations, number: u64, input: &Input) {
     let Some(task) = coordinator.task(number) else { return };
     let out = &mut task.watch.out;
     match input {
-        Input::Reply { from, .. } => {
-            if let Some(requests) = out.get_mut(from) {
-                *requests = requests.saturating_sub(1);
-            }
-            out.retain(|_, requests| *requests > 0);
-        }
-        Input::PeerDown(node) => {
-            out.remove(node);
-        }
+        Input::Reply { from, .. } => _ = out.iter().position(|to| to == from).map(|at| out.swap_remove(at)),
+        Input::PeerDown(node) => out.retain(|to| to != node),
         _ => {}
     }
 }
@@ -229,7 +225,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
 
     fn send(&mut self, task: &mut Task<Key, Watch>, Outgoing { to, request, deadline, is_awaited }: Outgoing) {
         if is_awaited {
-            *task.watch.out.entry(to).or_default() += 1;
+            task.watch.out.push(to);
         }
         let ticket = Ticket { boot: self.node.identity().boot, number: task.number, is_awaited };
         // A deadline travels as the time that is left, so a message that was held up is served however late.

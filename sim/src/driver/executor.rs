@@ -64,7 +64,7 @@ impl Handle {
 pub(super) struct Executor {
     pub(super) handle: Rc<Handle>,
     /// Away while they are polled.
-    running: Option<FuturesUnordered<LocalBoxFuture<'static, ()>>>,
+    running: Option<Box<(FuturesUnordered<LocalBoxFuture<'static, ()>>, Waker)>>,
     spawned: Vec<LocalBoxFuture<'static, ()>>,
     woken: Arc<Woken>,
 }
@@ -80,6 +80,10 @@ struct Woken(AtomicBool);
 
 impl Wake for Woken {
     fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
@@ -90,7 +94,9 @@ impl Executor {
         let (memory, no_memory, seal) = (Budget::new(1 << 30), Budget::new(0), ContextSeal::new("simulation", None));
         let (options, lent) = (options.clone(), RefCell::default());
         let handle = Rc::new(Handle { me, options, tasks, memory, no_memory, seal, news, lent });
-        Self { handle, running: Some(FuturesUnordered::new()), spawned: Vec::new(), woken: Arc::default() }
+        let woken = Arc::<Woken>::default();
+        let running = Some(Box::new((FuturesUnordered::new(), Waker::from(Arc::clone(&woken)))));
+        Self { handle, running, spawned: Vec::new(), woken }
     }
 }
 
@@ -149,14 +155,17 @@ impl Node {
     /// Runs its tasks until all of them wait.
     pub(crate) fn poll(mut self: Box<Self>, env: &mut Env<'_>) -> Box<Self> {
         let executor = self.executor();
-        let (handle, woken) = (Rc::clone(&executor.handle), Arc::clone(&executor.woken));
+        let handle = Rc::clone(&executor.handle);
         let mut running = executor.running.take().expect("nobody else polls");
         let (random, actions) = (env.random.clone(), std::mem::take(env.actions));
         handle.lent.replace(Some(Lent { node: self, now: env.now, run: env.run, random, actions }));
-        let waker = Waker::from(Arc::clone(&woken));
-        while woken.0.swap(false, Ordering::Relaxed) {
-            handle.with(|node, _| running.extend(node.executor().spawned.drain(..)));
-            while running.poll_next_unpin(&mut Context::from_waker(&waker)) == Poll::Ready(Some(())) {}
+        let (tasks, waker) = &mut *running;
+        while handle.with(|node, _| node.has_woken()) {
+            handle.with(|node, _| {
+                node.executor().woken.0.store(false, Ordering::Relaxed);
+                tasks.extend(node.executor().spawned.drain(..));
+            });
+            while tasks.poll_next_unpin(&mut Context::from_waker(waker)) == Poll::Ready(Some(())) {}
         }
         let Lent { mut node, random, actions, .. } = handle.lent.take().expect("it was lent");
         (*env.random, *env.actions, node.executor().running) = (random, actions, Some(running));

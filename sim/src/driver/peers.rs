@@ -75,7 +75,7 @@ impl Node {
 
     pub(super) fn heard(&mut self, env: &mut Env<'_>, from: NodeId, payload: &Payload) {
         let (now, handle) = (self.moment(env), Rc::clone(self.handle()));
-        let Some(peer) = self.process.peers.get_mut(&from) else { return };
+        let Some(peer) = self.process.peers.value_mut(&from) else { return };
         let was_up = peer.contact.is_up();
         peer.heard |= !matches!(payload, Payload::Broken);
         match payload {
@@ -118,7 +118,7 @@ impl Node {
         self.write_back(env, HELD_HEARTBEATS);
         self.wake(env, Alarm::Question);
         let (mut gone, mut heartbeats, handle) = (Vec::new(), Vec::new(), Rc::clone(self.handle()));
-        for (node, Peer { heard, contact }) in &mut self.process.peers {
+        for (node, Peer { heard, contact }) in self.process.peers.iter_mut() {
             let was_up = contact.is_up();
             contact.beat(env.now, std::mem::take(heard), &handle.tasks.compare_now);
             heartbeats.push((*node, !contact.is_silent()));

@@ -69,13 +69,18 @@ impl Node {
 
     /// Applies a request to a record, and tells the judge what has changed.
     fn apply(&mut self, env: &mut Env<'_>, key: Key, request: &ReplicaRequest, is_hint: bool) -> Served {
-        let before = self.latest(env, key);
+        let only_reads = matches!(
+            request,
+            ReplicaRequest::Read { .. } | ReplicaRequest::Chain { request: ChainRequest::Read { .. }, .. }
+        );
+        let before = (!only_reads).then(|| self.latest(env, key));
         let syncs_weak = env.options.syncs_weak(key);
         let terms = Terms { partition: self.partition(env, key), syncs_weak, is_hint, options: env.options.core };
         let mut notes = Notes::default();
         let served =
             self.with_records(env, |records, host| records.serve(host, &key.stored(), request, &terms, &mut notes));
         mark(env, notes);
+        let Some(before) = before else { return served };
         let after = self.latest(env, key);
         if let ReplicaRequest::Chain { request: ChainRequest::Learn { state: None, .. }, .. } = request
             && served.reply == ReplicaReply::Chain(Box::new(ChainReply::Learned))

@@ -125,7 +125,7 @@ impl Runtime for Handle {
     }
 
     fn compared(&self, peer: NodeId, began: Tick) {
-        self.with(|node, _| node.process.peers.get_mut(&peer).map(|peer| peer.contact.compared(began)));
+        self.with(|node, _| node.process.peers.value_mut(&peer).map(|peer| peer.contact.compared(began)));
     }
 
     fn news_of(&self, peer: NodeId) -> impl Future<Output = ()> {
@@ -133,7 +133,8 @@ impl Runtime for Handle {
     }
 
     async fn ask(&self, peer: NodeId, question: Question, micros: u64) -> Result<Answer, NoAnswer> {
-        if !self.is_up(peer) {
+        // A script has nodes compare right after a heal, without a wait for the next heartbeat.
+        if !self.is_up(peer) && !self.options.is_scripted {
             return Err(NoAnswer::NobodyThere);
         }
         let (answer, answered) = oneshot::channel();

@@ -9,16 +9,21 @@ use quorate_protocol::Tick;
 #[derive(Debug)]
 pub(super) struct Agenda<E> {
     /// The time of each event, its number, and its place in `events`, which stay in place while the heap is sorted.
-    order: BinaryHeap<Reverse<(Tick, u64, usize)>>,
+    /// They are one number of 64, 32 and 32 bits, which is compared without a branch.
+    order: BinaryHeap<Reverse<u128>>,
     events: Vec<Option<E>>,
     free: Vec<usize>,
-    added: u64,
+    added: u32,
 }
 
 impl<E> Default for Agenda<E> {
     fn default() -> Self {
         Self { order: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), added: 0 }
     }
+}
+
+fn time_and_place(&Reverse(order): &Reverse<u128>) -> (Tick, usize) {
+    (Tick((order >> 64) as u64), order as u32 as usize)
 }
 
 impl<E> Agenda<E> {
@@ -29,20 +34,20 @@ impl<E> Agenda<E> {
         });
         self.events[place] = Some(event);
         self.added += 1;
-        self.order.push(Reverse((at, self.added, place)));
+        self.order.push(Reverse(u128::from(at.0) << 64 | u128::from(self.added) << 32 | place as u128));
     }
 
     /// Takes the next event, unless it comes after `end`.
     pub(super) fn next_until(&mut self, end: Tick) -> Option<(Tick, E)> {
-        self.order.peek().filter(|Reverse((at, ..))| *at <= end)?;
-        let Reverse((at, _, place)) = self.order.pop()?;
+        let (at, place) = self.order.peek().map(time_and_place).filter(|(at, _)| *at <= end)?;
+        self.order.pop();
         self.free.push(place);
         Some((at, self.events[place].take().expect("an event is taken once")))
     }
 
     /// Cancels all other events.
     pub(super) fn retain(&mut self, stays: impl Fn(&E) -> bool) {
-        self.order.retain(|Reverse((.., place))| self.events[*place].take_if(|event| !stays(event)).is_none());
+        self.order.retain(|it| self.events[time_and_place(it).1].take_if(|event| !stays(event)).is_none());
     }
 
     /// All events, in no order.

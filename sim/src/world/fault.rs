@@ -37,7 +37,7 @@ const CATCH_UP_MICROS: u64 = 50_000;
 impl World {
     /// The random stream for a node's faults.
     pub(super) fn chance(&mut self, node: NodeId) -> &mut Random {
-        self.fault_random.get_mut(&node).expect("nodes stay")
+        self.fault_random.value_mut(&node).expect("nodes stay")
     }
 
     /// Does a fault of an episode and says so, if it can be done now. A fault that another episode still keeps does
@@ -62,7 +62,7 @@ impl World {
     }
 
     pub(crate) fn node(&mut self, node: NodeId) -> &mut Node {
-        self.nodes.get_mut(&node).expect("nodes stay")
+        self.nodes.value_mut(&node).expect("nodes stay")
     }
 
     /// Does a fault; false if it cannot be done now.
@@ -133,8 +133,8 @@ impl World {
         if !self.is_alive(node) {
             return false;
         }
-        let (nodes, random) = (&mut self.nodes, self.fault_random.get_mut(&node).expect("nodes stay"));
-        let lost = nodes.get_mut(&node).expect("nodes stay").crash(random);
+        let (nodes, random) = (&mut self.nodes, self.fault_random.value_mut(&node).expect("nodes stay"));
+        let lost = nodes.value_mut(&node).expect("nodes stay").crash(random);
         self.tally.lost_changes += lost as u64;
         if lost > 0 {
             self.excuse_unsynced();

@@ -3,7 +3,6 @@
 //! The nodes decide whether to make a change, and which keys move where. A node that has joined begins with an empty
 //! disk and the layout that it was told. One that has left is stopped for good.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_node::layout::{Layout, LayoutChange, MemberChange};
@@ -11,6 +10,7 @@ use quorate_protocol::BucketProperties;
 use quorate_ring::{NodeId, Weight, Zone};
 
 use super::{World, first_run};
+use crate::by_node::ByNode;
 use crate::driver::{Node, State};
 use crate::message::BUCKET;
 use crate::options::Options;
@@ -66,7 +66,7 @@ impl World {
             if state == State::Outside && layout.members().contains_key(&id) {
                 self.trace.say(self.now, format_args!("{id} has joined, and starts"));
                 let behaviour = (compares, self.options.core);
-                *self.node(id) = Node::new(id, clock, first_run(id), BTreeMap::new(), Arc::clone(&layout), behaviour);
+                *self.node(id) = Node::new(id, clock, first_run(id), ByNode::default(), Arc::clone(&layout), behaviour);
                 self.node(id).skew_ms = skew_ms;
                 self.with_node(id, Node::start);
             } else if state != State::Outside && layout.is_former_member(id) && self.most_know_it_left(id) {

@@ -120,8 +120,9 @@ async fn a_node_that_started_while_its_peer_was_full_serves_when_there_is_space(
     let ballast = disk.path().join("n1/ballast");
     std::fs::write(&ballast, vec![0; 12 << 20]).expect("there is space");
     fill(&cluster.direct(N1).await).await;
-    [N2, N3].into_iter().for_each(|node| cluster.kill(node).expect("it runs"));
-    cluster.restart(N2).await.unwrap_or_else(|error| panic!("{error}"));
+    [N2, N3].into_iter().for_each(|node| _ = cluster.kill(node).expect("it runs"));
+    cluster.start_again(N2).unwrap_or_else(|error| panic!("{error}"));
+    eventually("n2 listens", async || cluster.status(N2).await.map_err(|error| error.to_string())).await;
     cluster.until_sees(N2, N1, true).await;
     std::fs::remove_file(&ballast).expect("removed");
     eventually("n2 serves", async || {
