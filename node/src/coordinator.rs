@@ -30,7 +30,7 @@ mod plan;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::chain;
-use quorate_protocol::chain::operation::{Answer, Done, NotDone, Operation as Wish, Ticket};
+use quorate_protocol::chain::operation::{Answer, Decision, Done, NotDone, Operation as Wish, Ticket};
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::chain::read::{ChainRead, Found};
 use quorate_protocol::eventual::read::{Read, ReadAnswer, ReadFailure};
@@ -376,6 +376,12 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                         spread.asks(*to, request);
                     }
                     let Some((ticket, answer)) = ask(driver, task, ready, Some(proposer), effect) else { continue };
+                    // A vote changes no value, and its outcome follows at once.
+                    if let Ok(done) = &answer
+                        && !matches!(done.decision, Decision::Voted { .. })
+                    {
+                        spread.answers(&done.state.siblings);
+                    }
                     driver.decides(task, ticket, &answer);
                     if let Some(look) = askers.remove(&ticket).and_then(|asker| decided(driver, asker, answer)) {
                         let (ticket, asker) = (Ticket(self.number()), Asker::Look(Box::new(look)));

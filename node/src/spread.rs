@@ -66,6 +66,15 @@ impl Spread {
         }
     }
 
+    /// The proposer answers from a chosen state with these versions. If it was beaten, and then found its own state
+    /// chosen, it has told nobody.
+    pub(crate) fn answers(&mut self, chosen: &Siblings) {
+        if !self.is_chosen && self.versions.as_ref() == Some(chosen) {
+            self.is_chosen = true;
+            self.lacking.iter_mut().for_each(|(_, awaited)| *awaited = Awaited::Nothing);
+        }
+    }
+
     /// Something comes back.
     pub(crate) fn hears(&mut self, input: &Input) {
         match input {
