@@ -32,6 +32,12 @@ pub struct Hint {
 }
 
 impl Hint {
+    /// How many bytes it takes when it is stored.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        postcard::experimental::serialized_size(self).map_or(u64::MAX, |bytes| bytes as u64)
+    }
+
     /// True when age alone allows it to be dropped.
     #[must_use]
     pub fn is_expired(&self, now_ms: u64, age_ms_max: u64, options: Options) -> bool {

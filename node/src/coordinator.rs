@@ -391,7 +391,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                 }
                 while let Some((target, delta)) = spread.take_hint() {
                     // Nobody waits to hear what becomes of it.
-                    driver.write_hint(task, target, delta, false);
+                    effects::keep_hint(driver, task, target, delta, false);
                 }
                 proposer.take_chores().into_iter().for_each(|chore| driver.add_chore(&task.key, chore));
                 driver.rests(task, proposer);

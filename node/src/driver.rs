@@ -3,6 +3,8 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
+use bytes::Bytes;
+use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
 use quorate_protocol::chain::proposer::{Chore, PreparedBallot, Proposer};
 use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
@@ -12,7 +14,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Context, Level, Options, SealedContext, Siblings, Tick};
+use quorate_protocol::{BucketId, Context, Level, Options, SealedContext, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use crate::host::WriteSeq;
@@ -132,8 +134,10 @@ pub trait Driver<K, C> {
 
     /// The current tick.
     fn now(&self) -> Tick;
-    /// The earliest that the time of day can be, in milliseconds since 1970.
+    /// The time of day, in milliseconds since 1970.
     fn now_ms(&self) -> u64;
+    /// The earliest that it can be.
+    fn earliest_ms(&self) -> u64;
     /// This node.
     fn me(&self) -> NodeId;
     /// How to behave.
@@ -142,6 +146,10 @@ pub trait Driver<K, C> {
     fn patience(&self) -> Patience;
     /// Memory for requests.
     fn memory(&self) -> &Budget;
+    /// How much is kept in hints for a node, and how much may be.
+    fn hint_load(&self, target: NodeId) -> (HintLoad, HintLimits);
+    /// The bucket and the name of a key.
+    fn name(&self, key: &K) -> (BucketId, Bytes);
     /// Where a key lives.
     fn place(&self, key: &K) -> Location;
     /// Whether a node answers. This one always does.
@@ -181,14 +189,8 @@ pub trait Driver<K, C> {
         mint: &Mint,
         role: Role,
     ) -> Result<(Minted, Option<WriteSeq>), MintRefusal>;
-    /// Writes a hint. Nothing if there is no room for it.
-    fn write_hint(
-        &mut self,
-        task: &mut Task<K, Self::Watch>,
-        target: NodeId,
-        delta: Siblings,
-        only_copy: bool,
-    ) -> Option<WriteSeq>;
+    /// Writes a hint. Nothing if the disk does not take it.
+    fn write_hint(&mut self, target: NodeId, hint: Hint) -> Option<WriteSeq>;
     /// Tells the operation what becomes of a write. If that is known already, it may be returned instead.
     fn after_sync(&mut self, task: &mut Task<K, Self::Watch>, seq: WriteSeq, then: AfterSync) -> Option<Input>;
     /// Sends a request to a node that is up.
@@ -208,6 +210,8 @@ pub trait Driver<K, C> {
     fn hears(&mut self, _: &mut Task<K, Self::Watch>, _: Option<&Proposer>, _: &Input) {}
     /// An operation is about to ask a replica.
     fn asks(&mut self, _: &mut Task<K, Self::Watch>, _: Option<&Proposer>, _: NodeId, _: &ReplicaRequest) {}
+    /// A hint for a node was written, or found no room.
+    fn hinted(&mut self, _: &Task<K, Self::Watch>, _: NodeId, _is_written: bool) {}
     /// A proposer begins to serve a key, from where the one before it has left off.
     fn begins(&mut self, _: &mut Task<K, Self::Watch>, _: &Proposer, _: Option<PreparedBallot>) {}
     /// A proposer was given an operation.

@@ -161,7 +161,7 @@ pub trait Storage {
     /// The oldest durable hints for a node whose numbers are above `after`. None if they cannot be read.
     fn load_hints(&self, target: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)>;
     /// Writes a hint.
-    fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<(), Refusal>;
+    fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<WriteSeq, Refusal>;
     /// Removes a hint.
     fn remove_hint(&self, target: NodeId, seq: u64) -> Result<(), Refusal>;
 

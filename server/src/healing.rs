@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use quorate_anti_entropy::tree::KeyCounts;
-use quorate_anti_entropy::{Hint, Removed};
+use quorate_anti_entropy::{Hint, HintLoad, Removed};
 use quorate_node::layout::{Group, Placed};
 use quorate_node::runtime::{Event, Storage};
 use quorate_node::tasks::down;
@@ -17,7 +17,6 @@ use quorate_rpc::kv::{PartitionStatus, PeerStatus, PeerTrouble};
 
 use crate::metrics::Dropped;
 use crate::node::Node;
-use crate::store::HintStats;
 use crate::topology::Map;
 
 /// What has happened since the start.
@@ -94,9 +93,9 @@ pub(crate) fn note(node: &Node, event: Event<'_>) {
 }
 
 /// The nodes that are no members and have hints kept for them here.
-fn departed(node: &Node) -> impl Iterator<Item = (NodeId, HintStats)> {
+fn departed(node: &Node) -> impl Iterator<Item = (NodeId, HintLoad)> {
     let layout = node.placement.layout();
-    node.store.all_hint_stats().into_iter().filter(move |(target, _)| !layout.members().contains_key(target))
+    node.store.hint_loads().into_iter().filter(move |(target, _)| !layout.members().contains_key(target))
 }
 
 impl Node {
@@ -110,7 +109,7 @@ impl Node {
 /// The other members, and nodes that are none but for which hints are kept. Reads the store.
 pub(crate) fn peers(node: &Node) -> Vec<PeerStatus> {
     let peers = node.peers.all().into_iter().map(|peer| {
-        let hints = node.store.hint_stats(peer.node);
+        let hints = node.store.hint_load(peer.node);
         let rtt = peer.rtt_micros();
         PeerStatus {
             node: peer.node,
@@ -118,7 +117,7 @@ pub(crate) fn peers(node: &Node) -> Vec<PeerStatus> {
             up: peer.is_up(),
             trouble: peer.trouble(),
             rtt_micros: (rtt > 0).then_some(rtt),
-            hints: hints.count as u64,
+            hints: hints.count,
             hint_bytes: hints.bytes,
             hint_ms: hint_ms(node, peer.node, 0),
             compared_ms: peer.contact.lock().compared_at().map(|at| ms_since(node, at)),
@@ -133,7 +132,7 @@ pub(crate) fn peers(node: &Node) -> Vec<PeerStatus> {
         up: false,
         trouble: Some(PeerTrouble::NoMember),
         rtt_micros: None,
-        hints: hints.count as u64,
+        hints: hints.count,
         hint_bytes: hints.bytes,
         hint_ms: hint_ms(node, gone, 0),
         compared_ms: None,

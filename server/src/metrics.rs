@@ -434,7 +434,7 @@ impl Metrics {
         self.watches.set(i64::try_from(store.followers()).unwrap_or(i64::MAX));
         self.lin_undecided.set(i64::try_from(undecided).unwrap_or(i64::MAX));
         self.keys_deleted.set(i64::try_from(store.with_trees(Trees::all_deleted)).unwrap_or(i64::MAX));
-        let mut hints = store.all_hint_stats();
+        let mut hints = store.hint_loads();
         self.peer_up.clear();
         for (node, up) in peers {
             self.peer_up.get_or_create(&PeerLabels { peer: node.to_string() }).set(i64::from(up));

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use quorate_protocol::Defect;
+use quorate_anti_entropy::Hint;
 use quorate_protocol::chain::proposer::Proposer;
 use quorate_protocol::chain::{Ballot, ChainRequest};
 use quorate_protocol::machine::{Drawn, Effect, Input};
 use quorate_protocol::record::Role;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::{Defect, Siblings};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use smallvec::SmallVec;
 
@@ -59,7 +60,7 @@ pub(super) fn ask<K, C, D: Driver<K, C>, A>(
             }
             Err(refusal) => ready.push(Input::MintRefused(refusal)),
         },
-        Effect::KeepHint { target, delta, only_copy } => match driver.write_hint(task, target, delta, only_copy) {
+        Effect::KeepHint { target, delta, only_copy } => match keep_hint(driver, task, target, delta, only_copy) {
             // In this order: a node that leaves looks for hints after it has heard of that.
             Some(_) if only_copy && driver.is_going() && !driver.options().has(Defect::LeaverCountsHints) => {
                 ready.push(Input::HintRefused(target));
@@ -72,6 +73,22 @@ pub(super) fn ask<K, C, D: Driver<K, C>, A>(
         Effect::Finish(answer) => return Some(answer),
     }
     None
+}
+
+/// Writes a hint, unless too much is kept for its target.
+pub(super) fn keep_hint<K, C, D: Driver<K, C>>(
+    driver: &mut D,
+    task: &Task<K, D::Watch>,
+    target: NodeId,
+    delta: Siblings,
+    only_copy: bool,
+) -> Option<WriteSeq> {
+    let (bucket, key) = driver.name(&task.key);
+    let hint = Hint { bucket, key, delta, epoch: task.place.partition.epoch, kept_ms: driver.now_ms(), only_copy };
+    let (load, limits) = driver.hint_load(target);
+    let written = if limits.admit(load, hint.bytes()) { driver.write_hint(target, hint) } else { None };
+    driver.hinted(task, target, written.is_some());
+    written
 }
 
 /// Those of a key's homes that cannot be reached.
@@ -105,6 +122,6 @@ fn send<K, C, D: Driver<K, C>>(driver: &mut D, task: &mut Task<K, D::Watch>, to:
 fn drawn<K, C, D: Driver<K, C>>(driver: &mut D, epoch: RingEpoch, seen: Ballot) -> Input {
     let drawn = driver.ballots().fresh_two(epoch, seen);
     drawn.map_or(Input::BallotRefused, |(ballot, next)| {
-        Input::Drawn(Drawn { now_ms: driver.now_ms(), ballot, next, hlc: driver.stamp() })
+        Input::Drawn(Drawn { now_ms: driver.earliest_ms(), ballot, next, hlc: driver.stamp() })
     })
 }

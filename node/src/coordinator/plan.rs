@@ -52,7 +52,7 @@ pub(super) fn plan<K, C, D: Driver<K, C>>(
                 seen: seen.clone(),
                 repair_behind: !is_linearizable && spares_some && driver.repairs_behind(),
                 hedge_after_micros: patience.hedge_after,
-                now_ms: driver.now_ms(),
+                now_ms: driver.earliest_ms(),
                 deadline: request.deadline,
                 options,
             };
@@ -98,7 +98,7 @@ fn mint<K, C>(
     match what {
         What::Write { seen, body, .. } => Mint { seen: seen.clone(), body: body.clone(), ..blind },
         What::Edit { attempt, command, age_ms, .. } => {
-            let (is_retry, now_ms) = (attempt.is_retry(), driver.now_ms());
+            let (is_retry, now_ms) = (attempt.is_retry(), driver.earliest_ms());
             // Two clocks have rounded their milliseconds down.
             let first_try = Hlc::at_ms(hlc.ms().saturating_sub(*age_ms) + 2).min(hlc);
             let edit = Edit { command: command.clone(), is_retry, now_ms, found: Siblings::empty() };

@@ -4,7 +4,8 @@ use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use quorate_protocol::BootId;
+use bytes::Bytes;
+use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
 use quorate_protocol::chain::acceptor::Rejected;
 use quorate_protocol::chain::message::{ChainReply, ChainRequest};
 use quorate_protocol::chain::{Accepted, Ballot, Ballots, Change, Confirmed, Past};
@@ -12,7 +13,7 @@ use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::record::{PartitionRecord, Role, WriteMode};
 use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
-use quorate_protocol::{SealedContext, Siblings};
+use quorate_protocol::{BootId, BucketId, SealedContext};
 use quorate_ring::RingEpoch;
 
 use super::*;
@@ -53,6 +54,15 @@ impl Driver<u8, ()> for Stub {
     }
     fn now_ms(&self) -> u64 {
         1
+    }
+    fn earliest_ms(&self) -> u64 {
+        1
+    }
+    fn hint_load(&self, _: NodeId) -> (HintLoad, HintLimits) {
+        (HintLoad::default(), HintLimits { count_max: 0, bytes_max: 0 })
+    }
+    fn name(&self, key: &u8) -> (BucketId, Bytes) {
+        (BucketId(0), vec![*key].into())
     }
     fn me(&self) -> NodeId {
         NodeId(9)
@@ -126,7 +136,7 @@ impl Driver<u8, ()> for Stub {
             self.prepared.push(ballot);
         }
     }
-    fn write_hint(&mut self, _: &mut Task<u8, ()>, _: NodeId, _: Siblings, _: bool) -> Option<WriteSeq> {
+    fn write_hint(&mut self, _: NodeId, _: Hint) -> Option<WriteSeq> {
         None
     }
     fn after_sync(&mut self, _: &mut Task<u8, ()>, _: WriteSeq, _: AfterSync) -> Option<Input> {

@@ -155,7 +155,7 @@ pub async fn readdress(node: &impl Runtime, target: NodeId) -> Result<(), Refusa
 
 fn hand_to(node: &impl Runtime, heir: NodeId, hint: &Hint) -> Result<(), Refusal> {
     if heir != node.me() {
-        return node.storage().write_hint(heir, hint);
+        return node.storage().write_hint(heir, hint).map(drop);
     }
     let request = ReplicaRequest::Replicate { strict: None, delta: hint.delta.clone() };
     match node.serve(hint.bucket, &hint.key, &request, true).reply {

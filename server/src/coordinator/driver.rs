@@ -8,7 +8,7 @@ use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
 use quorate_node::key::Key;
 use quorate_node::memory::{Budget, Room};
 use quorate_node::replica::{FALLBACK_KEYS_MAX, Minter, Served};
-use quorate_node::runtime::Runtime;
+use quorate_node::runtime::{Runtime, Storage};
 use quorate_node::service::Forward;
 use quorate_node::{AfterSync, Driver, Good, Kind, Location, Outgoing, Patience, Purged, Task, WriteSeq};
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
@@ -21,7 +21,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::Role;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaRequest};
-use quorate_protocol::{Context, Options, SealedContext, Siblings, Tick};
+use quorate_protocol::{BucketId, Context, Options, SealedContext, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 use quorate_rpc::peer::ReplicaCall;
 use smallvec::SmallVec;
@@ -100,26 +100,6 @@ impl<'a> ShardDriver<'a> {
     fn asker(&self, number: u64) -> Asker {
         Asker { node: self.node.shared(), shard: self.shard, number }
     }
-
-    fn hint(&self, task: &Task<Key, Watch>, target: NodeId, delta: Siblings, only_copy: bool) -> Option<WriteSeq> {
-        let hint = Hint {
-            bucket: task.key.bucket().id,
-            key: task.key.name().clone(),
-            delta,
-            epoch: task.place.partition.epoch,
-            kept_ms: self.node.clock.now_ms(),
-            only_copy,
-        };
-        let bytes = Bytes::from(postcard::to_stdvec(&hint).expect("a hint always encodes"));
-        let limits = &self.node.config.hints;
-        let limits =
-            HintLimits { count_max: limits.per_peer_max as u64, bytes_max: limits.per_peer_bytes_max.as_u64() };
-        let stats = self.node.store.hint_stats(target);
-        if !limits.admit(HintLoad { count: stats.count as u64, bytes: stats.bytes }, bytes.len() as u64) {
-            return None;
-        }
-        self.node.store.keep_hint(target, bytes).ok()
-    }
 }
 
 impl Driver<Key, Caller> for ShardDriver<'_> {
@@ -130,6 +110,10 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
     }
 
     fn now_ms(&self) -> u64 {
+        self.node.clock.now_ms()
+    }
+
+    fn earliest_ms(&self) -> u64 {
         self.node.clock.earliest_ms()
     }
 
@@ -149,6 +133,16 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
 
     fn memory(&self) -> &Budget {
         &self.node.memory
+    }
+
+    fn hint_load(&self, target: NodeId) -> (HintLoad, HintLimits) {
+        let hints = &self.node.config.hints;
+        let limits = HintLimits { count_max: hints.per_peer_max as u64, bytes_max: hints.per_peer_bytes_max.as_u64() };
+        (self.node.store.hint_load(target), limits)
+    }
+
+    fn name(&self, key: &Key) -> (BucketId, Bytes) {
+        (key.bucket().id, key.name().clone())
     }
 
     fn place(&self, key: &Key) -> Location {
@@ -229,19 +223,8 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         Ok((minted, after))
     }
 
-    fn write_hint(
-        &mut self,
-        task: &mut Task<Key, Watch>,
-        target: NodeId,
-        delta: Siblings,
-        only_copy: bool,
-    ) -> Option<WriteSeq> {
-        let written = self.hint(task, target, delta, only_copy);
-        match written {
-            Some(_) => self.node.metrics.hint_stored(task.level),
-            None => self.node.hints_dropped(target, Dropped::Full, 1),
-        }
-        written
+    fn write_hint(&mut self, target: NodeId, hint: Hint) -> Option<WriteSeq> {
+        self.node.store.write_hint(target, &hint).ok()
     }
 
     fn after_sync(&mut self, task: &mut Task<Key, Watch>, seq: WriteSeq, then: AfterSync) -> Option<Input> {
@@ -300,6 +283,14 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
     fn asks(&mut self, task: &mut Task<Key, Watch>, _: Option<&Proposer>, to: NodeId, request: &ReplicaRequest) {
         if matches!(task.kind, Kind::Read | Kind::Look) {
             task.watch.repairs.sent(task.level, to, request, &self.node.metrics);
+        }
+    }
+
+    fn hinted(&mut self, task: &Task<Key, Watch>, target: NodeId, is_written: bool) {
+        if is_written {
+            self.node.metrics.hint_stored(task.level);
+        } else {
+            self.node.hints_dropped(target, Dropped::Full, 1);
         }
     }
 

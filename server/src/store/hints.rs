@@ -10,13 +10,14 @@
 //! start, which removes the file.
 //!
 //! How many hints a target has, and how large they are, is kept in memory so that the caller can set limits:
-//! [`HintStats`] counts a hint from the call that keeps it to the write that removes it.
+//! [`HintLoad`] counts a hint from the call that keeps it to the write that removes it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_anti_entropy::HintLoad;
 use quorate_node::WriteSeq;
 use quorate_protocol::BucketId;
 use quorate_ring::{NodeId, Partitions, Slot, slot_of};
@@ -33,15 +34,6 @@ const ENTRY_KEY_BYTES: usize = 16;
 /// Bytes after which a page of hints is closed; the hint that reaches it still belongs to it. A page is held in memory
 /// until it is delivered, one for each peer.
 const PAGE_BYTES: usize = 4 << 20;
-
-/// What is kept for one node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HintStats {
-    /// Number of hints.
-    pub count: usize,
-    /// Bytes of the hints themselves.
-    pub bytes: u64,
-}
 
 /// What is kept of one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -149,7 +141,7 @@ impl Hints {
         }
     }
 
-    pub(super) fn stats(&self, target: NodeId) -> HintStats {
+    pub(super) fn stats(&self, target: NodeId) -> HintLoad {
         let index = self.0.lock();
         index.targets.get(&target).map(Target::stats).unwrap_or_default()
     }
@@ -174,15 +166,15 @@ impl Hints {
         all
     }
 
-    pub(super) fn all_stats(&self) -> BTreeMap<NodeId, HintStats> {
+    pub(super) fn all_stats(&self) -> BTreeMap<NodeId, HintLoad> {
         let index = self.0.lock();
         index.targets.iter().map(|(target, held)| (*target, held.stats())).collect()
     }
 }
 
 impl Target {
-    fn stats(&self) -> HintStats {
-        HintStats { count: self.hints.len(), bytes: self.bytes }
+    fn stats(&self) -> HintLoad {
+        HintLoad { count: self.hints.len() as u64, bytes: self.bytes }
     }
 }
 

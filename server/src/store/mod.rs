@@ -82,6 +82,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::histogram::Histogram;
+use quorate_anti_entropy::HintLoad;
 use quorate_anti_entropy::{Difference, Trees};
 use quorate_node::layout::Layout;
 use quorate_node::range::HeldPage;
@@ -103,7 +104,7 @@ pub use commit::Counters;
 pub use directory::{Expected, Init};
 pub use engine::{PROPERTIES, Property};
 pub use error::StoreError;
-pub use hints::{HintStats, PartitionHints};
+pub use hints::PartitionHints;
 pub use identity::{FORMAT, IdentityError, Nonce};
 pub use memory::MemoryDisk;
 pub use open_error::OpenError;
@@ -548,7 +549,7 @@ impl Store {
         self.queued(self.shared.peers.write_back(&self.shared.queue))
     }
 
-    /// Keeps a hint for `target`. How many there may be is the caller's to decide, see [`Store::hint_stats`].
+    /// Keeps a hint for `target`. How many there may be is the caller's to decide, see [`Store::hint_load`].
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: it is not kept.
@@ -581,7 +582,7 @@ impl Store {
 
     /// What is kept for `target`, including hints on their way to the disk.
     #[must_use]
-    pub fn hint_stats(&self, target: NodeId) -> HintStats {
+    pub fn hint_load(&self, target: NodeId) -> HintLoad {
         self.shared.hints.stats(target)
     }
 
@@ -593,7 +594,7 @@ impl Store {
 
     /// What is kept for every node that anything is kept for.
     #[must_use]
-    pub fn all_hint_stats(&self) -> BTreeMap<NodeId, HintStats> {
+    pub fn hint_loads(&self) -> BTreeMap<NodeId, HintLoad> {
         self.shared.hints.all_stats()
     }
 

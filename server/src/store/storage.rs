@@ -56,7 +56,7 @@ impl Storage for Store {
     }
 
     fn hint_targets(&self) -> Vec<NodeId> {
-        self.all_hint_stats().into_iter().filter(|(_, hints)| hints.count > 0).map(|(target, _)| target).collect()
+        self.hint_loads().into_iter().filter(|(_, hints)| hints.count > 0).map(|(target, _)| target).collect()
     }
 
     fn load_hints(&self, peer: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)> {
@@ -70,8 +70,8 @@ impl Storage for Store {
         page.unwrap_or_default().into_iter().map(|(seq, bytes)| (seq, found(&bytes))).collect()
     }
 
-    fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<(), Refusal> {
-        Ok(self.keep_hint(target, encode(hint)).map(drop)?)
+    fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<WriteSeq, Refusal> {
+        Ok(self.keep_hint(target, encode(hint))?)
     }
 
     fn remove_hint(&self, target: NodeId, seq: u64) -> Result<(), Refusal> {

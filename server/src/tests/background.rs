@@ -17,8 +17,8 @@ async fn among_the_silent() -> TestNode {
     n1
 }
 
-fn hints(n1: &TestNode) -> (usize, usize) {
-    let kept_for = |peer| n1.node.store.hint_stats(peer).count;
+fn hints(n1: &TestNode) -> (u64, u64) {
+    let kept_for = |peer| n1.node.store.hint_load(peer).count;
     (kept_for(N2), kept_for(N3))
 }
 

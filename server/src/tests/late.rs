@@ -94,7 +94,7 @@ async fn a_fallback_refuses_a_blind_write_that_comes_too_late() {
     let request = WriteRequest { key: key_away_from(&n1), ..put("k", "v", Level::Any) };
     let refused = write(&*n1.node, due(&n1, request.clone(), -1)).await.map_err(told);
     assert_eq!(refused.err(), Some(too_late()));
-    assert!(n1.node.store.all_hint_stats().is_empty(), "nothing is kept of it");
+    assert!(n1.node.store.hint_loads().is_empty(), "nothing is kept of it");
     write(&*n1.node, due(&n1, request, 20_000_000)).await.expect("three hints hold it");
 }
 

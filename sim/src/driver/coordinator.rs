@@ -3,8 +3,9 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::channel::oneshot;
-use quorate_anti_entropy::{Hint, HintLimits};
+use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
 use quorate_node::memory::Budget;
 use quorate_node::replica::Served;
 use quorate_node::{
@@ -19,7 +20,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::Role;
 use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
-use quorate_protocol::{Context, Options, SealedContext, Siblings, Tick};
+use quorate_protocol::{BucketId, Context, Options, SealedContext, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 use smallvec::SmallVec;
 
@@ -113,6 +114,10 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
     }
 
     fn now_ms(&self) -> u64 {
+        self.node.now_ms(self.env)
+    }
+
+    fn earliest_ms(&self) -> u64 {
         self.node.earliest_ms(self.env)
     }
 
@@ -131,6 +136,17 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
             hint_after: node.hint_after_micros,
             resend_after: node.resend_micros,
         }
+    }
+
+    /// Only their number is bounded here: all hints of a run are small.
+    fn hint_load(&self, target: NodeId) -> (HintLoad, HintLimits) {
+        let limits = HintLimits { count_max: self.env.options.node.hints_max, bytes_max: u64::MAX };
+        (self.node.disk.current().hint_load(target), limits)
+    }
+
+    fn name(&self, key: &Key) -> (BucketId, Bytes) {
+        let stored = key.stored();
+        (stored.bucket(), Bytes::copy_from_slice(stored.key()))
     }
 
     fn place(&self, key: &Key) -> Location {
@@ -234,24 +250,9 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         self.node.send(self.env, Address::Node(to), Payload::Replica { ticket, key: task.key, deadline, request });
     }
 
-    fn write_hint(
-        &mut self,
-        task: &mut Task<Key, Watch>,
-        target: NodeId,
-        delta: Siblings,
-        only_copy: bool,
-    ) -> Option<WriteSeq> {
+    fn write_hint(&mut self, target: NodeId, hint: Hint) -> Option<WriteSeq> {
         let Self { node, env } = self;
-        // Only their number is bounded here: all hints of a run are small.
-        let limits = HintLimits { count_max: env.options.node.hints_max, bytes_max: u64::MAX };
-        if !node.disk.takes_writes() || !limits.admit(node.disk.current().hint_load(target), 0) {
-            // Noted here: the operation may be over before it hears.
-            env.actions.push(Action::Mark(Mark::HintRefused));
-            return None;
-        }
-        let (bucket, key) = (task.key.stored().bucket(), task.key.stored().key().to_vec().into());
-        let hint = Hint { bucket, key, delta, epoch: task.place.partition.epoch, kept_ms: node.now_ms(env), only_copy };
-        let change = Change::Hint(target, node.disk.number_hint(), hint);
+        let change = node.disk.takes_writes().then(|| Change::Hint(target, node.disk.number_hint(), hint))?;
         node.write(env, change);
         Some(node.disk.queue().last())
     }
@@ -284,6 +285,11 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
             let sight = task.watch.basis.proposed(proposer, request);
             self.env.actions.extend(sight.map(|sight| Action::Chain(task.key, sight)));
         }
+    }
+
+    /// Noted here: the operation may be over before it hears.
+    fn hinted(&mut self, _: &Task<Key, Watch>, _: NodeId, is_written: bool) {
+        self.env.actions.extend((!is_written).then_some(Action::Mark(Mark::HintRefused)));
     }
 
     fn begins(&mut self, task: &mut Task<Key, Watch>, proposer: &Proposer, prepared: Option<PreparedBallot>) {

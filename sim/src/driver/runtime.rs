@@ -323,8 +323,9 @@ impl Storage for Handle {
         })
     }
 
-    fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<(), Refusal> {
-        self.write(|node| Change::Hint(target, node.disk.number_hint(), hint.clone()))
+    fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<WriteSeq, Refusal> {
+        self.write(|node| Change::Hint(target, node.disk.number_hint(), hint.clone()))?;
+        Ok(self.last_write())
     }
 
     fn remove_hint(&self, target: NodeId, seq: u64) -> Result<(), Refusal> {

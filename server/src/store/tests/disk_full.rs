@@ -220,7 +220,7 @@ fn everything_queued_behind_a_full_disk_is_refused_together_and_kept() {
         assert!(matches!(commit.wait(), Err(StoreError::DiskFull)));
     }
     assert_eq!((durable_count(&store, "a"), durable_count(&store, "b")), (0, 0));
-    assert_eq!((store.hint_stats(NodeId(5)).count, store.pending().writes), (1, 4));
+    assert_eq!((store.hint_load(NodeId(5)).count, store.pending().writes), (1, 4));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::store::HintStats;
+use quorate_anti_entropy::HintLoad;
 
 const TARGET: NodeId = NodeId(5);
 
@@ -60,7 +60,7 @@ fn a_hint_is_shown_once_durable_and_counted_at_once() {
     let store = stalled(&place, &small());
     let commit = store.put_hint(TARGET, Bytes::from_static(b"hint")).expect("the store takes writes");
     assert!(held(&store, TARGET).is_empty());
-    assert_eq!(store.hint_stats(TARGET), HintStats { count: 1, bytes: 4 });
+    assert_eq!(store.hint_load(TARGET), HintLoad { count: 1, bytes: 4 });
     store.begin().expect("a thread can be started");
     commit.wait().expect("the disk has space");
     assert_eq!(held(&store, TARGET), ["hint"]);
@@ -75,7 +75,7 @@ fn hints_and_their_counts_survive_a_kill_and_numbers_are_not_reused() {
     let killed = place.as_killed();
     let (after, _) = killed.reopen();
     assert_eq!(held(&after, TARGET), ["one", "three"]);
-    assert_eq!(after.hint_stats(TARGET), HintStats { count: 2, bytes: 8 });
+    assert_eq!(after.hint_load(TARGET), HintLoad { count: 2, bytes: 8 });
     put(&after, TARGET, "four");
     assert_eq!(held(&after, TARGET), ["one", "three", "four"]);
 }
@@ -92,8 +92,8 @@ fn removed_hints_are_gone_and_removing_twice_counts_once() {
     store.remove_hints(TARGET, seqs.iter().copied().chain(seqs.iter().copied())).expect("the store takes writes");
     bump(&store, "the write behind them");
     assert_eq!(held(&store, TARGET), ["three"]);
-    assert_eq!(store.hint_stats(TARGET), HintStats { count: 1, bytes: 5 });
-    assert_eq!(store.all_hint_stats().into_iter().collect::<Vec<_>>(), [(TARGET, HintStats { count: 1, bytes: 5 })]);
+    assert_eq!(store.hint_load(TARGET), HintLoad { count: 1, bytes: 5 });
+    assert_eq!(store.hint_loads().into_iter().collect::<Vec<_>>(), [(TARGET, HintLoad { count: 1, bytes: 5 })]);
     store.close().expect("the disk has space");
     drop(store);
     assert_eq!(held(&place.reopen().0, TARGET), ["three"]);

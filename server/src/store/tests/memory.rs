@@ -17,7 +17,7 @@ fn a_disk_in_memory_keeps_what_was_written_from_one_store_to_the_next() {
     let (store, second) = Store::open_in_memory(&disk.clone(), &small()).expect("nobody has it open");
     assert_eq!((first.boot, second.boot), (BootId(1), BootId(2)));
     assert_eq!((first.nonce, second.clean), (second.nonce, false), "it was dropped, not closed");
-    assert_eq!((durable_count(&store, "k"), store.hint_stats(NodeId(9)).count), (2, 1));
+    assert_eq!((durable_count(&store, "k"), store.hint_load(NodeId(9)).count), (2, 1));
     store.close().expect("in memory");
     drop(store);
     assert!(Store::open_in_memory(&disk, &small()).expect("nobody has it open").1.clean);
