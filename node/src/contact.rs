@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use quorate_protocol::Tick;
 use quorate_protocol::level::majority;
+use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, PreferenceList};
 
 use crate::layout::Layout;
@@ -134,6 +135,30 @@ pub fn welcome(layout: &Layout, (me, peer): (NodeId, NodeId), origin: u64) -> Re
         Err(Unwelcome::Former)
     } else {
         (peer != me && layout.members().contains_key(&peer)).then_some(()).ok_or(Unwelcome::Unknown)
+    }
+}
+
+/// How far a node accepts a new run of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acceptance {
+    /// It listens, and tells the peer that it will remember the run.
+    Vouches,
+    /// It listens, and promises nothing.
+    Listens,
+    /// The peer has to come again.
+    Refuses,
+}
+
+impl Acceptance {
+    /// After the attempt to write the run down. A node whose disk is full goes on without: it takes no writes, so it
+    /// acknowledges nothing that rests on this memory.
+    #[must_use]
+    pub fn after(synced: &Result<(), Refusal>) -> Self {
+        match synced {
+            Ok(()) => Self::Vouches,
+            Err(Refusal::DiskFull) => Self::Listens,
+            Err(_) => Self::Refuses,
+        }
     }
 }
 

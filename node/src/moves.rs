@@ -37,8 +37,9 @@ use crate::layout::{Buckets, Group, Layout, Membership, Placed};
 use crate::purged::Purged;
 use quorate_anti_entropy::Hint;
 use quorate_protocol::Options;
+use quorate_protocol::chain::{Ballot, Past};
 use quorate_protocol::defect::Defect;
-use quorate_protocol::record::Role;
+use quorate_protocol::record::{PartitionRecord, Role, WriteMode};
 use quorate_protocol::tally::Needed;
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
@@ -56,10 +57,17 @@ pub fn role(placed: &Placed, node: NodeId) -> Role {
     }
 }
 
-/// The same for its replica, which takes no part in what it is about to drop.
+/// What a node's replica knows of a partition under the layout of `epoch`. It takes no part in what it is about to
+/// drop. The process before it may have promised up to `promise_floor`, for any key.
 #[must_use]
-pub fn acting_role(placed: &Placed, node: NodeId, is_dropping: bool) -> Role {
-    if is_dropping { Role::Stranger } else { role(placed, node) }
+pub fn partition_record(
+    (placed, epoch): (&Placed, RingEpoch),
+    (node, promise_floor): (NodeId, Ballot),
+    write_mode: WriteMode,
+    is_dropping: bool,
+) -> PartitionRecord {
+    let role = if is_dropping { Role::Stranger } else { role(placed, node) };
+    PartitionRecord { epoch, since: placed.since.min(epoch), role, write_mode, past: Past::of(promise_floor) }
 }
 
 /// Whether a node is to take what another one holds of a partition. Nobody takes from a new home while the move

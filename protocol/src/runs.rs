@@ -128,6 +128,14 @@ impl Meeting {
 }
 
 impl Sighting {
+    /// A run of the peer says what it holds. Only the accepted one is listened to.
+    #[inline]
+    pub fn told(&mut self, said: Self) {
+        if said.run == self.run {
+            self.position = self.position.max(said.position);
+        }
+    }
+
     /// Whether the peer comes with a directory that holds all that this node was told of.
     #[must_use]
     pub fn accepts(&self, since: Since, options: Options) -> bool {

@@ -1,11 +1,13 @@
 //! Which process of a node this is, and whether another one is the node it says it is; see [`quorate_protocol::runs`].
 
+use quorate_node::contact::Acceptance;
+use quorate_protocol::replica::Refusal;
 use quorate_protocol::runs::{Asked, RunId, Sighting, Since};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{HelloRefusal, Once, Speaker, Standing};
 
 use crate::node::Node;
-use crate::store::{PeerError, StoreError};
+use crate::store::PeerError;
 
 /// What this node says of itself to a peer that remembers one of its runs.
 pub(crate) fn standing(node: &Node, remembered: Option<RunId>) -> Standing {
@@ -23,8 +25,7 @@ pub(crate) fn speaker(node: &Node) -> Speaker<'_> {
 /// durably remembered, which it is unless the disk is full.
 ///
 /// # Errors
-/// A refusal when the peer's data directory lacks what it had, or when the store cannot remember it now. A node whose
-/// disk is full goes on without: it takes no writes, so it acknowledges nothing that rests on this memory.
+/// A refusal when the peer's data directory lacks what it had, or when the store cannot remember it now.
 pub(crate) async fn accept(
     node: &Node,
     peer: NodeId,
@@ -44,16 +45,11 @@ pub(crate) async fn accept(
     if let Some(peer) = node.peers.peer(peer) {
         peer.met();
     }
-    match stored {
-        Ok(()) => Ok(true),
-        Err(StoreError::DiskFull) => {
-            tracing::debug!(%peer, "peer could not be remembered: the disk is full");
-            Ok(false)
-        }
-        Err(error) => {
-            tracing::debug!(%peer, %error, "peer could not be remembered");
-            Err(HelloRefusal::NotRemembered)
-        }
+    let stored = stored.inspect_err(|error| tracing::debug!(%peer, %error, "peer could not be remembered"));
+    match Acceptance::after(&stored.map_err(Refusal::from)) {
+        Acceptance::Vouches => Ok(true),
+        Acceptance::Listens => Ok(false),
+        Acceptance::Refuses => Err(HelloRefusal::NotRemembered),
     }
 }
 

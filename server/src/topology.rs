@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use quorate_config::Config;
 use quorate_node::layout::{Group, Layout, Placed, possible};
-use quorate_node::moves::{acting_role, role};
+use quorate_node::moves::{partition_record, role};
 use quorate_node::{Location, register};
 use quorate_protocol::BucketId;
 use quorate_protocol::bucket::{BucketProperties, Counts};
-use quorate_protocol::chain::{Ballot, Past};
-use quorate_protocol::record::{PartitionRecord, Role};
+use quorate_protocol::chain::Ballot;
+use quorate_protocol::record::Role;
 use quorate_ring::{NodeId, PartitionId, PlacementError, Ring, RingEpoch, RingSpec};
 use quorate_rpc::kv::Topology;
 
@@ -160,17 +160,12 @@ impl Placement {
     /// The same by a layout that the caller holds.
     pub(crate) fn place_in(&self, map: &Map, bucket: &BucketProperties, partition: PartitionId) -> Option<Location> {
         let placed = map.layout.get(map.layout.group(bucket, partition))?;
+        let (epoch, is_dropping) = (map.layout.epoch(), map.dropping.contains(&(bucket.id, partition)));
         Some(Location {
             homes: placed.homes.clone(),
             siblings_max: bucket.siblings_max,
             may_count: bucket.counts == Counts::Merge,
-            partition: PartitionRecord {
-                epoch: map.layout.epoch(),
-                since: placed.since,
-                role: acting_role(placed, self.me, map.dropping.contains(&(bucket.id, partition))),
-                write_mode: bucket.write_mode,
-                past: Past::of(self.promise_floor),
-            },
+            partition: partition_record((placed, epoch), (self.me, self.promise_floor), bucket.write_mode, is_dropping),
         })
     }
 

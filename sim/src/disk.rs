@@ -162,10 +162,10 @@ impl<W> Disk<W> {
     }
 
     /// Notes what a peer says that it holds. A real node writes that along with something else.
-    pub(crate) fn told(&mut self, peer: NodeId, Sighting { run, position }: Sighting) {
+    pub(crate) fn told(&mut self, peer: NodeId, said: Sighting) {
         for image in [&mut self.durable, &mut self.current] {
-            if let Some(known) = image.node.known.value_mut(&peer).filter(|known| known.run == run) {
-                known.position = known.position.max(position);
+            if let Some(known) = image.node.known.value_mut(&peer) {
+                known.told(said);
             }
         }
     }

@@ -39,7 +39,7 @@ use quorate_node::tasks::{compare, finish, hints, layouts, serve, transactions};
 use quorate_node::watch::Watched;
 use quorate_node::{Clock, Ledger, Moment, Records, WriteSeq, moves};
 use quorate_protocol::chain::message::ChainReply;
-use quorate_protocol::chain::{Ballot, Ballots, Past};
+use quorate_protocol::chain::{Ballot, Ballots};
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::notes::{Mark, Notes};
@@ -451,13 +451,8 @@ impl Node {
 
     fn partition(&self, env: &Env<'_>, key: Key) -> PartitionRecord {
         let is_dropping = self.process.dropping.iter().any(|part| Key::in_part(*part) == key);
-        PartitionRecord {
-            epoch: self.epoch(),
-            since: self.placed(key).since.min(self.epoch()),
-            role: moves::acting_role(self.placed(key), self.id, is_dropping),
-            write_mode: env.options.write_mode(key),
-            past: Past::of(self.process.promise_floor),
-        }
+        let me = (self.id, self.process.promise_floor);
+        moves::partition_record((self.placed(key), self.epoch()), me, env.options.write_mode(key), is_dropping)
     }
 
     fn send(&self, env: &mut Env<'_>, to: Address, payload: Payload) {

@@ -110,10 +110,10 @@ impl Peers {
         Ok(commit)
     }
 
-    /// A run of a peer says what it holds. One that is no longer the accepted one is not listened to.
+    /// A run of a peer says what it holds.
     pub(super) fn told(&self, node: NodeId, run: RunId, position: Position) {
-        if let Some(peer) = self.0.lock().get_mut(&node).filter(|peer| peer.sighting.run == run) {
-            peer.sighting.position = peer.sighting.position.max(position);
+        if let Some(peer) = self.0.lock().get_mut(&node) {
+            peer.sighting.told(Sighting { run, position });
         }
     }
 

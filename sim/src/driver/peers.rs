@@ -3,9 +3,10 @@
 use std::convert::Infallible;
 use std::rc::Rc;
 
-use quorate_node::contact::{self, Contact};
+use quorate_node::contact::{self, Acceptance, Contact};
 use quorate_node::coordinator::NoAnswer;
 use quorate_protocol::machine::Input;
+use quorate_protocol::replica::Refusal;
 use quorate_protocol::runs::{Asked, Meeting, Sighting, Since};
 use quorate_protocol::vouching::Vouching;
 use quorate_ring::NodeId;
@@ -39,16 +40,26 @@ impl Node {
             Meeting::Overtaken | Meeting::Copied => return false,
             Meeting::Known if has_position => self.disk.told(*node, sighting),
             Meeting::Known => {}
-            Meeting::New if self.has_room() => {
-                let told = self.disk.write_synced(Change::Peer(*node, sighting));
-                self.after_sync(env, told);
-                self.send(env, Address::Node(*node), Payload::Vouch);
-            }
-            // Without room it acknowledges no write, so it may go on while this one waits.
-            Meeting::New if self.disk.takes_writes() => self.write(env, Change::Peer(*node, sighting)),
-            Meeting::New => _ = self.disk.write(Change::Peer(*node, sighting)),
+            Meeting::New => match Acceptance::after(&self.remember(env, Change::Peer(*node, sighting))) {
+                Acceptance::Vouches => self.send(env, Address::Node(*node), Payload::Vouch),
+                Acceptance::Listens => {}
+                Acceptance::Refuses => return false,
+            },
         }
         true
+    }
+
+    /// Writes a run of a peer down. On a full disk it waits in the queue.
+    fn remember(&mut self, env: &mut Env<'_>, change: Change) -> Result<(), Refusal> {
+        if self.has_room() {
+            let told = self.disk.write_synced(change);
+            self.after_sync(env, told);
+            return Ok(());
+        }
+        if self.disk.write(change) && self.disk.takes_writes() {
+            self.schedule_sync(env);
+        }
+        Err(Refusal::DiskFull)
     }
 
     /// A peer says which run of this node it has accepted.
