@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`compare`] | takes from peers what this node lacks |
 //! | [`purge`] | removes the records of deleted keys |
+//! | [`scrub`] | finds damaged files, and keeps what can be read of them |
 //! | [`hints`] | delivers hints |
 //! | [`finish`] | decides what dead coordinators left undecided |
 //! | [`layouts`] | agrees on the next layout, puts it in force, drops what lives elsewhere |
@@ -23,6 +24,7 @@ pub mod hints;
 pub mod layouts;
 pub mod purge;
 pub mod scan;
+pub mod scrub;
 pub mod serve;
 pub mod transactions;
 pub mod usage;
@@ -93,6 +95,8 @@ pub struct Tasks {
     meters: Mutex<Meters>,
     /// Of transactions.
     pub transactions: transactions::Transactions,
+    /// Of the search for damaged files.
+    pub scrub: scrub::Scrub,
     moves: Mutex<Moves>,
     undecided: Mutex<Undecided>,
     usage: Mutex<usage::Counts>,
@@ -120,6 +124,7 @@ impl Tasks {
             confirmed: RwLock::default(),
             meters: Mutex::default(),
             transactions: transactions::Transactions::default(),
+            scrub: scrub::Scrub::default(),
             moves: Mutex::default(),
             undecided: Mutex::default(),
             usage: Mutex::default(),
@@ -264,7 +269,7 @@ async fn wait(node: &impl Runtime, event: impl Future<Output = ()>, until: Tick)
 }
 
 /// Rests after work that took so many microseconds, if there are clients who could notice it.
-pub async fn rest(node: &impl Runtime, worked: u64) {
+async fn rest(node: &impl Runtime, worked: u64) {
     let (Tasks { has_served, busy_until, .. }, now) = (node.tasks(), node.now());
     if has_served.swap(false, Ordering::Relaxed) {
         busy_until.store(now.after(BUSY_FOR).0, Ordering::Relaxed);

@@ -188,7 +188,7 @@ fn hint_ms(node: &Node, target: NodeId, after: u64) -> Option<u64> {
     Some(node.clock.now_ms().saturating_sub(hint.kept_ms))
 }
 
-fn ms_since(node: &Node, at: Tick) -> u64 {
+pub(crate) fn ms_since(node: &Node, at: Tick) -> u64 {
     node.clock.tick().since(at) / 1_000
 }
 

@@ -35,7 +35,6 @@ mod peers;
 mod replica;
 mod running;
 mod runtime;
-mod scrub;
 mod seldom;
 mod server;
 mod service;

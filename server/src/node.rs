@@ -30,7 +30,6 @@ use crate::faults::FaultTable;
 use crate::healing::Healing;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
-use crate::scrub::Scrub;
 use crate::seldom::Seldom;
 use crate::store::Store;
 use crate::topology::Placement;
@@ -98,8 +97,6 @@ pub(crate) struct Node {
     pub(crate) layout_changed: watch::Sender<()>,
     /// How far healing has come.
     pub(crate) healing: Healing,
-    /// When it reads everything that it holds.
-    pub(crate) scrub: Scrub,
     /// Set when the node is about to stop: it finishes requests and takes no new ones.
     pub(crate) draining: AtomicBool,
     /// Cancelled when the node stops.

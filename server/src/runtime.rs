@@ -16,6 +16,7 @@ use quorate_node::replica::Served;
 use quorate_node::runtime::{Event, Page, Runtime, StoredPart, Walk};
 use quorate_node::service::{self, Share};
 use quorate_node::tasks::layouts::{self, LearnError};
+use quorate_node::tasks::scrub::{self, Files};
 use quorate_node::tasks::{Tasks, Timing, compare, finish, hints, transactions, usage};
 use quorate_node::{Good, Request, StorageKey};
 use quorate_protocol::outcome::Failure;
@@ -68,6 +69,8 @@ impl Node {
         self.spawn(|node| async move { hints::keep_readdressing(&*node).await });
         self.spawn(|node| async move { layouts::run(&*node).await });
         self.spawn(|node| async move { layouts::keep_dropping(&*node).await });
+        self.spawn(|node| async move { scrub::run(&*node).await });
+        self.spawn(|node| async move { scrub::mend(&*node).await });
     }
 
     /// Runs a task until the node stops.
@@ -285,11 +288,36 @@ impl Runtime for Node {
 
     async fn drop_parts(&self, parts: &[StoredPart]) -> Result<(), Refusal> {
         self.store.begin_anew(parts)?.await?;
-        Ok(self.store.remove_damaged(&self.layout().parts())?.await?)
+        self.remove_damaged().await
     }
 
     async fn reclaim(&self) {
         // If that fails, every write does, and says so.
         let _ = self.blocking(Store::reclaim).await;
+    }
+}
+
+impl Files for Node {
+    fn forget_blocks(&self) {
+        self.store.forget_blocks();
+    }
+
+    async fn prepare_next_start(&self) {
+        match self.blocking(Store::prepare_next_start).await {
+            Ok(commit) => drop(commit.await),
+            Err(error) => tracing::warn!(%error, "a damaged file is not replaced yet"),
+        }
+    }
+
+    fn has_damage(&self) -> bool {
+        self.store.has_damage()
+    }
+
+    async fn rewrite(&self, part: StoredPart) -> Result<(), Refusal> {
+        Ok(self.blocking(move |store| store.rewrite(part)).await?)
+    }
+
+    async fn remove_damaged(&self) -> Result<(), Refusal> {
+        Ok(self.store.remove_damaged(&self.layout().parts())?.await?)
     }
 }

@@ -48,12 +48,11 @@ use crate::metrics::Metrics;
 use crate::node::{Inspections, Node, WALKS_MAX};
 use crate::peers::Peers;
 use crate::running::Running;
-use crate::scrub::Scrub;
 use crate::seldom::Seldom;
 use crate::store::{Expected, Init, MemoryDisk, OpenError, Opened, Store, StoreError, StoreOptions};
 use crate::topology::Placement;
 use crate::vouching::Vouching;
-use crate::{accept, http, join, layout, runtime, scrub, vouching, write_back};
+use crate::{accept, http, join, layout, runtime, vouching, write_back};
 
 /// How often it is written down what peers say that they hold.
 const REMEMBER_EVERY: Duration = Duration::from_secs(1);
@@ -214,8 +213,6 @@ async fn start_node(
     }
     tokio::spawn(accept::run(Arc::clone(&node), listener));
     node.start_tasks();
-    node.spawn(scrub::run);
-    node.spawn(scrub::mend);
     node.spawn(write_back::run);
     let (id, boot) = (node.me(), node.boot.0);
     tracing::info!(node = %id, boot, address, metrics_address, "node is listening");
@@ -312,7 +309,6 @@ pub(crate) fn open(
         ballots: parking_lot::Mutex::new(opened.last.ballots(config.node.id, protocol)),
         tasks: Tasks::new(runtime::timing(&config, protocol)),
         layout_changed: watch::Sender::default(),
-        scrub: Scrub::default(),
         healing: Healing::default(),
         draining: AtomicBool::new(false),
         stopping,

@@ -170,7 +170,7 @@ impl KeyValue for KvService {
     }
 
     async fn scrub(self, _: Context) {
-        self.act("scrub", |node| node.scrub.begin()).await;
+        self.act("scrub", |node| node.tasks.scrub.now.raise()).await;
     }
 
     async fn layout(self, _: Context) -> Option<Arc<Layout>> {
@@ -240,6 +240,6 @@ fn status(node: &Node) -> Status {
         moved,
         moved_in_ms,
         unreadable: quorate_node::tasks::compare::unreadable(node),
-        scrubbed_ms: node.scrub.ago().map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+        scrubbed_ms: node.tasks.scrub.began().map(|began| healing::ms_since(node, began)),
     }
 }
