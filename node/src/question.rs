@@ -212,6 +212,8 @@ pub struct PurgedKeys {
 #[cfg(test)]
 mod tests {
     use postcard::from_bytes as decode;
+    use quorate_protocol::chain::ChainState;
+    use quorate_protocol::outcome::Outcome;
 
     use super::*;
 
@@ -229,5 +231,13 @@ mod tests {
     fn a_message_of_too_many_requests_does_not_decode() {
         assert_eq!(decode::<Calls>(&message(CALLS_MAX)).expect("as many as allowed").0.len(), CALLS_MAX);
         assert!(decode::<Calls>(&message(CALLS_MAX + 1)).is_err());
+    }
+
+    #[test]
+    fn a_vote_that_finds_no_memory_does_not_pass_for_refused() {
+        let mut answer = Answer::Proposed(Box::new(Ok(Said::found(ChainState::default()))));
+        answer.shed();
+        let Answer::Proposed(said) = answer else { panic!("{answer:?} says that nothing was done") };
+        assert_eq!(said.expect_err("it is small now").outcome, Outcome::Unknown);
     }
 }

@@ -403,7 +403,7 @@ fn a_damaged_table_file_of_hints_is_removed_by_the_next_start() {
     for kept in 1..=2 {
         let (store, _) = place.reopen();
         put(&store, 100 + kept);
-        assert_eq!(store.hint_load(TARGET).count as u64, kept, "all others are lost");
+        assert_eq!(store.hint_load(TARGET).count, kept, "all others are lost");
         assert_eq!(store.hints(TARGET, 0, 100).expect("readable").len() as u64, kept);
         assert_eq!(counts(&store, OTHERS[0]), vec![1; KEYS]);
         stop(store);
