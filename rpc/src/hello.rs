@@ -31,7 +31,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::codec;
 use crate::login::{Login, LoginRefusal};
 use crate::proof::{PeerKey, Proof, Side};
-use crate::tls::TlsTrouble;
+use crate::tls::{HANDSHAKE, HANDSHAKE_FAILURE, TlsTrouble};
 
 /// The first bytes of every connection, in both directions.
 pub const MAGIC: [u8; 4] = *b"QRTE";
@@ -257,6 +257,9 @@ pub enum HelloError {
     /// The other side does not speak this protocol at all.
     #[error("the other side does not speak the quorate protocol")]
     NotOurProtocol,
+    /// The other side has begun a TLS handshake.
+    #[error("the other side speaks TLS, and this side has no `tls.directory`")]
+    SpeaksTls,
     /// The other side speaks another version.
     #[error("the other side speaks protocol version {theirs}, this side {PROTOCOL_VERSION}")]
     OtherVersion {
@@ -421,7 +424,7 @@ pub async fn answer_node<S: AsyncWriteExt + Unpin>(
     send(stream, &NodeWelcome { answer, proof }).await
 }
 
-/// Reads the caller's hello. When its version is another one, the refusal has already been sent.
+/// Reads the caller's hello. When it speaks another version, or TLS, the refusal has already been sent.
 ///
 /// # Errors
 /// [`HelloError`] when the bytes are no hello of this version.
@@ -432,6 +435,9 @@ where
     let received = receive(stream).await;
     if matches!(received, Err(HelloError::OtherVersion { .. })) {
         answer(stream, &HelloReply::Refused(HelloRefusal::Version { theirs: PROTOCOL_VERSION })).await?;
+    } else if matches!(received, Err(HelloError::SpeaksTls)) {
+        stream.write_all(&HANDSHAKE_FAILURE).await?;
+        stream.flush().await?;
     }
     received
 }
@@ -462,7 +468,7 @@ async fn receive<S: AsyncReadExt + Unpin, T: DeserializeOwned>(stream: &mut S) -
     let mut magic = [0; 4];
     stream.read_exact(&mut magic).await?;
     if magic != MAGIC {
-        return Err(HelloError::NotOurProtocol);
+        return Err(if magic[0] == HANDSHAKE { HelloError::SpeaksTls } else { HelloError::NotOurProtocol });
     }
     let version = stream.read_u16().await?;
     let length = stream.read_u16().await?;

@@ -44,7 +44,11 @@ pub const BACKDATED_S: u64 = 60;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The first byte of every TLS connection.
-const HANDSHAKE: u8 = 0x16;
+pub(crate) const HANDSHAKE: u8 = 0x16;
+
+/// What a node without TLS answers to that: the fatal alert `handshake_failure` (RFC 8446 §6). If it only hung up, the
+/// caller could not tell it from a node that has died.
+pub(crate) const HANDSHAKE_FAILURE: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 40];
 
 /// Where certificates are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -201,8 +205,7 @@ impl Network for Tls {
             let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
             let stream = self.network.connect(address).await?;
             let stream = TlsConnector::from(self.current().client).connect(name, stream).await;
-            let stream =
-                stream.map_err(|error| io::Error::other(TlsTrouble::of(&error).unwrap_or(TlsTrouble::Handshake)))?;
+            let stream = stream.map_err(|error| TlsTrouble::of(&error).map_or(error, io::Error::other))?;
             Ok(Box::new(stream) as Stream)
         })
     }

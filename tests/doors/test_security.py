@@ -88,6 +88,21 @@ def test_every_port_speaks_tls_13_only(shop):
     assert requests.get(f"http://{shop.host()}:8400/v1/kv/default/a").text == "this node speaks TLS only: use https\n"
 
 
+def test_a_handshake_that_is_cut_off_is_told_from_a_node_without_tls(shop, tmp_path):
+    def hang_up():
+        with contextlib.suppress(OSError):
+            while True:
+                dying.accept()[0].close()
+
+    with socket.create_server((shop.host(9), 7400)) as dying:
+        threading.Thread(target=hang_up, daemon=True).start()
+        assert "TLS" not in shop.run("get", "a", node=9, code=6)
+        dying.shutdown(socket.SHUT_RDWR)
+    with Nodes(tmp_path, tls=False) as plain:
+        assert "must speak TLS" in plain.run("get", "a", login={"AUTHORITY": shop.authority}, node=1, code=10)
+        eventually(lambda: "the other side speaks TLS" in plain.log())
+
+
 def test_who_is_not_let_in_is_told_why_and_counted(shop):
     login, trusting = shop.user("late", "read:*"), {"AUTHORITY": shop.authority}
     shop.run("cert", "late", "--days", "0")
