@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_protocol::chain::{self, Function};
 use quorate_protocol::log::LogChange;
-use quorate_protocol::outcome::{Reason, Receipt};
+use quorate_protocol::outcome::Receipt;
 use quorate_protocol::{Access, Body, Level, OpId};
 use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed as Became};
 
@@ -200,7 +200,9 @@ impl<T> Change<T> {
     async fn run(self) -> Result<Changed<T>, Error> {
         let Self { target, verb, change, ttl, read } = self;
         let budget = target.inner.clock.budget(target.settings.deadline);
-        let ttl_ms = check(&change)
+        let ttl_ms = change
+            .values()
+            .try_for_each(check_value)
             .and_then(|()| ttl.map(ttl_ms).transpose())
             .map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
@@ -282,19 +284,6 @@ impl Change<u64> {
 fn number<N: std::str::FromStr>(reply: &ChangeReply) -> Option<N> {
     let Became::Applied { result: Some(result) } = &reply.changed else { return None };
     std::str::from_utf8(result).ok()?.parse().ok()
-}
-
-/// Refuses values that no node would take.
-fn check(change: &chain::Change) -> Result<(), Reason> {
-    if let chain::Change::Cas { expect: chain::Expect::Value(value), .. }
-    | chain::Change::Modify(Function::Append(value)) = change
-    {
-        check_value(value)?;
-    }
-    match change {
-        chain::Change::Cas { body, .. } => body.value().map_or(Ok(()), check_value),
-        _ => Ok(()),
-    }
 }
 
 impl<T: Send + 'static> IntoFuture for Change<T> {
