@@ -6,7 +6,7 @@
 //! | answer | waits for |
 //! |---|---|
 //! | a state, shown to an eventual read | nothing: it is durable. If more was learnt since, the write of that |
-//! | *stored* | the write, unless the bucket gave that up for its weak levels |
+//! | *stored* | the write, unless the bucket gave that up for its weak levels; a hint waits in any bucket |
 //! | *promised*, *accepted* | the key's last write: the answer shows it |
 //! | a view, a rejection, *learned* | nothing: nobody counts on them |
 
@@ -335,12 +335,10 @@ impl Records {
         if minter.role == Role::Stranger {
             return self.mint_as_fallback(host, key, minter, write, is_late, notes).map(|minted| (minted, None));
         }
-        let syncs = minter.level.is_strict() || minter.syncs_weak;
+        let waits = stored_waits(minter.level.is_strict(), minter.syncs_weak, options);
         let transition = |record: &mut KeyRecord, host: &mut H| minter.mint(host, record, write, is_late, notes);
         match self.change(host, key, Keeping::OnDisk, options, transition) {
-            Ok((minted, after)) => {
-                Ok((minted?, after.filter(|_| syncs && !options.has(Defect::UnsyncedWriteAcknowledged))))
-            }
+            Ok((minted, after)) => Ok((minted?, after.filter(|_| waits))),
             Err(error) => self.mint_in_vain(host, key, minter, write, H::refusal(&error)),
         }
     }
@@ -398,13 +396,18 @@ pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
     }
 }
 
+/// Whether *stored* waits for its write, at the coordinator and at any other replica.
+fn stored_waits(is_strict: bool, syncs_weak: bool, options: Options) -> bool {
+    (is_strict || syncs_weak) && !options.has(Defect::UnsyncedWriteAcknowledged)
+}
+
 /// Whether a reply says something that must be durable.
 fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Terms) -> bool {
     let says_so = match reply {
         ReplicaReply::State { .. } => true,
         ReplicaReply::Stored => {
             let is_strict = matches!(request, ReplicaRequest::Replicate { strict: Some(_), .. });
-            is_strict || terms.is_hint || terms.syncs_weak
+            return stored_waits(is_strict || terms.is_hint, terms.syncs_weak, terms.options);
         }
         ReplicaReply::Chain(reply) => match **reply {
             ChainReply::Accepted { .. } => true,
