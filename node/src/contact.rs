@@ -14,10 +14,8 @@ use std::collections::BTreeSet;
 
 use quorate_protocol::Tick;
 use quorate_protocol::level::majority;
-use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, PreferenceList};
 
-use crate::layout::Layout;
 use crate::tasks::Signal;
 
 /// Silence, in time-outs, after which a connection is given up and made anew. When a partition ends, TCP may stay
@@ -110,55 +108,6 @@ impl Contact {
     #[must_use]
     pub fn is_made_up(&self) -> bool {
         self.compared_at().is_some()
-    }
-}
-
-/// Why a node does not listen to another one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unwelcome {
-    /// Its cluster was founded with other members, partitions or buckets.
-    OtherCluster,
-    /// It is no member, or this node has not heard of that yet. It may come again.
-    Unknown,
-    /// It is no member any more. When it is told so, it stops serving.
-    Former,
-}
-
-/// Whether to listen to a peer whose layouts have this [`Layout::origin`].
-///
-/// # Errors
-/// Why not.
-pub fn welcome(layout: &Layout, (me, peer): (NodeId, NodeId), origin: u64) -> Result<(), Unwelcome> {
-    if origin != layout.origin() {
-        Err(Unwelcome::OtherCluster)
-    } else if layout.is_former_member(peer) {
-        Err(Unwelcome::Former)
-    } else {
-        (peer != me && layout.members().contains_key(&peer)).then_some(()).ok_or(Unwelcome::Unknown)
-    }
-}
-
-/// How far a node accepts a new run of a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acceptance {
-    /// It listens, and tells the peer that it will remember the run.
-    Vouches,
-    /// It listens, and promises nothing.
-    Listens,
-    /// The peer has to come again.
-    Refuses,
-}
-
-impl Acceptance {
-    /// After the attempt to write the run down. A node whose disk is full goes on without: it takes no writes, so it
-    /// acknowledges nothing that rests on this memory.
-    #[must_use]
-    pub fn after(synced: &Result<(), Refusal>) -> Self {
-        match synced {
-            Ok(()) => Self::Vouches,
-            Err(Refusal::DiskFull) => Self::Listens,
-            Err(_) => Self::Refuses,
-        }
     }
 }
 

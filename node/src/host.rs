@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 
+use quorate_anti_entropy::Difference;
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{KeyEpoch, KeyRecord};
@@ -30,16 +31,16 @@ pub trait Host {
     /// It cannot be read.
     fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), Self::Error>;
 
-    /// Writes a record in place of the key's last one, which was `before`. Returns before it is durable, with the bytes
-    /// that it takes. The node's hash trees follow.
+    /// Writes a record in place of the key's last one. Returns before it is durable, with the bytes that it takes.
+    /// The node's hash trees change by the `difference`.
     ///
     /// # Errors
     /// Nothing was written.
     fn write(
         &mut self,
         key: &StorageKey,
-        before: &KeyRecord,
         record: &KeyRecord,
+        difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), Self::Error>;
 
     /// Readers may find something new of a key, which is not on its way to the disk.

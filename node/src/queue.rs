@@ -28,6 +28,24 @@ pub struct Queue<C, W> {
     options: Options,
 }
 
+/// What a write is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// What this node holds.
+    Own,
+    /// What a peer has said of itself.
+    Peer,
+}
+
+impl Subject {
+    /// Whether the write moves the position that peers are told. What they say does not: they would write down in turn
+    /// that this was written, and so on for ever.
+    #[must_use]
+    pub fn moves_position(self) -> bool {
+        self == Self::Own
+    }
+}
+
 impl<C, W> Queue<C, W> {
     /// An empty queue to a disk with room.
     #[must_use]
@@ -40,6 +58,12 @@ impl<C, W> Queue<C, W> {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.is_full
+    }
+
+    /// Whether a write may be queued. The run of a peer waits for room, so that its earlier runs are refused meanwhile.
+    #[must_use]
+    pub fn takes(&self, subject: Subject) -> bool {
+        !self.is_full || subject == Subject::Peer
     }
 
     /// The last write that was queued.

@@ -22,6 +22,7 @@ mod slots;
 
 use std::sync::Arc;
 
+use quorate_anti_entropy::Difference;
 use quorate_protocol::chain::volatile::Volatile;
 use quorate_protocol::chain::{Accepted, Ballot, Past};
 use quorate_protocol::{BucketId, Context, Defect, KeyRecord, Options};
@@ -114,7 +115,7 @@ impl Records {
                     return Ok((result, on_its_way));
                 }
             }
-            let (seq, bytes) = host.write(key, stored, &record)?;
+            let (seq, bytes) = host.write(key, &record, Difference::between(key.key(), stored, &record, options))?;
             if options.has(Defect::ChangeToldEarly) {
                 host.shows(key);
             }

@@ -22,6 +22,7 @@
 use std::io;
 
 use quorate_node::access::UserName;
+use quorate_node::hello::Unwelcome;
 use quorate_protocol::runs::{Position, RunId, Since};
 use quorate_ring::NodeId;
 use serde::de::DeserializeOwned;
@@ -243,6 +244,20 @@ pub enum HelloRefusal {
     /// The caller has not shown who it is.
     #[error(transparent)]
     Login(LoginRefusal),
+}
+
+impl HelloRefusal {
+    /// What a node is told that is unwelcome.
+    #[must_use]
+    pub fn of(node: NodeId, why: Unwelcome) -> Self {
+        match why {
+            Unwelcome::OtherCluster => Self::OtherTopology,
+            Unwelcome::Unknown => Self::UnknownNode { node },
+            Unwelcome::Former => Self::FormerMember { node },
+            Unwelcome::Copied => Self::Copied { node },
+            Unwelcome::NotRemembered => Self::NotRemembered,
+        }
+    }
 }
 
 /// A connection could not be begun.

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use quorate_node::access::{Credential, Principal, Right};
-use quorate_node::contact::{self, Unwelcome};
+use quorate_node::access::{Credential, Principal};
 use quorate_node::guests::{Full, Guest};
+use quorate_node::hello;
+use quorate_node::service::guard::NodeCall;
 use quorate_protocol::runs::RunId;
 use quorate_ring::NodeId;
 use quorate_rpc::admin::Admin;
@@ -182,11 +183,8 @@ async fn identify(node: &Node, hello: &Hello, shown: Principal, visit: &Visit) -
 
 /// Whether somebody may have a connection of this class at present.
 fn may_stay(node: &Node, class: Class, principal: &Principal) -> bool {
-    let (layout, now_s) = (node.placement.layout(), node.now_s());
-    match class {
-        Class::Admin => principal.may(&layout, now_s, (Right::Admin, None, b"")).is_ok(),
-        _ => principal.logged_in(&layout, now_s).is_ok(),
-    }
+    let call = if class == Class::Admin { NodeCall::Faults } else { NodeCall::Connect };
+    call.check(principal, &node.placement.layout(), node.now_s()).is_ok()
 }
 
 /// Waits until a login does not count any more. Its client then connects again, perhaps with a newer certificate.
@@ -247,11 +245,8 @@ async fn greet_node(
 }
 
 fn welcome(node: &Node, hello: &Hello, from: NodeId) -> Result<(), HelloRefusal> {
-    contact::welcome(&node.placement.layout(), (node.me(), from), hello.topology).map_err(|unwelcome| match unwelcome {
-        Unwelcome::OtherCluster => HelloRefusal::OtherTopology,
-        Unwelcome::Unknown => HelloRefusal::UnknownNode { node: from },
-        Unwelcome::Former => HelloRefusal::FormerMember { node: from },
-    })
+    hello::welcome(&node.placement.layout(), (node.me(), from), hello.topology)
+        .map_err(|why| HelloRefusal::of(from, why))
 }
 
 /// Refuses a hello that is not for this node; otherwise says which node it claims to be from, if any.

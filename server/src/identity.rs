@@ -1,6 +1,6 @@
 //! Which process of a node this is, and whether another one is the node it says it is; see [`quorate_protocol::runs`].
 
-use quorate_node::contact::Acceptance;
+use quorate_node::hello;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::runs::{Asked, RunId, Sighting, Since};
 use quorate_ring::NodeId;
@@ -36,9 +36,7 @@ pub(crate) async fn accept(
     let asked = Asked { run: remembered, since: standing.since };
     let stored = match node.store.remember_peer(peer, sighting, asked, node.options) {
         Ok(commit) => commit.await,
-        Err(PeerError::Copied { node }) => return Err(HelloRefusal::Copied { node }),
-        Err(PeerError::Overtaken { .. }) => return Err(HelloRefusal::NotRemembered),
-        Err(PeerError::TooMany { node }) => return Err(HelloRefusal::UnknownNode { node }),
+        Err(PeerError::Unwelcome(why)) => return Err(HelloRefusal::of(peer, why)),
         Err(PeerError::Store(error)) => Err(error),
     };
     // Also if it could not be written: the runs before are refused from now on.
@@ -46,11 +44,7 @@ pub(crate) async fn accept(
         peer.met();
     }
     let stored = stored.inspect_err(|error| tracing::debug!(%peer, %error, "peer could not be remembered"));
-    match Acceptance::after(&stored.map_err(Refusal::from)) {
-        Acceptance::Vouches => Ok(true),
-        Acceptance::Listens => Ok(false),
-        Acceptance::Refuses => Err(HelloRefusal::NotRemembered),
-    }
+    hello::vouches(&stored.map_err(Refusal::from)).map_err(|why| HelloRefusal::of(peer, why))
 }
 
 /// Resolves when a newer run of a peer was accepted than this one, of which a connection speaks. Of two processes on

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use quorate_config::Origin;
-use quorate_node::access::Principal;
 use quorate_node::layout::{Layout, LayoutChange};
 use quorate_node::runtime::StoredPart;
+use quorate_node::service::guard::needs_secret;
 use quorate_node::tasks::{layouts, serve};
 use quorate_protocol::BucketProperties;
 use quorate_protocol::replica::Refusal;
@@ -53,8 +53,7 @@ pub(crate) async fn hear(node: &Node, peer: NodeId, header: &Header) -> Result<(
 /// Somebody wants a member to come or go, or a bucket to be made or changed. Keys begin to move by themselves. Returns
 /// when all members that are up know it.
 pub(crate) async fn change(node: &Node, asker: &Asker, request: LayoutRequest) -> Result<Arc<Layout>, NotChanged> {
-    // Whoever has logged in needs no secret.
-    if asker.principal == Principal::Anybody && !request.is_proven(node.peer_key.as_ref()) {
+    if needs_secret(&asker.principal) && !request.is_proven(node.peer_key.as_ref()) {
         return Err(NotChanged::NotProven);
     }
     let audit = node.auditor(asker, request.change.to_string());

@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use quorate_config::Config;
-use quorate_node::access::{Principal, Right};
+use quorate_node::access::Principal;
 use quorate_node::guests::Guest;
 use quorate_node::layout::Layout;
 use quorate_node::memory::Room;
+use quorate_node::runtime::Runtime;
+use quorate_node::service::guard::NodeCall;
 use quorate_protocol::BucketProperties;
 use quorate_protocol::outcome::Reason;
 use quorate_ring::NodeId;
@@ -80,12 +82,12 @@ impl Running {
         *principal == Principal::Anybody || principal.logged_in(&self.layout(), self.0.node.now_s()).is_ok()
     }
 
-    /// Whether somebody has the right `admin:*`.
+    /// Whether somebody has the right to inject faults.
     ///
     /// # Errors
     /// Why not.
-    pub fn is_administered_by(&self, principal: &Principal) -> Result<(), Reason> {
-        let allowed = principal.may(&self.layout(), self.0.node.now_s(), (Right::Admin, None, b""));
+    pub fn allows_faults_by(&self, principal: &Principal) -> Result<(), Reason> {
+        let allowed = NodeCall::Faults.check(principal, &self.layout(), self.0.node.now_s());
         allowed.inspect_err(|reason| self.0.node.metrics.access.refused(reason))
     }
 
@@ -101,7 +103,7 @@ impl Running {
 
     /// Whether a member answers it. It answers itself.
     pub fn reaches(&self, member: NodeId) -> bool {
-        member == self.id() || self.0.node.peers.peer(member).is_some_and(|peer| peer.is_up())
+        self.0.node.is_up(member)
     }
 
     /// The time from which a time to live counts, in milliseconds since 1970.

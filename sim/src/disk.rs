@@ -18,7 +18,7 @@ use std::sync::Arc;
 use quorate_anti_entropy::tree::{KeyCounts, leaf, print};
 use quorate_anti_entropy::{Hint, HintLoad, Trees};
 use quorate_node::layout::Layout;
-use quorate_node::{Full, Purged, Queue, WriteSeq};
+use quorate_node::{Full, Purged, Queue, Subject, WriteSeq};
 use quorate_protocol::runs::{Position, Runs, Sighting};
 use quorate_protocol::{KeyRecord, Options};
 use quorate_ring::NodeId;
@@ -61,6 +61,12 @@ pub(crate) enum Change {
     Peer(NodeId, Sighting),
     /// All that is remembered of deleted keys.
     Purged(Box<Purged>),
+}
+
+impl Change {
+    pub(crate) fn subject(&self) -> Subject {
+        if matches!(self, Self::Peer(..)) { Subject::Peer } else { Subject::Own }
+    }
 }
 
 impl Image {
@@ -106,7 +112,7 @@ pub(crate) struct Disk<W> {
     queue: Queue<Change, W>,
     /// Changes that have become durable since somebody asked.
     settled: Vec<(WriteSeq, Change)>,
-    /// All synced changes, for how much the disk holds.
+    /// Synced changes, for how much the disk holds.
     log: u64,
     is_syncing: bool,
     next_hint: u64,
@@ -172,7 +178,7 @@ impl<W> Disk<W> {
 
     /// Whether changes are taken.
     pub(crate) fn takes_writes(&self) -> bool {
-        !self.queue.is_full()
+        self.queue.takes(Subject::Own)
     }
 
     /// The number of the next hint: none is used twice.
@@ -213,8 +219,8 @@ impl<W> Disk<W> {
     fn keep(&mut self, count: usize) {
         for (seq, change) in self.queue.take(count) {
             self.durable.apply(&change);
+            self.log += u64::from(change.subject().moves_position());
             self.settled.push((seq, change));
-            self.log += 1;
         }
     }
 

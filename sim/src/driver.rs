@@ -29,8 +29,8 @@ use std::task::Waker;
 
 use futures::channel::oneshot;
 use quorate_anti_entropy::Trees;
-use quorate_node::contact::{Unwelcome, welcome};
 use quorate_node::coordinator::NoAnswer;
+use quorate_node::hello::{Unwelcome, welcome};
 use quorate_node::layout::{Layout, LayoutChange, Placed};
 use quorate_node::ledger::Blocks;
 use quorate_node::question::{Answer, Question};
@@ -487,12 +487,12 @@ impl Node {
             let welcomed = env.options.has_ring.then(|| welcome(&self.layout, (self.id, from), sender.layout.origin()));
             // The connections of a former member stay open for a moment.
             let welcomed = welcomed.filter(|welcomed| *welcomed != Err(Unwelcome::Former) || env.random.chance(200));
-            match welcomed.unwrap_or(Ok(())) {
-                Ok(()) if self.accepts(env, sender, has_header) => self.hear_vouch(env, sender),
-                Ok(()) | Err(Unwelcome::Former) => {
+            match welcomed.unwrap_or(Ok(())).and_then(|()| self.accept(env, sender, has_header)) {
+                Ok(()) => self.hear_vouch(env, sender),
+                Err(why) if Unwelcome::QUARANTINING.contains(&why) => {
                     return self.send(env, message.from, Payload::NotYou { yours: sender.identity });
                 }
-                Err(Unwelcome::OtherCluster | Unwelcome::Unknown) => return,
+                Err(_) => return,
             }
         }
         self.heard(env, from, &message.payload);

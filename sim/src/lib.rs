@@ -20,6 +20,8 @@
 //!   what a real node says once for each connection. Nobody lies, and nothing is proven;
 //! - connections between nodes: [`Contact`](quorate_node::Contact) decides who is down, but a heartbeat says whether
 //!   its sender hears the receiver, where a real node answers a ping;
+//! - all tasks at once in every run: some runs do not compare at first, since that hides bugs. Until then no node
+//!   leaves blind writes to another one. Founders, and nodes in scripts, do not wait for the word of their peers;
 //! - second pages and rests of comparing and purging: a partition has one key here, and work takes no time;
 //! - the client's side of transactions and logs, but for reading a log: tellers send and retry by themselves;
 //! - the rule of the client that a watch at `one` waits for the only replica with its state;

@@ -148,7 +148,7 @@ impl Asked {
     /// The door, for a caller who may make faults.
     pub(super) fn breaking(&self) -> Result<&Door, Problem> {
         let (door, forbidden) = (self.door(), |why: &dyn Display| Problem::new(StatusCode::FORBIDDEN, why));
-        door.node.is_administered_by(&self.caller.principal).map_err(|reason| forbidden(&reason))?;
+        door.node.allows_faults_by(&self.caller.principal).map_err(|reason| forbidden(&reason))?;
         door.node
             .faults_enabled()
             .then_some(door)

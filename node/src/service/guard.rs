@@ -21,7 +21,7 @@ use crate::api::{
     ChangeRequest, CommitRequest, KeyPart, OutcomeRequest, ReadRequest, SettleRequest, Sibling, WriteContext,
     WriteRequest,
 };
-use crate::layout::Layout;
+use crate::layout::{Layout, LayoutChange};
 use crate::watch::Followed;
 
 /// How long a refusal for a quota is held back, in milliseconds. A client that tries again at once then costs little.
@@ -40,16 +40,57 @@ pub type Payers = SmallVec<[(Payer, Rates); 2]>;
 /// What a call needs.
 #[derive(Debug)]
 pub enum Need<'a> {
-    /// A login.
-    Login,
-    /// The right `admin:*`.
-    Cluster,
+    /// What this call to the node itself needs.
+    Node(NodeCall<'a>),
     /// To be of the user whose client this is.
     Client(ClientId),
     /// A right to some keys.
     Keys(Keys<'a>),
     /// A transaction.
     Several(Vec<Keys<'a>>),
+}
+
+/// A call that is about no key.
+#[derive(Clone, Copy, Debug)]
+pub enum NodeCall<'a> {
+    /// To stay connected, or to send a batch. Each of its writes is checked by itself.
+    Connect,
+    /// To see how the node is, and where keys live.
+    Status,
+    /// To see users, what they hold and what they have done.
+    Users,
+    /// To compare with peers, or to scrub.
+    Heal,
+    /// To inject faults.
+    Faults,
+    /// To change the layout.
+    Change(&'a LayoutChange),
+}
+
+impl NodeCall<'_> {
+    /// Whether somebody may make it at this second.
+    ///
+    /// # Errors
+    /// Its login does not count, or it lacks a right.
+    pub fn check(self, principal: &Principal, layout: &Layout, now_s: u64) -> Result<(), Reason> {
+        let administers = |bucket| principal.may(layout, now_s, (Right::Admin, bucket, b""));
+        match self {
+            Self::Connect | Self::Status => principal.logged_in(layout, now_s).map(drop),
+            Self::Users | Self::Heal | Self::Faults => administers(None),
+            Self::Change(change) => administers(change.bucket()),
+        }
+    }
+}
+
+/// An answer that is about to leave.
+#[derive(Clone, Copy, Debug)]
+pub enum Leaving<'a> {
+    /// News of these keys. The question may be minutes old.
+    News(&'a Followed),
+    /// It only shows something: so many bytes, with so many keys of a scan.
+    Read(usize, usize),
+    /// Any other one, of so many bytes. Something may have been done, so it is never withheld.
+    Other(usize),
 }
 
 /// A call about a key, or about all that begin so.
@@ -82,7 +123,7 @@ impl<'a> Need<'a> {
         Self::Keys(Keys::read(bucket, key))
     }
 
-    /// Of a question for news. It is checked again before the answer, which may take minutes.
+    /// Of a question for news.
     #[must_use]
     pub fn follow(followed: &'a Followed) -> Self {
         Self::Keys(Keys { is_metered: false, ..Keys::read(followed.bucket, &followed.name) })
@@ -189,23 +230,10 @@ pub fn is_free(principal: &Principal, layout: &Layout) -> bool {
     *principal == Principal::Anybody && layout.access().quotas.is_empty()
 }
 
-/// Charges for an answer of so many bytes, with so many keys of a scan.
-///
-/// # Errors
-/// It only shows something (`is_read`), and is withheld: its payers owe too much.
-pub fn charge(
-    node: &impl Service,
-    payers: &Payers,
-    (bytes, keys): (usize, usize),
-    is_read: bool,
-) -> Result<(), Reason> {
-    let cost = Cost { operations: keys as u64 / KEYS_PER_OPERATION, bytes: bytes as u64 };
-    let mut meters = node.tasks().meters();
-    if is_read {
-        return meters.hand_out(node.now(), payers, cost);
-    }
-    meters.charge(node.now(), payers, cost);
-    Ok(())
+/// Whether a caller has to prove the cluster's secret to change the layout. Whoever has logged in does not.
+#[must_use]
+pub fn needs_secret(principal: &Principal) -> bool {
+    *principal == Principal::Anybody
 }
 
 /// Holds back a refusal for a quota, for a time that is `drawn` at random. Its client has that much less to wait.
@@ -235,8 +263,7 @@ impl<S: Service> Guard<'_, S> {
         let (layout, principal, now_s) = (self.node.layout(), self.principal, self.now_s);
         principal.logged_in(&layout, now_s)?;
         match need {
-            Need::Login => Ok(Payers::new()),
-            Need::Cluster => principal.may(&layout, now_s, (Right::Admin, None, b"")).map(|()| Payers::new()),
+            Need::Node(call) => call.check(principal, &layout, now_s).map(|()| Payers::new()),
             Need::Client(client) => self.owns(client).then(Payers::new).ok_or(Reason::ForeignOperation),
             Need::Keys(keys) => self.admit_keys(&layout, keys).await,
             Need::Several(several) => {
@@ -247,6 +274,25 @@ impl<S: Service> Guard<'_, S> {
                     payers.extend(more);
                 }
                 Ok(payers)
+            }
+        }
+    }
+
+    /// Lets an answer leave, and charges for it.
+    ///
+    /// # Errors
+    /// It is withheld: the caller has lost its right, or its payers owe too much.
+    pub async fn release(&self, payers: &Payers, answer: Leaving<'_>) -> Result<(), Reason> {
+        let cost = |bytes, keys| Cost { operations: keys as u64 / KEYS_PER_OPERATION, bytes: bytes as u64 };
+        match answer {
+            Leaving::News(followed) => self.admit(Need::follow(followed)).await.map(drop),
+            _ if payers.is_empty() => Ok(()),
+            Leaving::Read(bytes, keys) => {
+                self.node.tasks().meters().hand_out(self.node.now(), payers, cost(bytes, keys))
+            }
+            Leaving::Other(bytes) => {
+                self.node.tasks().meters().charge(self.node.now(), payers, cost(bytes, 0));
+                Ok(())
             }
         }
     }

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
+use quorate_anti_entropy::Difference;
 use quorate_node::purged::Purge;
 use quorate_node::{Host, Purged, Records, StorageKey, WriteSeq};
 use quorate_protocol::chain::{Ballot, Past};
@@ -84,7 +85,12 @@ impl Host for Disk<'_> {
         Ok((self.record.clone(), 0))
     }
 
-    fn write(&mut self, _: &StorageKey, _: &KeyRecord, record: &KeyRecord) -> Result<(WriteSeq, usize), Infallible> {
+    fn write(
+        &mut self,
+        _: &StorageKey,
+        record: &KeyRecord,
+        _: Option<Difference>,
+    ) -> Result<(WriteSeq, usize), Infallible> {
         self.record = record.clone();
         Ok((WriteSeq(1), 0))
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use parking_lot::Mutex;
 use quorate_node::coordinator::NoAnswer;
+use quorate_node::hello::Unwelcome;
 use quorate_node::question::{Answer, Question};
 use quorate_protocol::Tick;
 use quorate_protocol::far_clock::FarClock;
@@ -127,8 +128,7 @@ pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -
         match timeout(within, greet(node, address, &hello)).await {
             Ok(Ok(greeted)) => greeted,
             Ok(Err(NotWelcome::Refused(refusal))) => {
-                let me = node.me();
-                if [HelloRefusal::Copied { node: me }, HelloRefusal::FormerMember { node: me }].contains(&refusal) {
+                if Unwelcome::QUARANTINING.map(|why| HelloRefusal::of(node.me(), why)).contains(&refusal) {
                     node.vouching.refused_by(to, &refusal);
                 }
                 return Err(PeerTrouble::Refused(refusal));

@@ -1,9 +1,7 @@
 //! Passes each call of a client through the node's [`guard`]. The calls of the doors come here too.
 
-use quorate_node::access::Right;
 use quorate_node::layout::Layout;
-use quorate_node::service::guard::{self, Guard, Need};
-use quorate_protocol::BucketName;
+use quorate_node::service::guard::{self, Guard, Leaving, Need, NodeCall};
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_rpc::kv::{KeyValueRequest as Call, KeyValueResponse as Said};
 use quorate_rpc::tarpc::ServerError;
@@ -25,11 +23,12 @@ fn need(request: &Call) -> Need<'_> {
         Call::Commit { request } => Need::commit(request),
         Call::Settle { request } => Need::settle(request),
         Call::Confirm { request } => Need::Client(request.client),
-        Call::Compare {} | Call::Scrub {} | Call::Usage {} | Call::Audit {} => Need::Cluster,
+        Call::Compare {} | Call::Scrub {} => Need::Node(NodeCall::Heal),
+        Call::Usage {} | Call::Audit {} => Need::Node(NodeCall::Users),
         // These three check more themselves.
-        Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Login,
-        Call::Topology {} | Call::Tick {} | Call::Doors {} => Need::Login,
-        Call::Status {} | Call::Metrics {} | Call::Partitions {} => Need::Login,
+        Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Connect),
+        Call::Topology {} | Call::Tick {} | Call::Doors {} => Need::Node(NodeCall::Status),
+        Call::Status {} | Call::Metrics {} | Call::Partitions {} => Need::Node(NodeCall::Status),
     }
 }
 
@@ -49,21 +48,20 @@ impl KvService {
         };
         let followed = if let Call::News { request } = &request { Some(request.followed.clone()) } else { None };
         let answer = self.serve_call(request).await?;
-        let allowed = match (followed, &answer) {
-            (Some(followed), _) => guard().admit(Need::follow(&followed)).await.map(drop),
-            _ if payers.is_empty() => Ok(()),
-            (_, Said::Scan(Ok(page))) => guard::charge(node, &payers, (answer.bytes(), page.keys.len()), true),
-            (_, Said::Read(Ok(_)) | Said::Copy(Ok(_))) => guard::charge(node, &payers, (answer.bytes(), 0), true),
-            _ => guard::charge(node, &payers, (answer.bytes(), 0), false),
+        let leaving = match (&followed, &answer) {
+            (Some(followed), _) => Leaving::News(followed),
+            (_, Said::Scan(Ok(page))) => Leaving::Read(answer.bytes(), page.keys.len()),
+            (_, Said::Read(Ok(_)) | Said::Copy(Ok(_))) => Leaving::Read(answer.bytes(), 0),
+            _ => Leaving::Other(answer.bytes()),
         };
-        let Err(reason) = allowed else { return Ok(answer) };
+        let Err(reason) = guard().release(&payers, leaving).await else { return Ok(answer) };
         let refusal = withheld(answer);
         Ok(refusal(Failure::refused(self.refused(reason).await)))
     }
 
-    /// Whether the caller has the right `admin` over a bucket, or over all.
-    pub(crate) fn administers(&self, layout: &Layout, bucket: Option<&BucketName>) -> Result<(), Reason> {
-        self.asker.principal.may(layout, self.node.now_s(), (Right::Admin, bucket, b""))
+    /// Whether the caller may make a call by this layout.
+    pub(crate) fn may(&self, layout: &Layout, call: NodeCall<'_>) -> Result<(), Reason> {
+        call.check(&self.asker.principal, layout, self.node.now_s())
     }
 
     /// Counts a refusal, and holds it back if it is for a quota.

@@ -13,6 +13,7 @@ use quorate_node::access::quota::{Payer, Usage};
 use quorate_node::layout::Layout;
 use quorate_node::runtime::Storage;
 use quorate_node::service;
+use quorate_node::service::guard::NodeCall;
 use quorate_node::tasks::layouts::Stage;
 use quorate_node::tasks::usage;
 use quorate_protocol::BucketId;
@@ -79,7 +80,7 @@ impl KvService {
 
     /// The layout as the caller may see it.
     fn shown(&self, layout: Arc<Layout>) -> Arc<Layout> {
-        if self.administers(&layout, None).is_ok() { layout } else { Arc::new(layout.without_users()) }
+        if self.may(&layout, NodeCall::Users).is_ok() { layout } else { Arc::new(layout.without_users()) }
     }
 
     /// The node, for who may read and write.
@@ -181,12 +182,12 @@ impl KeyValue for KvService {
         if !self.is_operators {
             return Err(NotChanged::NotProven);
         }
-        if let Err(reason) = self.administers(&self.node.placement.layout(), request.change.bucket()) {
+        if let Err(reason) = self.may(&self.node.placement.layout(), NodeCall::Change(&request.change)) {
             return Err(NotChanged::Denied(self.refused(reason).await));
         }
         let layout = Box::pin(layout::change(&self.node, &self.asker, request)).await?;
         // A proof of a layout without its users would let somebody pass that off as the real one.
-        let key = self.node.peer_key.as_ref().filter(|_| self.administers(&layout, None).is_ok());
+        let key = self.node.peer_key.as_ref().filter(|_| self.may(&layout, NodeCall::Users).is_ok());
         Ok(LayoutReply::new(self.shown(layout), key))
     }
 

@@ -179,11 +179,9 @@ pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
     }
 }
 
-/// Notes how much the directory holds now. What peers say that they hold does not count: they would write down in turn
-/// that this was written, and so on for ever.
+/// Notes how much the directory holds now.
 fn note_position(shared: &Shared, batch: &Batch) {
-    let is_own = |(_, write): &(WriteSeq, Write)| !matches!(write.change, Change::Peer { .. });
-    if batch.writes.iter().any(is_own)
+    if batch.writes.iter().any(|(_, write)| write.change.subject().moves_position())
         && let Ok(engine) = shared.database.open()
     {
         shared.position.store(engine.position().0, Ordering::Release);

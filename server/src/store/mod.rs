@@ -109,7 +109,7 @@ pub use identity::{FORMAT, IdentityError, Nonce};
 pub use memory::MemoryDisk;
 pub use open_error::OpenError;
 pub use options::StoreOptions;
-pub use peers::{PEERS_MAX, PeerError};
+pub use peers::PeerError;
 pub use queue::{Commit, Durability, Listener, Pending};
 pub use quorate_node::runtime::{Page, PageLimit, StoredPart, Walk};
 pub use record::{RecordError, read_any_record};
@@ -213,15 +213,15 @@ impl Host for &Shared {
     fn write(
         &mut self,
         key: &StorageKey,
-        before: &KeyRecord,
         record: &KeyRecord,
+        difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), StoreError> {
         let value = (!record.is_empty()).then(|| record::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
         self.written.add(key.as_bytes());
         let (seq, _commit) =
             self.queue.push(queue::Change::Record { key: key.clone(), value }, Durability::Buffered)?;
-        if let Some(difference) = Difference::between(key.key(), before, record, self.rules) {
+        if let Some(difference) = difference {
             self.trees.lock().change((key.bucket(), key.partition()), difference);
         }
         Ok((seq, bytes))
@@ -462,7 +462,7 @@ impl Store {
         transition: impl FnOnce(&mut KeyRecord) -> T,
     ) -> Result<(T, Commit), StoreError> {
         let change = |records: &mut Records, host: &mut &Shared| {
-            records.change(host, key, Keeping::OnDisk, Options::default(), |record, _| transition(record))
+            records.change(host, key, Keeping::OnDisk, self.shared.rules, |record, _| transition(record))
         };
         let (result, after) = self.with(key, change)?;
         let commit =

@@ -3,7 +3,7 @@
 //! **Promise.** A run of a peer that was accepted is remembered, synced, before the peer is told so. The position that
 //! it states is remembered at once in memory, and with the next batch after a second at most on the disk.
 //!
-//! Who is accepted is decided by [`quorate_protocol::runs`]. A refused peer can return only as another node.
+//! Who is accepted is decided by [`quorate_node::hello`]. A refused peer can return only as another node.
 //!
 //! Source: the design rests on every acceptor keeping its promises; *Paxos Made Live* (PODC'07) §5.1 tells what a
 //! replica with a corrupted disk may do instead.
@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use quorate_node::WriteSeq;
+use quorate_node::hello::{self, Unwelcome};
 use quorate_node::key::after_prefix;
 use quorate_protocol::Options;
 use quorate_protocol::runs::{Asked, Meeting, Position, RunId, Sighting};
@@ -21,30 +22,12 @@ use super::engine::{Engine, PEER_PREFIX};
 use super::error::StoreError;
 use super::queue::{Change, Commit, Durability, Queue};
 
-/// Most peers that are remembered. Far above any cluster; it bounds what forged hellos can make a node store.
-pub const PEERS_MAX: usize = 4_096;
-
 /// A peer could not be accepted.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerError {
-    /// Its data directory lacks what this node was told it holds.
-    #[error("{node} comes with a data directory that lacks what it had")]
-    Copied {
-        /// Who it says it is.
-        node: NodeId,
-    },
-    /// Another run of it was accepted since it was asked for its past.
-    #[error("another process of {node} was accepted meanwhile")]
-    Overtaken {
-        /// Who it says it is.
-        node: NodeId,
-    },
-    /// Too many are remembered already.
-    #[error("{node} is unknown and {PEERS_MAX} peers are remembered already")]
-    TooMany {
-        /// Who it says it is.
-        node: NodeId,
-    },
+    /// The node does not listen to it.
+    #[error("the peer is refused: {0:?}")]
+    Unwelcome(Unwelcome),
     /// It could not be remembered; nothing was changed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -96,14 +79,10 @@ impl Peers {
         queue: &Queue,
     ) -> Result<Commit, PeerError> {
         let mut peers = self.0.lock();
-        match Meeting::with(now.run, asked, peers.get(&node).map(|known| known.sighting), options) {
-            Meeting::Known => return Ok(queue.after(peers[&node].accepted_by)),
-            Meeting::Overtaken => return Err(PeerError::Overtaken { node }),
-            Meeting::Copied => return Err(PeerError::Copied { node }),
-            Meeting::New if peers.len() >= PEERS_MAX && !peers.contains_key(&node) => {
-                return Err(PeerError::TooMany { node });
-            }
-            Meeting::New => {}
+        let known = peers.get(&node).map(|known| known.sighting);
+        let others = || peers.len() - usize::from(known.is_some());
+        if !hello::meet(Meeting::with(now.run, asked, known, options), others).map_err(PeerError::Unwelcome)? {
+            return Ok(queue.after(peers[&node].accepted_by));
         }
         let (accepted_by, commit) = queue.push(change(node, now), Durability::Synced)?;
         peers.insert(node, Peer { sighting: now, written: now, accepted_by });

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_node::ledger::Reserved;
 use quorate_node::purged::PartId;
-use quorate_node::{Full, StorageKey, WriteSeq};
+use quorate_node::{Full, StorageKey, Subject, WriteSeq};
 use quorate_ring::NodeId;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -149,6 +149,10 @@ pub(super) enum Change {
 }
 
 impl Change {
+    pub(super) fn subject(&self) -> Subject {
+        if matches!(self, Self::Peer { .. }) { Subject::Peer } else { Subject::Own }
+    }
+
     /// What it says of the node itself, and under which key of the table `meta`.
     pub(super) fn own(&self) -> Option<(Vec<u8>, &Bytes)> {
         match self {
@@ -248,11 +252,11 @@ struct State {
 }
 
 impl State {
-    fn admit(&self) -> Result<(), StoreError> {
-        match (self.queue.is_full(), self.is_closed) {
-            (true, _) => Err(StoreError::DiskFull),
-            (false, true) => Err(StoreError::Closed),
-            (false, false) => Ok(()),
+    fn admit(&self, subject: Subject) -> Result<(), StoreError> {
+        match (self.queue.takes(subject), self.is_closed) {
+            (false, _) => Err(StoreError::DiskFull),
+            (true, true) => Err(StoreError::Closed),
+            (true, false) => Ok(()),
         }
     }
 
@@ -291,10 +295,7 @@ impl Queue {
     pub(super) fn push(&self, change: Change, durability: Durability) -> Result<(WriteSeq, Commit), StoreError> {
         let (size_bytes, entered) = (change.size_bytes(), Instant::now());
         let mut state = self.state.lock();
-        let waits_for_room = state.queue.is_full() && !state.is_closed && matches!(change, Change::Peer { .. });
-        if !waits_for_room {
-            state.admit()?;
-        }
+        state.admit(change.subject())?;
         if state.pending.writes >= self.pending_writes_max || state.pending.bytes >= self.pending_bytes_max {
             return Err(StoreError::Overloaded { pending: state.pending.writes });
         }
@@ -334,7 +335,7 @@ impl Queue {
     /// # Errors
     /// `DiskFull` or `Closed` if not.
     pub(super) fn admit(&self) -> Result<(), StoreError> {
-        if self.refusing.load(Ordering::Relaxed) { self.state.lock().admit() } else { Ok(()) }
+        if self.refusing.load(Ordering::Relaxed) { self.state.lock().admit(Subject::Own) } else { Ok(()) }
     }
 
     pub(super) fn pending(&self) -> Pending {

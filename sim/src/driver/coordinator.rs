@@ -9,7 +9,7 @@ use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
 use quorate_node::memory::Budget;
 use quorate_node::replica::Served;
 use quorate_node::{
-    AfterSync, Coordinator, Driver, Good, Location, Outgoing, Patience, Purged, Request, Task, WriteSeq,
+    AfterSync, Coordinator, Driver, Good, Location, Outgoing, Patience, Purged, Request, Task, WriteSeq, contact,
 };
 use quorate_protocol::chain::operation::{Done, NotDone, Ticket as Turn};
 use quorate_protocol::chain::proposer::{Chore, PreparedBallot, Proposer};
@@ -184,7 +184,8 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
     }
 
     fn rtt_micros(&self, _: &PreferenceList) -> u64 {
-        self.env.options.network.delay_micros_max * 2 + self.env.options.node.sync_micros_max / 2
+        let micros = self.env.options.network.delay_micros_max * 2 + self.env.options.node.sync_micros_max / 2;
+        contact::round_trip([micros].into_iter())
     }
 
     fn stamp(&mut self) -> Hlc {

@@ -6,7 +6,7 @@ use quorate_anti_entropy::{Difference, Trees};
 use quorate_node::{Host, Ledger, Purged, Records, StorageKey, WriteSeq};
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{KeyEpoch, KeyRecord, Options};
+use quorate_protocol::{KeyEpoch, KeyRecord};
 use quorate_ring::RingEpoch;
 
 use super::{Env, Node, Process, Waiter};
@@ -17,7 +17,6 @@ pub(crate) struct DiskHost<'a> {
     disk: &'a mut Disk<Waiter>,
     ledger: &'a mut Ledger,
     trees: &'a mut Trees,
-    options: Options,
     /// A sync is to be scheduled.
     must_sync: bool,
     /// Keys of which readers may find something new.
@@ -45,10 +44,10 @@ impl Host for DiskHost<'_> {
     fn write(
         &mut self,
         key: &StorageKey,
-        before: &KeyRecord,
         record: &KeyRecord,
+        difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), Refusal> {
-        if let Some(difference) = Difference::between(key.key(), before, record, self.options) {
+        if let Some(difference) = difference {
             self.trees.change((key.bucket(), key.partition()), difference);
         }
         self.must_sync |= self.disk.write(Change::Record(Key::of(key), Box::new(record.clone())));
@@ -96,8 +95,7 @@ impl Node {
         work: impl FnOnce(&mut Records, &mut DiskHost<'_>) -> T,
     ) -> T {
         let Process { records, ledger, trees, .. } = &mut self.process;
-        let (options, shown) = (env.options.core, Vec::new());
-        let mut host = DiskHost { disk: &mut self.disk, ledger, trees, options, must_sync: false, shown };
+        let mut host = DiskHost { disk: &mut self.disk, ledger, trees, must_sync: false, shown: Vec::new() };
         let result = work(records, &mut host);
         let DiskHost { must_sync, shown, .. } = host;
         if must_sync {

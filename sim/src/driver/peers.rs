@@ -3,8 +3,9 @@
 use std::convert::Infallible;
 use std::rc::Rc;
 
-use quorate_node::contact::{self, Acceptance, Contact};
+use quorate_node::contact::{self, Contact};
 use quorate_node::coordinator::NoAnswer;
+use quorate_node::hello::{self, Unwelcome};
 use quorate_protocol::machine::Input;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::runs::{Asked, Meeting, Sighting, Since};
@@ -31,22 +32,19 @@ impl Default for Peer {
 
 impl Node {
     /// Whether the sender comes with all that this node was told it holds. Remembers its run and how much it holds now.
-    pub(super) fn accepts(&mut self, env: &mut Env<'_>, sender: &Sender, has_position: bool) -> bool {
+    pub(super) fn accept(&mut self, env: &mut Env<'_>, sender: &Sender, has_position: bool) -> Result<(), Unwelcome> {
         let Sender { identity: Identity { node, run, .. }, runs, position, .. } = sender;
         let known = self.disk.current().node.known.get(node).copied();
         let sighting = Sighting { run: *run, position: *position };
         let since = known.map_or(Since::Same, |known| runs.since(known.run));
-        match Meeting::with(*run, Asked { run: known.map(|known| known.run), since }, known, env.options.core) {
-            Meeting::Overtaken | Meeting::Copied => return false,
-            Meeting::Known if has_position => self.disk.told(*node, sighting),
-            Meeting::Known => {}
-            Meeting::New => match Acceptance::after(&self.remember(env, Change::Peer(*node, sighting))) {
-                Acceptance::Vouches => self.send(env, Address::Node(*node), Payload::Vouch),
-                Acceptance::Listens => {}
-                Acceptance::Refuses => return false,
-            },
+        let meeting = Meeting::with(*run, Asked { run: known.map(|known| known.run), since }, known, env.options.core);
+        let is_new = hello::meet(meeting, || self.disk.current().node.known.keys().filter(|it| *it != node).count())?;
+        if !is_new && has_position {
+            self.disk.told(*node, sighting);
+        } else if is_new && hello::vouches(&self.remember(env, Change::Peer(*node, sighting)))? {
+            self.send(env, Address::Node(*node), Payload::Vouch);
         }
-        true
+        Ok(())
     }
 
     /// Writes a run of a peer down. On a full disk it waits in the queue.
@@ -56,7 +54,7 @@ impl Node {
             self.after_sync(env, told);
             return Ok(());
         }
-        if self.disk.write(change) && self.disk.takes_writes() {
+        if self.disk.queue().takes(change.subject()) && self.disk.write(change) && self.disk.takes_writes() {
             self.schedule_sync(env);
         }
         Err(Refusal::DiskFull)

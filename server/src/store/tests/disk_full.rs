@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_node::hello::Unwelcome;
+
 use super::*;
 
 /// A small file system of its own, unmounted when dropped.
@@ -163,7 +165,7 @@ fn a_disk_that_has_room_again_is_used_again_and_no_dot_was_forgotten() {
             && durable_count(&store, &refused) == 2
             && (0..20).all(|index| durable_count(&store, &format!("k{index}")) == 2)
     );
-    assert!(matches!(meet(&store, 2), Err(PeerError::Copied { .. })), "the peer was remembered");
+    assert!(matches!(meet(&store, 2), Err(PeerError::Unwelcome(Unwelcome::Copied))), "the peer was remembered");
 }
 
 /// RocksDB once went on by itself as soon as there was a little room, while the store still waited for more. It left

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::thread;
 
+use quorate_node::hello::Unwelcome;
 use quorate_protocol::BootId;
 
 use super::*;
@@ -153,13 +154,16 @@ fn a_peer_that_lacks_what_it_had_is_refused_for_ever() {
     for store in [&store, &after] {
         assert_eq!(store.peer_run(peer), Some(RunId(4)));
         for since in [Since::NextBeganAt(Position(69)), Since::Unknown] {
-            assert!(matches!(meet(store, 5, 100, since), Err(PeerError::Copied { node }) if node == peer), "{since:?}");
+            assert!(matches!(meet(store, 5, 100, since), Err(PeerError::Unwelcome(Unwelcome::Copied))), "{since:?}");
         }
         meet(store, 6, 100, Since::NextBeganAt(Position(70)))
             .expect("it was restarted")
             .wait()
             .expect("the disk has space");
-        assert!(matches!(meet(store, 4, 100, Since::Unknown), Err(PeerError::Copied { .. })), "the run before is over");
+        assert!(
+            matches!(meet(store, 4, 100, Since::Unknown), Err(PeerError::Unwelcome(Unwelcome::Copied))),
+            "the run before is over"
+        );
     }
 }
 
@@ -188,8 +192,8 @@ fn a_peer_that_is_met_from_both_sides_at_once_is_no_copy() {
         .wait()
         .expect("the disk has space");
     meet(2, before).expect("the same process").wait().expect("the disk has space");
-    assert!(matches!(meet(3, before), Err(PeerError::Overtaken { .. })), "nobody can say yet");
-    assert!(matches!(meet(3, Some(RunId(2))), Err(PeerError::Copied { .. })));
+    assert!(matches!(meet(3, before), Err(PeerError::Unwelcome(Unwelcome::NotRemembered))), "nobody can say yet");
+    assert!(matches!(meet(3, Some(RunId(2))), Err(PeerError::Unwelcome(Unwelcome::Copied))));
 }
 
 /// A second hello of the same start must not be trusted before the first one's memory is durable.
