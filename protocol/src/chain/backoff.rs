@@ -2,6 +2,9 @@
 //!
 //! Two proposers on one key can preempt each other for ever. Each waits a random time that doubles with every
 //! rejection, so that sooner or later one of them has the key to itself for long enough.
+//!
+//! A busy rival goes on during the wait, so the ballot drawn after it is too low again. Waiting alone would starve the
+//! loser. So it takes that rejection as news of where the rival is, and outbids it at once.
 
 /// Longest wait, in microseconds.
 pub(super) const BACKOFF_MICROS_MAX: u64 = 50_000;
@@ -9,6 +12,14 @@ pub(super) const BACKOFF_MICROS_MAX: u64 = 50_000;
 /// Shortest mean wait, in microseconds. A proposer rejected by its own replica learns it at once, and must not spin
 /// until its deadline.
 const BACKOFF_MICROS_MIN: u64 = 100;
+
+/// By how much to outbid: the rival draws two ballots a round, and may run a few before it is overtaken.
+pub(super) const LEAD: u64 = 16;
+
+/// Whether to outbid at once after the `defeats`th defeat in a row. Never twice in a row: two who do so would not end.
+pub(super) fn skips_wait(defeats: u32) -> bool {
+    defeats >= 3 && defeats % 2 == 1
+}
 
 /// Microseconds to wait after the `defeats`th defeat in a row: half to one and a half times `base_micros`, doubled for
 /// each, at most [`BACKOFF_MICROS_MAX`] and an eighth of what is left, but never below the first wait. `seed` decides
