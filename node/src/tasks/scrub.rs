@@ -7,7 +7,7 @@
 //! *Upon a damaged file*: write anew each part that it concerns and that can still be read. Only the others have to
 //! come from other nodes. The store itself replaces a file of what the node knows of itself.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_protocol::Tick;
 use quorate_protocol::replica::Refusal;
@@ -40,13 +40,14 @@ pub trait Files: Runtime {
 pub struct Scrub {
     /// Has it begin at once.
     pub now: Signal,
-    began: Mutex<Option<Tick>>,
+    /// [`Scrub::began`] plus one, or 0.
+    began: AtomicU64,
 }
 
 impl Scrub {
     /// When it began to, the last time that it came to the end.
     pub fn began(&self) -> Option<Tick> {
-        *self.began.lock().unwrap_or_else(PoisonError::into_inner)
+        self.began.load(Ordering::Relaxed).checked_sub(1).map(Tick)
     }
 }
 
@@ -63,7 +64,7 @@ pub async fn run(node: &impl Files) {
             rest(node, node.now().since(began)).await;
         }
         node.prepare_next_start().await;
-        *scrub.began.lock().unwrap_or_else(PoisonError::into_inner) = Some(began);
+        scrub.began.store(began.0 + 1, Ordering::Relaxed);
     }
 }
 
