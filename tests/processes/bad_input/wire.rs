@@ -64,7 +64,8 @@ async fn bytes_of_another_protocol_close_the_connection() {
     let random: Vec<u8> = (0..4096u32).map(|index| (index.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     assert_eq!(exchange(&cluster, &random).await, b"");
     assert_eq!(exchange(&cluster, b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").await, b"");
-    assert_eq!(exchange(&cluster, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03").await, b"", "a TLS greeting");
+    let said = exchange(&cluster, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03").await;
+    assert_eq!(said, b"\x15\x03\x03\x00\x02\x02\x28", "a TLS greeting gets an alert");
     assert_unharmed(&cluster, 3).await;
 }
 
