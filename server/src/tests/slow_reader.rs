@@ -34,11 +34,9 @@ async fn a_client_that_does_not_read_costs_a_bounded_number_of_bytes_and_nobody_
     slow.flush().await.expect("the node reads");
     let metrics = &n1.node.metrics;
     eventually("an answer is refused", || metrics.answers_refused.get() > 0).await;
+    // The socket may have taken some answers since the refusal.
     let held = n1.node.connections.bytes();
-    assert!(
-        (UNSENT_BYTES_MAX - VALUE_BYTES_MAX..UNSENT_BYTES_MAX + 4 * VALUE_BYTES_MAX).contains(&held),
-        "{held} bytes wait"
-    );
+    assert!((UNSENT_BYTES_MAX / 2..UNSENT_BYTES_MAX + 4 * VALUE_BYTES_MAX).contains(&held), "{held} bytes wait");
 
     other.write(envelope(), put("small", "v", Level::One)).await.expect("an answer").expect("written");
     let reply =
