@@ -58,10 +58,6 @@ const ROUNDS_MAX: u8 = 3;
 /// next round has room for them while clients confirm those of the last.
 pub const WAITING_MAX: usize = 512;
 
-/// A proposer waits one more resend interval for each so many bytes of its state. A large message is slow, and copies
-/// would make it slower.
-const RESEND_BYTES: usize = 128 << 10;
-
 /// Keys of which it is remembered where their last proposer left off.
 const PREPARED_MAX: usize = 2_048;
 
@@ -434,7 +430,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             homes: place.homes.clone(),
             write_mode: place.partition.write_mode,
             prepared,
-            resend_micros: driver.patience().resend_after * (1 + bytes / RESEND_BYTES) as u64,
+            resend_micros: driver.patience().resend_after,
             options: driver.options(),
         };
         let now = driver.now();

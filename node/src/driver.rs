@@ -43,7 +43,7 @@ pub struct Patience {
     pub hedge_after: u64,
     /// For a replica to store a write, before it keeps a hint.
     pub hint_after: u64,
-    /// For an answer to a proposer, before the message is sent again.
+    /// At least, for an answer about a key's chain, before the message is sent again.
     pub resend_after: u64,
 }
 

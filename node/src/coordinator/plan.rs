@@ -52,6 +52,7 @@ pub(super) fn plan<K, C, D: Driver<K, C>>(
                 seen: seen.clone(),
                 repair_behind: !is_linearizable && spares_some && driver.repairs_behind(),
                 hedge_after_micros: patience.hedge_after,
+                resend_micros: patience.resend_after,
                 now_ms: driver.earliest_ms(),
                 deadline: request.deadline,
                 options,

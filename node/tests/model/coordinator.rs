@@ -127,6 +127,7 @@ impl Move<'_> {
             seen: Context::empty(),
             repair_behind: false,
             hedge_after_micros: 10_000,
+            resend_micros: 20_000,
             now_ms: 0,
             deadline: DEADLINE,
             options,

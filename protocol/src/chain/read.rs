@@ -15,6 +15,8 @@
 //!   - Otherwise *repair*: send the same `m` and `S` to the replicas that lack it, and answer when a majority has
 //!     accepted it. Two round
 //!     trips. It is the message of its own proposer, repeated; that a reader sends it makes no difference.
+//! - *Upon a slow replica*: ask a further one. Once all were asked, repeat what is unanswered, ever more seldom. Nobody
+//!   is asked for a state that has come already.
 //! - *Upon a rejected repair*: somebody proposes. Wait a little and begin again; after two such tries fall back to a
 //!   round.
 //! - *Upon an answer*: tell the replicas that do not know it yet that `m` is chosen.
@@ -31,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_ring::NodeId;
 
 use super::acceptor::Accepted;
-use super::backoff::backoff_micros;
+use super::backoff::{backoff_micros, resend_micros};
 use super::ballot::{Ballot, highest, is_proof};
 use super::message::{ChainReply, ChainRequest, View};
 use super::state::ChainState;
@@ -47,9 +49,6 @@ use crate::tally::{Progress, Tally, told};
 
 /// Rejected repairs after which a read falls back to a round.
 const REJECTED_MAX: u32 = 2;
-
-/// A read that waits doubles its hedge interval at most this many times.
-const HEDGE_DOUBLINGS_MAX: u32 = 6;
 
 /// What a read found.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -78,7 +77,7 @@ pub struct ChainRead {
     lost: BTreeSet<NodeId>,
     repair: Option<Repair>,
     rejected: u32,
-    hedges: u32,
+    resends: u32,
     reports: Reports,
     over: bool,
 }
@@ -107,7 +106,7 @@ impl ChainRead {
             lost: BTreeSet::new(),
             repair: None,
             rejected: 0,
-            hedges: 0,
+            resends: 0,
             reports: Reports::new(homes, now),
             over: false,
             plan,
@@ -137,6 +136,7 @@ impl ChainRead {
                 self.lost(now, node, out);
             }
             Input::Timer(Timer::Hedge) => self.hedge(now, out),
+            Input::Timer(Timer::Resend) => self.resend(now, out),
             Input::Timer(Timer::Retry) => self.begin_again(now, out),
             Input::Timer(Timer::Deadline) => self.deadline(now, out),
             _ => {}
@@ -168,7 +168,7 @@ impl ChainRead {
         let unasked: Vec<NodeId> = self.unasked().collect();
         let asks_all = self.plan.options.awkward.ask_all_at_once;
         self.ask(if asks_all { unasked.len() } else { self.plan.quorum.fewest(&unasked) }, out);
-        self.arm_hedge(now, out);
+        self.set_timer(Timer::Hedge, now.after(self.plan.hedge_after_micros), out);
     }
 
     /// Replicas that were not asked, in order of preference.
@@ -206,20 +206,36 @@ impl ChainRead {
         out.push(Effect::Send { to, request: ReplicaRequest::Chain { epoch: self.plan.epoch, request } });
     }
 
-    fn arm_hedge(&self, now: Tick, out: &mut Out) {
-        let at = now.after(self.plan.hedge_after_micros << self.hedges.min(HEDGE_DOUBLINGS_MAX));
-        if at < self.plan.deadline {
-            out.push(Effect::SetTimer { timer: Timer::Hedge, at });
+    fn set_timer(&self, timer: Timer, at: Tick, out: &mut Out) {
+        if at < self.plan.deadline && !self.over {
+            out.push(Effect::SetTimer { timer, at });
         }
     }
 
-    /// A replica is slow, or a message was lost: ask those that were not asked, and repeat what is unanswered.
+    /// A replica is slow: asks one that was not asked.
     fn hedge(&mut self, now: Tick, out: &mut Out) {
-        self.hedges += 1;
-        if self.has_unasked() {
+        let next = self.unasked().next();
+        if let Some(node) = next {
             out.sometimes(Mark::Hedged);
-            self.ask(1, out);
+            self.ask_one(node, self.newest().is_none(), out);
         }
+        self.wait(now, out);
+    }
+
+    /// Waits to ask a further replica or, once all were asked, to ask again.
+    fn wait(&self, now: Tick, out: &mut Out) {
+        if self.has_unasked() {
+            self.set_timer(Timer::Hedge, now.after(self.plan.hedge_after_micros), out);
+        } else {
+            let bytes = self.views.values().filter_map(|view| view.state.as_ref()).map(ChainState::bytes).max();
+            let wait = resend_micros(self.resends, self.plan.resend_micros, bytes.unwrap_or(0));
+            self.set_timer(Timer::Resend, now.after(wait), out);
+        }
+    }
+
+    /// A message may be lost: repeats what is unanswered.
+    fn resend(&mut self, now: Tick, out: &mut Out) {
+        self.resends += 1;
         if let Some(repair) = self.repair.as_ref().filter(|repair| !repair.over) {
             let open: Vec<NodeId> = repair.holders.open().collect();
             let accept = self.accept_message(repair);
@@ -233,12 +249,10 @@ impl ChainRead {
             let silent: Vec<NodeId> =
                 self.plan.quorum.homes().iter().filter(|node| self.reports.is_waiting(*node)).collect();
             for node in silent {
-                self.ask_one(node, true, out);
+                self.ask_one(node, self.newest().is_none(), out);
             }
         }
-        if !self.over {
-            self.arm_hedge(now, out);
-        }
+        self.wait(now, out);
     }
 
     fn viewed(&mut self, now: Tick, from: NodeId, mut view: View, out: &mut Out) {
@@ -296,6 +310,11 @@ impl ChainRead {
             return self.succeed(now, &chosen, out);
         }
         self.begin_repair(now, Repair { chosen, holders, beaten: false, over: false }, out);
+    }
+
+    /// The newest state that a replica has spoken of, if it has come.
+    fn newest(&self) -> Option<ChainState> {
+        self.state_of(self.views.values().map(|view| view.accepted).max()?)
     }
 
     fn state_of(&self, ballot: Ballot) -> Option<ChainState> {

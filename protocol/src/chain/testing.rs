@@ -164,7 +164,7 @@ impl Cluster {
         answers
     }
 
-    fn next_timer(timers: &mut Vec<(Tick, Timer)>, now: &mut Tick) -> Input {
+    pub(super) fn next_timer(timers: &mut Vec<(Tick, Timer)>, now: &mut Tick) -> Input {
         timers.sort_unstable();
         let (at, timer) = timers.remove(0);
         *now = (*now).max(at);
@@ -185,6 +185,7 @@ impl Cluster {
             seen: Context::empty(),
             repair_behind: false,
             hedge_after_micros: 10_000,
+            resend_micros: 20_000,
             now_ms: 0,
             deadline: DEADLINE,
             options,

@@ -265,7 +265,8 @@ impl World {
             match effect {
                 Effect::Send { to, request } => self.events.push(Event::Request { by: of, to, request }),
                 Effect::SetTimer { timer: Timer::Deadline, .. } => {}
-                Effect::SetTimer { timer: Timer::Hedge, .. } if self.step > STEPS || self.random.chance(50) => {}
+                Effect::SetTimer { timer: Timer::Hedge | Timer::Resend, .. }
+                    if self.step > STEPS || self.random.chance(50) => {}
                 Effect::SetTimer { timer, .. } => self.events.push(Event::Input { of, input: Input::Timer(timer) }),
                 Effect::Finish(Ok(Found::State { state, .. })) => {
                     let count = state

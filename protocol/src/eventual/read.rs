@@ -62,6 +62,8 @@ pub struct ReadPlan {
     pub repair_behind: bool,
     /// How long to wait for a replica before asking a further one, in microseconds.
     pub hedge_after_micros: u64,
+    /// The shortest wait before a linearizable read asks a replica again, in microseconds.
+    pub resend_micros: u64,
     /// The time of day, in milliseconds since 1970: what has expired by then is not shown.
     pub now_ms: u64,
     /// When to answer at the latest.

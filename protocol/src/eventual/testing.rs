@@ -193,6 +193,7 @@ impl Replicas {
             seen: Context::empty(),
             repair_behind: false,
             hedge_after_micros: 10_000,
+            resend_micros: 20_000,
             now_ms: 0,
             deadline: Tick(1_000_000),
             options: self.options,

@@ -35,7 +35,7 @@ use crate::node::Node;
 use crate::peers::{Queued, ReplyTo};
 use crate::replica;
 
-/// How long to wait for an answer before a proposer's message is sent again, in microseconds. Messages are lost with
+/// How long to wait for an answer before a message about a chain is sent again, in microseconds. Messages are lost with
 /// their connection only, which is noticed; this is for what is lost otherwise.
 const RESEND_MICROS: u64 = 250_000;
 

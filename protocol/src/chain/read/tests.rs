@@ -176,3 +176,35 @@ fn a_deleted_key_is_absent_and_its_token_grows() {
     let Ok(Found::State { state, .. }) = cluster.read(3) else { panic!("no round is needed") };
     assert!(shown(&state).is_empty() && state.token() > before);
 }
+
+/// What a read at n1 sends to the others until its deadline, if none of them answers.
+fn sent_in_vain(cluster: &mut Cluster) -> Vec<ChainRequest> {
+    let (mut reader, mut out, mut sent) = (cluster.reader(1, Options::default()), Outbox::default(), Vec::new());
+    let (mut timers, mut now) = (Vec::new(), Tick(0));
+    reader.step(now, Input::Start, &mut out);
+    while !reader.is_done() {
+        match out.pop() {
+            Some(Effect::Send { to: to @ NodeId(1), request }) => reader.step(now, cluster.ask(to, &request), &mut out),
+            Some(Effect::Send { request: ReplicaRequest::Chain { request, .. }, .. }) => sent.push(request),
+            Some(Effect::SetTimer { timer, at }) => timers.push((at, timer)),
+            _ => {
+                let timer = Cluster::next_timer(&mut timers, &mut now);
+                reader.step(now, timer, &mut out);
+            }
+        }
+    }
+    sent
+}
+
+/// Slow replicas were asked for the whole state again and again. That kept them slow as long as the load lasted.
+#[test]
+fn slow_replicas_are_not_asked_for_a_state_that_the_reader_has_and_less_often_for_a_large_key() {
+    let asked = [1, 1 << 20].map(|bytes| {
+        let mut cluster = Cluster::new();
+        cluster.run(1, change(1, 1, Change::Write(Body::Value(vec![0; bytes].into())))).expect("a majority");
+        let sent = sent_in_vain(&mut cluster);
+        assert!(sent.iter().all(|request| *request == ChainRequest::Read { full: false }), "{sent:?}");
+        sent.len() / 2
+    });
+    assert_eq!(asked, [6, 3]);
+}
