@@ -488,7 +488,12 @@ impl<K, C, W> Operation<K, C, W> {
     fn step<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, mut input: Input, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
         if let Input::Reply { reply, .. } = &mut input {
-            task.held.take(driver.memory(), reply, (task.kind == Kind::Propose).then(|| task.place.homes.len()));
+            let (memory, bytes) = (driver.memory(), reply.bytes());
+            if memory.turns.is_large(bytes) {
+                let (bucket, name) = driver.name(&task.key);
+                memory.turns.note((bucket, &name), bytes, driver.now());
+            }
+            task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.place.homes.len()));
         }
         driver.hears(task, if let Machine::Propose(proposer, ..) = machine { Some(proposer) } else { None }, &input);
         let now = driver.now();

@@ -24,6 +24,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 
+use crate::service::Turns;
+
 /// What is no larger is not counted.
 pub const SMALL_BYTES: usize = 1 << 10;
 
@@ -40,6 +42,8 @@ pub struct Budget {
     pub requests: Arc<Memory>,
     /// For those of them that continue after their answer.
     pub background: Arc<Memory>,
+    /// Of large requests. They are worked on a sixty-fourth of the whole at a time.
+    pub turns: Turns,
     states: Arc<Memory>,
     computed: Arc<Memory>,
     part_bytes_max: usize,
@@ -50,7 +54,8 @@ impl Budget {
     pub fn new(bytes: usize) -> Self {
         let (requests, part_bytes_max) = (Memory::new(bytes / 2), bytes / 4);
         let (background, states) = (requests.part(part_bytes_max), requests.part(bytes / 8));
-        Self { background, states, computed: requests.part(bytes / 8), requests, part_bytes_max }
+        let turns = Turns::new(bytes / 64);
+        Self { turns, background, states, computed: requests.part(bytes / 8), requests, part_bytes_max }
     }
 
     /// Room for a proposer whose key has a state of so many bytes: for that, the next one, and its record. The largest
@@ -86,9 +91,9 @@ impl Held {
         Some(Self { state: budget.for_state(bytes)?, ..Self::default() })
     }
 
-    /// Takes room for a reply, or makes a refusal of it. A proposer keeps only the last one of each of its `homes`.
-    pub(crate) fn take(&mut self, budget: &Budget, reply: &mut ReplicaReply, homes: Option<usize>) {
-        let bytes = reply.bytes();
+    /// Takes room for a reply of so many `bytes`, or makes a refusal of it. A proposer keeps only the last one of each
+    /// of its `homes`.
+    pub(crate) fn take(&mut self, budget: &Budget, reply: &mut ReplicaReply, bytes: usize, homes: Option<usize>) {
         let has_room = match homes {
             Some(homes) => self.replies.grow_to(&budget.requests, bytes * homes),
             None => self.replies.grow(&budget.requests, bytes),

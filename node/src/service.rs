@@ -1,8 +1,8 @@
 //! Serving clients: from a request of the [`api`](crate::api) to its reply.
 //!
 //! ```text
-//!   request ──> guard: rights, quotas ──> check, unseal, take memory ──> Coordinator, or a task
-//!   reply <──────────────────────────────────────────── seal, count <──────────┘
+//!   request ──> guard: rights, quotas ──> check, unseal, take memory and a turn ──> Coordinator, or a task
+//!   reply <─────────────────────────────────────────────────────── seal, count <──────────┘
 //! ```
 //!
 //! **Promise.** A request is checked completely before any replica is asked. Once it is begun, it goes on whether or
@@ -13,6 +13,7 @@
 pub mod guard;
 mod read;
 mod transaction;
+mod turns;
 mod write;
 
 use std::sync::Arc;
@@ -27,6 +28,8 @@ use quorate_ring::NodeId;
 
 pub use self::read::{copy, patience_for_news, read, read_observed, scan};
 pub use self::transaction::{Checked, check_commit, commit, settle};
+use self::turns::Turn;
+pub use self::turns::Turns;
 pub use self::write::{change, check_batch, forwarded, outcome, write, write_many};
 use crate::api::{WriteReply, WriteRequest};
 use crate::coordinator::NoAnswer;
@@ -90,12 +93,13 @@ pub struct Share<P> {
     _permit: Option<P>,
     /// For the values that it brings.
     _room: Room,
+    turn: Option<Turn>,
 }
 
 impl<P> Default for Share<P> {
     /// Nothing: the request is the node's own.
     fn default() -> Self {
-        Self { _permit: None, _room: Room::default() }
+        Self { _permit: None, _room: Room::default(), turn: None }
     }
 }
 
@@ -115,7 +119,7 @@ pub struct Forward<P> {
 pub enum Measure<'a> {
     /// A request that came at this tick has ended.
     Answered(Op, Level, Tick, Ending<'a>),
-    /// A request found no memory.
+    /// A request found no memory, or got no turn.
     NoRoom,
     /// A client was shown several siblings of a key.
     Siblings(Level),
@@ -180,7 +184,7 @@ fn room(node: &impl Service, bytes: usize) -> Result<Room, Failure> {
 }
 
 fn share<S: Service>(node: &S, permit: S::Permit, bytes: usize) -> Result<Share<S::Permit>, Failure> {
-    Ok(Share { _permit: Some(permit), _room: room(node, bytes)? })
+    Ok(Share { _permit: Some(permit), _room: room(node, bytes)?, turn: None })
 }
 
 /// A bucket that clients can use. Whoever made it told this node, if it was up. Otherwise the node hears of it with the

@@ -264,7 +264,7 @@ pub fn down(node: &impl Runtime, nodes: impl IntoIterator<Item = NodeId>) -> BTr
 }
 
 /// Waits for an event, but not beyond `until`. True if it came.
-async fn wait(node: &impl Runtime, event: impl Future<Output = ()>, until: Tick) -> bool {
+pub(crate) async fn wait(node: &impl Runtime, event: impl Future<Output = ()>, until: Tick) -> bool {
     matches!(select(pin!(event), pin!(node.sleep_until(until))).await, Either::Left(_))
 }
 

@@ -64,6 +64,10 @@ marks! {
     ChainPurged,
     /// A write was handed on to a home replica.
     Forwarded,
+    /// A large request began in its turn.
+    TookTurn,
+    /// A large request was refused, because its turn did not come in time.
+    GotNoTurn,
     /// A fallback gave a write its dot.
     FallbackMinted,
     /// An eventual write was refused because it came too late to begin.

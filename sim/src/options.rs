@@ -85,6 +85,8 @@ pub(crate) struct NodeOptions {
     pub(crate) drift_ppm_max: u64,
     /// Nodes compare what they hold all the time, and not only once nothing is wrong any more.
     pub(crate) compares: bool,
+    /// The window for large requests is so small that ordinary ones take turns.
+    pub(crate) takes_turns: bool,
 }
 
 /// How clients behave.
@@ -285,6 +287,7 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
         compares: matches!(traffic, Traffic::Repair | Traffic::Expiry)
             || traffic.has_moves(seed)
             || Random::of(seed, "comparison").chance(500),
+        takes_turns: Random::of(seed, "turns").chance(100),
     }
 }
 

@@ -45,6 +45,7 @@ const OF_TASKS: &[(&[&str], &str)] = &[
     (&["async", "await"], "node/src/service"),
     (&["Mutex", "RwLock"], "node/src/tasks.rs"),
     (&["Mutex"], "node/src/tasks/transactions.rs"),
+    (&["Mutex"], "node/src/service/turns.rs"),
     (&["async", "await"], "sim/src/driver"),
     // Clients of transactions and logs are tasks too. The real one and the simulated one read a log by one function.
     (&["async", "await"], "sim/src/teller"),

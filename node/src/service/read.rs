@@ -6,7 +6,7 @@ use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Context, Level, Siblings};
 
-use super::{Ending, Measure, Op, Service, admit, bucket, coordinate, deadline, locate, open, room, share};
+use super::{Ending, Measure, Op, Service, admit, bucket, coordinate, deadline, locate, open, room, share, turns};
 use crate::api::{
     Expiry, NewsRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
 };
@@ -36,9 +36,10 @@ pub async fn read_observed(
     let key = locate(node, request.bucket, &request.key)?;
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
     let (level, deadline) = (request.level.unwrap_or(key.bucket().level), deadline(node, begun, request.micros_left));
-    let share = share(node, permit, 0)?;
-    let what = What::Read { seen: seen.clone() };
-    let answer = coordinate(node, Request { key: key.clone(), level, deadline, what }, share).await;
+    let mut share = share(node, permit, 0)?;
+    let request = Request { key: key.clone(), level, deadline, what: What::Read { seen: seen.clone() } };
+    share.turn = turns::of_request(node, &request).await?;
+    let answer = coordinate(node, request, share).await;
     let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });
     node.measure(Measure::Answered(Op::Get, level, begun, Ending::of(&answer)));
     let (siblings, token, receipt) = match answer? {

@@ -9,7 +9,7 @@ use quorate_protocol::outcome::Failure;
 use quorate_protocol::{Level, Tick};
 
 use super::read::shown;
-use super::{Ending, Measure, Op, Service, Share, admit, bucket, deadline, share};
+use super::{Ending, Measure, Op, Service, Share, admit, bucket, deadline, room, share, turns};
 use crate::Takes;
 use crate::api::{CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest};
 use crate::memory::PROPOSER_BYTES;
@@ -19,6 +19,9 @@ use crate::tasks::transactions;
 /// Memory that is set aside for each key whose values are read, up to what a transaction may read.
 const READ_BYTES: usize = 64 * 1024;
 
+/// The two rounds of one key count as much work as so many bytes of a value.
+const KEY_BYTES: usize = 8 * 1024;
+
 /// A transaction that has passed all checks.
 #[derive(Debug)]
 pub struct Checked<P> {
@@ -26,10 +29,14 @@ pub struct Checked<P> {
     begun: Tick,
     deadline: Tick,
     until_written: bool,
+    /// How much work it is, without what its keys hold.
+    work_bytes: usize,
+    /// Memory that it needs once it begins.
+    further_bytes: usize,
     _share: Share<P>,
 }
 
-/// Checks a transaction, and takes memory for it.
+/// Checks a transaction, and takes memory for what it brings.
 ///
 /// # Errors
 /// It is refused.
@@ -45,13 +52,15 @@ pub fn check_commit<S: Service>(node: &S, request: CommitRequest) -> Result<Chec
         transactions::check(node, id, &keys, &parts)?;
         let only_reads = parts.iter().all(|part| part.update.is_none());
         let reads = parts.iter().filter(|part| only_reads || part.is_get()).count();
-        // Each key's vote has the names of all.
-        let names = keys.len() * keys.iter().map(|name| name.key.len()).sum::<usize>();
+        let names: usize = keys.iter().map(|name| name.key.len()).sum();
         let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
-        let bytes = names + values + keys.len() * PROPOSER_BYTES + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
+        // Each key's vote has the names of all.
+        let further = keys.len() * (names + PROPOSER_BYTES) + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
+        let work_bytes = values + keys.len() * (names + KEY_BYTES);
+        let _share = share(node, permit, names + values + size_of_val(&parts[..]))?;
         let commit = Commit { transaction: Arc::new(Transaction { id, since_ms, keys }), parts, attempt };
         let deadline = deadline(node, begun, micros_left);
-        Ok(Checked { commit, begun, deadline, until_written, _share: share(node, permit, bytes)? })
+        Ok(Checked { commit, begun, deadline, until_written, work_bytes, further_bytes: further, _share })
     };
     check().map_err(|failure: Failure| failure.of(attempt))
 }
@@ -63,6 +72,11 @@ pub async fn commit<S: Service>(
     answer: impl FnOnce(Result<CommitReply, Failure>),
 ) {
     let (level, begun) = (Level::Linearizable, checked.begun);
+    let turn = turns::of_transaction(node, checked.work_bytes, &checked.commit.transaction, checked.deadline).await;
+    let _held = match turn.and_then(|turn| Ok((turn, room(node, checked.further_bytes)?))) {
+        Ok(held) => held,
+        Err(failure) => return answer(Err(failure.of(checked.commit.attempt))),
+    };
     let of_key = |KeyAnswer { token, result, siblings }| KeyReply {
         token,
         result,

@@ -8,7 +8,9 @@ use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, SealedContext, Tick};
 
-use super::{Ending, Forward, Measure, Op, Origin, Service, Share, admit, coordinate, deadline, locate, open, share};
+use super::{
+    Ending, Forward, Measure, Op, Origin, Service, Share, admit, coordinate, deadline, locate, open, share, turns,
+};
 use crate::api::{
     ChangeReply, ChangeRequest, Changed, Edit, OutcomeReply, OutcomeRequest, WriteContext, WriteReply, WriteRequest,
 };
@@ -40,7 +42,11 @@ struct Pending {
 /// # Errors
 /// It says whether the write may have been applied.
 pub async fn write(node: &impl Service, request: WriteRequest) -> Answer {
-    let begun = begin(node, check_write(node, &request)?, request, Origin::Direct);
+    let begun = {
+        let mut checked = check_write(node, &request)?;
+        checked.share.turn = turns::of_request(node, &checked.request).await?;
+        begin(node, checked, request, Origin::Direct)
+    };
     begun.await
 }
 
@@ -99,7 +105,8 @@ pub async fn write_many(node: &impl Service, requests: Vec<WriteRequest>) -> Vec
 /// # Errors
 /// It says whether the change may have been applied.
 pub async fn change(node: &impl Service, request: ChangeRequest) -> Result<ChangeReply, Failure> {
-    let Checked { request, share, mut pending } = check_change(node, request)?;
+    let Checked { request, mut share, mut pending } = check_change(node, request)?;
+    share.turn = turns::of_request(node, &request).await?;
     let reply = coordinate(node, request, share).await.and_then(|good| pending.changed(node, good.into_done()));
     let is_conflict = matches!(reply, Ok(ChangeReply { changed: Changed::Conflict { .. }, .. }));
     pending.ended(node, if is_conflict { Ending::Conflict } else { Ending::of(&reply) });

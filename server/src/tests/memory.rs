@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::{join_all, maybe_done};
 use quorate_node::key::Key;
 use quorate_node::runtime::Runtime;
 use quorate_node::service::{self, Share};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
+use quorate_protocol::outcome::{Outcome, Reason};
 use quorate_protocol::{BucketId, Level};
-use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, WriteRequest};
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadRequest, WriteRequest};
 use quorate_rpc::tarpc::{ClientMessage, Request, Response};
 use quorate_rpc::transport::{CLIENT_FRAME_BYTES_MAX, Transport, framed};
 use tokio::io::AsyncWriteExt;
@@ -115,6 +117,28 @@ async fn an_answer_counts_until_its_caller_takes_it() {
         answer.await.expect("read");
     }
     super::eventually("nothing is held", || held() == 0).await;
+}
+
+/// A node began as many as fitted into its memory, and finished hardly any in time.
+#[tokio::test]
+async fn large_requests_take_turns_and_a_small_one_passes_them() {
+    let n1 = TestCluster::of(1, &[MEMORY]).await.start(N1);
+    let (node, keys) = (&*n1.node, (0..40_u8).map(|key| Bytes::from(vec![key])));
+    for key in keys.clone() {
+        service::write(node, WriteRequest { key, ..put("", vec![b'v'; MIB], Level::One) }).await.expect("written");
+    }
+    let look =
+        |key, micros_left| service::read(node, ReadRequest { key, micros_left, ..read("", Level::Linearizable) });
+    let mut large: Vec<_> = keys.map(|key| Box::pin(maybe_done(look(key, u64::MAX)))).collect();
+    large.iter_mut().for_each(|read| _ = read.now_or_never());
+    assert!(node.memory.requests.held() < 20 * MIB);
+    look("small".into(), u64::MAX).await.expect("it needs no turn");
+    let hurried = look(vec![0].into(), 10_000).await.expect_err("the others are first");
+    assert_eq!((hurried.reason, hurried.outcome), (Reason::Overloaded, Outcome::NotApplied));
+    join_all(&mut large).await;
+    for mut read in large {
+        read.as_mut().take_output().expect("it has ended").expect("its turn has come");
+    }
 }
 
 /// Questions for metrics that were cancelled at once took 500 threads and 1.5 GB.

@@ -18,6 +18,7 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use quorate_anti_entropy::HandoffOptions;
 use quorate_node::memory::Budget;
+use quorate_node::service::Turns;
 use quorate_node::tasks::{Signal, Tasks, Timing};
 use quorate_node::undecided::FINISH_MICROS;
 use quorate_protocol::Tick;
@@ -91,7 +92,11 @@ impl Wake for Woken {
 impl Executor {
     pub(super) fn new(me: NodeId, peers: impl Iterator<Item = NodeId>, options: &Options) -> Self {
         let (tasks, news) = (Tasks::new(timing(options)), peers.map(|peer| (peer, Signal::default())).collect());
-        let (memory, no_memory, seal) = (Budget::new(1 << 30), Budget::new(0), ContextSeal::new("simulation", None));
+        let (mut memory, no_memory) = (Budget::new(1 << 30), Budget::new(0));
+        if options.node.takes_turns {
+            memory.turns = Turns::new(500);
+        }
+        let seal = ContextSeal::new("simulation", None);
         let (options, lent) = (options.clone(), RefCell::default());
         let handle = Rc::new(Handle { me, options, tasks, memory, no_memory, seal, news, lent });
         let woken = Arc::<Woken>::default();

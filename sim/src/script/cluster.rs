@@ -60,6 +60,7 @@ pub(super) fn options(cast: &Cast) -> Options {
             late_micros: 60_000_000,
             drift_ppm_max: 0,
             compares: false,
+            takes_turns: false,
         },
         client: ClientOptions {
             deadline_micros: 2_000_000,
