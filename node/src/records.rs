@@ -267,6 +267,14 @@ impl Records {
         self.slots.update(key, |slot| Ok(slot.load(host)?.chain.accepted.clone()))
     }
 
+    /// About how many bytes a key's values have.
+    pub(crate) fn bytes<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<usize, H::Error> {
+        self.slots.update(key, |slot| {
+            let KeyRecord { eventual, chain, .. } = slot.load(host)?;
+            Ok(eventual.bytes().max(chain.accepted.as_ref().map_or(0, |last| last.state.siblings.bytes())))
+        })
+    }
+
     /// The keys of a bucket in a partition whose last write is not durable yet, with that.
     pub fn on_their_way(
         &self,

@@ -36,7 +36,7 @@ pub async fn read_observed(
     let key = locate(node, request.bucket, &request.key)?;
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
     let (level, deadline) = (request.level.unwrap_or(key.bucket().level), deadline(node, begun, request.micros_left));
-    let mut share = share(node, permit, 0)?;
+    let (mut share, _counted) = (share(node, permit, 0)?, node.memory().turns.reading());
     let request = Request { key: key.clone(), level, deadline, what: What::Read { seen: seen.clone() } };
     share.turn = turns::of_request(node, &request).await?;
     let answer = coordinate(node, request, share).await;
@@ -51,6 +51,7 @@ pub async fn read_observed(
         let reason = Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX);
         return Err(Failure { reason, outcome: Outcome::NotApplied, replicas: receipt.replicas });
     }
+    node.memory().turns.answered(&key, &siblings, begun);
     observe(&siblings);
     let (context, unseen) = (key.seal(node.seal(), siblings.context()), unseen(&siblings, &seen));
     Ok(ReadReply { siblings: shown(node, level, &siblings), context, token, unseen, receipt })

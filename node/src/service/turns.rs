@@ -3,17 +3,18 @@
 //! More of them fit into memory than a node can finish in time. If it began them all, each would get half done and
 //! then time out, and so would the small requests between them (decision 48).
 //!
-//! **Promise.** Large requests begin in the order of their arrival, a *window* of bytes at a time. Small ones never
-//! wait for a turn.
+//! **Promise.** The large requests of a class begin in the order of their arrival, a *window* of bytes at a time. Small
+//! ones never wait for a turn. There are four classes: requests on one key and transactions, each large or very large.
 //!
 //! **Rules.**
-//! - *Upon a request, while requests hold less memory than the window and nobody has a turn*: it begins.
+//! - *Upon a request, while requests hold little memory, few read, and nobody has a turn*: it begins.
 //! - *Otherwise* it is weighed: its values, and what its keys hold. A small one begins, a large one joins the queue.
 //! - *Upon an answer, or a caller that leaves the queue*: those begin that fit now. The first one always fits. Changes
 //!   of one key share their rounds, so that key counts once.
 //! - *Upon a full queue, or a wait that has used three quarters of the request's time*: it is refused as overloaded.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::FutureExt;
@@ -21,7 +22,7 @@ use futures::channel::oneshot;
 use quorate_protocol::chain::votes::Transaction;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::{Failure, Reason};
-use quorate_protocol::{BucketId, Level, Tick};
+use quorate_protocol::{BucketId, Level, Siblings, Tick};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Measure, Service};
@@ -30,10 +31,14 @@ use crate::runtime::{Event, Storage};
 use crate::tasks::wait;
 use crate::{Request, What};
 
-/// A request is large if no more than so many of its size fit into the window.
+/// A request is large, or very large, if fewer than so many of its size fit into the window.
 const LARGE_IN_WINDOW: usize = 256;
+const VERY_LARGE_IN_WINDOW: usize = 32;
 
-/// Most requests that have a turn or wait for one: half of what a node lets in by default.
+/// So many reads at a time make a node busy. Memory does not show them before their replies come.
+const READS_MIN: usize = 16;
+
+/// Nobody waits behind more requests than these: half of what a node lets in by default.
 const QUEUE_MAX: usize = 512;
 
 /// Of so many large keys the size is remembered, for so many microseconds. Loading one again for each retry would
@@ -47,9 +52,15 @@ pub struct Turns {
     window_bytes: usize,
     /// Each [`Turn`] has a clone.
     queue: Arc<Mutex<Queue>>,
-    /// By the hash of the key, with the time when it was so. Keys with the same hash only wait needlessly.
-    sizes: Mutex<BTreeMap<u64, (usize, Tick)>>,
+    /// Each read has a clone.
+    reads: Arc<()>,
+    sizes: Mutex<Sizes>,
+    /// The tick from which all of them are too old.
+    sizes_until: AtomicU64,
 }
+
+/// Bytes by the hash of the key, with the time when it was so. Keys with the same hash only wait needlessly.
+type Sizes = BTreeMap<u64, (usize, Tick)>;
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -66,8 +77,16 @@ struct Weight {
     own: usize,
     /// Bytes that its keys hold.
     stored: usize,
-    /// The hash of the one key that it changes.
-    changes: Option<u64>,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Read,
+    /// Of the key with this hash.
+    Change(u64),
+    /// It may keep its turn for long, while it waits for another one.
+    Transaction,
 }
 
 /// A place in the queue, until it is dropped.
@@ -84,13 +103,15 @@ impl Drop for Turn {
 
 impl Queue {
     fn advance(&mut self) {
-        let (mut bytes, mut keys) = (0, BTreeSet::new());
-        for (place, (weight, waits)) in self.requests.values_mut().enumerate() {
-            bytes += weight.own + if weight.changes.is_none_or(|key| keys.insert(key)) { weight.stored } else { 0 };
-            if place > 0 && bytes > self.window_bytes {
-                return;
+        let (mut sums, mut keys) = ([[0; 2]; 2], BTreeSet::new());
+        for (Weight { own, stored, kind }, waits) in self.requests.values_mut() {
+            let is_very_large = *own + *stored > self.window_bytes / VERY_LARGE_IN_WINDOW;
+            let sum = &mut sums[usize::from(*kind == Kind::Transaction)][usize::from(is_very_large)];
+            let (is_first, is_counted) = (*sum == 0, matches!(*kind, Kind::Change(key) if !keys.insert(key)));
+            *sum += *own + if is_counted { 0 } else { *stored };
+            if is_first || *sum <= self.window_bytes {
+                *waits = None;
             }
-            *waits = None;
         }
     }
 }
@@ -100,29 +121,53 @@ impl Turns {
     #[must_use]
     pub fn new(window_bytes: usize) -> Self {
         let queue = Arc::new(Mutex::new(Queue { window_bytes, ..Queue::default() }));
-        Self { window_bytes, queue, sizes: Mutex::default() }
+        Self { window_bytes, queue, reads: Arc::default(), sizes: Mutex::default(), sizes_until: 0.into() }
     }
 
     pub(crate) fn is_large(&self, bytes: usize) -> bool {
         bytes > self.window_bytes / LARGE_IN_WINDOW
     }
 
-    /// Remembers that a key is large. A node that is no home of the key learns it only from replies.
+    /// Remembers what a key holds. A node that is no home of the key learns it only from replies.
     pub(crate) fn note(&self, (bucket, key): (BucketId, &[u8]), bytes: usize, now: Tick) {
         let mut sizes = lock(&self.sizes);
         if sizes.len() >= SIZES_MAX {
             sizes.clear();
         }
         sizes.insert(hash(bucket, key), (bytes, now));
+        self.sizes_until.store(now.after(SIZE_MICROS).0, Ordering::Relaxed);
     }
 
-    /// Joins the queue, unless it is full. The receiver ends when the turn has come.
+    /// The sizes, unless all are too old. So a node without large keys takes no lock.
+    fn sizes(&self, now: Tick) -> Option<MutexGuard<'_, Sizes>> {
+        (now.0 < self.sizes_until.load(Ordering::Relaxed)).then(|| lock(&self.sizes))
+    }
+
+    /// An answer shows what a key holds, which may have become small.
+    pub(super) fn answered(&self, key: &Key, holds: &Siblings, now: Tick) {
+        if let Some(mut sizes) = self.sizes(now)
+            && !self.is_large(holds.bytes())
+        {
+            sizes.remove(&hash(key.bucket().id, key.name()));
+        }
+    }
+
+    /// Counts a read, until this is dropped.
+    pub(super) fn reading(&self) -> Arc<()> {
+        Arc::clone(&self.reads)
+    }
+
+    /// Joins the queue, unless that is full and it would have to wait. The receiver ends when the turn has come.
     fn join(&self, weight: Weight) -> Option<(Turn, oneshot::Receiver<()>)> {
         let (mut queue, (waits, has_come)) = (lock(&self.queue), oneshot::channel());
-        let number = (queue.requests.len() < QUEUE_MAX).then_some(queue.last + 1)?;
-        queue.last = number;
+        queue.last += 1;
+        let number = queue.last;
         queue.requests.insert(number, (weight, Some(waits)));
         queue.advance();
+        if queue.requests.len() > QUEUE_MAX && queue.requests[&number].1.is_some() {
+            queue.requests.remove(&number);
+            return None;
+        }
         Some((Turn(Arc::clone(&self.queue), number), has_come))
     }
 }
@@ -134,10 +179,16 @@ pub(super) async fn of_request(node: &impl Service, request: &Request<Key>) -> R
     if !is_busy(node) || *level == Level::One || matches!(what, What::Write { .. } | What::Edit { .. }) {
         return Ok(None);
     }
-    let (own, stored) = (what.values().map(|value| value.len()).sum(), size(node, key.stored()));
-    let changes = what.op().map(|_| hash(key.bucket().id, key.name()));
+    let (own, stored) = (what.values().map(|value| value.len()).sum::<usize>(), size(node, key.stored()));
+    if !node.memory().turns.is_large(own + stored) {
+        return Ok(None);
+    }
+    let kind = what.op().map_or(Kind::Read, |_| Kind::Change(hash(key.bucket().id, key.name())));
     // Boxed: it is rare, and would enlarge every request.
-    Box::pin(take(node, Weight { own, stored, changes }, *deadline)).await.map_err(|failure| failure.of(what.attempt()))
+    Box::pin(take(node, Weight { own, stored, kind }, *deadline))
+        .await
+        .map(Some)
+        .map_err(|failure| failure.of(what.attempt()))
 }
 
 /// The same for a transaction that brings `own` bytes.
@@ -150,44 +201,50 @@ pub(super) async fn of_transaction(
     if !is_busy(node) {
         return Ok(None);
     }
-    let window_bytes = node.memory().turns.window_bytes;
+    let turns = &node.memory().turns;
     let keys = transaction.keys.iter().map(|name| node.locate(name.bucket, &name.key));
-    let stored = keys.fold(0, |sum, key| if sum > window_bytes { sum } else { sum + size(node, &key) });
-    take(node, Weight { own, stored, changes: None }, deadline).await
+    let stored = keys.fold(0, |sum, key| if sum > turns.window_bytes { sum } else { sum + size(node, &key) });
+    if !turns.is_large(own + stored) {
+        return Ok(None);
+    }
+    let turn = take(node, Weight { own, stored, kind: Kind::Transaction }, deadline).await?;
+    // Its answer will not show what they hold.
+    if let Some(mut sizes) = turns.sizes(node.now()) {
+        transaction.keys.iter().for_each(|name| _ = sizes.remove(&hash(name.bucket, &name.key)));
+    }
+    Ok(Some(turn))
 }
 
 fn is_busy(node: &impl Service) -> bool {
-    let memory = node.memory();
-    memory.requests.held() > memory.turns.window_bytes || Arc::strong_count(&memory.turns.queue) > 1
+    let Turns { window_bytes, queue, reads, .. } = &node.memory().turns;
+    node.memory().requests.held() > *window_bytes
+        || Arc::strong_count(queue) > 1
+        || Arc::strong_count(reads) > READS_MIN
 }
 
 /// About how many bytes a key holds, as far as this node knows.
 fn size(node: &impl Service, key: &StorageKey) -> usize {
     let (turns, now) = (&node.memory().turns, node.now());
-    let noted = lock(&turns.sizes).get(&hash(key.bucket(), key.key())).copied();
+    let noted = turns.sizes(now).and_then(|sizes| sizes.get(&hash(key.bucket(), key.key())).copied());
     if let Some((bytes, _)) = noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS) {
         return bytes;
     }
-    let record = node.storage().with_record(key, |records, host| records.latest(host, key)).unwrap_or_default();
-    let bytes = record.eventual.bytes().max(record.chain.accepted.map_or(0, |last| last.state.siblings.bytes()));
+    let bytes = node.storage().with_record(key, |records, host| records.bytes(host, key)).unwrap_or(0);
     if turns.is_large(bytes) {
         turns.note((key.bucket(), key.key()), bytes, now);
     }
     bytes
 }
 
-async fn take(node: &impl Service, weight: Weight, deadline: Tick) -> Result<Option<Turn>, Failure> {
+async fn take(node: &impl Service, weight: Weight, deadline: Tick) -> Result<Turn, Failure> {
     let (turns, now) = (&node.memory().turns, node.now());
-    if !turns.is_large(weight.own + weight.stored) {
-        return Ok(None);
-    }
     if let Some((turn, has_come)) = turns.join(weight)
         && wait(node, has_come.map(drop), now.after(deadline.since(now) / 4 * 3)).await
     {
         node.report(Event::Mark(Mark::TookTurn));
         // The node may have been quarantined meanwhile.
         node.serves()?;
-        return Ok(Some(turn));
+        return Ok(turn);
     }
     node.report(Event::Mark(Mark::GotNoTurn));
     node.measure(Measure::NoRoom);
@@ -208,8 +265,8 @@ mod tests {
 
     type Joined = Vec<(Turn, oneshot::Receiver<()>)>;
 
-    fn join(turns: &Turns, weights: &[(usize, Option<u64>)]) -> Joined {
-        weights.iter().map_while(|&(stored, changes)| turns.join(Weight { own: 1, stored, changes })).collect()
+    fn join(turns: &Turns, weights: &[(usize, Kind)]) -> Joined {
+        weights.iter().map_while(|&(stored, kind)| turns.join(Weight { own: 1, stored, kind })).collect()
     }
 
     fn begun(joined: &mut Joined) -> Vec<bool> {
@@ -218,7 +275,7 @@ mod tests {
 
     #[test]
     fn requests_begin_in_their_order_and_one_that_is_larger_than_the_window_goes_alone() {
-        let mut joined = join(&Turns::new(100), &[40, 40, 500, 10].map(|bytes| (bytes, None)));
+        let mut joined = join(&Turns::new(100), &[40, 40, 500, 10].map(|bytes| (bytes, Kind::Read)));
         assert_eq!(begun(&mut joined), [true, true, false, false]);
         joined.drain(..2);
         assert_eq!(begun(&mut joined), [true, false]);
@@ -226,19 +283,22 @@ mod tests {
 
     #[test]
     fn whoever_leaves_the_queue_holds_up_nobody() {
-        let mut joined = join(&Turns::new(100), &[40, 500, 10].map(|bytes| (bytes, None)));
+        let mut joined = join(&Turns::new(100), &[40, 500, 10].map(|bytes| (bytes, Kind::Read)));
         drop(joined.remove(1));
         assert_eq!(begun(&mut joined), [true, true]);
     }
 
     #[test]
     fn changes_of_one_key_count_it_once() {
-        let mut joined = join(&Turns::new(100), &[1, 2, 1, 2, 3].map(|key| (40, Some(key))));
+        let mut joined = join(&Turns::new(100), &[1, 2, 1, 2, 3].map(|key| (40, Kind::Change(key))));
         assert_eq!(begun(&mut joined), [true, true, true, true, false]);
     }
 
     #[test]
-    fn the_queue_has_an_end() {
-        assert_eq!(join(&Turns::new(100), &[(40, None); QUEUE_MAX + 1]).len(), QUEUE_MAX);
+    fn a_full_queue_holds_up_no_other_class() {
+        let turns = Turns::new(100);
+        let full = join(&turns, &[(40, Kind::Transaction); QUEUE_MAX + 1]);
+        assert_eq!(full.len(), QUEUE_MAX);
+        assert_eq!(begun(&mut join(&turns, &[(99, Kind::Read), (1, Kind::Read), (1, Kind::Transaction)])), [true; 3]);
     }
 }

@@ -260,6 +260,7 @@ impl Pending {
     }
 
     fn changed(&mut self, node: &impl Service, done: Done) -> Result<ChangeReply, Failure> {
+        node.memory().turns.answered(&self.key, &done.state.siblings, self.begun);
         let (changed, token) = match done.decision {
             Decision::Applied { token, result } => (Changed::Applied { result }, token),
             Decision::Conflict { token, current, recorded } => (Changed::Conflict { current, recorded }, token),

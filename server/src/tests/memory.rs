@@ -129,6 +129,12 @@ async fn large_requests_take_turns_and_a_small_one_passes_them() {
     }
     let look =
         |key, micros_left| service::read(node, ReadRequest { key, micros_left, ..read("", Level::Linearizable) });
+    service::write(node, put("small", vec![b'v'; MIB], Level::One)).await.expect("written");
+    look("small".into(), u64::MAX).await.expect("it is still large");
+    let mut shrink = put("small", "v", Level::One);
+    shrink.op.seq += 1;
+    service::write(node, shrink).await.expect("written");
+    look("small".into(), u64::MAX).await.expect("it has become small");
     let mut large: Vec<_> = keys.map(|key| Box::pin(maybe_done(look(key, u64::MAX)))).collect();
     large.iter_mut().for_each(|read| _ = read.now_or_never());
     assert!(node.memory.requests.held() < 20 * MIB);
