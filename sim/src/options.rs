@@ -287,7 +287,7 @@ fn node(seed: u64, traffic: Traffic) -> NodeOptions {
         compares: matches!(traffic, Traffic::Repair | Traffic::Expiry)
             || traffic.has_moves(seed)
             || Random::of(seed, "comparison").chance(500),
-        takes_turns: Random::of(seed, "turns").chance(100),
+        takes_turns: Random::of(seed, "turns").chance(50),
     }
 }
 

@@ -217,7 +217,7 @@ pub(super) async fn of_transaction(
 
 fn is_busy(node: &impl Service) -> bool {
     let Turns { window_bytes, queue, reads, .. } = &node.memory().turns;
-    node.memory().requests.held() > *window_bytes
+    node.memory().requests.held() >= *window_bytes
         || Arc::strong_count(queue) > 1
         || Arc::strong_count(reads) > READS_MIN
 }

@@ -94,7 +94,7 @@ impl Executor {
         let (tasks, news) = (Tasks::new(timing(options)), peers.map(|peer| (peer, Signal::default())).collect());
         let (mut memory, no_memory) = (Budget::new(1 << 30), Budget::new(0));
         if options.node.takes_turns {
-            memory.turns = Turns::new(500);
+            memory.turns = Turns::new(0);
         }
         let seal = ContextSeal::new("simulation", None);
         let (options, lent) = (options.clone(), RefCell::default());
