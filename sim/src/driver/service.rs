@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::channel::oneshot::{self, Canceled};
-use futures::future::Map;
+use futures::future::{Join, Map, Ready, join, ready};
 use quorate_node::api::{ChangeReply, CommitReply, WriteReply, WriteRequest};
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::memory::Budget;
@@ -27,6 +27,9 @@ use crate::message::{Address, Key, Payload};
 pub(super) type Forwarded = (NodeId, oneshot::Sender<Result<Result<Reply, Failure>, NoAnswer>>);
 
 type Answer = Result<Good, Failure>;
+
+/// A request keeps its share until then.
+type Answered = (Result<Answer, Canceled>, Share<()>);
 
 impl Node {
     /// A client's call, or one that another node forwards.
@@ -85,7 +88,7 @@ impl Handle {
 
 impl Service for Handle {
     type Permit = ();
-    type Answer = Map<oneshot::Receiver<Answer>, fn(Result<Answer, Canceled>) -> Answer>;
+    type Answer = Map<Join<oneshot::Receiver<Answer>, Ready<Share<()>>>, fn(Answered) -> Answer>;
 
     fn permit(&self) -> Result<(), Reason> {
         if self.with(|node, _| node.is_overloaded) { Err(Reason::Overloaded) } else { Ok(()) }
@@ -117,8 +120,11 @@ impl Service for Handle {
         let request = quorate_node::Request { key: Key::of(key.stored()), level, deadline, what };
         self.with(|node, env| {
             let answer = node.begin(env, request, matches!(origin, Origin::Forwarded));
-            let answer: Self::Answer = answer.map(|answer| answer.expect(SAME_PROCESS));
-            node.process.forward.take().map_or(Ok(answer), |(home, needed)| Err(Forward { home, needed, share }))
+            if let Some((home, needed)) = node.process.forward.take() {
+                return Err(Forward { home, needed, share });
+            }
+            let answer: Self::Answer = join(answer, ready(share)).map(|(answer, _)| answer.expect(SAME_PROCESS));
+            Ok(answer)
         })
     }
 
