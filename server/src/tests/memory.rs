@@ -122,7 +122,9 @@ async fn an_answer_counts_until_its_caller_takes_it() {
 /// A node began as many as fitted into its memory, and finished hardly any in time.
 #[tokio::test]
 async fn large_requests_take_turns_and_a_small_one_passes_them() {
-    let n1 = TestCluster::of(1, &[MEMORY]).await.start(N1);
+    // It owns the directory, in which so much data needs further files.
+    let mut cluster = TestCluster::of(1, &[MEMORY]).await;
+    let n1 = cluster.start(N1);
     let (node, keys) = (&*n1.node, (0..40_u8).map(|key| Bytes::from(vec![key])));
     for key in keys.clone() {
         service::write(node, WriteRequest { key, ..put("", vec![b'v'; MIB], Level::One) }).await.expect("written");
