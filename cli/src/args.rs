@@ -31,6 +31,7 @@ use crate::sim::Sim;
 use crate::status::StatusCommand;
 use crate::story::StoryCommand;
 use crate::sync::{ScrubCommand, SyncCommand};
+use crate::upgrade::UpgradeCommand;
 
 /// A leaderless replicated key-value store with a consistency level on every request.
 ///
@@ -82,6 +83,7 @@ pub(crate) enum Command {
     Sync(SyncCommand),
     Scrub(ScrubCommand),
     Node(NodeCommand),
+    Upgrade(UpgradeCommand),
     Bucket(BucketCommand),
     User(UserCommand),
     Quota(QuotaCommand),

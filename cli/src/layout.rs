@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use quorate_client::Client;
-use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal, Membership, possible};
+use quorate_node::layout::{Group, Layout, LayoutChange, LayoutRefusal, Membership, UpgradeBlocker, possible};
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
 use quorate_rpc::proof::PeerKey;
@@ -80,6 +80,7 @@ impl From<LayoutError> for CliError {
     fn from(error: LayoutError) -> Self {
         match error {
             LayoutError::Refused(NotChanged::Denied(_)) => Self::new(Exit::Denied, error),
+            LayoutError::Refused(NotChanged::Refused(LayoutRefusal::Upgrade(_))) => Self::new(Exit::Unavailable, error),
             LayoutError::Refused(_) => Self::usage(error),
             LayoutError::Unanswered(error) => error.into(),
             LayoutError::Waits { .. }
@@ -126,6 +127,10 @@ pub(crate) async fn change(
             NotChanged::Changed | NotChanged::Disagreed { .. } => true,
             // The others may not have noticed yet that it is gone.
             NotChanged::Answers { node } => client.status_of(node).await.is_err(),
+            // A node that was just restarted answers this command before its peers see it up.
+            NotChanged::Refused(LayoutRefusal::Upgrade(UpgradeBlocker::Down { node })) => {
+                client.status_of(node).await.is_ok()
+            }
             NotChanged::Refused(_) | NotChanged::NotProven | NotChanged::NotThere { .. } | NotChanged::Denied(_) => {
                 false
             }

@@ -70,6 +70,7 @@ mod status;
 mod story;
 mod sync;
 mod text;
+mod upgrade;
 
 use args::{Command, CommandLine};
 use error::CliError;
@@ -123,6 +124,7 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Status(command) => with_runtime(status::run(&command, globals)),
         Command::Sync(_) => with_runtime(sync::run(sync::Job::Sync, globals)),
         Command::Scrub(_) => with_runtime(sync::run(sync::Job::Scrub, globals)),
+        Command::Upgrade(command) => with_runtime(upgrade::run(&command, globals)),
         Command::Node(command) => with_runtime(node::run(&command, globals)),
         Command::Bucket(command) => with_runtime(bucket::run(&command, globals)),
         Command::User(command) => with_runtime(access::user(command, globals)),

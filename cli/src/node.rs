@@ -2,6 +2,7 @@
 //!
 //! Each change shows first what it means, and asks. Then keys move by themselves: the command only watches.
 
+mod ok_to_stop;
 mod plan;
 
 use std::collections::BTreeSet;
@@ -38,6 +39,11 @@ pub(crate) struct NodeCommand {
 enum What {
     /// Shows who takes part, and how far keys have moved.
     List,
+    /// Says whether every partition keeps its majority without a member. Ends with 0 if so, and with 6 if not.
+    OkToStop {
+        /// The member.
+        node: NodeId,
+    },
     /// Lets a member go: others take over all that it holds. Stop it when this is done.
     Remove {
         /// The member.
@@ -200,6 +206,7 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
             print_list(&newest(&client).await?.1, globals.output)?;
             return Ok(Exit::Ok);
         }
+        What::OkToStop { node } => return ok_to_stop::run(&client, *node, globals.output).await,
         What::Recover { lost, confirm, secret, .. } => {
             return recover(&client, lost, confirm.as_deref(), secret, globals).await;
         }

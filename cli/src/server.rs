@@ -1,7 +1,7 @@
 //! `quorate server`: one node, from its configuration to its last breath.
 //!
-//! - *Upon SIGTERM or SIGINT*: the node stops accepting requests, finishes what it is doing, marks its store as closed
-//!   cleanly, and the process ends with 0.
+//! - *Upon SIGTERM or SIGINT*: the node turns unready, tells its peers, finishes what it is doing, marks its store as
+//!   closed cleanly, and the process ends with 0.
 //! - *Upon a second one*: the process ends at once, as after a crash; acknowledged writes are safe all the same.
 //! - *Upon the end of stdin, with `--exit-with-stdin`*: as upon SIGTERM. A parent that holds the other end of the pipe
 //!   takes its nodes with it however it ends, by SIGKILL too.
@@ -12,16 +12,20 @@
 use std::future::Future;
 use std::io::{self, IsTerminal};
 use std::net::ToSocketAddrs;
+use std::pin::pin;
 use std::process;
+use std::time::Duration;
 
 use clap::Args;
-use quorate_config::{Config, Log, LogFormat};
+use quorate_config::{Config, Log, LogFormat, Origin};
 use quorate_rpc::admin::Faults;
+use quorate_server::store::{Init, Store};
 use sd_notify::NotifyState;
 use serde_json::json;
 use tokio::runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use tracing::{info, warn};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
@@ -32,11 +36,20 @@ use crate::planted::Planted;
 use crate::settings::Settings;
 use crate::{node, output};
 
+/// A start that has not failed after this time has its addresses and certificates.
+const STARTED_AFTER: Duration = Duration::from_secs(1);
+
 /// Runs one node until SIGTERM.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Server {
     #[command(flatten)]
     settings: Settings,
+
+    /// Do what the data directory calls for, so that every start has the same words. With an empty one, ask the other
+    /// nodes of the configuration: found the cluster if none of them has one, join it, or be rebuilt under this name.
+    /// --init goes before it.
+    #[arg(long)]
+    auto: bool,
 
     /// Accept an empty data directory and make this a new node. Without it an empty directory is refused: a node that
     /// lost its disk must not pass for the one it was. It serves once a majority of the other members have met it.
@@ -76,6 +89,14 @@ pub(crate) struct Server {
     planted: Planted,
 }
 
+impl Server {
+    /// Whether the node has to ask the others what to do with its data directory.
+    fn bootstraps(&self, config: &Config) -> bool {
+        let accepts = |init| Store::check_directory(&config.node.data_dir, init).is_ok();
+        self.auto && !self.init && accepts(Init::Fresh) && !accepts(Init::Existing)
+    }
+}
+
 /// The server could not be set up.
 #[derive(Debug, thiserror::Error)]
 enum SetUpError {
@@ -88,6 +109,11 @@ enum SetUpError {
          tls.directory, or listen on loopback, or accept that with --insecure; node.metrics_address never has TLS"
     )]
     Insecure { addresses: String },
+    #[error(
+        "the data directory is empty, and the configuration lists no other node to ask whether a cluster runs: list \
+         one or give --join; to found a cluster of this node alone, set cluster.replicas = 1"
+    )]
+    NobodyToAsk,
     #[error("cannot listen for signals")]
     Signals { source: io::Error },
 }
@@ -101,7 +127,12 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     let config = command.settings.read()?;
     start_logging(&config.log)?;
     check_exposure(&config, command.insecure)?;
-    let is_founding = command.init && command.join.is_none();
+    let is_founding = (command.init || command.bootstraps(&config)) && command.join.is_none();
+    let is_alone =
+        config.cluster.nodes.len() == 1 && config.origin("cluster.replicas").is_none_or(|it| *it == Origin::Default);
+    if is_founding && is_alone && !command.init {
+        return Err(CliError::usage(SetUpError::NobodyToAsk));
+    }
     for warning in config.warnings().into_iter().filter(|warning| is_founding || !warning.is_of_founding()) {
         warn!(%warning, "configuration");
     }
@@ -142,6 +173,7 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
             return output::print(plan.unwrap_or_else(|| format!("{} is a member already", config.node.id)));
         }
         if !command.yes
+            && (command.init || !command.auto)
             && io::stdin().is_terminal()
             && let Some(plan) = node::plan_of_join(&config, member).await?
         {
@@ -154,16 +186,30 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
     let join = command.join.clone();
     let listeners = quorate_doors::Listeners::bind(&config).await?;
     let doors = listeners.addresses();
-    let options = quorate_server::ServeOptions { init, join, enable_faults, initial_faults, defect, doors };
+    let auto = command.bootstraps(&config);
+    let options = quorate_server::ServeOptions { init, auto, join, enable_faults, initial_faults, defect, doors };
     let shutdown =
         shutdown(command.exit_with_stdin).map_err(|source| CliError::failure(SetUpError::Signals { source }))?;
-    let node = quorate_server::start(quorate_server::Surroundings::default(), config, options).await?;
+    let mut shutdown = pin!(shutdown);
+    let node = tokio::select! {
+        node = quorate_server::start(quorate_server::Surroundings::default(), config, options) => node?,
+        () = while_waiting(&mut shutdown), if auto => return Ok(()),
+    };
     listeners.serve(&node);
     // Not only when its peers have accepted it: a service manager may start them one after the other.
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
     shutdown.await;
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Stopping]);
     Ok(node.stop().await?)
+}
+
+/// Ends when a node that waits for its peers shall stop. It tells the service manager that the node has started: that
+/// may start the peers only afterwards.
+async fn while_waiting(mut shutdown: impl Future<Output = ()> + Unpin) {
+    if timeout(STARTED_AFTER, &mut shutdown).await.is_err() {
+        let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
+        shutdown.await;
+    }
 }
 
 fn faults(text: &str) -> Result<Faults, serde_json::Error> {

@@ -11,12 +11,13 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_node::access::UserName;
 use quorate_node::access::quota::{Payer, Usage};
-use quorate_node::layout::Layout;
+use quorate_node::layout::{Layout, LayoutRefusal, UpgradeBlocker};
 use quorate_protocol::BucketProperties;
+use quorate_protocol::compatibility::Versions;
 use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::session::attempts::AttemptOptions;
 use quorate_protocol::session::lanes::{CONFIRM_MICROS, Lanes, LanesExhausted};
-use quorate_protocol::{BucketId, ClientId, Level, OpId};
+use quorate_protocol::{BucketId, ClientId, Level, OpId, ProtocolVersion};
 use quorate_ring::{NodeId, Ring};
 use quorate_rpc::kv::{
     Act, ConfirmRequest, Doors, LayoutRequest, NotChanged, PartitionStatus, Sibling, Status, Topology,
@@ -365,6 +366,18 @@ impl Client {
         self.ask(Verb::Status, node, ask).await
     }
 
+    /// The versions of a node's binary and data directory.
+    ///
+    /// # Errors
+    /// As for [`Client::status_of`].
+    pub async fn versions_of(&self, node: NodeId) -> Result<Versions, Error> {
+        let ask = async |channel: Arc<Channel>, left| match channel.version {
+            ProtocolVersion::V18 => Ok(Versions { binary: channel.version, directory: channel.version }),
+            _ => channel.calls.versions(call_context(left)).await,
+        };
+        self.ask(Verb::Status, node, ask).await
+    }
+
     /// The layout that a node knows. Needs an operator client.
     ///
     /// # Errors
@@ -402,6 +415,10 @@ impl Client {
         request: LayoutRequest,
     ) -> Result<Result<Arc<Layout>, NotChanged>, Error> {
         let ask = async |channel: Arc<Channel>, left| {
+            if request.change.since() > channel.version {
+                let blocker = UpgradeBlocker::OldBinary { node, speaks: channel.version };
+                return Ok(Err(LayoutRefusal::from(blocker).into()));
+            }
             Ok(channel.calls.change_layout(call_context(left), request).await?.map(|reply| reply.layout))
         };
         self.ask(Verb::Status, node, ask).await

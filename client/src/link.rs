@@ -20,11 +20,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use quorate_protocol::Tick;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::outcome::Micros;
+use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
-use quorate_rpc::hello::{self, Hello, HelloError, HelloRefusal, Welcome};
+use quorate_rpc::hello::{self, DialError, Hello, HelloError, HelloRefusal, Welcome, Welcomed};
 use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueClient, Topology};
 use quorate_rpc::tls::TlsTrouble;
 use quorate_rpc::transport;
@@ -121,6 +121,8 @@ pub(crate) struct Channel {
     pub(crate) calls: KeyValueClient<Calls>,
     /// The same for frequent calls, each of which then takes half the memory.
     pub(crate) direct: Calls,
+    /// No call of a later version may be made.
+    pub(crate) version: ProtocolVersion,
     open: Arc<AtomicBool>,
     here: Clock,
     /// The node's clock.
@@ -139,19 +141,14 @@ impl Channel {
         cluster: Option<&str>,
         settings: &LinkSettings,
     ) -> Result<(Self, Welcome), LinkError> {
-        let within = settings.connect_timeout;
-        let connecting = Self::connect(address, cluster, settings);
-        timeout(within, connecting).await.unwrap_or(Err(LinkError::TimedOut { after: within }))
-    }
-
-    async fn connect(
-        address: &str,
-        cluster: Option<&str>,
-        settings: &LinkSettings,
-    ) -> Result<(Self, Welcome), LinkError> {
-        let mut stream = settings.network.connect(address).await?;
+        let (network, within) = (&*settings.network, settings.connect_timeout);
         let hello = Hello { login: settings.login.clone(), ..Hello::of_client(cluster, settings.class) };
-        let welcome = hello::introduce(&mut stream, &hello).await?;
+        let Welcomed { stream, welcome, version } = match hello::connect(network, address, &hello, within).await {
+            Err(DialError::TimedOut) => return Err(LinkError::TimedOut { after: within }),
+            Ok(welcomed) => welcomed,
+            Err(DialError::Connect(error)) => return Err(error.into()),
+            Err(DialError::Hello(error)) => return Err(error.into()),
+        };
         let Welcome { cluster: found, node, tick, .. } = welcome.clone();
         if let Some(expected) = cluster.filter(|expected| *expected != found) {
             return Err(LinkError::OtherCluster { expected: expected.to_owned(), found });
@@ -160,7 +157,7 @@ impl Channel {
         config.max_in_flight_requests = IN_FLIGHT_MAX;
         config.pending_request_buffer = WAITING_MAX;
         let started = tarpc::client::new(config, transport::framed(stream));
-        let channel = Self::new(Calls::Remote(started.client), tick, settings.clock);
+        let channel = Self { version, ..Self::new(Calls::Remote(started.client), tick, settings.clock) };
         let closes = ClosesOnDrop(Arc::clone(&channel.open));
         let dispatch = started.dispatch;
         tokio::spawn(async move {
@@ -178,6 +175,7 @@ impl Channel {
         Self {
             calls: calls.clone().into(),
             direct: calls,
+            version: ProtocolVersion::NEWEST,
             open: Arc::new(AtomicBool::new(true)),
             here,
             there: parking_lot::Mutex::new(FarClock::new(Tick(tick), here.now())),

@@ -6,6 +6,7 @@
 //!   without one as the time-out has intervals, the peer is down. Looks are counted, not time: while this process does
 //!   not run, it cannot see a sign either.
 //! - *Upon a broken connection*: the peer is down.
+//! - *Upon its notice that it stops*: send that process no new requests. It still answers those under way.
 //! - *After an absence*, of either node: a home replica leaves blind writes to another one, until it has compared with
 //!   so many that every majority includes one of them or itself alone. A blind write replaces what its coordinator has.
 //!   A delete coordinated by a replica that lacks acknowledged writes would leave them alive.
@@ -14,6 +15,7 @@ use std::collections::BTreeSet;
 
 use quorate_protocol::Tick;
 use quorate_protocol::level::majority;
+use quorate_protocol::runs::RunId;
 use quorate_ring::{NodeId, PreferenceList};
 
 use crate::tasks::Signal;
@@ -31,7 +33,14 @@ const RTT_MICROS_MAX: u64 = 50_000;
 pub struct Contact {
     every_micros: u64,
     timeout_micros: u64,
-    is_up: bool,
+    /// The process of the peer that answers, if one does.
+    answering: Option<RunId>,
+    /// The last process of the peer that said that it stops.
+    stopping: Option<RunId>,
+    /// It has shown that it lives, since it was last down.
+    is_alive: bool,
+    /// It has shown that it takes this node for up, since it was last down.
+    uses_this_node: bool,
     /// Heartbeats since the last sign of life.
     silent_beats: u64,
     /// When the last heartbeat was due.
@@ -46,15 +55,41 @@ impl Contact {
     /// With a peer that has not answered yet. A heartbeat is due every so often.
     #[must_use]
     pub fn new(every_micros: u64, timeout_micros: u64) -> Self {
-        let (last_beat, interrupted, compared) = (None, None, None);
-        Self { every_micros, timeout_micros, is_up: false, silent_beats: 0, last_beat, interrupted, compared }
+        Self {
+            every_micros,
+            timeout_micros,
+            answering: None,
+            stopping: None,
+            is_alive: false,
+            uses_this_node: false,
+            silent_beats: 0,
+            last_beat: None,
+            interrupted: None,
+            compared: None,
+        }
     }
 
-    /// The peer has answered.
-    pub fn answered(&mut self, compare_now: &Signal) {
-        if !std::mem::replace(&mut self.is_up, true) {
+    /// The peer has answered a hello.
+    pub fn greeted(&mut self) {
+        self.is_alive = true;
+    }
+
+    /// A process of the peer has answered a heartbeat.
+    pub fn answered(&mut self, run: RunId, compare_now: &Signal) {
+        self.is_alive = true;
+        if self.answering.replace(run).is_none() {
             compare_now.raise();
         }
+    }
+
+    /// The peer takes this node for up: it has had an answer to a heartbeat of its own.
+    pub fn uses_this_node(&mut self) {
+        (self.is_alive, self.uses_this_node) = (true, true);
+    }
+
+    /// A process of the peer is about to stop.
+    pub fn stopping(&mut self, run: RunId) {
+        self.stopping = Some(run);
     }
 
     /// A heartbeat is due. The peer has given a sign of life since the last one, or not.
@@ -65,20 +100,48 @@ impl Contact {
             self.interrupted = Some(now);
             compare_now.raise();
         }
-        if self.is_silent() && self.is_up {
-            self.lost(now);
+        if self.is_silent() {
+            (self.is_alive, self.uses_this_node) = (false, false);
+            if self.answers() {
+                self.lost(now);
+            }
         }
     }
 
     /// The peer does not answer.
     pub fn lost(&mut self, now: Tick) {
-        (self.is_up, self.interrupted) = (false, Some(now));
+        (self.answering, self.interrupted) = (None, Some(now));
+        (self.is_alive, self.uses_this_node) = (false, false);
     }
 
-    /// Whether the peer answers.
+    /// Whether the peer answers, and so requests under way may wait for it.
+    #[must_use]
+    pub fn answers(&self) -> bool {
+        self.answering.is_some()
+    }
+
+    /// Whether the peer takes new requests.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        self.is_up
+        self.answers() && !self.is_stopping()
+    }
+
+    /// Whether the process that answers is about to stop.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.answers() && self.answering == self.stopping
+    }
+
+    /// Whether the peer is up, or is about to be.
+    #[must_use]
+    pub fn is_alive(&self) -> bool {
+        self.is_alive && !self.is_stopping()
+    }
+
+    /// Whether each of the two nodes takes the other for up.
+    #[must_use]
+    pub fn is_mutual(&self) -> bool {
+        self.is_up() && self.uses_this_node
     }
 
     /// Whether it has given no sign of life for the time-out.
@@ -165,7 +228,7 @@ mod tests {
     fn a_peer_is_up_from_its_answer_until_it_has_been_silent_for_the_time_out() {
         let (mut contact, compare) = (Contact::new(50, 100), Signal::default());
         assert!(!contact.is_up());
-        contact.answered(&compare);
+        contact.answered(RunId(1), &compare);
         assert!(contact.is_up() && compare.raised().now_or_never().is_some());
         let silent = (1..=8).map(|beat| {
             contact.beat(Tick(beat * 50), false, &compare);

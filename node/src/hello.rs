@@ -1,11 +1,12 @@
 //! Whether a node listens to a peer that says hello.
 //!
 //! It asks three things, in this order: whether the peer is a member ([`welcome`]), whether it comes with the data
-//! directory that it had ([`meet`]), and whether its run could be written down ([`vouches`]). What the peer makes of
-//! the answers is in [`quorate_protocol::vouching`].
+//! directory that it had ([`is_current`], [`meet`]), and whether its run could be written down ([`vouches`]). What the
+//! peer makes of the answers is in [`quorate_protocol::vouching`].
 
+use quorate_protocol::generation::Generation;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::runs::Meeting;
+use quorate_protocol::runs::{Meeting, Position};
 use quorate_ring::NodeId;
 
 use crate::layout::Layout;
@@ -45,6 +46,14 @@ pub fn welcome(layout: &Layout, (me, peer): (NodeId, NodeId), origin: u64) -> Re
     } else {
         (peer != me && layout.members().contains_key(&peer)).then_some(()).ok_or(Unwelcome::Unknown)
     }
+}
+
+/// Whether a peer that states this position comes with its newest data directory, as far as the layout knows.
+///
+/// # Errors
+/// It was rebuilt on another one since.
+pub fn is_current(layout: &Layout, peer: NodeId, position: Position) -> Result<(), Unwelcome> {
+    (Generation::of_position(position) >= layout.generation(peer)).then_some(()).ok_or(Unwelcome::Copied)
 }
 
 /// Whether the run of a peer is new, and has to be written down. So many `others` are remembered beside this peer.

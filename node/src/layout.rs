@@ -22,7 +22,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_protocol::{BucketId, BucketProperties};
+use quorate_protocol::{BucketId, BucketProperties, ProtocolVersion};
 use quorate_ring::{
     Headroom, Member, NodeId, PartitionId, Partitions, PlacementError, PlacementTable, PreferenceList,
     PreferenceListError, REPLICAS_MAX, Ring, RingEpoch, RingSpec, Weight, Zone,
@@ -35,13 +35,19 @@ use crate::runtime::StoredPart;
 
 mod change;
 mod damage;
+mod encoding;
 mod guard;
+mod majority;
+mod rebuild;
 mod recover;
+mod upgrade;
 
 pub use change::{BUCKETS_MAX, BucketRefusal, LayoutChange, LayoutRefusal, MemberChange, MemberRefusal};
 pub use damage::Damage;
 pub use guard::Objection;
+pub use rebuild::{Rebuild, RebuildRefusal};
 pub use recover::Loss;
+pub use upgrade::UpgradeBlocker;
 
 /// Buckets whose keys live together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -73,8 +79,10 @@ impl Group {
 }
 
 /// Who takes part, who is home to what, and which buckets there are, as of one ring epoch. The default one is empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Layout {
+    /// The cluster version.
+    version: ProtocolVersion,
     /// The same in all layouts of a cluster: nodes that were founded otherwise are not of it.
     origin: u64,
     epoch: RingEpoch,
@@ -96,6 +104,8 @@ pub struct Layout {
     access: Arc<Access>,
     /// The layout after this one has this ring epoch at least.
     epoch_floor: RingEpoch,
+    /// Members that were rebuilt under their names. Since version 19.
+    rebuilt: BTreeMap<NodeId, rebuild::Rebuilt>,
 }
 
 /// What others must know of a member.
@@ -210,7 +220,8 @@ impl Placed {
 
 impl Layout {
     /// The layout that a cluster begins with: every group lives where the ring places it. There are groups for each
-    /// replica count that is possible, so other buckets may come later.
+    /// replica count that is possible, so other buckets may come later. It has the oldest cluster version: see
+    /// [`Layout::founded_at`].
     ///
     /// # Errors
     /// [`PlacementError`] if there is no such ring.
@@ -305,6 +316,11 @@ impl Layout {
     pub fn is_going(&self, node: NodeId) -> bool {
         let goes = |site: &Site| matches!(site.membership, Membership::Leaves | Membership::Lost);
         self.members.get(&node).is_some_and(goes) || self.is_former_member(node)
+    }
+
+    /// Whether a node was given up as lost, or is no member.
+    pub fn is_given_up(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_none_or(|site| site.membership == Membership::Lost)
     }
 
     /// All members but this one that were not given up as lost.

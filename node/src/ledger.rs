@@ -21,6 +21,7 @@
 
 use quorate_protocol::chain::volatile::Ceiling;
 use quorate_protocol::chain::{Ballot, Ballots};
+use quorate_protocol::generation::Generation;
 use quorate_protocol::vouching::Directory;
 use quorate_protocol::{BootId, Defect, KeyEpoch, Options};
 use quorate_ring::{NodeId, RingEpoch};
@@ -61,6 +62,14 @@ impl Default for NodeRecord {
 }
 
 impl NodeRecord {
+    /// That of a new data directory. Its numbers are above those of the node's earlier generations.
+    #[must_use]
+    pub fn of_generation(generation: Generation, options: Options) -> Self {
+        let base = if options.has(Defect::RebuiltCountsAnew) { KeyEpoch(0) } else { generation.key_epoch_base() };
+        let first = KeyEpoch(base.0 + 1);
+        Self { boot: generation.boot_base(), epoch_floor: first, epochs_reserved: first, ..Self::default() }
+    }
+
     /// What a process that finds this record takes its data directory for.
     #[must_use]
     pub fn directory(&self, is_moved: bool) -> Directory {

@@ -15,6 +15,8 @@
 //! - [`queue`]: writes on their way to the disk, and what a full one means to them;
 //! - [`ledger`]: what a node durably knows about itself, and the numbers that it gives out once;
 //! - [`clock`]: what time of day it is;
+//! - [`bootstrap`]: whether a node with an empty data directory founds, joins or is rebuilt;
+//! - [`readiness`]: whether the next node may be restarted;
 //! - [`hello`]: whether to listen to another node;
 //! - [`contact`]: whether a peer is up, and whether this node may lack what others have acknowledged;
 //! - [`comparison`]: what a node takes from a peer, and when it has taken everything;
@@ -28,6 +30,7 @@
 
 pub mod access;
 pub mod api;
+pub mod bootstrap;
 pub mod clock;
 pub mod comparison;
 pub mod contact;
@@ -47,6 +50,7 @@ pub mod purged;
 pub mod question;
 pub mod queue;
 pub mod range;
+pub mod readiness;
 pub mod records;
 pub mod register;
 pub mod replica;

@@ -11,7 +11,8 @@ use quorate_protocol::chain::votes::KeyName;
 use quorate_protocol::chain::{Change, Past};
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
-use quorate_protocol::{BootId, BucketId, Context, Dot, OpId, Siblings, Version};
+use quorate_protocol::runs::RunId;
+use quorate_protocol::{BootId, BucketId, Context, Dot, OpId, ProtocolVersion, Siblings, Version};
 use quorate_ring::{NodeId, PartitionId, RingEpoch, SLOTS};
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +63,33 @@ pub enum Question {
     Propose(Box<Proposal>),
     /// All keys of these transactions have the outcome.
     Finished(#[serde(deserialize_with = "at_most::<_, _, FINISHED_MAX>")] Vec<OpId>),
+    /// Mark your data directory, so that no binary below this version opens it.
+    MarkDirectory(ProtocolVersion),
+    /// This process of mine is about to stop: send it no new requests.
+    Stopping(RunId),
+}
+
+impl Question {
+    /// The first protocol version that has it. No connection of an earlier one may carry it.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Self::Ping
+            | Self::Replica(_)
+            | Self::Range(_)
+            | Self::Sums(_)
+            | Self::Keys(_)
+            | Self::Purged
+            | Self::Retire(..)
+            | Self::Taken(_)
+            | Self::Versions(..)
+            | Self::Usage(_)
+            | Self::Propose(_)
+            | Self::Finished(_) => ProtocolVersion::V18,
+            Self::Store(layout) => layout.version(),
+            Self::MarkDirectory(_) | Self::Stopping(_) => ProtocolVersion::V19,
+        }
+    }
 }
 
 /// A step at one key, see [`Chains::change`](crate::tasks::commit::Chains::change).

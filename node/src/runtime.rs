@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::{Found, Hint, Removed, Trees};
+use quorate_protocol::compatibility::Versions;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::{BucketId, KeyRecord, Options, Tick};
+use quorate_protocol::runs::RunId;
+use quorate_protocol::{BucketId, KeyRecord, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring, RingEpoch};
 
 use crate::coordinator::NoAnswer;
@@ -73,6 +75,14 @@ pub trait Runtime {
     fn is_made_up(&self, peer: NodeId) -> bool;
     /// See [`Contact::compared`](crate::Contact::compared).
     fn compared(&self, peer: NodeId, began: Tick);
+    /// See [`Contact::stopping`](crate::Contact::stopping).
+    fn stopping(&self, peer: NodeId, run: RunId);
+    /// The newest protocol version that both this node and another one speak, if that one is up.
+    fn version_with(&self, node: NodeId) -> Option<ProtocolVersion>;
+    /// The versions of this node's binary and data directory.
+    fn versions(&self) -> Versions;
+    /// Writes into the data directory, synced, that no binary below this version may open it.
+    fn mark_directory(&self, version: ProtocolVersion) -> impl Future<Output = Result<(), Refusal>>;
     /// Waits until a peer may have come up or gone down, or a hint may have been kept for it.
     fn news_of(&self, peer: NodeId) -> impl Future<Output = ()>;
     /// Asks a peer, and waits for so many microseconds. The peer learns this node's layout before it answers, and this

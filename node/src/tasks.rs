@@ -14,6 +14,7 @@
 //! | [`scan`] | reads a page of keys for a client |
 //! | [`commit`] | asks the keys of a transaction for their votes, and tells them the outcome |
 //! | [`transactions`] | runs that on a node, settles transactions that were left, tidies logs |
+//! | [`upgrade`] | raises the cluster version; tells peers that the node stops |
 //! | [`usage`] | counts what buckets and users hold, for their quotas |
 //! | [`serve`] | answers what the tasks of other nodes ask |
 
@@ -27,6 +28,7 @@ pub mod scan;
 pub mod scrub;
 pub mod serve;
 pub mod transactions;
+pub mod upgrade;
 pub mod usage;
 
 use std::collections::BTreeSet;
@@ -41,7 +43,7 @@ use futures::task::AtomicWaker;
 use quorate_anti_entropy::HandoffOptions;
 use quorate_protocol::chain::{Confirmation, Confirmed};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::{ClientId, KeyRecord, OpId, Tick};
+use quorate_protocol::{ClientId, Defect, KeyRecord, OpId, Tick};
 use quorate_ring::{NodeId, RingEpoch};
 
 use crate::access::quota::Meters;
@@ -251,10 +253,11 @@ async fn ask(node: &impl Runtime, peer: NodeId, question: Question) -> Result<An
     }
 }
 
-/// Tells all peers that are up, and waits for them. Nothing may depend on their hearing it.
+/// Tells all peers that are up and know the question, and waits for them. Nothing may depend on their hearing it.
 async fn tell_all(node: &impl Runtime, question: Question) {
     let (mut peers, within) = (node.peers(), node.tasks().timing.note_within);
-    peers.retain(|peer| node.is_up(*peer));
+    let knows = |version| question.since() <= version || node.options().has(Defect::NewMessageToOldPeer);
+    peers.retain(|peer| node.version_with(*peer).is_some_and(knows));
     futures::future::join_all(peers.into_iter().map(|peer| node.ask(peer, question.clone(), within))).await;
 }
 

@@ -372,6 +372,25 @@ defects! {
         "A write that one sending of its batch has refused is taken for not applied, although another one is under way."
     BatchRenamesWrite "batch-renames-write"
         "A write that has failed in its batch goes on as a new write, although it may have been applied."
+    // Upgrades and starts.
+    FinalizedUnmarked "finalized-unmarked"
+        "The cluster version rises before the members have marked their data directories."
+    FinalizedWithoutAll "finalized-without-all"
+        "The cluster version rises although a member is down."
+    NewMessageToOldPeer "new-message-to-old-peer"
+        "A node sends a message to a peer whose binary does not know it."
+    RebuiltBeforeFinalize "rebuilt-before-finalize"
+        "A node is rebuilt under its name at a cluster version whose layouts have no generations."
+    RebuiltVotesAtOnce "rebuilt-votes-at-once"
+        "A rebuilt node is a replica like any other before it has taken everything from the others."
+    RebuiltCountsAnew "rebuilt-counts-anew"
+        "A rebuilt node draws its dots from the same numbers as its lost data directory."
+    ReplacedDirectoryServes "replaced-directory-serves"
+        "A data directory acts by a layout in which its node was rebuilt on another one."
+    FoundedUponSilence "founded-upon-silence"
+        "A node with an empty data directory founds a cluster although some nodes do not answer."
+    ReadyBeforeUsed "ready-before-used"
+        "A node that has started is ready before its peers use it."
 }
 
 impl Defect {

@@ -9,16 +9,19 @@
 //! Read in this order: [`context`] and [`siblings`] (what a key holds), [`level`] and [`quorum`] (who must take part),
 //! [`replica`] (what one node does), [`eventual`] (what a coordinator does), [`session`] (what a client does),
 //! [`outcome`] (what everybody may conclude), [`runs`] and [`vouching`] (whether a node is the one that its peers
-//! know). [`options`] and [`defect`] say how tests make the cores awkward or wrong.
+//! know), [`generation`] (how a rebuilt node repeats no number), [`compatibility`] (what nodes of two releases may use).
+//! [`options`] and [`defect`] say how tests make the cores awkward or wrong.
 
 pub mod bounded;
 pub mod bucket;
 pub mod chain;
 pub mod collection;
+pub mod compatibility;
 pub mod context;
 pub mod defect;
 pub mod eventual;
 pub mod far_clock;
+pub mod generation;
 pub mod hlc;
 pub mod ids;
 pub mod level;
@@ -42,6 +45,7 @@ pub mod validate;
 pub mod vouching;
 
 pub use bucket::{BucketName, BucketProperties};
+pub use compatibility::ProtocolVersion;
 pub use context::{Actor, Context, Dot};
 pub use defect::Defect;
 pub use ids::{Attempt, BootId, BucketId, ClientId, KeyEpoch, OpId, OpIdTextError, Tick};

@@ -13,6 +13,8 @@
 //! - *Upon a hello* the peer says which run it remembers, and the node says where the run *after* that one began
 //!   ([`Since`]). If that is below what the peer was told, the directory lacks something: it is a copy from before, and
 //!   is refused. So is one that knows nothing of the run.
+//! - *Upon a run that a rebuilt directory does not know*: it says that the next one began where its [`Generation`]
+//!   does. That is above every position of earlier directories, and below all of its own.
 //! - *Upon accepting a new run* a peer refuses the runs before it. So of two processes on copies of one directory at
 //!   most one is accepted.
 //!
@@ -25,6 +27,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::defect::Defect;
+use crate::generation::Generation;
 use crate::options::Options;
 
 /// The random number of one start of a node.
@@ -76,7 +79,10 @@ impl Runs {
     #[must_use]
     pub fn since(&self, run: RunId) -> Since {
         match self.0.iter().rposition(|known| known.id == run) {
-            None => Since::Unknown,
+            None => match self.0.first().map(|first| Generation::of_position(first.began_at)) {
+                Some(rebuilt) if rebuilt > Generation::default() => Since::NextBeganAt(rebuilt.position_base()),
+                Some(_) | None => Since::Unknown,
+            },
             Some(at) => self.0.get(at + 1).map_or(Since::Same, |next| Since::NextBeganAt(next.began_at)),
         }
     }

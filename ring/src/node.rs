@@ -28,8 +28,8 @@ impl fmt::Display for NodeId {
 /// Why a text is not a node id.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NodeIdError {
-    /// The text does not begin with `n`.
-    #[error("a node id begins with `n`, as in `n1`")]
+    /// The text neither begins with `n` nor is a numbered host name.
+    #[error("a node id begins with `n`, as in `n1`, or is a host name that ends in a number, as in `quorate-0`")]
     Prefix,
     /// What follows the `n` is not a number below 2^64.
     #[error("a node id is `n` and a number, as in `n1`")]
@@ -46,12 +46,23 @@ pub enum NodeIdError {
 impl FromStr for NodeId {
     type Err = NodeIdError;
 
-    /// Reads exactly what `Display` writes.
+    /// Reads what `Display` writes, or a numbered host name: `quorate-0` and `quorate-0.example.org` are `n0`.
     fn from_str(text: &str) -> Result<Self, NodeIdError> {
+        if let Some(number) = host_number(text) {
+            return Ok(NodeId(number));
+        }
         let digits = text.strip_prefix('n').ok_or(NodeIdError::Prefix)?;
         let node = NodeId(digits.parse().map_err(|source| NodeIdError::Number { source })?);
         if node.to_string() == text { Ok(node) } else { Err(NodeIdError::NotCanonical) }
     }
+}
+
+/// The number after the last hyphen of a host name's first label. `n-1` has none: that is a mistyped id.
+fn host_number(host: &str) -> Option<u64> {
+    let is_label = |label: &str| !label.is_empty() && label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+    let (name, digits) = host.split('.').next()?.rsplit_once('-')?;
+    let is_host = host.split('.').all(is_label) && name.starts_with(char::is_alphanumeric) && name != "n";
+    digits.parse().ok().filter(|_| is_host)
 }
 
 /// Names a failure domain. One to [`ZONE_BYTES_MAX`] bytes; compared byte by byte.
@@ -225,6 +236,12 @@ mod tests {
     #[test]
     fn node_id_has_one_spelling() {
         for text in ["", "1", "N1", "m1"] {
+            assert_eq!(text.parse::<NodeId>(), Err(NodeIdError::Prefix), "{text:?}");
+        }
+        for text in ["quorate-7", "shop-quorate-7", "db-07", "quorate-7.quorate.default.svc"] {
+            assert_eq!(text.parse(), Ok(NodeId(7)), "{text:?}");
+        }
+        for text in ["quorate", "quorate-", "-7", "a b-7", "quorate-7:7400", "quorate.db-7", "quorate-+7"] {
             assert_eq!(text.parse::<NodeId>(), Err(NodeIdError::Prefix), "{text:?}");
         }
         for text in ["n", "nn1", "n-1", "n 1", "n1 ", "n18446744073709551616"] {

@@ -2,12 +2,15 @@
 //!
 //! **Rules.**
 //! - *The caller* sends magic, version and a [`Hello`], then waits for the [`HelloReply`].
-//! - *The listener* reads them within a time-out. Wrong magic: close. Another version, cluster or membership: say
-//!   which, close. Otherwise it welcomes a client, and challenges a node.
+//! - *The listener* reads them within a time-out. Wrong magic: close. Another cluster or membership: say which, close.
+//!   Otherwise it welcomes a client, and challenges a node.
+//! - *The version* is negotiated. The caller offers its newest. A listener that speaks it answers in it; any other
+//!   refuses in its own newest. The caller then dials again with that one, if it may speak it ([`negotiate`]).
 //! - *Between nodes* each says which run of the other it remembers, and is told what became of that run: so either can
 //!   tell whether the other comes with the data directory that it knows ([`quorate_protocol::runs`]).
 //! - *In a cluster with a secret* each side proves that it knows the secret, with a [`Proof`] over all that both have
-//!   said. Nothing that a node says of itself or of the other is believed without.
+//!   said, from version 19 on also over the version. Nothing that a node says of itself or of the other is believed
+//!   without.
 //!
 //! ```text
 //! node                             node
@@ -20,28 +23,37 @@
 //! Magic, version and length have a fixed layout, so that even versions which share nothing else can refuse each other.
 
 use std::io;
+use std::time::Duration;
 
+use futures::FutureExt;
 use quorate_node::access::UserName;
+use quorate_node::bootstrap::Presence;
 use quorate_node::hello::Unwelcome;
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::runs::{Position, RunId, Since};
 use quorate_ring::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
 use crate::codec;
 use crate::login::{Login, LoginRefusal};
+use crate::net::{Network, Stream};
 use crate::proof::{PeerKey, Proof, Side};
 use crate::tls::{HANDSHAKE, HANDSHAKE_FAILURE, TlsTrouble};
 
 /// The first bytes of every connection, in both directions.
 pub const MAGIC: [u8; 4] = *b"QRTE";
 
-/// Raised by every change of the wire that is not an addition at the end.
-pub const PROTOCOL_VERSION: u16 = 18;
+/// The newest version that this binary speaks.
+pub const PROTOCOL_VERSION: u16 = ProtocolVersion::NEWEST.0;
 
 /// Longest hello in bytes; a hello is a few names and numbers.
 const HELLO_BYTES_MAX: u16 = 4096;
+
+/// What an answer of the wrong kind, or without its proof, counts as.
+const UNPROVEN: HelloError = HelloError::Refused(HelloRefusal::Unproven);
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -56,6 +68,8 @@ pub enum Class {
     Admin,
     /// Status and metrics. Accepted even when the limit for clients is reached.
     Operator,
+    /// A node with an empty data directory asks whether there is a cluster. Since version 19.
+    Discovery,
 }
 
 /// A node that calls another one.
@@ -102,6 +116,8 @@ pub enum HelloReply {
     Refused(HelloRefusal),
     /// To a node: say which one you are.
     Challenge(Challenge),
+    /// To [`Class::Discovery`]. The connection is about to be closed.
+    Presence(Presence),
 }
 
 /// Who listens.
@@ -307,7 +323,80 @@ impl From<LoginRefusal> for HelloError {
     }
 }
 
-/// Introduces a caller that is no node, and waits for the welcome.
+impl HelloError {
+    /// The version in which to dial again, if the listener speaks only one below `offered` and not below `oldest`.
+    fn fallback(&self, offered: ProtocolVersion, oldest: ProtocolVersion) -> Option<ProtocolVersion> {
+        let Self::OtherVersion { theirs } = self else { return None };
+        Some(ProtocolVersion(*theirs)).filter(|theirs| (oldest..offered).contains(theirs))
+    }
+}
+
+/// Has `dial` make a connection in the newest version that both sides speak, but in none below `oldest`.
+///
+/// # Errors
+/// That of the last try. `trouble` shows what in it may be a refusal of the version.
+pub async fn negotiate<T, E, F: Future<Output = Result<T, E>>>(
+    oldest: ProtocolVersion,
+    dial: impl Fn(ProtocolVersion) -> F,
+    trouble: fn(&E) -> Option<&HelloError>,
+) -> Result<(T, ProtocolVersion), E> {
+    let mut version = ProtocolVersion::NEWEST;
+    loop {
+        match dial(version).await {
+            Ok(connection) => return Ok((connection, version)),
+            Err(error) => version = trouble(&error).and_then(|it| it.fallback(version, oldest)).ok_or(error)?,
+        }
+    }
+}
+
+/// A connection of a caller that is no node, after its hello.
+pub struct Welcomed {
+    /// The connection.
+    pub stream: Stream,
+    /// Who listens.
+    pub welcome: Welcome,
+    /// What both sides speak on it.
+    pub version: ProtocolVersion,
+}
+
+/// Why a caller has no connection.
+#[derive(Debug, thiserror::Error)]
+pub enum DialError {
+    /// Nothing accepts connections at the address.
+    #[error(transparent)]
+    Connect(io::Error),
+    /// The hello has failed.
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    /// There was no welcome in time.
+    #[error("no answer in time")]
+    TimedOut,
+}
+
+/// Connects a caller that is no node, in the newest version that both sides speak. Each dial may take `within`, so a
+/// time-out that is enough for a node of this release is enough for an older one.
+///
+/// # Errors
+/// [`DialError`].
+pub async fn connect(
+    network: &dyn Network,
+    address: &str,
+    hello: &Hello,
+    within: Duration,
+) -> Result<Welcomed, DialError> {
+    let dial = |version| async move {
+        let mut stream = network.connect(address).await.map_err(DialError::Connect)?;
+        let welcome = introduce_in(&mut stream, version, hello).await?;
+        Ok((stream, welcome))
+    };
+    let dial = |version| timeout(within, dial(version)).map(|dialled| dialled.unwrap_or(Err(DialError::TimedOut)));
+    let trouble: fn(&DialError) -> Option<&HelloError> =
+        |error| if let DialError::Hello(trouble) = error { Some(trouble) } else { None };
+    let ((stream, welcome), version) = negotiate(ProtocolVersion::OLDEST, dial, trouble).await?;
+    Ok(Welcomed { stream, welcome, version })
+}
+
+/// Introduces a caller that is no node in the newest version, and waits for the welcome.
 ///
 /// # Errors
 /// [`HelloError`] when the other side is not ours, refuses, or breaks off. Bounded only by the caller's own time-out.
@@ -315,11 +404,46 @@ pub async fn introduce<S>(stream: &mut S, hello: &Hello) -> Result<Welcome, Hell
 where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
 {
-    send(stream, hello).await?;
-    match receive(stream).await? {
+    introduce_in(stream, ProtocolVersion::NEWEST, hello).await
+}
+
+/// The same in any version.
+///
+/// # Errors
+/// As there.
+pub async fn introduce_in<S>(stream: &mut S, version: ProtocolVersion, hello: &Hello) -> Result<Welcome, HelloError>
+where
+    S: AsyncReadExt + AsyncWriteExt + Unpin,
+{
+    match ask(stream, version, hello).await? {
         HelloReply::Welcome(welcome) => Ok(welcome),
+        _ => Err(UNPROVEN),
+    }
+}
+
+/// Asks a node whether it has a cluster, with a hello of [`Class::Discovery`].
+///
+/// # Errors
+/// As for [`introduce`].
+pub async fn discover<S>(stream: &mut S, hello: &Hello) -> Result<Presence, HelloError>
+where
+    S: AsyncReadExt + AsyncWriteExt + Unpin,
+{
+    match ask(stream, ProtocolVersion::V19, hello).await? {
+        HelloReply::Presence(presence) => Ok(presence),
+        _ => Err(UNPROVEN),
+    }
+}
+
+/// Sends a hello, and waits for a reply that is no refusal.
+async fn ask<S>(stream: &mut S, version: ProtocolVersion, hello: &Hello) -> Result<HelloReply, HelloError>
+where
+    S: AsyncReadExt + AsyncWriteExt + Unpin,
+{
+    send(stream, version, hello).await?;
+    match receive(stream, version).await? {
         HelloReply::Refused(refusal) => Err(HelloError::Refused(refusal)),
-        HelloReply::Challenge(_) => Err(HelloError::Refused(HelloRefusal::Unproven)),
+        reply => Ok(reply),
     }
 }
 
@@ -329,17 +453,33 @@ pub struct Speaker<'a> {
     pub key: Option<&'a PeerKey>,
     /// Drawn for this connection alone.
     pub once: Once,
+    /// The version of this connection.
+    pub version: ProtocolVersion,
 }
 
 impl Speaker<'_> {
     fn prove(&self, side: Side, said: &impl Serialize) -> Option<Proof> {
-        self.key.map(|key| key.prove(side, said))
+        self.key.map(|key| key.prove(side, &self.covering(said)))
+    }
+
+    /// What a proof covers. That of version 18 does not name its version.
+    fn covering<T: Serialize>(&self, said: T) -> impl Serialize {
+        #[derive(Serialize)]
+        #[serde(untagged)]
+        enum Covered<T> {
+            Unversioned(T),
+            Versioned([u8; 4], ProtocolVersion, T),
+        }
+        match self.version {
+            ProtocolVersion::V18 => Covered::Unversioned(said),
+            version => Covered::Versioned(MAGIC, version, said),
+        }
     }
 
     /// Whether the other side has proven what it said, if there is a secret.
     fn believes(&self, proof: Option<Proof>, side: Side, said: &impl Serialize) -> Result<(), HelloError> {
-        let is_proven = |key: &PeerKey| proof.is_some_and(|proof| key.accepts(proof, side, said));
-        if self.key.is_none_or(is_proven) { Ok(()) } else { Err(HelloError::Refused(HelloRefusal::Unproven)) }
+        let is_proven = |key: &PeerKey| proof.is_some_and(|proof| key.accepts(proof, side, &self.covering(said)));
+        if self.key.is_none_or(is_proven) { Ok(()) } else { Err(UNPROVEN) }
     }
 }
 
@@ -367,17 +507,12 @@ pub async fn introduce_node<S>(
 where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
 {
-    const UNPROVEN: HelloError = HelloError::Refused(HelloRefusal::Unproven);
-    send(stream, hello).await?;
-    let challenge = match receive(stream).await? {
-        HelloReply::Challenge(challenge) => challenge,
-        HelloReply::Refused(refusal) => return Err(HelloError::Refused(refusal).into()),
-        HelloReply::Welcome(_) => return Err(UNPROVEN.into()),
-    };
+    let version = speaker.version;
+    let HelloReply::Challenge(challenge) = ask(stream, version, hello).await? else { return Err(UNPROVEN.into()) };
     let (once, standing) = (speaker.once, standing(challenge.remembers));
     let said = (hello, challenge, once, standing);
-    send(stream, &Response { once, standing, proof: speaker.prove(Side::Caller, &said) }).await?;
-    let NodeWelcome { answer, proof } = receive(stream).await?;
+    send(stream, version, &Response { once, standing, proof: speaker.prove(Side::Caller, &said) }).await?;
+    let NodeWelcome { answer, proof } = receive(stream, version).await?;
     speaker.believes(proof, Side::Listener, &(said, &answer))?;
     answer.map_err(NotWelcome::Refused)
 }
@@ -397,8 +532,8 @@ where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
 {
     let challenge = Challenge { once: speaker.once, remembers };
-    send(stream, &HelloReply::Challenge(challenge)).await?;
-    let Response { once, standing, proof } = receive(stream).await?;
+    send(stream, speaker.version, &HelloReply::Challenge(challenge)).await?;
+    let Response { once, standing, proof } = receive(stream, speaker.version).await?;
     let said = Said { challenge, once, standing };
     match speaker.believes(proof, Side::Caller, &said.with(hello)) {
         Ok(()) => Ok(said),
@@ -436,20 +571,22 @@ pub async fn answer_node<S: AsyncWriteExt + Unpin>(
     answer: Result<Host, HelloRefusal>,
 ) -> Result<(), HelloError> {
     let proof = speaker.prove(Side::Listener, &(said.with(hello), &answer));
-    send(stream, &NodeWelcome { answer, proof }).await
+    send(stream, speaker.version, &NodeWelcome { answer, proof }).await
 }
 
-/// Reads the caller's hello. When it speaks another version, or TLS, the refusal has already been sent.
+/// Reads the caller's hello, and in which version it is. When this binary does not speak that one, or the caller speaks
+/// TLS, the refusal has already been sent.
 ///
 /// # Errors
-/// [`HelloError`] when the bytes are no hello of this version.
-pub async fn receive_hello<S>(stream: &mut S) -> Result<Hello, HelloError>
+/// [`HelloError`] when the bytes are no hello of a known version.
+pub async fn receive_hello<S>(stream: &mut S) -> Result<(Hello, ProtocolVersion), HelloError>
 where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
 {
-    let received = receive(stream).await;
+    let received = receive_any(stream, ProtocolVersion::is_known).await;
     if matches!(received, Err(HelloError::OtherVersion { .. })) {
-        answer(stream, &HelloReply::Refused(HelloRefusal::Version { theirs: PROTOCOL_VERSION })).await?;
+        let refusal = HelloRefusal::Version { theirs: PROTOCOL_VERSION };
+        answer(stream, ProtocolVersion::NEWEST, &HelloReply::Refused(refusal)).await?;
     } else if matches!(received, Err(HelloError::SpeaksTls)) {
         stream.write_all(&HANDSHAKE_FAILURE).await?;
         stream.flush().await?;
@@ -457,21 +594,29 @@ where
     received
 }
 
-/// Answers a hello.
+/// Answers a hello, in its version.
 ///
 /// # Errors
 /// When the socket fails.
-pub async fn answer<S: AsyncWriteExt + Unpin>(stream: &mut S, reply: &HelloReply) -> Result<(), HelloError> {
-    send(stream, reply).await
+pub async fn answer<S: AsyncWriteExt + Unpin>(
+    stream: &mut S,
+    version: ProtocolVersion,
+    reply: &HelloReply,
+) -> Result<(), HelloError> {
+    send(stream, version, reply).await
 }
 
-async fn send<S: AsyncWriteExt + Unpin>(stream: &mut S, message: &impl Serialize) -> Result<(), HelloError> {
+async fn send<S: AsyncWriteExt + Unpin>(
+    stream: &mut S,
+    version: ProtocolVersion,
+    message: &impl Serialize,
+) -> Result<(), HelloError> {
     let payload = postcard::to_stdvec(message).map_err(codec::CodecError::Encode)?;
     let length = u16::try_from(payload.len()).ok().filter(|bytes| *bytes <= HELLO_BYTES_MAX);
     let length = length.ok_or(HelloError::TooLong { bytes: u16::MAX })?;
     let mut frame = Vec::with_capacity(8 + payload.len());
     frame.extend(MAGIC);
-    frame.extend(PROTOCOL_VERSION.to_be_bytes());
+    frame.extend(version.0.to_be_bytes());
     frame.extend(length.to_be_bytes());
     frame.extend(payload);
     stream.write_all(&frame).await?;
@@ -479,28 +624,40 @@ async fn send<S: AsyncWriteExt + Unpin>(stream: &mut S, message: &impl Serialize
     Ok(())
 }
 
-async fn receive<S: AsyncReadExt + Unpin, T: DeserializeOwned>(stream: &mut S) -> Result<T, HelloError> {
+async fn receive<S: AsyncReadExt + Unpin, T: DeserializeOwned>(
+    stream: &mut S,
+    version: ProtocolVersion,
+) -> Result<T, HelloError> {
+    Ok(receive_any(stream, |found| found == version).await?.0)
+}
+
+async fn receive_any<S: AsyncReadExt + Unpin, T: DeserializeOwned>(
+    stream: &mut S,
+    is_spoken: impl FnOnce(ProtocolVersion) -> bool,
+) -> Result<(T, ProtocolVersion), HelloError> {
     let mut magic = [0; 4];
     stream.read_exact(&mut magic).await?;
     if magic != MAGIC {
         return Err(if magic[0] == HANDSHAKE { HelloError::SpeaksTls } else { HelloError::NotOurProtocol });
     }
-    let version = stream.read_u16().await?;
+    let version = ProtocolVersion(stream.read_u16().await?);
     let length = stream.read_u16().await?;
     if length > HELLO_BYTES_MAX {
         return Err(HelloError::TooLong { bytes: length });
     }
     let mut payload = vec![0; usize::from(length)];
     stream.read_exact(&mut payload).await?;
-    if version != PROTOCOL_VERSION {
-        return Err(HelloError::OtherVersion { theirs: version });
+    if !is_spoken(version) {
+        return Err(HelloError::OtherVersion { theirs: version.0 });
     }
-    Ok(codec::decode(&payload)?)
+    Ok((codec::decode(&payload)?, version))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const NEWEST: ProtocolVersion = ProtocolVersion::NEWEST;
 
     fn hello() -> Hello {
         let from = Caller { node: NodeId(2), to: NodeId(1), remembers: Some(RunId(8)) };
@@ -523,8 +680,8 @@ mod tests {
     async fn both_sides_learn_who_the_other_is() {
         let (mut caller, mut listener) = tokio::io::duplex(1024);
         let listening = async {
-            let received = receive_hello(&mut listener).await.expect("a hello");
-            answer(&mut listener, &HelloReply::Welcome(welcome())).await.expect("answered");
+            let (received, version) = receive_hello(&mut listener).await.expect("a hello");
+            answer(&mut listener, version, &HelloReply::Welcome(welcome())).await.expect("answered");
             received
         };
         let me = hello();
@@ -541,8 +698,8 @@ mod tests {
         let (ours, theirs) = (ours.map(key), theirs.map(key));
         let (mut caller, mut listener) = tokio::io::duplex(1024);
         let listening = async move {
-            let hello = receive_hello(&mut listener).await?;
-            let speaker = Speaker { key: theirs.as_ref(), once: [1; 16] };
+            let (hello, version) = receive_hello(&mut listener).await?;
+            let speaker = Speaker { key: theirs.as_ref(), once: [1; 16], version };
             let said = challenge_node(&mut listener, &hello, &speaker, Some(RunId(6))).await?;
             answer_node(&mut listener, &hello, &speaker, &said, answer).await?;
             Ok(said.standing)
@@ -553,7 +710,13 @@ mod tests {
                 assert_eq!(remembered, Some(RunId(6)));
                 CALLER
             };
-            introduce_node(&mut caller, &hello(), &Speaker { key: ours.as_ref(), once: [2; 16] }, standing).await
+            introduce_node(
+                &mut caller,
+                &hello(),
+                &Speaker { key: ours.as_ref(), once: [2; 16], version: NEWEST },
+                standing,
+            )
+            .await
         };
         tokio::join!(calling, listening)
     }
@@ -589,11 +752,11 @@ mod tests {
         let (mut caller, mut listener) = tokio::io::duplex(1024);
         let refusing = async {
             receive_hello(&mut listener).await.expect("a hello");
-            answer(&mut listener, &HelloReply::Refused(HelloRefusal::Copied { node: NodeId(2) }))
+            answer(&mut listener, NEWEST, &HelloReply::Refused(HelloRefusal::Copied { node: NodeId(2) }))
                 .await
                 .expect("answered");
         };
-        let speaker = Speaker { key: None, once: [2; 16] };
+        let speaker = Speaker { key: None, once: [2; 16], version: NEWEST };
         let me = hello();
         let (refused, ()) = tokio::join!(introduce_node(&mut caller, &me, &speaker, |_| CALLER), refusing);
         assert!(matches!(refused, Err(NotWelcome::Trouble(_))), "{refused:?}");
@@ -609,7 +772,34 @@ mod tests {
         caller.write_all(b"QRTE\x00\x63\x00\x02??").await.expect("written");
         assert!(matches!(receive_hello(&mut listener).await, Err(HelloError::OtherVersion { theirs: 99 })));
         let refusal = HelloRefusal::Version { theirs: PROTOCOL_VERSION };
-        assert_eq!(receive::<_, HelloReply>(&mut caller).await.expect("an answer"), HelloReply::Refused(refusal));
+        assert_eq!(
+            receive::<_, HelloReply>(&mut caller, NEWEST).await.expect("an answer"),
+            HelloReply::Refused(refusal)
+        );
+    }
+
+    #[tokio::test]
+    async fn a_caller_dials_again_in_an_older_version_that_it_may_speak() {
+        let with = async |theirs: u16, oldest| {
+            let dial = |version: ProtocolVersion| async move {
+                if version.0 == theirs { Ok(()) } else { Err(HelloError::OtherVersion { theirs }) }
+            };
+            negotiate(oldest, dial, |error| Some(error)).await.ok().map(|((), version)| version.0)
+        };
+        assert_eq!(with(18, ProtocolVersion::V18).await, Some(18));
+        assert_eq!(with(19, ProtocolVersion::V18).await, Some(19));
+        for (theirs, oldest) in [(18, ProtocolVersion::V19), (4, ProtocolVersion::V18), (99, ProtocolVersion::V18)] {
+            assert_eq!(with(theirs, oldest).await, None);
+        }
+    }
+
+    #[test]
+    fn a_proof_of_version_18_is_the_released_one_and_counts_in_no_other() {
+        let key = PeerKey::new("demo", "secret");
+        let speaker = |version| Speaker { key: Some(&key), once: [0; 16], version };
+        let proof = speaker(ProtocolVersion::V18).prove(Side::Caller, &hello());
+        assert_eq!(proof, Some(key.prove(Side::Caller, &hello())));
+        assert!(speaker(ProtocolVersion::V19).believes(proof, Side::Caller, &hello()).is_err());
     }
 
     #[tokio::test]

@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use quorate_node::access::Principal;
 use quorate_node::access::quota::{Payer, Usage};
 use quorate_node::layout::{Group, Layout, LayoutChange};
+use quorate_protocol::compatibility::Versions;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
@@ -309,6 +310,8 @@ pub trait KeyValue {
     async fn commit(request: CommitRequest) -> Result<CommitReply, Failure>;
     /// Says what became of a transaction, and ends it if that was open.
     async fn settle(request: SettleRequest) -> Result<OutcomeReply, Failure>;
+    /// The versions of the node's binary and data directory. Since version 19.
+    async fn versions() -> Versions;
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

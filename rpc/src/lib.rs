@@ -1,6 +1,6 @@
 //! The wire contract: how a connection begins, how messages are framed and encoded, and which calls there are.
 //!
-//! **Promise.** Bytes that are not this protocol, another version of it, or another cluster are refused with a typed
+//! **Promise.** Bytes that are not this protocol, an unknown version of it, or another cluster are refused with a typed
 //! answer before anything else is read. After that both sides speak one of three services:
 //!
 //! | class of connection | service | who calls |
@@ -18,8 +18,9 @@
 //!
 //! In a cluster with certificates all of that is inside [`tls`], and a caller must [log in](login).
 //!
-//! postcard is positional: methods and variants are added at the end only, everything else raises
-//! [`hello::PROTOCOL_VERSION`]. Golden tests hold the bytes.
+//! postcard is positional: methods and variants are added at the end only, and a new field is a new variant. Each says
+//! since which [version](quorate_protocol::compatibility) a connection may carry it. Golden tests hold the bytes, and
+//! those of a release never change.
 
 pub mod admin;
 pub mod codec;

@@ -11,7 +11,7 @@ use tarpc::{client, context};
 use tokio::time::timeout;
 
 use crate::admin::{AdminClient, Faults};
-use crate::hello::{Class, Hello, HelloError, introduce};
+use crate::hello::{Class, DialError, Hello, HelloError, connect};
 use crate::kv::{KeyValueClient, Status};
 use crate::net::{Network, Stream};
 use crate::transport;
@@ -98,9 +98,10 @@ async fn ask<T>(
 }
 
 async fn greeted(network: &dyn Network, address: &str, cluster: &str, class: Class) -> Result<Greeted, LinkError> {
-    let refused = |source| LinkError::Connect { address: address.to_owned(), source };
-    let mut stream = network.connect(address).await.map_err(refused)?;
-    let hello = Hello::of_client(Some(cluster), class);
-    introduce(&mut stream, &hello).await.map_err(|source| LinkError::Hello { address: address.to_owned(), source })?;
-    Ok(Greeted(stream))
+    match connect(network, address, &Hello::of_client(Some(cluster), class), CALL_MAX).await {
+        Err(DialError::TimedOut) => Err(LinkError::TimedOut { address: address.to_owned() }),
+        Ok(welcomed) => Ok(Greeted(welcomed.stream)),
+        Err(DialError::Connect(source)) => Err(LinkError::Connect { address: address.to_owned(), source }),
+        Err(DialError::Hello(source)) => Err(LinkError::Hello { address: address.to_owned(), source }),
+    }
 }

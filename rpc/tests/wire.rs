@@ -1,7 +1,7 @@
 //! The bytes of every kind of message, frozen.
 //!
-//! A difference here is a change of the wire. If it only adds at the end, write the new line into `golden/wire.txt`;
-//! otherwise raise `PROTOCOL_VERSION` as well. `QUORATE_WRITE_GOLDEN=1` writes the file anew.
+//! A difference here is a change of the wire. `golden/wire.txt` is of version 18, which is released: it never changes.
+//! What version 19 adds is in `golden/wire-19.txt`; `QUORATE_WRITE_GOLDEN=1` writes that file anew.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -9,12 +9,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_node::access::{AccessChange, User};
-use quorate_node::layout::{Group, Layout, LayoutChange, MemberChange, Membership, Site};
+use quorate_node::bootstrap::Presence;
+use quorate_node::layout::{
+    Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, Rebuild, Site, UpgradeBlocker,
+};
 use quorate_node::question::{Answer, KeysRequest, PurgedKeys, Question, Taken};
 use quorate_node::range::{HeldKey, HeldPage, Range};
 use quorate_node::runtime::Page;
 use quorate_node::watch::Followed;
-use quorate_protocol::BucketProperties;
 use quorate_protocol::chain::acceptor::Rejected;
 use quorate_protocol::chain::message::{Promise, View};
 use quorate_protocol::chain::once::Recorded;
@@ -24,6 +26,7 @@ use quorate_protocol::chain::{
     Accepted, Ballot, ChainReply, ChainRequest, ChainState, Change, Confirmation, Expect, Function, Past, Token,
 };
 use quorate_protocol::collection::{Command, Counter, Kind};
+use quorate_protocol::compatibility::Versions;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
 use quorate_protocol::record::WriteMode;
@@ -36,6 +39,7 @@ use quorate_protocol::{
     Actor, Attempt, Body, BootId, BucketId, ClientId, Context, Dot, KeyEpoch, KeyRecord, Level, OpId, SealedContext,
     Siblings, Version,
 };
+use quorate_protocol::{BucketProperties, ProtocolVersion};
 use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch, Weight};
 use quorate_rpc::admin::{Faults, LinkFault};
 use quorate_rpc::hello::{
@@ -439,11 +443,40 @@ fn the_bytes_of_every_message_are_frozen() {
     consensus_of_nodes(&mut lines);
     let faults = Faults { links: [(NodeId(2), LinkFault { cut: true, delay_micros: 5 })].into(), skew_ms: -3 };
     line(&mut lines, "faults", &faults);
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire.txt");
+    compare(&lines, include_str!("golden/wire.txt"));
+}
+
+#[test]
+fn the_bytes_of_version_19_are_frozen() {
+    let (lines, version) = (&mut String::new(), ProtocolVersion::V19);
+    let finalized = layout().changed(&LayoutChange::Finalize(version)).expect("it may be");
+    let rebuild = LayoutChange::Rebuild(Rebuild { node: NodeId(1), address: "a:7400".to_owned(), claim: 300 });
+    let rebuilt = finalized.changed(&rebuild).expect("it holds no keys");
+    line(lines, "layout", &rebuilt);
+    line(lines, "layout for a client of 18", &rebuilt.for_client_of(ProtocolVersion::V18));
+    line(lines, "finalize", &LayoutChange::Finalize(version));
+    line(lines, "rebuild", &rebuild);
+    line(lines, "not finalized", &LayoutRefusal::from(UpgradeBlocker::Down { node: NodeId(2) }));
+    line(lines, "not rebuilt", &layout().changed(&rebuild).expect_err("it is of version 18"));
+    line(lines, "discovery", &Hello::of_client(Some("shop"), Class::Discovery));
+    line(lines, "presence", &HelloReply::Presence(Presence::of(&finalized, true, false)));
+    line(lines, "versions", &KeyValueRequest::Versions {});
+    let versions = Versions { binary: version, directory: ProtocolVersion::V18 };
+    line(lines, "versions reply", &KeyValueResponse::Versions(versions));
+    line(lines, "mark directory", &asked(Question::MarkDirectory(version)));
+    line(lines, "stopping", &asked(Question::Stopping(RunId(300))));
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");
     }
-    let golden = std::fs::read_to_string(path).expect("the golden file is there");
+    compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
+    for layout in [layout(), finalized, rebuilt] {
+        let bytes = postcard::to_stdvec(&layout).expect("it encodes");
+        assert_eq!(quorate_rpc::codec::decode::<Layout>(&bytes).expect("it decodes"), layout);
+    }
+}
+
+fn compare(lines: &str, golden: &str) {
     for (now, frozen) in lines.lines().zip(golden.lines()) {
         assert_eq!(now, frozen);
     }

@@ -10,16 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use quorate_config::Config;
 use quorate_node::access::{Credential, Principal};
+use quorate_node::bootstrap::Presence;
 use quorate_node::guests::{Full, Guest};
 use quorate_node::hello;
+use quorate_node::layout::Layout;
 use quorate_node::service::guard::NodeCall;
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::runs::RunId;
 use quorate_ring::NodeId;
 use quorate_rpc::admin::Admin;
 use quorate_rpc::hello::{
-    Class, Hello, HelloError, HelloRefusal, HelloReply, Host, Welcome, answer, answer_node, challenge_node,
-    receive_hello,
+    Class, Hello, HelloError, HelloRefusal, HelloReply, Host, PROTOCOL_VERSION, Welcome, answer, answer_node,
+    challenge_node, receive_hello,
 };
 use quorate_rpc::kv;
 use quorate_rpc::login::LoginRefusal;
@@ -87,8 +91,8 @@ async fn attend(node: &Arc<Node>, stream: Connection, caller: SocketAddr, mut pl
         let (mut stream, shown) = match node.encrypt(stream, place.visit()).await {
             Some(Accepted::Encrypted(stream, shown)) => (stream, shown),
             Some(Accepted::Plain(mut stream)) => {
-                receive_hello(&mut stream).await?;
-                return refuse(&mut stream, HelloRefusal::Login(LoginRefusal::NoTls)).await.map(|()| None);
+                let (_, version) = receive_hello(&mut stream).await?;
+                return refuse(&mut stream, version, HelloRefusal::Login(LoginRefusal::NoTls)).await.map(|()| None);
             }
             None => return Ok(None),
         };
@@ -96,7 +100,7 @@ async fn attend(node: &Arc<Node>, stream: Connection, caller: SocketAddr, mut pl
     };
     match timeout(HELLO_TIMEOUT, greeted).await {
         Ok(Ok(Some((stream, served)))) => serve(node, stream, served, place.visit()).await,
-        // A fault cuts this caller off, or the log was told of it already.
+        // A fault cuts this caller off, it has its answer, or the log was told of it already.
         Ok(Ok(None) | Err(HelloError::Refused(HelloRefusal::Login(_)))) => {}
         Ok(Err(HelloError::Io(_))) => tracing::debug!(%caller, "caller left before its hello"),
         Ok(Err(error)) => {
@@ -113,8 +117,8 @@ async fn attend(node: &Arc<Node>, stream: Connection, caller: SocketAddr, mut pl
     }
 }
 
-async fn refuse(stream: &mut Connection, refusal: HelloRefusal) -> Result<(), HelloError> {
-    answer(stream, &HelloReply::Refused(refusal)).await
+async fn refuse(stream: &mut Connection, version: ProtocolVersion, refusal: HelloRefusal) -> Result<(), HelloError> {
+    answer(stream, version, &HelloReply::Refused(refusal)).await
 }
 
 /// Whom a connection serves.
@@ -124,47 +128,55 @@ enum Served {
         principal: Principal,
         /// The node that has connected, perhaps in the name of somebody else.
         by: Option<NodeId>,
+        version: ProtocolVersion,
     },
     Node {
         node: NodeId,
         run: RunId,
+        version: ProtocolVersion,
     },
 }
 
 /// Reads and answers the hello, and notes which node the caller `claims` to be. `None` when the link to it is cut by a
-/// fault.
+/// fault, or the answer was all that it wanted.
 async fn greet(
     node: &Node,
     stream: &mut Connection,
     (place, shown): (&mut Permit, Principal),
     claims: &mut Option<NodeId>,
 ) -> Result<Option<Served>, HelloError> {
-    let hello = receive_hello(stream).await?;
+    let (hello, version) = receive_hello(stream).await?;
     *claims = hello.from.map(|caller| caller.node);
     if hello.from.is_some_and(|from| node.faults.is_cut(from.node)) {
         return Ok(None);
     }
     let by = if let Principal::Node(by) = shown { Some(by) } else { None };
     let checked = identify(node, &hello, shown, place.visit()).await.map_err(HelloRefusal::Login);
-    let (principal, from) = match checked.and_then(|principal| Ok((principal, check(node, &hello)?))) {
+    let (principal, from) = match checked.and_then(|principal| Ok((principal, check(node, &hello, version)?))) {
         Ok(checked) => checked,
         Err(refusal) => {
-            refuse(stream, refusal.clone()).await?;
+            refuse(stream, version, refusal.clone()).await?;
             return Err(HelloError::Refused(refusal));
         }
     };
     if let Some(from) = from {
-        let run = greet_node(node, &hello, from, stream, place).await?;
-        return Ok(Some(Served::Node { node: from, run }));
+        if hello.class == Class::Discovery {
+            let has_met = node.store.peer_run(from).is_some();
+            let presence = Presence::of(&node.placement.layout(), node.vouching.has_served(), has_met);
+            return answer(stream, version, &HelloReply::Presence(presence)).await.map(|()| None);
+        }
+        let run = greet_node(node, (&hello, version), from, stream, place).await?;
+        return Ok(Some(Served::Node { node: from, run, version }));
     }
     let guest = if hello.class == Class::Client { Guest::Client } else { Guest::Operator };
     if let Err(refusal) = take_permit(node, guest, place) {
-        refuse(stream, refusal.clone()).await?;
+        refuse(stream, version, refusal.clone()).await?;
         return Err(HelloError::Refused(refusal));
     }
     let (cluster, user) = (node.config.cluster.id.to_string(), principal.user_name().cloned());
-    answer(stream, &HelloReply::Welcome(Welcome { cluster, node: node.me(), tick: node.clock.tick().0, user })).await?;
-    Ok(Some(Served::Caller { class: hello.class, principal, by }))
+    let welcome = Welcome { cluster, node: node.me(), tick: node.clock.tick().0, user };
+    answer(stream, version, &HelloReply::Welcome(welcome)).await?;
+    Ok(Some(Served::Caller { class: hello.class, principal, by, version }))
 }
 
 /// Who has sent a hello. A former member is told later that it is one, with a proof.
@@ -204,10 +216,12 @@ async fn logged_out(node: &Node, class: Class, principal: &Principal) {
     tokio::time::sleep(LAST_ANSWERS).await;
 }
 
-/// Waits until another node is no member any more. It is told so when it connects again.
-async fn has_left(node: &Node, other: NodeId) {
+/// Waits until another node is no member any more, or its connection is below the cluster version. It is told so when
+/// it connects again.
+async fn has_left(node: &Node, other: NodeId, version: ProtocolVersion) {
     let mut layouts = node.layout_changed.subscribe();
-    while !node.placement.layout().is_former_member(other) {
+    let takes_part = |layout: Arc<Layout>| !layout.is_former_member(other) && version >= layout.version();
+    while takes_part(node.placement.layout()) {
         drop(layouts.changed().await);
     }
     tokio::time::sleep(LAST_ANSWERS).await;
@@ -225,12 +239,12 @@ pub(crate) fn take_permit(node: &Node, guest: Guest, place: &mut Permit) -> Resu
 /// where nodes can.
 async fn greet_node(
     node: &Node,
-    hello: &Hello,
+    (hello, version): (&Hello, ProtocolVersion),
     from: NodeId,
     stream: &mut Connection,
     place: &mut Permit,
 ) -> Result<RunId, HelloError> {
-    let speaker = identity::speaker(node);
+    let speaker = identity::speaker(node, version);
     let asked = node.store.peer_run(from);
     let said = challenge_node(stream, hello, &speaker, asked).await?;
     let accepted = match welcome(node, hello, from).and_then(|()| take_permit(node, Guest::Node(from), place)) {
@@ -249,18 +263,29 @@ fn welcome(node: &Node, hello: &Hello, from: NodeId) -> Result<(), HelloRefusal>
         .map_err(|why| HelloRefusal::of(from, why))
 }
 
-/// Refuses a hello that is not for this node; otherwise says which node it claims to be from, if any.
-fn check(node: &Node, hello: &Hello) -> Result<Option<NodeId>, HelloRefusal> {
-    let ours = node.config.cluster.id.to_string();
+/// Refuses a hello that is meant for another cluster or another node.
+pub(crate) fn is_for_this_node(config: &Config, hello: &Hello) -> Result<(), HelloRefusal> {
+    let ours = config.cluster.id.to_string();
     if hello.cluster.as_ref().is_some_and(|theirs| *theirs != ours) {
         return Err(HelloRefusal::OtherCluster { theirs: ours });
     }
+    let is_of_nodes = matches!(hello.class, Class::Peer | Class::Bulk | Class::Discovery);
+    if is_of_nodes && hello.from.is_some_and(|from| from.to != config.node.id) {
+        return Err(HelloRefusal::OtherNode { node: config.node.id });
+    }
+    Ok(())
+}
+
+/// Refuses a hello that this node does not take; otherwise says which node it claims to be from, if any.
+fn check(node: &Node, hello: &Hello, version: ProtocolVersion) -> Result<Option<NodeId>, HelloRefusal> {
+    is_for_this_node(&node.config, hello)?;
     match (hello.class, hello.from) {
         (Class::Client | Class::Operator, None) => Ok(None),
         (Class::Admin, None) if node.faults_enabled => Ok(None),
         (Class::Admin, None) => Err(HelloRefusal::FaultsDisabled),
-        (Class::Peer | Class::Bulk, Some(from)) if from.to != node.me() => {
-            Err(HelloRefusal::OtherNode { node: node.me() })
+        (Class::Discovery, Some(from)) => Ok(Some(from.node)),
+        (Class::Peer | Class::Bulk, Some(_)) if version < node.placement.layout().version() => {
+            Err(HelloRefusal::Version { theirs: PROTOCOL_VERSION })
         }
         (Class::Peer | Class::Bulk, Some(from)) => match welcome(node, hello, from.node) {
             // The layout with it is only half in force.
@@ -269,31 +294,30 @@ fn check(node: &Node, hello: &Hello) -> Result<Option<NodeId>, HelloRefusal> {
             Ok(()) | Err(HelloRefusal::FormerMember { .. }) => Ok(Some(from.node)),
             Err(refusal) => Err(refusal),
         },
-        (Class::Client | Class::Admin | Class::Operator, Some(_)) | (Class::Peer | Class::Bulk, None) => {
-            Err(HelloRefusal::Malformed)
-        }
+        (Class::Client | Class::Admin | Class::Operator, Some(_))
+        | (Class::Peer | Class::Bulk | Class::Discovery, None) => Err(HelloRefusal::Malformed),
     }
 }
 
 async fn serve(node: &Arc<Node>, stream: Connection, served: Served, visit: &Arc<Visit>) {
     match served {
-        Served::Node { node: from, run } => {
+        Served::Node { node: from, run, version } => {
             let transport = framed_under(stream, Arc::clone(visit));
             let transport = Faulty::new(transport, node.faults.link(from), Sent::new(&node.metrics));
-            let service = PeerService { node: Arc::clone(node), from, run };
+            let service = PeerService { node: Arc::clone(node), from, run, has_answered_ping: Arc::default() };
             tokio::select! {
                 // Looked at first: nothing that is still to be read of an older process may be taken.
                 biased;
                 () = identity::replaced(node, from, run) => {}
-                () = has_left(node, from) => {}
+                () = has_left(node, from, version) => {}
                 () = serve_calls(transport, visit, peer::IN_FLIGHT_MAX, |request| service.begin(request)) => {}
             }
         }
-        Served::Caller { class, principal, by } => {
+        Served::Caller { class, principal, by, version } => {
             let asker = Arc::new(Asker { principal, from: Some(visit.caller()) });
             let connected = by.map_or(Principal::Anybody, Principal::Node);
             tokio::select! {
-                () = serve_caller(node, stream, (class, Arc::clone(&asker)), visit) => {}
+                () = serve_caller(node, stream, (class, version), Arc::clone(&asker), visit) => {}
                 () = logged_out(node, class, &asker.principal) => {}
                 () = logged_out(node, class, &connected) => {}
             }
@@ -301,13 +325,19 @@ async fn serve(node: &Arc<Node>, stream: Connection, served: Served, visit: &Arc
     }
 }
 
-async fn serve_caller(node: &Arc<Node>, stream: Connection, (class, asker): (Class, Arc<Asker>), visit: &Arc<Visit>) {
+async fn serve_caller(
+    node: &Arc<Node>,
+    stream: Connection,
+    (class, version): (Class, ProtocolVersion),
+    asker: Arc<Asker>,
+    visit: &Arc<Visit>,
+) {
     if class == Class::Admin {
         let service = AdminService(Arc::clone(node)).serve();
         let begin = |request: Request<_>| service.clone().serve(request.context, request.message).boxed();
         return serve_calls(framed_for_client(stream, Arc::clone(visit)), visit, ADMIN_IN_FLIGHT_MAX, begin).await;
     }
     let transport = framed_for_client(stream, Arc::clone(visit));
-    let service = KvService { node: Arc::clone(node), is_operators: class == Class::Operator, asker };
+    let service = KvService { node: Arc::clone(node), is_operators: class == Class::Operator, asker, version };
     serve_calls(transport, visit, kv::IN_FLIGHT_MAX, |request| service.begin(request.message)).await;
 }

@@ -2,13 +2,14 @@
 //!
 //! - `/metrics`: Prometheus text;
 //! - `/healthz`: the process runs;
-//! - `/readyz`: the node takes requests: its peers know it by its data directory, its store takes writes and it is not
-//!   stopping.
+//! - `/readyz`: the node takes requests: its peers know it by its data directory and
+//!   [use it](quorate_node::readiness), its store takes writes and it is not stopping.
 //!
 //! A connection stays open until others need its place: see [`crate::connections`].
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -22,6 +23,7 @@ use futures::future::{BoxFuture, Fuse};
 use quorate_node::guests::Guest;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 use crate::accept::ACCEPT_PAUSE;
 use crate::connections::Permit;
@@ -43,6 +45,21 @@ pub(crate) async fn run(node: Arc<Node>, listener: TcpListener) {
     if let Err(error) = serving.await {
         tracing::error!(%error, "metrics are no longer served");
     }
+}
+
+/// Serves the two probes on a copy of `listener` while the node has no data directory. `/readyz` says what it is
+/// `waiting` for. Ends when the sender is dropped.
+pub(crate) fn run_while_waiting(listener: &TcpListener, waiting: watch::Receiver<String>) -> io::Result<()> {
+    let listener = TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?;
+    let mut ended = waiting.clone();
+    let not_ready = move || {
+        let why = format!("the data directory is empty: {}\n", *waiting.borrow());
+        async move { (StatusCode::SERVICE_UNAVAILABLE, why) }
+    };
+    let routes = Router::new().route("/healthz", get(|| async { "ok\n" })).route("/readyz", get(not_ready));
+    let has_ended = async move { drop(ended.wait_for(|_| false).await) };
+    tokio::spawn(axum::serve(listener, routes).with_graceful_shutdown(has_ended).into_future());
+    Ok(())
 }
 
 async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, String) {

@@ -1,6 +1,7 @@
 //! Which process of a node this is, and whether another one is the node it says it is; see [`quorate_protocol::runs`].
 
 use quorate_node::hello;
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::runs::{Asked, RunId, Sighting, Since};
 use quorate_ring::NodeId;
@@ -16,9 +17,9 @@ pub(crate) fn standing(node: &Node, remembered: Option<RunId>) -> Standing {
 }
 
 /// How this node speaks for itself on a new connection.
-pub(crate) fn speaker(node: &Node) -> Speaker<'_> {
+pub(crate) fn speaker(node: &Node, version: ProtocolVersion) -> Speaker<'_> {
     let once: Once = rand::random();
-    Speaker { key: node.peer_key.as_ref(), once }
+    Speaker { key: node.peer_key.as_ref(), once, version }
 }
 
 /// Accepts a run of a peer that was asked what became of the run `remembered`, or says why not. Returns whether it is
@@ -32,6 +33,7 @@ pub(crate) async fn accept(
     remembered: Option<RunId>,
     standing: Standing,
 ) -> Result<bool, HelloRefusal> {
+    hello::is_current(&node.placement.layout(), peer, standing.position).map_err(|why| HelloRefusal::of(peer, why))?;
     let sighting = Sighting { run: standing.run, position: standing.position };
     let asked = Asked { run: remembered, since: standing.since };
     let stored = match node.store.remember_peer(peer, sighting, asked, node.options) {

@@ -1,19 +1,22 @@
 //! Joining a cluster that runs: a new node asks any member to be let in, and begins with the layout that it is told.
 //!
-//! It asks with every start with `--join`. An existing member is told the newest layout.
+//! It asks with every start with `--join`. An existing member is told the newest layout. A member that has lost its data
+//! directory asks in the same way to be rebuilt, see [`crate::bootstrap`].
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_config::Config;
-use quorate_node::layout::{Layout, LayoutChange, MemberChange};
-use quorate_rpc::hello::{Class, Hello, HelloError, introduce};
+use quorate_node::layout::{Layout, LayoutChange, LayoutRefusal, MemberChange, RebuildRefusal};
+use quorate_ring::NodeId;
+use quorate_rpc::hello::{Class, DialError, Hello, HelloError, HelloRefusal, Welcomed, connect};
 use quorate_rpc::kv::{KeyValueClient, LayoutRequest, NotChanged};
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tarpc::client::{self, RpcError};
 use quorate_rpc::transport::framed;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::peers::context;
 
@@ -53,6 +56,33 @@ pub enum JoinError {
     /// The members did not let it in.
     #[error("the cluster does not let this node in")]
     Refused(#[from] NotChanged),
+    /// The node was rebuilt before, so its name belongs to a data directory of that generation.
+    #[error("{node} is a member and was rebuilt before: start it with --auto, not with --init")]
+    Rebuilt {
+        /// This node.
+        node: NodeId,
+    },
+}
+
+impl JoinError {
+    /// Whether asking again is of no use until somebody changes this node's configuration.
+    pub(crate) fn is_final(&self) -> bool {
+        match self {
+            Self::Refused(NotChanged::Refused(LayoutRefusal::Rebuild(refusal))) => {
+                !matches!(refusal, RebuildRefusal::NoMajority { .. } | RebuildRefusal::NotFinalized { .. })
+            }
+            Self::Refused(NotChanged::Refused(_) | NotChanged::NotProven) | Self::Rebuilt { .. } => true,
+            Self::Unreachable { source, .. } => {
+                matches!(source, HelloError::Refused(HelloRefusal::OtherCluster { .. }))
+            }
+            Self::Refused(_) | Self::Broken { .. } | Self::Unproven { .. } => false,
+        }
+    }
+
+    /// The message with its cause.
+    pub(crate) fn in_full(&self) -> String {
+        self.source().map_or_else(|| self.to_string(), |cause| format!("{self}: {cause}"))
+    }
 }
 
 /// The change by which the node of this configuration becomes a member.
@@ -66,30 +96,37 @@ pub fn joining(config: &Config) -> LayoutChange {
     LayoutChange::Member(MemberChange::Join { node: me.id, address, zone, weight: me.weight })
 }
 
-/// Asks the member at `address` to let this node in. Returns the layout to begin with.
+/// Asks the member at `address` for the change that `request` makes of its layout. Returns the layout to begin with.
 ///
 /// # Errors
 /// [`JoinError`].
-pub(crate) async fn join(network: &dyn Network, config: &Config, address: &str) -> Result<Arc<Layout>, JoinError> {
+pub(crate) async fn ask(
+    network: &dyn Network,
+    config: &Config,
+    address: &str,
+    request: impl Fn(&Layout) -> LayoutChange,
+) -> Result<Arc<Layout>, JoinError> {
     let cluster = config.cluster.id.to_string();
     let hello = Hello::of_client(Some(&cluster), Class::Operator);
-    let greet = async {
-        let mut stream = network.connect(address).await?;
-        introduce(&mut stream, &hello).await?;
-        Ok(stream)
+    let unreachable = |source| JoinError::Unreachable { address: address.to_owned(), source };
+    let Welcomed { stream, version, .. } = match connect(network, address, &hello, GREET_WITHIN).await {
+        Ok(welcomed) => welcomed,
+        Err(DialError::Hello(error)) => return Err(unreachable(error)),
+        Err(DialError::Connect(error)) => return Err(unreachable(error.into())),
+        Err(DialError::TimedOut) => return Err(unreachable(std::io::Error::from(std::io::ErrorKind::TimedOut).into())),
     };
-    let greeted = timeout(GREET_WITHIN, greet)
-        .await
-        .unwrap_or_else(|_late| Err(std::io::Error::from(std::io::ErrorKind::TimedOut).into()));
-    let stream = greeted.map_err(|source| JoinError::Unreachable { address: address.to_owned(), source })?;
     let member = KeyValueClient::new(client::Config::default(), framed(stream)).spawn();
     let broken = |source| JoinError::Broken { address: address.to_owned(), source };
     let key = config.cluster.secret.as_ref().map(|secret| PeerKey::new(&cluster, secret.expose()));
-    let change = joining(config);
     let mut left = TRIES;
     loop {
         let known = member.layout(context(GREET_WITHIN)).await.map_err(broken)?.ok_or(NotChanged::NotProven)?;
-        let request = LayoutRequest::new(change.clone(), known.epoch(), key.as_ref());
+        let change = request(&known);
+        if change.since() > version {
+            // The member's binary does not know the change. Its layout refuses it, and says why.
+            return Err(known.changed(&change).err().map_or(NotChanged::Changed, NotChanged::from).into());
+        }
+        let request = LayoutRequest::new(change, known.epoch(), key.as_ref());
         match member.change_layout(context(AGREE_WITHIN), request).await.map_err(broken)? {
             Ok(reply) => {
                 return reply.proven(key.as_ref()).ok_or_else(|| JoinError::Unproven { address: address.to_owned() });

@@ -4,17 +4,16 @@
 use std::sync::Arc;
 
 use quorate_config::Origin;
-use quorate_node::layout::{Layout, LayoutChange};
+use quorate_node::layout::{Layout, LayoutChange, MemberChange};
 use quorate_node::runtime::StoredPart;
 use quorate_node::service::guard::needs_secret;
 use quorate_node::tasks::{layouts, serve};
-use quorate_protocol::BucketProperties;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::{BucketProperties, ProtocolVersion};
 use quorate_ring::{NodeId, RingEpoch};
-use quorate_rpc::hello::{Class, Hello, introduce};
+use quorate_rpc::hello::{Class, Hello, connect};
 use quorate_rpc::kv::{LayoutRequest, NotChanged};
 use quorate_rpc::peer::Header;
-use tokio::time::timeout;
 
 use crate::audit::Asker;
 use crate::node::Node;
@@ -35,6 +34,9 @@ pub(crate) fn log_change(me: NodeId, before: &Layout, layout: &Layout, dropping:
             tracing::warn!("this node is no member any more, and holds nothing that others lack: stop it");
         }
     }
+    if before.version() != layout.version() {
+        tracing::info!(version = %layout.version(), "the upgrade is finalised: the cluster version has risen");
+    }
     if let partitions @ 1.. = dropping.len() {
         tracing::warn!(partitions, "begins anew with what a damaged file held, and takes it from others");
     }
@@ -52,9 +54,19 @@ pub(crate) async fn hear(node: &Node, peer: NodeId, header: &Header) -> Result<(
 
 /// Somebody wants a member to come or go, or a bucket to be made or changed. Keys begin to move by themselves. Returns
 /// when all members that are up know it.
-pub(crate) async fn change(node: &Node, asker: &Asker, request: LayoutRequest) -> Result<Arc<Layout>, NotChanged> {
+pub(crate) async fn change(
+    node: &Node,
+    (asker, version): (&Asker, ProtocolVersion),
+    request: LayoutRequest,
+) -> Result<Arc<Layout>, NotChanged> {
     if needs_secret(&asker.principal) && !request.is_proven(node.peer_key.as_ref()) {
         return Err(NotChanged::NotProven);
+    }
+    // A node that joins asks for itself. The change follows this layout or none, see `LayoutRequest::epoch`.
+    let needed = node.placement.layout().version();
+    if version < needed && matches!(request.change, LayoutChange::Member(MemberChange::Join { .. })) {
+        let why = format!("the cluster is at version {needed}, and this node speaks {version}: give it a newer binary");
+        return Err(NotChanged::Disagreed { why });
     }
     let audit = node.auditor(asker, request.change.to_string());
     layouts::change(node, (&request.change, request.epoch), |member, at| is_at(node, member, at), audit).await?;
@@ -64,9 +76,8 @@ pub(crate) async fn change(node: &Node, asker: &Asker, request: LayoutRequest) -
 /// Whether a member answers at an address.
 async fn is_at(node: &Node, member: NodeId, address: String) -> bool {
     let hello = Hello::of_client(Some(node.config.cluster.id.as_str()), Class::Client);
-    let greet = async { introduce(&mut node.network.connect(&address).await?, &hello).await };
-    let welcome = timeout(node.config.peer.connect_timeout, greet).await;
-    welcome.is_ok_and(|welcome| welcome.is_ok_and(|welcome| welcome.node == member))
+    let dialled = connect(&*node.network, &address, &hello, node.config.peer.connect_timeout).await;
+    dialled.is_ok_and(|welcomed| welcomed.welcome.node == member)
 }
 
 /// Logs where the configuration file differs from the cluster, which no longer follows it.

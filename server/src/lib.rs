@@ -17,6 +17,7 @@
 
 mod accept;
 mod audit;
+mod bootstrap;
 mod clock;
 mod connections;
 mod coordinator;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use quorate_config::Config;
 use quorate_node::access::login::Logins;
 use quorate_node::memory::Budget;
+use quorate_node::readiness::Readiness;
 use quorate_node::tasks::Tasks;
 use quorate_protocol::chain::Ballots;
 use quorate_protocol::replica::Refusal;
@@ -97,7 +98,11 @@ pub(crate) struct Node {
     pub(crate) layout_changed: watch::Sender<()>,
     /// How far healing has come.
     pub(crate) healing: Healing,
-    /// Set when the node is about to stop: it finishes requests and takes no new ones.
+    /// Whether it has been ready since its start.
+    pub(crate) readiness: parking_lot::Mutex<Readiness>,
+    /// Set first when the node is about to stop: it is not ready any more, and tells its peers.
+    pub(crate) is_leaving: AtomicBool,
+    /// Set next: it finishes requests and takes no new ones.
     pub(crate) draining: AtomicBool,
     /// Cancelled when the node stops.
     pub(crate) stopping: CancellationToken,
@@ -126,11 +131,18 @@ impl Node {
 
     /// Why it should get no requests at present, in words, if so.
     pub(crate) fn why_not_ready(&self) -> Option<String> {
-        if self.draining.load(Ordering::Relaxed) {
+        if self.is_leaving.load(Ordering::Relaxed) {
             return Some("stopping".to_owned());
         }
-        let refusal = self.refusal().map(|refusal| format!("this node {refusal}"));
-        refusal.or_else(|| (!self.store.is_writable()).then(|| "the store takes no writes".to_owned()))
+        if let Some(refusal) = self.refusal() {
+            return Some(format!("this node {refusal}"));
+        }
+        if !self.store.is_writable() {
+            return Some("the store takes no writes".to_owned());
+        }
+        let peers = self.peers.all().into_iter().map(|peer| (peer.node, *peer.contact.lock()));
+        let checked = self.readiness.lock().check((&self.placement.layout(), self.id), peers, self.options);
+        checked.err().map(|why| why.to_string())
     }
 
     /// Looks at the whole node on a thread that may block, in the turn of whoever asks.

@@ -25,9 +25,9 @@ use quorate_node::coordinator::NoAnswer;
 use quorate_node::layout::Site;
 use quorate_node::memory::{Budget, Memory};
 use quorate_node::tasks::{Tasks, hints};
-use quorate_protocol::Tick;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::runs::RunId;
+use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use quorate_rpc::kv::PeerTrouble;
 use quorate_rpc::peer::{Header, PeerChannel, PeerClient, ReplicaCall};
@@ -56,10 +56,12 @@ pub(crate) struct Queued {
 /// A connection to one process of another node. What is known of that process's clock ends with it.
 pub(crate) struct Connection {
     pub(crate) calls: PeerClient,
-    /// Which process it is.
-    pub(crate) run: RunId,
     /// The same, for calls that are made for every request.
     channel: PeerChannel,
+    /// Which process it is.
+    pub(crate) run: RunId,
+    /// It carries no message of a later version.
+    pub(crate) version: ProtocolVersion,
     clock: Mutex<FarClock>,
     signs: Arc<Signs>,
     /// A second one for hints and comparisons, once there were any.
@@ -77,8 +79,9 @@ impl Connection {
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
     pub(crate) address: String,
-    /// What `contact` says. Asked for every request, so it has no lock.
+    /// Whether it takes new requests, as `contact` says. Asked for every request, so it has no lock.
     is_up: AtomicBool,
+    /// Whether it answers, which one that is about to stop still does.
     up: watch::Sender<bool>,
     trouble: Mutex<Option<PeerTrouble>>,
     rtt_micros: AtomicU64,
@@ -100,7 +103,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Whether it answers.
+    /// Whether it takes new requests.
     pub(crate) fn is_up(&self) -> bool {
         self.is_up.load(Ordering::Relaxed)
     }
@@ -169,9 +172,14 @@ impl Peer {
         self.met.subscribe()
     }
 
-    /// It has answered a heartbeat.
-    pub(crate) fn answered(&self, tasks: &Tasks) {
-        self.change(None, |contact| contact.answered(&tasks.compare_now));
+    /// A process of it has answered a heartbeat.
+    pub(crate) fn answered(&self, run: RunId, tasks: &Tasks) {
+        self.change(None, |contact| contact.answered(run, &tasks.compare_now));
+    }
+
+    /// A process of it is about to stop.
+    pub(crate) fn stopping(&self, run: RunId) {
+        self.change(Some(PeerTrouble::Broken), |contact| contact.stopping(run));
     }
 
     fn went_down(&self, trouble: PeerTrouble, now: Tick) {
@@ -186,12 +194,13 @@ impl Peer {
         change(&mut contact);
         if self.is_up.swap(contact.is_up(), Ordering::Relaxed) != contact.is_up() {
             match &trouble {
+                _ if contact.is_stopping() => tracing::info!(peer = %self.node, "peer is stopping"),
                 Some(reason) => tracing::warn!(peer = %self.node, %reason, "peer is down"),
                 None => tracing::info!(peer = %self.node, "peer is up"),
             }
             *self.trouble.lock() = trouble;
-            self.up.send_replace(contact.is_up());
         }
+        self.up.send_if_modified(|answers| std::mem::replace(answers, contact.answers()) != *answers);
         *contact
     }
 }

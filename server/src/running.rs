@@ -13,8 +13,8 @@ use quorate_node::layout::Layout;
 use quorate_node::memory::Room;
 use quorate_node::runtime::Runtime;
 use quorate_node::service::guard::NodeCall;
-use quorate_protocol::BucketProperties;
 use quorate_protocol::outcome::Reason;
+use quorate_protocol::{BucketProperties, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, Topology};
 use quorate_rpc::login::{Login, LoginRefusal};
@@ -50,7 +50,8 @@ pub struct Visitor {
 impl Running {
     pub(crate) fn new(node: Arc<Node>) -> Self {
         let principal = if node.tls.is_some() { Principal::Node(node.me()) } else { Principal::Anybody };
-        Self(KvService { node, is_operators: false, asker: Arc::new(Asker { principal, from: None }) })
+        let asker = Arc::new(Asker { principal, from: None });
+        Self(KvService { node, is_operators: false, asker, version: ProtocolVersion::NEWEST })
     }
 
     /// The same node, which serves calls with the rights of somebody else.

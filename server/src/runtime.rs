@@ -19,10 +19,12 @@ use quorate_node::tasks::layouts::{self, LearnError};
 use quorate_node::tasks::scrub::{self, Files};
 use quorate_node::tasks::{Tasks, Timing, compare, finish, hints, transactions, usage};
 use quorate_node::{Good, Request, StorageKey};
+use quorate_protocol::compatibility::Versions;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::{BucketId, KeyRecord, Options, Tick};
+use quorate_protocol::runs::RunId;
+use quorate_protocol::{BucketId, KeyRecord, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PlacementError, PreferenceList, Ring, RingEpoch};
 use tokio::time::{sleep, sleep_until, timeout};
 
@@ -170,6 +172,26 @@ impl Runtime for Node {
 
     fn compared(&self, peer: NodeId, began: Tick) {
         self.peers.peer(peer).inspect(|peer| peer.contact.lock().compared(began));
+    }
+
+    fn stopping(&self, peer: NodeId, run: RunId) {
+        self.peers.peer(peer).inspect(|peer| peer.stopping(run));
+    }
+
+    fn version_with(&self, node: NodeId) -> Option<ProtocolVersion> {
+        if node == self.id { Some(ProtocolVersion::NEWEST) } else { Some(self.peers.peer(node)?.connection()?.version) }
+    }
+
+    fn versions(&self) -> Versions {
+        Versions { binary: ProtocolVersion::NEWEST, directory: self.store.version() }
+    }
+
+    async fn mark_directory(&self, version: ProtocolVersion) -> Result<(), Refusal> {
+        let marked = self.blocking(move |store| Ok(store.mark(version))).await?;
+        marked.map_err(|error| {
+            tracing::error!(%error, %version, "the data directory could not be marked with the new format");
+            Refusal::StoreFailed
+        })
     }
 
     async fn news_of(&self, peer: NodeId) {

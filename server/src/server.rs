@@ -1,10 +1,10 @@
 //! Starting and stopping a node.
 //!
 //! **Rules.**
-//! - *Upon start*: open the store (which counts the boot, synced), listen, connect, and serve once peers accept the
-//!   data directory.
-//! - *Upon being told to stop*: take no new requests, finish those in flight within a grace period, close the store
-//!   cleanly.
+//! - *Upon start*: listen, and [bootstrap](crate::bootstrap) an empty data directory. Open the store (which counts the
+//!   boot, synced), connect, and serve once peers accept the data directory.
+//! - *Upon being told to stop*: turn unready and tell the peers. Then take no new requests, finish those in flight
+//!   within a grace period, and close the store cleanly.
 
 use std::future::Future;
 use std::io;
@@ -19,16 +19,16 @@ use quorate_node::access::login::Logins;
 use quorate_node::layout::Layout;
 use quorate_node::memory::Budget;
 use quorate_node::runtime::Storage;
-use quorate_node::tasks::{Tasks, layouts};
+use quorate_node::tasks::{Tasks, layouts, upgrade};
 use quorate_protocol::sealed::ContextSeal;
 use quorate_protocol::vouching::Directory;
-use quorate_protocol::{Defect, Options};
+use quorate_protocol::{Defect, Options, ProtocolVersion};
 use quorate_ring::PlacementError;
 use quorate_rpc::admin::Faults;
 use quorate_rpc::kv::Doors;
-use quorate_rpc::net::{Network, Tcp};
+use quorate_rpc::net::{Listener, Network, Tcp};
 use quorate_rpc::proof::PeerKey;
-use quorate_rpc::tls::FileError;
+use quorate_rpc::tls::{FileError, Tls};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
@@ -36,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::audit::Audit;
+use crate::bootstrap::Bootstrap;
 use crate::clock::Clock;
 use crate::connections::Connections;
 use crate::coordinator::Shards;
@@ -74,6 +75,8 @@ const LAST_WORDS: Duration = Duration::from_millis(10);
 pub struct ServeOptions {
     /// Make a new node in an empty data directory.
     pub init: bool,
+    /// With an empty data directory, ask the other nodes whether to found, to join or to be rebuilt.
+    pub auto: bool,
     /// Join a cluster that runs: the address of any of its members.
     pub join: Option<String>,
     /// Let others inject faults.
@@ -168,7 +171,7 @@ pub fn start(
 async fn start_node(
     mut surroundings: Surroundings,
     mut config: Config,
-    options: ServeOptions,
+    mut options: ServeOptions,
 ) -> Result<Running, ServeError> {
     let tls = open_tls(&mut config, Arc::clone(&surroundings.network))?;
     if let Some(tls) = &tls {
@@ -181,8 +184,11 @@ async fn start_node(
         Some(address) => Some(TcpListener::bind(address.to_string()).await.map_err(cannot_listen(address))?),
         None => None,
     };
-    let joined = join(&surroundings, &config, &options).await?;
-    let is_joining = joined.is_some();
+    options.auto = options.auto && Store::is_empty(&config.node.data_dir).map_err(Box::new)?;
+    options.init |= options.auto;
+    let listeners = (&*listener, metrics_listener.as_ref());
+    let joined = first_layout(&surroundings, (&config, &options), &placement, listeners, tls.as_deref()).await?;
+    let is_joining = joined.as_ref().is_some_and(|layout| layout.epoch() != placement.epoch());
     if let Some(layout) = &joined {
         placement.restore(Layout::clone(layout))?;
     }
@@ -219,24 +225,53 @@ async fn start_node(
     Ok(Running::new(node))
 }
 
-/// The layout that the member behind `--join` tells, if there is one.
-async fn join(
-    surroundings: &Surroundings,
-    config: &Config,
-    options: &ServeOptions,
+/// The layout to begin with: of a new data directory, or the one that the member behind `--join` tells.
+async fn first_layout(
+    Surroundings { network, disk }: &Surroundings,
+    (config, options): (&Config, &ServeOptions),
+    placement: &Placement,
+    (listener, metrics_listener): (&dyn Listener, Option<&TcpListener>),
+    tls: Option<&Tls>,
 ) -> Result<Option<Arc<Layout>>, ServeError> {
-    let Some(member) = &options.join else { return Ok(None) };
-    if surroundings.disk.is_none() {
+    if disk.is_none() && (options.init || options.join.is_some()) {
         // A node that was let in and does not start would be waited for.
         Store::check_directory(&config.node.data_dir, init(options.init)).map_err(Box::new)?;
     }
-    match join::join(&*surroundings.network, config, member).await {
+    let first = placement.layout().founded_at(ProtocolVersion::NEWEST);
+    let rules = Options { defect: options.defect, ..Options::default() };
+    let bootstrap = Bootstrap { config, first: &first, network: &**network, listener, tls, options: rules };
+    let layout = match &options.join {
+        seed if options.auto => {
+            let waiting = watch::Sender::new("asking the other nodes".to_owned());
+            if let Some((listener, address)) = metrics_listener.zip(config.node.metrics_address.as_ref()) {
+                http::run_while_waiting(listener, waiting.subscribe()).map_err(cannot_listen(address))?;
+            }
+            bootstrap.run(seed.as_deref(), &waiting).await?
+        }
+        Some(member) => return Ok(join(&**network, config, member, options.init).await?),
+        None if disk.is_some() => first,
+        None if options.init => bootstrap.found().await,
+        None => return Ok(None),
+    };
+    Ok(Some(Arc::new(layout)))
+}
+
+/// The layout that the member behind `--join` tells.
+async fn join(
+    network: &dyn Network,
+    config: &Config,
+    member: &str,
+    is_new: bool,
+) -> Result<Option<Arc<Layout>>, JoinError> {
+    let node = config.node.id;
+    match join::ask(network, config, member, |_| join::joining(config)).await {
         // A member finds the others by what it has stored. If it is none any more, they tell it.
-        Err(error) if !options.init => {
+        Err(error) if !is_new => {
             tracing::warn!(%error, "--join has failed: going on with the members that this node knows");
             Ok(None)
         }
-        joined => Ok(Some(joined?)),
+        Ok(layout) if is_new && layout.generation(node) != Default::default() => Err(JoinError::Rebuilt { node }),
+        joined => joined.map(Some),
     }
 }
 
@@ -262,7 +297,8 @@ pub(crate) fn open(
     let members = config.cluster.nodes.len() + NEWCOMERS;
     let shares = Shares::claim(config.node.connections_max, members)?;
     let protocol = Options { defect: options.defect, ..Options::default() };
-    let store_options = store_options(&config, shares, protocol);
+    let store_options =
+        StoreOptions { first_layout: Some(placement.layout()), ..store_options(&config, shares, protocol) };
     let (store, opened) = open_store(&config, disk.as_ref(), init(options.init), &store_options).map_err(Box::new)?;
     if !opened.clean {
         tracing::info!("last stop was not clean: recovered from the log");
@@ -310,6 +346,8 @@ pub(crate) fn open(
         tasks: Tasks::new(runtime::timing(&config, protocol)),
         layout_changed: watch::Sender::default(),
         healing: Healing::default(),
+        readiness: parking_lot::Mutex::default(),
+        is_leaving: AtomicBool::new(false),
         draining: AtomicBool::new(false),
         stopping,
         background: TaskTracker::new(),
@@ -374,6 +412,8 @@ async fn remember_peers(node: Arc<Node>) {
 
 pub(crate) async fn stop(node: &Arc<Node>) -> Result<(), ServeError> {
     tracing::info!(node = %node.me(), "node is stopping");
+    node.is_leaving.store(true, Ordering::Relaxed);
+    upgrade::announce_stop(&**node, node.runs.current()).await;
     node.draining.store(true, Ordering::Relaxed);
     node.background.close();
     let requests = async {

@@ -25,12 +25,18 @@ pub(crate) struct Vouching {
     words: watch::Sender<vouching::Vouching>,
     /// Nothing speaks against serving. Asked for every request, so it has no lock.
     serves: AtomicBool,
+    directory: Directory,
 }
 
 impl Vouching {
     pub(crate) fn new(others: BTreeSet<NodeId>, directory: Directory, options: Options) -> Self {
         let words = vouching::Vouching::new(others, directory, options);
-        Self { serves: AtomicBool::new(words.refusal().is_none()), words: watch::Sender::new(words) }
+        Self { serves: AtomicBool::new(words.refusal().is_none()), words: watch::Sender::new(words), directory }
+    }
+
+    /// Whether this process or an earlier one has served from the data directory.
+    pub(crate) fn has_served(&self) -> bool {
+        self.directory != Directory::New || self.refusal() != Some(Refusal::NotVouched)
     }
 
     /// Why the node serves no client and is no replica at present, if so.

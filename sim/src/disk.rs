@@ -19,8 +19,9 @@ use quorate_anti_entropy::tree::{KeyCounts, leaf, print};
 use quorate_anti_entropy::{Hint, HintLoad, Trees};
 use quorate_node::layout::Layout;
 use quorate_node::{Full, Purged, Queue, Subject, WriteSeq};
+use quorate_protocol::generation::Generation;
 use quorate_protocol::runs::{Position, Runs, Sighting};
-use quorate_protocol::{KeyRecord, Options};
+use quorate_protocol::{KeyRecord, Options, ProtocolVersion};
 use quorate_ring::NodeId;
 
 use crate::by_node::ByNode;
@@ -35,6 +36,8 @@ pub(crate) struct NodeRecord {
     pub(crate) runs: Rc<Runs>,
     /// It was put back from a copy, and has not been accepted since.
     pub(crate) is_copy: bool,
+    /// No binary below this version opens it.
+    pub(crate) version: ProtocolVersion,
     /// What every peer has said that it holds.
     pub(crate) known: ByNode<Sighting>,
     /// The newest layout that it has heard of.
@@ -124,13 +127,14 @@ pub(crate) struct Disk<W> {
 
 impl<W> Disk<W> {
     pub(crate) fn new(node: NodeRecord, options: Options) -> Self {
+        let log = Generation::of_boot(node.own.boot).position_base().0 + 1;
         let image = Image { node, ..Image::default() };
         Self {
             durable: image.clone(),
             current: image,
             queue: Queue::new(options),
             settled: Vec::new(),
-            log: 1,
+            log,
             is_syncing: false,
             next_hint: 0,
             is_full: false,

@@ -8,6 +8,7 @@
 //! | `service`, `coordinator`, `replica`, `watch` | the calls of clients and peers, and timers |
 //! | `host`, `durable` | RocksDB and the group commit |
 //! | `peers` | connections: their hello and heartbeats |
+//! | `upgrade` | the binary's version, `/readyz`, and SIGTERM |
 //! | `chain` | nothing: it watches proposers for the judge |
 
 mod chain;
@@ -19,6 +20,7 @@ mod peers;
 mod replica;
 mod runtime;
 mod service;
+mod upgrade;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,10 +32,11 @@ use std::task::Waker;
 use futures::channel::oneshot;
 use quorate_anti_entropy::Trees;
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::hello::{Unwelcome, welcome};
+use quorate_node::hello::{Unwelcome, is_current, welcome};
 use quorate_node::layout::{Layout, LayoutChange, Placed};
 use quorate_node::ledger::Blocks;
 use quorate_node::question::{Answer, Question};
+use quorate_node::readiness::Readiness;
 use quorate_node::runtime::StoredPart;
 use quorate_node::tasks::{compare, finish, hints, layouts, serve, transactions};
 use quorate_node::watch::Watched;
@@ -45,10 +48,10 @@ use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::notes::{Mark, Notes};
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_protocol::runs::{Position, Run, RunId, Runs, Sighting};
+use quorate_protocol::runs::{Run, RunId, Runs, Sighting};
 use quorate_protocol::siblings::{Known, Siblings};
 use quorate_protocol::vouching::{Directory, PATIENCE_MICROS, Vouching};
-use quorate_protocol::{Body, Context, Dot, KeyRecord, OpId, Tick};
+use quorate_protocol::{Body, Context, Dot, KeyRecord, OpId, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, RingEpoch};
 
 use self::coordinator::Operations;
@@ -105,6 +108,8 @@ pub(crate) enum Action {
     Taken(NodeId),
     /// The node acts by this layout from now on.
     Layout(Arc<Layout>),
+    /// A peer has sent a message that this node's binary does not know.
+    TooNew(NodeId),
 }
 
 /// What a node wants to be woken for.
@@ -172,6 +177,8 @@ pub(crate) enum State {
     Damaged,
     /// It has not joined yet, or has left.
     Outside,
+    /// It has no data directory, and asks the others what to do.
+    Empty,
 }
 
 /// A node: its disk, and its process if one runs.
@@ -188,6 +195,8 @@ pub(crate) struct Node {
     pub(crate) compares: bool,
     /// Its disk was lost or damaged: what it alone held is gone.
     pub(crate) has_lost: bool,
+    /// The version of the binary that its next start tries first.
+    pub(crate) installed: ProtocolVersion,
     /// The layout in force, or the last one that was.
     layout: Arc<Layout>,
     process: Process,
@@ -196,6 +205,11 @@ pub(crate) struct Node {
 /// What dies with a process.
 #[derive(Debug, Default)]
 struct Process {
+    /// The newest version that it speaks.
+    binary: ProtocolVersion,
+    readiness: Readiness,
+    /// It was told to stop.
+    is_stopping: bool,
     clock: Clock,
     records: Records,
     ledger: Ledger,
@@ -239,8 +253,10 @@ impl Node {
         layout: Arc<Layout>,
         (compares, options): (bool, quorate_protocol::Options),
     ) -> Self {
-        let runs = Rc::new(Runs(vec![Run { id: first, began_at: Position::default() }]));
-        let record = NodeRecord { runs, known, layout: Arc::clone(&layout), ..NodeRecord::default() };
+        let (generation, version) = (layout.generation(id), layout.version());
+        let runs = Rc::new(Runs(vec![Run { id: first, began_at: generation.position_base() }]));
+        let own = quorate_node::NodeRecord::of_generation(generation, options);
+        let record = NodeRecord { own, runs, is_copy: false, version, known, layout: Arc::clone(&layout) };
         Self {
             id,
             state: State::Dead,
@@ -251,6 +267,7 @@ impl Node {
             is_overloaded: false,
             compares,
             has_lost: false,
+            installed: ProtocolVersion::NEWEST,
             layout,
             process: Process::default(),
         }
@@ -303,6 +320,8 @@ impl Node {
         let peers = (1..=env.options.nodes).map(|number| NodeId(u64::from(number))).filter(|node| *node != self.id);
         let peers: ByNode<Peer> = peers.map(|node| (node, Peer::default())).collect();
         self.process = Process {
+            // An older binary refuses the directory, and the operator goes back to the newer one.
+            binary: self.installed.max(last.version),
             clock: Clock::new(env.options.core),
             coordinator: Some(Box::default()),
             ledger,
@@ -388,7 +407,8 @@ impl Node {
     fn vouching(&self, env: &mut Env<'_>, last: &NodeRecord) -> Vouching {
         env.actions.push(Action::Alarm(env.now.after(PATIENCE_MICROS), Alarm::Patience));
         // The founders of a cluster have met before a run begins.
-        let is_first = last.own.boot.0 == 0 && !self.has_lost && last.layout.epoch() == EPOCH;
+        let has_met = last.known.keys().next().is_some();
+        let is_first = last.own.boot.0 == 0 && !self.has_lost && last.layout.epoch() == EPOCH && has_met;
         let others = if is_first { BTreeSet::new() } else { self.others(&last.layout, env.options) };
         Vouching::new(others, last.own.directory(last.is_copy), env.options.core)
     }
@@ -471,6 +491,8 @@ impl Node {
             position: self.disk.position(),
             remembers,
             layout: Arc::clone(&self.layout),
+            binary: self.binary(),
+            knows_binary: self.process.peers.get(&peer).map(|peer| peer.binary).unwrap_or_default(),
         }
     }
 
@@ -483,11 +505,15 @@ impl Node {
         // A forwarded write and its answer carry no layout and no position.
         let has_header = is_greeted && !matches!(message.payload, Payload::Call { .. } | Payload::Answer { .. });
         if is_greeted {
+            if !self.understands(env, sender, &message.payload) {
+                return;
+            }
             // Without a ring all nodes of the run count as members.
             let welcomed = env.options.has_ring.then(|| welcome(&self.layout, (self.id, from), sender.layout.origin()));
             // The connections of a former member stay open for a moment.
             let welcomed = welcomed.filter(|welcomed| *welcomed != Err(Unwelcome::Former) || env.random.chance(200));
-            match welcomed.unwrap_or(Ok(())).and_then(|()| self.accept(env, sender, has_header)) {
+            let welcomed = welcomed.unwrap_or(Ok(())).and_then(|()| is_current(&self.layout, from, sender.position));
+            match welcomed.and_then(|()| self.accept(env, sender, has_header)) {
                 Ok(()) => self.hear_vouch(env, sender),
                 Err(why) if Unwelcome::QUARANTINING.contains(&why) => {
                     return self.send(env, message.from, Payload::NotYou { yours: sender.identity });
@@ -495,7 +521,7 @@ impl Node {
                 Err(_) => return,
             }
         }
-        self.heard(env, from, &message.payload);
+        self.heard(env, sender, &message.payload);
         if !has_header || sender.layout.epoch() <= self.process.acts_by {
             return self.dispatch(env, message, None);
         }

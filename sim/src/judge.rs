@@ -30,7 +30,12 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 38] = [
+const BEYOND_HISTORY: [&str; 43] = [
+    "version-too-new",
+    "replaced-directory",
+    "founded-twice",
+    "ready-too-early",
+    "not-upgraded",
     "liveness",
     "collection-wrong",
     "command-not-once",

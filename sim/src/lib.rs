@@ -27,6 +27,8 @@
 //! - the rule of the client that a watch at `one` waits for the only replica with its state;
 //! - the other writes of a batch: a node serves each by itself, so a client here follows one of them;
 //! - logins, users, quotas, and the places of connections: `quorate-node` has these rules, but no run uses them;
+//! - an older binary: it is the same code, which is sent and stores nothing of a later version;
+//! - the questions of a node with an empty data directory: a round of them takes no time;
 //! - new buckets, and recovery from the loss of a majority;
 //! - finding a damaged file, and when a node gives up what it held: the run chooses a replica that begins anew;
 //! - a slow disk for what peers say that they hold: it is durable at once, together with all written before;

@@ -14,7 +14,7 @@ use quorate_protocol::chain::Confirmation;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::runs::{Position, RunId, Runs};
-use quorate_protocol::{BootId, BucketId, ClientId, Tick};
+use quorate_protocol::{BootId, BucketId, ClientId, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PartitionId};
 
 use crate::call::{Call, Doing, Reply, Request, ShortId, Shown};
@@ -144,6 +144,10 @@ pub(crate) struct Sender {
     pub(crate) remembers: Option<RunId>,
     /// Where keys live, as far as it has heard. A real node says it only to those that have an older one.
     pub(crate) layout: Arc<Layout>,
+    /// The newest version that it speaks.
+    pub(crate) binary: ProtocolVersion,
+    /// The same of the receiver, as it has heard last.
+    pub(crate) knows_binary: ProtocolVersion,
 }
 
 /// Which operation or question an answer is for, at the node that asked.
@@ -199,9 +203,11 @@ pub(crate) enum Payload {
     Watching(Watching),
     /// The connection to the sender broke.
     Broken,
-    /// I live, and my wall clock shows this; `hears_you`: and I have heard you lately.
+    /// I live, and my wall clock shows this; `hears_you`: and I have heard you lately; `uses_you`: and I take you
+    /// for up.
     Heartbeat {
         hears_you: bool,
+        uses_you: bool,
         wall_ms: u64,
     },
     /// I accept your data directory.
@@ -340,6 +346,8 @@ fn show_question(question: &Question) -> String {
         }
         Question::Finished(ids) => format!("finished {}", list(ids, |id| ShortId(*id).to_string())),
         Question::Store(layout) => format!("store {}", layout.epoch()),
+        Question::MarkDirectory(version) => format!("mark your directory with version {version}"),
+        Question::Stopping(_) => "is stopping".to_owned(),
     }
 }
 

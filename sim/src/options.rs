@@ -108,6 +108,17 @@ pub(crate) struct ClientOptions {
     pub(crate) settle_permille: u32,
 }
 
+/// How a cluster begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Beginning {
+    /// It was founded at the newest version.
+    Newest,
+    /// It was founded at the oldest, and some nodes still run that binary.
+    Old,
+    /// Its founders start with empty data directories.
+    Empty,
+}
+
 /// Everything that a seed decides before the first event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -159,12 +170,16 @@ impl Options {
         let keys_max = usize::from(limits.keys.unwrap_or(u8::MAX)).max(1);
         let mut faults = faults(seed, replicas, &limits.without);
         let has_moves = traffic.has_moves(seed);
-        let has_ring = has_moves && Random::of(seed, "has ring").chance(RING_PERMILLE);
+        let has_ring = traffic == Traffic::Upgrade || (has_moves && Random::of(seed, "has ring").chance(RING_PERMILLE));
         // Each key has a partition, and a ring has a power of two of them.
         let keys_max = if has_ring { 1 << keys_max.min(keys.len()).ilog2() } else { keys_max };
         if has_moves {
             // There are layouts of which nodes have truly not heard.
             faults.remove(&FaultKind::EpochLag);
+        }
+        if traffic == Traffic::Upgrade {
+            // Its operator loses disks, as often as the cluster can bear.
+            faults.retain(|kind| !matches!(kind, FaultKind::FlippedBits | FaultKind::DiskLoss | FaultKind::OldCopy));
         }
         if traffic == Traffic::Expiry {
             // Nobody can say when a value expires on a clock that jumps by seconds.
@@ -194,6 +209,14 @@ impl Options {
             faults,
             limits,
         }
+    }
+
+    /// How the cluster of the run begins.
+    pub(crate) fn beginning(&self) -> Beginning {
+        if self.traffic != Traffic::Upgrade {
+            return Beginning::Newest;
+        }
+        self.random_of("beginning", 0).pick(&[Beginning::Old, Beginning::Old, Beginning::Newest, Beginning::Empty])
     }
 
     /// The randomness of one of several that share a purpose.

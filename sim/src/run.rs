@@ -100,6 +100,9 @@ fn play(world: &mut World, violations: &mut Vec<Violation>, facts: &mut Facts) {
     chaos(world);
     world.heal();
     world.run_until(world.now.after(SETTLE_MICROS));
+    if world.options.traffic == Traffic::Upgrade {
+        violations.extend(world.complete_upgrade());
+    }
     violations.extend(moved(world));
     if world.options.traffic.has_tellers() {
         if world.options.traffic == Traffic::Types {
@@ -153,6 +156,9 @@ fn chaos(world: &mut World) {
     }
     if world.options.has_moves {
         world.plan_moves(begin, chaos_micros);
+    }
+    if world.options.traffic == Traffic::Upgrade {
+        world.plan_upgrade(begin, chaos_micros);
     }
     let end = begin.after(chaos_micros);
     if world.options.traffic.has_tellers() {

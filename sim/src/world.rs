@@ -8,12 +8,14 @@
 //! ```
 
 mod agenda;
+mod bootstrap;
 mod crash_point;
 mod fault;
 mod moves;
 mod operator;
 mod scans;
 mod tellers;
+mod upgrade;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +32,7 @@ use quorate_protocol::record::WriteMode;
 use quorate_protocol::runs::{Position, RunId, Sighting};
 use quorate_protocol::session::attempts::{Sending, Trouble};
 use quorate_protocol::tally::Needed;
-use quorate_protocol::{BucketProperties, Level, Tick};
+use quorate_protocol::{BucketProperties, Level, ProtocolVersion, Tick};
 use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, RingEpoch, RingSpec, Weight};
 
 use self::agenda::Agenda;
@@ -47,10 +49,11 @@ use crate::clock::Monotonic;
 use crate::disk::Disk;
 use crate::driver::{Action, Alarm, EPOCH, Env, Node, State, Waiter};
 use crate::fault::{ActiveFault, Episode, FaultKind, Strike, off_ms};
+use crate::judge::Violation;
 use crate::judge::expiry::EXPIRY_OFF_MS;
 use crate::message::{Address, BUCKET, Identity, Key, Message, Payload};
 use crate::network::Network;
-use crate::options::{Options, Traffic};
+use crate::options::{Beginning, Options, Traffic};
 use crate::random::Random;
 use crate::recorder::Recorder;
 use crate::trace::Trace;
@@ -76,6 +79,13 @@ enum Event {
     Move,
     /// The operator starts nodes that have joined, and stops those that have left.
     Members,
+    /// The operator upgrades.
+    Upgrade(upgrade::Act),
+    /// The process of a node without a data directory asks the others again, if it still runs.
+    Bootstrap {
+        node: NodeId,
+        claim: u64,
+    },
     /// Somebody scans, and goes on if this was its last question.
     Scan {
         scanner: usize,
@@ -119,6 +129,8 @@ pub(crate) struct World {
     held: BTreeMap<NodeId, Vec<Event>>,
     /// Copies that were made of disks.
     copies: BTreeMap<NodeId, Disk<Waiter>>,
+    /// Nodes that have no data directory.
+    empty: BTreeMap<NodeId, bootstrap::Empty>,
     /// Calls of clients that are out, by node: a broken connection ends them.
     calls: BTreeMap<NodeId, BTreeSet<(u8, Call)>>,
     /// What is known of the clocks of nodes at the other ends of connections.
@@ -149,7 +161,9 @@ impl World {
         let known =
             |me: NodeId| founders.iter().filter(|node| **node != me).map(|node| (*node, sighting(*node))).collect();
         let mut clock_random = options.random_of("clocks", 0);
-        let layout = Arc::new(first_layout(&options, founders));
+        let version =
+            if options.beginning() == Beginning::Old { ProtocolVersion::OLDEST } else { ProtocolVersion::NEWEST };
+        let layout = Arc::new(first_layout(&options, founders).founded_at(version));
         let homes = Key::all(&options).map(|key| key.placed(&layout).homes.clone()).collect();
         let mut clock = || Monotonic::draw(&mut clock_random, options.node.drift_ppm_max);
         let nodes = names.iter().map(|node| {
@@ -174,6 +188,7 @@ impl World {
             isolated: BTreeMap::new(),
             held: BTreeMap::new(),
             copies: BTreeMap::new(),
+            empty: BTreeMap::new(),
             calls: BTreeMap::new(),
             far_clocks: BTreeMap::new(),
             clock_random,
@@ -190,17 +205,26 @@ impl World {
             workload: None,
             options,
         };
-        for &node in &names {
-            if world.options.faults.contains(&FaultKind::Skew) {
-                world.skew(node);
+        names.iter().for_each(|node| world.first_start(*node, founders.contains(node)));
+        world
+    }
+
+    fn first_start(&mut self, node: NodeId, is_founder: bool) {
+        if self.options.faults.contains(&FaultKind::Skew) {
+            self.skew(node);
+        }
+        match self.options.beginning() {
+            _ if !is_founder => self.node(node).state = State::Outside,
+            Beginning::Newest => self.with_node(node, Node::start),
+            Beginning::Old => {
+                self.node(node).installed = self.chance(node).pick(&[ProtocolVersion::OLDEST, ProtocolVersion::NEWEST]);
+                self.with_node(node, Node::start);
             }
-            if founders.contains(&node) {
-                world.with_node(node, Node::start);
-            } else {
-                world.node(node).state = State::Outside;
+            Beginning::Empty => {
+                self.empty(node);
+                self.start_empty(node);
             }
         }
-        world
     }
 
     /// A wall clock that is off from the beginning to the heal.
@@ -241,12 +265,14 @@ impl World {
                 State::Running if self.nodes[&identity.node].identity() == identity => {
                     self.with_node(identity.node, |machine, env| machine.wake(env, alarm));
                 }
-                State::Running | State::Dead | State::Damaged | State::Outside => {}
+                State::Running | State::Dead | State::Damaged | State::Outside | State::Empty => {}
             },
             Event::Client { client, alarm } => self.client_alarm(client, alarm),
             Event::Fault(kind, strike) => self.strike(kind, &strike),
             Event::Move => self.move_some_keys(),
             Event::Members => self.start_and_stop_nodes(),
+            Event::Upgrade(act) => self.act(act),
+            Event::Bootstrap { node, claim } => self.bootstrap(node, claim),
             Event::Scan { scanner, asked } => self.scan_on(scanner, asked),
             Event::Follow { node, question } => self.ask_for_news_again(node, question),
             Event::ReadFollowed => self.read_followed(),
@@ -281,7 +307,7 @@ impl World {
                     self.with_node(node, |machine, env| machine.receive(env, message));
                 }
                 State::Paused => self.hold(node, Event::Arrive(message)),
-                State::Dead | State::Damaged | State::Outside => self.refuse(*message),
+                State::Dead | State::Damaged | State::Outside | State::Empty => self.refuse(*message),
             },
         }
     }
@@ -413,6 +439,10 @@ impl World {
                 }
                 Action::Taken(from) => self.trace.say(self.now, format_args!("{node} has taken what {from} holds")),
                 Action::Layout(layout) => self.acts_by(node, &layout),
+                Action::TooNew(from) => {
+                    let words = format!("{from} sends {node} a message that its binary does not know");
+                    self.census.violations.push(Violation::new("version-too-new", words));
+                }
                 Action::Chain(key, sight) => self.witness(node, key, sight),
                 Action::Mark(mark) => {
                     self.trace.say(self.now, format_args!("{node} marks {mark}"));
@@ -578,7 +608,7 @@ impl World {
     pub(crate) fn is_quiet(&self) -> bool {
         let is_under_way = |event: &Event| match event {
             Event::Arrive(message) => !message.payload.is_routine(),
-            Event::Fault(..) | Event::Move | Event::Members => true,
+            Event::Fault(..) | Event::Move | Event::Members | Event::Upgrade(_) | Event::Bootstrap { .. } => true,
             Event::Node { .. }
             | Event::Client { .. }
             | Event::Scan { .. }
@@ -592,9 +622,13 @@ impl World {
             && !self.queue.iter().any(is_under_way)
     }
 
-    /// Nodes that take no part any more: their log is damaged, their peers refuse them, or they are no members.
+    /// Nodes that take no part any more: their log is damaged, their peers refuse them, they are no members, or
+    /// they have no data directory and cannot be rebuilt.
     pub(crate) fn away(&self) -> BTreeSet<NodeId> {
-        let is_away = |node: &Node| matches!(node.state, State::Damaged | State::Outside) || node.is_quarantined();
+        let is_away = |node: &Node| match self.empty.contains_key(&node.id) {
+            true => self.layout().version() < ProtocolVersion::V19 || self.layout().is_given_up(node.id),
+            false => matches!(node.state, State::Damaged | State::Outside) || node.is_quarantined(),
+        };
         self.nodes.values().filter(|node| is_away(node)).map(|node| node.id).collect()
     }
 }

@@ -84,6 +84,17 @@ fn nodes_really_join_and_leave() {
     }
 }
 
+/// Nodes of two releases work together, the upgrade is finalised, and nodes come back from lost disks.
+#[test]
+fn a_cluster_is_upgraded_and_nodes_are_rebuilt_while_clients_work() {
+    hold(Traffic::Upgrade, SEEDS / 2);
+    let limits = Limits { traffic: Some(Traffic::Upgrade), ..Limits::default() };
+    let traces: Vec<_> = (1..=60).map(|seed| simulate(&Options::draw(seed, limits.clone()), true).trace).collect();
+    for event in ["founds a cluster", "in generation 0", "in generation 2", "had lost", "mark your", "is stopping"] {
+        assert!(traces.iter().flatten().any(|line| line.contains(event)), "no run has: {event}");
+    }
+}
+
 /// Every key that is there all along is found once and in order, whoever fails or moves meanwhile.
 #[test]
 fn scans_find_every_key_while_others_write() {

@@ -20,6 +20,8 @@ ERRORS = {
     "node/src/access/grant.rs": "InvalidGrant",
     "node/src/api.rs": "NotChanged",
     "node/src/layout/change.rs": "LayoutRefusal MemberRefusal BucketRefusal",
+    "node/src/layout/rebuild.rs": "RebuildRefusal",
+    "node/src/layout/upgrade.rs": "UpgradeBlocker",
     "protocol/src/bucket.rs": "InvalidBucket",
     "protocol/src/chain/state.rs": "Inapplicable",
     "protocol/src/level.rs": "InvalidLevel",

@@ -575,13 +575,13 @@ mod tests {
         assert_eq!(refused("get a b"), "get KEY is how it is written");
         assert_eq!(refused("get a --concurrent"), "get takes no --concurrent; `help` shows what it takes");
         assert_eq!(refused("get a --level"), "--level needs a value");
-        assert_eq!(refused("get a --via 1"), "\"1\" is no node: a node id begins with `n`, as in `n1`");
+        assert!(refused("get a --via 1").starts_with("\"1\" is no node: a node id begins with `n`, as in `n1`"));
         assert_eq!(refused("put a b --context c1.eA --concurrent"), "--context and --concurrent exclude each other");
         assert_eq!(
             refused("get a --level two"),
             "\"two\" is not a level; write any, one, quorum, all, linearizable or rXwY such as r2w1"
         );
-        assert_eq!(refused("kill 2"), "\"2\" is no node: a node id begins with `n`, as in `n1`");
+        assert!(refused("kill 2").starts_with("\"2\" is no node: a node id begins with `n`, as in `n1`"));
         assert_eq!(refused("slow n3 200"), "\"200\" is no time; write 200ms or 3s");
         assert_eq!(refused("status now"), "status is how it is written");
     }

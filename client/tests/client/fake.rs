@@ -278,16 +278,16 @@ impl Node {
 
 async fn serve(mut stream: TcpStream, server: Server) {
     transport::prepare(&stream).expect("open");
-    let Ok(hello) = hello::receive_hello(&mut stream).await else { return };
+    let Ok((hello, version)) = hello::receive_hello(&mut stream).await else { return };
     let cluster = lock(&server.shared.topology).cluster.clone();
     if hello.cluster.is_some_and(|meant| meant != cluster) {
         let refused = HelloReply::Refused(HelloRefusal::OtherCluster { theirs: cluster });
-        let _ = hello::answer(&mut stream, &refused).await;
+        let _ = hello::answer(&mut stream, version, &refused).await;
         return;
     }
     let tick = server.shared.tick() - server.shared.welcome_late_micros.load(Ordering::Relaxed);
     let welcome = Welcome { cluster, node: server.node, tick, user: None };
-    if hello::answer(&mut stream, &HelloReply::Welcome(welcome)).await.is_ok() {
+    if hello::answer(&mut stream, version, &HelloReply::Welcome(welcome)).await.is_ok() {
         let channel = BaseChannel::with_defaults(transport::framed(stream));
         channel.execute(server.serve()).for_each_concurrent(None, |call| call).await;
     }
@@ -342,6 +342,10 @@ impl Server {
 }
 
 impl KeyValue for Server {
+    async fn versions(self, _: tarpc::context::Context) -> quorate_protocol::compatibility::Versions {
+        quorate_protocol::compatibility::Versions::default()
+    }
+
     async fn doors(self, _: tarpc::context::Context) -> quorate_client::Doors {
         quorate_client::Doors::default()
     }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_protocol::bucket::{BucketName, BucketProperties, InvalidBucket};
+use quorate_protocol::{Options, ProtocolVersion};
 use quorate_ring::{NodeId, Ring, RingEpoch, Weight, Zone};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{Group, Layout, Membership, Placed, Site, possible};
+use super::{Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, Site, UpgradeBlocker, possible};
 use crate::access::{AccessChange, AccessRefusal};
 
 /// Most buckets of a cluster to which others can be added. All nodes tell each other all of them.
@@ -43,6 +44,28 @@ pub enum LayoutChange {
     /// Ring epochs go on from this one, so that fencing tokens are above those of a cluster whose data is restored. It
     /// takes two such changes: the first announces the step, the second makes it.
     RaiseEpoch(RingEpoch),
+    /// The cluster version rises to this one.
+    Finalize(ProtocolVersion),
+    /// A member begins anew, on an empty data directory.
+    Rebuild(Rebuild),
+}
+
+impl LayoutChange {
+    /// The first protocol version that has it.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Self::Member(_)
+            | Self::CreateBucket(_)
+            | Self::SetBucket(_)
+            | Self::Pause(_)
+            | Self::Recover { .. }
+            | Self::Abort
+            | Self::Access(_)
+            | Self::RaiseEpoch(_) => ProtocolVersion::V18,
+            Self::Finalize(_) | Self::Rebuild(_) => ProtocolVersion::V19,
+        }
+    }
 }
 
 /// Why the layout stays as it is.
@@ -57,6 +80,12 @@ pub enum LayoutRefusal {
     /// Users and quotas do not change.
     #[error(transparent)]
     Access(#[from] AccessRefusal),
+    /// The cluster version does not rise. Only upon [`LayoutChange::Finalize`].
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeBlocker),
+    /// A member is not rebuilt. Only upon [`LayoutChange::Rebuild`].
+    #[error(transparent)]
+    Rebuild(#[from] RebuildRefusal),
 }
 
 /// What somebody wants of the members.
@@ -237,7 +266,14 @@ impl Layout {
     /// # Errors
     /// [`LayoutRefusal`]: it must not be.
     pub fn changed(&self, change: &LayoutChange) -> Result<Self, LayoutRefusal> {
+        self.changed_by(change, Options::default())
+    }
+
+    /// The same, by a node that may have a planted bug.
+    pub(crate) fn changed_by(&self, change: &LayoutChange, options: Options) -> Result<Self, LayoutRefusal> {
         Ok(match change {
+            LayoutChange::Finalize(version) => self.finalized(*version),
+            LayoutChange::Rebuild(rebuild) => self.with_rebuild(rebuild, options)?,
             LayoutChange::Member(change) => self.with_members(change)?,
             LayoutChange::CreateBucket(bucket) => self.with_new_bucket(bucket)?,
             LayoutChange::SetBucket(bucket) => self.with_changed_bucket(bucket)?,

@@ -5,14 +5,14 @@ use std::fmt;
 use quorate_protocol::BucketName;
 use quorate_ring::{NodeId, RingEpoch};
 
-use super::{Layout, LayoutChange, MemberChange};
+use super::{Layout, LayoutChange, MemberChange, Rebuild};
 
 /// Why a change is not made now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Objection {
     /// The caller saw a layout that is not the current one.
     Outdated,
-    /// This member is to be given up as lost, but it answers.
+    /// This member is to be given up as lost or rebuilt, but it answers.
     Answers(NodeId),
 }
 
@@ -24,6 +24,7 @@ impl LayoutChange {
         }
         match self {
             Self::Member(MemberChange::Lose { node }) if is_up(*node) => Some(Objection::Answers(*node)),
+            Self::Rebuild(Rebuild { node, .. }) if is_up(*node) => Some(Objection::Answers(*node)),
             Self::Recover { lost, .. } => lost.iter().copied().find(|node| is_up(*node)).map(Objection::Answers),
             _ => None,
         }
@@ -75,6 +76,8 @@ impl fmt::Display for LayoutChange {
             Self::Abort => f.write_str("abort the changes of members"),
             Self::Access(change) => change.fmt(f),
             Self::RaiseEpoch(floor) => write!(f, "raise the ring epoch to {}", floor.0),
+            Self::Finalize(version) => write!(f, "raise the cluster version to {version}"),
+            Self::Rebuild(Rebuild { node, .. }) => write!(f, "rebuild {node} on an empty data directory"),
         }
     }
 }

@@ -42,7 +42,7 @@ impl Layout {
     }
 
     fn is_lost(&self, node: NodeId, lost: &BTreeSet<NodeId>) -> bool {
-        lost.contains(&node) || self.members.get(&node).is_none_or(|site| site.membership == Membership::Lost)
+        lost.contains(&node) || self.is_given_up(node)
     }
 
     /// Whether a majority of the homes is left and holds all that it must. During a move the old homes count: they have

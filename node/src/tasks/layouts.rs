@@ -22,9 +22,9 @@ use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
 use super::compare::{AGAIN, ask_sums, is_unreadable, sum};
-use super::{tell_all, wait};
+use super::{tell_all, upgrade, wait};
 use crate::api::NotChanged;
-use crate::layout::{Damage, Group, Layout, LayoutChange, Objection};
+use crate::layout::{Damage, Group, Layout, LayoutChange, LayoutRefusal, Objection};
 use crate::moves::{begins_anew, role, without};
 use crate::question::{Question, Taken};
 use crate::register::{self, Step};
@@ -40,6 +40,9 @@ pub enum LearnError {
     /// It has too few members.
     #[error("keys cannot be placed by it")]
     Placement(#[from] PlacementError),
+    /// The node was rebuilt, and this is its earlier data directory.
+    #[error("this node was rebuilt on another data directory: stop it, and empty this one")]
+    Replaced,
 }
 
 /// Why another layout did not come about. It may still do so.
@@ -172,8 +175,11 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
     {
         return Err(NotChanged::NotThere { node: member, address: address.to_owned() });
     }
-    let next = layout.changed(change)?;
+    let next = layout.changed_by(change, node.options())?;
     if next != *layout {
+        if next.version() > layout.version() {
+            upgrade::prepare_all(node, &layout, next.version()).await.map_err(LayoutRefusal::from)?;
+        }
         audit(Stage::Begun).await;
         let made = match change.needs_agreement() {
             true => agree(node, Some(&next)).await.map(|()| *node.layout() == next),
@@ -223,6 +229,9 @@ pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<()
     if layout.epoch() <= node.layout().epoch() {
         return Ok(());
     }
+    if is_replaced(node, &layout) {
+        return Err(LearnError::Replaced);
+    }
     if *stored != layout.epoch() {
         node.check_layout(&layout)?;
         store(node, &layout).await.map_err(LearnError::Store)?;
@@ -255,15 +264,22 @@ pub(super) async fn store_ahead(node: &impl Runtime, layout: &Arc<Layout>) -> Re
     let mut stored = node.tasks().lock_layout().await;
     let known = node.layout();
     let is_next = layout.epoch() == known.next_epoch() && layout.origin() == known.origin();
-    if is_next && layout.epoch() != *stored && node.check_layout(layout).is_ok() {
+    if is_next && layout.epoch() != *stored && !is_replaced(node, layout) && node.check_layout(layout).is_ok() {
         store(node, layout).await?;
         *stored = layout.epoch();
     }
     Ok(())
 }
 
+/// Whether a newer layout has this node rebuilt on another data directory.
+fn is_replaced(node: &impl Runtime, newer: &Layout) -> bool {
+    let me = node.me();
+    newer.generation(me) != node.layout().generation(me) && !node.options().has(Defect::ReplacedDirectoryServes)
+}
+
 /// Stores a layout, durably. First it drops what this node comes back to: nobody asks it for that.
 async fn store(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Refusal> {
+    upgrade::mark(node, layout.version()).await?;
     drop_parts(node, &anew(node, layout, Role::Home)).await?;
     if !node.options().has(Defect::LayoutNotStored) {
         node.storage().write_layout(layout)?;

@@ -6,7 +6,7 @@ use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use super::{Throttle, compare, layouts, purge, scan, transactions, usage};
+use super::{Throttle, compare, layouts, purge, scan, transactions, upgrade, usage};
 use crate::layout::Layout;
 use crate::question::{Answer, Calls, Question, ReplicaCall};
 use crate::replica::{Served, brought};
@@ -48,6 +48,11 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
             Ok(Answer::Done)
         }
         Question::Store(layout) => layouts::store_ahead(node, &layout).await.map(|()| Answer::Done),
+        Question::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| Answer::Done),
+        Question::Stopping(run) => {
+            node.stopping(from, run);
+            Ok(Answer::Done)
+        }
     };
     answer.unwrap_or_else(Answer::Refused)
 }

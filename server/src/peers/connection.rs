@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::hello::Unwelcome;
 use quorate_node::question::{Answer, Question};
-use quorate_protocol::Tick;
 use quorate_protocol::far_clock::FarClock;
 use quorate_protocol::runs::RunId;
+use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
-use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, Host, NotWelcome, introduce_node};
+use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, Host, NotWelcome, introduce_node, negotiate};
 use quorate_rpc::kv::PeerTrouble;
 use quorate_rpc::net::{Stream, UnknownHost};
 use quorate_rpc::peer::{IN_FLIGHT_MAX, PeerClient};
@@ -103,7 +104,10 @@ async fn dial_until_welcome(node: &Node, peer: &Peer) -> Connection {
                 peer.went_down(trouble, node.clock.tick());
             }
         }
-        tokio::time::sleep(waits.next().unwrap_or(config.reconnect_max)).await;
+        // A peer that starts dials this node. It is not ready before this node has dialled back.
+        let (wait, mut met) = (waits.next().unwrap_or(config.reconnect_max), peer.meetings());
+        tokio::time::sleep(config.reconnect_min).await;
+        let _either = timeout(wait.saturating_sub(config.reconnect_min), met.changed()).await;
     }
 }
 
@@ -115,7 +119,6 @@ pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -
     if node.faults.is_cut(to) {
         return Err(PeerTrouble::Unreachable);
     }
-    let within = node.config.peer.connect_timeout;
     let remembers = node.store.peer_run(to);
     let hello = Hello {
         cluster: Some(node.config.cluster.id.to_string()),
@@ -124,32 +127,45 @@ pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -
         topology: node.placement.origin(),
         login: None,
     };
-    let (stream, Host { standing, tick, remembers: is_remembered }) =
-        match timeout(within, greet(node, address, &hello)).await {
-            Ok(Ok(greeted)) => greeted,
-            Ok(Err(NotWelcome::Refused(refusal))) => {
-                if Unwelcome::QUARANTINING.map(|why| HelloRefusal::of(node.me(), why)).contains(&refusal) {
-                    node.vouching.refused_by(to, &refusal);
-                }
-                return Err(PeerTrouble::Refused(refusal));
-            }
-            Ok(Err(NotWelcome::Trouble(HelloError::Refused(refusal)))) => return Err(PeerTrouble::Refused(refusal)),
-            Ok(Err(NotWelcome::Trouble(HelloError::Io(error)))) if UnknownHost::is_cause_of(&error) => {
-                return Err(PeerTrouble::UnknownHost);
-            }
-            Ok(Err(NotWelcome::Trouble(HelloError::Tls(trouble)))) => return Err(PeerTrouble::Tls(trouble)),
-            Ok(Err(NotWelcome::Trouble(_))) | Err(_) => return Err(PeerTrouble::Unreachable),
-        };
+    let greeted = greet(node, address, &hello).await.map_err(|error| trouble(node, to, error));
+    let ((stream, Host { standing, tick, remembers: is_remembered }), version) = greeted?;
     let heard = node.clock.tick();
     identity::accept(node, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
+    // Before this node may serve: its readiness waits for every peer that has answered.
+    node.peers.peer(to).inspect(|peer| peer.contact.lock().greeted());
     if is_remembered {
         node.vouching.accepted_by(to);
     }
-    Ok(connection(node, to, standing.run, stream, FarClock::new(Tick(tick), heard)))
+    Ok(connection(node, to, (standing.run, version), stream, FarClock::new(Tick(tick), heard)))
+}
+
+/// Why a peer is down that has not welcomed this node. Some refusals put this node in quarantine.
+fn trouble(node: &Node, peer: NodeId, error: NotWelcome) -> PeerTrouble {
+    match error {
+        NotWelcome::Refused(refusal) => {
+            if Unwelcome::QUARANTINING.map(|why| HelloRefusal::of(node.me(), why)).contains(&refusal) {
+                node.vouching.refused_by(peer, &refusal);
+            }
+            PeerTrouble::Refused(refusal)
+        }
+        NotWelcome::Trouble(HelloError::Refused(refusal)) => PeerTrouble::Refused(refusal),
+        NotWelcome::Trouble(HelloError::OtherVersion { theirs }) => {
+            PeerTrouble::Refused(HelloRefusal::Version { theirs })
+        }
+        NotWelcome::Trouble(HelloError::Io(error)) if UnknownHost::is_cause_of(&error) => PeerTrouble::UnknownHost,
+        NotWelcome::Trouble(HelloError::Tls(trouble)) => PeerTrouble::Tls(trouble),
+        NotWelcome::Trouble(_) => PeerTrouble::Unreachable,
+    }
 }
 
 /// Makes calls to another node over a greeted stream.
-pub(super) fn connection(node: &Node, to: NodeId, run: RunId, stream: Stream, clock: FarClock) -> Connection {
+pub(super) fn connection(
+    node: &Node,
+    to: NodeId,
+    (run, version): (RunId, ProtocolVersion),
+    stream: Stream,
+    clock: FarClock,
+) -> Connection {
     let signs = Signs::new();
     let transport = framed_under(stream, Arc::clone(&signs));
     let transport = Faulty::new(transport, node.faults.link(to), Sent::new(&node.metrics));
@@ -160,6 +176,7 @@ pub(super) fn connection(node: &Node, to: NodeId, run: RunId, stream: Stream, cl
     Connection {
         calls: PeerClient::from(channel.clone()),
         run,
+        version,
         channel,
         clock: Mutex::new(clock),
         signs,
@@ -167,11 +184,20 @@ pub(super) fn connection(node: &Node, to: NodeId, run: RunId, stream: Stream, cl
     }
 }
 
-async fn greet(node: &Node, address: &str, hello: &Hello) -> Result<(Stream, Host), NotWelcome> {
-    let mut stream = node.network.connect(address).await.map_err(HelloError::from)?;
-    let standing = |remembered| identity::standing(node, remembered);
-    let host = introduce_node(&mut stream, hello, &identity::speaker(node), standing).await?;
-    Ok((stream, host))
+/// Greets a peer in the newest version that both speak, unless that is below the cluster version.
+async fn greet(node: &Node, address: &str, hello: &Hello) -> Result<((Stream, Host), ProtocolVersion), NotWelcome> {
+    let dial = |version| async move {
+        let mut stream = node.network.connect(address).await.map_err(HelloError::from)?;
+        let standing = |remembered| identity::standing(node, remembered);
+        let host = introduce_node(&mut stream, hello, &identity::speaker(node, version), standing).await?;
+        Ok((stream, host))
+    };
+    let late = |_| Err(HelloError::Io(std::io::ErrorKind::TimedOut.into()).into());
+    let dial =
+        |version| timeout(node.config.peer.connect_timeout, dial(version)).map(move |it| it.unwrap_or_else(late));
+    let trouble: fn(&NotWelcome) -> Option<&HelloError> =
+        |error| if let NotWelcome::Trouble(trouble) = error { Some(trouble) } else { None };
+    negotiate(node.placement.layout().version(), dial, trouble).await
 }
 
 /// The deadline of a call, as tarpc carries it.
@@ -188,8 +214,13 @@ pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Dur
     let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
     let is_short = matches!(question, Question::Ping | Question::Taken(_) | Question::Store(_) | Question::Usage(_));
     let is_of_clients = matches!(question, Question::Range(_) | Question::Propose(_) | Question::Finished(_));
-    let is_bulk = !is_short && !is_of_clients;
+    let is_of_upgrades = matches!(question, Question::MarkDirectory(_) | Question::Stopping(_));
+    let is_bulk = !is_short && !is_of_clients && !is_of_upgrades;
     let connection = if is_bulk { bulk(node, &peer, &main).await? } else { Arc::clone(&main) };
+    if question.since() > connection.version {
+        // Since the task has looked, the peer was restarted with an older binary.
+        return Err(NoAnswer::NobodyThere);
+    }
     let answered = peer.answer(connection.calls.ask(context(within), question, peer.header(node))).await;
     if is_bulk && answered.is_err() {
         main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));

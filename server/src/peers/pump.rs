@@ -154,7 +154,7 @@ async fn hear_beat(node: &Arc<Node>, peer: &Peer, connection: &Connection, pong:
             "the clock of this machine disagrees with those of most nodes, whose time is used: set it"
         );
     }
-    peer.answered(&node.tasks);
+    peer.answered(connection.run, &node.tasks);
 }
 
 #[derive(Default)]
@@ -327,9 +327,15 @@ mod tests {
         let n1 = cluster.start(N1);
         let node = &n1.node;
         let peer = node.peers.peer(N2).expect("a member");
-        peer.answered(&node.tasks);
+        peer.answered(RunId(1), &node.tasks);
         let (near, mut far) = duplex(PIECE_BYTES);
-        let connection = connection(node, N2, RunId(1), Box::new(near), FarClock::new(Tick(0), node.clock.tick()));
+        let connection = connection(
+            node,
+            N2,
+            (RunId(1), quorate_protocol::ProtocolVersion::NEWEST),
+            Box::new(near),
+            FarClock::new(Tick(0), node.clock.tick()),
+        );
         let (sender, mut queue) = mpsc::channel(8);
         (0..8).for_each(|_| sender.try_send(large(node)).unwrap_or_else(|_| panic!("room")));
         let slow_reader = async {

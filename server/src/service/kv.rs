@@ -11,15 +11,17 @@ use futures::future::join_all;
 use quorate_anti_entropy::Trees;
 use quorate_node::access::quota::{Payer, Usage};
 use quorate_node::layout::Layout;
-use quorate_node::runtime::Storage;
+use quorate_node::runtime::{Runtime, Storage};
 use quorate_node::service;
 use quorate_node::service::guard::NodeCall;
 use quorate_node::tasks::layouts::Stage;
 use quorate_node::tasks::usage;
-use quorate_protocol::BucketId;
+use quorate_protocol::compatibility::Versions;
+use quorate_protocol::generation::Generation;
 use quorate_protocol::outcome::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::session::watch::News;
+use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_rpc::kv::{
     Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest,
     KeyValueResponse, LayoutReply, LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
@@ -43,6 +45,8 @@ pub(crate) struct KvService {
     /// It is an operator's, who asks how the node is and nothing else.
     pub(crate) is_operators: bool,
     pub(crate) asker: Arc<Asker>,
+    /// No answer may hold anything of a later version.
+    pub(crate) version: ProtocolVersion,
 }
 
 impl KvService {
@@ -78,8 +82,10 @@ impl KvService {
         }
     }
 
-    /// The layout as the caller may see it.
+    /// The layout as the caller may see it, and can read it.
     fn shown(&self, layout: Arc<Layout>) -> Arc<Layout> {
+        let layout =
+            if layout.version() > self.version { Arc::new(layout.for_client_of(self.version)) } else { layout };
         if self.may(&layout, NodeCall::Users).is_ok() { layout } else { Arc::new(layout.without_users()) }
     }
 
@@ -146,6 +152,10 @@ impl KeyValue for KvService {
         self.node.doors.clone()
     }
 
+    async fn versions(self, _: Context) -> Versions {
+        self.node.versions()
+    }
+
     async fn topology(self, _: Context) -> Topology {
         self.node.placement.wire()
     }
@@ -185,7 +195,7 @@ impl KeyValue for KvService {
         if let Err(reason) = self.may(&self.node.placement.layout(), NodeCall::Change(&request.change)) {
             return Err(NotChanged::Denied(self.refused(reason).await));
         }
-        let layout = Box::pin(layout::change(&self.node, &self.asker, request)).await?;
+        let layout = Box::pin(layout::change(&self.node, (&self.asker, self.version), request)).await?;
         // A proof of a layout without its users would let somebody pass that off as the real one.
         let key = self.node.peer_key.as_ref().filter(|_| self.may(&layout, NodeCall::Users).is_ok());
         Ok(LayoutReply::new(self.shown(layout), key))
@@ -224,7 +234,7 @@ fn status(node: &Node) -> Status {
     Status {
         node: node.me(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        boot: node.boot.0,
+        boot: node.boot.0 - Generation::of_boot(node.boot).boot_base().0,
         uptime_seconds: node.started.elapsed().as_secs(),
         writable: node.store.is_writable(),
         faults_enabled: node.faults_enabled,

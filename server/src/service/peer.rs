@@ -3,6 +3,7 @@
 //! Mutations go on when the caller gives up: only the wait for their sync is aborted, never the store's commit.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
 use quorate_node::question::{Answer, Question};
@@ -29,6 +30,9 @@ pub(crate) struct PeerService {
     /// The other node, and which process of it.
     pub(crate) from: NodeId,
     pub(crate) run: RunId,
+    /// A node of any version sends its next heartbeat once it has taken in the answer to the last one. So a second
+    /// heartbeat on a connection shows that it takes this node for up.
+    pub(crate) has_answered_ping: Arc<AtomicBool>,
 }
 
 impl PeerService {
@@ -66,6 +70,11 @@ impl Peer for PeerService {
     async fn ping(self, _: Context, header: Header) -> Pong {
         let _it_asks_nothing = self.hear(&header).await;
         let node = &self.node;
+        if self.has_answered_ping.swap(true, Ordering::Relaxed)
+            && let Some(peer) = node.peers.peer(self.from)
+        {
+            peer.contact.lock().uses_this_node();
+        }
         Pong { wall_ms: node.clock.wall_ms(), tick: node.clock.tick().0, header: layout::header(node, header.epoch) }
     }
 

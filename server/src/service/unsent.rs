@@ -81,6 +81,7 @@ impl Weighed for KeyValueResponse {
             | Self::Usage(_)
             | Self::Copy(Err(_))
             | Self::Doors(_)
+            | Self::Versions(_)
             | Self::News(Err(_))
             | Self::Scan(Err(_))
             | Self::WriteMany(Err(_))
@@ -113,6 +114,7 @@ impl Weighed for KeyValueResponse {
             Self::Audit(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
             Self::Usage(_)
             | Self::Doors(_)
+            | Self::Versions(_)
             | Self::WriteMany(_)
             | Self::Settle(_)
             | Self::Outcome(_)

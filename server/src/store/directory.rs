@@ -16,9 +16,9 @@
 //! back empty under its old id, because it has forgotten what it promised to others.
 //!
 //! **Rules.**
-//! - *Upon `--init`*: the database is made as `db.new`, then the identity is written, then `db.new` becomes `db`. A
-//!   crash anywhere leaves a directory that says how far it came and from which nothing was served: before the
-//!   identity, `--init` starts over; after it, any start finishes.
+//! - *Upon `--init`*: the database is made as `db.new`, with its first layout. Then the identity is written, then
+//!   `db.new` becomes `db`. A crash anywhere leaves a directory that says how far it came and from which nothing was
+//!   served: before the identity, `--init` starts over; after it, any start finishes.
 //! - *Upon every start*: refuse before anything is written, take the lock, look again, compare the identity, cut off
 //!   what a crash left unfinished in the logs, open the database, and compare the nonce in it.
 //!
@@ -28,6 +28,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use quorate_node::layout::Layout;
 use quorate_ring::NodeId;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
@@ -168,6 +169,16 @@ pub(super) fn check(directory: &Path, init: Init) -> Result<(), OpenError> {
     decide(directory, init).map(drop)
 }
 
+/// Whether no node was made in the directory yet. Then it also makes sure that one could be: the directory exists,
+/// and this process can write there.
+pub(super) fn is_empty(directory: &Path) -> Result<bool, OpenError> {
+    if !matches!(decide(directory, Init::Fresh), Ok(Step::Create)) {
+        return Ok(false);
+    }
+    make(directory)?;
+    take_lock(directory).map(|_released| true)
+}
+
 fn already_initialised(directory: PathBuf) -> OpenError {
     match read_identity(&directory) {
         Ok(Some(Identity { cluster, node, .. })) => OpenError::AlreadyInitialised { directory, cluster, node },
@@ -225,10 +236,14 @@ fn create(directory: &Path, expected: &Expected, options: &StoreOptions) -> Resu
     }
     let nonce = fresh_nonce();
     let engine = Engine::create(&database, options).map_err(|error| engine_failed(directory, error))?;
-    NodeRecord::new(nonce).store(&engine).map_err(|error| engine_failed(directory, error))?;
-    drop(engine);
     let Expected { cluster, node } = expected.clone();
-    let mut identity = Identity { cluster, node, nonce, place: None };
+    let first = options.first_layout.as_deref();
+    let generation = first.map(|layout| layout.generation(node)).unwrap_or_default();
+    let record = NodeRecord { nonce, own: quorate_node::NodeRecord::of_generation(generation, options.rules) };
+    record.store_with(first, &engine).map_err(|error| engine_failed(directory, error))?;
+    drop(engine);
+    let version = first.map(Layout::version).unwrap_or_default();
+    let mut identity = Identity { version, cluster, node, nonce, place: None };
     identity
         .write_here(directory, &database)
         .map_err(|error| failed(directory, "write", &directory.join(identity::FILE), error))

@@ -15,11 +15,21 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use quorate_protocol::ProtocolVersion;
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The format that is written.
-pub const FORMAT: u32 = 12;
+/// The newest format.
+pub const FORMAT: u32 = 13;
+
+/// The formats that are opened as they are, each with the cluster version whose stored forms it may hold.
+const FORMATS: [(u32, ProtocolVersion); 2] = [(12, ProtocolVersion::V18), (FORMAT, ProtocolVersion::V19)];
+
+/// The format of a data directory that is marked with a version. None if this binary does not know the version.
+#[must_use]
+pub fn format_of(version: ProtocolVersion) -> Option<u32> {
+    FORMATS.iter().find(|(_, known)| *known == version).map(|(format, _)| *format)
+}
 
 /// The file's name in the data directory.
 pub(super) const FILE: &str = "identity";
@@ -60,6 +70,8 @@ impl FileId {
 /// Whose directory it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
+    /// No binary below this version opens it.
+    pub(super) version: ProtocolVersion,
     pub(super) cluster: String,
     pub(super) node: NodeId,
     pub(super) nonce: Nonce,
@@ -88,7 +100,7 @@ pub enum IdentityError {
     #[error("its checksum does not fit its content")]
     BadChecksum,
     /// Another version of the software wrote it.
-    #[error("it has format {found}, this version reads format {FORMAT}")]
+    #[error("it has format {found}, this version reads formats up to {FORMAT}")]
     UnsupportedFormat {
         /// Its format.
         found: u32,
@@ -163,17 +175,17 @@ impl Identity {
 
     fn parse(text: &[u8]) -> Result<Self, IdentityError> {
         let Header { format } = serde_json::from_slice(text).map_err(|source| IdentityError::Malformed { source })?;
-        if format != FORMAT {
-            return Err(IdentityError::UnsupportedFormat { found: format });
-        }
+        let known = FORMATS.into_iter().find(|(known, _)| *known == format);
+        let (_, version) = known.ok_or(IdentityError::UnsupportedFormat { found: format })?;
         let Content { cluster, node, nonce, place, .. } = Content::read(text)?;
         let nonce = Nonce(u128::from_str_radix(&nonce, 16).unwrap_or_default());
-        Ok(Self { cluster, node: NodeId(node), nonce, place })
+        Ok(Self { version, cluster, node: NodeId(node), nonce, place })
     }
 
     fn text(&self) -> String {
-        let Self { cluster, node, nonce, place } = self.clone();
-        Content { format: FORMAT, cluster, node: node.0, nonce: nonce.to_string(), place, crc32c: 0 }.text()
+        let Self { version, cluster, node, nonce, place } = self.clone();
+        let format = format_of(version).expect("a directory is marked only with a version that this binary speaks");
+        Content { format, cluster, node: node.0, nonce: nonce.to_string(), place, crc32c: 0 }.text()
     }
 }
 
@@ -199,7 +211,13 @@ mod tests {
 
     fn sample() -> Identity {
         let place = Some(FileId { inode: 7, born: Some(9), changed: (10, 11) });
-        Identity { cluster: "reef".to_owned(), node: NodeId(3), nonce: Nonce(0xfeed), place }
+        Identity {
+            version: ProtocolVersion::V18,
+            cluster: "reef".to_owned(),
+            node: NodeId(3),
+            nonce: Nonce(0xfeed),
+            place,
+        }
     }
 
     /// The file is on disks. Whoever changes it raises the format.

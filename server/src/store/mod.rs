@@ -94,7 +94,7 @@ use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaRequest};
 use quorate_protocol::runs::{Asked, Position, RunId, Runs, Sighting};
-use quorate_protocol::{BootId, KeyEpoch, KeyRecord, Options, vouching};
+use quorate_protocol::{BootId, KeyEpoch, KeyRecord, Options, ProtocolVersion, vouching};
 use quorate_ring::{NodeId, PartitionId, Partitions};
 use quorate_rpc::peer::RangeRequest;
 
@@ -105,7 +105,7 @@ pub use directory::{Expected, Init};
 pub use engine::{PROPERTIES, Property};
 pub use error::StoreError;
 pub use hints::PartitionHints;
-pub use identity::{FORMAT, IdentityError, Nonce};
+pub use identity::{FORMAT, IdentityError, Nonce, format_of};
 pub use memory::MemoryDisk;
 pub use open_error::OpenError;
 pub use options::StoreOptions;
@@ -184,7 +184,9 @@ pub struct Shared {
     purged: RwLock<Purged>,
     rules: Options,
     tally: commit::Tally,
-    /// What the directory holds as of the last sync, see [`Position`].
+    /// This start.
+    boot: BootId,
+    /// What the database holds as of the last sync, see [`Position`].
     position: AtomicU64,
     /// How long records took from the queue until they were durable.
     durations: Histogram,
@@ -280,6 +282,14 @@ impl Store {
         directory::check(directory, init)
     }
 
+    /// Whether a directory holds no node yet, and is ready for one.
+    ///
+    /// # Errors
+    /// It holds none, and cannot be written.
+    pub fn is_empty(directory: &Path) -> Result<bool, OpenError> {
+        directory::is_empty(directory)
+    }
+
     /// Opens the directory without committing yet.
     fn prepare(
         directory: &Path,
@@ -357,6 +367,7 @@ impl Store {
             purged,
             rules: options.rules,
             tally: commit::Tally::default(),
+            boot: record.boot,
             position,
             durations: times::histogram(),
         });
@@ -508,10 +519,28 @@ impl Store {
         })
     }
 
+    /// The oldest version whose binary opens this directory. No other binary opens a disk in memory.
+    #[must_use]
+    pub fn version(&self) -> ProtocolVersion {
+        self.identity.as_ref().map_or(ProtocolVersion::NEWEST, |identity| identity.lock().version)
+    }
+
+    /// Raises that version, durably. Takes as long as two syncs.
+    ///
+    /// # Errors
+    /// What the system says. The directory may have either version then.
+    pub fn mark(&self, version: ProtocolVersion) -> io::Result<()> {
+        let Some(mut identity) = self.identity.as_ref().map(Mutex::lock) else { return Ok(()) };
+        let marked = identity::Identity { version: version.max(identity.version), ..identity.clone() };
+        marked.write(&self.directory)?;
+        *identity = marked;
+        Ok(())
+    }
+
     /// What the directory holds, as of the last sync.
     #[must_use]
     pub fn position(&self) -> Position {
-        Position(self.shared.position.load(Ordering::Acquire))
+        node_record::position(self.shared.boot, Position(self.shared.position.load(Ordering::Acquire)))
     }
 
     /// The last run of a peer that was accepted.

@@ -2,16 +2,18 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_node::layout::Layout;
 use quorate_node::ledger::{Blocks, Reserved};
 use quorate_node::{Ledger, WriteSeq};
-use quorate_protocol::KeyEpoch;
 use quorate_protocol::chain::Ballot;
-use quorate_protocol::runs::{Run, RunId, Runs};
+use quorate_protocol::generation::Generation;
+use quorate_protocol::runs::{Position, Run, RunId, Runs};
+use quorate_protocol::{BootId, KeyEpoch};
 use quorate_ring::RingEpoch;
 use rocksdb::WriteBatch;
 use serde::{Deserialize, Serialize};
 
-use super::engine::{Engine, NODE_KEY};
+use super::engine::{Engine, LAYOUT_KEY, NODE_KEY};
 use super::error::StoreError;
 use super::identity::Nonce;
 use super::queue::{Change, Commit, Durability, Queue};
@@ -69,8 +71,16 @@ impl NodeRecord {
 
     /// Writes the record and returns once it is synced.
     pub(super) fn store(&self, engine: &Engine) -> Result<(), rocksdb::Error> {
+        self.store_with(None, engine)
+    }
+
+    /// The same, in one batch with a layout.
+    pub(super) fn store_with(&self, layout: Option<&Layout>, engine: &Engine) -> Result<(), rocksdb::Error> {
         let mut changes = WriteBatch::default();
         changes.put_cf(engine.meta(), NODE_KEY, self.encode());
+        if let Some(layout) = layout {
+            changes.put_cf(engine.meta(), LAYOUT_KEY, postcard::to_stdvec(layout).expect("a layout can be written"));
+        }
         engine.write(changes)
     }
 }
@@ -85,6 +95,11 @@ struct State {
     ledger: Ledger,
     last_write: WriteSeq,
     stopped: bool,
+}
+
+/// What a node tells its peers that it holds, if its database is at `written`: more than any earlier generation did.
+pub(super) fn position(boot: BootId, written: Position) -> Position {
+    Position(Generation::of_boot(boot).position_base().0 + written.0)
 }
 
 /// Takes a record to the disk.
@@ -111,7 +126,7 @@ impl NodeLedger {
         let ledger = Ledger::start(&last.own, BLOCKS);
         let record = ledger.record().clone();
         let mut changes = WriteBatch::default();
-        let run = Run { id: RunId(rand::random()), began_at: engine.position() };
+        let run = Run { id: RunId(rand::random()), began_at: position(record.boot, engine.position()) };
         runs::begin(runs, record.boot, run, engine, &mut changes);
         changes.put_cf(engine.meta(), NODE_KEY, NodeRecord { nonce: last.nonce, own: record.clone() }.encode());
         engine.write(changes)?;

@@ -12,16 +12,17 @@ use super::identity::IdentityError;
 
 /// What to do without a node whose data is lost.
 const LEAVE_OUT: &str = "leave this node stopped: the others have its data and serve on without it; lost are only its \
-    hints, and writes at `any` or `one` that had reached no other node; to have all replicas again, start a new node \
-    and let it take the place of this one with `quorate node replace`";
+    hints, and writes at `any` or `one` that had reached no other node; to have all replicas again, move this data \
+    directory away and start the node with --auto, or let a new node take its place with `quorate node replace`";
 
 /// A data directory was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// There is no node in it, and making one was not asked for.
     #[error(
-        "{} holds no data of a node; if this node is new, start it once with --init; if it stored data before, its \
-         disk or path is wrong: a node that lost its data cannot return; {LEAVE_OUT}",
+        "{} holds no data of a node; if it stored data before, check its disk and path; if this node is new, or its \
+         data is lost, start it with --auto: it then founds, joins, or is rebuilt from the others; --init makes a new \
+         node without asking them",
         directory.display()
     )]
     NoNode {
@@ -115,7 +116,7 @@ pub enum OpenError {
     },
     /// An identity without a database beside it.
     #[error(
-        "{} belongs to a node but its database is gone; a node that lost its data cannot return; {LEAVE_OUT}",
+        "{} belongs to a node but its database is gone; {LEAVE_OUT}",
         directory.display()
     )]
     DatabaseMissing {

@@ -1,5 +1,9 @@
 //! What an operator may tune about the store, with the motive of every default.
 
+use std::sync::Arc;
+
+use quorate_node::layout::Layout;
+
 /// Sizes and limits of one store.
 ///
 /// The defaults suit a node that shares a small machine: about 400 MiB of memory at most, two background threads.
@@ -26,6 +30,8 @@ pub struct StoreOptions {
     pub batch_bytes_max: usize,
     /// Rules that it was told to break.
     pub rules: quorate_protocol::Options,
+    /// The layout with which a new data directory is made. It gives the format, and the node's generation.
+    pub first_layout: Option<Arc<Layout>>,
 }
 
 impl Default for StoreOptions {
@@ -41,6 +47,7 @@ impl Default for StoreOptions {
             batch_writes_max: 4_096,
             batch_bytes_max: 4 << 20,
             rules: quorate_protocol::Options::default(),
+            first_layout: None,
         }
     }
 }

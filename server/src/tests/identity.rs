@@ -1,5 +1,6 @@
 //! Who may speak as a node, and with which data directory.
 
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::runs::{Position, RunId, Since};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{
@@ -23,7 +24,13 @@ async fn claim(
     let topology = listener.node.placement.origin();
     let hello = Hello { class: Class::Peer, from: Some(from), topology, ..listener.hello() };
     let mut stream = TcpStream::connect(listener.address).await.expect("it listens");
-    introduce_node(&mut stream, &hello, &Speaker { key: key.as_ref(), once: [9; 16] }, |_| standing).await
+    introduce_node(
+        &mut stream,
+        &hello,
+        &Speaker { key: key.as_ref(), once: [9; 16], version: ProtocolVersion::NEWEST },
+        |_| standing,
+    )
+    .await
 }
 
 fn caller(node: NodeId) -> Caller {
@@ -86,8 +93,10 @@ async fn a_stranger_at_the_address_of_a_member_cannot_stop_a_node() {
     async fn refuse_all(stranger: TcpListener) {
         for _ in 0..3 {
             let (mut stream, _) = stranger.accept().await.expect("it listens");
-            receive_hello(&mut stream).await.expect("a hello");
-            answer(&mut stream, &HelloReply::Refused(HelloRefusal::Copied { node: N1 })).await.expect("answered");
+            let (_, version) = receive_hello(&mut stream).await.expect("a hello");
+            answer(&mut stream, version, &HelloReply::Refused(HelloRefusal::Copied { node: N1 }))
+                .await
+                .expect("answered");
         }
     }
     n1.connect();

@@ -165,7 +165,12 @@ async fn a_look_at_the_node_keeps_its_turn_when_nobody_waits_for_it() {
 async fn a_write_takes_its_share_as_long_as_it_is_worked_on_and_no_longer() {
     let n1 = TestCluster::of(1, &[]).await.start(N1);
     let asker = Asker { principal: quorate_node::access::Principal::Anybody, from: None }.into();
-    let service = KvService { node: std::sync::Arc::clone(&n1.node), is_operators: false, asker };
+    let service = KvService {
+        node: std::sync::Arc::clone(&n1.node),
+        is_operators: false,
+        asker,
+        version: quorate_protocol::ProtocolVersion::NEWEST,
+    };
     // The disk may be so fast that nothing waits.
     for _ in 0..100 {
         let value = Bytes::from(vec![0; MIB]);

@@ -6,9 +6,10 @@ use std::rc::Rc;
 use quorate_node::contact::{self, Contact};
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::hello::{self, Unwelcome};
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::machine::Input;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::runs::{Asked, Meeting, Sighting, Since};
+use quorate_protocol::runs::{Asked, Meeting, RunId, Sighting, Since};
 use quorate_protocol::vouching::Vouching;
 use quorate_ring::NodeId;
 
@@ -21,12 +22,17 @@ pub(super) struct Peer {
     /// It was heard since the last heartbeat.
     pub(super) heard: bool,
     pub(super) contact: Contact,
+    /// The newest version that its binary speaks, as it has said last.
+    pub(super) binary: ProtocolVersion,
+    /// Its last process that has accepted this one.
+    pub(super) greeted: Option<RunId>,
 }
 
 impl Default for Peer {
     /// One that the node has just begun to look for.
     fn default() -> Self {
-        Self { heard: true, contact: Contact::new(HEARTBEAT_MICROS, SILENT_MICROS) }
+        let contact = Contact::new(HEARTBEAT_MICROS, SILENT_MICROS);
+        Self { heard: true, contact, binary: ProtocolVersion::NEWEST, greeted: None }
     }
 }
 
@@ -63,6 +69,10 @@ impl Node {
     /// A peer says which run of this node it has accepted.
     pub(super) fn hear_vouch(&mut self, env: &mut Env<'_>, sender: &Sender) {
         if sender.remembers == Some(self.identity().run) {
+            if let Some(peer) = self.process.peers.value_mut(&sender.identity.node) {
+                peer.contact.greeted();
+                peer.greeted = Some(sender.identity.run);
+            }
             self.change_vouching(env, |vouching| vouching.heard(sender.identity.node, true));
         }
     }
@@ -82,21 +92,27 @@ impl Node {
         }
     }
 
-    pub(super) fn heard(&mut self, env: &mut Env<'_>, from: NodeId, payload: &Payload) {
+    pub(super) fn heard(&mut self, env: &mut Env<'_>, sender: &Sender, payload: &Payload) {
         let (now, handle) = (self.moment(env), Rc::clone(self.handle()));
+        let (Identity { node: from, run, .. }, own) = (sender.identity, self.identity().run);
         let Some(peer) = self.process.peers.value_mut(&from) else { return };
-        let was_up = peer.contact.is_up();
-        peer.heard |= !matches!(payload, Payload::Broken);
+        let was_up = peer.contact.answers();
+        if !matches!(payload, Payload::Broken) {
+            (peer.heard, peer.binary) = (true, sender.binary);
+        }
         match payload {
             // It stands for the answer to a ping.
-            Payload::Heartbeat { hears_you: true, .. } => {
-                peer.contact.answered(&handle.tasks.compare_now);
+            Payload::Heartbeat { hears_you: true, uses_you, .. } => {
+                peer.contact.answered(run, &handle.tasks.compare_now);
+                if *uses_you && sender.remembers == Some(own) {
+                    peer.contact.uses_this_node();
+                }
             }
             Payload::Heartbeat { .. } if was_up => peer.contact.lost(env.now),
             Payload::Broken => peer.contact.lost(env.now),
             _ => {}
         }
-        let is_up = peer.contact.is_up();
+        let is_up = peer.contact.answers();
         if let Payload::Heartbeat { wall_ms, .. } = payload {
             // Every reading counts here, however old. That this node's own clock is wrong is for an operator to hear.
             let _ = self.process.clock.hear(from, *wall_ms, 0, now);
@@ -127,18 +143,18 @@ impl Node {
         self.write_back(env, HELD_HEARTBEATS);
         self.wake(env, Alarm::Question);
         let (mut gone, mut heartbeats, handle) = (Vec::new(), Vec::new(), Rc::clone(self.handle()));
-        for (node, Peer { heard, contact }) in self.process.peers.iter_mut() {
-            let was_up = contact.is_up();
+        for (node, Peer { heard, contact, .. }) in self.process.peers.iter_mut() {
+            let was_up = contact.answers();
             contact.beat(env.now, std::mem::take(heard), &handle.tasks.compare_now);
-            heartbeats.push((*node, !contact.is_silent()));
-            gone.extend((was_up && !contact.is_up()).then_some(*node));
+            heartbeats.push((*node, !contact.is_silent(), contact.is_up()));
+            gone.extend((was_up && !contact.answers()).then_some(*node));
         }
         for node in gone {
             self.peer_changed(env, node, false);
         }
         let wall_ms = self.wall_ms(env);
-        for (node, hears_you) in heartbeats {
-            self.send(env, Address::Node(node), Payload::Heartbeat { hears_you, wall_ms });
+        for (node, hears_you, uses_you) in heartbeats {
+            self.send(env, Address::Node(node), Payload::Heartbeat { hears_you, uses_you, wall_ms });
         }
         let jitter = env.random.below(HEARTBEAT_MICROS / 10);
         env.actions.push(Action::Alarm(env.now.after(HEARTBEAT_MICROS + jitter), Alarm::Heartbeat));

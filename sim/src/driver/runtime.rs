@@ -19,11 +19,13 @@ use quorate_node::runtime::{Event, Page, Runtime, Storage, StoredPart, Walk};
 use quorate_node::tasks::Tasks;
 use quorate_node::tasks::layouts::{LearnError, put_in_force};
 use quorate_node::{Good, Purged, Records, Request, StorageKey, WriteSeq};
+use quorate_protocol::compatibility::Versions;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::{Actor, BucketId, KeyRecord, Options, Tick};
+use quorate_protocol::runs::RunId;
+use quorate_protocol::{Actor, BucketId, KeyRecord, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PlacementError, PreferenceList, Ring, RingEpoch};
 
 use super::executor::Handle;
@@ -126,6 +128,26 @@ impl Runtime for Handle {
 
     fn compared(&self, peer: NodeId, began: Tick) {
         self.with(|node, _| node.process.peers.value_mut(&peer).map(|peer| peer.contact.compared(began)));
+    }
+
+    fn stopping(&self, peer: NodeId, run: RunId) {
+        self.with(|node, _| node.process.peers.value_mut(&peer).map(|peer| peer.contact.stopping(run)));
+    }
+
+    fn version_with(&self, other: NodeId) -> Option<ProtocolVersion> {
+        self.with(|node, _| {
+            let theirs = node.process.peers.get(&other).map_or(node.binary(), |peer| peer.binary);
+            node.is_up(other).then(|| theirs.min(node.binary()))
+        })
+    }
+
+    fn versions(&self) -> Versions {
+        self.with(|node, _| Versions { binary: node.binary(), directory: node.disk.durable().node.version })
+    }
+
+    async fn mark_directory(&self, version: ProtocolVersion) -> Result<(), Refusal> {
+        self.write(|node| Change::Node(NodeRecord { version, ..node.disk.current().node.clone() }))?;
+        self.sync().await
     }
 
     fn news_of(&self, peer: NodeId) -> impl Future<Output = ()> {

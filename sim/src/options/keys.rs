@@ -41,6 +41,9 @@ pub enum Traffic {
     Types,
     /// As `Eventual`, but each write is one of a batch: its failure is part of a good answer.
     Batch,
+    /// As `Membership`, while nodes of two releases restart, the upgrade is finalised, and nodes with empty data
+    /// directories found, join and are rebuilt.
+    Upgrade,
 }
 
 impl Traffic {
@@ -60,6 +63,7 @@ impl Traffic {
         Self::Log,
         Self::Types,
         Self::Batch,
+        Self::Upgrade,
     ];
 
     /// Draws the traffic of a run: those from `Repair` on have to be asked for.
@@ -69,7 +73,7 @@ impl Traffic {
 
     /// Whether keys move in the run of a seed. They do in some runs of every kind.
     pub(crate) fn has_moves(self, seed: u64) -> bool {
-        matches!(self, Self::Membership | Self::Scan | Self::Lock | Self::Watch)
+        matches!(self, Self::Membership | Self::Scan | Self::Lock | Self::Watch | Self::Upgrade)
             || Random::of(seed, "has moves").chance(if self.has_tellers() { 300 } else { MOVES_PERMILLE })
     }
 
@@ -112,6 +116,9 @@ impl Traffic {
         if matches!(bug, Defect::BatchForgetsSending | Defect::BatchRenamesWrite) {
             return Some(Self::Batch);
         }
+        if (Defect::FinalizedUnmarked..=Defect::ReadyBeforeUsed).contains(&bug) {
+            return Some(Self::Upgrade);
+        }
         let is_of_consensus = (Defect::CleanJudgedByReplier..=Defect::PromiseNotSynced).contains(&bug);
         (!is_of_consensus).then_some(Self::Eventual)
     }
@@ -120,7 +127,7 @@ impl Traffic {
     pub(super) fn chaos_micros(self) -> u64 {
         match self {
             Self::Eventual => 40_000_000,
-            Self::Linearizable | Self::Once => 24_000_000,
+            Self::Linearizable | Self::Once | Self::Upgrade => 24_000_000,
             _ => 12_000_000,
         }
     }
@@ -242,7 +249,7 @@ fn key(random: &mut Random, traffic: Traffic, replicas: u8, has_moves: bool) -> 
         Traffic::Mixed => random.pick(&[Workload::Mixed, Workload::Mixed, Workload::Mixed, Workload::Chain]),
         Traffic::Once => random.pick(&[Workload::Increment, Workload::Increment, Workload::Chain]),
         Traffic::Scan => random.pick(&[Workload::Register, Workload::Resolved, Workload::Siblings]),
-        Traffic::Repair | Traffic::Membership | Traffic::Expiry | Traffic::Watch => {
+        Traffic::Repair | Traffic::Membership | Traffic::Expiry | Traffic::Watch | Traffic::Upgrade => {
             random.pick(&[Workload::Register, Workload::Resolved, Workload::Mixed, Workload::Chain])
         }
     };

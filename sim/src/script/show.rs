@@ -51,5 +51,6 @@ pub(super) fn remark(node: &Node) -> &'static str {
         State::Dead => " (dead)",
         State::Damaged => " (damaged)",
         State::Outside => " (no member)",
+        State::Empty => " (empty)",
     }
 }

@@ -22,6 +22,7 @@ use crate::disk::Image;
 use crate::driver::{Node, State};
 use crate::fault::{Episode, Fault, FaultKind, Strike};
 use crate::message::{Address, Key, Message, Payload};
+use crate::options::Traffic;
 use crate::random::Random;
 use crate::recorder::Index;
 
@@ -57,7 +58,7 @@ impl World {
         }
     }
 
-    fn state(&self, node: NodeId) -> State {
+    pub(super) fn state(&self, node: NodeId) -> State {
         self.nodes[&node].state
     }
 
@@ -129,7 +130,7 @@ impl World {
         matches!(self.state(node), State::Running | State::Paused)
     }
 
-    fn crash(&mut self, node: NodeId) -> bool {
+    pub(super) fn crash(&mut self, node: NodeId) -> bool {
         if !self.is_alive(node) {
             return false;
         }
@@ -206,7 +207,12 @@ impl World {
         if self.state(node) != State::Dead || self.nodes[&node].disk.is_full {
             return false;
         }
-        self.with_node(node, Node::start);
+        if self.empty.contains_key(&node) {
+            self.start_empty(node);
+        } else {
+            self.with_node(node, Node::start);
+            self.judge_versions(&Arc::clone(self.layout()));
+        }
         true
     }
 
@@ -239,10 +245,18 @@ impl World {
     }
 
     fn lose_disk(&mut self, node: NodeId) -> bool {
-        if !self.crash(node) {
+        let bootstraps = self.options.traffic == Traffic::Upgrade;
+        if (bootstraps && !self.may_lose(node)) || !self.crash(node) {
             return false;
         }
         self.lose(node);
+        if bootstraps {
+            // A node that was rebuilt has all copies again: only those that are out together excuse a loss.
+            self.recorder.disks_lost = self.recorder.disks_lost.min((self.options.replicas / 2).into());
+            self.empty(node);
+            self.node(node).has_lost = true;
+            return true;
+        }
         let known = self.nodes[&node].disk.durable().node.known.clone();
         let fresh = RunId(self.chance(node).next());
         let Node { clock, compares, .. } = *self.nodes[&node];
@@ -256,6 +270,7 @@ impl World {
     /// A node that has left is stopped for good. All that it held as a replica must be elsewhere.
     pub(super) fn retire(&mut self, node: NodeId) {
         self.crash(node);
+        self.empty.remove(&node);
         self.node(node).state = State::Outside;
     }
 
@@ -337,7 +352,7 @@ impl World {
 
     /// Ends everything that is wrong, for good, and starts every process that can start.
     pub(crate) fn heal(&mut self) {
-        self.queue.retain(|event| !matches!(event, Event::Fault(..)));
+        self.queue.retain(|event| !matches!(event, Event::Fault(..) | Event::Upgrade(_)));
         self.crash_points.clear();
         self.shaky.clear();
         self.isolated.clear();
@@ -354,6 +369,9 @@ impl World {
                 Fault::Resume(node),
             ] {
                 self.inflict(Episode::default(), &fault);
+            }
+            if self.nodes[&node].is_stopping() {
+                self.stop(node);
             }
             self.start(node);
         }

@@ -17,7 +17,7 @@ use crate::driver::{Node, State};
 use crate::fault::FaultKind;
 use crate::judge::Violation;
 use crate::message::Key;
-use crate::options::Options;
+use crate::options::{Options, Traffic};
 use crate::random::Random;
 
 /// How long after a change of members its node is started or stopped at most, in microseconds.
@@ -97,7 +97,7 @@ impl World {
 
     /// Data is gone if one home loses it and the other's disk is lost too.
     fn is_lossless(&self) -> bool {
-        !LOSES_DISKS.iter().any(|kind| self.options.faults.contains(kind))
+        self.options.traffic != Traffic::Upgrade && !LOSES_DISKS.iter().any(|kind| self.options.faults.contains(kind))
     }
 
     /// The layout in which one node gives away all that it holds, or takes some of all that it lacks.
@@ -173,12 +173,14 @@ impl World {
             let late = if is_scripted { OPERATOR_MICROS_MAX / 10 } else { late() };
             self.schedule(self.now.after(late), Event::Members);
         }
+        self.judge_versions(&layout);
         self.layouts.insert(layout.epoch(), Arc::new(layout));
     }
 
     /// A node goes by a layout from now on, which must have been chosen.
     pub(super) fn acts_by(&mut self, node: NodeId, layout: &Arc<Layout>) {
         self.trace.say(self.now, format_args!("{node} has heard of {}", layout.epoch()));
+        self.judge_generation(node, layout);
         if self.layouts.get(&layout.epoch()) != Some(layout) {
             let epoch = layout.epoch().0;
             self.blame(format_args!("{node} acts by a layout of ring epoch {epoch} that was never chosen"));

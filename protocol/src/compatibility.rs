@@ -1,0 +1,63 @@
+//! Protocol versions: which messages a node may send, and which forms it may store.
+//!
+//! **Promise.** A node never receives or finds on its disk what its binary cannot read.
+//!
+//! | version | belongs to | gates |
+//! |---|---|---|
+//! | of a binary | each process: the newest that it speaks | nothing |
+//! | of a connection | both ends: the newest that both speak | messages whose `since` is higher |
+//! | of a data directory | the directory: the oldest binary that may open it | which binary starts |
+//! | of the cluster | the layout | new stored forms and rules; peers below it are refused |
+//!
+//! The cluster version rises only when an operator finalises an upgrade, and never falls.
+//!
+//! Sources: Kafka's KIP-778; CockroachDB's cluster version.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A version of the protocol, with the stored forms that belong to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ProtocolVersion(pub u16);
+
+impl ProtocolVersion {
+    /// That of release 0.1.0, with data format 12.
+    pub const V18: Self = Self(18);
+    /// Adds the cluster version, discovery, rebuilding a node under its name, and the notice that a node stops.
+    pub const V19: Self = Self(19);
+
+    /// The oldest that this binary speaks. Clients of it are served for good.
+    pub const OLDEST: Self = Self::V18;
+    /// The newest that this binary speaks.
+    pub const NEWEST: Self = Self::V19;
+
+    /// Whether this binary speaks it.
+    #[must_use]
+    pub fn is_known(self) -> bool {
+        (Self::OLDEST..=Self::NEWEST).contains(&self)
+    }
+}
+
+impl Default for ProtocolVersion {
+    /// What names no version is of the oldest.
+    fn default() -> Self {
+        Self::OLDEST
+    }
+}
+
+impl fmt::Display for ProtocolVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// How far one node has come with an upgrade.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Versions {
+    /// The newest version that its binary speaks.
+    pub binary: ProtocolVersion,
+    /// A binary that does not speak this version refuses its data directory.
+    pub directory: ProtocolVersion,
+}

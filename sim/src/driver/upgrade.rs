@@ -1,0 +1,68 @@
+//! What a simulated node does for upgrades and starts: its binary's version, its readiness, its notice that it stops.
+
+use quorate_node::bootstrap::Presence;
+use quorate_node::tasks::upgrade;
+use quorate_protocol::{Options, ProtocolVersion};
+use quorate_ring::NodeId;
+
+use super::{Action, Env, Node, State};
+use crate::message::{Payload, Sender};
+
+impl Node {
+    /// The newest version that its process speaks.
+    pub(crate) fn binary(&self) -> ProtocolVersion {
+        self.process.binary
+    }
+
+    pub(crate) fn speaks_newest(&self) -> bool {
+        self.binary() == ProtocolVersion::NEWEST
+    }
+
+    /// Whether a connection with the sender could carry a message. Blames a sender that knows this process, and still
+    /// sends what this binary does not know.
+    pub(super) fn understands(&self, env: &mut Env<'_>, sender: &Sender, payload: &Payload) -> bool {
+        if sender.binary < self.layout.version() || self.binary() < sender.layout.version() {
+            return false;
+        }
+        let is_too_new = matches!(payload, Payload::Question(_, question) if question.since() > self.binary());
+        if is_too_new && sender.remembers == Some(self.identity().run) && sender.knows_binary == self.binary() {
+            env.actions.push(Action::TooNew(sender.identity.node));
+        }
+        !is_too_new
+    }
+
+    /// Tells its peers that it is about to stop.
+    pub(crate) fn announce_stop(&mut self) {
+        self.process.is_stopping = true;
+        if self.speaks_newest() {
+            let run = self.identity().run;
+            self.spawn(async move |node| upgrade::announce_stop(node, run).await);
+        }
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.process.is_stopping
+    }
+
+    /// Whether its readiness probe says yes.
+    pub(crate) fn is_ready(&mut self, options: Options) -> bool {
+        let peers = self.layout.others(self.id).into_iter().map(|peer| (peer, self.process.peers[&peer].contact));
+        let serves = self.refusal().is_none() && !self.process.is_stopping;
+        serves && self.process.readiness.check((&self.layout, self.id), peers, options).is_ok()
+    }
+
+    /// Whether the running process of a member has accepted this process, and this one has heard so.
+    pub(crate) fn has_met(&self, peer: &Node) -> bool {
+        let is_member = peer.id != self.id && self.layout.others(self.id).contains(&peer.id);
+        is_member && peer.state == State::Running && self.process.peers[&peer.id].greeted == Some(peer.identity().run)
+    }
+
+    /// What it answers to a node whose data directory is empty.
+    pub(crate) fn presence(&self, asker: NodeId) -> Presence {
+        let record = &self.disk.current().node;
+        if !self.speaks_newest() {
+            return Presence::OF_V18;
+        }
+        Presence::of(&self.layout, record.own.vouched || self.refusal().is_none(), record.known.get(&asker).is_some())
+    }
+}
