@@ -8,7 +8,9 @@ import re
 import shutil
 import ssl
 import subprocess
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import requests
 
@@ -33,7 +35,7 @@ address = "{host}:8400"
 class Nodes(contextlib.AbstractContextManager):
     """Three nodes in the directory `home`. Commands run there, as `admin` unless they name another login."""
 
-    def __init__(self, home, name="shop", tls=True, binary=None):
+    def __init__(self, home, name="shop", tls=True, binary=None, started=True):
         self.home, self.name, self.tls, self.processes = home, name, tls, {}
         self.network = f"127.{random.randrange(1, 255)}.{random.randrange(255)}."
         self.authority = str(home / "tls/authority.pem")
@@ -42,7 +44,8 @@ class Nodes(contextlib.AbstractContextManager):
                 self.run("cert", *(f"n{node}={self.host(node)}" for node in (1, 2, 3)))
             for node in 1, 2, 3:
                 self.configure(node, (1, 2, 3))
-                self.start(node, "--init", binary=binary)
+                if started:
+                    self.start(node, "--init", binary=binary)
             self.until_ready()
         except BaseException:
             self.__exit__()
@@ -75,6 +78,12 @@ class Nodes(contextlib.AbstractContextManager):
         with self.processes.pop(node) as process:
             process.kill()
 
+    def ended(self, node):
+        """Waits until a node ends by itself, and returns its exit code."""
+        self.processes[node].wait(timeout=PATIENCE)
+        with self.processes.pop(node) as process:
+            return process.returncode
+
     def lose(self, node):
         self.kill(node)
         shutil.rmtree(self.home / f"n{node}")
@@ -82,14 +91,15 @@ class Nodes(contextlib.AbstractContextManager):
     def log(self, node=1):
         return (self.home / f"n{node}.log").read_text()
 
+    def is_ready(self, node):
+        with contextlib.suppress(requests.ConnectionError):
+            return requests.get(f"http://{self.host(node)}:9400/readyz").ok
+
     def until_ready(self):
         """Waits until every node that runs serves, and reaches the others."""
 
         def is_ready(node):
-            with contextlib.suppress(requests.ConnectionError):
-                return requests.get(f"http://{self.host(node)}:9400/readyz").ok and (
-                    self.metric("quorate_peer_up", node) >= len(self.processes) - 1
-                )
+            return self.is_ready(node) and self.metric("quorate_peer_up", node) >= len(self.processes) - 1
 
         eventually(lambda: all(map(is_ready, self.processes)))
 
@@ -104,9 +114,9 @@ class Nodes(contextlib.AbstractContextManager):
         ours = {"CLUSTER": seeds, **(admin if login is None else login)}
         return {**os.environ, **{f"QUORATE_{name}": value for name, value in ours.items()}}
 
-    def run(self, *words, code=0, login=None, node=None, stdin=""):
+    def run(self, *words, code=0, login=None, node=None, stdin="", binary=None):
         """Runs a command that must end with `code`, unless that is None. Returns all that it has printed."""
-        command = [os.environ["QUORATE"], "--timeout", "20s", *map(str, words)]
+        command = [binary or os.environ["QUORATE"], "--timeout", "20s", *map(str, words)]
         options = {"cwd": self.home, "env": self.environment(login, node), "input": stdin, "timeout": 2 * PATIENCE}
         ran = subprocess.run(command, capture_output=True, text=True, **options)
         assert code in (None, ran.returncode), f"{words} ended with {ran.returncode}: {ran.stdout}{ran.stderr}"
@@ -136,6 +146,28 @@ class Nodes(contextlib.AbstractContextManager):
         auth = user and (user, f"{user}-password")
         url = f"http{'s' * self.tls}://{self.host(node)}:8400{path}"
         return requests.request(method, url, **{"auth": auth, "verify": self.tls and self.authority, **options})
+
+
+@contextlib.contextmanager
+def counting(redis, key):
+    """Meanwhile a Redis client counts, and writes and reads at `quorum`. No command may fail or count twice."""
+    stop = threading.Event()
+
+    def count():
+        done = 0
+        while not done or not stop.is_set():
+            done += 1
+            assert redis("INCR", key) == done
+            assert redis("SET", f"{key}:{done}", done) == "OK"
+            assert redis("GET", f"{key}:{done}") == str(done)
+
+    with contextlib.closing(redis), ThreadPoolExecutor() as pool:
+        counted = pool.submit(count)
+        try:
+            yield
+        finally:
+            stop.set()
+        counted.result()
 
 
 def operation(process, kind, key, value, level, call):

@@ -1,48 +1,141 @@
-"""A cluster goes from the binary in QUORATE_PREVIOUS to this one and back, node by node. See `make upgrade`."""
+"""A cluster goes from the binary in QUORATE_PREVIOUS to this one, back, forward again, and is finalised.
 
+`make upgrade` runs it.
+"""
+
+import itertools
+import json
 import os
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
 
 from conftest import eventually
-from nodes import Nodes
+from nodes import Nodes, counting, operation
+
+NEW, OLD = os.environ["QUORATE"], os.environ.get("QUORATE_PREVIOUS")
+pytestmark = pytest.mark.skipif(not OLD, reason="`make upgrade` names the binary of the last release")
+
+MIXES = {"quorum": "50r50w", "linearizable": "40r40w20c"}
 
 
-def work(nodes, binary, login, stop):
-    """Runs one short load after the other. Returns their histories."""
+def bench(nodes, login, stop):
+    """Clients that keep their connections: one short load after the other, since all use the same keys."""
     histories = []
-    while not stop.is_set():
+    for level, binary in itertools.cycle(itertools.product(MIXES, [OLD, NEW])):
+        if stop.is_set() and len(histories) >= 4:
+            return histories
         histories.append(nodes.home / f"history-{len(histories)}.jsonl")
-        options = "--level linearizable --mix 40r40w20c --rate 100 --keys 20 --seconds 3 --timeout 20s --history"
+        options = f"--level {level} --mix {MIXES[level]} --rate 100 --keys 20 --seconds 1 --timeout 20s --history"
         command = [binary, "bench", *options.split(), histories[-1]]
         subprocess.run(command, cwd=nodes.home, env=nodes.environment(login), stdout=subprocess.DEVNULL, check=True)
-    return histories
 
 
-def test_nodes_are_upgraded_one_after_the_other_while_clients_work(tmp_path):
-    new = os.environ["QUORATE"]
-    old = os.environ.get("QUORATE_PREVIOUS") or new
-    with Nodes(tmp_path, binary=old) as nodes, ThreadPoolExecutor() as pool:
-        login, stop = nodes.user("app", "write:default"), threading.Event()
-        nodes.run("put", "old", "value", "--level", "all")
-        working = pool.submit(work, nodes, old, login, stop)
+def commands(nodes, process, binary, stop):
+    """Clients that connect for each operation. Both releases share the linearizable key. Returns what they saw."""
+    seen = []
+    while not stop.wait(0.05):
+        for level, key in ("quorum", f"own:{process}"), ("linearizable", "shared"):
+            value, call = f"{process}.{len(seen)}", time.monotonic_ns()
+            nodes.run("put", key, value, "--level", level, binary=binary)
+            seen.append(operation(process, "write", key, value, level, call))
+            call = time.monotonic_ns()
+            value = nodes.json("get", key, "--level", level, binary=binary)["siblings"]
+            seen.append(operation(process, "read", key, value[0]["value"], level, call))
+    return seen
+
+
+@contextmanager
+def clients_of_both_releases(nodes, login):
+    """No request of theirs fails, and their histories keep the promises of their levels."""
+    stop = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        benched = pool.submit(bench, nodes, login, stop)
+        commanded = [pool.submit(commands, nodes, *client, stop) for client in enumerate([OLD, NEW], 1)]
         try:
-            for release, binary in enumerate([new, old]):
-                for node in 1, 2, 3:
-                    nodes.stop(node)
-                    nodes.run("put", f"missed:{release}:{node}", "value", login=login)
-                    nodes.start(node, binary=binary)
-                    nodes.until_ready()
-                    nodes.run("sync")
-                    # The users are agreed on by nodes of both releases.
-                    nodes.run("user", "set", "app", "--allow", f"read:default/{release}:{node}")
-                    eventually(lambda: nodes.metric("quorate_requests_total", node) > 20)
-                    copies = nodes.http("GET", f"/v1/replicas/default/missed:{release}:{node}", "app")
-                    assert copies.text.count('"value":"value"') == 3
-                assert nodes.run("get", "old", "--level", "all", login=login) == "value"
+            yield
         finally:
             stop.set()
-        for history in working.result():
-            assert history.read_text().count('"outcome":"ok"') > 50 and '"outcome":"unknown"' not in history.read_text()
-            nodes.run("check", history)
+    together = nodes.home / "commands.jsonl"
+    together.write_text("".join(json.dumps(line) + "\n" for seen in commanded for line in seen.result()))
+    for history in [together, *benched.result()]:
+        outcomes = [json.loads(line).get("outcome") for line in history.read_text().splitlines()]
+        assert outcomes.count("ok") > 20 and set(outcomes) <= {"ok", None}, history
+        nodes.run("check", history)
+
+
+def restart_all(nodes, binary, turn, login):
+    for node in 1, 2, 3:
+        eventually(lambda: nodes.run("node", "ok-to-stop", f"n{node}", code=None).startswith("yes"))
+        with counting(nodes.redis("app", node=node % 3 + 1), f"hits:{turn}:{node}"):
+            nodes.stop(node)
+            nodes.run("put", f"missed:{turn}:{node}", "value", login=login)
+            nodes.start(node, binary=binary)
+            # The old binary says that it is ready too early.
+            nodes.until_ready() if binary == OLD else eventually(lambda: nodes.is_ready(node))
+        nodes.run("sync")
+        # The users are agreed on by nodes of both releases.
+        nodes.run("user", "set", "app", "--allow", f"read:default/{turn}:{node}")
+        path = f"/v1/replicas/default/missed:{turn}:{node}"
+        eventually(lambda: nodes.http("GET", path, "app").text.count('"value":"value"') == 3)
+        if binary == NEW and node == 1:
+            assert "n2 speaks protocol 18" in nodes.run("upgrade", "finalize", code=6)
+    assert nodes.run("get", "old", "--level", "all", login=login) == "value"
+
+
+def versions(nodes):
+    status = nodes.json("upgrade", "status")
+    return status["cluster_version"], {(node["protocol"], node["data_format"]) for node in status["nodes"]}
+
+
+def test_nodes_are_upgraded_and_go_back_and_are_finalised_while_clients_work(tmp_path):
+    with Nodes(tmp_path, binary=OLD) as nodes:
+        login = nodes.user("app", "write:default")
+        nodes.run("put", "old", "value", "--level", "all")
+        with clients_of_both_releases(nodes, login):
+            for turn, (binary, protocol) in enumerate([(NEW, 19), (OLD, 18), (NEW, 19)]):
+                restart_all(nodes, binary, turn, login)
+                assert versions(nodes) == (18, {(protocol, 12)})
+            with counting(nodes.redis("app"), "hits:finalize"):
+                nodes.run("upgrade", "finalize")
+            assert versions(nodes) == (19, {(19, 13)})
+            nodes.run("upgrade", "finalize")
+            # An operator's old command line reads the layout, and changes it.
+            nodes.run("bucket", "create", "later", binary=OLD)
+            assert "later" in nodes.run("bucket", "list", binary=OLD)
+            assert versions(nodes)[0] == 19
+
+        nodes.stop(3)
+        nodes.start(3, binary=OLD)
+        assert nodes.ended(3) != 0 and "was written in format 13" in nodes.log(3)
+        nodes.start(3)
+        nodes.run("cert", f"n4={nodes.host(4)}")
+        nodes.configure(4, [4])
+        nodes.start(4, "--init", "--join", f"{nodes.host(1)}:7400", binary=OLD)
+        assert nodes.ended(4) != 0 and "the cluster is at version 19" in " ".join(nodes.log(4).split())
+
+
+def test_both_releases_found_a_cluster_together_and_join_it(tmp_path):
+    with Nodes(tmp_path, started=False) as nodes:
+        nodes.run("cert", *(f"n{node}={nodes.host(node)}" for node in (4, 5)))
+        for node in 1, 2:
+            nodes.start(node, "--init", binary=OLD)
+        eventually(lambda: all("node is listening" in nodes.log(node) for node in (1, 2)))
+        nodes.start(3, "--init")
+        nodes.until_ready()
+        nodes.run("put", "key", "value", "--level", "all")
+        for node, member, mode, binary in (4, 1, "--auto", NEW), (5, 3, "--init", OLD):
+            nodes.configure(node, [node])
+            nodes.start(node, mode, "--join", f"{nodes.host(member)}:7400", binary=binary)
+            nodes.until_ready()
+        assert nodes.run("get", "key", "--level", "linearizable", node=5) == "value"
+        assert versions(nodes) == (18, {(18, 12), (19, 12)})
+
+        nodes.lose(3)
+        nodes.start(3, "--auto")
+        eventually(lambda: "cannot rebuild it under its name" in nodes.log(3))
+        assert "n3 does not answer" in nodes.run("upgrade", "status")
