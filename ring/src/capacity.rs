@@ -27,20 +27,32 @@ use crate::node::{Member, Weight, Zone};
 /// What a node may hold beyond its share, in thousandths of it. It is 100 unless that would have moved too many copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Headroom(u8);
+pub struct Headroom {
+    permille: u8,
+    /// Never written or sent: a ring that was read has slack.
+    #[serde(skip)]
+    is_without_slack: bool,
+}
 
 impl Default for Headroom {
     fn default() -> Self {
-        Self(100)
+        Self::of(100)
     }
 }
 
 impl Headroom {
+    /// The usual one, without the slack that members have beyond 16. Data directories of format 1 were placed so.
+    pub const WITHOUT_SLACK: Self = Self { permille: 100, is_without_slack: true };
+
+    fn of(permille: u8) -> Self {
+        Self { permille, is_without_slack: false }
+    }
+
     /// All that are used: the usual one, whole percents by their distance from it, then those in between.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         let mut all: Vec<u8> = (50..=150).collect();
         all.sort_by_key(|headroom| (headroom % 10 != 0, headroom.abs_diff(100)));
-        all.into_iter().map(Self)
+        all.into_iter().map(Self::of)
     }
 }
 
@@ -85,7 +97,8 @@ impl Zones {
     /// Numbers the zones. If nobody names one, every member is its own; otherwise those who name none share one.
     pub(crate) fn new(members: &[Member], headroom: Headroom) -> Self {
         let weights = members.iter().map(|member| member.weight).collect();
-        let slacks = members.iter().map(|member| slack(member, members.len())).collect();
+        let slack = |member| if headroom.is_without_slack { 0 } else { slack(member, members.len()) };
+        let slacks = members.iter().map(slack).collect();
         if members.iter().all(|member| member.zone.is_none()) {
             return Zones {
                 of: (0..members.len()).collect(),
@@ -139,7 +152,7 @@ impl Zones {
             most: if zones_suffice { 1 } else { members.len() as u64 },
         };
         let shares = divide(Share { copies: replicas as u64, of: 1 }, members.iter().map(zone).collect());
-        let permille = 1_000 + u64::from(self.headroom.0);
+        let permille = 1_000 + u64::from(self.headroom.permille);
         let mut capacities = vec![0; self.of.len()];
         for (members, share) in members.iter().zip(shares) {
             let takers = members.iter().map(|&member| Taker { weight: weight(member), least: 0, most: 1 });

@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use quorate_ring::{Member, NodeId, Partitions, PlacementTable, RingEpoch, RingSpec, Zone};
+use quorate_ring::{Headroom, Member, NodeId, Partitions, PlacementTable, RingEpoch, RingSpec, Zone};
 
 fn member(id: u64) -> Member {
     Member::new(NodeId(id))
@@ -62,4 +62,27 @@ fn seven_nodes_with_ids_of_every_size() {
 fn six_nodes_in_three_unequal_zones() {
     let members = [("east", 1), ("east", 2), ("east", 3), ("north", 4), ("north", 5), ("west", 6)];
     check(members.map(|(zone, id)| member_in(zone, id)).to_vec(), include_str!("golden/6-nodes-3-zones.txt"));
+}
+
+/// The release of format 1 computed the fingerprints. A line has the zone of each member from n1 on (a dot is none),
+/// partitions, replicas, and the fingerprint of all lists and walks.
+#[test]
+fn without_slack_keys_are_where_format_1_placed_them() {
+    let mut placed_otherwise_with_slack = Vec::new();
+    for line in include_str!("golden/format-1.txt").lines() {
+        let [zones, partitions, replicas, golden] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let member = |(zone, id): (char, u64)| if zone == '.' { member(id) } else { member_in(&zone.to_string(), id) };
+        let partitions = Partitions::new(partitions.parse().expect("a number")).expect("a power of two");
+        let spec = RingSpec::new(RingEpoch(1), partitions, zones.chars().zip(1..).map(member).collect());
+        let fingerprint = |headroom| {
+            let spec = RingSpec { headroom, ..spec.clone() };
+            let table = PlacementTable::compute(&spec, replicas.parse().expect("a number")).expect("enough members");
+            format!("{:016x}", table.fingerprint())
+        };
+        assert_eq!(fingerprint(Headroom::WITHOUT_SLACK), golden, "{line}");
+        if fingerprint(Headroom::default()) != golden {
+            placed_otherwise_with_slack.push(zones.len());
+        }
+    }
+    assert_eq!(placed_otherwise_with_slack.into_iter().min(), Some(17), "slack begins with 17 members");
 }
