@@ -1,0 +1,241 @@
+#!/usr/bin/env python3
+"""Has a released binary write a fixture: make.py BINARY RELEASE. See README.md."""
+
+import json
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+# Each release has a loopback network of its own, which no other test uses.
+NETWORKS = {"24db7df": "127.81.1", "81f9de0": "127.81.12"}
+PORT = 24600
+PATIENCE_SECONDS = 60
+BUCKETS = """
+[[bucket]]
+name = "locks"
+write_mode = "lin_only"
+
+[[bucket]]
+name = "single"
+replicas = 1
+
+[[bucket]]
+name = "bulk"
+"""
+
+
+def until(is_so: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not is_so():
+        if time.monotonic() > deadline:
+            sys.exit("waited in vain")
+        time.sleep(0.01)
+
+
+class Cluster:
+    """Three nodes in a directory, and what a later release must find in their data."""
+
+    def __init__(self, binary: Path, network: str, home: Path) -> None:
+        self.binary, self.home = binary, home
+        self.addresses = {node: f"{network}.{node}:{PORT}" for node in (1, 2, 3)}
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.expected: list[dict[str, Any]] = []
+        # Whether what is written now will be in the backup.
+        self.is_backed_up = False
+        members = "".join(f'\n[[cluster.node]]\nid = "n{n}"\naddress = "{at}"\n' for n, at in self.addresses.items())
+        for node in self.addresses:
+            cluster = '[cluster]\nid = "fixture"\nsecret = "no secret: only test data"\n'
+            own = f'\n[node]\nid = "n{node}"\ndata_dir = "n{node}"\n'
+            (home / f"n{node}.toml").write_text(cluster + members + own + BUCKETS)
+
+    def command(self, *arguments: str) -> list[str]:
+        seeds = ",".join(self.addresses[node] for node in self.nodes)
+        return [str(self.binary), *arguments, "--cluster", seeds, "--timeout", "20s"]
+
+    def run(self, *arguments: str) -> str:
+        command = self.command(*arguments)
+        return subprocess.run(command, cwd=self.home, text=True, stdout=subprocess.PIPE, check=True).stdout
+
+    def json(self, *arguments: str) -> dict[str, Any]:
+        fields: dict[str, Any] = json.loads(self.run(*arguments, "--output", "json"))
+        return fields
+
+    def start(self, node: int, *arguments: str) -> None:
+        command = [str(self.binary), "server", "--config", f"n{node}.toml", *arguments]
+        self.nodes[node] = subprocess.Popen(command, cwd=self.home)
+
+    def wait(self, level: str) -> None:
+        look = self.command("get", "absent", "--level", level)
+        until(lambda: subprocess.run(look, capture_output=True, check=False).returncode == 3)
+
+    def stop(self, node: int) -> None:
+        process = self.nodes.pop(node)
+        process.terminate()
+        process.wait()
+
+    def kill_all(self) -> None:
+        for process in self.nodes.values():
+            process.kill()
+        while self.nodes:
+            self.nodes.popitem()[1].wait()
+
+    def expect(self, what: str, run: list[str], **result: object) -> None:
+        self.expected.append({"what": what, "run": run, **result})
+
+    def holds(self, what: str, run: list[str], **result: object) -> None:
+        """The same of a command that only reads, so it also holds for the restored backup."""
+        self.expect(what, run, **result, **({"in_backup": True} if self.is_backed_up else {}))
+
+    def has(self, what: str, key: str, values: list[str], *options: str, **result: object) -> None:
+        level = "linearizable" if "token" in result else "all"
+        run = ["get", key, *options, "--level", level, "--output", "json"]
+        self.holds(what, run, exit=0 if values else 3, values=sorted(values), **result)
+
+
+def write_eventual(cluster: Cluster) -> None:
+    lines = [f"user:{number:03}\tvalue {number}" for number in range(200)]
+    (cluster.home / "bulk.tsv").write_text("\n".join(lines) + "\n")
+    cluster.run("load", "bulk.tsv", "--bucket", "bulk", "--format", "tsv", "--level", "all")
+    cluster.holds("many keys", ["dump", "--bucket", "bulk", "--format", "tsv", "--level", "all"], lines=lines)
+    for key in ("plain", "deleted", "missed", "missed delete"):
+        cluster.run("put", key, "first", "--level", "all")
+    cluster.has("a value", "plain", ["first"])
+    cluster.run("del", "deleted", "--level", "all")
+    cluster.has("a tombstone", "deleted", [])
+    seen = cluster.json("put", "cart", "empty", "--level", "all")["context"]
+    for item in ("milk", "tea"):
+        cluster.run("put", "cart", item, "--context", seen, "--level", "all")
+    cluster.has("siblings", "cart", ["milk", "tea"])
+    both = cluster.json("get", "cart", "--level", "all")["context"]
+    cluster.expect("an old context", ["put", "cart", "both", "--context", both, "--level", "all"])
+    cluster.expect("replaces the siblings", ["get", "cart", "--level", "all", "--output", "json"], values=["both"])
+
+
+def write_linearizable(cluster: Cluster, bucket: str) -> None:
+    where = ["--bucket", bucket]
+    token = cluster.json("cas", "lock", "--expect", "absent", "--set", "kim", *where)["token"]
+    cluster.has("a lock", "lock", ["kim"], *where, token=token)
+    cluster.expect("it is held", ["cas", "lock", "--expect", "absent", "--set", "lee", *where], exit=4)
+    take = ["cas", "lock", "--expect", f"token:{token}", "--set", "lee", *where, "--output", "json"]
+    cluster.expect("its token counts", take, token=token)
+    counted = [cluster.json("incr", "hits", *where) for _ in range(5)][-1]
+    cluster.has("a counter", "hits", ["5"], *where, token=counted["token"])
+    cluster.expect("a retry is not counted", ["incr", "hits", "--op-id", counted["operation_id"], *where], prints="5")
+    cluster.expect("the counter goes on", ["incr", "hits", *where], prints="6")
+    cluster.run("put", "gone", "first", "--level", "linearizable", *where)
+    token = cluster.json("del", "gone", "--level", "linearizable", *where)["token"]
+    cluster.has("deleted by agreement", "gone", [], *where)
+    again = ["cas", "gone", "--expect", "absent", "--set", "back", *where, "--output", "json"]
+    cluster.expect("its token does not go back", again, token=token)
+
+
+def write_format_12(cluster: Cluster) -> None:
+    """What the first release did not have."""
+    cluster.run("put", "lasts", "long", "--ttl", "99years", "--level", "all")
+    cluster.has("a value that expires late", "lasts", ["long"])
+    for write, read, result in (
+        (["HSET", "hash", "a", "1"], ["HGETALL", "hash"], [["a", "1"]]),
+        (["SADD", "set", "a", "b"], ["SMEMBERS", "set"], ["a", "b"]),
+        (["ZADD", "sorted", "2", "a", "1", "b"], ["ZRANGE", "sorted", "0", "9"], ["b", "a"]),
+        (["RPUSH", "list", "b", "a"], ["LRANGE", "list", "0", "9"], ["b", "a"]),
+    ):
+        cluster.run("call", *write, "--level", "all")
+        cluster.holds(f"a {write[1]}", ["call", *read, "--level", "all", "--output", "json"], result=result)
+    cluster.run("bucket", "create", "visits", "--counts", "merge", "--config", "n1.toml")
+    cluster.run("call", "INCRBY", "today", "21", "--bucket", "visits", "--level", "all")
+    cluster.has("a counter that merges, in a bucket of the layout", "today", ["21"], "--bucket", "visits")
+    cluster.run("txn", "put a 70", "put b 30")
+    cluster.has("a transaction", "b", ["30"])
+    cluster.run("log", "push", "events", "first")
+    cluster.expect("a log goes on", ["log", "push", "events", "second"], prints="2")
+    cluster.run("put", "guarded", "kept", "--fence", "1.5.1.1.5")
+    cluster.expect("a lower fencing token", ["put", "guarded", "lost", "--fence", "1.5.1.1.4"], exit=1)
+    cluster.run("put", "changes", "before", "--level", "all")
+    cluster.run("backup", "create", "backups")
+    cluster.run("put", "changes", "after", "--level", "all")
+    cluster.has("changed between two backups", "changes", ["after"])
+    cluster.run("backup", "create", "backups")
+
+
+def write_without_n3(cluster: Cluster) -> None:
+    cluster.stop(3)
+    cluster.run("put", "missed", "second", "--level", "quorum")
+    cluster.has("a write that n3 missed", "missed", ["second"])
+    cluster.run("del", "missed delete", "--level", "quorum")
+    cluster.has("a delete that n3 missed", "missed delete", [])
+    # Some of these have n3 for their only home.
+    for key in (f"hinted:{number}" for number in range(6)):
+        cluster.run("put", key, "only here", "--bucket", "single", "--level", "any")
+        cluster.has("perhaps only in a hint", key, ["only here"], "--bucket", "single", waits=True)
+
+
+def leave_undecided(cluster: Cluster) -> None:
+    """Kills n1 and n2 when both have accepted a state, before the proposer hears of it."""
+    token = cluster.json("put", "undecided", "decided", "--level", "linearizable")["token"]
+    cluster.stop(1)
+    cluster.stop(2)
+    for node, other in ((1, 2), (2, 1)):
+        faults = json.dumps({"links": {other: {"cut": False, "delay_micros": 400_000}}, "skew_ms": 0})
+        cluster.start(node, "--enable-faults", "--initial-faults", faults, "--set", "peer.heartbeat_timeout=1m")
+    cluster.wait("quorum")
+    value = "accepted by a majority"
+    client = subprocess.Popen(cluster.command("put", "undecided", value, "--level", "linearizable"))
+
+    def has_accepted(node: int) -> bool:
+        return any(value.encode() in log.read_bytes() for log in (cluster.home / f"n{node}/db").glob("*.log"))
+
+    until(lambda: has_accepted(1) and has_accepted(2))
+    cluster.kill_all()
+    client.kill()
+    client.wait()
+    cluster.has("the nodes finish an undecided round by themselves", "undecided", [value], waits=True)
+    cluster.has("and it is chosen", "undecided", [value], token=token)
+
+
+def pack(archive: Path, home: Path, names: list[str]) -> None:
+    def plain(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        entry.uid, entry.gid, entry.uname, entry.gname, entry.mtime = 0, 0, "", "", 0
+        return None if Path(entry.name).name.startswith(("LOG", "audit")) else entry
+
+    with tarfile.open(archive, "w:gz") as tar:
+        for name in names:
+            tar.add(home / name, name, filter=plain)
+
+
+def main(binary: Path, release: str, home: Path) -> None:
+    cluster = Cluster(binary, NETWORKS[release], home)
+    has_backups = cluster.is_backed_up = release != "24db7df"
+    try:
+        for node in cluster.addresses:
+            cluster.start(node, "--init")
+        cluster.wait("all")
+        write_eventual(cluster)
+        write_linearizable(cluster, "default")
+        write_linearizable(cluster, "locks")
+        if has_backups:
+            write_format_12(cluster)
+        cluster.is_backed_up = False
+        write_without_n3(cluster)
+        leave_undecided(cluster)
+    finally:
+        cluster.kill_all()
+    fixture = Path(__file__).with_name(release)
+    shutil.rmtree(fixture, ignore_errors=True)
+    fixture.mkdir()
+    pack(fixture / "cluster.tar.gz", home, [f"n{node}{end}" for node in cluster.addresses for end in ("", ".toml")])
+    if has_backups:
+        pack(fixture / "backup.tar.gz", home, ["backups"])
+    (fixture / "expected.jsonl").write_text("".join(json.dumps(line) + "\n" for line in cluster.expected))
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 3 or sys.argv[2] not in NETWORKS:
+        sys.exit(f"usage: make.py BINARY {'|'.join(NETWORKS)}")
+    with tempfile.TemporaryDirectory() as directory:
+        main(Path(sys.argv[1]).resolve(), sys.argv[2], Path(directory))
