@@ -4,6 +4,7 @@ mod crash;
 mod damage;
 mod directory;
 mod disk_full;
+mod frozen;
 mod group_commit;
 mod hints;
 mod memory;
