@@ -35,6 +35,7 @@ ERRORS = {
     "server/src/descriptors.rs": "TooFewFiles",
     "server/src/join.rs": "JoinError",
     "server/src/server.rs": "ServeError",
+    "server/src/store/format1/error.rs": "ConversionError",
     "server/src/store/open_error.rs": "OpenError",
 }
 # Messages that only pass another one on.

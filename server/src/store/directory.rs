@@ -9,6 +9,7 @@
 //! DIR/db.own      what the node knows of itself once more, while its database is closed (see super::lost)
 //! DIR/db.copy/    for a moment, while the store looks whether it would open again
 //! DIR/db.room     for a moment, while a store whose disk was full looks whether there is room
+//! DIR/db.next/    the database while one of format 1 is converted; then db.1 and identity.1 (see super::format1)
 //! ```
 //!
 //! **Promise.** A directory is used only by the node it was made for, under the facts it was made with, by one process,
@@ -87,6 +88,8 @@ pub(super) fn open(
     options: &StoreOptions,
 ) -> Result<Directory, OpenError> {
     decide(directory, init)?;
+    // Not even the lock is written into a directory of an unknown format.
+    read_identity(directory)?;
     if init == Init::Fresh {
         make(directory)?;
     }
@@ -187,7 +190,7 @@ fn already_initialised(directory: PathBuf) -> OpenError {
     }
 }
 
-fn read_identity(directory: &Path) -> Result<Option<Identity>, OpenError> {
+pub(super) fn read_identity(directory: &Path) -> Result<Option<Identity>, OpenError> {
     Identity::read(directory).map_err(|error| {
         let directory = directory.to_owned();
         match error {
@@ -209,7 +212,7 @@ fn make(directory: &Path) -> Result<(), OpenError> {
     made.and_then(|()| sync_directory(parent)).map_err(|error| failed(directory, "make", directory, error))
 }
 
-fn take_lock(directory: &Path) -> Result<File, OpenError> {
+pub(super) fn take_lock(directory: &Path) -> Result<File, OpenError> {
     let path = directory.join(LOCK);
     let failed = |error| failed(directory, "lock", &path, error);
     let mut lock = File::options().create(true).truncate(false).read(true).write(true).open(&path).map_err(failed)?;
@@ -268,7 +271,7 @@ pub(super) fn fresh_nonce() -> Nonce {
     Nonce(u128::from_le_bytes(bytes))
 }
 
-fn compare(directory: &Path, identity: &Identity, expected: &Expected) -> Result<(), OpenError> {
+pub(super) fn compare(directory: &Path, identity: &Identity, expected: &Expected) -> Result<(), OpenError> {
     let directory = directory.to_owned();
     if identity.cluster != expected.cluster {
         return Err(OpenError::OtherCluster {
@@ -294,7 +297,7 @@ fn open_database(directory: &Path, nonce: Nonce, options: &StoreOptions) -> Resu
     Ok((engine, last))
 }
 
-fn failed(directory: &Path, action: &'static str, path: &Path, source: io::Error) -> OpenError {
+pub(super) fn failed(directory: &Path, action: &'static str, path: &Path, source: io::Error) -> OpenError {
     match source.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             OpenError::DiskFull { directory: directory.to_owned() }

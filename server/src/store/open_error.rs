@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use quorate_ring::NodeId;
 
+use super::format1::ConversionError;
 use super::identity::IdentityError;
 
 /// What to do without a node whose data is lost.
@@ -105,6 +106,9 @@ pub enum OpenError {
         /// Its format.
         found: u32,
     },
+    /// It has format 1, and was not converted.
+    #[error(transparent)]
+    Conversion(#[from] ConversionError),
     /// A database without an identity beside it.
     #[error(
         "{} holds a database but no identity file, so nobody can say whose it is; restore the file, or {LEAVE_OUT}",

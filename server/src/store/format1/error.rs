@@ -1,0 +1,80 @@
+//! Why a data directory of format 1 was not converted. After each of these it still has format 1, and is whole.
+
+use std::path::PathBuf;
+
+use quorate_ring::PlacementError;
+
+use crate::store::OpenError;
+
+/// A data directory of format 1 was not converted. The release that wrote it can still start on it.
+#[derive(Debug, thiserror::Error)]
+pub enum ConversionError {
+    /// With this configuration the node would look for keys in other places.
+    #[error(
+        "{} has format 1 and was written with {key} = {written}, not {configured}; convert it with the configuration \
+         that it last ran with, and change the cluster afterwards",
+        directory.display()
+    )]
+    OtherSetting {
+        /// The directory.
+        directory: PathBuf,
+        /// The key of the configuration.
+        key: &'static str,
+        /// Its value in format 1.
+        written: u16,
+        /// Its value now.
+        configured: u16,
+    },
+    /// No peers have vouched for it, so it may be the empty disk of a node that has lost its own.
+    #[error(
+        "{} has format 1 and has never served, so it may stand in for a lost disk; let it serve once under the release \
+         that made it, or convert the other nodes and let a new one take its place with `quorate node replace`",
+        directory.display()
+    )]
+    NeverServed {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The name under which the old database is to be kept is taken.
+    #[error(
+        "{} has format 1 and holds the db.1 of an earlier conversion; the database of format 1 must be db: move db.1 \
+         there, or out of the directory if db is that database already",
+        directory.display()
+    )]
+    KeptBefore {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The database holds something that the release of format 1 never wrote.
+    #[error(
+        "the {table} entry {key} in {} is not of format 1, so nothing was converted; stay with the release that wrote \
+         the directory, or convert the other nodes and let a new one take its place with `quorate node replace`",
+        directory.display()
+    )]
+    Unreadable {
+        /// The directory.
+        directory: PathBuf,
+        /// The table of the entry.
+        table: &'static str,
+        /// The first bytes of its key, in hexadecimal.
+        key: String,
+    },
+    /// The disk became full.
+    #[error(
+        "the disk of {} has no room for a converted copy of the database, so nothing was converted; free as much \
+         space as db takes there, and 256 MiB more, and start again",
+        directory.display()
+    )]
+    NoRoom {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The configured members cannot carry the replica counts.
+    #[error(transparent)]
+    Placement(#[from] PlacementError),
+}
+
+/// What a failure before the commit means to the operator.
+pub(super) fn explain(error: OpenError) -> OpenError {
+    if let OpenError::DiskFull { directory } = error { ConversionError::NoRoom { directory }.into() } else { error }
+}
