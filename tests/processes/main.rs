@@ -19,6 +19,7 @@
 //! | `watches.rs` | whoever follows keys is told the last state of each, whoever dies |
 //! | `applications.rs` | the page of expiry, ranges, news and locks, typed as it stands |
 //! | `buckets.rs` | buckets that are made and changed while the cluster runs |
+//! | `releases.rs` | what earlier releases have stored opens whole |
 //! | `zombie.rs` | what a node does that was stopped with requests in its sockets |
 //! | `overload.rs` | too much is refused at once, and later no more |
 //! | `bad_input.rs` | every row of the table of bad input |
@@ -74,6 +75,7 @@ mod members;
 mod overload;
 mod ranges;
 mod redis_rs;
+mod releases;
 mod siblings;
 mod sim_check;
 mod story;

@@ -54,10 +54,15 @@ pub(crate) fn faulty(nodes: u16) -> ClusterSpec {
     ClusterSpec { enable_faults: true, ..spec(nodes) }
 }
 
+/// Waits until so many more nodes may be alive.
+pub(crate) async fn room_for(nodes: u16) -> SemaphorePermit<'static> {
+    ALIVE.acquire_many(u32::from(nodes)).await.expect("the semaphore is never closed")
+}
+
 impl TestCluster {
     /// Starts one.
     pub(crate) async fn start(spec: ClusterSpec) -> Self {
-        let alive = ALIVE.acquire_many(u32::from(spec.nodes)).await.expect("the semaphore is never closed");
+        let alive = room_for(spec.nodes).await;
         let cluster = Cluster::start(spec).await.unwrap_or_else(|error| panic!("no cluster: {error}: {error:?}"));
         Self { cluster, _alive: alive }
     }

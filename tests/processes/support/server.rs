@@ -31,6 +31,12 @@ impl Server {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// Kills it and waits until it has ended. Returns what it has logged.
+    pub(crate) async fn kill(mut self) -> String {
+        self.child.kill().await.expect("the child can be killed");
+        self.log()
+    }
+
     /// True while it runs.
     pub(crate) fn runs(&mut self) -> bool {
         self.child.try_wait().expect("the child can be looked at").is_none()

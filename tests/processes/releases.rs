@@ -1,0 +1,181 @@
+//! What earlier releases have stored opens whole. `tests/releases/README.md` describes the fixtures.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::cli::{Ran, run};
+use crate::support::cluster::{TestCluster, room_for, spec};
+use crate::support::server::Server;
+use crate::support::wait::{eventually, seen};
+
+/// Where all nodes of fixtures listen, each on an address of its own.
+const PORT: u16 = 24600;
+
+/// The files of a release, unpacked.
+struct Fixture {
+    release: &'static str,
+    home: TempDir,
+}
+
+impl Fixture {
+    fn unpack(release: &'static str, archive: &str) -> Self {
+        let fixture = Self { release, home: tempfile::tempdir().expect("a temporary directory") };
+        let tar = Command::new("tar").arg("xzf").arg(fixture.file(archive)).current_dir(fixture.home.path()).status();
+        assert!(tar.expect("tar runs").success());
+        fixture
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases").join(self.release).join(name)
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.home.path().join(name).to_str().expect("a path in UTF-8").to_owned()
+    }
+
+    fn expected(&self) -> Vec<Value> {
+        let text = fs::read_to_string(self.file("expected.jsonl")).expect("readable");
+        let expected: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+        assert!(expected.len() > 30, "only {} things are expected", expected.len());
+        expected
+    }
+
+    /// Starts the three nodes, and waits until each has served at `all`.
+    async fn start(&self, addresses: &[String]) -> Vec<Server> {
+        let start = |node: &str| {
+            let (config, data_dir) = (self.path(&format!("{node}.toml")), self.path(node));
+            let arguments = ["server", "--config", &config, "--set", &format!("node.data_dir={data_dir:?}")];
+            Server::spawn(&arguments, Path::new(&self.path(&format!("{node}.log"))))
+        };
+        let mut servers = Vec::from(["n1", "n2", "n3"].map(start));
+        for address in addresses {
+            eventually("the node serves", async || {
+                servers.iter_mut().for_each(|server| assert!(server.runs(), "{}", server.log()));
+                let ran = run(&["get", "absent", "--level", "all", "--cluster", address]).await;
+                seen(ran.code == Some(3), ran.to_string())
+            })
+            .await;
+        }
+        servers
+    }
+}
+
+fn words(list: &Value) -> Vec<&str> {
+    list.as_array().into_iter().flatten().map(|word| word.as_str().expect("text")).collect()
+}
+
+fn sorted(mut words: Vec<&str>) -> Value {
+    words.sort_unstable();
+    json!(words)
+}
+
+fn token(text: &Value) -> Vec<u64> {
+    text.as_str().expect("a token").split('.').map(|number| number.parse().expect("a number")).collect()
+}
+
+/// Whether a command has answered as a line of `expected.jsonl` says.
+fn is_as_expected(ran: &Ran, expected: &Value) -> bool {
+    let fits = |(field, wanted): (&String, &Value)| match field.as_str() {
+        "what" | "run" | "exit" | "waits" | "in_backup" => true,
+        "prints" => ran.text().trim() == wanted,
+        "lines" => sorted(ran.text().lines().collect()) == *wanted,
+        "result" => ran.json()["result"] == *wanted,
+        "token" => token(&ran.json()["token"]) >= token(wanted),
+        "values" => {
+            let answer = ran.json();
+            let siblings = answer["siblings"].as_array().into_iter().flatten();
+            sorted(siblings.map(|sibling| sibling["value"].as_str().expect("text")).collect()) == *wanted
+        }
+        other => panic!("{other} is no field of expected.jsonl"),
+    };
+    ran.code.map(i64::from) == Some(expected["exit"].as_i64().unwrap_or(0))
+        && expected.as_object().expect("an object").iter().all(fits)
+}
+
+async fn verify(seeds: &str, expected: &Value) {
+    let arguments = [&words(&expected["run"])[..], &["--cluster", seeds, "--timeout", "20s"]].concat();
+    let look = async || {
+        let ran = run(&arguments).await;
+        if is_as_expected(&ran, expected) { Ok(()) } else { Err(format!("expected {expected}\n{ran}")) }
+    };
+    if expected["waits"] == true {
+        eventually("the answer is as expected", look).await;
+    } else {
+        look().await.unwrap_or_else(|wrong| panic!("{wrong}"));
+    }
+}
+
+/// Starts the nodes of a release on their data and asks them everything. Then kills them: the next start, too, must
+/// find the data.
+async fn opens_whole(release: &'static str, network: &str) -> Fixture {
+    let _room = room_for(3).await;
+    // The test of another checkout may run on this machine. Who listens here may use the network.
+    let claim = async || TcpListener::bind(format!("{network}.9:{PORT}")).map_err(|error| error.to_string());
+    let _claim = eventually("no other test uses the addresses", claim).await;
+    let fixture = Fixture::unpack(release, "cluster.tar.gz");
+    let addresses = [1, 2, 3].map(|node| format!("{network}.{node}:{PORT}"));
+    let (seeds, expected) = (addresses.join(","), fixture.expected());
+    for expected in [&expected[..], &expected[..1]] {
+        let servers = fixture.start(&addresses).await;
+        for expected in expected {
+            verify(&seeds, expected).await;
+        }
+        for server in servers {
+            let log = server.kill().await;
+            assert!(!log.contains("ERROR") && !log.contains("not served"), "{log}");
+        }
+    }
+    fixture
+}
+
+#[tokio::test]
+async fn directories_of_format_1_are_converted_and_hold_everything() {
+    let fixture = opens_whole("24db7df", "127.81.1").await;
+    let read = |name: &str| fs::read_to_string(fixture.path(name)).expect("readable");
+    assert!(read("n1/identity").contains("\"format\": 12,") && read("n1/identity.1").contains("\"format\": 1,"));
+    assert!(!read("n1.log").contains("converting"), "only the first start converts");
+}
+
+#[tokio::test]
+async fn directories_of_format_12_hold_everything() {
+    opens_whole("81f9de0", "127.81.12").await;
+}
+
+#[tokio::test]
+async fn a_backup_of_format_1_is_restored_whole() {
+    let fixture = Fixture::unpack("81f9de0", "backup.tar.gz");
+    let cluster = TestCluster::start(spec(3)).await;
+    cluster.cli(&["backup", "restore", &fixture.path("backups")]).await.exits(0);
+    let mut expected = fixture.expected();
+    expected.retain(|expected| expected["in_backup"] == true);
+    assert!(expected.len() > 10, "only {} things are in the backup", expected.len());
+    for mut expected in expected {
+        // A restored key begins a new chain.
+        expected.as_object_mut().expect("an object").remove("token");
+        verify(&cluster.seeds(), &expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_directory_of_an_unknown_format_is_refused_untouched() {
+    let fixture = Fixture::unpack("81f9de0", "cluster.tar.gz");
+    let (directory, identity) = (fixture.path("n1"), fixture.path("n1/identity"));
+    fs::write(&identity, r#"{"format": 99, "planets": []}"#).expect("writable");
+    fs::remove_file(fixture.path("n1/lock")).expect("removed");
+    // A later release may use this name, too.
+    fs::create_dir(fixture.path("n1/db.next")).expect("writable");
+    let list = || Command::new("find").args([&directory, "-printf", "%p %s %C@\\n"]).output().expect("find runs");
+    let before = list();
+    let (config, data_dir) = (fixture.path("n1.toml"), format!("node.data_dir={directory:?}"));
+    for more in [&[][..], &["--init"]] {
+        let start = ["server", "--config", &config, "--set", &data_dir, "--set", "node.listen=127.0.0.1:0"];
+        run(&[&start, more].concat()).await.exits(1).says("was written in format 99 by another version");
+    }
+    assert!(before.status.success());
+    assert_eq!(String::from_utf8_lossy(&list().stdout), String::from_utf8_lossy(&before.stdout));
+}
