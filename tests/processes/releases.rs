@@ -172,8 +172,10 @@ async fn a_directory_of_an_unknown_format_is_refused_untouched() {
     let list = || Command::new("find").args([&directory, "-printf", "%p %s %C@\\n"]).output().expect("find runs");
     let before = list();
     let (config, data_dir) = (fixture.path("n1.toml"), format!("node.data_dir={directory:?}"));
+    let free = TcpListener::bind("127.81.99.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
+    let listen = format!("node.listen={free}");
     for more in [&[][..], &["--init"]] {
-        let start = ["server", "--config", &config, "--set", &data_dir, "--set", "node.listen=127.0.0.1:0"];
+        let start = ["server", "--config", &config, "--set", &data_dir, "--set", &listen];
         run(&[&start, more].concat()).await.exits(1).says("was written in format 99 by another version");
     }
     assert!(before.status.success());

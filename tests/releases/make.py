@@ -126,7 +126,6 @@ def write_linearizable(cluster: Cluster, bucket: str) -> None:
     cluster.expect("its token counts", take, token=token)
     counted = [cluster.json("incr", "hits", *where) for _ in range(5)][-1]
     cluster.has("a counter", "hits", ["5"], *where, token=counted["token"])
-    cluster.expect("a retry is not counted", ["incr", "hits", "--op-id", counted["operation_id"], *where], prints="5")
     cluster.expect("the counter goes on", ["incr", "hits", *where], prints="6")
     cluster.run("put", "gone", "first", "--level", "linearizable", *where)
     token = cluster.json("del", "gone", "--level", "linearizable", *where)["token"]

@@ -1,7 +1,7 @@
 //! The stored forms of format 12 are on disks, so their bytes never change.
 //!
-//! Whoever needs other bytes adds a format, and keeps reading `golden/format-12.txt`. Plain records, the node record and
-//! the identity are frozen beside their code.
+//! Whoever needs other bytes adds a format, and keeps reading `golden/format-12.txt`. Plain records, the node record
+//! and the identity are frozen beside their code.
 
 use std::fmt::Debug;
 use std::sync::Arc;
