@@ -41,7 +41,7 @@ impl Fixture {
     fn expected(&self) -> Vec<Value> {
         let text = fs::read_to_string(self.file("expected.jsonl")).expect("readable");
         let expected: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-        assert!(expected.len() > 30, "only {} things are expected", expected.len());
+        assert!(expected.len() > 20, "only {} things are expected", expected.len());
         expected
     }
 

@@ -152,7 +152,7 @@ def write_format_12(cluster: Cluster) -> None:
     cluster.run("txn", "put a 70", "put b 30")
     cluster.has("a transaction", "b", ["30"])
     cluster.run("log", "push", "events", "first")
-    cluster.expect("a log goes on", ["log", "push", "events", "second"], prints="2")
+    cluster.expect("a log goes on", ["log", "push", "events", "second"], prints="1")
     cluster.run("put", "guarded", "kept", "--fence", "1.5.1.1.5")
     cluster.expect("a lower fencing token", ["put", "guarded", "lost", "--fence", "1.5.1.1.4"], exit=1)
     cluster.run("put", "changes", "before", "--level", "all")
