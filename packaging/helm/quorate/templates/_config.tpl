@@ -1,0 +1,45 @@
+{{/* The configuration of a node. */}}
+
+{{/* The keys of a table. JSON and TOML spell these values alike; toToml would turn integers into floats. */}}
+{{- define "quorate.keys" -}}
+{{- range $key, $value := . }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end -}}
+
+{{/* All but the nodes, from (list $ ID). It does not depend on how many there are. */}}
+{{- define "quorate.settings" -}}
+{{- $ := first . -}}
+{{- $name := include "quorate.name" $ -}}
+{{- $service := printf "%s.%s" $name $.Release.Namespace -}}
+{{- $config := deepCopy ($.Values.config | default dict) -}}
+{{- $hosts := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service $.Values.clusterDomain) -}}
+{{- /* The data lies below the root of the volume, which may hold lost+found. */ -}}
+{{- $ours := dict
+  "cluster" (dict "id" (dig "cluster" "id" (trunc 64 $service) $config))
+  "node" (dict "id" (last .) "data_dir" "/var/lib/quorate/data")
+  "redis" (dict "address" "0.0.0.0:6379")
+  "http" (dict "address" "0.0.0.0:8400" "hosts" (concat $hosts (dig "http" "hosts" list $config)))
+-}}
+{{- $_ := merge $ours.node (dict "listen" "0.0.0.0:7400" "metrics_address" "0.0.0.0:9400") -}}
+{{- if $.Values.tls.enabled -}}
+{{- $_ := set $ours "tls" (dict "directory" "/etc/quorate/tls") -}}
+{{- end -}}
+{{- range $section, $keys := mergeOverwrite (omit $config "bucket") $ours }}
+[{{ $section }}]
+{{- include "quorate.keys" $keys }}
+{{- end }}
+{{- range $config.bucket }}
+[[bucket]]
+{{- include "quorate.keys" . }}
+{{- end }}
+{{- end -}}
+
+{{/* The nodes. Only a node with an empty volume reads them. */}}
+{{- define "quorate.members" -}}
+{{- range until (int .Values.nodes) }}
+[[cluster.node]]
+id = {{ include "quorate.id" (list $ .) | quote }}
+address = {{ include "quorate.address" (list $ .) | quote }}
+{{- end }}
+{{- end -}}
