@@ -98,7 +98,7 @@ def test_the_unit_runs_a_node_from_its_first_start_to_the_purge(machine):
     machine("""
         for i in 1 2 3 4; do ip address add 10.0.0.$i dev lo; done
         for i in 2 3; do
-            systemd-run --same-dir --service-type notify quorate server --config /etc/quorate/quorate.toml --init \\
+            systemd-run --same-dir --service-type notify quorate server --config /etc/quorate/quorate.toml --auto \\
                 --set node.id=n$i --set node.data_dir=n$i --set node.metrics_address=127.0.0.$i:9400 \\
                 --set tls.directory=tls
         done""")
@@ -117,18 +117,31 @@ def test_the_unit_runs_a_node_from_its_first_start_to_the_purge(machine):
     assert (machine.unit("Result"), machine.unit("ExecMainStatus")) == ("success", "0")
 
     machine("rm -r /var/lib/quorate")
-    assert machine.run("systemctl start quorate").returncode != 0, "a node that lost its disk must not start"
+    machine("systemctl start quorate")
+    eventually(lambda: "hello" in machine.run(ADMIN + "quorate get greeting --level all").stdout)
+
+    # As n4, whose list has no address at which a member answers.
     machine("""
         systemctl stop quorate
+        rm -r /var/lib/quorate
         quorate cert n4=10.0.0.4
         install -o quorate -m 600 tls/n4.pem /etc/quorate/tls
-        sed -i 's/"n1"/"n4"/; s/10.0.0.1/10.0.0.4/' /etc/quorate/quorate.toml""")
+        sed -i 's/"n1"/"n4"/; s/10.0.0.1/10.0.0.4/; s/\\([23]\\):7400/\\1:7401/' /etc/quorate/quorate.toml""")
     machine(join)
-    assert "10.0.0.4" in machine(ADMIN + "quorate node list --output json")
+    eventually(lambda: "10.0.0.4" in machine.run(ADMIN + "quorate node list --output json").stdout)
+    machine("test ! -e /run/quorate.once")
 
     machine(purge)
     assert machine.unit("MainPID") == "0"
     machine("test ! -e /usr/bin/quorate -a -s /var/lib/quorate/identity -a -s /etc/quorate/tls/secret")
+
+
+def test_the_unit_still_takes_init_for_one_start(machine):
+    """The manual of the first release starts a node so, and scripts do."""
+    certificates, install, first_start, _ = blocks("On real machines")
+    machine(certificates + install + "ip address add 10.0.0.1 dev lo")
+    machine("echo OPTIONS=--init >/run/quorate.once\n" + first_start)
+    machine("test -s /var/lib/quorate/identity -a ! -e /run/quorate.once")
 
 
 def test_the_package_has_the_licences_of_what_is_linked(package, tmp_path):
