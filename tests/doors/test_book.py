@@ -47,6 +47,7 @@ ALONE = [
 ELSEWHERE = {
     "applications.md": "tests/processes/applications.rs",
     "install.md": "tests/doors/test_package.py",
+    "kubernetes.md": "tests/doors/test_helm.py",
 }
 
 # What is typed in place of the text of a page, mostly to take less time.
