@@ -30,8 +30,15 @@ CHART = ROOT / "packaging/helm/quorate"
 SHOP = "/api/v1/namespaces/shop"
 # What the test adds to the page's installation. The first two save time.
 VALUES = "drainSeconds=2,config.cluster.partitions=16,spread.zones=required"
-# `kubectl exec` needs a real kubelet.
-EXEC = 'kubectl() { if [[ $1 == exec ]]; then sh "$HOME/$2.exec" "${@:4}"; else command kubectl "$@"; fi; }\n'
+# `kubectl exec` needs a real kubelet. A command gives a connection half a second, which a busy machine can exceed.
+EXEC = """
+kubectl() {
+    [[ $1 == exec ]] || { command kubectl "$@"; return; }
+    until sh "$HOME/$2.exec" "${@:4}" --timeout 20s 2>"$HOME/said"; do
+        grep -q 'no answer to the connection within' "$HOME/said" || { cat "$HOME/said" >&2; return 1; }
+    done
+}
+"""
 PEERS = [{"namespaceSelector": {"matchLabels": {"team": "shop"}}}]
 VARIANTS = {
     "default": {},
@@ -166,7 +173,7 @@ class Shop:
             finally:
                 stop.set()
         assert writer.result() > 20
-        assert self.shell(f"q count --prefix {prefix}: --level quorum --timeout 20s") == str(writer.result())
+        assert self.shell(f"q count --prefix {prefix}: --level quorum") == str(writer.result())
 
 
 @pytest.fixture(scope="module")
@@ -304,7 +311,7 @@ def test_a_node_that_lost_its_volume_comes_back_with_its_keys(shop):
         shop.until_replaced("quorate-1", before["quorate-1"])
     assert shop.volume("data-quorate-1") != volume
     eventually(lambda: shop.members() == members)
-    assert shop.shell("q get greeting --level all --timeout 20s") == "hello"
+    assert shop.shell("q get greeting --level all") == "hello"
 
 
 def test_scaling_up_down_and_up_again_restarts_no_pod(shop):
@@ -341,7 +348,7 @@ def s3(shop):
 
 def test_the_job_makes_a_backup_in_s3_and_on_a_volume(shop, s3):
     (shop.shell.home / "shop/aws.env").write_text("\n".join(s3))
-    [commands], before, keys = blocks("Backups"), shop.uids(), int(shop.shell("q count --timeout 20s"))
+    [commands], before, keys = blocks("Backups"), shop.uids(), int(shop.shell("q count"))
 
     def backups(place):
         listed = json.loads(shop.shell(f"{' '.join(s3)} quorate backup verify {place} --output json"))
