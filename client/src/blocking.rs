@@ -20,20 +20,25 @@
 //! The first call starts a thread that looks after the connections of all clients. Any number of threads may wait.
 
 use std::future::{IntoFuture, pending};
+use std::io;
 use std::sync::LazyLock;
 use std::thread;
 
 use tokio::runtime::{Builder, Handle};
 
-/// What the clients of a process without async run on.
-static RUNTIME: LazyLock<Handle> = LazyLock::new(|| {
-    let runtime =
-        Builder::new_current_thread().enable_all().build().expect("the system lets a program wait for sockets");
-    let handle = runtime.handle().clone();
-    let run = move || runtime.block_on(pending::<()>());
-    thread::Builder::new().name("quorate-client".to_owned()).spawn(run).expect("the system has room for a thread");
-    handle
-});
+#[doc(hidden)]
+pub use crate::compat::blocking::{Bucket, Call, Client, Iter, JsonBucket, StartError};
+
+/// What the clients of a process without async run on. The first call starts it.
+pub(crate) fn runtime() -> io::Result<&'static Handle> {
+    static RUNTIME: LazyLock<io::Result<Handle>> = LazyLock::new(|| {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        thread::Builder::new().name("quorate-client".to_owned()).spawn(move || runtime.block_on(pending::<()>()))?;
+        Ok(handle)
+    });
+    RUNTIME.as_ref().map_err(|error| io::Error::new(error.kind(), error))
+}
 
 /// Waits for whatever could be awaited.
 pub trait Wait: IntoFuture {
@@ -47,6 +52,6 @@ pub trait Wait: IntoFuture {
 
 impl<F: IntoFuture> Wait for F {
     fn wait(self) -> F::Output {
-        RUNTIME.block_on(self.into_future())
+        runtime().expect("the system has room for a thread and its open files").block_on(self.into_future())
     }
 }

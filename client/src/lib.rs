@@ -43,6 +43,7 @@ mod client;
 mod clock;
 mod collection;
 mod commit;
+mod compat;
 mod context;
 mod driver;
 mod error;
@@ -99,3 +100,6 @@ pub use typed::{JsonBucket, TypedError, TypedRead, UPDATE_TRIES_MAX, Updated};
 pub use value::IntoBytes;
 pub use watch::{Update, WATCHES_MAX, Watch, WatchHost};
 pub use write::{Write, Written};
+
+#[doc(hidden)]
+pub use compat::{BucketInfo, Keys, SCAN_CONCURRENCY_MAX};

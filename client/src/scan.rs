@@ -45,7 +45,7 @@ const PAGE_KEYS: u32 = 1_000;
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "keys are found by the scan's stream"]
-pub struct Scan<T> {
+pub struct Scan<T = Read> {
     bucket: Bucket,
     range: Range,
     partition: Option<PartitionId>,

@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 /// Text or bytes, borrowed or owned, as the bytes that are sent.
 ///
-/// [`Bytes`], `Vec<u8>` and `String` are taken over as they are; what is borrowed is copied.
+/// [`Bytes`], `Vec<u8>`, `String` and other owned bytes are taken over as they are; what is borrowed is copied.
 ///
 /// ```no_run
 /// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -48,6 +48,18 @@ impl IntoBytes for Bytes {
 impl IntoBytes for Vec<u8> {
     fn into_bytes(self) -> Bytes {
         self.into()
+    }
+}
+
+impl IntoBytes for Box<[u8]> {
+    fn into_bytes(self) -> Bytes {
+        self.into()
+    }
+}
+
+impl IntoBytes for BytesMut {
+    fn into_bytes(self) -> Bytes {
+        self.freeze()
     }
 }
 
@@ -114,5 +126,14 @@ mod tests {
         assert!(same.iter().all(|other| *other == bytes));
         assert_eq!(bytes.as_ptr(), at);
         assert_eq!(((&bytes).into_bytes().as_ptr(), bytes.clone().into_bytes().as_ptr()), (at, at));
+    }
+
+    #[test]
+    fn a_box_and_a_buffer_are_taken_over_too() {
+        let (boxed, buffer) = (Box::<[u8]>::from(*b"milk"), BytesMut::from("milk"));
+        let at = [boxed.as_ptr(), buffer.as_ptr()];
+        let taken = [boxed.into_bytes(), buffer.into_bytes()];
+        assert_eq!(taken, ["milk", "milk"]);
+        assert_eq!(taken.each_ref().map(|bytes| bytes.as_ptr()), at);
     }
 }

@@ -16,6 +16,7 @@ pub mod bounded;
 pub mod bucket;
 pub mod chain;
 pub mod collection;
+mod compat;
 pub mod compatibility;
 pub mod context;
 pub mod defect;

@@ -1,0 +1,51 @@
+//! Backward compatibility: the names of the first release, 24db7df, that the client has replaced since.
+//!
+//! **Promise.** A program that uses them compiles without a warning, and works. So they are hidden from the API
+//! documentation, and not deprecated: a warning would fail a build that denies warnings.
+//!
+//! `Reason::Fenced` is in the module of this name of [`quorate_protocol`], because only the crate of a type can add to
+//! it. `docs/upgrade.md` lists what no alias can serve.
+
+#[cfg(feature = "blocking")]
+pub(crate) mod blocking;
+
+use bytes::Bytes;
+use quorate_protocol::BucketProperties;
+use quorate_protocol::outcome::Reason;
+
+use crate::error::{Error, Verb};
+use crate::get::Read;
+use crate::scan::Scan;
+
+/// What [`Bucket::keys`](crate::Bucket::keys) returns.
+pub type Keys = Scan<Bytes>;
+
+/// The earlier name of [`BucketProperties`].
+pub type BucketInfo = BucketProperties;
+
+/// The highest number that [`Scan::concurrency`] used to heed.
+pub const SCAN_CONCURRENCY_MAX: usize = 1_024;
+
+impl Scan<Read> {
+    /// Has no effect. It limited the reads in flight when a scan read each key by itself. Now a page brings its values,
+    /// so a scan has one request in flight, which is within every limit. [`Scan::page_keys`] sets how much that reads.
+    #[doc(hidden)]
+    pub fn concurrency(self, _reads: usize) -> Self {
+        self
+    }
+}
+
+impl Error {
+    /// True when no replica that could be reached has seen all that the session has: [`Reason::Behind`].
+    #[doc(hidden)]
+    pub fn is_session_behind(&self) -> bool {
+        self.reason() == Some(&Reason::Behind)
+    }
+}
+
+impl Verb {
+    /// The earlier name of [`Verb::Scan`].
+    #[doc(hidden)]
+    #[expect(non_upper_case_globals, reason = "it stands in for a variant")]
+    pub const List: Self = Self::Scan;
+}
