@@ -241,13 +241,16 @@ impl Visit {
             self.connections.metrics.answers_refused.inc();
             return None;
         }
-        Some(self.hold(bytes))
+        self.connections.metrics.unsent_answer_bytes.inc_by(bytes as i64);
+        let mut room = self.hold(bytes);
+        room.answer_bytes = bytes;
+        Some(room)
     }
 
     /// Takes room for what cannot be left out.
     pub fn hold(self: &Arc<Self>, bytes: usize) -> Unread {
         self.add(bytes);
-        Unread { visit: Arc::clone(self), bytes }
+        Unread { visit: Arc::clone(self), bytes, answer_bytes: 0 }
     }
 
     fn add(&self, bytes: usize) {
@@ -288,6 +291,8 @@ impl Drop for Visit {
 pub struct Unread {
     visit: Arc<Visit>,
     bytes: usize,
+    /// How many of them count in the metric `unsent_answer_bytes`.
+    answer_bytes: usize,
 }
 
 impl Unread {
@@ -302,6 +307,9 @@ impl Unread {
 impl Drop for Unread {
     fn drop(&mut self) {
         self.visit.give_back(self.bytes);
+        if self.answer_bytes > 0 {
+            self.visit.connections.metrics.unsent_answer_bytes.dec_by(self.answer_bytes as i64);
+        }
     }
 }
 

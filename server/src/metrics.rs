@@ -97,6 +97,8 @@ pub(crate) struct Metrics {
     pub(crate) overloaded: Counter,
     /// Answers replaced by a refusal because their reader is too slow.
     pub(crate) answers_refused: Counter,
+    /// Bytes of large answers that wait for their reader: a part of `connection_bytes`.
+    pub(crate) unsent_answer_bytes: Gauge,
     /// Bytes that requests hold.
     pub(crate) request_bytes: Gauge,
     /// Bytes that connections hold.
@@ -156,6 +158,7 @@ impl Metrics {
             replica_requests: Counter::default(),
             overloaded: Counter::default(),
             answers_refused: Counter::default(),
+            unsent_answer_bytes: Gauge::default(),
             request_bytes: Gauge::default(),
             connection_bytes: Gauge::default(),
             connections_closed: Family::default(),
@@ -233,6 +236,11 @@ impl Metrics {
             "answers_refused",
             "Answers replaced by a refusal: too many bytes waited for their reader",
             self.answers_refused.clone(),
+        );
+        r.register(
+            "unsent_answer_bytes",
+            "Bytes of large answers that wait for a Rust client or another node to read them",
+            self.unsent_answer_bytes.clone(),
         );
         r.register("request_bytes", "Bytes of large values that requests under way hold", self.request_bytes.clone());
         r.register(

@@ -49,6 +49,8 @@ async fn a_slow_reader(cluster: Cluster) {
     cluster.until("an answer is refused", is_refusing).await;
     let held = metric(&metrics().await, "quorate_connection_bytes");
     assert!((UNSENT_BYTES_MAX / 2..UNSENT_BYTES_MAX + 4 * VALUE_BYTES_MAX).contains(&held), "{held} bytes wait");
+    let unsent = metric(&metrics().await, "quorate_unsent_answer_bytes");
+    assert!((UNSENT_BYTES_MAX / 4..=UNSENT_BYTES_MAX).contains(&unsent), "{unsent} bytes of answers wait");
 
     let begun = Instant::now();
     let near = client.bucket("default").via(N1);
@@ -63,6 +65,7 @@ async fn a_slow_reader(cluster: Cluster) {
     cluster
         .until("nothing waits any more", async || metric(&metrics().await, "quorate_connection_bytes") < 1 << 16)
         .await;
+    assert_eq!(metric(&metrics().await, "quorate_unsent_answer_bytes"), 0);
 }
 
 #[test]
