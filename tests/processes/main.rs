@@ -27,6 +27,7 @@
 //! | `cli.rs`, `demo.rs`, `bench.rs` | the command line as scripts use it |
 //! | `cli_more.rs` | the command line when things go wrong |
 //! | `client.rs` | deadlines and retries of the client library |
+//! | `programs.rs` | a program of each release compiles and works |
 //! | `compare.rs` | a comparison reports what its histories show |
 //! | `story.rs` | the stories end as they are told |
 //! | `sim_check.rs` | the simulator and the checker: verdicts, evidence, repeatability |
@@ -73,6 +74,7 @@ mod linearizable;
 mod locks;
 mod members;
 mod overload;
+mod programs;
 mod ranges;
 mod redis_rs;
 mod releases;
