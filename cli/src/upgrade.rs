@@ -7,7 +7,7 @@ use futures::future::join_all;
 use quorate_client::Client;
 use quorate_node::layout::{Layout, LayoutChange, UpgradeBlocker};
 use quorate_protocol::ProtocolVersion;
-use quorate_protocol::compatibility::Versions;
+use quorate_protocol::protocol_version::Versions;
 use quorate_ring::NodeId;
 use quorate_server::store::format_of;
 use serde::Serialize;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::{Found, Hint, Removed, Trees};
-use quorate_protocol::compatibility::Versions;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::outcome::Failure;
+use quorate_protocol::protocol_version::Versions;
 use quorate_protocol::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
 use quorate_protocol::runs::RunId;

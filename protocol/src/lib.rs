@@ -9,7 +9,7 @@
 //! Read in this order: [`context`] and [`siblings`] (what a key holds), [`level`] and [`quorum`] (who must take part),
 //! [`replica`] (what one node does), [`eventual`] (what a coordinator does), [`session`] (what a client does),
 //! [`outcome`] (what everybody may conclude), [`runs`] and [`vouching`] (whether a node is the one that its peers
-//! know), [`generation`] (how a rebuilt node repeats no number), [`compatibility`] (what nodes of two releases may use).
+//! know), [`generation`] (how a rebuilt node repeats no number), [`protocol_version`] (what two releases share).
 //! [`options`] and [`defect`] say how tests make the cores awkward or wrong.
 
 pub mod bounded;
@@ -17,7 +17,6 @@ pub mod bucket;
 pub mod chain;
 pub mod collection;
 mod compat;
-pub mod compatibility;
 pub mod context;
 pub mod defect;
 pub mod eventual;
@@ -33,6 +32,7 @@ pub mod media_type;
 pub mod notes;
 pub mod options;
 pub mod outcome;
+pub mod protocol_version;
 pub mod quorum;
 pub mod record;
 pub mod replica;
@@ -46,7 +46,6 @@ pub mod validate;
 pub mod vouching;
 
 pub use bucket::{BucketName, BucketProperties};
-pub use compatibility::ProtocolVersion;
 pub use context::{Actor, Context, Dot};
 pub use defect::Defect;
 pub use ids::{Attempt, BootId, BucketId, ClientId, KeyEpoch, OpId, OpIdTextError, Tick};
@@ -54,6 +53,7 @@ pub use level::{Access, InvalidLevel, Level};
 pub use media_type::MediaType;
 pub use options::{Awkward, Options};
 pub use outcome::Outcome;
+pub use protocol_version::ProtocolVersion;
 pub use record::KeyRecord;
 pub use sealed::SealedContext;
 pub use siblings::{Body, Siblings, Version};

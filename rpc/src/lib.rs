@@ -19,7 +19,7 @@
 //! In a cluster with certificates all of that is inside [`tls`], and a caller must [log in](login).
 //!
 //! postcard is positional: methods and variants are added at the end only, and a new field is a new variant. Each says
-//! since which [version](quorate_protocol::compatibility) a connection may carry it. Golden tests hold the bytes, and
+//! since which [version](quorate_protocol::protocol_version) a connection may carry it. Golden tests hold the bytes, and
 //! those of a release never change.
 
 pub mod admin;

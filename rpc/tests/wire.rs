@@ -26,9 +26,9 @@ use quorate_protocol::chain::{
     Accepted, Ballot, ChainReply, ChainRequest, ChainState, Change, Confirmation, Expect, Function, Past, Token,
 };
 use quorate_protocol::collection::{Command, Counter, Kind};
-use quorate_protocol::compatibility::Versions;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
+use quorate_protocol::protocol_version::Versions;
 use quorate_protocol::record::WriteMode;
 use quorate_protocol::replica::Retired;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};

@@ -342,8 +342,8 @@ impl Server {
 }
 
 impl KeyValue for Server {
-    async fn versions(self, _: tarpc::context::Context) -> quorate_protocol::compatibility::Versions {
-        quorate_protocol::compatibility::Versions::default()
+    async fn versions(self, _: tarpc::context::Context) -> quorate_protocol::protocol_version::Versions {
+        quorate_protocol::protocol_version::Versions::default()
     }
 
     async fn doors(self, _: tarpc::context::Context) -> quorate_client::Doors {

@@ -7,7 +7,7 @@
 {{- end }}
 {{- end -}}
 
-{{/* All but the nodes, from (list $ ID). It does not depend on how many there are. */}}
+{{/* All but the nodes, from (list $ ID). From two nodes on, it does not depend on how many there are. */}}
 {{- define "quorate.settings" -}}
 {{- $ := first . -}}
 {{- $name := include "quorate.name" $ -}}
@@ -22,6 +22,10 @@
   "http" (dict "address" "0.0.0.0:8400" "hosts" (concat $hosts (dig "http" "hosts" list $config)))
 -}}
 {{- $_ := merge $ours.node (dict "listen" "0.0.0.0:7400" "metrics_address" "0.0.0.0:9400") -}}
+{{- /* A node that lists itself alone founds a cluster only if that is said. */ -}}
+{{- if eq (int $.Values.nodes) 1 -}}
+{{- $_ := set $ours.cluster "replicas" 1 -}}
+{{- end -}}
 {{- if $.Values.tls.enabled -}}
 {{- $_ := set $ours "tls" (dict "directory" "/etc/quorate/tls") -}}
 {{- end -}}

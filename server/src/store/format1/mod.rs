@@ -122,7 +122,8 @@ impl<'a> Conversion<'a> {
         if init == Init::Fresh {
             return Err(OpenError::AlreadyInitialised { directory: directory.to_owned(), cluster, node });
         }
-        let identity = Identity { cluster, node, nonce: directory::fresh_nonce(), place: None };
+        let version = quorate_protocol::ProtocolVersion::V18;
+        let identity = Identity { version, cluster, node, nonce: directory::fresh_nonce(), place: None };
         let expected = Expected { cluster: config.cluster.id.to_string(), node: config.node.id };
         directory::compare(directory, &identity, &expected)?;
         founding::compare(config, &old)?;
