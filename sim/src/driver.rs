@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use futures::channel::oneshot;
 use quorate_anti_entropy::Trees;
@@ -210,6 +210,8 @@ struct Process {
     readiness: Readiness,
     /// It was told to stop.
     is_stopping: bool,
+    /// Its answers to nodes that have asked to be admitted, by their claims.
+    admissions: BTreeMap<u64, Poll<Option<Arc<Layout>>>>,
     clock: Clock,
     records: Records,
     ledger: Ledger,

@@ -96,7 +96,7 @@ impl Node {
         let (now, handle) = (self.moment(env), Rc::clone(self.handle()));
         let (Identity { node: from, run, .. }, own) = (sender.identity, self.identity().run);
         let Some(peer) = self.process.peers.value_mut(&from) else { return };
-        let was_up = peer.contact.answers();
+        let (was_up, was_stopping) = (peer.contact.answers(), peer.contact.is_stopping());
         if !matches!(payload, Payload::Broken) {
             (peer.heard, peer.binary) = (true, sender.binary);
         }
@@ -112,12 +112,12 @@ impl Node {
             Payload::Broken => peer.contact.lost(env.now),
             _ => {}
         }
-        let is_up = peer.contact.answers();
+        let (is_up, is_back) = (peer.contact.answers(), was_stopping && peer.contact.is_up());
         if let Payload::Heartbeat { wall_ms, .. } = payload {
             // Every reading counts here, however old. That this node's own clock is wrong is for an operator to hear.
             let _ = self.process.clock.hear(from, *wall_ms, 0, now);
         }
-        if was_up != is_up || matches!(payload, Payload::Broken) {
+        if was_up != is_up || is_back || matches!(payload, Payload::Broken) {
             self.peer_changed(env, from, is_up);
         }
     }

@@ -1,7 +1,11 @@
 //! What a simulated node does for upgrades and starts: its binary's version, its readiness, its notice that it stops.
 
+use std::sync::Arc;
+use std::task::Poll;
+
 use quorate_node::bootstrap::Presence;
-use quorate_node::tasks::upgrade;
+use quorate_node::layout::{Layout, LayoutChange};
+use quorate_node::tasks::{layouts, upgrade};
 use quorate_protocol::{Options, ProtocolVersion};
 use quorate_ring::NodeId;
 
@@ -55,6 +59,24 @@ impl Node {
     pub(crate) fn has_met(&self, peer: &Node) -> bool {
         let is_member = peer.id != self.id && self.layout.others(self.id).contains(&peer.id);
         is_member && peer.state == State::Running && self.process.peers[&peer.id].greeted == Some(peer.identity().run)
+    }
+
+    /// The process that has drawn `claim` asks to be admitted. [`Node::admission`] has the answer.
+    pub(crate) fn admit(&mut self, change: LayoutChange, claim: u64) {
+        let epoch = self.layout.epoch();
+        self.process.admissions.insert(claim, Poll::Pending);
+        self.spawn(async move |node| {
+            let changed = layouts::change(node, (&change, epoch), async |_, _| true, async |_| ()).await;
+            node.with(|node, _| {
+                let layout = changed.ok().map(|()| Arc::clone(&node.layout));
+                node.process.admissions.insert(claim, Poll::Ready(layout));
+            });
+        });
+    }
+
+    /// The layout after that change, or none if it was not made or this process does not know of it.
+    pub(crate) fn admission(&self, claim: u64) -> Poll<Option<Arc<Layout>>> {
+        self.process.admissions.get(&claim).cloned().unwrap_or(Poll::Ready(None))
     }
 
     /// What it answers to a node whose data directory is empty.

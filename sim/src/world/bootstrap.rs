@@ -1,16 +1,17 @@
 //! Nodes that start with an empty data directory, and found, join or are rebuilt by [`quorate_node::bootstrap`].
 //!
 //! A round of questions takes no time here: each node that runs and is not cut off answers, unless the answer is lost.
-//! The request for admission goes to a member's own tasks, and the next round fetches the layout that came of it. Now
+//! The request for admission goes to a member's own tasks, and a later round fetches the answer. Now
 //! and then the process dies before it makes its directory, or the lost disk turns up again for a while.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::task::Poll;
 
 use quorate_node::bootstrap::{self, Presence, Step};
 use quorate_node::layout::{Layout, Membership};
 use quorate_protocol::ProtocolVersion;
-use quorate_ring::{NodeId, RingEpoch};
+use quorate_ring::NodeId;
 
 use super::{Event, World, site};
 use crate::by_node::ByNode;
@@ -32,8 +33,8 @@ const DIES_PERMILLE: u32 = 200;
 pub(super) struct Empty {
     /// The random number of its process.
     claim: u64,
-    /// The member that it has asked for admission, and the ring epoch that the member knew then.
-    asked: Option<(NodeId, RingEpoch)>,
+    /// The member that it has asked for admission.
+    asked: Option<NodeId>,
     /// The node as it was with the disk that it has lost.
     pub(super) before: Option<Box<Node>>,
     /// It runs on that disk at present.
@@ -72,12 +73,13 @@ impl World {
         self.schedule(self.now.after(pause), Event::Bootstrap { node, claim });
     }
 
-    /// Whether a disk may be lost now: no more than a minority of any key's replicas is ever without its copies.
+    /// Whether one more node may be without a directory now. No more than a minority of any key's replicas ever is.
     pub(super) fn may_lose(&self, node: NodeId) -> bool {
         let layout = self.layout();
         let is_new = |it: &Node| it.state != State::Outside && !it.disk.durable().node.own.vouched;
         let is_out = |it: &&Node| it.has_lost || is_new(it) || layout.is_refilling(it.id) || layout.is_given_up(it.id);
-        let members = self.nodes.values().map(Box::as_ref).filter(|it| layout.members().contains_key(&it.id));
+        let counts = |it: &&Node| layout.members().contains_key(&it.id) || self.empty.contains_key(&it.id);
+        let members = self.nodes.values().map(Box::as_ref).filter(counts);
         let out = members.filter(is_out).count();
         !self.empty.contains_key(&node) && out < usize::from(self.options.replicas / 2)
     }
@@ -91,12 +93,14 @@ impl World {
             self.empty(node);
             return self.start_empty(node);
         }
-        let asked = empty.asked.take();
+        let asked = empty.asked;
         if self.state(node) != State::Empty {
             return;
         }
-        if let Some(layout) = asked.and_then(|asked| self.admission(node, claim, asked)) {
-            return self.admitted(node, layout);
+        match asked.filter(|member| self.reaches(node, *member)).map(|member| self.nodes[&member].admission(claim)) {
+            Some(Poll::Pending) => return self.ask_again(node, claim),
+            Some(Poll::Ready(Some(layout))) if layout.admits(node, claim) => return self.admitted(node, layout),
+            Some(Poll::Ready(_)) | None => self.empty.get_mut(&node).expect("it is empty").asked = None,
         }
         let first = self.layouts[&EPOCH].founded_at(ProtocolVersion::NEWEST);
         let listed = first.others(node).into_iter();
@@ -117,23 +121,11 @@ impl World {
         if self.state(member) != State::Running || !self.reaches(node, member) {
             return;
         }
-        let known = Arc::clone(self.nodes[&member].layout());
-        let change = bootstrap::request(&known, node, site(Membership::Stays), claim);
+        let change = bootstrap::request(self.nodes[&member].layout(), node, site(Membership::Stays), claim);
         if change.since() <= self.nodes[&member].binary() {
-            self.with_node(member, |member, _| member.change_layout(change));
-            self.empty.get_mut(&node).expect("it is empty").asked = Some((member, known.epoch()));
+            self.with_node(member, |member, _| member.admit(change, claim));
+            self.empty.get_mut(&node).expect("it is empty").asked = Some(member);
         }
-    }
-
-    /// The layout that a member has made of a node's request, if it admits the node.
-    fn admission(&mut self, node: NodeId, claim: u64, (member, seen): (NodeId, RingEpoch)) -> Option<Arc<Layout>> {
-        if self.state(member) != State::Running || !self.reaches(node, member) {
-            return None;
-        }
-        let (before, layout) = (&self.layouts[&seen], self.nodes[&member].layout());
-        let has_joined = !before.members().contains_key(&node);
-        let is_answer = has_joined || layout.generation(node) != Default::default();
-        (is_answer && layout.admits(node, claim)).then(|| Arc::clone(layout))
     }
 
     fn admitted(&mut self, node: NodeId, layout: Arc<Layout>) {

@@ -34,6 +34,9 @@ const PROBE_EVERY: u64 = 50_000;
 /// Time to complete the upgrade after the heal, in microseconds.
 const COMPLETE_WITHIN: u64 = 120 * HEARTBEAT_MICROS;
 
+/// How long the operator waits then before the next request, in microseconds. Requests at once only compete.
+const ASK_EVERY: u64 = 6 * HEARTBEAT_MICROS;
+
 /// The episodes of restarts are numbered from here: above those of all faults.
 const EPISODES: u32 = 1 << 20;
 
@@ -66,7 +69,11 @@ impl World {
         match (random.below(10), old.map(|node| node.id)) {
             (0..3, Some(old)) => self.restart(old, ProtocolVersion::NEWEST, episode, &mut random),
             (3, _) => self.restart(node, ProtocolVersion::OLDEST, episode, &mut random),
-            (4, _) if self.state(node) == State::Outside && !self.layout().is_former_member(node) => {
+            (4, _)
+                if self.state(node) == State::Outside
+                    && !self.layout().is_former_member(node)
+                    && self.may_lose(node) =>
+            {
                 self.empty(node);
                 self.inflict(episode, &Fault::Start(node));
             }
@@ -159,7 +166,7 @@ impl World {
                 return Some(Violation::new("not-upgraded", words));
             }
             self.upgrade_all();
-            self.run_until(self.now.after(HEARTBEAT_MICROS));
+            self.run_until(self.now.after(ASK_EVERY));
         }
     }
 
