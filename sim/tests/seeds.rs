@@ -7,13 +7,12 @@ use quorate_protocol::Defect;
 use quorate_sim::campaign::Campaign;
 use quorate_sim::options::{Limits, Options, Traffic};
 use quorate_sim::run::{Report, simulate};
-use quorate_sim::script::BugScript;
 use quorate_sim::shrink::shrink;
 
 /// Seeds of the campaign. The command `quorate sim --seeds N` runs more.
 const SEEDS: u64 = 500;
 
-/// Seeds within which every planted bug must be found.
+/// Seeds within which a planted bug must be found. `cli/src/check/tests.rs` searches for all of them.
 const SEEDS_PER_BUG: u64 = 2_000;
 
 const THREADS: u64 = 2;
@@ -167,20 +166,6 @@ fn keeping_the_trace_changes_nothing() {
     assert_eq!(with.trace_hash, without.trace_hash);
     assert!(with.trace.len() > 1_000 && without.trace.is_empty());
     assert!(simulate(&options, true).trace == with.trace, "the same words too");
-}
-
-/// A checker that never found a bug proves nothing. Those that scripts tell, `scripts.rs` plays.
-#[test]
-fn every_planted_bug_is_found() {
-    let half = |thread: usize| {
-        let bugs = Defect::ALL.iter().filter(|bug| BugScript::of(**bug).is_none()).skip(thread).step_by(2);
-        bugs.filter(|bug| first_failing(**bug).is_none()).map(ToString::to_string).collect::<Vec<_>>()
-    };
-    let missed = thread::scope(|scope| {
-        let threads = [scope.spawn(move || half(0)), scope.spawn(move || half(1))];
-        threads.into_iter().flat_map(|thread| thread.join().expect("a run does not panic")).collect::<Vec<_>>()
-    });
-    assert_eq!(missed, Vec::<String>::new(), "not found in {SEEDS_PER_BUG} seeds");
 }
 
 #[test]

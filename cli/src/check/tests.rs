@@ -153,6 +153,8 @@ fn broken_by(defect: Defect) -> SimReport {
     runs.find(|report| !report.violations.is_empty()).unwrap_or_else(|| panic!("{defect} is not found"))
 }
 
+/// A checker that never found a bug proves nothing, so the simulator must find every one.
+///
 /// What the simulator finds in a history, this command finds in it too; of the rest it says that it could not judge it.
 /// Scripts write no histories down, and so bugs that only they show are left out.
 #[test]
