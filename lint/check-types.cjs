@@ -1,0 +1,38 @@
+// Checks the JSDoc types of one JavaScript file with TypeScript, strictly: node lint/check-types.cjs FILE
+//
+// `tsc --checkJs` would also report the exempt files that this one uses, and refuses a file without an extension.
+const path = require("node:path");
+const ts = require("typescript");
+
+const ROOT = path.dirname(__dirname);
+const MODULES = path.resolve(require.resolve("typescript/package.json"), "../..");
+// The scripts of a page share their declarations: all pages have those of web/, and the report has its own too.
+const REPORT = path.join(ROOT, "lab/src/compare/page");
+
+const file = path.resolve(process.argv[2]);
+const name = path.extname(file) ? file : `${file}.js`;
+const folders = [path.join(ROOT, "web"), ...(file.startsWith(REPORT) ? [REPORT] : [])];
+const neighbours = folders.flatMap((folder) => ts.sys.readDirectory(folder, [".js"]));
+const isForBrowser = [...folders, path.join(ROOT, "doors")].some((folder) => file.startsWith(folder));
+
+/** @type {import("typescript").CompilerOptions} */
+const options = {
+  allowJs: true,
+  checkJs: true,
+  strict: true,
+  noEmit: true,
+  target: ts.ScriptTarget.ES2023,
+  module: ts.ModuleKind.Preserve,
+  moduleDetection: isForBrowser ? ts.ModuleDetectionKind.Auto : ts.ModuleDetectionKind.Force,
+  types: isForBrowser ? [] : ["node"],
+  typeRoots: [path.join(MODULES, "@types")],
+  paths: { "*": [path.join(MODULES, "*")] },
+};
+const host = ts.createCompilerHost(options);
+host.readFile = (/** @type {string} */ wanted) => ts.sys.readFile(wanted === name ? file : wanted);
+
+const program = ts.createProgram(isForBrowser ? [...neighbours, name] : [name], options, host);
+const source = program.getSourceFile(name);
+const errors = ts.getPreEmitDiagnostics(program, source);
+process.stdout.write(ts.formatDiagnostics(errors, host));
+process.exitCode = errors.length > 0 ? 1 : 0;

@@ -1,0 +1,10 @@
+// ESLint's recommended rules, for the browser and for Node. A script that uses what another script of its page declares
+// says so: `/* global html */`, and there `/* exported html */`.
+const js = require("@eslint/js");
+const globals = require("globals");
+
+module.exports = [
+  js.configs.recommended,
+  { languageOptions: { globals: { ...globals.browser, ...globals.node } } },
+  { files: ["web/**/*.js", "lab/src/compare/page/**/*.js"], languageOptions: { sourceType: "script" } },
+];
