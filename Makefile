@@ -9,8 +9,8 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := build
-.PHONY: build install deb planted report caught demo test test-doors upgrade model check fix bench doc book help
-.PHONY: prepare prepare-lints
+.PHONY: build install deb planted report caught demo quick test test-rust test-doors test-long upgrade model check fix
+.PHONY: bench doc book help binary build-tests previous prepare prepare-lints
 
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -25,69 +25,75 @@ QUIET := $(if $(findstring s,$(firstword -$(MAKEFLAGS))),--quiet)
 # What is tested elsewhere must be what is committed.
 LOCKED := $(if $(CI),--locked)
 
-define build-binary
-@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
-cargo build --release $(LOCKED) $(QUIET) $(1) </dev/null
-endef
+BASE := HEAD
+SEEDS := 20000
+PYTEST := QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/doors/node_modules" \
+	"$(CARGO_TARGET_DIR)/doors/venv/bin/python" -B -m pytest
 
-build: prepare ## build the binary and print its path (the default)
-	$(build-binary)
+build: binary ## build the binary and print its path (the default)
 	@echo "$(BINARY)"
 
-# Cargo puts both binaries at the same place: the planted one is moved away, and the sound one put back.
+# It shares all that is compiled, but has a target directory of its own, so it never replaces the sound binary.
 planted: prepare ## build a binary whose nodes can be told to break a rule (--bug NAME), and print its path
-	$(call build-binary,--features planted-bugs)
-	@rm -f "$(BINARY)-planted"  # it may be the same file, by another name
-	@mv "$(BINARY)" "$(BINARY)-planted"
-	cargo build --release $(LOCKED) $(QUIET) </dev/null
+	CARGO_BUILD_BUILD_DIR="$(CARGO_TARGET_DIR)" cargo build --release $(LOCKED) $(QUIET) --features planted-bugs \
+		--target-dir "$(CARGO_TARGET_DIR)/planted" </dev/null
+	@install -D "$(CARGO_TARGET_DIR)/planted/release/quorate" "$(BINARY)-planted"
 	@echo "$(BINARY)-planted"
 
-install: prepare ## build the fastest binary, and install it with its manual and completions, in ~/.local or PREFIX
+install: prepare ## build a fully optimised binary, and install it with manual and completions, in ~/.local or PREFIX
 	fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); install -D "$$fastest" "$(INSTALLED)/bin/quorate"
 	install -d "$(INSTALLED)/share/man/man1" "$(INSTALLED)/share/bash-completion/completions"
 	"$(INSTALLED)/bin/quorate" man >"$(INSTALLED)/share/man/man1/quorate.1"
 	"$(INSTALLED)/bin/quorate" completions bash >"$(INSTALLED)/share/bash-completion/completions/quorate"
 
-deb: prepare ## build the fastest binary, make a Debian package of it, and print its path
+deb: prepare ## make a Debian package of that binary, and print its path; for a release add GUIDED=yes
 	@scripts/prepare --deb </dev/null
 	@fastest=$$(scripts/build-fastest $(LOCKED) $(QUIET)); \
 		scripts/build-deb "$$fastest" "$(CARGO_TARGET_DIR)/deb" </dev/null
 
-demo: prepare ## run a real cluster with a prompt; ARGS='--nodes 5' and the like are passed on
-	$(build-binary)
+demo: binary ## run a real cluster with a prompt; ARGS='--nodes 5' and the like are passed on
 	@exec "$(BINARY)" demo $(ARGS)
 
-test: prepare ## run all tests
-	cargo test --workspace --release $(LOCKED) --no-fail-fast </dev/null
+quick: prepare-lints ## check the uncommitted change, or all since the commit BASE; ARGS choose other tests
+	@scripts/check-change "$(BASE)" $(ARGS) </dev/null
+
+test: test-rust ## run all tests but the upgrade and the long ones
 	@$(MAKE) --no-print-directory test-doors
 
-test-doors: prepare ## test the Redis door, HTTP and the console with real clients; ARGS='-k http' goes to pytest
-	$(build-binary)
+test-rust: prepare ## run the tests that are written in Rust
+	cargo test --workspace --release $(LOCKED) --no-fail-fast </dev/null
+
+test-doors: binary ## test the Redis door, HTTP and the console with real clients; ARGS='-k http' goes to pytest
 	@scripts/prepare --doors </dev/null
-	QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/doors/node_modules" \
-		"$(CARGO_TARGET_DIR)/doors/venv/bin/python" -B -m pytest tests/doors $(ARGS) </dev/null
+	$(PYTEST) tests/doors --ignore tests/doors/test_upgrade.py $(ARGS) </dev/null
 
-upgrade: prepare ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
+test-long: binary model ## run what takes hours: all models, SEEDS of each workload, the catalogue, API and install
+	scripts/simulate-workloads "$(BINARY)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
+	"$(BINARY)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
+	scripts/check-api </dev/null
+	scripts/check-install </dev/null
+
+upgrade: binary ## take real nodes from the last release, or from the commit PREVIOUS, to this binary and back
+	@scripts/prepare --doors </dev/null
 	@previous=$$(scripts/build-release $(PREVIOUS) </dev/null); \
-		QUORATE_PREVIOUS=$$previous $(MAKE) --no-print-directory test-doors ARGS='-k test_upgrade'
+		QUORATE_PREVIOUS=$$previous $(PYTEST) tests/doors/test_upgrade.py $(ARGS) </dev/null
 
-model: ## explore every configuration of the linearizable mode, the large ones too; takes many minutes
+model: prepare ## explore every configuration of the linearizable mode, the large ones too; takes many minutes
 	cargo test --release $(LOCKED) --package quorate-node --test model -- --include-ignored </dev/null
 
-check: prepare-lints ## check format and lints
+check: prepare-lints ## check format and lints, also of Python, shell and JavaScript
 	cargo fmt --all --check </dev/null
+	scripts/lint-scripts </dev/null
 	cargo clippy --workspace --all-targets --release $(LOCKED) $(QUIET) -- -D warnings </dev/null
 
 fix: prepare-lints ## format, and apply what Clippy can
 	cargo clippy --workspace --all-targets --release --fix --allow-dirty --allow-staged $(QUIET) </dev/null
 	cargo fmt --all </dev/null
 
-bench: prepare ## measure; ARGS go to the command; RIVAL='command' runs another store's load in between and compares
-	$(build-binary)
+bench: binary ## measure; ARGS go to the command; RIVAL='command' runs another store's load in between and compares
 	@"$(BINARY)" bench --suite $(ARGS) $${RIVAL:+--rival "$$RIVAL"} </dev/null
 
-report: prepare ## compare three levels under faults, and check the report in a browser; kept in the target directory
-	$(build-binary)
+report: binary ## compare three levels under faults, and check the report in a browser; kept in the target directory
 	@scripts/prepare --browser </dev/null
 	@"$(BINARY)" compare --levels one,r2w2,linearizable --faults slow,partition --seconds 10 --seed 7 \
 		--out "$(CARGO_TARGET_DIR)/report" </dev/null
@@ -107,6 +113,17 @@ book: ## build the documentation as a site, and print the path of its first page
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.* ## \(.*\)/  \1\t\2/p' Makefile | expand -t 14
+
+binary: prepare
+	@[[ -e "$(BINARY)" ]] || echo 'quorate: the first build takes some minutes' >&2
+	cargo build --release $(LOCKED) $(QUIET) </dev/null
+
+# .ci/run builds these two ahead, while tests run.
+build-tests: prepare
+	cargo test --workspace --release $(LOCKED) $(QUIET) --no-run </dev/null
+
+previous:
+	@scripts/build-release $(PREVIOUS) </dev/null
 
 prepare:
 	@scripts/prepare </dev/null
