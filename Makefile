@@ -25,6 +25,9 @@ QUIET := $(if $(findstring s,$(firstword -$(MAKEFLAGS))),--quiet)
 # What is tested elsewhere must be what is committed.
 LOCKED := $(if $(CI),--locked)
 
+# Whoever has a wrapper, such as sccache, keeps it.
+CARGO_TEST := RUSTC_WRAPPER="$(or $(RUSTC_WRAPPER),$(CURDIR)/scripts/rustc-for-tests)" \
+	cargo test --workspace --release $(LOCKED)
 BASE := HEAD
 SEEDS := 20000
 PYTEST := QUORATE="$(BINARY)" NODE_PATH="$(CARGO_TARGET_DIR)/doors/node_modules" \
@@ -61,7 +64,7 @@ test: test-rust ## run all tests but the upgrade and the long ones
 	@$(MAKE) --no-print-directory test-doors
 
 test-rust: prepare ## run the tests that are written in Rust
-	cargo test --workspace --release $(LOCKED) --no-fail-fast </dev/null
+	$(CARGO_TEST) --no-fail-fast </dev/null
 
 test-doors: binary ## test the Redis door, HTTP and the console with real clients; ARGS='-k http' goes to pytest
 	@scripts/prepare --doors </dev/null
@@ -120,7 +123,7 @@ binary: prepare
 
 # .ci/run builds these two ahead, while tests run.
 build-tests: prepare
-	cargo test --workspace --release $(LOCKED) $(QUIET) --no-run </dev/null
+	$(CARGO_TEST) $(QUIET) --no-run </dev/null
 
 previous:
 	@scripts/build-release $(PREVIOUS) </dev/null
