@@ -24,7 +24,7 @@ from resp import PATIENCE
 ROOT = Path(__file__).parents[2]
 BUILDS = re.compile(r"(make|cargo|scripts/fuzz)\b")
 # Commands that do not end by themselves, and what they print when they are at work.
-ENDLESS = {r"quorate server (?!.*(--plan|&))": "listening", r"quorate watch (?!.*(--once|&))": r"\S"}
+ENDLESS = {r"quorate server (?!.*(--plan|&))": "listening|waiting", r"quorate watch (?!.*(--once|&))": r"\S"}
 
 
 def read(name):
