@@ -1,5 +1,6 @@
 """`--auto` founds, joins and rebuilds; `/readyz` and `node ok-to-stop` make restarts in turn safe."""
 
+import contextlib
 import shutil
 
 import requests
@@ -15,9 +16,14 @@ def founded(nodes):
 
 
 def waits_because(nodes, node, why):
+    def says():
+        with contextlib.suppress(requests.ConnectionError):
+            answer = requests.get(f"http://{nodes.host(node)}:9400/readyz")
+            return answer.status_code == 503 and why in answer.text
+
+    eventually(says)
     eventually(lambda: why in nodes.log(node))
     assert requests.get(f"http://{nodes.host(node)}:9400/healthz").ok
-    assert "the data directory is empty" in requests.get(f"http://{nodes.host(node)}:9400/readyz").text
     assert not (nodes.home / f"n{node}/identity").exists()
 
 

@@ -63,8 +63,10 @@ def clients_of_both_releases(nodes, login):
     together = nodes.home / "commands.jsonl"
     together.write_text("".join(json.dumps(line) + "\n" for seen in commanded for line in seen.result()))
     for history in [together, *benched.result()]:
-        outcomes = [json.loads(line).get("outcome") for line in history.read_text().splitlines()]
-        assert outcomes.count("ok") > 20 and set(outcomes) <= {"ok", None}, history
+        operations = [line for line in map(json.loads, history.read_text().splitlines()) if "op" in line]
+        # A compare-and-set that has observed another value has been served.
+        failed = [it for it in operations if it["outcome"] != "ok" and "observed" not in it]
+        assert len(operations) > 20 and not failed, history
         nodes.run("check", history)
 
 
