@@ -39,8 +39,8 @@ pub struct Contact {
     stopping: Option<RunId>,
     /// It has shown that it lives, since it was last down.
     is_alive: bool,
-    /// It has shown that it takes this node for up, since it was last down.
-    uses_this_node: bool,
+    /// The process of the peer that has shown that it takes this node for up, since the peer was last down.
+    used_by: Option<RunId>,
     /// Heartbeats since the last sign of life.
     silent_beats: u64,
     /// When the last heartbeat was due.
@@ -61,7 +61,7 @@ impl Contact {
             answering: None,
             stopping: None,
             is_alive: false,
-            uses_this_node: false,
+            used_by: None,
             silent_beats: 0,
             last_beat: None,
             interrupted: None,
@@ -82,9 +82,9 @@ impl Contact {
         }
     }
 
-    /// The peer takes this node for up: it has had an answer to a heartbeat of its own.
-    pub fn uses_this_node(&mut self) {
-        (self.is_alive, self.uses_this_node) = (true, true);
+    /// A process of the peer takes this node for up: it has had an answer to a heartbeat of its own.
+    pub fn uses_this_node(&mut self, run: RunId) {
+        (self.is_alive, self.used_by) = (true, Some(run));
     }
 
     /// A process of the peer is about to stop.
@@ -101,7 +101,7 @@ impl Contact {
             compare_now.raise();
         }
         if self.is_silent() {
-            (self.is_alive, self.uses_this_node) = (false, false);
+            (self.is_alive, self.used_by) = (false, None);
             if self.answers() {
                 self.lost(now);
             }
@@ -111,7 +111,7 @@ impl Contact {
     /// The peer does not answer.
     pub fn lost(&mut self, now: Tick) {
         (self.answering, self.interrupted) = (None, Some(now));
-        (self.is_alive, self.uses_this_node) = (false, false);
+        (self.is_alive, self.used_by) = (false, None);
     }
 
     /// Whether the peer answers, and so requests under way may wait for it.
@@ -141,7 +141,7 @@ impl Contact {
     /// Whether each of the two nodes takes the other for up.
     #[must_use]
     pub fn is_mutual(&self) -> bool {
-        self.is_up() && self.uses_this_node
+        self.is_up() && self.used_by == self.answering
     }
 
     /// Whether it has given no sign of life for the time-out.

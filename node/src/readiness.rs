@@ -73,11 +73,14 @@ mod tests {
         greeted.greeted();
         up.answered(RunId(1), &Signal::default());
         let mut mutual = up;
-        mutual.uses_this_node();
+        mutual.uses_this_node(RunId(1));
+        let mut restarted = mutual;
+        restarted.answered(RunId(2), &Signal::default());
 
         let readiness = &mut Readiness::default();
         assert_eq!(check(readiness, [mutual, greeted]), Err(NotReady::NotUsedBy(NodeId(3))));
         assert_eq!(check(readiness, [up, mutual]), Err(NotReady::NotUsedBy(NodeId(2))));
+        assert_eq!(check(readiness, [mutual, restarted]), Err(NotReady::NotUsedBy(NodeId(3))));
         assert_eq!(check(readiness, [mutual, down]), Ok(()));
         assert_eq!(check(readiness, [mutual, up]), Ok(()), "n3 restarts");
         assert_eq!(check(readiness, [up, up]), Err(NotReady::NotUsedBy(NodeId(2))));

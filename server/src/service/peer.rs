@@ -73,7 +73,7 @@ impl Peer for PeerService {
         if self.has_answered_ping.swap(true, Ordering::Relaxed)
             && let Some(peer) = node.peers.peer(self.from)
         {
-            peer.contact.lock().uses_this_node();
+            peer.contact.lock().uses_this_node(self.run);
         }
         Pong { wall_ms: node.clock.wall_ms(), tick: node.clock.tick().0, header: layout::header(node, header.epoch) }
     }

@@ -105,7 +105,7 @@ impl Node {
             Payload::Heartbeat { hears_you: true, uses_you, .. } => {
                 peer.contact.answered(run, &handle.tasks.compare_now);
                 if *uses_you && sender.remembers == Some(own) {
-                    peer.contact.uses_this_node();
+                    peer.contact.uses_this_node(run);
                 }
             }
             Payload::Heartbeat { .. } if was_up => peer.contact.lost(env.now),

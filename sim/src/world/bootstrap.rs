@@ -159,7 +159,6 @@ impl World {
 
     fn make_directory(&mut self, node: NodeId, layout: Arc<Layout>) {
         self.empty.remove(&node);
-        self.census.forget(node);
         *self.node(node) = self.made(node, layout);
         self.with_node(node, Node::start);
     }

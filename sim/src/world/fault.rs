@@ -308,7 +308,10 @@ impl World {
         let lost = self.held_by_none(&others, |_| true);
         self.recorder.lost.extend(lost);
         self.recorder.disks_lost += 1;
-        self.census.forget(node);
+        // A node that is rebuilt must not vote without its promises: only a new layout excuses them.
+        if self.options.traffic != Traffic::Upgrade {
+            self.census.forget(node);
+        }
     }
 
     /// What only this node held of a key is gone.
