@@ -1,7 +1,7 @@
 //! Joining a cluster that runs: a new node asks any member to be let in, and begins with the layout that it is told.
 //!
-//! It asks with every start with `--join`. An existing member is told the newest layout. A member that has lost its data
-//! directory asks in the same way to be rebuilt, see [`crate::bootstrap`].
+//! It asks with every start with `--join`. An existing member is told the newest layout. A member that has lost its
+//! data directory asks in the same way to be rebuilt, see [`crate::bootstrap`].
 
 use std::error::Error;
 use std::sync::Arc;
