@@ -73,6 +73,9 @@ pub struct Timing {
     pub compare_every: u64,
     /// Between two looks whether a move can go on, and between two comparisons that something waits for.
     pub step_every: u64,
+    /// From a start until the first chain of a deleted key is ended. All of them have aged while the cluster was down:
+    /// a client that comes back with the token of such a key still finds it for so long.
+    pub end_chains_after: u64,
     /// For an answer that takes work.
     pub answer_within: u64,
     /// For a read or a write of the register of layouts.

@@ -42,7 +42,7 @@ const PAGE_WITH_VERSIONS: PageLimit = PageLimit { count: 128, ..PAGE };
 
 /// Compares and purges, as long as the node runs.
 pub async fn run(node: &impl Runtime) {
-    let (timing, mut purger, mut all_due) = (node.tasks().timing, Purger::default(), node.now());
+    let (timing, mut purger, mut all_due) = (node.tasks().timing, Purger::new(node), node.now());
     let mut again = AGAIN;
     loop {
         count_all(node).await;

@@ -32,6 +32,8 @@ const RECLAIM_LAST: u64 = 1_000;
 /// What is kept from one round of purging to the next.
 #[derive(Debug, Default)]
 pub(super) struct Purger {
+    /// No chain is ended before.
+    ends_from: Tick,
     expired_due: Tick,
     /// The first part that the last round had no time for, and whether it looked for expired values.
     left: Option<(usize, bool)>,
@@ -40,6 +42,11 @@ pub(super) struct Purger {
 }
 
 impl Purger {
+    /// Of a process that starts now.
+    pub(super) fn new(node: &impl Runtime) -> Self {
+        Self { ends_from: node.now().after(node.tasks().timing.end_chains_after), ..Self::default() }
+    }
+
     /// One round. What is left one interval after it `began` is for the next one, which begins there.
     pub(super) async fn purge(&mut self, node: &impl Runtime, began: Tick) {
         let every = node.tasks().timing.compare_every;
@@ -82,7 +89,7 @@ impl Purger {
             let gone = move |key: &[u8], record: KeyRecord| Gone::of(part, key, &record, now_ms, options);
             let page = super::walk(node, walk.clone(), gone).await?;
             walk.after = page.entries.last().map(|gone| Bytes::copy_from_slice(gone.key.key()));
-            if ends_chains(&placed.homes, &down(node, &placed.homes), node.me()) {
+            if node.now() >= self.ends_from && ends_chains(&placed.homes, &down(node, &placed.homes), node.me()) {
                 end_chains(node, &page.entries).await;
             }
             let keys = seen_by_all(node, part.0, &placed.homes, page.entries).await?;

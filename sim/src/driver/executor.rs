@@ -119,6 +119,7 @@ fn timing(options: &Options) -> Timing {
     Timing {
         compare_every: HEARTBEAT_MICROS * heartbeats,
         step_every: HEARTBEAT_MICROS,
+        end_chains_after: if options.traffic == Traffic::Upgrade { HEARTBEAT_MICROS } else { 0 },
         answer_within,
         agree_within: FINISH_MICROS,
         note_within: 2 * options.network.delay_micros_max + options.node.sync_micros_max / 4,
