@@ -36,6 +36,9 @@ pub(crate) struct Secret {
     /// The configuration of any node. Needed if the cluster has a secret and no TLS.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// What that node is started with beside the file, such as --set node.id=n1.
+    #[arg(long = "set", value_name = "KEY=VALUE", requires = "config")]
+    overrides: Vec<String>,
 }
 
 /// The layout is not known, or stays as it is, or not all keys have moved.
@@ -96,7 +99,7 @@ impl From<LayoutError> for CliError {
 impl Secret {
     pub(crate) fn key(&self) -> Result<Option<PeerKey>, CliError> {
         let Some(config) = &self.config else { return Ok(None) };
-        let cluster = Settings { config: config.clone(), set: Vec::new() }.read()?.cluster;
+        let cluster = Settings { config: config.clone(), set: self.overrides.clone() }.read()?.cluster;
         Ok(cluster.secret.map(|known| PeerKey::new(cluster.id.as_str(), known.expose())))
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct Server {
 
     /// Do what the data directory calls for, so that every start has the same words. With an empty one, ask the other
     /// nodes of the configuration: found the cluster if none of them has one, join it, or be rebuilt under this name.
-    /// --init goes before it.
+    /// Beside --init it has no effect.
     #[arg(long)]
     auto: bool,
 
@@ -56,8 +56,8 @@ pub(crate) struct Server {
     #[arg(long)]
     init: bool,
 
-    /// Join a cluster that runs: the address of any of its members. The configuration is that of the cluster, with this
-    /// node added to it. The others need not know it. At a terminal, a new node shows its plan first, and asks.
+    /// Join a cluster that runs: the address of any of its members. The configuration needs only the cluster's id
+    /// and secret, and this node. With --init at a terminal, a new node shows its plan first, and asks.
     #[arg(long, value_name = "HOST:PORT")]
     join: Option<String>,
 

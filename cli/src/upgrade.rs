@@ -104,7 +104,9 @@ impl Progress {
         };
         let nodes: BTreeMap<_, _> = join_all(layout.members_to_upgrade().map(ask)).await.into_iter().collect();
         let speaks = |node| nodes[&node].as_ref().map(|(_, versions)| versions.binary);
-        let blockers = if layout.version() < TARGET { layout.upgrade_blockers(TARGET, speaks) } else { Vec::new() };
+        let mut blockers = layout.upgrade_blockers(TARGET, speaks);
+        // Once finalised, only a node that was started with an old binary has to do anything.
+        blockers.retain(|blocker| layout.version() < TARGET || matches!(blocker, UpgradeBlocker::OldBinary { .. }));
         Self { cluster: layout.version(), nodes, blockers }
     }
 
@@ -151,7 +153,10 @@ impl Progress {
 
     fn advice(&self) -> String {
         let state = match (self.cluster < TARGET, self.can_go_back()) {
-            (false, _) => return format!("cluster version {}: finalised; older binaries are refused", self.cluster),
+            (false, _) => {
+                let refused: String = self.blockers.iter().map(|blocker| format!("\n  {blocker}")).collect();
+                return format!("cluster version {}: finalised; older binaries are refused{refused}", self.cluster);
+            }
             (true, true) => "not finalised; each node can go back to the old binary",
             (true, false) => "finalising has begun; nodes with the new data format cannot go back",
         };

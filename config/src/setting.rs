@@ -150,8 +150,8 @@ macro_rules! texts {
 }
 
 texts! {
-    NodeId: "the name of a node: n and a number, in quotes, such as \"n1\"; or a host name that ends in a number, \
-        such as \"quorate-0\"",
+    NodeId: "the name of a node: n and a number, in quotes, such as \"n1\"; or a host name that ends in a hyphen \
+        and a number, such as \"quorate-0\"",
     Zone: "the name of a zone, in quotes, such as \"eu-west-1a\"",
     Address: "a host and a port, in quotes, such as \"127.0.0.1:7400\"",
     ClusterId: "1 to 64 letters, digits, dots, hyphens or underscores, in quotes, such as \"shop-production\"",

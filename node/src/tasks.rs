@@ -337,6 +337,7 @@ mod tests {
         let handoff =
             HandoffOptions { batch_max: 1, backoff_micros_min: 1, backoff_micros_max: 1, age_ms_max: 1, options };
         let tasks = Tasks::new(Timing {
+            end_chains_after: 0,
             compare_every: 1,
             step_every: 1,
             answer_within: 1,

@@ -156,7 +156,10 @@ async fn greet(
         Ok(checked) => checked,
         Err(refusal) => {
             refuse(stream, version, refusal.clone()).await?;
-            return Err(HelloError::Refused(refusal));
+            return Err(match refusal {
+                HelloRefusal::Version { .. } => HelloError::OtherVersion { theirs: version.0 },
+                refusal => HelloError::Refused(refusal),
+            });
         }
     };
     if let Some(from) = from {

@@ -15,6 +15,7 @@ use quorate_node::layout::{Layout, Site};
 use quorate_protocol::{Options, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, HelloReply, answer, discover, receive_hello};
+use quorate_rpc::kv::NotChanged;
 use quorate_rpc::net::{Listener, Network, Stream};
 use quorate_rpc::tls::{Accepted, Tls};
 use tokio::sync::watch;
@@ -32,6 +33,10 @@ const ASK_FOUNDERS_EVERY: Duration = Duration::from_millis(10);
 
 /// How often the log repeats why the node waits.
 const LOG_EVERY: Duration = Duration::from_secs(30);
+
+/// What an operator can do if the members cannot admit a node.
+const NEEDS_MAJORITY: &str =
+    "most members must be up with their data; if that is gone for good, see `quorate node recover`";
 
 /// Callers that are greeted at a time. Further ones wait.
 const CALLERS_MAX: usize = 64;
@@ -98,7 +103,9 @@ impl Bootstrap<'_> {
                 tracing::info!(node = %me, "no other node has a cluster: founding one");
                 return Ok(Ok(*first));
             }
-            Step::Wait { silent, differing } => return Ok(Err(why_not_founded(&silent, &differing, &troubles))),
+            Step::Wait { silent, differing } => {
+                return Ok(Err(why_not_founded(self.first, &silent, &differing, &troubles)));
+            }
         };
         members.extend(seed);
         let (site, mut why) = (&self.first.members()[&me], String::new());
@@ -113,6 +120,9 @@ impl Bootstrap<'_> {
                 }
                 Ok(_) => why = format!("another process was admitted as {me}"),
                 Err(error) if error.is_final() => return Err(error),
+                Err(error @ JoinError::Refused(NotChanged::Disagreed { .. })) => {
+                    why = format!("{}; {NEEDS_MAJORITY}", error.in_full());
+                }
                 Err(error) => why = error.in_full(),
             }
         }
@@ -187,10 +197,15 @@ impl Bootstrap<'_> {
     }
 }
 
-fn why_not_founded(silent: &[NodeId], differing: &[NodeId], troubles: &BTreeMap<NodeId, HelloError>) -> String {
+fn why_not_founded(
+    first: &Layout,
+    silent: &[NodeId],
+    differing: &[NodeId],
+    troubles: &BTreeMap<NodeId, HelloError>,
+) -> String {
     let silent = silent.iter().map(|node| match troubles.get(node) {
         Some(HelloError::Io(error)) if quorate_rpc::net::UnknownHost::is_cause_of(error) => format!("{node}: {error}"),
-        Some(HelloError::Io(_)) | None => format!("{node} does not answer"),
+        Some(HelloError::Io(_)) | None => format!("{node} does not answer at {}", first.members()[node].address),
         Some(trouble) => format!("{node}: {trouble}"),
     });
     let differing = differing.iter().map(|node| format!("{node} has other [cluster] or [[bucket]] sections"));

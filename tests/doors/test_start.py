@@ -75,7 +75,7 @@ def test_an_empty_node_waits_for_a_majority_and_its_lost_directory_never_serves_
             nodes.stop(node)
         (tmp_path / "n1").rename(tmp_path / "lost")
         nodes.start(1, "--auto")
-        waits_because(nodes, 1, "n2 does not answer; n3 does not answer")
+        waits_because(nodes, 1, f"n3 does not answer at {nodes.host(3)}:7400")
         nodes.start(2, "--auto")
         waits_because(nodes, 1, "did not agree")
         nodes.start(3, "--auto")

@@ -42,7 +42,8 @@ pub enum RebuildRefusal {
     /// The cluster version has no generations.
     #[error(
         "{node} is a member and its data directory is empty; a cluster at version {version} cannot rebuild it under \
-         its name: bring its directory back, or let a node with a new id join and run `quorate node replace {node}`"
+         its name: bring its directory back, or let a node with a new id join and run \
+         `quorate node replace {node} --with NEW_NODE`"
     )]
     NotFinalized {
         /// The member.

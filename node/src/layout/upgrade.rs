@@ -13,7 +13,7 @@ use super::{Layout, Membership};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
 pub enum UpgradeBlocker {
     /// A member does not answer.
-    #[error("{node} does not answer: start it, or give it up with `quorate node remove {node} --lost`")]
+    #[error("{node} does not answer: start it, or give it up with `quorate node replace {node} --with NEW_NODE`")]
     Down {
         /// The member.
         node: NodeId,
