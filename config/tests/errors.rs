@@ -129,7 +129,7 @@ fn an_empty_file_lacks_everything_required() {
     q.toml:1:1: the cluster has no nodes
       declare every node of the cluster: [[cluster.node]] with id = "n1", address = "127.0.0.1:7400"
     q.toml:1:1: required key node.id is missing
-      write the name of a node: n and a number, in quotes, such as "n1"
+      write the name of a node: n and a number, in quotes, such as "n1"; or a host name that ends in a hyphen and a number, such as "quorate-0"
     q.toml:1:1: required key node.data_dir is missing
       write a path in quotes, such as "/var/lib/quorate"
     "#);

@@ -79,7 +79,7 @@ async fn an_empty_directory_needs_init_and_a_full_one_refuses_it() {
             fs::create_dir(&empty).expect("made");
         }
         let ran = cluster.refused_start(N1, &["--set", &setting]).await.exits(1);
-        ran.says(path(&empty)).says("holds no data of a node").says("--init").says("leave this node stopped");
+        ran.says(path(&empty)).says("holds no data of a node").says("check its disk and path").says("--auto");
         assert!(!make || fs::read_dir(&empty).expect("readable").next().is_none(), "nothing was made there");
     }
     fs::write(empty.join("notes.txt"), "milk").expect("written");
