@@ -71,6 +71,7 @@ test-doors: binary ## test the Redis door, HTTP and the console with real client
 	$(PYTEST) tests/doors --ignore tests/doors/test_upgrade.py $(ARGS) </dev/null
 
 test-long: binary model ## run what takes hours: all models, SEEDS of each workload, the catalogue, API and install
+	$(CARGO_TEST) --test movement -- --ignored sixty_clusters </dev/null
 	scripts/simulate-workloads "$(BINARY)" $(SEEDS) "$(CARGO_TARGET_DIR)/failure" </dev/null
 	"$(BINARY)" sim --catalogue "$(CARGO_TARGET_DIR)/bug-catalogue.md" --trials 2 --seeds 2000 </dev/null
 	scripts/check-api </dev/null

@@ -115,10 +115,13 @@ fn join_and_leave_move_less_than_one_and_a_half_of_the_ideal() {
     assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
 }
 
-/// Grows 60 clusters with the default settings from 3 nodes to 50.
-fn up_to_50_nodes(zones: u64) -> Movement {
+/// Clusters for each number of zones, in the tests that always run.
+const CLUSTERS: u64 = 4;
+
+/// Grows clusters with the default settings from 3 nodes to 50.
+fn up_to_50_nodes(clusters: u64, zones: u64) -> Movement {
     let mut movement = Movement { zones, ..Movement::default() };
-    for membership in 0..60 {
+    for membership in 0..clusters {
         movement.grow(&(1..=50).map(|number| membership * 1_000 + number).collect::<Vec<_>>(), 256, 3, 3);
     }
     println!("{zones} zones\njoins: {}\nleaves: {}", movement.joins, movement.leaves);
@@ -128,15 +131,23 @@ fn up_to_50_nodes(zones: u64) -> Movement {
 /// From 41 nodes on it once was more: the capacity of all nodes fell by a copy at once.
 #[test]
 fn that_holds_from_3_nodes_to_50_with_the_default_settings() {
-    for movement in [0, 2, 3].map(up_to_50_nodes) {
+    for movement in [0, 2, 3].map(|zones| up_to_50_nodes(CLUSTERS, zones)) {
+        assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
+    }
+}
+
+#[test]
+fn it_holds_with_more_zones_than_copies_too() {
+    for movement in [4, 5].map(|zones| up_to_50_nodes(CLUSTERS, zones)) {
         assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
     }
 }
 
 /// With the usual headroom four of these changes would move more. See decision 5.
 #[test]
-fn it_holds_with_more_zones_than_copies_too() {
-    for movement in [4, 5].map(up_to_50_nodes) {
+#[ignore = "takes minutes; `make test-long` runs it"]
+fn it_holds_in_sixty_clusters_with_any_number_of_zones() {
+    for movement in [0, 2, 3, 4, 5].map(|zones| up_to_50_nodes(60, zones)) {
         assert_eq!((movement.joins.above, movement.leaves.above), (0, 0));
     }
 }
