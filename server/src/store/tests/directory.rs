@@ -31,7 +31,7 @@ fn an_empty_or_missing_directory_needs_init() {
     let place = TestStore::new();
     let refusal = place.refusal();
     assert!(matches!(refusal, OpenError::NoNode { .. }));
-    says(&refusal, &place, &["--init", "leave this node stopped"]);
+    says(&refusal, &place, &["check its disk and path", "--auto", "--init"]);
     assert_eq!(fs::read_dir(place.path()).expect("it is there").count(), 0, "nothing was left behind");
     let missing = place.path().join("some/where");
     let open = |init| Store::open(&missing, &expected(), init, &small());
