@@ -60,8 +60,8 @@ demo: binary ## run a real cluster with a prompt; ARGS='--nodes 5' and the like 
 quick: prepare-lints ## check the uncommitted change, or all since the commit BASE; ARGS choose other tests
 	@scripts/check-change "$(BASE)" $(ARGS) </dev/null
 
-test: test-rust ## run all tests but the upgrade and the long ones
-	@$(MAKE) --no-print-directory test-doors
+test: test-doors ## run all tests but the upgrade and the long ones
+	@$(MAKE) --no-print-directory test-rust
 
 test-rust: prepare ## run the tests that are written in Rust
 	$(CARGO_TEST) --no-fail-fast </dev/null
