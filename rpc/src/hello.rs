@@ -22,10 +22,10 @@
 //!
 //! Magic, version and length have a fixed layout, so that even versions which share nothing else can refuse each other.
 
-use std::io;
-use std::time::Duration;
+mod dial;
 
-use futures::FutureExt;
+use std::io;
+
 use quorate_node::access::UserName;
 use quorate_node::bootstrap::Presence;
 use quorate_node::hello::Unwelcome;
@@ -35,11 +35,10 @@ use quorate_ring::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
 
+pub use self::dial::{DialError, Welcomed, connect, negotiate};
 use crate::codec;
 use crate::login::{Login, LoginRefusal};
-use crate::net::{Network, Stream};
 use crate::proof::{PeerKey, Proof, Side};
 use crate::tls::{HANDSHAKE, HANDSHAKE_FAILURE, TlsTrouble};
 
@@ -321,79 +320,6 @@ impl From<LoginRefusal> for HelloError {
     fn from(refusal: LoginRefusal) -> Self {
         Self::Refused(HelloRefusal::Login(refusal))
     }
-}
-
-impl HelloError {
-    /// The version in which to dial again, if the listener speaks only one below `offered` and not below `oldest`.
-    fn fallback(&self, offered: ProtocolVersion, oldest: ProtocolVersion) -> Option<ProtocolVersion> {
-        let Self::OtherVersion { theirs } = self else { return None };
-        Some(ProtocolVersion(*theirs)).filter(|theirs| (oldest..offered).contains(theirs))
-    }
-}
-
-/// Has `dial` make a connection in the newest version that both sides speak, but in none below `oldest`.
-///
-/// # Errors
-/// That of the last try. `trouble` shows what in it may be a refusal of the version.
-pub async fn negotiate<T, E, F: Future<Output = Result<T, E>>>(
-    oldest: ProtocolVersion,
-    dial: impl Fn(ProtocolVersion) -> F,
-    trouble: fn(&E) -> Option<&HelloError>,
-) -> Result<(T, ProtocolVersion), E> {
-    let mut version = ProtocolVersion::NEWEST;
-    loop {
-        match dial(version).await {
-            Ok(connection) => return Ok((connection, version)),
-            Err(error) => version = trouble(&error).and_then(|it| it.fallback(version, oldest)).ok_or(error)?,
-        }
-    }
-}
-
-/// A connection of a caller that is no node, after its hello.
-pub struct Welcomed {
-    /// The connection.
-    pub stream: Stream,
-    /// Who listens.
-    pub welcome: Welcome,
-    /// What both sides speak on it.
-    pub version: ProtocolVersion,
-}
-
-/// Why a caller has no connection.
-#[derive(Debug, thiserror::Error)]
-pub enum DialError {
-    /// Nothing accepts connections at the address.
-    #[error(transparent)]
-    Connect(io::Error),
-    /// The hello has failed.
-    #[error(transparent)]
-    Hello(#[from] HelloError),
-    /// There was no welcome in time.
-    #[error("no answer in time")]
-    TimedOut,
-}
-
-/// Connects a caller that is no node, in the newest version that both sides speak. Each dial may take `within`, so a
-/// time-out that is enough for a node of this release is enough for an older one.
-///
-/// # Errors
-/// [`DialError`].
-pub async fn connect(
-    network: &dyn Network,
-    address: &str,
-    hello: &Hello,
-    within: Duration,
-) -> Result<Welcomed, DialError> {
-    let dial = |version| async move {
-        let mut stream = network.connect(address).await.map_err(DialError::Connect)?;
-        let welcome = introduce_in(&mut stream, version, hello).await?;
-        Ok((stream, welcome))
-    };
-    let dial = |version| timeout(within, dial(version)).map(|dialled| dialled.unwrap_or(Err(DialError::TimedOut)));
-    let trouble: fn(&DialError) -> Option<&HelloError> =
-        |error| if let DialError::Hello(trouble) = error { Some(trouble) } else { None };
-    let ((stream, welcome), version) = negotiate(ProtocolVersion::OLDEST, dial, trouble).await?;
-    Ok(Welcomed { stream, welcome, version })
 }
 
 /// Introduces a caller that is no node in the newest version, and waits for the welcome.
