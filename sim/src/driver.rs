@@ -517,9 +517,7 @@ impl Node {
             let welcomed = welcomed.unwrap_or(Ok(())).and_then(|()| is_current(&self.layout, from, sender.position));
             match welcomed.and_then(|()| self.accept(env, sender, has_header)) {
                 Ok(()) => self.hear_vouch(env, sender),
-                Err(why) if Unwelcome::QUARANTINING.contains(&why) => {
-                    return self.send(env, message.from, Payload::NotYou { yours: sender.identity });
-                }
+                Err(why) if Unwelcome::QUARANTINING.contains(&why) => return self.quarantine(env, sender.identity),
                 Err(_) => return,
             }
         }

@@ -24,7 +24,7 @@ pub(super) struct Peer {
     pub(super) contact: Contact,
     /// The newest version that its binary speaks, as it has said last.
     pub(super) binary: ProtocolVersion,
-    /// Its last process that has accepted this one.
+    /// Its last process that has accepted this one, unless this one has refused it since.
     pub(super) greeted: Option<RunId>,
 }
 
@@ -51,6 +51,14 @@ impl Node {
             self.send(env, Address::Node(*node), Payload::Vouch);
         }
         Ok(())
+    }
+
+    /// Tells a process that it must serve nothing. It is no peer from now on, also if it has been greeted as one.
+    pub(super) fn quarantine(&mut self, env: &mut Env<'_>, refused: Identity) {
+        if let Some(peer) = self.process.peers.value_mut(&refused.node) {
+            peer.greeted.take_if(|run| *run == refused.run);
+        }
+        self.send(env, Address::Node(refused.node), Payload::NotYou { yours: refused });
     }
 
     /// Writes a run of a peer down. On a full disk it waits in the queue.

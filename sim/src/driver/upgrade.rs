@@ -55,7 +55,7 @@ impl Node {
         serves && self.process.readiness.check((&self.layout, self.id), peers, options).is_ok()
     }
 
-    /// Whether the running process of a member has accepted this process, and this one has heard so.
+    /// Whether the running process of a member and this process accept each other, as far as this one knows.
     pub(crate) fn has_met(&self, peer: &Node) -> bool {
         let is_member = peer.id != self.id && self.layout.others(self.id).contains(&peer.id);
         is_member && peer.state == State::Running && self.process.peers[&peer.id].greeted == Some(peer.identity().run)
