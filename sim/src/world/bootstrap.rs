@@ -77,7 +77,9 @@ impl World {
     pub(super) fn may_lose(&self, node: NodeId) -> bool {
         let layout = self.layout();
         let is_new = |it: &Node| it.state != State::Outside && !it.disk.durable().node.own.vouched;
-        let is_out = |it: &&Node| it.has_lost || is_new(it) || layout.is_refilling(it.id) || layout.is_given_up(it.id);
+        // Until a node has heard that it is refilled, it casts no vote and is not ready.
+        let is_refilling = |it: &Node| layout.is_refilling(it.id) || it.layout().is_refilling(it.id);
+        let is_out = |it: &&Node| it.has_lost || is_new(it) || is_refilling(it) || layout.is_given_up(it.id);
         let counts = |it: &&Node| layout.members().contains_key(&it.id) || self.empty.contains_key(&it.id);
         let members = self.nodes.values().map(Box::as_ref).filter(counts);
         let out = members.filter(is_out).count();
