@@ -239,8 +239,6 @@ struct Process {
     dropping: Vec<StoredPart>,
     /// Who follows keys.
     watched: Watched<Listener>,
-    /// The last change that waited for room on the disk, until it is durable.
-    resumed_at: Option<WriteSeq>,
     /// What peers say of its data directory; nothing while no process runs.
     vouching: Option<Vouching>,
 }

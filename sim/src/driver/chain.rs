@@ -34,14 +34,6 @@ impl Node {
             env.actions.push(Action::Chain(key, Sight::Found(Box::new(chain))));
         }
     }
-
-    /// What waited for room on the disk is durable: states are accepted with it that this node has told nobody of.
-    pub(super) fn vote_late(&mut self, env: &mut Env<'_>) {
-        let accepted = self.disk.durable().records.iter().map(|(key, record)| (*key, record.chain.accepted_at()));
-        for (key, ballot) in accepted.filter(|(_, ballot)| !ballot.is_zero()).collect::<Vec<_>>() {
-            env.actions.push(Action::Chain(key, Sight::Voted(ballot)));
-        }
-    }
 }
 
 /// What the states of a proposer extend, told by what it hears.

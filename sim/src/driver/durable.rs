@@ -8,6 +8,7 @@ use quorate_protocol::notes::Mark;
 use quorate_protocol::replica::Refusal;
 
 use super::{Action, Alarm, Env, Node, say};
+use crate::census::Sight;
 use crate::disk::Change;
 use crate::message::Key;
 
@@ -47,7 +48,11 @@ impl Node {
     pub(super) fn after_sync(&mut self, env: &mut Env<'_>, told: Vec<Waiter>) {
         for (seq, change) in self.disk.take_settled() {
             match change {
-                Change::Record(key, _) => {
+                Change::Record(key, record) => {
+                    // Its own coordinator can find the state chosen before the reply has left, if one ever does.
+                    if record.chain.accepted_at() > record.chain.decided {
+                        env.actions.push(Action::Chain(key, Sight::Voted(record.chain.accepted_at())));
+                    }
                     let key = key.stored();
                     if self.process.records.synced(&key, seq, env.options.core) {
                         self.shows(env, vec![key]);
@@ -57,10 +62,6 @@ impl Node {
                 Change::Hint(target, ..) => self.handle().news[&target].raise(),
                 Change::HintGone(..) | Change::Peer(..) | Change::Purged(_) => {}
             }
-        }
-        // Whichever sync it was, perhaps that of a later write.
-        if self.process.resumed_at.take_if(|at| self.disk.queue().is_durable(*at)).is_some() {
-            self.vote_late(env);
         }
         self.tell(env, told, Ok(()));
     }
@@ -90,7 +91,6 @@ impl Node {
         }
         env.actions.push(Action::Mark(Mark::WritesResumed));
         if self.disk.resume() {
-            self.process.resumed_at = Some(self.disk.queue().last());
             self.schedule_sync(env);
         }
         self.handle().news.values().for_each(Signal::raise);
