@@ -213,7 +213,7 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
             return Taking::Apply(ReplicaRequest::Replicate { strict: None, delta: siblings });
         }
         ReplicaReply::Chain(reply) => reply,
-        ReplicaReply::Stored | ReplicaReply::Refused(_) => return Taking::LeftOut,
+        ReplicaReply::Stored | ReplicaReply::Refused(_) | ReplicaReply::Undecided { .. } => return Taking::LeftOut,
     };
     let ChainReply::View(view) = *reply else { return Taking::LeftOut };
     let is_chosen = view.accepted == view.decided || options.has(Defect::UndecidedCopied);

@@ -3,6 +3,7 @@
 //! **Promise checked.** A read that asks Y replicas, begun after a write was acknowledged by X of the N, shows that
 //! write, or one that replaced it, or both as siblings, whenever X + Y > N. And among levels that promise monotonic
 //! reads across clients, a read begun after another returned shows all that the other showed, or what replaced it.
+//! Such a read also shows every linearizable write that was acknowledged before it, and none that one has replaced.
 //!
 //! **Rules.** Upon the end of a write acknowledged by X: later reads that meet X *owe* it. Upon the end of a monotonic
 //! read: later monotonic reads owe every value that it showed. What a write covered (directly or through others) is
@@ -23,7 +24,7 @@
 //! **Without `covers`** a read misses a write only if all that it shows, and every delete, returned before that write
 //! was called.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::by_key::ByKey;
 use crate::finding::{Allowances, Judgement, Violation, op};
@@ -37,6 +38,8 @@ pub struct Promise {
     pub copies: u32,
     /// For reads: whether they are monotonic across clients, among those that say so.
     pub monotonic: bool,
+    /// For writes: whether consensus chose it. Monotonic reads owe it, and it replaces all earlier such writes.
+    pub chosen: bool,
 }
 
 /// Judges every read against the writes and reads that it had to meet. `replicas` is N (at most 62); `promise` says
@@ -62,9 +65,10 @@ pub fn check(
 
 const COPIES_MAX: u32 = 62;
 
-/// A set of debts: bit `i` is owed by reads that meet any `i + 1` copies, the last bit by monotonic reads.
+/// A set of debts: bit `i` is owed by reads that meet any `i + 1` copies, the last two by monotonic reads.
 type Debts = u64;
 
+const CHOSEN: Debts = 1 << 62;
 const MONOTONIC: Debts = 1 << 63;
 
 fn owed_by_copies(copies: u32) -> Debts {
@@ -75,7 +79,7 @@ fn owed_by_copies(copies: u32) -> Debts {
 /// The debts that a read must pay.
 fn debts(promise: Promise, replicas: u32) -> Debts {
     let met = if promise.copies == 0 { 0 } else { 1 << replicas.saturating_sub(promise.copies) };
-    met | if promise.monotonic { MONOTONIC } else { 0 }
+    met | if promise.monotonic { MONOTONIC | CHOSEN } else { 0 }
 }
 
 /// Something became owed: a write was acknowledged, or a read showed values.
@@ -105,19 +109,30 @@ struct Sweep<'a> {
     dues: Vec<Due>,
     /// Values with a debt that was not replaced; numbers are in order of call.
     open: BTreeSet<u32>,
+    /// Chosen writes that no other is known to have replaced, in order of acknowledgement.
+    chosen: VecDeque<u32>,
 }
 
 impl<'a> Sweep<'a> {
     fn new(history: &'a History, lineage: &'a Lineage, allow: &'a Allowances<'a>) -> Self {
         let dues = vec![Due::default(); lineage.writes.len()];
-        Sweep { history, lineage, allow, walker: Walker::new(lineage), dues, open: BTreeSet::new() }
+        Sweep {
+            history,
+            lineage,
+            allow,
+            walker: Walker::new(lineage),
+            dues,
+            open: BTreeSet::new(),
+            chosen: VecDeque::new(),
+        }
     }
 
     fn run(mut self, replicas: u32, promise: &dyn Fn(usize) -> Promise, judgement: &mut Judgement) {
         let lineage = self.lineage;
         let mut causes: Vec<(Nanos, Cause)> = Vec::new();
         for node in lineage.nodes().filter(|node| lineage.node(*node).acked) {
-            let debts = owed_by_copies(promise(lineage.node(node).op).copies);
+            let Promise { copies, chosen, .. } = promise(lineage.node(node).op);
+            let debts = owed_by_copies(copies) | if chosen { CHOSEN } else { 0 };
             causes.push((lineage.node(node).end, Cause::Acknowledged { node, debts }));
         }
         for (number, read) in lineage.reads.iter().enumerate() {
@@ -162,6 +177,23 @@ impl<'a> Sweep<'a> {
         due.owed |= debts;
         self.keep(node);
         self.replace_below(node, debts, shown);
+        if debts & CHOSEN != 0 {
+            self.replace_chosen_before(node);
+        }
+    }
+
+    /// A chosen write replaces those that were acknowledged before its call, also if it does not say so.
+    fn replace_chosen_before(&mut self, node: u32) {
+        while let Some(&earlier) = self.chosen.front()
+            && self.lineage.node(earlier).end < self.lineage.node(node).call
+        {
+            self.chosen.pop_front();
+            let due = &mut self.dues[earlier as usize];
+            due.replaced |= CHOSEN;
+            due.covered.get_or_insert(node);
+            self.keep(earlier);
+        }
+        self.chosen.push_back(node);
     }
 
     /// Keeps or drops a write among the open ones.

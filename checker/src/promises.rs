@@ -18,9 +18,8 @@
 //! **Rules**
 //!
 //! - *Upon a level that is not ours*: it promises nothing here.
-//! - *Upon `linearizable`*: its reads meet what `quorum` and `all` acknowledged. What is owed to its writes is judged
-//!   as linearizability; eventual reads may lag behind them, also those at `quorum`, for replicas learn afterwards what
-//!   was chosen.
+//! - *Upon `linearizable`*: its reads meet what `quorum` and `all` acknowledged. Reads at `quorum` and `all` meet its
+//!   writes, unless the cluster was of version 18. Other reads may lag: replicas learn afterwards what was chosen.
 //! - *Upon `rXwY` without knowing N*: neither does that. `one`, `quorum` and `all` promise the same for every N from 3
 //!   on.
 //! - *Upon `any`*: a hint counts as a copy, and answers no read.
@@ -57,6 +56,8 @@ pub struct Facts {
     pub repeated: Option<BTreeSet<usize>>,
     /// Keys whose writes below `quorum` are acknowledged before they are synced.
     pub unsynced: BTreeSet<String>,
+    /// The lowest cluster version during the history; the newest if nobody says it.
+    pub cluster_version: Option<u64>,
     /// What the recorder found broken that no history shows, each in a word.
     pub beyond: Vec<String>,
     /// Versions that no operation of the history became. No header has them.
@@ -73,6 +74,7 @@ impl Default for Facts {
             disks_lost: 1,
             repeated: None,
             unsynced: BTreeSet::new(),
+            cluster_version: None,
             beyond: Vec::new(),
             sightings: Vec::new(),
         }
@@ -96,6 +98,7 @@ impl Facts {
             disks_lost: number("disks_lost").map_or(1, |disks| u32::try_from(disks).unwrap_or(u32::MAX)),
             repeated: positions("repeated"),
             unsynced: texts("unsynced").collect(),
+            cluster_version: number("cluster_version"),
             beyond: texts("beyond").collect(),
             sightings: Vec::new(),
         }
@@ -114,6 +117,7 @@ impl Facts {
             ("disks_lost", Some(self.disks_lost.into())),
             ("repeated", self.repeated.as_ref().map(|repeated| repeated.iter().copied().collect())),
             ("unsynced", texts(&mut self.unsynced.iter())),
+            ("cluster_version", self.cluster_version.map(Value::from)),
             ("beyond", texts(&mut self.beyond.iter())),
         ];
         members.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
@@ -133,14 +137,22 @@ impl Facts {
         judge(&Allowances { vanished: &vanished, repeated: &repeated })
     }
 
-    /// What eventual operations and linearizable reads owe each other by their levels.
+    /// Whether reads at `quorum` and `all` must see linearizable writes.
+    pub fn strict_reads_see_chosen(&self) -> bool {
+        self.cluster_version.is_none_or(|version| version >= 19)
+    }
+
+    /// What eventual and linearizable operations owe each other by their levels.
     fn promise(&self, history: &History, operation: &Operation) -> overlap::Promise {
         let reads = Access::of(operation) == Access::Read;
         match Promise::of(history, operation) {
-            Promise::Linearizable if !reads => overlap::Promise::default(),
+            Promise::Linearizable if !reads => {
+                overlap::Promise { chosen: self.strict_reads_see_chosen(), ..overlap::Promise::default() }
+            }
             promise => overlap::Promise {
                 copies: self.copies(history, operation),
                 monotonic: reads && promise == Promise::Strict,
+                chosen: false,
             },
         }
     }

@@ -107,7 +107,8 @@ fn findings(history: &History) -> Vec<Violation> {
     let promise = |_: usize, operation: &Operation| {
         let one = operation.level.is_some_and(|level| history.names.word_text(level).starts_with("one"));
         let reads = matches!(operation.action, Action::Read { .. });
-        Promise { copies: if one { 1 } else { 2 }, monotonic: reads && !one }
+        let chosen = !reads && operation.level.is_some_and(|level| history.names.word_text(level) == "linearizable");
+        Promise { copies: if one { 1 } else { 2 }, monotonic: reads && !one, chosen }
     };
     let allow = Allowances::NONE;
     let judgements = [

@@ -145,7 +145,7 @@ impl Commit {
         self
     }
 
-    /// Waits for one round more, until the keys have the outcome. Linearizable operations see a transaction in any
+    /// Waits for one round more, until the keys have the outcome. Reads from `quorum` up see a transaction in any
     /// case. This is for those who go on at a lower level.
     pub fn until_written(mut self) -> Self {
         self.until_written = true;

@@ -83,7 +83,7 @@ impl Log {
         Self { bucket, name }
     }
 
-    /// The level at which its end is read, instead of `linearizable`. The log may seem shorter then, but never another.
+    /// The level at which its end is read, instead of `linearizable`. Below `quorum` the log may seem shorter.
     pub fn level(mut self, level: Level) -> Self {
         self.bucket.settings.level = Some(level);
         self

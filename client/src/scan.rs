@@ -61,8 +61,8 @@ impl Scan<Read> {
         Self::new(bucket, true, Read::scanned)
     }
 
-    /// Finishes what is undecided. At `quorum` or `all` it then finds every linearizable write that was acknowledged
-    /// before, which such a read may miss for a moment. That costs far less than a scan at `linearizable`.
+    /// Reads undecided keys at `linearizable`, and repairs no others. At `quorum` or `all` it then finds every
+    /// acknowledged linearizable write, also in a cluster of version 18. That costs far less than `linearizable`.
     pub fn finishing(mut self) -> Self {
         self.finishes = true;
         self

@@ -202,6 +202,7 @@ mod tests {
         let (mut comparison, _) = Comparison::begin(scope, Options::default());
         assert!(comparison.needs_purged());
         let at = |since| PartitionRecord {
+            version: quorate_protocol::ProtocolVersion::NEWEST,
             epoch: RingEpoch(since),
             since: RingEpoch(since),
             role: Role::Home,

@@ -23,9 +23,11 @@
 //! - *Upon other homes for a key*: go on with them. A write that was replaced meanwhile is not sent to them.
 //! - *Upon a read that needs a round*: propose a change that does nothing. If the session has seen more than the state
 //!   that comes of it, try again a few times: a write at a weaker level may be on its way.
+//! - *Upon an undecided reply to a strict read or command*: read the key at `linearizable` for it (`resolve`).
 
 mod effects;
 mod plan;
+mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +36,7 @@ use quorate_protocol::chain::operation::{Answer, Decision, Done, NotDone, Operat
 use quorate_protocol::chain::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::chain::read::{ChainRead, Found};
 use quorate_protocol::eventual::read::{Read, ReadAnswer, ReadFailure};
+use quorate_protocol::eventual::undecided::UndecidedReplies;
 use quorate_protocol::eventual::write::{Write, WriteFailure, WriteFailureCause, Written};
 use quorate_protocol::machine::{Effect, Input, Moved, Outbox, Timer};
 use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
@@ -44,6 +47,7 @@ use quorate_ring::{NodeId, PreferenceList};
 
 use self::effects::{Ready, ask, down};
 use self::plan::{Plan, plan};
+use self::resolve::{Reader, Resolved};
 use crate::driver::{Driver, Kind, Location, Task};
 use crate::memory::Held;
 use crate::replica::Served;
@@ -70,6 +74,7 @@ pub struct Coordinator<K, C, W> {
     prepared: BTreeMap<K, PreparedBallot>,
     last: u64,
     out: Outboxes,
+    resolved: Resolved,
 }
 
 /// One for each kind of machine. They are empty between two steps, so all operations share them.
@@ -93,8 +98,8 @@ impl Outboxes {
 
 impl<K, C, W> Default for Coordinator<K, C, W> {
     fn default() -> Self {
-        let (operations, proposers, prepared, out) = Default::default();
-        Self { operations, proposers, prepared, last: 0, out }
+        let (operations, proposers, prepared, out, resolved) = Default::default();
+        Self { operations, proposers, prepared, last: 0, out, resolved }
     }
 }
 
@@ -103,6 +108,7 @@ impl<K, C, W> Default for Coordinator<K, C, W> {
 struct Operation<K, C, W> {
     task: Task<K, W>,
     machine: Machine<C>,
+    undecided: UndecidedReplies,
     /// It continues after its answer.
     is_behind: bool,
 }
@@ -145,7 +151,7 @@ enum Asker<C> {
 /// A linearizable read.
 #[derive(Debug)]
 struct Look<C> {
-    caller: C,
+    reader: Reader<C>,
     /// What the session has seen.
     seen: Context,
     began: Tick,
@@ -157,11 +163,23 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     pub fn begin<D: Driver<K, C, Watch = W>>(
         &mut self,
         driver: &mut D,
-        mut request: Request<K>,
+        request: Request<K>,
         caller: C,
         was_forwarded: bool,
     ) {
         self.out.clear();
+        self.dispatch(driver, request, caller, was_forwarded);
+        self.resume(driver);
+    }
+
+    /// Gives a request to the machine that serves it.
+    fn dispatch<D: Driver<K, C, Watch = W>>(
+        &mut self,
+        driver: &mut D,
+        mut request: Request<K>,
+        caller: C,
+        was_forwarded: bool,
+    ) {
         if let What::Read { seen } = &mut request.what
             && !seen.is_empty()
         {
@@ -186,7 +204,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             if let What::Write { begin_by, .. } | What::Edit { begin_by, .. } = &what { *begin_by } else { None };
         let machine = match (plan, what) {
             (Plan::Look(plan), What::Read { seen }) => {
-                let look = Look { caller, seen, began: now, rounds: 0 };
+                let look = Look { reader: Reader::Caller(caller), seen, began: now, rounds: 0 };
                 Machine::Look(Box::new(ChainRead::new(plan, now)), Some(look))
             }
             (Plan::Read(plan), _) => Machine::Read(Box::new(Read::new(plan, now)), Some(caller)),
@@ -202,6 +220,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         if let Some(mut operation) = self.operations.remove(&number) {
             operation.step(driver, input, &mut self.out);
             self.run(driver, operation);
+            self.resume(driver);
         }
     }
 
@@ -213,9 +232,11 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         self.out.clear();
         let mut moved = Vec::new();
         for (number, operation) in &mut self.operations {
-            let task = &mut operation.task;
+            let (is_read, task) = (operation.is_read_under_way(), &mut operation.task);
             let before = std::mem::replace(&mut task.place, driver.place(&task.key));
-            if task.place.partition.since > before.partition.epoch {
+            // Replies from before the upgrade was finalised do not say what is undecided. Reads count on that now.
+            let is_outdated = is_read && task.place.partition.version > before.partition.version;
+            if task.place.partition.since > before.partition.epoch || is_outdated {
                 moved.push(*number);
             }
         }
@@ -228,6 +249,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                 self.run(driver, operation);
             }
         }
+        self.resume(driver);
     }
 
     /// Lets a read begin again, under another number: nothing that is still on its way counts for it.
@@ -244,8 +266,8 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             (Machine::Read(_, caller), Ok(Plan::Read(plan))) => Machine::Read(Box::new(Read::new(plan, now)), caller),
             (Machine::Look(_, look), Ok(Plan::Look(plan))) => Machine::Look(Box::new(ChainRead::new(plan, now)), look),
             (Machine::Read(_, caller), Err(failure)) => return reply(driver, caller, Err(failure)),
-            (Machine::Look(_, look), Err(failure)) => {
-                return reply(driver, look.map(|look| look.caller), Err(failure));
+            (Machine::Look(_, Some(look)), Err(failure)) => {
+                return look.reader.tell(driver, &mut self.resolved, Err(failure));
             }
             _ => unreachable!("a read is planned as what it was"),
         };
@@ -295,7 +317,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             held: Held::default(),
             watch: W::default(),
         };
-        let mut operation = Box::new(Operation { task, machine, is_behind: false });
+        let mut operation = Operation::new(task, machine);
         operation.step(driver, Input::Start, &mut self.out);
         self.run(driver, operation);
     }
@@ -309,6 +331,8 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                 operation.step(driver, ready.remove(0), &mut self.out);
             } else if operation.is_done() {
                 return self.end(driver, *operation);
+            } else if operation.undecided.begins_read() {
+                self.resolve(driver, &operation.task);
             } else if operation.has_answered()
                 && !std::mem::replace(&mut operation.is_behind, true)
                 && !operation.task.held.goes_on(driver.memory())
@@ -329,13 +353,14 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         operation: &mut Operation<K, C, W>,
         ready: &mut Ready,
     ) {
-        let Operation { task, machine, .. } = operation;
+        let Operation { task, machine, undecided, .. } = operation;
         match machine {
             Machine::Read(_, caller) => {
                 while let Some(effect) = next(driver, &mut self.out.read) {
                     if let Some(answer) = ask(driver, task, ready, None, effect) {
                         driver.answers(task);
-                        reply(driver, caller.take(), answer.map(Good::Read).map_err(read_failed));
+                        let answer = answer.map_err(|failure| undecided.explain(read_failed(failure)));
+                        reply(driver, caller.take(), answer.map(Good::Read));
                     }
                 }
             }
@@ -343,9 +368,8 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                 while let Some(effect) = next(driver, &mut self.out.write) {
                     if let Some(answer) = ask(driver, task, ready, None, effect) {
                         driver.answers(task);
-                        let answer =
-                            answer.map(Good::Written).map_err(|failure| write_failed(driver, &task.key, failure));
-                        reply(driver, caller.take(), answer);
+                        let answer = answer.map_err(|it| undecided.explain(write_failed(driver, &task.key, it)));
+                        reply(driver, caller.take(), answer.map(Good::Written));
                     }
                 }
             }
@@ -360,9 +384,9 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                         }
                         (Some(Ok(Found::State { state, receipt })), Some(looking)) => {
                             driver.answers(task);
-                            driver.answer(looking.caller, Ok(Good::State { state, receipt }));
+                            looking.reader.tell(driver, &mut self.resolved, Ok(Good::State { state, receipt }));
                         }
-                        (Some(Err(failure)), Some(looking)) => driver.answer(looking.caller, Err(read_failed(failure))),
+                        (Some(Err(why)), Some(it)) => it.reader.tell(driver, &mut self.resolved, Err(read_failed(why))),
                     }
                 }
             }
@@ -379,7 +403,9 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                         spread.answers(&done.state.siblings);
                     }
                     driver.decides(task, ticket, &answer);
-                    if let Some(look) = askers.remove(&ticket).and_then(|asker| decided(driver, asker, answer)) {
+                    let Some(asker) = askers.remove(&ticket) else { continue };
+                    let answer = answer.map(|done| asker.shown(done, proposer));
+                    if let Some(look) = self.decided(driver, asker, answer) {
                         let (ticket, asker) = (Ticket(self.number()), Asker::Look(Box::new(look)));
                         let at_work = (&mut **proposer, &mut self.out.propose, &mut *askers);
                         submit(driver, task, at_work, ticket, asker, identity(task.deadline));
@@ -397,12 +423,12 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
 
     /// Changes a key by consensus.
     fn propose<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, key: &K, asker: Asker<C>, wish: Wish) {
-        let Some(mut operation) = self.proposer_of(driver, key) else { return overloaded(driver, asker, &wish) };
+        let Some(mut operation) = self.proposer_of(driver, key) else { return self.overloaded(driver, asker, &wish) };
         let ticket = Ticket(self.number());
         if let Machine::Propose(proposer, askers, _) = &mut operation.machine {
             // Those that fill the queue may wait for the very end of a transaction.
             if askers.len() >= WAITING_MAX * (1 + usize::from(wish.change.ends_transaction())) {
-                overloaded(driver, asker, &wish);
+                self.overloaded(driver, asker, &wish);
             } else {
                 submit(driver, &mut operation.task, (proposer, &mut self.out.propose, askers), ticket, asker, wish);
             }
@@ -443,7 +469,55 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         driver.begins(&mut task, &proposer, prepared);
         self.proposers.insert(key.clone(), task.number);
         let machine = Machine::Propose(Box::new(proposer), BTreeMap::new(), spread);
-        Some(Box::new(Operation { task, machine, is_behind: false }))
+        Some(Operation::new(task, machine))
+    }
+
+    /// Refuses a wish that no proposer has room for.
+    fn overloaded(&mut self, driver: &mut impl Driver<K, C>, asker: Asker<C>, wish: &Wish) {
+        let outcome = if wish.tainted && wish.op.is_some() { Outcome::Unknown } else { Outcome::NotApplied };
+        self.decided(driver, asker, Err(NotDone { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
+    }
+
+    /// Tells whoever waited for a proposer. A read that the state does not satisfy is returned, for another round.
+    fn decided(
+        &mut self,
+        driver: &mut impl Driver<K, C>,
+        asker: Asker<C>,
+        answer: Result<Done, NotDone>,
+    ) -> Option<Look<C>> {
+        let answer = answer.map_err(|NotDone { reason, outcome, replicas }| Failure { reason, outcome, replicas });
+        match asker {
+            Asker::Change(caller) => driver.answer(caller, answer.map(|done| Good::Decided(Box::new(done)))),
+            Asker::Look(look) => match answer {
+                Ok(Done { state, receipt, .. }) => {
+                    let is_behind = !state.siblings.context().includes(&look.seen)
+                        && !driver.options().has(Defect::SessionNotAwaited);
+                    if is_behind && look.rounds + 1 < ROUNDS_MAX {
+                        return Some(Look { rounds: look.rounds + 1, ..*look });
+                    }
+                    let micros = driver.now().since(look.began);
+                    look.reader.tell(
+                        driver,
+                        &mut self.resolved,
+                        if is_behind {
+                            Err(Failure {
+                                reason: Reason::Behind,
+                                outcome: Outcome::NotApplied,
+                                replicas: receipt.replicas,
+                            })
+                        } else {
+                            Ok(Good::State { state, receipt: Receipt { micros, ..receipt } })
+                        },
+                    );
+                }
+                Err(failure) => look.reader.tell(
+                    driver,
+                    &mut self.resolved,
+                    Err(Failure { outcome: Outcome::NotApplied, ..failure }),
+                ),
+            },
+        }
+        None
     }
 
     fn end<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, operation: Operation<K, C, W>) {
@@ -465,6 +539,10 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
 }
 
 impl<K, C, W> Operation<K, C, W> {
+    fn new(task: Task<K, W>, machine: Machine<C>) -> Box<Self> {
+        Box::new(Self { task, machine, undecided: UndecidedReplies::default(), is_behind: false })
+    }
+
     fn is_read_under_way(&self) -> bool {
         matches!(self.machine, Machine::Read(_, Some(_)) | Machine::Look(_, Some(_)))
     }
@@ -496,8 +574,19 @@ impl<K, C, W> Operation<K, C, W> {
             task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.place.homes.len()));
         }
         driver.hears(task, if let Machine::Propose(proposer, ..) = machine { Some(proposer) } else { None }, &input);
+        self.feed(driver, input, out);
+    }
+
+    /// Gives its machine an input that is accounted for.
+    fn feed<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, input: Input, out: &mut Outboxes) {
+        let needs_chosen = match &self.machine {
+            Machine::Read(read, _) => read.needs_chosen(),
+            Machine::Write(write, _) => write.needs_chosen(),
+            Machine::Look(..) | Machine::Propose(..) => false,
+        };
+        let Some(input) = self.undecided.filter(input, needs_chosen) else { return };
         let now = driver.now();
-        match machine {
+        match &mut self.machine {
             Machine::Read(read, _) => read.step(now, input, &mut out.read),
             Machine::Write(write, _) => write.step(now, input, &mut out.write),
             Machine::Look(look, _) => look.step(now, input, &mut out.look),
@@ -596,12 +685,6 @@ pub fn unanswered(
     Failure { reason, outcome, replicas: replicas.collect() }
 }
 
-/// Refuses a wish that no proposer has room for.
-fn overloaded<K, C, D: Driver<K, C>>(driver: &mut D, asker: Asker<C>, wish: &Wish) {
-    let outcome = if wish.tainted && wish.op.is_some() { Outcome::Unknown } else { Outcome::NotApplied };
-    decided(driver, asker, Err(NotDone { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
-}
-
 /// Takes in what is there, and changes nothing else.
 fn identity(deadline: Tick) -> Wish {
     nameless(chain::Change::Identity, deadline)
@@ -640,38 +723,6 @@ fn reply<K, C, D: Driver<K, C>>(driver: &mut D, caller: Option<C>, answer: Resul
     if let Some(caller) = caller {
         driver.answer(caller, answer);
     }
-}
-
-/// Tells whoever waited for a proposer. A read that the state does not satisfy is returned, for another round.
-fn decided<K, C, D: Driver<K, C>>(driver: &mut D, asker: Asker<C>, answer: Result<Done, NotDone>) -> Option<Look<C>> {
-    let answer = answer.map_err(|NotDone { reason, outcome, replicas }| Failure { reason, outcome, replicas });
-    match asker {
-        Asker::Change(caller) => driver.answer(caller, answer.map(|done| Good::Decided(Box::new(done)))),
-        Asker::Look(look) => match answer {
-            Ok(Done { state, receipt, .. }) => {
-                let is_behind =
-                    !state.siblings.context().includes(&look.seen) && !driver.options().has(Defect::SessionNotAwaited);
-                if is_behind && look.rounds + 1 < ROUNDS_MAX {
-                    return Some(Look { rounds: look.rounds + 1, ..*look });
-                }
-                let micros = driver.now().since(look.began);
-                driver.answer(
-                    look.caller,
-                    if is_behind {
-                        Err(Failure {
-                            reason: Reason::Behind,
-                            outcome: Outcome::NotApplied,
-                            replicas: receipt.replicas,
-                        })
-                    } else {
-                        Ok(Good::State { state, receipt: Receipt { micros, ..receipt } })
-                    },
-                );
-            }
-            Err(failure) => driver.answer(look.caller, Err(Failure { outcome: Outcome::NotApplied, ..failure })),
-        },
-    }
-    None
 }
 
 fn read_failed(ReadFailure { reason, replicas }: ReadFailure) -> Failure {

@@ -36,11 +36,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::layout::{Buckets, Group, Layout, Membership, Placed};
 use crate::purged::Purged;
 use quorate_anti_entropy::Hint;
-use quorate_protocol::Options;
 use quorate_protocol::chain::{Ballot, Past};
 use quorate_protocol::defect::Defect;
 use quorate_protocol::record::{PartitionRecord, Role, WriteMode};
 use quorate_protocol::tally::Needed;
+use quorate_protocol::{Options, ProtocolVersion};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
 /// What a node is to a partition.
@@ -61,13 +61,13 @@ pub fn role(placed: &Placed, node: NodeId) -> Role {
 /// drop. The process before it may have promised up to `promise_floor`, for any key.
 #[must_use]
 pub fn partition_record(
-    (placed, epoch): (&Placed, RingEpoch),
+    (placed, epoch, version): (&Placed, RingEpoch, ProtocolVersion),
     (node, promise_floor): (NodeId, Ballot),
     write_mode: WriteMode,
     is_dropping: bool,
 ) -> PartitionRecord {
     let role = if is_dropping { Role::Stranger } else { role(placed, node) };
-    PartitionRecord { epoch, since: placed.since.min(epoch), role, write_mode, past: Past::of(promise_floor) }
+    PartitionRecord { epoch, since: placed.since.min(epoch), role, write_mode, past: Past::of(promise_floor), version }
 }
 
 /// Whether a node is to take what another one holds of a partition. Nobody takes from a new home while the move

@@ -404,7 +404,7 @@ fn stored_waits(is_strict: bool, syncs_weak: bool, options: Options) -> bool {
 /// Whether a reply says something that must be durable.
 fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Terms) -> bool {
     let says_so = match reply {
-        ReplicaReply::State { .. } => true,
+        ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } => true,
         ReplicaReply::Stored => {
             let is_strict = matches!(request, ReplicaRequest::Replicate { strict: Some(_), .. });
             return stored_waits(is_strict || terms.is_hint, terms.syncs_weak, terms.options);

@@ -2,8 +2,8 @@
 //!
 //! **Promise.** A state that was accepted somewhere and is not known to be chosen does not stay so for long, whoever
 //! proposed it: it becomes chosen, or is replaced by what was. Nothing depends on this for its correctness; without it,
-//! the first linearizable operation on the key would have to do it, perhaps months later, and until then eventual reads
-//! would not see the write.
+//! the first linearizable operation on the key would have to do it, perhaps months later, and until then reads below
+//! `quorum` would not see the write.
 //!
 //! **Rules.**
 //! - *Upon accepting a state*: note the key. *Upon learning that it is chosen, or dropping its record*: forget it.

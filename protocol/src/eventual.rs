@@ -4,6 +4,7 @@
 //! - [`read`]: ask, merge, answer, and repair stale replicas, before the answer at strict levels and after it
 //!   otherwise;
 //! - [`repair`]: who is stale and what to send, as a value;
+//! - [`undecided`]: how strict levels see what Paxos has chosen;
 //! - [`route`]: who coordinates a write;
 //! - [`report`]: what became of every home replica, for receipts and failures.
 //!
@@ -13,6 +14,7 @@ pub mod read;
 pub mod repair;
 pub mod report;
 pub mod route;
+pub mod undecided;
 pub mod write;
 
 #[cfg(test)]

@@ -118,9 +118,9 @@ impl Level {
                  a write survives only as long as that one replica until it has spread"
             ),
             Self::Quorum => format!(
-                "{majority} of {replicas} home replicas answer: a read sees every acknowledged quorum write, or what \
-                 replaced it, and repairs before it answers, so reads never go backwards; concurrent writes are kept \
-                 as siblings"
+                "{majority} of {replicas} home replicas answer: a read sees every write acknowledged at quorum or \
+                 above, or what replaced it, and repairs before it answers, so reads never go backwards; concurrent \
+                 writes are kept as siblings"
             ),
             Self::All => format!(
                 "all {replicas} home replicas answer: as quorum, and every replica holds the write when it is \

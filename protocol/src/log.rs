@@ -230,7 +230,7 @@ pub enum Unreadable {
     },
 }
 
-/// Reads from a position on. `get` gives the values of a key. Below `linearizable` the log may seem shorter than it is.
+/// Reads from a position on. `get` gives the values of a key. Below `quorum` the log may seem shorter than it is.
 ///
 /// # Errors
 /// Outer: `get` has failed.

@@ -177,6 +177,7 @@ impl fmt::Display for Input {
             Self::Minted(minted) => write!(f, "minted {}", minted.dot),
             Self::MintRefused(_) => f.write_str("mint refused"),
             Self::Reply { from, reply } => match reply {
+                ReplicaReply::Undecided { siblings } => write!(f, "<- {from} Undecided {}", siblings.context()),
                 ReplicaReply::State { siblings } => write!(f, "<- {from} State {}", siblings.context()),
                 ReplicaReply::Stored => write!(f, "<- {from} Stored"),
                 ReplicaReply::Chain(reply) => write!(f, "<- {from} {reply}"),

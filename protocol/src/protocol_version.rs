@@ -25,7 +25,8 @@ pub struct ProtocolVersion(pub u16);
 impl ProtocolVersion {
     /// That of release 0.1.0, with data format 12.
     pub const V18: Self = Self(18);
-    /// Adds the cluster version, discovery, rebuilding a node under its name, and the notice that a node stops.
+    /// Adds the cluster version, discovery, rebuilding a node under its name, the notice that a node stops, and the
+    /// reply that makes strict reads see linearizable writes.
     pub const V19: Self = Self(19);
 
     /// The oldest that this binary speaks. Clients of it are served for good.

@@ -15,6 +15,7 @@ use crate::defect::Defect;
 use crate::hlc::AHEAD_MS_MAX;
 use crate::ids::KeyEpoch;
 use crate::options::Options;
+use crate::protocol_version::ProtocolVersion;
 use crate::siblings::Siblings;
 
 /// The last dot this node gave out for a key.
@@ -66,6 +67,16 @@ impl KeyRecord {
     #[must_use]
     pub fn is_unfinished(&self) -> bool {
         self.chain.accepted_at() > self.chain.decided || self.has_open_votes()
+    }
+
+    /// Whether the eventual view may lack a linearizable write that was acknowledged: the accepted state has more and
+    /// may be chosen, or a transaction that is to change the key may be committed.
+    #[must_use]
+    pub fn may_hide_write(&self, options: Options) -> bool {
+        let Some(Accepted { ballot, state }) = self.chain.accepted.as_deref() else { return false };
+        let is_ahead = *ballot > self.chain.decided && !self.eventual.known().includes(state.siblings.known());
+        (is_ahead && !options.has(Defect::QuorumMissesChosen))
+            || (state.votes.has_writer() && !options.has(Defect::QuorumMissesCommit))
     }
 
     /// Whether the key is held, or is deleted and keeps its record only for votes.
@@ -134,6 +145,8 @@ pub struct PartitionRecord {
     pub write_mode: WriteMode,
     /// What the replica may have done in chains without a record of it.
     pub past: Past,
+    /// The cluster version at that epoch.
+    pub version: ProtocolVersion,
 }
 
 /// Which writes a bucket takes. Fixed for the life of a bucket: eventual writes that were there before could come back

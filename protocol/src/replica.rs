@@ -10,7 +10,8 @@
 //! - *Upon any request while not on the key's preference list*: refuse; such a copy does not count.
 //! - *Upon `Replicate`*: merge the delta, acknowledge. Storing the same delta again changes nothing and is acknowledged
 //!   again.
-//! - *Upon `Read`*: answer with the whole sibling set.
+//! - *Upon `Read`*: answer with the whole sibling set. Tell a strict read if that may lack a linearizable write
+//!   ([`crate::eventual::undecided`]).
 //! - *Upon `Replicate` in a bucket of linearizable writes only*: refuse versions that no chain made; repair of chain
 //!   versions passes.
 //! - *Upon a message about the chain*: see [`crate::chain`].
@@ -44,6 +45,7 @@ use crate::limits::CONTEXT_LEN_MAX;
 use crate::machine::MintRefusal;
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
+use crate::protocol_version::ProtocolVersion;
 use crate::record::{KeyRecord, OwnDots, PartitionRecord, Role, WriteMode};
 use crate::siblings::{Body, Siblings, Writer};
 
@@ -144,6 +146,11 @@ pub enum ReplicaReply {
     Chain(Box<ChainReply>),
     /// Nothing was done.
     Refused(Refusal),
+    /// To a strict `Read`, from cluster version 19 on: the sibling set, which may lack a linearizable write.
+    Undecided {
+        /// As in `State`.
+        siblings: Siblings,
+    },
 }
 
 /// What a replica knows of a key that another one holds as deleted.
@@ -216,7 +223,7 @@ impl ReplicaReply {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::State { siblings } => siblings.bytes(),
+            Self::State { siblings } | Self::Undecided { siblings } => siblings.bytes(),
             Self::Chain(reply) => reply.bytes(),
             Self::Stored | Self::Refused(_) => 0,
         }
@@ -236,6 +243,11 @@ pub fn apply(
         return ReplicaReply::Refused(refusal);
     }
     match request {
+        ReplicaRequest::Read { strict: Some(_) }
+            if partition.version >= ProtocolVersion::V19 && record.may_hide_write(options) =>
+        {
+            ReplicaReply::Undecided { siblings: record.eventual.clone() }
+        }
         ReplicaRequest::Read { .. } => ReplicaReply::State { siblings: record.eventual.clone() },
         ReplicaRequest::Replicate { delta, .. } => {
             if !delta.is_well_formed() {

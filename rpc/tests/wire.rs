@@ -465,6 +465,7 @@ fn the_bytes_of_version_19_are_frozen() {
     line(lines, "versions reply", &KeyValueResponse::Versions(versions));
     line(lines, "mark directory", &asked(Question::MarkDirectory(version)));
     line(lines, "stopping", &asked(Question::Stopping(RunId(300))));
+    line(lines, "undecided", &ReplicaReply::Undecided { siblings: delta() });
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");

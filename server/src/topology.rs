@@ -165,7 +165,12 @@ impl Placement {
             homes: placed.homes.clone(),
             siblings_max: bucket.siblings_max,
             may_count: bucket.counts == Counts::Merge,
-            partition: partition_record((placed, epoch), (self.me, self.promise_floor), bucket.write_mode, is_dropping),
+            partition: partition_record(
+                (placed, epoch, map.layout.version()),
+                (self.me, self.promise_floor),
+                bucket.write_mode,
+                is_dropping,
+            ),
         })
     }
 

@@ -434,7 +434,7 @@ impl Client {
         let ended = match (reply, what) {
             (Reply::Read(ReadReply { siblings, context, token, .. }, _), _) => {
                 let values = values(&siblings);
-                env.recorder.read(env.now, index, &values, token.map(|token| (token, opened(&context))));
+                env.recorder.read(env.now, index, &values, token, opened(&context));
                 self.read.insert(*key, Known { context: Some(context), values, token });
                 Ended::Succeeded
             }

@@ -472,7 +472,8 @@ impl Node {
     fn partition(&self, env: &Env<'_>, key: Key) -> PartitionRecord {
         let is_dropping = self.process.dropping.iter().any(|part| Key::in_part(*part) == key);
         let me = (self.id, self.process.promise_floor);
-        moves::partition_record((self.placed(key), self.epoch()), me, env.options.write_mode(key), is_dropping)
+        let placed = (self.placed(key), self.epoch(), self.layout.version());
+        moves::partition_record(placed, me, env.options.write_mode(key), is_dropping)
     }
 
     fn send(&self, env: &mut Env<'_>, to: Address, payload: Payload) {

@@ -11,10 +11,11 @@ use std::fmt;
 use quorate_checker::history::{Action, History, KeyId, Nanos, Operation, Outcome};
 use quorate_checker::promises::{self, Facts};
 use quorate_checker::{finding, once};
+use quorate_protocol::ProtocolVersion;
 use serde::Serialize;
 
 use crate::collection::Collection;
-use crate::options::{Options, Workload};
+use crate::options::{Options, Traffic, Workload};
 use crate::recorder::Recorder;
 
 /// A promise that a run broke.
@@ -117,6 +118,7 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
         disks_lost: recorder.disks_lost,
         repeated: Some(recorder.repeated.clone()),
         unsynced: unsynced(options),
+        cluster_version: (options.traffic == Traffic::Upgrade).then_some(ProtocolVersion::OLDEST.0.into()),
         beyond: Vec::new(),
         sightings: recorder.sightings(),
     };
@@ -133,7 +135,7 @@ pub(crate) fn judge(options: &Options, recorder: &mut Recorder, quiet: Nanos) ->
     judged.violations.extend(counters(options, recorder));
     judged.violations.extend(expired);
     judged.violations.extend(lock::judge(recorder));
-    judged.violations.extend(chain::unseen(recorder, &|index| recorder.lost.contains(&index)));
+    judged.violations.extend(chain::unseen(recorder, &facts));
     judged.violations.extend(chain::not_in_session(recorder));
     Judged { facts, ..judged }
 }

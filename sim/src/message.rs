@@ -315,6 +315,7 @@ impl fmt::Display for Payload {
 
 fn show_reply(reply: &ReplicaReply) -> String {
     match reply {
+        ReplicaReply::Undecided { siblings } => format!("Undecided {}", siblings.context()),
         ReplicaReply::State { siblings } => format!("State {}", siblings.context()),
         ReplicaReply::Stored => "Stored".to_owned(),
         ReplicaReply::Chain(reply) => reply.to_string(),

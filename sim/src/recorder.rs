@@ -52,7 +52,7 @@ pub(crate) struct Recorder {
     increments: BTreeMap<Index, (Key, OpId)>,
     /// Compare-and-sets by version.
     by_version: BTreeSet<Index>,
-    /// What the answers of linearizable operations had seen.
+    /// What the answers of reads and of linearizable changes had seen.
     pub(crate) answered: Vec<(Index, Context)>,
     /// Linearizable changes that are missing in their session afterwards, each with its dot.
     pub(crate) not_in_session: Vec<(Index, Dot)>,

@@ -184,9 +184,7 @@ fn was_there(
         return None;
     }
     let is_put = |(index, operation): &&(Index, &Operation)| {
-        let acked = Promise::of(&recorder.history, operation);
-        // A majority has accepted a linearizable write, and learns a little later that it was chosen.
-        let is_seen = acked == Promise::Strict || acked == Promise::Linearizable && promise == acked;
+        let is_seen = Promise::of(&recorder.history, operation) != Promise::Weak;
         let is_done = operation.outcome == Outcome::Ok && operation.end.is_some_and(|end| end < began);
         matches!(operation.action, Action::Write { .. }) && is_seen && is_done && !recorder.lost.contains(index)
     };

@@ -198,7 +198,7 @@ fn judge(history: &History, quiet: Nanos) -> bool {
         let is_quorum =
             operation.level.is_some_and(|level| history.names.word_text(level) == Level::Quorum.to_string());
         let reads = matches!(operation.action, Action::Read { .. });
-        Promise { copies: if is_quorum { 2 } else { 1 }, monotonic: is_quorum && reads }
+        Promise { copies: if is_quorum { 2 } else { 1 }, monotonic: is_quorum && reads, chosen: false }
     };
     let overlap = overlap::check(history, REPLICAS, &promise, &allow);
     let siblings = siblings::check(history, Some(quiet), &allow);

@@ -195,8 +195,8 @@ fn promised(LevelName { read, write, session }: &LevelName, replicas: u8) -> Vec
     use level::Promise::{Linearizable, Strict, Weak};
     let (reads, writes) = (level::Promise::of_level(read), level::Promise::of_level(write));
     let counts = copies(read, Access::Read, replicas).zip(copies(write, Access::Write, replicas));
-    // Replicas learn after the answer what was chosen: eventual reads may lag behind linearizable writes.
-    let meets = reads == Linearizable || writes != Linearizable;
+    // Replicas learn after the answer what was chosen: weak reads may lag behind linearizable writes.
+    let meets = reads != Weak || writes != Linearizable;
     let overlaps = meets && counts.is_some_and(|(r, w)| u16::from(r) + u16::from(w) > u16::from(replicas));
     let monotonic = match reads {
         Strict => true,

@@ -121,7 +121,8 @@ fn a_level_promises_what_the_table_says() {
         ("one+session", vec!["every-level", "session"]),
         ("linearizable", vec!["every-level", "overlap", "monotonic-reads", "linearizable"]),
         ("linearizable/quorum", vec!["every-level", "overlap"]),
-        ("quorum/linearizable", vec!["every-level", "monotonic-reads"]),
+        ("r2w2/linearizable", vec!["every-level"]),
+        ("quorum/linearizable", vec!["every-level", "overlap", "monotonic-reads"]),
         ("one/any", vec!["every-level"]),
     ];
     for (name, promised) in table {

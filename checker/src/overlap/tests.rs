@@ -4,8 +4,8 @@ use super::*;
 use crate::history::{Action, Seen};
 use crate::testing::{Dice, Script};
 
-const QUORUM: Promise = Promise { copies: 2, monotonic: true };
-const ONE: Promise = Promise { copies: 1, monotonic: false };
+const QUORUM: Promise = Promise { copies: 2, monotonic: true, chosen: false };
+const ONE: Promise = Promise { copies: 1, monotonic: false, chosen: false };
 
 fn judge(script: &Script, promise: Promise) -> Judgement {
     check(&script.history, 3, &|_, _| promise, &Allowances::NONE)
@@ -26,8 +26,26 @@ fn meeting_levels_owe_the_write_and_weak_ones_do_not() {
         found(&script, QUORUM),
         [("replaced-value-shown", vec![write - 1, write, read]), ("acknowledged-write-missed", vec![write, read])]
     );
-    let mixed = |index: usize, _: &Operation| if index == read { Promise { copies: 3, monotonic: false } } else { ONE };
+    let mixed = |index: usize, _: &Operation| {
+        if index == read { Promise { copies: 3, monotonic: false, chosen: false } } else { ONE }
+    };
     assert_eq!(check(&script.history, 3, &mixed, &Allowances::NONE).violations.len(), 2, "one and all meet");
+}
+
+#[test]
+fn only_monotonic_reads_owe_a_chosen_delete() {
+    let mut script = Script::new();
+    let write = script.write(1, "a", 0, 1);
+    let delete = script.delete(1, None, 2, 3);
+    let read = script.read(2, &["a"], 4, 5);
+    let found_by = |reader: Promise| {
+        let promise =
+            |at, _: &Operation| if at == read { reader } else { Promise { chosen: true, ..Promise::default() } };
+        let violations = check(&script.history, 3, &promise, &Allowances::NONE).violations;
+        violations.into_iter().map(|violation| (violation.kind, violation.operations)).collect::<Vec<_>>()
+    };
+    assert_eq!(found_by(QUORUM), [("replaced-value-shown", vec![write, delete, read])]);
+    assert_eq!(found_by(Promise { copies: 3, ..ONE }), []);
 }
 
 #[test]
@@ -77,7 +95,7 @@ fn read_behind_another_read_went_back() {
     let operations: Vec<_> = judgement.violations.iter().map(|violation| violation.operations.clone()).collect();
     assert_eq!(operations, [vec![write - 1, write, ahead, read], vec![write, ahead, read]]);
     assert!(judgement.violations.iter().all(|violation| violation.kind == "read-went-back"));
-    let strict_only = Promise { copies: 2, monotonic: false };
+    let strict_only = Promise { copies: 2, monotonic: false, chosen: false };
     assert_eq!(found(&script, strict_only), [], "nobody acknowledged b");
 }
 
@@ -212,7 +230,7 @@ fn run(dice: &mut Dice, broken: bool) -> (Script, Vec<Promise>) {
     let (mut script, mut store, mut promises) = (Script::new(), Store { now: 100, ..Store::default() }, Vec::new());
     for _ in 0..2 + dice.roll(20) {
         let copies = 1 + u32::try_from(dice.roll(3)).expect("small");
-        let promise = Promise { copies, monotonic: copies >= 2 };
+        let promise = Promise { copies, monotonic: copies >= 2, chosen: false };
         if dice.roll(2) == 0 {
             store.write(dice, &mut script, copies);
         } else {

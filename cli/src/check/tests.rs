@@ -281,16 +281,15 @@ fn in_turn(operations: &[(&str, &str, &str)]) -> History {
     history(&lines.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// Replicas learn after the answer what was chosen. A read at `quorum` may therefore miss it, and go back behind a
-/// linearizable one; a linearizable read may miss neither what was chosen nor what a quorum acknowledged.
+/// Replicas learn after the answer what was chosen. Only a read below `quorum` may therefore miss it.
 #[test]
-fn linearizable_operations_promise_nothing_to_eventual_reads() {
+fn strict_reads_owe_linearizable_writes_and_weak_reads_do_not() {
     let (old, new) = (("write", "v1", "quorum"), ("write", "v2", "linearizable"));
     let read = |value: &'static str, level: &'static str| ("read", value, level);
     let table = [
-        (vec![old, new, read("v1", "quorum")], HistoryResult::Kept),
-        (vec![old, new, read("v1", "all")], HistoryResult::Kept),
-        (vec![old, new, read("v2", "linearizable"), read("v1", "quorum")], HistoryResult::Kept),
+        (vec![old, new, read("v1", "quorum")], HistoryResult::Violation),
+        (vec![old, new, read("v1", "all")], HistoryResult::Violation),
+        (vec![old, new, read("v2", "linearizable"), read("v1", "one")], HistoryResult::Kept),
         (vec![old, new, read("v2", "quorum"), read("v1", "quorum")], HistoryResult::Violation),
         (vec![old, new, read("v1", "linearizable")], HistoryResult::Violation),
         (vec![new, old, read("v2", "linearizable")], HistoryResult::Violation),

@@ -52,7 +52,7 @@ enum Verb {
         /// Do not stop at the end: print entries as they are pushed.
         #[arg(long)]
         follow: bool,
-        /// The level at which the end of the log is read. Below linearizable it may seem shorter, but never another.
+        /// The level at which the end of the log is read. Below quorum it may seem shorter, but never another.
         #[arg(long, value_name = "LEVEL", default_value_t = Level::Linearizable)]
         level: Level,
     },

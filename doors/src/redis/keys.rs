@@ -10,6 +10,7 @@ use quorate_client::{
     Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Level, Reason, Sibling,
 };
 use quorate_node::access::UserName;
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::bucket::Counts;
 use quorate_protocol::record::WriteMode;
 use quorate_server::{Room, Visit};
@@ -147,6 +148,7 @@ impl Keys {
     pub(super) fn bucket_for(&self, key: Option<&[u8]>) -> Cow<'_, Bucket> {
         let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
             && self.door.recent.has(key)
+            && self.door.node.layout().version() < ProtocolVersion::V19
             && self.level.or_else(|| self.door.rule(self.bucket.name(), |rules| rules.level)) == Some(Level::Quorum);
         if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
     }

@@ -1,8 +1,8 @@
-//! Keys that this door has just changed linearizably.
+//! Keys that this gateway has just changed linearizably, for clusters whose upgrade from version 18 is not finalised.
 //!
-//! A read at `quorum` may miss such a change for a moment, until replicas are told that it was chosen. A Redis program
-//! does not know that `INCR` and `GET` run at different levels. So for a while its reads at `quorum` of such a key
-//! run at `linearizable`, which needs the same replicas. Keys that share a hash are only served more strictly.
+//! There a read at `quorum` may miss such a change, until replicas are told that it was chosen. A Redis program does
+//! not know that `INCR` and `GET` run at different levels. So for a while its reads at `quorum` of such a key run at
+//! `linearizable`, which needs the same replicas. Keys that share a hash are only served more strictly.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};

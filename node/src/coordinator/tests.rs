@@ -76,6 +76,7 @@ impl Driver<u8, ()> for Stub {
     fn place(&self, _: &u8) -> Location {
         let homes = PreferenceList::new([1, 2, 3].map(NodeId).to_vec()).expect("distinct");
         let partition = PartitionRecord {
+            version: quorate_protocol::ProtocolVersion::NEWEST,
             epoch: self.epoch,
             since: RingEpoch(1),
             role: Role::Stranger,

@@ -410,7 +410,7 @@ pub(super) async fn keys(
 pub(super) async fn versions(node: &impl Runtime, bucket: BucketId, key: &[u8], after: u32) -> Result<Answer, Refusal> {
     let served = node.serve(bucket, key, &ReplicaRequest::Read { strict: None }, true);
     let siblings = match served.reply {
-        ReplicaReply::State { siblings } => siblings,
+        ReplicaReply::State { siblings } | ReplicaReply::Undecided { siblings } => siblings,
         ReplicaReply::Refused(refusal) => return Err(refusal),
         ReplicaReply::Stored | ReplicaReply::Chain(_) => unreachable!("a read is answered with a state"),
     };

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::record::WriteMode;
 
@@ -306,6 +307,24 @@ fn m32_a_vote_and_its_outcome_beside_an_eventual_put_and_a_read() {
     holds(&scenario, 70_260, &[Mark::Absorbed, Mark::StickyRound]);
 }
 
+#[test]
+fn reads_at_quorum_see_a_linearizable_put_and_do_not_go_back() {
+    let scenario = Scenario { prelude: AFTER_HALF_A_PUT, ..Scenario::new(&[&[Put(10)], &[EventualGet, EventualGet]]) };
+    holds(&scenario, 29_391, &[Mark::ChainReadFast, Mark::ChainReadRepaired, Mark::BlockingRepair]);
+}
+
+#[test]
+fn a_read_at_quorum_sees_a_put_whose_state_the_next_one_has_replaced() {
+    let scenario = Scenario { prelude: AFTER_A_PUT, ..Scenario::new(&[&[Put(10), Delete], &[EventualGet]]) };
+    holds(&scenario, 70_221, &[Mark::ChainReadRepaired]);
+}
+
+#[test]
+fn a_read_at_quorum_sees_a_transaction_whose_outcome_is_not_written_yet() {
+    let scenario = Scenario { prelude: &[Cue::Done(0)], ..learns(&[&[Vote(20), Commit], &[EventualGet]]) };
+    holds(&scenario, 87_653, &[Mark::ChainReadFast]);
+}
+
 /// T36.
 #[test]
 fn m8_an_eventual_put_and_a_compare_and_set_then_a_read() {
@@ -387,7 +406,7 @@ fn m13_a_put_that_misses_the_end_begins_again() {
 #[test]
 fn m14a_an_eventual_put_that_homes_know_by_an_undecided_state_only() {
     let scenario = moves(&[&[EventualPut(10)], &[Put(20)], &[EventualGet]], &[0, 1, 2], &[1, 2, 3]);
-    holds(&Scenario { prelude: AFTER_A_MISSED_PUT, ..scenario }, 19_328, &[]);
+    holds(&Scenario { prelude: AFTER_A_MISSED_PUT, version: ProtocolVersion::V18, ..scenario }, 19_328, &[]);
 }
 
 #[test]
@@ -486,7 +505,15 @@ fn large_m7_replicas_learn() {
 #[test]
 #[ignore = "takes long: make model"]
 fn large_m8_an_eventual_read_beside_a_put_and_a_compare_and_set() {
-    holds(&learns(&[&[Put(10)], &[EventualPut(20)], &[EventualGet]]), 119_534, &[Mark::Absorbed]);
+    let scenario = learns(&[&[Put(10)], &[EventualPut(20)], &[EventualGet]]);
+    holds(&Scenario { version: ProtocolVersion::V18, ..scenario }, 119_534, &[Mark::Absorbed]);
+}
+
+#[test]
+#[ignore = "takes long: make model"]
+fn large_m14a_a_read_at_quorum_resolves_an_undecided_state_while_the_key_moves() {
+    let scenario = moves(&[&[EventualPut(10)], &[Put(20)], &[EventualGet]], &[0, 1, 2], &[1, 2, 3]);
+    holds(&Scenario { prelude: AFTER_A_MISSED_PUT, ..scenario }, 1_164_602, &[]);
 }
 
 #[test]

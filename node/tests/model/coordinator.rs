@@ -16,7 +16,7 @@ use quorate_protocol::quorum::{ReadQuorum, WriteQuorum};
 use quorate_protocol::record::Role;
 use quorate_protocol::replica::{Mint, Minted, ReplicaReply, Seen, mint, needs_fresh_epoch};
 use quorate_protocol::siblings::Siblings;
-use quorate_protocol::{Defect, Outcome};
+use quorate_protocol::{Actor, Defect, Dot, Outcome, ProtocolVersion};
 
 use crate::history::{Answer, Do, Event, Values};
 use crate::scenario::{Scenario, body, change, op_id};
@@ -102,6 +102,8 @@ impl Move<'_> {
     /// Begins a read, or begins it again.
     pub(crate) fn begin_read(&mut self, at: usize) {
         let Event { what, client, .. } = self.world.history[at].expect("it has begun");
+        let Running { suspended, undecided, .. } = &mut self.world.operations[at];
+        (*suspended, *undecided) = Default::default();
         let plan = |level| self.read_plan(client.into(), level);
         self.world.operations[at].machine = if what == Do::EventualGet {
             Machine::Read(Shared::new(Read::new(plan(Level::Quorum), Tick(0))))
@@ -219,7 +221,7 @@ impl Move<'_> {
         let counts = match &reply {
             ReplicaReply::Stored => true,
             ReplicaReply::Chain(reply) => matches!(**reply, quorate_protocol::chain::ChainReply::Accepted { .. }),
-            ReplicaReply::State { .. } | ReplicaReply::Refused(_) => false,
+            ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } | ReplicaReply::Refused(_) => false,
         };
         if !counts {
             return true;
@@ -343,7 +345,16 @@ impl Move<'_> {
 
     fn decided(&mut self, at: usize, is_latest: bool, done: &Done) {
         let what = self.world.history[at].expect("it has begun").what;
+        // Where nobody reads at `quorum`, the rule of linearizability says more, in fewer states.
+        if let Decision::Applied { token, .. } | Decision::Voted { token, .. } = &done.decision
+            && what.is_change()
+            && self.scenario.version >= ProtocolVersion::V19
+            && self.scenario.operations().any(|(_, other)| other == Do::EventualGet)
+        {
+            self.world.operations[at].dots = vec![Dot { actor: Actor::Chain(token.inc), n: token.seq }];
+        }
         let answer = match &done.decision {
+            _ if what == Do::EventualGet => return self.resolved(at, &done.state),
             _ if what == Do::Get => Answer::Read(values_of(&done.state)),
             Decision::Applied { result, .. } => Answer::Applied(result.as_ref().map(|result| number(result))),
             Decision::Voted { .. } => Answer::Applied(None),
@@ -370,22 +381,41 @@ impl Move<'_> {
                 let found = self.carry_out_operation(at, out);
                 self.found(at, found);
             }
-            Machine::Read(read) => {
-                let mut read = (*read).clone();
-                let mut out = Outbox::default();
-                read.step(Tick(0), input, &mut out);
-                self.world.operations[at].machine = Machine::Read(Shared::new(read));
-                if let Some(Ok(ReadAnswer { siblings, .. })) = self.carry_out_operation(at, out) {
-                    let verdict = self.world.ledger.shown(&siblings);
-                    let sees_all = self.world.sees_acknowledged(at, &siblings);
-                    self.world.judge(self.scenario, verdict.and(sees_all));
-                    self.world.operations[at].dots = siblings.live().map(|(dot, _)| dot).collect();
-                    let values = set(siblings.live().filter_map(|(_, version)| version.value()));
-                    self.world.answered(self.scenario, at, Answer::Read(values));
-                }
-            }
+            Machine::Read(read) => self.step_read(at, (*read).clone(), input),
             Machine::Write(write) => self.step_write(at, (*write).clone(), input),
             Machine::None => {}
+        }
+    }
+
+    fn step_read(&mut self, at: usize, mut read: Read, input: Input) {
+        let mut out = Outbox::default();
+        if let Some(input) = self.world.operations[at].undecided.filter(input, read.needs_chosen()) {
+            read.step(Tick(0), input, &mut out);
+        }
+        if self.world.operations[at].undecided.begins_read() {
+            let client = self.world.history[at].expect("it has begun").client;
+            let resolving = ChainRead::new(self.read_plan(client.into(), Level::Linearizable), Tick(0));
+            let Running { machine, suspended, .. } = &mut self.world.operations[at];
+            (*machine, *suspended) = (Machine::ChainRead(Shared::new(resolving)), Some(Shared::new(read)));
+            return self.step_operation(at, Input::Start);
+        }
+        self.world.operations[at].machine = Machine::Read(Shared::new(read));
+        if let Some(Ok(ReadAnswer { siblings, .. })) = self.carry_out_operation(at, out) {
+            let verdict = self.world.ledger.shown(&siblings);
+            let sees_all = self.world.sees_acknowledged(at, &siblings);
+            self.world.judge(self.scenario, verdict.and(sees_all));
+            self.world.operations[at].dots = siblings.live().map(|(dot, _)| dot).collect();
+            self.world.answered(self.scenario, at, Answer::Read(values_in(&siblings)));
+        }
+    }
+
+    /// Lets an eventual read go on with the chosen state, unless it has begun again meanwhile.
+    fn resolved(&mut self, at: usize, state: &ChainState) {
+        let running = &mut self.world.operations[at];
+        let Some(read) = running.suspended.take() else { return };
+        (running.machine, running.must_wait) = (Machine::Read(read), false);
+        for reply in running.undecided.resolve(Ok(state.siblings.clone())) {
+            self.step_operation(at, reply);
         }
     }
 
@@ -396,6 +426,9 @@ impl Move<'_> {
                 self.world.rests_on(self.scenario, at, &state);
                 if self.scenario.is_register() {
                     return self.looked(at, &state);
+                }
+                if self.world.operations[at].suspended.is_some() {
+                    return self.resolved(at, &state);
                 }
                 self.world.answered(self.scenario, at, Answer::Read(values_of(&state)));
             }

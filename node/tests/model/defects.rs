@@ -8,7 +8,7 @@ use crate::configurations::{
     AFTER_A_DEAD_BRANCH, AFTER_A_DEFEAT, AFTER_A_DELETE, AFTER_A_MOVE, AFTER_A_PUT, AFTER_AN_EARLIER_FAILURE,
     AFTER_AN_END, AFTER_AN_END_AND_A_RETRY, AFTER_AN_END_AND_AN_EVENTUAL_PUT, AFTER_HALF_A_PUT, AFTER_TWO_PREPARED,
 };
-use crate::history::Do::{Agree, Cas, CasAbsent, Delete, End, EventualGet, EventualPut, Get, Increment, Put};
+use crate::history::Do::{Agree, Cas, CasAbsent, Delete, End, EventualGet, EventualPut, Get, Increment, Put, Vote};
 use crate::ledger::Rule;
 use crate::scenario::{Crash, Cue, Scenario};
 
@@ -59,6 +59,16 @@ fn a_late_acknowledgement_that_counts_makes_an_answer_of_what_is_not_chosen() {
 #[test]
 fn a_failure_answered_from_an_undecided_state_may_never_have_been() {
     breaks(Rule::Linearizable, 10, &with(Defect::UndecidedLeft, &[&[Put(10)], &[CasAbsent(20), Get]]));
+}
+
+#[test]
+fn a_read_at_quorum_that_is_not_told_of_an_accepted_state_misses_an_acknowledged_put() {
+    breaks(Rule::AcknowledgedIsSeen, 8, &with(Defect::QuorumMissesChosen, &[&[Put(10)], &[EventualGet]]));
+}
+
+#[test]
+fn a_read_at_quorum_that_is_not_told_of_a_vote_misses_a_committed_transaction() {
+    breaks(Rule::AcknowledgedIsSeen, 8, &with(Defect::QuorumMissesCommit, &[&[Vote(10)], &[EventualGet]]));
 }
 
 /// T35.

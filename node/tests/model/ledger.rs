@@ -30,7 +30,7 @@ pub(crate) enum Rule {
     AppliedOnce,
     /// What is answered was chosen before.
     AnsweredIsChosen,
-    /// An eventual put that was acknowledged before an operation began has been seen by the state it is answered from.
+    /// A write that was acknowledged before an operation began has been seen by the state it is answered from.
     AcknowledgedIsSeen,
     /// The eventual view holds no version of a chain state that was not chosen.
     ShownIsChosen,

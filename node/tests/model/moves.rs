@@ -170,8 +170,8 @@ impl Move<'_> {
             self.scenario.operations().enumerate().filter(|(_, of)| mine(*of)).map(|(index, _)| index).collect();
         for index in mine {
             match self.world.operations[index].machine.clone() {
-                Machine::None => {}
-                Machine::ChainRead(_) | Machine::Read(_) => {
+                Machine::None if self.world.operations[index].suspended.is_none() => {}
+                Machine::None | Machine::ChainRead(_) | Machine::Read(_) => {
                     self.world.operations[index].must_wait = false;
                     self.begin_read(index);
                 }

@@ -7,7 +7,7 @@ use quorate_protocol::ids::{BucketId, ClientId, OpId};
 use quorate_protocol::record::WriteMode;
 use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::siblings::Body;
-use quorate_protocol::{Defect, Options};
+use quorate_protocol::{Defect, Options, ProtocolVersion};
 
 use crate::history::Do;
 use crate::ledger::Rule;
@@ -43,6 +43,8 @@ pub(crate) struct Scenario {
     /// The last client begins when all others are done, or can do nothing more.
     pub(crate) last_waits: bool,
     pub(crate) write_mode: WriteMode,
+    /// The cluster version. At 18 a read at `quorum` resolves no undecided state, and may miss a linearizable write.
+    pub(crate) version: ProtocolVersion,
     /// Most rounds of one operation at one proposer.
     pub(crate) rounds_max: u8,
     /// A read may be told to begin again after a rejected repair.
@@ -100,6 +102,7 @@ impl Scenario {
             moves_to: &[],
             last_waits: false,
             write_mode: WriteMode::Mixed,
+            version: ProtocolVersion::NEWEST,
             rounds_max: 1,
             reads_try_again: false,
             learns: false,

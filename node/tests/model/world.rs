@@ -30,6 +30,7 @@ use quorate_protocol::chain::read::ChainRead;
 use quorate_protocol::chain::volatile::Volatile;
 use quorate_protocol::chain::{Ballot, Ballots, ChainRequest, ChainState, Confirmed, Past};
 use quorate_protocol::eventual::read::Read;
+use quorate_protocol::eventual::undecided::UndecidedReplies;
 use quorate_protocol::eventual::write::Write;
 use quorate_protocol::ids::{BootId, Tick};
 use quorate_protocol::machine::{Input, Outbox};
@@ -102,11 +103,14 @@ pub(crate) struct Node {
 pub(crate) struct Running {
     pub(crate) stage: Stage,
     pub(crate) machine: Machine,
+    /// An eventual read, while a linearizable one runs in its place. Its other replies may as well come afterwards.
+    pub(crate) suspended: Option<Shared<Read>>,
+    pub(crate) undecided: UndecidedReplies,
     pub(crate) must_wait: bool,
     /// How often it was sent, and how many sendings have failed.
     pub(crate) sendings: u8,
     pub(crate) failed: u8,
-    /// What all later operations must have seen: an eventual put, or what an eventual read has shown.
+    /// What all later operations must have seen: a write, or what an eventual read has shown.
     pub(crate) dots: Vec<Dot>,
     /// Of a node that agrees on the next layout.
     pub(crate) wish: Wish,
@@ -181,6 +185,8 @@ impl World {
         let idle = Running {
             stage: Stage::Planned,
             machine: Machine::None,
+            suspended: None,
+            undecided: UndecidedReplies::default(),
             must_wait: false,
             sendings: 0,
             failed: 0,
@@ -309,10 +315,11 @@ impl World {
         }
         match message.from {
             Origin::Operation(at) => {
-                let begins_again = matches!(self.operations[at].machine, Machine::ChainRead(_) | Machine::Read(_));
+                let Running { machine, suspended, .. } = &self.operations[at];
+                let begins_again = matches!(machine, Machine::ChainRead(_) | Machine::Read(_)) || suspended.is_some();
                 let me = self.placed(Self::sender(scenario, message.from));
                 let is_past = begins_again && strict_epoch(&message.request).is_some_and(|epoch| epoch < me.since);
-                self.operations[at].machine != Machine::None && learnt(&message.request).is_none() && !is_past
+                (*machine != Machine::None || suspended.is_some()) && learnt(&message.request).is_none() && !is_past
             }
             Origin::Proposer(at) => {
                 let node = &self.nodes[at];
@@ -345,6 +352,7 @@ impl World {
         notes: &mut Notes,
     ) -> (ReplicaReply, KeyRecord) {
         let partition = PartitionRecord {
+            version: scenario.version,
             epoch: self.layout(at).epoch(),
             since: self.placed(at).since,
             role: role(self.placed(at), node(at)),
@@ -408,6 +416,9 @@ impl World {
             Origin::Operation(at) => match &self.operations[at].machine {
                 Machine::None => true,
                 Machine::ChainRead(machine) => stays(&**machine, |m, out| m.step(Tick(0), input, out)),
+                Machine::Read(_) if matches!(input, Input::Reply { reply: ReplicaReply::Undecided { .. }, .. }) => {
+                    false
+                }
                 Machine::Read(machine) => stays(&**machine, |m, out| m.step(Tick(0), input, out)),
                 Machine::Write(machine) => stays(&**machine, |m, out| m.step(Tick(0), input, out)),
             },
@@ -533,7 +544,7 @@ impl World {
         self.judge(scenario, sees_all.and(verdict));
     }
 
-    /// Whether an operation is answered from all eventual puts that were acknowledged before it began, and from all
+    /// Whether an operation is answered from all writes that were acknowledged before it began, and from all
     /// that eventual reads had shown.
     pub(crate) fn sees_acknowledged(&self, at: usize, seen: &Siblings) -> Result<(), Rule> {
         let after = self.history[at].map_or(0, |event| event.after);
@@ -576,6 +587,7 @@ impl World {
 impl Running {
     fn end(&mut self) {
         (self.stage, self.machine, self.must_wait, self.wish) = (Stage::Over, Machine::None, false, Wish::Nothing);
+        (self.suspended, self.undecided) = Default::default();
     }
 }
 

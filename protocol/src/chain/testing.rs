@@ -84,6 +84,7 @@ impl Cluster {
             self.sent.push((to, request.clone()));
         }
         let partition = PartitionRecord {
+            version: crate::ProtocolVersion::NEWEST,
             epoch: EPOCH,
             since: EPOCH,
             role: Role::Home,

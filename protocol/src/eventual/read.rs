@@ -3,7 +3,7 @@
 //! **Promise.** The answer is the merge of what at least as many distinct home replicas hold as the level needs, with
 //! the context of exactly that merge. At strict levels it is given only once a majority (at `all`: everybody) holds the
 //! merge durably, at the current ring epoch: a later strict read finds at least as much, so such reads never go
-//! backwards.
+//! backwards. What Paxos has chosen counts as held ([`super::undecided`]).
 //!
 //! **Rules.**
 //! - *Upon start*: if fewer home replicas can be reached than the level needs, refuse at once. Otherwise ask as many as
@@ -137,6 +137,12 @@ impl Read {
     #[must_use]
     pub fn seen(&self) -> &Context {
         &self.plan.seen
+    }
+
+    /// Whether a further reply would enter its answer, and so must not lack a chosen state.
+    #[must_use]
+    pub fn needs_chosen(&self) -> bool {
+        !self.answered && self.holders.is_none()
     }
 
     /// True when no input can lead to anything any more.

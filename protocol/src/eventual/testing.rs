@@ -69,6 +69,7 @@ impl Replicas {
             return Vec::new();
         }
         let partition = PartitionRecord {
+            version: crate::ProtocolVersion::NEWEST,
             epoch: EPOCH,
             since: EPOCH,
             role: Role::Home,

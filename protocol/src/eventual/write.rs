@@ -267,6 +267,13 @@ impl Write {
         if looks { self.look(now, out) } else { self.mint(out) }
     }
 
+    /// Whether it is a command that reads the key, which must not lack a chosen state. The retry of a put does not ask
+    /// for those: it counts only replicas that show its write at every level.
+    #[must_use]
+    pub fn needs_chosen(&self) -> bool {
+        self.plan.mint.edit.is_some() && matches!(self.phase, Phase::Looking { .. })
+    }
+
     fn counts_hints(&self) -> bool {
         self.plan.quorum.counts_hints() || self.plan.options.has(Defect::HintCountsTowardQuorum)
     }
@@ -468,7 +475,11 @@ impl Write {
             }
             // A late answer to the first read of a retry.
             (
-                ReplicaReply::State { .. } | ReplicaReply::Stored | ReplicaReply::Refused(_) | ReplicaReply::Chain(_),
+                ReplicaReply::State { .. }
+                | ReplicaReply::Undecided { .. }
+                | ReplicaReply::Stored
+                | ReplicaReply::Refused(_)
+                | ReplicaReply::Chain(_),
                 _,
             ) => {}
         }

@@ -8,6 +8,7 @@ use crate::chain::{Ballot, Past};
 use crate::siblings::Version;
 
 const HOME: PartitionRecord = PartitionRecord {
+    version: crate::ProtocolVersion::NEWEST,
     epoch: RingEpoch(3),
     since: RingEpoch(2),
     role: Role::Home,

@@ -46,7 +46,7 @@ impl Repairs {
         let has_it = match reply {
             ReplicaReply::Stored => true,
             ReplicaReply::Chain(reply) => matches!(**reply, ChainReply::Accepted { .. }),
-            ReplicaReply::State { .. } | ReplicaReply::Refused(_) => false,
+            ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } | ReplicaReply::Refused(_) => false,
         };
         if has_it && let Some(kind) = self.under_way.remove(&from) {
             metrics.repaired(level, kind);

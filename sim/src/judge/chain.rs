@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_checker::history::{Action, History, KeyId, Nanos, Outcome};
+use quorate_checker::promises::Facts;
 use quorate_checker::verdict::{Limits, Scope, Verdict};
 use quorate_checker::{check_with, level};
 use quorate_protocol::Dot;
@@ -63,25 +64,32 @@ fn apart(recorder: &Recorder) -> (History, Vec<Index>) {
     (history, origins)
 }
 
-/// An eventual write that was acknowledged by a strict level.
+/// A write that was acknowledged at `quorum`, `all` or `linearizable`.
 struct Acked {
     index: Index,
+    promise: level::Promise,
     end: Nanos,
     dots: Vec<Dot>,
 }
 
 /// Whatever a linearizable operation answers has seen every eventual write that a strict level acknowledged before the
-/// operation began. The context of the answer says so directly.
-pub(super) fn unseen(recorder: &Recorder, vanished: &dyn Fn(usize) -> bool) -> Vec<Violation> {
+/// operation began. A strict read has seen every such linearizable write. The context of the answer says so directly.
+pub(super) fn unseen(recorder: &Recorder, facts: &Facts) -> Vec<Violation> {
     let history = &recorder.history;
     let acked = acked(recorder);
     let mut violations = Vec::new();
     for (index, context) in &recorder.answered {
         let answer = &history.operations[*index];
         let Some(acked) = acked.get(&answer.key) else { continue };
+        let owed = match level::Promise::of(history, answer) {
+            level::Promise::Linearizable => level::Promise::Strict,
+            level::Promise::Strict if facts.strict_reads_see_chosen() => level::Promise::Linearizable,
+            level::Promise::Strict | level::Promise::Weak => continue,
+        };
         let misses = |write: &&Acked| {
             let is_seen = |dot: &Dot| context.covers(*dot) || recorder.purged.covers(*dot);
-            write.end < answer.call && !write.dots.iter().any(is_seen) && !vanished(write.index)
+            let is_owed = write.promise == owed && write.end < answer.call && !recorder.lost.contains(&write.index);
+            is_owed && !write.dots.iter().any(is_seen)
         };
         if let Some(write) = acked.iter().find(misses) {
             let (key, write) = (history.names.key_text(answer.key), write.index);
@@ -111,11 +119,11 @@ fn acked(recorder: &Recorder) -> BTreeMap<KeyId, Vec<Acked>> {
     }
     let mut acked = BTreeMap::<KeyId, Vec<Acked>>::new();
     for (index, operation) in history.operations.iter().enumerate() {
-        let is_strict = level::Promise::of(history, operation) == level::Promise::Strict;
-        let writes =
-            matches!(operation.action, Action::Write { .. } | Action::Delete) && operation.outcome == Outcome::Ok;
+        let promise = level::Promise::of(history, operation);
+        let is_strict = promise != level::Promise::Weak;
+        let writes = !matches!(operation.action, Action::Read { .. }) && operation.outcome == Outcome::Ok;
         if let (true, Some(end), Some(dots)) = (is_strict && writes, operation.end, dots.remove(&index)) {
-            acked.entry(operation.key).or_default().push(Acked { index, end, dots });
+            acked.entry(operation.key).or_default().push(Acked { index, promise, end, dots });
         }
     }
     acked

@@ -42,16 +42,16 @@ impl Recorder {
     }
 
     /// A read ended well.
-    pub(crate) fn read(&mut self, now: Tick, index: Index, values: &[Bytes], linearizable: Option<(Token, Context)>) {
+    pub(crate) fn read(&mut self, now: Tick, index: Index, values: &[Bytes], token: Option<Token>, context: Context) {
         self.end(now, index, Outcome::Ok);
         let seen = self.seen(values);
         if let Action::Read { seen: read } = &mut self.history.operations[index].action {
             *read = Some(seen);
         }
-        if let Some((token, context)) = linearizable {
+        if let Some(token) = token {
             self.tell_token(index, token);
-            self.answered.push((index, context));
         }
+        self.answered.push((index, context));
     }
 
     /// A change was decided.

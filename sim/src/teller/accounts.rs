@@ -8,7 +8,7 @@ use quorate_checker::transactions::{self, Access, Transaction};
 use quorate_node::api::{CommitReply, KeyReply, OutcomeReply, WriteContext};
 use quorate_protocol::chain::votes::{Part, Update};
 use quorate_protocol::chain::{ChainState, Change, Expect, Function, Token};
-use quorate_protocol::context::{Actor, Dot};
+use quorate_protocol::context::{Actor, Context, Dot};
 use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Tick};
 
 use super::{Ending, Teller, Wish, text};
@@ -43,6 +43,8 @@ pub(crate) struct Accounts {
     eventual: Vec<(Key, Bytes, Option<Tick>)>,
     /// What eventual reads have shown.
     shown: Vec<(Key, Bytes)>,
+    /// Reads at `quorum`: when each began, and what it has seen.
+    quorum_reads: Vec<(Key, Tick, Context)>,
     /// Linearizable reads whose context lacked the version that they showed.
     uncovered: Vec<(Key, Token)>,
     /// When the chain of a key ended first. A read that finds no version says little from then on.
@@ -69,6 +71,9 @@ impl Teller {
             12..15 => _ = self.transact(keys.iter().map(get).collect(), Vec::new()).await,
             15 | 16 => _ = self.read(keys[0]).await,
             _ => self.alone(keys[0]).await,
+        }
+        if self.draw(|random| random.chance(150)) {
+            self.read_eventually(keys[0], Level::Quorum).await;
         }
     }
 
@@ -153,8 +158,7 @@ impl Teller {
 
     async fn eventually(&self, key: Key) {
         if self.workload(key) != Workload::Mixed || self.draw(|random| random.chance(250)) {
-            let shown = self.get(key, Level::One).await.map(|(values, ..)| values).unwrap_or_default();
-            return self.books.borrow_mut().accounts.shown.extend(shown.into_iter().map(|value| (key, value)));
+            return self.read_eventually(key, Level::One).await;
         }
         let value = self.value();
         let op = self.desk.borrow_mut().lanes.name_eventual(0);
@@ -162,6 +166,14 @@ impl Teller {
         let write = self.mutation(key, op, Attempt(0)).write(Level::Quorum, body, WriteContext::Concurrent);
         let is_acknowledged = matches!(self.wait(Wish::Answer(Request::Write(write))).await, Some(Ok(_)));
         self.books.borrow_mut().accounts.eventual.push((key, value, is_acknowledged.then(|| self.now())));
+    }
+
+    async fn read_eventually(&self, key: Key, level: Level) {
+        let call = self.now();
+        let Ok((values, _, siblings)) = self.get(key, level).await else { return };
+        let accounts = &mut self.books.borrow_mut().accounts;
+        accounts.shown.extend(values.into_iter().map(|value| (key, value)));
+        accounts.quorum_reads.extend(level.is_strict().then(|| (key, call, siblings.context().clone())));
     }
 
     fn note(&self, call: Tick, id: Option<OpId>, ended: Ended, reads: Vec<Read>, updates: Vec<(Key, Update)>) {
@@ -206,6 +218,7 @@ impl Accounts {
         let mut violations: Vec<Violation> =
             self.entries.iter().zip(&history).filter_map(|(entry, it)| all_or_none(entry, it, is_whole)).collect();
         violations.extend(self.eventual_kept(&history));
+        violations.extend(self.quorum_reads.iter().filter_map(|read| self.missed_by(read, census)));
         violations.extend(self.uncovered.iter().map(|(key, token)| {
             let words = format!("{key} was read at {token}, and a write in that context would not replace it");
             Violation::new("context-too-small", words)
@@ -222,6 +235,19 @@ impl Accounts {
             violations.push(Violation::new("liveness", words));
         }
         violations
+    }
+
+    /// A read at `quorum` has seen all that was acknowledged before it, unless the key may have been purged.
+    fn missed_by(&self, (key, call, seen): &(Key, Tick, Context), census: &Census) -> Option<Violation> {
+        let is_owed = |entry: &&Entry| {
+            let writes = entry.updates.iter().any(|(of, _)| of == key);
+            writes && entry.ended == Ended::Ok && entry.time.1 < *call && !self.ended.contains_key(key)
+        };
+        let mut owed =
+            self.entries.iter().filter(is_owed).filter_map(|it| Some(census.contained(*key, &it.id?)?.token));
+        let token = owed.find(|token| !seen.covers(Dot { actor: Actor::Chain(token.inc), n: token.seq }))?;
+        let words = format!("{key} was acknowledged at {token}, and a read at quorum missed that at {call:?}");
+        Some(Violation::new("acknowledged-write-not-seen", words))
     }
 
     /// The chains tell which versions it has written, also if its teller never heard.

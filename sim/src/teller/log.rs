@@ -56,8 +56,8 @@ impl Teller {
     pub(super) async fn use_log(&self) {
         let sent = self.books.borrow().log.sent;
         let has_room = sent < CHUNK_ENTRIES * (self.options.keys.len() as u64).saturating_sub(FIRST_CHUNK.into());
-        let (from, level) =
-            self.draw(|random| (random.below(sent + 1), random.pick(&[Level::One, Level::Linearizable])));
+        let levels = [Level::One, Level::Quorum, Level::Linearizable];
+        let (from, level) = self.draw(|random| (random.below(sent + 1), random.pick(&levels)));
         match self.draw(|random| random.below(20)) {
             _ if self.options.keys.len() <= usize::from(FIRST_CHUNK) => {}
             0..9 if has_room => self.push().await,
@@ -105,9 +105,14 @@ impl Teller {
 
     async fn read_log(&self, from: u64, level: Level) -> Option<Result<Page, Unreadable>> {
         let get = |key: Bytes, level| async move { self.get(Key::named(&key), level).await.map(|(values, ..)| values) };
+        let last_pushed = self.books.borrow().log.pushes.iter().filter_map(|push| push.position).max();
         let read = log::read(get, &TAIL.name(), (from, level), self.options.core).await.ok()?;
         let logged = &mut self.books.borrow_mut().log;
         match &read {
+            Ok(page) if level.is_strict() && Some(page.end) <= last_pushed => {
+                let words = format!("entry {} was pushed, and a later read at {level} ends before it", page.end);
+                logged.violations.push(Violation::new("acknowledged-write-not-seen", words));
+            }
             Ok(page) => logged.shown.extend((from..).zip(page.entries.clone())),
             Err(Unreadable::Trimmed { first }) if *first <= logged.trimmed => {}
             Err(why) => logged.violations.push(Violation::new("log-has-a-gap", format_args!("from {from} on: {why}"))),

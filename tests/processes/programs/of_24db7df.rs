@@ -124,7 +124,6 @@ async fn typed(bucket: Bucket) -> Ended {
     assert_eq!((value, siblings, token), (Some([1, 2].into()), 2, None));
     let Updated { value, written: _ } = sets.update("set", |set| &set.unwrap_or_default() | &[3].into()).await?;
     assert!(sets.cas("set", sets.expect_value(&value)?, Some(&[4].into())).await?.is_applied());
-    let sets: JsonBucket<BTreeSet<u32>> = bucket.clone().level(Level::Linearizable).json();
     assert_eq!(sets.get("set").await?, Some([4].into()));
     let numbers = bucket.json::<u32>().resolve_all_with(|all| all.into_iter().sum());
     assert!(matches!(numbers.get("set").await, Err(TypedError::Decode { .. })));

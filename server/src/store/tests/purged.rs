@@ -29,6 +29,7 @@ fn write(n: u64, body: Body) -> Siblings {
 
 fn terms() -> Terms {
     let partition = PartitionRecord {
+        version: quorate_protocol::ProtocolVersion::NEWEST,
         epoch: RingEpoch(1),
         since: RingEpoch(1),
         role: Role::Home,

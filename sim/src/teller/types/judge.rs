@@ -101,7 +101,7 @@ impl Applied<'_> {
     /// Whether whatever begins at this time and level has to know of it.
     fn is_promised(&self, level: Level, begun: Tick) -> bool {
         let Asked { level: own, time, .. } = *self.asked;
-        let is_met = own.is_strict() && level.is_strict() && (own != Level::Linearizable || level == own);
+        let is_met = own.is_strict() && level.is_strict();
         is_met && self.is_acknowledged() && time.1 < begun
     }
 

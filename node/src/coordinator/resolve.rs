@@ -1,0 +1,79 @@
+//! Resolving undecided Paxos state for a quorum operation, by a linearizable read that runs beside it.
+//! [`quorate_protocol::eventual::undecided`] has the rule.
+
+use std::collections::VecDeque;
+
+use quorate_protocol::chain::operation::Done;
+use quorate_protocol::chain::proposer::Proposer;
+use quorate_protocol::chain::read::ChainRead;
+use quorate_protocol::outcome::Failure;
+use quorate_protocol::{Context, Level, Siblings, Tick};
+
+use super::plan::{Plan, plan};
+use super::{Asker, Coordinator, Look, Machine};
+use crate::driver::{Driver, Task};
+use crate::request::{Good, Request};
+
+/// Who waits for a linearizable read.
+#[derive(Debug)]
+pub(super) enum Reader<C> {
+    Caller(C),
+    /// The operation of this number, which has undecided replies.
+    Operation(u64),
+}
+
+/// What linearizable reads have found for operations that have not been told yet. It is empty between two steps.
+pub(super) type Resolved = VecDeque<(u64, Result<Siblings, Failure>)>;
+
+impl<C> Reader<C> {
+    pub(super) fn tell<K>(
+        self,
+        driver: &mut impl Driver<K, C>,
+        resolved: &mut Resolved,
+        answer: Result<Good, Failure>,
+    ) {
+        match self {
+            Self::Caller(caller) => driver.answer(caller, answer),
+            Self::Operation(number) => resolved.push_back((number, answer.map(|good| good.into_state().siblings))),
+        }
+    }
+}
+
+impl<C> Asker<C> {
+    /// A read that shares its round may be shown a state between two changes. An operation gets the state at the end of
+    /// the round instead: it may send it to replicas, which hold versions of chosen states only.
+    pub(super) fn shown(&self, done: Done, proposer: &Proposer) -> Done {
+        let is_operation = matches!(self, Self::Look(look) if matches!(look.reader, Reader::Operation(_)));
+        match proposer.chosen() {
+            Some(chosen) if is_operation && !done.state.siblings.is_empty() => Done { state: chosen.clone(), ..done },
+            _ => done,
+        }
+    }
+}
+
+impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
+    /// Begins the linearizable read for an operation.
+    pub(super) fn resolve<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, task: &Task<K, W>) {
+        // It ends first, so that the operation can say what it was waiting for.
+        let deadline = Tick(task.deadline.0.saturating_sub(1));
+        let request = Request::look(task.key.clone(), deadline);
+        let Ok(Plan::Look(plan)) = plan(driver, &request, &task.place, false) else {
+            unreachable!("any key can be read at linearizable")
+        };
+        let began = driver.now();
+        let look = Look { reader: Reader::Operation(task.number), seen: Context::empty(), began, rounds: 0 };
+        let machine = Machine::Look(Box::new(ChainRead::new(plan, began)), Some(look));
+        self.start(driver, request.key, (task.place.clone(), Level::Linearizable, deadline, None), machine);
+    }
+
+    /// Lets the operations go on whose linearizable reads have ended.
+    pub(super) fn resume<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D) {
+        while let Some((number, chosen)) = self.resolved.pop_front() {
+            let Some(mut operation) = self.operations.remove(&number) else { continue };
+            for reply in operation.undecided.resolve(chosen) {
+                operation.feed(driver, reply, &mut self.out);
+            }
+            self.run(driver, operation);
+        }
+    }
+}
