@@ -9,10 +9,11 @@ use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 
-use quorate_client::{ConnectError, Verb};
+use quorate_client::{ConnectError, FailedSeed, LinkError, SeedError, Verb};
 use quorate_config::{ConfigError, ConfigErrors, ReadError};
 use quorate_protocol::Outcome;
 use quorate_protocol::outcome::Reason;
+use quorate_rpc::hello::HelloError;
 use serde::Serialize;
 
 use crate::diagnostics;
@@ -176,6 +177,11 @@ fn note_operation(error: &quorate_client::Error, arguments: &[OsString]) {
     }
 }
 
+/// Whether something listens at a seed, and has closed the connection without an answer.
+fn has_hung_up(seed: &FailedSeed) -> bool {
+    matches!(seed.error, SeedError::Link(LinkError::Hello(HelloError::Io(_))))
+}
+
 impl From<quorate_client::Error> for CliError {
     fn from(error: quorate_client::Error) -> Self {
         Self::Client(Box::new(error))
@@ -254,6 +260,9 @@ impl CliError {
     fn help(&self) -> Option<String> {
         match self {
             Self::Arguments(refusal) => refusal.help(),
+            Self::Connect { source: ConnectError::NoSeedAnswered { seeds }, .. } if seeds.iter().any(has_hung_up) => {
+                Some("a node hangs up while it waits to found or join a cluster; its log says for whom".to_owned())
+            }
             Self::Connect { source: ConnectError::NoSeedAnswered { .. }, .. } => Some(
                 "is a cluster running? `quorate demo` starts one; --cluster or QUORATE_CLUSTER names another"
                     .to_owned(),

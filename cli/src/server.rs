@@ -25,7 +25,7 @@ use serde_json::json;
 use tokio::runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
@@ -38,6 +38,9 @@ use crate::{node, output};
 
 /// A start that has not failed after this time has its addresses and certificates.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
+
+/// How much longer Redis and HTTP clients are kept waiting for a node that starts.
+const CLIENTS_WAIT: Duration = Duration::from_secs(4);
 
 /// Runs one node until SIGTERM.
 #[derive(Clone, Debug, Args)]
@@ -193,7 +196,7 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
     let mut shutdown = pin!(shutdown);
     let node = tokio::select! {
         node = quorate_server::start(quorate_server::Surroundings::default(), config, options) => node?,
-        () = while_waiting(&mut shutdown), if auto => return Ok(()),
+        () = while_waiting(&mut shutdown, &listeners), if auto => return Ok(()),
     };
     listeners.serve(&node);
     // Not only when its peers have accepted it: a service manager may start them one after the other.
@@ -205,10 +208,18 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
 
 /// Ends when a node that waits for its peers shall stop. It tells the service manager that the node has started: that
 /// may start the peers only afterwards.
-async fn while_waiting(mut shutdown: impl Future<Output = ()> + Unpin) {
+async fn while_waiting(mut shutdown: impl Future<Output = ()> + Unpin, listeners: &quorate_doors::Listeners) {
     if timeout(STARTED_AFTER, &mut shutdown).await.is_err() {
         let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
-        shutdown.await;
+        let turn_away = async {
+            sleep(CLIENTS_WAIT).await;
+            listeners.turn_away().await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = shutdown => {}
+            () = turn_away => {}
+        }
     }
 }
 

@@ -23,7 +23,9 @@ mod pace;
 mod redis;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::join_all;
 use quorate_client::{Doors, Level};
 use quorate_config::{Config, Listener};
 use quorate_server::{Running, ServeError};
@@ -31,6 +33,9 @@ use tokio::net::TcpListener;
 
 pub use http::read_any_request;
 pub use redis::{CallError, Said, call, is_collection_command, run_any_commands};
+
+/// Pause after a connection could not be accepted, as when descriptors have run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The addresses of all doors. They are bound before the node starts: if one is in use, nothing changes on disk.
 #[derive(Debug)]
@@ -65,6 +70,18 @@ impl Listeners {
             redis: self.redis.iter().map(|bound| (bound.level, bound.address.clone())).collect(),
             http: self.http.first().map(|bound| bound.address.clone()),
         }
+    }
+
+    /// Closes every connection that comes, until it is dropped. Clients of a node that waits can then try another.
+    pub async fn turn_away(&self) {
+        let doors = self.redis.iter().chain(&self.http).map(|bound| async {
+            loop {
+                if bound.socket.accept().await.is_err() {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        });
+        join_all(doors).await;
     }
 
     /// Serves in the background until the node stops.

@@ -17,7 +17,7 @@ use crate::layout::Layout;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum NotReady {
     /// A peer is up, and one of the two does not use the other yet.
-    #[error("{0} is up, and it and this node do not use each other yet")]
+    #[error("{0} is up, and this node has not exchanged heartbeats with it yet")]
     NotUsedBy(NodeId),
     /// It has lost copies.
     #[error("this node is still taking its copies from the others")]

@@ -1,12 +1,16 @@
 """`--auto` founds, joins and rebuilds; `/readyz` and `node ok-to-stop` make restarts in turn safe."""
 
 import contextlib
+import os
 import shutil
+import socket
+import subprocess
 
 import requests
 
 from conftest import eventually
 from nodes import Nodes, counting
+from resp import PATIENCE
 
 
 def founded(nodes):
@@ -25,6 +29,18 @@ def waits_because(nodes, node, why):
     eventually(lambda: why in nodes.log(node))
     assert requests.get(f"http://{nodes.host(node)}:9400/healthz").ok
     assert not (nodes.home / f"n{node}/identity").exists()
+
+
+def test_a_node_that_waits_leaves_no_client_hanging(tmp_path):
+    with Nodes(tmp_path, tls=False, started=False) as nodes:
+        nodes.start(1, "--auto")
+        waits_because(nodes, 1, "n2 does not answer")
+        for port in 6379, 8400:
+            with socket.create_connection((nodes.host(1), port), PATIENCE) as client:
+                assert client.recv(1) == b""
+        command = [os.environ["QUORATE"], "status", "--cluster", f"{nodes.host(1)}:7400"]
+        status = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert status.returncode != 0 and "waits to found or join" in " ".join(status.stderr.split())
 
 
 def test_a_cluster_is_founded_once_all_its_nodes_answer_and_others_join_it(tmp_path):
