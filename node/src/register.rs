@@ -14,7 +14,7 @@
 //!   Write it, if the register is still what was looked at.
 //! - *Upon the layout that this node knows, or none*: write the next one, if the register is still what was looked at.
 //! - *Upon the answer*: the layout in the state that comes with it was chosen, whoever wrote it. Learn it.
-//! - *Upon no answer*: look again.
+//! - *Upon no answer*: look again. A member that leaves [backs off](backoff_micros) first.
 //!
 //! A second try can do no harm: a version of the register has one successor.
 
@@ -22,8 +22,9 @@ use crate::layout::{Group, Layout, Membership, Site};
 use quorate_protocol::chain::state::Expect;
 use quorate_protocol::chain::{ChainState, Change};
 use quorate_protocol::record::WriteMode;
-use quorate_protocol::{Body, BucketId, BucketProperties, Defect, Options};
+use quorate_protocol::{Body, BucketId, BucketProperties, Defect, Options, Tick};
 use quorate_ring::NodeId;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The bucket of the register. It takes linearizable writes only.
 pub const BUCKET: BucketId = BucketId(u32::MAX);
@@ -113,6 +114,19 @@ pub fn is_to_look(known: &Layout, me: NodeId, turn: u64) -> bool {
     turn % TURNS == me.0 % TURNS && known.members().contains_key(&me)
 }
 
+/// How long a node stays away from the register after an attempt that has failed, in microseconds.
+///
+/// Members that leave each propose their last step. On slow disks a round takes longer than a proposer's own backoff,
+/// so they would preempt each other and all other steps. The pause is random, and grows with their number.
+#[must_use]
+pub fn backoff_micros(known: &Layout, me: NodeId, (began, failed): (Tick, Tick)) -> u64 {
+    if !known.is_going(me) {
+        return 0;
+    }
+    let rivals = known.members().values().filter(|site| site.membership == Membership::Leaves).count() as u64 + 1;
+    xxh3_64_with_seed(&failed.0.to_le_bytes(), me.0) % (failed.since(began) * rivals + 1)
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_protocol::BootId;
@@ -157,6 +171,21 @@ mod tests {
         let next = after(&one, 2);
         let Ok(Step::Write(change)) = step(&one, &held, Some(&next), Options::default()) else { panic!("it follows") };
         assert_eq!(layout(&written(&held, &change)), Ok(Some(next)));
+    }
+
+    /// Three members that left and the first one kept preempting each other, and no layout came about for 100 seconds.
+    #[test]
+    fn members_that_leave_back_off_for_different_times_and_others_do_not() {
+        let mut layout = after(&Layout::of_groups(RingEpoch(1), []), 1);
+        for node in 2..=4 {
+            let site = Site::new(format!("host{node}:7400"), None, Weight::default());
+            let site = Site { membership: Membership::Leaves, ..site };
+            layout = layout.after(|next| next.set_member(NodeId(node), site)).expect("a new member");
+        }
+        let pause = |node, took: u64| backoff_micros(&layout, NodeId(node), (Tick(7), Tick(7 + took)));
+        let [first, a, b, c] = [1, 2, 3, 4].map(|node| pause(node, 1_000_000));
+        assert!(first == 0 && a != b && b != c && a.max(b).max(c) <= 4_000_000, "{first} {a} {b} {c}");
+        assert_eq!(pause(2, 0), 0, "what fails at once has met no rival");
     }
 
     #[test]

@@ -84,6 +84,10 @@ pub async fn run(node: &impl Runtime) {
             && let Err(error) = agree(node, next.as_ref()).await
         {
             tracing::debug!(%error, "the register of layouts could not be read or written");
+            let pause = register::backoff_micros(&node.layout(), node.me(), (began, node.now()));
+            if pause > 0 {
+                node.sleep_until(node.now().after(pause)).await;
+            }
         }
     }
 }
