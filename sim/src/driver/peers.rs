@@ -24,7 +24,7 @@ pub(super) struct Peer {
     pub(super) contact: Contact,
     /// The newest version that its binary speaks, as it has said last.
     pub(super) binary: ProtocolVersion,
-    /// Its last process that has accepted this one, unless this one has refused it since.
+    /// Its last process that has accepted this one, unless this one has refused it or lost the connection since.
     pub(super) greeted: Option<RunId>,
 }
 
@@ -117,7 +117,11 @@ impl Node {
                 }
             }
             Payload::Heartbeat { .. } if was_up => peer.contact.lost(env.now),
-            Payload::Broken => peer.contact.lost(env.now),
+            Payload::Broken => {
+                // A hello counts for its connection. Here the end of the last one may arrive after the next hello.
+                peer.greeted = None;
+                peer.contact.lost(env.now);
+            }
             _ => {}
         }
         let (is_up, is_back) = (peer.contact.answers(), was_stopping && peer.contact.is_up());
