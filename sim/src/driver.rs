@@ -210,7 +210,7 @@ struct Process {
     readiness: Readiness,
     /// It was told to stop.
     is_stopping: bool,
-    /// Its answers to nodes that have asked to be admitted, by their claims.
+    /// Its answers to nodes that have asked to be admitted, by the numbers of their requests.
     admissions: BTreeMap<u64, Poll<Option<Arc<Layout>>>>,
     clock: Clock,
     records: Records,

@@ -24,7 +24,7 @@ use quorate_ring::{NodeId, PlacementError, RingEpoch};
 use super::compare::{AGAIN, ask_sums, is_unreadable, sum};
 use super::{tell_all, upgrade, wait};
 use crate::api::NotChanged;
-use crate::layout::{Damage, Group, Layout, LayoutChange, LayoutRefusal, Objection};
+use crate::layout::{Damage, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Objection};
 use crate::moves::{begins_anew, role, without};
 use crate::question::{Question, Taken};
 use crate::register::{self, Step};
@@ -128,14 +128,16 @@ async fn without_damaged(node: &impl Runtime) -> Option<Layout> {
 }
 
 /// Looks at the register. If this node wants another layout, all are to agree on it. What came of it is in force then.
+/// Returns whether this node has tried to write the register.
 ///
 /// # Errors
 /// It may yet come about.
-pub async fn agree(node: &impl Runtime, next: Option<&Layout>) -> Result<(), AgreeError> {
+pub async fn agree(node: &impl Runtime, next: Option<&Layout>) -> Result<bool, AgreeError> {
     let key = node.locate(register::BUCKET, register::KEY);
     let deadline = || node.now().after(node.tasks().timing.agree_within);
     let held = chosen(node, Request::look(key.clone(), deadline())).await?;
     let mut step = register::step(&node.layout(), &held, next, node.options())?;
+    let has_proposed = matches!(step, Step::Write(_));
     if let Step::Write(change) = step {
         // Nothing could follow a layout that nobody can put in force.
         next.map_or(Ok(()), |next| node.check_layout(next)).map_err(LearnError::from)?;
@@ -148,7 +150,7 @@ pub async fn agree(node: &impl Runtime, next: Option<&Layout>) -> Result<(), Agr
         learn(node, &newer).await?;
         tell(node).await;
     }
-    Ok(())
+    Ok(has_proposed)
 }
 
 async fn chosen(node: &impl Runtime, request: Request<StorageKey>) -> Result<ChainState, AgreeError> {
@@ -185,8 +187,12 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
             upgrade::prepare_all(node, &layout, next.version()).await.map_err(LayoutRefusal::from)?;
         }
         audit(Stage::Begun).await;
+        // If an earlier request has made this join, the node may have asked since to be rebuilt. That would replace the
+        // directory that it makes upon this answer.
+        let is_join = matches!(change, LayoutChange::Member(MemberChange::Join { .. }));
+        let is_made = |has_proposed: bool| *node.layout() == next && (has_proposed || !is_join);
         let made = match change.needs_agreement() {
-            true => agree(node, Some(&next)).await.map(|()| *node.layout() == next),
+            true => agree(node, Some(&next)).await.map(is_made),
             false => recover(node, next).await.map(|()| true),
         };
         audit(if matches!(made, Ok(true)) { Stage::Done } else { Stage::Unknown }).await;

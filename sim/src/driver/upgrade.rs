@@ -61,22 +61,22 @@ impl Node {
         is_member && peer.state == State::Running && self.process.peers[&peer.id].greeted == Some(peer.identity().run)
     }
 
-    /// The process that has drawn `claim` asks to be admitted. [`Node::admission`] has the answer.
-    pub(crate) fn admit(&mut self, change: LayoutChange, claim: u64) {
+    /// A node asks to be admitted. [`Node::admission`] has the answer under the number `request`.
+    pub(crate) fn admit(&mut self, change: LayoutChange, request: u64) {
         let epoch = self.layout.epoch();
-        self.process.admissions.insert(claim, Poll::Pending);
+        self.process.admissions.insert(request, Poll::Pending);
         self.spawn(async move |node| {
             let changed = layouts::change(node, (&change, epoch), async |_, _| true, async |_| ()).await;
             node.with(|node, _| {
                 let layout = changed.ok().map(|()| Arc::clone(&node.layout));
-                node.process.admissions.insert(claim, Poll::Ready(layout));
+                node.process.admissions.insert(request, Poll::Ready(layout));
             });
         });
     }
 
     /// The layout after that change, or none if it was not made or this process does not know of it.
-    pub(crate) fn admission(&self, claim: u64) -> Poll<Option<Arc<Layout>>> {
-        self.process.admissions.get(&claim).cloned().unwrap_or(Poll::Ready(None))
+    pub(crate) fn admission(&self, request: u64) -> Poll<Option<Arc<Layout>>> {
+        self.process.admissions.get(&request).cloned().unwrap_or(Poll::Ready(None))
     }
 
     /// What it answers to a node whose data directory is empty.

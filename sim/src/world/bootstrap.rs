@@ -33,8 +33,8 @@ const DIES_PERMILLE: u32 = 200;
 pub(super) struct Empty {
     /// The random number of its process.
     claim: u64,
-    /// The member that it has asked for admission.
-    asked: Option<NodeId>,
+    /// The member that it has asked for admission, and the number of that request.
+    asked: Option<(NodeId, u64)>,
     /// The node as it was with the disk that it has lost.
     pub(super) before: Option<Box<Node>>,
     /// It runs on that disk at present.
@@ -99,7 +99,8 @@ impl World {
         if self.state(node) != State::Empty {
             return;
         }
-        match asked.filter(|member| self.reaches(node, *member)).map(|member| self.nodes[&member].admission(claim)) {
+        let asked = asked.filter(|(member, _)| self.reaches(node, *member));
+        match asked.map(|(member, request)| self.nodes[&member].admission(request)) {
             Some(Poll::Pending) => return self.ask_again(node, claim),
             Some(Poll::Ready(Some(layout))) if layout.admits(node, claim) => return self.admitted(node, layout),
             Some(Poll::Ready(_)) | None => self.empty.get_mut(&node).expect("it is empty").asked = None,
@@ -125,8 +126,9 @@ impl World {
         }
         let change = bootstrap::request(self.nodes[&member].layout(), node, site(Membership::Stays), claim);
         if change.since() <= self.nodes[&member].binary() {
-            self.with_node(member, |member, _| member.admit(change, claim));
-            self.empty.get_mut(&node).expect("it is empty").asked = Some(member);
+            let request = claim ^ self.now.0;
+            self.with_node(member, |member, _| member.admit(change, request));
+            self.empty.get_mut(&node).expect("it is empty").asked = Some((member, request));
         }
     }
 
