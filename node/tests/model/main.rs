@@ -7,7 +7,8 @@
 //!
 //! Read in this order: `scenario` (what is explored), `world` (the network, and which reductions it takes), `replica`
 //! and `coordinator` (the drivers), `purge` (removing records), `moves` (other home replicas), `register` (agreeing on
-//! them), `ledger` and `history` (the rules), `chain` (the model), `configurations`, `defects`.
+//! them), `ledger` and `history` (the rules), `chain` (the model), `configurations`, `defects`. `retried_write` stands
+//! alone.
 //!
 //! **Deliberately missing.** The finisher, which is a read that nobody waits for; forgetting in the table of
 //! operations, but for what goes with a removed record; a crash between the steps of a removal; disk faults beyond a
@@ -25,6 +26,7 @@ mod moves;
 mod purge;
 mod register;
 mod replica;
+mod retried_write;
 mod scenario;
 mod shared;
 mod world;
