@@ -168,7 +168,7 @@ pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
         if left < least {
             (least, since) = (left, Instant::now());
         } else if since.elapsed() >= STALLED_AFTER
-            && let Some(down) = first_down(client, &layout).await
+            && let Some((down, _)) = first_down(client, &layout).await
         {
             return Err(last.map_or(LayoutError::Waits { left, down }, |node| LayoutError::Stays { node, down }));
         }
@@ -178,6 +178,8 @@ pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
 
 /// Until then a node that has left must stay: members that start without knowing it wait for it to accept them.
 async fn is_known_to_most(client: &Client, layout: &Layout) -> bool {
+    // A member may have a new address.
+    client.refresh().await;
     let members = layout.members().iter().filter(|(_, site)| site.membership != Membership::Lost);
     let told = join_all(members.map(|(node, _)| client.layout_of(*node))).await;
     2 * told.iter().flatten().flatten().filter(|known| known.epoch() >= layout.epoch()).count() > told.len()
@@ -234,13 +236,24 @@ pub(crate) fn ranges(partitions: impl IntoIterator<Item = PartitionId>) -> Strin
     Vec::from_iter(numbers).chunk_by(|one, next| one + 1 == *next).map(range).collect::<Vec<_>>().join(" ")
 }
 
-/// A member that another one does not reach, and that was not given up.
-async fn first_down(client: &Client, layout: &Layout) -> Option<NodeId> {
-    let members = layout.members();
-    let answers = join_all(members.keys().map(|node| client.status_of(*node))).await;
-    let peers = answers.iter().flatten().flat_map(|status| &status.peers);
-    let mut down = peers.filter(|peer| !peer.up).map(|peer| peer.node);
-    down.find(|node| members.get(node).is_some_and(|site| site.membership != Membership::Lost))
+/// A member that another one does not reach, and that was not given up; and that other one.
+async fn first_down(client: &Client, layout: &Layout) -> Option<(NodeId, NodeId)> {
+    let answers = join_all(layout.members().keys().map(|node| client.status_of(*node))).await;
+    let peers = answers.iter().flatten().flat_map(|status| status.peers.iter().map(|peer| (peer, status.node)));
+    peers.filter(|(peer, _)| !peer.up && !layout.is_given_up(peer.node)).map(|(peer, by)| (peer.node, by)).next()
+}
+
+/// While keys are to move, names a member that is not reached.
+pub(crate) async fn note_unreached(client: &Client, layout: &Layout) {
+    if left(layout) > 0
+        && let Some((node, by)) = first_down(client, layout).await
+    {
+        let address = &layout.members()[&node].address;
+        output::note(format_args!(
+            "no keys move to {node} until {by} reaches it at {address}. Start it, open the firewall, or correct the \
+             address: `quorate node set {node} --address HOST:PORT`. `quorate node abort` undoes a change of members"
+        ));
+    }
 }
 
 /// Whether a group is of a bucket that clients can use.

@@ -203,7 +203,11 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
     let goes = |node, is_lost| if is_lost { MemberChange::Lose { node } } else { MemberChange::Leave { node } };
     let (wanted, how) = match &command.what {
         What::List => {
-            print_list(&newest(&client).await?.1, globals.output)?;
+            let (_, layout) = newest(&client).await?;
+            print_list(&layout, globals.output)?;
+            if globals.output != Output::Json {
+                layout::note_unreached(&client, &layout).await;
+            }
             return Ok(Exit::Ok);
         }
         What::OkToStop { node } => return ok_to_stop::run(&client, *node, globals.output).await,

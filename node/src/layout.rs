@@ -329,6 +329,11 @@ impl Layout {
         self.members.iter().filter(is_there).map(|(node, _)| *node).collect()
     }
 
+    /// The nodes that are home to some group in use.
+    pub fn replica_nodes(&self) -> BTreeSet<NodeId> {
+        self.iter().filter(|(group, _)| self.is_used(*group)).flat_map(|(_, placed)| placed.homes.iter()).collect()
+    }
+
     /// The buckets that clients can use.
     pub fn buckets(&self) -> &BTreeMap<BucketId, BucketProperties> {
         &self.buckets

@@ -80,10 +80,14 @@ pub fn takes(placed: &Placed, by: NodeId, from: NodeId) -> bool {
 
 /// Whether a node that learns a newer layout must first drop what it holds of a partition: it comes back, and the
 /// others have removed since what was deleted; or it has lost some of it, and nobody counts on the rest.
+///
+/// No move ends without a home that every majority needs. So a node that finds itself such a home was put there by a
+/// recovery, and its copy is what is left.
 #[must_use]
 pub fn begins_anew(before: &Placed, after: &Placed, node: NodeId) -> bool {
+    let old = after.homes.old();
     match role(after, node) {
-        Role::Home => !before.homes.contains(node),
+        Role::Home => !before.homes.contains(node) && Needed::majority(&old).is_met(&old, |home| home != node),
         Role::Refilling => before.since != after.since,
         Role::Leaving | Role::Stranger => false,
     }
@@ -168,6 +172,19 @@ impl Moves {
         is_up: impl Fn(NodeId) -> bool,
         options: Options,
     ) -> Option<Layout> {
+        self.next_among(layout, aim, is_used, (is_up, |_| true), options)
+    }
+
+    /// The same, where only the nodes for which `may_take` holds become new homes.
+    #[must_use]
+    pub fn next_among<'a>(
+        &self,
+        layout: &Layout,
+        aim: impl Fn(Group) -> Option<&'a PreferenceList>,
+        is_used: impl Fn(Group) -> bool,
+        (is_up, may_take): (impl Fn(NodeId) -> bool, impl Fn(NodeId) -> bool),
+        options: Options,
+    ) -> Option<Layout> {
         let is_lost = |node| layout.members().get(&node).is_some_and(|site| site.membership == Membership::Lost);
         let is_up = |node| is_up(node) && !is_lost(node);
         layout.after(|next| {
@@ -198,7 +215,7 @@ impl Moves {
                 let can_take = |to: &&PreferenceList| {
                     let mut newcomers = to.iter().filter(|node| !placed.homes.contains(*node));
                     let can_answer = |node| is_up(node) && !placed.refilling.contains(&node);
-                    newcomers.all(is_up) && Needed::majority(to).is_met(to, can_answer)
+                    newcomers.all(|node| is_up(node) && may_take(node)) && Needed::majority(to).is_met(to, can_answer)
                 };
                 let to = aim(group).filter(can_take);
                 if !layout.is_paused() && *moving < MOVING_MAX && to.is_some_and(|to| next.begin(group, to)) {

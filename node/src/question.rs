@@ -13,7 +13,7 @@ use quorate_protocol::outcome::Failure;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
 use quorate_protocol::runs::RunId;
 use quorate_protocol::{BootId, BucketId, Context, Dot, OpId, ProtocolVersion, Siblings, Version};
-use quorate_ring::{NodeId, PartitionId, RingEpoch, SLOTS};
+use quorate_ring::{NODES_MAX, NodeId, PartitionId, RingEpoch, SLOTS};
 use serde::{Deserialize, Serialize};
 
 use crate::access::quota::Usage;
@@ -67,6 +67,8 @@ pub enum Question {
     MarkDirectory(ProtocolVersion),
     /// This process of mine is about to stop: send it no new requests.
     Stopping(RunId),
+    /// Which members do you reach at their addresses?
+    Reached,
 }
 
 impl Question {
@@ -87,7 +89,7 @@ impl Question {
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
             Self::Store(layout) => layout.version(),
-            Self::MarkDirectory(_) | Self::Stopping(_) => ProtocolVersion::V19,
+            Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached => ProtocolVersion::V19,
         }
     }
 }
@@ -130,6 +132,8 @@ pub enum Answer {
     Usage(Held),
     /// What the key has decided.
     Proposed(Box<Result<Said, Failure>>),
+    /// The members that are up for the node.
+    Reached(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<NodeId>),
 }
 
 impl Answer {
@@ -158,7 +162,7 @@ impl Answer {
             }
             Self::Usage(held) => held.values().map(|parts| parts.len() * size_of::<(StoredPart, Usage)>()).sum(),
             Self::Proposed(said) => said.iter().flat_map(|said| &said.siblings).map(Siblings::bytes).sum(),
-            Self::Done | Self::Refused(_) | Self::Retire(_) => 0,
+            Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) => 0,
         }
     }
 }

@@ -24,6 +24,7 @@ pub mod finish;
 pub mod hints;
 pub mod layouts;
 pub mod purge;
+mod reachability;
 pub mod scan;
 pub mod scrub;
 pub mod serve;

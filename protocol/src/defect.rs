@@ -224,6 +224,8 @@ defects! {
         "A home says that it has taken everything before that is durable."
     LeftUntaken "left-untaken"
         "A former home drops what it holds before the present ones have taken it."
+    MovedToUnreached "moved-to-unreached"
+        "Keys move to a node that dials the members, although none of them reaches it at its address."
     LeftWithHints "left-with-hints"
         "A member that leaves is forgotten while it keeps hints."
     LeaverCountsHints "leaver-counts-hints"

@@ -466,6 +466,8 @@ fn the_bytes_of_version_19_are_frozen() {
     line(lines, "mark directory", &asked(Question::MarkDirectory(version)));
     line(lines, "stopping", &asked(Question::Stopping(RunId(300))));
     line(lines, "undecided", &ReplicaReply::Undecided { siblings: delta() });
+    line(lines, "reached", &asked(Question::Reached));
+    line(lines, "reached reply", &Answer::Reached(vec![NodeId(2), NodeId(300)]));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");

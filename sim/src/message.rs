@@ -349,6 +349,7 @@ fn show_question(question: &Question) -> String {
         Question::Store(layout) => format!("store {}", layout.epoch()),
         Question::MarkDirectory(version) => format!("mark your directory with version {version}"),
         Question::Stopping(_) => "is stopping".to_owned(),
+        Question::Reached => "whom do you reach?".to_owned(),
     }
 }
 
@@ -366,6 +367,7 @@ fn show_answer(answer: &Answer) -> String {
             Ok(said) => Shown(&said.decision).to_string(),
             Err(failure) => format!("failed: {}, {}", failure.reason, failure.outcome),
         },
+        Answer::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
         Answer::Usage(_) => "usage".to_owned(),
         Answer::Sums(_) => "sums".to_owned(),
         Answer::Keys(_) => "keys".to_owned(),

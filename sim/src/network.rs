@@ -30,6 +30,8 @@ pub(crate) struct Network {
     nodes: usize,
     /// Pairs of nodes of which the second does not hear the first, by what cut them off.
     cut: BTreeMap<Episode, BTreeSet<(NodeId, NodeId)>>,
+    /// Nodes that dial the others, and that nobody can dial.
+    pub(crate) unreachable: BTreeSet<NodeId>,
     /// Added delay of every message from and to a node, in microseconds.
     slow: BTreeMap<NodeId, u64>,
     /// What held links keep, in the order in which it was sent.
@@ -51,6 +53,7 @@ impl Network {
             links: everybody.iter().copied().map(links).collect(),
             nodes: options.nodes.into(),
             cut: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
             slow: BTreeMap::new(),
             held: BTreeMap::new(),
             struck: BTreeMap::new(),
@@ -104,6 +107,7 @@ impl Network {
     /// From now on nothing goes wrong.
     pub(crate) fn calm(&mut self) {
         self.cut.clear();
+        self.unreachable.clear();
         self.slow.clear();
         let calm = NetworkOptions { loss_permille: 0, duplicate_permille: 0, tail_permille: 0, ..self.options };
         self.options = calm;
@@ -117,7 +121,11 @@ impl Network {
     }
 
     /// Decides if and when it arrives.
-    pub(crate) fn carry(&mut self, now: Tick, message: &Message) -> Arrivals {
+    pub(crate) fn carry(&mut self, now: Tick, message: &mut Message) -> Arrivals {
+        if let (Address::Node(from), Payload::Heartbeat { hears_you, .. }) = (message.from, &mut message.payload) {
+            // This stands for the answer to a ping, on a connection that the receiver has dialled.
+            *hears_you &= !self.unreachable.contains(&from);
+        }
         let added = self.added(message.from) + self.added(message.to);
         let options = self.options;
         let [from, to] = [message.from, message.to].map(|address| match address {

@@ -588,11 +588,11 @@ impl World {
     }
 
     fn post(&mut self, message: impl Into<Box<Message>>) {
-        let message: Box<Message> = message.into();
+        let mut message: Box<Message> = message.into();
         if self.network.keep(&message) {
             return self.trace.say(self.now, format_args!("held: {message}"));
         }
-        let arrivals = self.network.carry(self.now, &message);
+        let arrivals = self.network.carry(self.now, &mut message);
         if arrivals.is_empty() && !message.payload.is_routine() {
             self.trace.say(self.now, format_args!("lost: {message}"));
         }

@@ -103,6 +103,11 @@ pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
          of a key."
             .to_owned(),
     );
+    lines.push(
+        "If one of these nodes still has its data directory, do not go on: start it on that directory, at the address \
+         that `quorate node list` shows."
+            .to_owned(),
+    );
     lines.join("\n")
 }
 

@@ -317,13 +317,14 @@ impl Layout {
             None => {}
         }
         let ring = self.ring_for(bucket)?;
+        let first_ring = self.ring_of_replicas(bucket.replicas);
         let add = |next: &mut Self| {
             next.add_groups(&ring);
             // Nobody has moved groups that hold nothing: some may be with nodes that are gone.
             for partition in ring.partitions().iter() {
                 let group = Group::keeping(bucket.replicas, partition);
                 if !self.is_used(group)
-                    && let Some(homes) = self.aim(group, &ring)
+                    && let Some(homes) = self.aim(group, first_ring.as_ref().unwrap_or(&ring))
                 {
                     next.place(group, homes);
                 }
@@ -332,6 +333,15 @@ impl Layout {
             true
         };
         Ok(self.after(add).expect("it is new"))
+    }
+
+    /// While members change: the ring without those that hold nothing yet, if the others can keep so many copies. A new
+    /// bucket begins on it, since a node that has just joined may be unreachable.
+    fn ring_of_replicas(&self, copies: u8) -> Option<Ring> {
+        self.members_before.as_ref()?;
+        let (mut spec, replicas) = (self.ring(), self.replica_nodes());
+        spec.members.retain(|member| replicas.contains(&member.id));
+        possible(spec).ok().filter(|ring| ring.table(copies).is_some())
     }
 
     /// The ring of those who are to stay, if they can keep as many copies as a bucket wants.

@@ -8,6 +8,7 @@
 //! **Rules.**
 //! - Keys of which a majority is left keep their homes, and lose nothing. They move as when one node is given up.
 //! - Elsewhere lost nodes are no longer homes. Those that are left are enough, whatever they hold.
+//! - If no home is left, former homes that still hold the keys are their homes again. That undoes the move.
 //! - Keys of which no copy is left begin empty.
 //! - The ring epoch jumps by a random number. So two nodes that make such a layout without knowing of each other do not
 //!   have the same one, and all go on by the higher one.
@@ -60,7 +61,9 @@ impl Layout {
             PreferenceList::new(left).ok()
         };
         let old = left(placed.homes.old().iter().collect());
-        old.or_else(|| left(placed.homes.iter().collect())).or_else(|| left(placed.leaving.iter().copied().collect()))
+        // Two at most, so that each keeps its copy (`moves::begins_anew`). They take what further ones hold.
+        let former = placed.leaving.iter().copied().filter(|node| !self.is_lost(*node, lost)).take(2);
+        old.or_else(|| left(placed.homes.iter().collect())).or_else(|| left(former.collect()))
     }
 
     /// The layout in which the cluster goes on without these members.
@@ -71,7 +74,12 @@ impl Layout {
         // A move of the register cannot be given up without its new homes.
         let register = &self.of(Group::OF_LAYOUT).homes;
         let can_agree = Needed::majority(register).is_met(register, |node| !self.is_lost(node, lost));
-        if can_agree && self.iter().all(|(group, placed)| !self.is_used(group) || self.has_majority(placed, lost)) {
+        // After a start a node waits for a majority of the members, also of those that hold nothing.
+        let count_left = |lost| self.members.keys().filter(|node| !self.is_lost(**node, lost)).count();
+        let nobody = BTreeSet::new();
+        let can_start = 2 * count_left(lost) > count_left(&nobody);
+        let is_whole = |(group, placed)| !self.is_used(group) || self.has_majority(placed, lost);
+        if can_agree && can_start && self.iter().all(is_whole) {
             return Err(MemberRefusal::MostAreLeft);
         }
         let mut next =
@@ -165,5 +173,22 @@ mod tests {
         assert_eq!((&left.of(group).homes, &left.of(group).leaving), (&list(&[3]), &nodes(&[4, 5, 6])));
         let left = moving.recovered(&nodes(&[1, 2, 3]), JUMP).expect("some are left");
         assert_eq!(left.of(group).homes, list(&[4, 5, 6]));
+    }
+
+    #[test]
+    fn former_homes_keep_their_copies_when_all_new_homes_are_lost() {
+        let group = Group::keeping(3, PartitionId(0));
+        let list = |ids: &[u64]| PreferenceList::new(Vec::from_iter(nodes(ids))).expect("distinct");
+        for (from, to) in [(&[1][..], &[4][..]), (&[1, 2], &[4, 5]), (&[1, 2, 3], &[4, 5, 6])] {
+            let mut moved = founded(6);
+            moved.place(group, &list(from));
+            assert!(moved.begin(group, &list(to)) && moved.finish(group));
+            let left = moved.recovered(&nodes(to), JUMP).expect("some are left");
+            let (before, after) = (moved.of(group), left.of(group));
+            for node in nodes(from) {
+                assert!(after.homes.contains(node) || after.leaving.contains(&node));
+                assert!(!crate::moves::begins_anew(before, after, node), "{node} of {from:?}");
+            }
+        }
     }
 }

@@ -22,7 +22,7 @@ use quorate_protocol::replica::Refusal;
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
 use super::compare::{AGAIN, ask_sums, is_unreadable, sum};
-use super::{tell_all, upgrade, wait};
+use super::{reachability, tell_all, upgrade, wait};
 use crate::api::NotChanged;
 use crate::layout::{Damage, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Objection};
 use crate::moves::{begins_anew, role, without};
@@ -41,7 +41,7 @@ pub enum LearnError {
     #[error("keys cannot be placed by it")]
     Placement(#[from] PlacementError),
     /// The node was rebuilt, and this is its earlier data directory.
-    #[error("this node was rebuilt on another data directory: stop it, and empty this one")]
+    #[error("this node was rebuilt on another data directory: stop it, and start it on that one")]
     Replaced,
 }
 
@@ -79,7 +79,10 @@ pub async fn run(node: &impl Runtime) {
         if node.serves().is_err() {
             continue;
         }
-        let next = without_damaged(node).await.or_else(|| next_step(node, turn));
+        let next = match without_damaged(node).await {
+            None => next_step(node, turn).await,
+            refilling => refilling,
+        };
         if (next.is_some() || register::is_to_look(&node.layout(), node.me(), turn))
             && let Err(error) = agree(node, next.as_ref()).await
         {
@@ -93,7 +96,7 @@ pub async fn run(node: &impl Runtime) {
 }
 
 /// The layout after all steps of moves that are due, if they are up to this node.
-fn next_step(node: &impl Runtime, turn: u64) -> Option<Layout> {
+async fn next_step(node: &impl Runtime, turn: u64) -> Option<Layout> {
     let (layout, is_up) = (node.layout(), |other| node.is_up(other));
     let gone = without(&layout, node.me(), || !node.storage().hint_targets().is_empty(), node.options());
     if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, turn) {
@@ -101,7 +104,16 @@ fn next_step(node: &impl Runtime, turn: u64) -> Option<Layout> {
     }
     let ring = node.ring(&layout);
     let aim = |group| layout.aim(group, ring.as_deref()?);
-    node.tasks().moves().next(&layout, aim, |group| layout.is_used(group), is_up, node.options())
+    let next = |may_take: &dyn Fn(NodeId) -> bool| {
+        node.tasks().moves().next_among(&layout, aim, |group| layout.is_used(group), (is_up, may_take), node.options())
+    };
+    let wanted = next(&is_up)?;
+    let begins = wanted.iter().any(|(_, placed)| placed.next.is_some() && placed.since == wanted.epoch());
+    if !begins || node.options().has(Defect::MovedToUnreached) {
+        return Some(wanted);
+    }
+    let reached = reachability::reached(node, &layout).await;
+    next(&|member| reached.contains(&member))
 }
 
 /// The layout in which this node begins anew with what it cannot read, as far as [`Damage`] allows it.

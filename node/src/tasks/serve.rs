@@ -49,6 +49,7 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
         }
         Question::Store(layout) => layouts::store_ahead(node, &layout).await.map(|()| Answer::Done),
         Question::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| Answer::Done),
+        Question::Reached => Ok(Answer::Reached(super::reachability::reached_by(node))),
         Question::Stopping(run) => {
             node.stopping(from, run);
             Ok(Answer::Done)

@@ -214,8 +214,8 @@ pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Dur
     let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
     let is_short = matches!(question, Question::Ping | Question::Taken(_) | Question::Store(_) | Question::Usage(_));
     let is_of_clients = matches!(question, Question::Range(_) | Question::Propose(_) | Question::Finished(_));
-    let is_of_upgrades = matches!(question, Question::MarkDirectory(_) | Question::Stopping(_));
-    let is_bulk = !is_short && !is_of_clients && !is_of_upgrades;
+    let is_of_members = matches!(question, Question::MarkDirectory(_) | Question::Stopping(_) | Question::Reached);
+    let is_bulk = !is_short && !is_of_clients && !is_of_members;
     let connection = if is_bulk { bulk(node, &peer, &main).await? } else { Arc::clone(&main) };
     if question.since() > connection.version {
         // Since the task has looked, the peer was restarted with an older binary.

@@ -173,6 +173,10 @@ impl World {
             let late = if is_scripted { OPERATOR_MICROS_MAX / 10 } else { late() };
             self.schedule(self.now.after(late), Event::Members);
         }
+        if let Some(node) = self.network.unreachable.iter().find(|node| layout.replica_nodes().contains(node)) {
+            let words = format!("keys move to {node}, which no member has reached");
+            self.census.violations.push(Violation::new("moved-to-unreached", words));
+        }
         self.judge_versions(&layout);
         self.layouts.insert(layout.epoch(), Arc::new(layout));
     }

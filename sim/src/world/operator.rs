@@ -12,9 +12,13 @@ use quorate_ring::{NodeId, Weight, Zone};
 use super::{World, first_run};
 use crate::by_node::ByNode;
 use crate::driver::{Node, State};
+use crate::fault::FaultKind;
 use crate::message::BUCKET;
 use crate::options::Options;
 use crate::random::Random;
+
+/// How many of 1,000 joining nodes cannot be dialled until the heal, in runs with one-way partitions.
+const UNREACHABLE_PERMILLE: u32 = 500;
 
 /// How many nodes of a run found its cluster. The others may join.
 pub(super) fn founders(options: &Options) -> usize {
@@ -65,6 +69,11 @@ impl World {
             let Node { state, clock, compares, skew_ms, .. } = *self.nodes[&id];
             if state == State::Outside && layout.members().contains_key(&id) {
                 self.trace.say(self.now, format_args!("{id} has joined, and starts"));
+                let is_unreachable = self.options.random_of("address", id.0).chance(UNREACHABLE_PERMILLE);
+                if is_unreachable && self.workload.is_some() && self.options.faults.contains(&FaultKind::OneWay) {
+                    self.trace.say(self.now, format_args!("nobody reaches {id} at its address"));
+                    self.network.unreachable.insert(id);
+                }
                 let behaviour = (compares, self.options.core);
                 *self.node(id) = Node::new(id, clock, first_run(id), ByNode::default(), Arc::clone(&layout), behaviour);
                 self.node(id).skew_ms = skew_ms;
