@@ -103,7 +103,10 @@ enum BackupError {
          so that no old node and no old context is taken for a new one"
     )]
     SameCluster(String),
-    #[error("bucket {0} has keys: restore into an empty cluster, or with --again after a restore that did not end")]
+    #[error(
+        "bucket {0} has keys: restore into an empty cluster, or with --again after a restore that did not end; that \
+         overwrites newer values"
+    )]
     NotEmpty(String),
     #[error("after the restore the cluster holds other values than the backup: has somebody else written to it?")]
     Differs,

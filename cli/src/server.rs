@@ -114,7 +114,7 @@ enum SetUpError {
     Insecure { addresses: String },
     #[error(
         "the data directory is empty, and the configuration lists no other node to ask whether a cluster runs: list \
-         one or give --join; to found a cluster of this node alone, set cluster.replicas = 1"
+         one or give --join; to found a new, empty cluster of this node alone, set cluster.replicas = 1"
     )]
     NobodyToAsk,
     #[error("cannot listen for signals")]

@@ -294,8 +294,8 @@ pub enum Reason {
     },
     /// All that the key holds would not fit into one message any more.
     #[error(
-        "the key with all its siblings comes to {bytes} bytes, and at most {bytes_max} are allowed; put or delete it \
-         without a context, which replaces them"
+        "the key with all its siblings comes to {bytes} bytes, and at most {bytes_max} are allowed; read and merge \
+         them, or discard them all with a put or delete without a context"
     )]
     StateTooLarge {
         /// What it would take.

@@ -35,8 +35,8 @@ const ASK_FOUNDERS_EVERY: Duration = Duration::from_millis(10);
 const LOG_EVERY: Duration = Duration::from_secs(30);
 
 /// What an operator can do if the members cannot admit a node.
-const NEEDS_MAJORITY: &str =
-    "most members must be up with their data; if that is gone for good, see `quorate node recover`";
+const NEEDS_MAJORITY: &str = "most members must be up with their data: start every node that has its disk; only for \
+    disks that are gone for good, see `quorate node recover` and its --lost";
 
 /// Callers that are greeted at a time. Further ones wait.
 const CALLERS_MAX: usize = 64;

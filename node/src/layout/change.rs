@@ -186,15 +186,18 @@ pub enum MemberRefusal {
     },
     /// So many homes of some keys are lost that the others do not know what was acknowledged.
     #[error(
-        "with {node} most copies of some keys would be lost: bring it back, or another one that was given up; if that \
-         cannot be, see `quorate node recover`"
+        "with {node} most copies of some keys would be lost: bring it back, or another one that was given up; only for \
+         disks that are gone for good, see `quorate node recover` and its --lost"
     )]
     MostAreLost {
         /// The last one.
         node: NodeId,
     },
     /// Nothing has to be recovered.
-    #[error("most copies of all keys are left: `quorate node remove NODE --lost` gives up a node without loss")]
+    #[error(
+        "most copies of all keys are left: start the nodes that are down; `quorate node remove NODE --lost` gives up \
+         one whose disk is gone"
+    )]
     MostAreLeft,
     /// There is nobody to go on.
     #[error("no member would be left")]

@@ -62,7 +62,8 @@ pub enum RebuildRefusal {
     /// The other replicas of some keys may not know all that was acknowledged.
     #[error(
         "{node} cannot be rebuilt: without its copies, some keys have no majority left. Wait until other nodes are \
-         refilled, or bring a data directory back; if that cannot be, see `quorate node recover`"
+         refilled, or bring a data directory back; only for disks that are gone for good, see `quorate node recover` \
+         and its --lost"
     )]
     NoMajority {
         /// The member.

@@ -12,7 +12,8 @@ use super::format1::ConversionError;
 use super::identity::IdentityError;
 
 /// What to do without a node whose data is lost.
-const LEAVE_OUT: &str = "leave this node stopped: the others have its data and serve on without it; lost are only its \
+const LEAVE_OUT: &str = "leave this node stopped. If it has the only copy of some keys, keep this directory, and \
+    restore a backup into a new cluster. If the others have its data, they serve on without it; lost are only its \
     hints, and writes at `any` or `one` that had reached no other node; to have all replicas again, move this data \
     directory away and start the node with --auto, or let a new node take its place with `quorate node replace`";
 
@@ -22,8 +23,8 @@ pub enum OpenError {
     /// There is no node in it, and making one was not asked for.
     #[error(
         "{} holds no data of a node; if it stored data before, check its disk and path; if this node is new, or its \
-         data is lost, start it with --auto: it then founds, joins, or is rebuilt from the others; --init makes a new \
-         node without asking them",
+         data is lost, start it with --auto: it then founds, joins, or is rebuilt from the others, and a cluster of \
+         one node begins empty; --init makes a new node without asking them",
         directory.display()
     )]
     NoNode {
@@ -45,7 +46,10 @@ pub enum OpenError {
         node: NodeId,
     },
     /// An earlier start with `--init` did not finish; nothing was ever served from the directory.
-    #[error("{} was not completely initialised; start the node with --init again", directory.display())]
+    #[error(
+        "{} was not completely initialised; start the node with --auto, or with --init again if it has never served",
+        directory.display()
+    )]
     InitInterrupted {
         /// The directory.
         directory: PathBuf,
@@ -87,8 +91,8 @@ pub enum OpenError {
     },
     /// The identity file is unusable.
     #[error(
-        "the identity file in {} cannot be trusted; restore that file from this very directory's past if you can, \
-         otherwise {LEAVE_OUT}",
+        "the identity file in {} cannot be trusted; check that this user may read it, or restore that file from this \
+         very directory's past if you can, otherwise {LEAVE_OUT}",
         directory.display()
     )]
     IdentityDamaged {
@@ -194,7 +198,7 @@ pub enum OpenError {
         entry: &'static str,
     },
     /// There is no space to open it.
-    #[error("the disk of {} is full; free some space and start again", directory.display())]
+    #[error("the disk of {} is full; free some space and start again; delete nothing in db", directory.display())]
     DiskFull {
         /// The directory.
         directory: PathBuf,

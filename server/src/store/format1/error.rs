@@ -37,8 +37,8 @@ pub enum ConversionError {
     },
     /// The name under which the old database is to be kept is taken.
     #[error(
-        "{} has format 1 and holds the db.1 of an earlier conversion; the database of format 1 must be db: move db.1 \
-         there, or out of the directory if db is that database already",
+        "{} has format 1 and holds the db.1 of an earlier conversion; the database of format 1 must be db: move db \
+         out of the directory, keep it, and rename db.1 to db; or move db.1 out if db is that database already",
         directory.display()
     )]
     KeptBefore {
