@@ -170,8 +170,9 @@ fn below() -> Vec<Pid> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut by_parent = BTreeMap::<i32, Vec<i32>>::new();
     for process in processes {
-        let stat = fs::read_to_string(process.path().join("stat")).unwrap_or_default();
-        // number (name) state parent ..; the name may hold anything.
+        let stat = fs::read(process.path().join("stat")).unwrap_or_default();
+        // number (name) state parent ..; the name may hold any bytes, and is cut even within a letter.
+        let stat = String::from_utf8_lossy(&stat);
         let Some((start, rest)) = stat.rsplit_once(") ") else { continue };
         let mut rest = rest.split(' ');
         let (state, parent) = (rest.next(), rest.next().and_then(|parent| parent.parse().ok()));

@@ -173,8 +173,8 @@ fn is_stopped(pid: u32) -> bool {
 
 /// The state of a process or thread, as the kernel spells it behind the name in `stat`.
 fn state(directory: &Path) -> Option<char> {
-    let stat = std::fs::read_to_string(directory.join("stat")).ok()?;
-    stat.rsplit_once(") ")?.1.chars().next()
+    let stat = std::fs::read(directory.join("stat")).ok()?;
+    String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.chars().next()
 }
 
 impl Drop for Process {
