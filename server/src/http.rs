@@ -1,6 +1,6 @@
 //! Metrics and health over HTTP, for scrapers and orchestrators.
 //!
-//! - `/metrics`: Prometheus text;
+//! - `/metrics`: `OpenMetrics` text, for Prometheus;
 //! - `/healthz`: the process runs;
 //! - `/readyz`: the node takes requests: its peers know it by its data directory and
 //!   [use it](quorate_node::readiness), its store takes writes and it is not stopping.
@@ -17,6 +17,8 @@ use std::task::{Context, Poll};
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
 use axum::routing::get;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse};
@@ -29,15 +31,15 @@ use crate::accept::ACCEPT_PAUSE;
 use crate::connections::Permit;
 use crate::node::Node;
 
+/// The media type of the metrics. Under `text/plain`, scrapers would miss the type and the help of every counter.
+pub const METRICS_MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
 /// Serves until the node stops.
 pub(crate) async fn run(node: Arc<Node>, listener: TcpListener) {
     let stopping = node.stopping.clone();
     let listener = Scrapers { node: Arc::clone(&node), listener };
     let routes = Router::new()
-        .route(
-            "/metrics",
-            get(|State(node): State<Arc<Node>>| async move { node.inspect(true, Node::render_metrics).await }),
-        )
+        .route("/metrics", get(metrics))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .with_state(node);
@@ -60,6 +62,10 @@ pub(crate) fn run_while_waiting(listener: &TcpListener, waiting: watch::Receiver
     let has_ended = async move { drop(ended.wait_for(|_| false).await) };
     tokio::spawn(axum::serve(listener, routes).with_graceful_shutdown(has_ended).into_future());
     Ok(())
+}
+
+async fn metrics(State(node): State<Arc<Node>>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], node.inspect(true, Node::render_metrics).await)
 }
 
 async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, String) {

@@ -48,6 +48,7 @@ mod vouching;
 mod write_back;
 
 pub use connections::{Unread, Visit};
+pub use http::METRICS_MEDIA_TYPE;
 pub use join::{JoinError, joining};
 pub use login::open_tls;
 pub use quorate_node::memory::Room;

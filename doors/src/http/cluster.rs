@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
 use futures::future::{join, join_all};
 use futures::stream::unfold;
 use quorate_client::{BucketProperties, Level, NodeId, Status};
@@ -14,6 +15,7 @@ use quorate_node::layout::Site;
 use quorate_protocol::Access;
 use quorate_protocol::tally::Needed;
 use quorate_rpc::kv::Local;
+use quorate_server::METRICS_MEDIA_TYPE;
 use serde::Serialize;
 use tokio::time::sleep;
 use utoipa::ToSchema;
@@ -104,9 +106,11 @@ pub(super) async fn events(asked: Asked) -> Response {
 }
 
 /// This node's metrics, for Prometheus
-#[utoipa::path(get, path = "/metrics", tag = "Node", responses((status = 200, description = "Text.", body = String)))]
-pub(super) async fn metrics(asked: Asked) -> Result<String, Problem> {
-    Ok(asked.door().client.metrics_of(asked.door().node.id()).await?)
+#[utoipa::path(get, path = "/metrics", tag = "Node",
+    responses((status = 200, description = "Text.", body = String, content_type = "application/openmetrics-text")))]
+pub(super) async fn metrics(asked: Asked) -> Result<Response, Problem> {
+    let text = asked.door().client.metrics_of(asked.door().node.id()).await?;
+    Ok(([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], text).into_response())
 }
 
 /// Whether the process runs

@@ -1,8 +1,8 @@
 //! One HTTP connection, and what it may cost.
 //!
 //! **Promise.** A head has [`HEAD_BYTES_MAX`] at most. A head or a body that takes longer than [`TRANSFER_MAX`] ends
-//! the connection. Every byte of an answer counts as the connection's memory until it is written, and the node closes
-//! the connection when memory gets scarce.
+//! the connection, and so does a pause of [`IDLE_MAX`] between requests. Every byte of an answer counts as the
+//! connection's memory until it is written, and the node closes the connection when memory gets scarce.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -35,6 +35,9 @@ use super::runtime::{Joining, SharedTimer};
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 pub(super) const TRANSFER_MAX: Duration = Duration::from_secs(30);
+
+/// Longer than load balancers keep an idle connection. If the node closed it first, a request on its way would fail.
+const IDLE_MAX: Duration = Duration::from_secs(65 * 60);
 
 /// A piece of an answer that is no larger is not counted: hyper keeps only a few.
 const SMALL_BYTES: usize = 1 << 10;
@@ -117,7 +120,43 @@ pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyp
             Ok::<_, Infallible>(response)
         })
     });
-    let mut http = http1::Builder::new();
-    http.timer(SharedTimer::default()).header_read_timeout(TRANSFER_MAX).max_buf_size(HEAD_BYTES_MAX);
-    http.serve_connection(TokioIo::new(Joining(stream)), service).await
+    let (http, stream) = with_limits(stream);
+    http.serve_connection(stream, service).await
+}
+
+fn with_limits<S>(stream: S) -> (http1::Builder, TokioIo<Joining<S>>) {
+    let (mut http, timer) = (http1::Builder::new(), SharedTimer::default());
+    http.timer(timer.clone()).header_read_timeout(IDLE_MAX).max_buf_size(HEAD_BYTES_MAX);
+    (http, TokioIo::new(Joining(stream, timer)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, duplex};
+    use tokio::time::{Instant, timeout};
+
+    use super::*;
+
+    /// Sends the pieces with a pause behind each. Returns after how many seconds the connection is closed.
+    async fn closed_after_s(pieces: &[&str], pause_s: u64) -> u64 {
+        let ((mut caller, stream), begun) = (duplex(HEAD_BYTES_MAX), Instant::now());
+        let (http, stream) = with_limits(stream);
+        let service = service_fn(|_| async { Ok::<_, Infallible>(Response::new(Body::empty())) });
+        let mut serving = tokio::spawn(http.serve_connection(stream, service));
+        for piece in pieces {
+            caller.write_all(piece.as_bytes()).await.expect("it is open");
+            timeout(Duration::from_secs(pause_s), &mut serving).await.expect_err("it stays open");
+        }
+        serving.await.expect("no panic").expect_err("it times out");
+        begun.elapsed().as_secs()
+    }
+
+    /// hyper counts idle time as part of the next head, so idle connections were closed after 30 seconds.
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_outlasts_a_load_balancer_and_a_slow_head_does_not() {
+        let whole = "GET / HTTP/1.1\r\n\r\n";
+        assert_eq!(closed_after_s(&[whole, whole], 600).await, 600 + IDLE_MAX.as_secs());
+        assert_eq!(closed_after_s(&["G", "E", "T"], 9).await, TRANSFER_MAX.as_secs());
+        assert_eq!(closed_after_s(&[whole, "G", "E"], 9).await, 9 + TRANSFER_MAX.as_secs());
+    }
 }

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -10,15 +11,20 @@ use hyper::rt::{Sleep, Timer};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::connection::TRANSFER_MAX;
+
 /// Pieces that have no more bytes together are joined.
 const JOINED_BYTES_MAX: usize = 1 << 10;
 
 /// Writes the head and the body of a small answer as one piece. Copying them costs less than `writev`.
-pub(super) struct Joining<S>(pub(super) S);
+/// Tells the timer when bytes arrive.
+pub(super) struct Joining<S>(pub(super) S, pub(super) SharedTimer);
 
 impl<S: AsyncRead + Unpin> AsyncRead for Joining<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, into)
+        let read = ready!(Pin::new(&mut self.0).poll_read(cx, into));
+        self.1.0.has_read.store(true, Ordering::Relaxed);
+        Poll::Ready(read)
     }
 }
 
@@ -58,22 +64,36 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Joining<S> {
 
 /// One timer of the runtime for all waits of a connection's task. hyper begins a wait for each request, and nearly all
 /// are given up long before their end. So the timer stays as it is until it goes off, and is set anew only then.
+///
+/// hyper has one wait for the idle time and the next head. From the first byte on, it lasts [`TRANSFER_MAX`] at most.
 #[derive(Clone)]
-pub(super) struct SharedTimer(Arc<Mutex<Pin<Box<tokio::time::Sleep>>>>);
+pub(super) struct SharedTimer(Arc<Shared>);
+
+struct Shared {
+    timer: Mutex<Pin<Box<tokio::time::Sleep>>>,
+    /// Whether bytes have arrived since the last wait began.
+    has_read: AtomicBool,
+}
 
 impl Default for SharedTimer {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Box::pin(tokio::time::sleep(Duration::MAX)))))
+        let timer = Mutex::new(Box::pin(tokio::time::sleep(Duration::MAX)));
+        Self(Arc::new(Shared { timer, has_read: false.into() }))
     }
 }
 
 impl Timer for SharedTimer {
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
-        self.sleep_until(Instant::now() + duration)
+        self.sleep_until(self.now() + duration)
     }
 
     fn sleep_until(&self, end: Instant) -> Pin<Box<dyn Sleep>> {
+        self.0.has_read.store(false, Ordering::Relaxed);
         Box::pin(Wait { timer: self.clone(), end: end.into() })
+    }
+
+    fn now(&self) -> Instant {
+        tokio::time::Instant::now().into_std()
     }
 }
 
@@ -87,8 +107,11 @@ impl Sleep for Wait {}
 impl Future for Wait {
     type Output = ();
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let mut timer = self.timer.0.lock();
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        if self.timer.0.has_read.load(Ordering::Relaxed) {
+            self.end = self.end.min(tokio::time::Instant::now() + TRANSFER_MAX);
+        }
+        let mut timer = self.timer.0.timer.lock();
         if timer.deadline() < self.end {
             ready!(timer.as_mut().poll(cx));
         }
@@ -122,7 +145,7 @@ mod tests {
     #[tokio::test]
     async fn pieces_arrive_in_their_order_whether_they_are_joined_or_not() {
         for length in [0, JOINED_BYTES_MAX - 4, JOINED_BYTES_MAX] {
-            let (mut stream, body) = (Joining(Vec::new()), vec![7; length]);
+            let (mut stream, body) = (Joining(Vec::new(), SharedTimer::default()), vec![7; length]);
             let written = stream.write_vectored(&[IoSlice::new(b"head"), IoSlice::new(&body)]).await.expect("memory");
             assert_eq!((written, stream.0), (4 + length, [&b"head"[..], &body].concat()));
         }
