@@ -164,6 +164,17 @@ def test_a_scan_goes_on_at_another_node(cluster, redis, prefix):
     assert all(set(node("KEYS", f"{prefix}*")) == keys and node("DBSIZE") >= len(keys) for node in nodes)
 
 
+def test_a_scan_of_a_large_partition_ends_although_each_call_goes_to_another_node():
+    """Each node began the partition again, and stopped after the same 16,384 keys."""
+    keys, found, cursor = {f"{{large}}{number}" for number in range(17_000)}, set(), 0
+    with demo() as cluster:
+        cluster.cli("load", "-", input="".join(f"{key}\t1\n" for key in keys))
+        for node in 1, 2, 3:
+            cursor, page = cluster.connect(node=node)("SCAN", cursor, "MATCH", "{large}*")
+            found.update(page)
+    assert (cursor, found) == ("0", keys)
+
+
 def test_what_is_too_large_is_refused_and_the_connection_goes_on(redis):
     key, value = "k" * 1024, "v" * MIB
     assert redis("SET", key, value) == "OK"

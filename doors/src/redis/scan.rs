@@ -1,13 +1,14 @@
 //! `SCAN`, `KEYS` and `DBSIZE`.
 //!
 //! **Promise.** That of Redis: a key that is there from the first `SCAN` to the last is returned, perhaps more than
-//! once. This holds whichever nodes the calls go to.
+//! once, and the scan ends. This holds whichever nodes the calls go to.
 //!
 //! A cursor is a number, too short for a key. So a scan goes partition by partition, and the low bits of the cursor
 //! name the partition. Under the whole number the node remembers the last key. A node that does not know the number
-//! begins that partition again, and goes to its end if it is of a usual size.
+//! begins that partition again, in the order of the keys' hashes. A hash fits into the cursor, so every node can go on
+//! from there. Each such call reads all keys of the partition; for a partition of a usual size one call is enough.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -24,7 +25,7 @@ use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, in
 use super::session::Session;
 use crate::pace::give_way;
 
-/// Most keys that one call looks at in one partition.
+/// Most keys that one call takes from one partition.
 const COUNT_MAX: usize = 16_384;
 
 /// Partitions that are read at a time where keys are few.
@@ -36,13 +37,17 @@ const CURSORS_KEPT: usize = 4_096;
 /// JavaScript counts exactly up to here.
 const CURSOR_MAX: u64 = 1 << 53;
 
+/// The high bits of a cursor are a hash if they are below this, and otherwise stand for a remembered key.
+const HASHES: u64 = 1 << u16::BITS;
+
 /// The last key under each cursor: the newer ones, and the older ones.
 #[derive(Default)]
 pub(super) struct Cursors(Mutex<[HashMap<u64, Bytes>; 2]>);
 
 impl Cursors {
     fn remember(&self, partition: u16, last: Bytes) -> u64 {
-        let cursor = rand::random_range(1..CURSOR_MAX / u64::from(SLOTS)) * u64::from(SLOTS) + u64::from(partition);
+        let cursor =
+            rand::random_range(HASHES..CURSOR_MAX / u64::from(SLOTS)) * u64::from(SLOTS) + u64::from(partition);
         let [newer, older] = &mut *self.0.lock();
         if newer.len() == CURSORS_KEPT {
             *older = std::mem::take(newer);
@@ -93,18 +98,23 @@ impl Keys {
     async fn page(&self, cursor: u64, prefix: &[u8], count: usize) -> Result<(u64, Vec<Bytes>), Refusal> {
         let mut after = self.door.cursors.last_key(cursor);
         let is_forgotten = after.is_none() && cursor >= SLOTS.into();
-        let limit = if is_forgotten { COUNT_MAX } else { count };
         let (all, first) = (self.door.client.ring().partitions(), (cursor % u64::from(SLOTS)) as u16);
         let mut partitions = match all.of_prefix(prefix) {
             Some(PartitionId(only)) => only.max(first)..only + 1,
             None => first..all.count(),
         };
         let (mut found, mut at_once, end) = (Vec::new(), 1, partitions.end);
+        if is_forgotten && partitions.contains(&first) {
+            let from = u16::try_from(cursor / u64::from(SLOTS)).unwrap_or(0);
+            let (next, keys) = self.by_hash(first, prefix, from).await?;
+            let within = |hash| u64::from(hash) * u64::from(SLOTS) + u64::from(first);
+            return Ok((next.map_or(((first + 1) % end).into(), within), keys));
+        }
         while !partitions.is_empty() {
-            let read = |partition| self.of_partition(partition, prefix, after.take(), limit);
+            let read = |partition| self.of_partition(partition, prefix, after.take(), count);
             let reads: Vec<_> = partitions.by_ref().take(at_once).map(read).collect();
             for (partition, keys) in try_join_all(reads).await? {
-                let last = keys.get(limit - 1).cloned();
+                let last = keys.get(count - 1).cloned();
                 found.extend(keys);
                 if let Some(last) = last {
                     return Ok((self.door.cursors.remember(partition, last), found));
@@ -116,6 +126,30 @@ impl Keys {
             at_once = (2 * at_once).min(AT_ONCE_MAX);
         }
         Ok((0, found))
+    }
+
+    /// The keys of a partition with the lowest hashes `from` one on, and the first hash that is left out.
+    async fn by_hash(&self, partition: u16, prefix: &[u8], from: u16) -> Result<(Option<u16>, Vec<Bytes>), Refusal> {
+        let mut keys = self.bucket_for(None).keys().partition(PartitionId(partition)).prefix(prefix).stream();
+        let (mut found, mut count, mut next) = (BTreeMap::new(), 0, None);
+        while let Some(key) = keys.try_next().await? {
+            let hash = u16::from_le_bytes(*blake3::hash(&key).as_bytes().first_chunk().expect("32 bytes"));
+            if hash < from || next.is_some_and(|next| hash >= next) {
+                continue;
+            }
+            let (alike, held) = found.entry(hash).or_insert_with(|| (Vec::new(), self.visit.hold(0)));
+            held.grow(key.len());
+            // The key itself would keep its whole page in memory.
+            alike.push(Bytes::copy_from_slice(&key));
+            count += 1;
+            if count > COUNT_MAX
+                && found.len() > 1
+                && let Some((hash, (alike, _held))) = found.pop_last()
+            {
+                (count, next) = (count - alike.len(), Some(hash));
+            }
+        }
+        Ok((next, found.into_values().flat_map(|(alike, _held)| alike).collect()))
     }
 
     async fn of_partition(
