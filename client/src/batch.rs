@@ -28,7 +28,7 @@ use tarpc::client::RpcError;
 use tokio::time::sleep_until;
 
 use crate::bucket::{Bucket, at_once};
-use crate::clock::{Budget, wall_ms};
+use crate::clock::Budget;
 use crate::driver::Request;
 use crate::error::{Error, Verb};
 use crate::link::{Channel, call_context};
@@ -141,7 +141,7 @@ impl Batch<'_> {
 
     /// The writes of some pairs, each under a name of its own.
     fn named(&self, places: &[usize]) -> Writes {
-        let (mut lanes, now_ms) = (self.bucket.inner.lanes.lock(), wall_ms());
+        let (now_ms, mut lanes) = (self.bucket.inner.now_ms(), self.bucket.inner.lanes.lock());
         let write = |(key, value): &(Bytes, Bytes)| WriteRequest {
             bucket: self.info.id,
             key: key.clone(),

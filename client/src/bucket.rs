@@ -2,7 +2,7 @@
 
 use std::future::IntoFuture;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::stream::{StreamExt, iter};
@@ -55,6 +55,13 @@ pub struct Bucket {
 }
 
 impl Bucket {
+    /// The time by which values expire: that of most nodes' clocks, to about half a second, whatever this machine's
+    /// shows. It waits for no node. Nodes of release 0.1.0 do not tell their time; then it is this machine's.
+    #[must_use]
+    pub fn now(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.inner.now_ms())
+    }
+
     /// The bucket's name.
     pub fn name(&self) -> &str {
         &self.name

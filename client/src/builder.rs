@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::client::Client;
 use crate::clock::Clock;
+use crate::cluster_time::ClusterTime;
 use crate::error::{ConnectError, FailedSeed, SeedError};
 use crate::link::{Channel, call_context};
 use crate::topology::{InvalidTopology, LinkSettings, Snapshot};
@@ -230,6 +231,7 @@ impl ClientBuilder {
             network,
             connect_timeout: self.connect_timeout,
             clock,
+            time: Arc::new(ClusterTime::new(clock)),
             local,
         }
     }
@@ -246,7 +248,9 @@ impl ClientBuilder {
 
     async fn learn(&self, address: &str, settings: &LinkSettings) -> Result<(Channel, Welcome, Topology), SeedError> {
         let (channel, welcome) = Channel::open(address, self.cluster.as_deref(), settings).await?;
-        match timeout(self.connect_timeout, channel.calls.topology(call_context(self.connect_timeout))).await {
+        let topology = timeout(self.connect_timeout, channel.calls.topology(call_context(self.connect_timeout)));
+        let (topology, ()) = tokio::join!(topology, Box::pin(settings.time.ask(&channel, self.connect_timeout)));
+        match topology {
             Ok(Ok(topology)) if topology.cluster != welcome.cluster => {
                 Err(InvalidTopology::OtherCluster { expected: welcome.cluster, found: topology.cluster }.into())
             }

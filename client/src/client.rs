@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use quorate_ring::{NodeId, Ring};
 use quorate_rpc::kv::{
     Act, ConfirmRequest, Doors, LayoutRequest, NotChanged, PartitionStatus, Sibling, Status, Topology,
 };
+use rand::seq::IteratorRandom;
 use tarpc::client::RpcError;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -30,7 +31,7 @@ use tracing::{debug, warn};
 use crate::bucket::Bucket;
 use crate::builder::ClientBuilder;
 use crate::change::{Change, Compare};
-use crate::clock::{Budget, Clock, micros, wall_ms};
+use crate::clock::{Budget, Clock, micros};
 use crate::collection::{Hash, List, Set, SortedSet};
 use crate::commit::{Commit, TransactionError};
 use crate::driver::Driven;
@@ -271,6 +272,12 @@ impl Client {
         self.inner.client()
     }
 
+    /// As [`Bucket::now`].
+    #[must_use]
+    pub fn now(&self) -> SystemTime {
+        self.default_bucket().now()
+    }
+
     /// The topology, as far as the client knows.
     #[must_use]
     pub fn topology(&self) -> Arc<Topology> {
@@ -479,6 +486,21 @@ impl Inner {
         self.client
     }
 
+    /// Milliseconds since 1970, see [`crate::cluster_time`].
+    pub(crate) fn now_ms(&self) -> u64 {
+        let LinkSettings { time, local, connect_timeout, .. } = &self.link_settings;
+        if local.is_none()
+            && time.take_turn()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && let Some(channel) =
+                self.snapshot.load().links.values().filter_map(|link| link.live()).choose(&mut rand::rng())
+        {
+            let (time, within) = (Arc::clone(time), *connect_timeout);
+            runtime.spawn(async move { time.ask(&channel, within).await });
+        }
+        time.now_ms(local.as_ref().and_then(|node| node.time()))
+    }
+
     /// Finds a bucket; learns the topology anew, once, if there seems to be none, or the node in this process knows
     /// that it has changed.
     pub(crate) async fn bucket(
@@ -501,7 +523,7 @@ impl Inner {
 
     /// Names a write of `key`, issued after `after_ms`.
     pub(crate) fn issue(self: &Arc<Self>, key: &[u8], level: Level, after_ms: u64) -> Result<Name, LanesExhausted> {
-        let now_ms = wall_ms().max(after_ms.saturating_add(1));
+        let now_ms = self.now_ms().max(after_ms.saturating_add(1));
         let mut lanes = self.lanes.lock();
         let (op, end) = match level {
             Level::Linearizable => (lanes.issue(key, now_ms)?, LaneEnd::Abandoned),

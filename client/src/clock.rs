@@ -1,6 +1,6 @@
-//! The client's two clocks: a monotonic one for deadlines and a wall clock for naming operations.
+//! The client's monotonic clock, for deadlines.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use quorate_protocol::Tick;
 use tokio::time::Instant;
@@ -76,11 +76,6 @@ impl Budget {
     pub(crate) fn end(&self) -> Instant {
         self.clock.instant(self.deadline)
     }
-}
-
-/// Milliseconds since 1970 by the wall clock, zero if it shows an earlier time.
-pub(crate) fn wall_ms() -> u64 {
-    u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn micros(duration: Duration) -> u64 {

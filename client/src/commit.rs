@@ -27,7 +27,7 @@ use tokio::time::sleep;
 use crate::bucket::Bucket;
 use crate::change::Expect;
 use crate::client::Inner;
-use crate::clock::{Budget, wall_ms};
+use crate::clock::Budget;
 use crate::driver::{Ended, Request};
 use crate::error::{Error, Operation, Subject, Verb};
 use crate::fate::Fate;
@@ -256,7 +256,8 @@ impl Commit {
         };
         let parts: Result<_, Reason> = keys.into_iter().zip(self.parts.values()).map(part).collect();
         let parts: Vec<KeyPart> = parts.map_err(|reason| self.invalid(verb, reason))?;
-        let (since_ms, until_written) = (self.since_ms.unwrap_or_else(wall_ms), self.until_written);
+        let (since_ms, until_written) =
+            (self.since_ms.unwrap_or_else(|| self.bucket.inner.now_ms()), self.until_written);
         loop {
             let mut lane = self.lane(verb, after_ms)?;
             let (op, attempt) = (lane.op, Attempt(self.sent_before.is_some().into()));
@@ -298,7 +299,7 @@ impl Commit {
         }
         let inner = &*self.bucket.inner;
         // Few lanes, whatever the keys: each key remembers one operation of every lane.
-        let issued = inner.transaction_lanes.lock().issue(b"", wall_ms().max(after_ms.saturating_add(1)));
+        let issued = inner.transaction_lanes.lock().issue(b"", inner.now_ms().max(after_ms.saturating_add(1)));
         let op = issued.map_err(|source| Error::TooManyWrites { operation: self.operation(verb, None), source })?;
         Ok(Lane { op, inner: Some(inner), is_known: false })
     }

@@ -35,7 +35,7 @@ use tarpc::client::RpcError;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use crate::client::Inner;
-use crate::clock::{Budget, micros, wall_ms};
+use crate::clock::{Budget, micros};
 use crate::error::Unreached;
 use crate::link::{Channel, Link, LinkError, call_context};
 
@@ -63,6 +63,11 @@ pub(crate) trait Request: Clone + Send + Sync {
     /// Whether all clients should ask the same coordinator first.
     fn wants_ring_order(&self) -> bool {
         false
+    }
+
+    /// The request, with the time since it was named if the node needs that.
+    fn with_age(self, _: &Inner) -> Self {
+        self
     }
 
     /// The request, with what it takes along to this node.
@@ -121,11 +126,14 @@ impl Request for WriteRequest {
     }
 
     fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self {
-        let mut sent = Self { attempt, begin_by, micros_left, ..self.clone() };
-        if let Some(edit) = &mut sent.edit {
-            edit.age_ms = wall_ms().saturating_sub(self.op.issued_ms);
+        Self { attempt, begin_by, micros_left, ..self.clone() }
+    }
+
+    fn with_age(mut self, inner: &Inner) -> Self {
+        if let Some(edit) = &mut self.edit {
+            edit.age_ms = inner.now_ms().saturating_sub(self.op.issued_ms);
         }
-        sent
+        self
     }
 
     fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<WriteReply>> + Send {
@@ -353,7 +361,7 @@ pub(crate) async fn drive<R: Request>(
                     let link =
                         *candidates.iter().find(|link| link.node == to).expect("the machine sends to candidates");
                     story.sent.push(Sent { link, is_out: true });
-                    let sent = Box::pin(send(link, request, &inner.lanes, (attempt, begin_by), budget));
+                    let sent = Box::pin(send(link, request, inner, (attempt, begin_by), budget));
                     out.push(sent.map(move |brought| (sending, brought)));
                 }
                 ClientEffect::SetTimer(timer, at) => timers.set(timer, at),
@@ -400,7 +408,7 @@ async fn first<F: Future + Unpin>(out: &mut SmallVec<[F; 1]>) -> F::Output {
 async fn send<R: Request>(
     link: &Arc<Link>,
     request: &R,
-    lanes: &Mutex<Lanes>,
+    inner: &Inner,
     (attempt, begin_by): (Attempt, Option<Tick>),
     budget: Budget,
 ) -> SendResult<R::Reply> {
@@ -430,7 +438,8 @@ async fn send<R: Request>(
     }
     let started = Instant::now();
     let left = Duration::from_micros(micros_left);
-    match request.sent_as(attempt, begin_by, micros_left).taking_along(lanes, link.node).call(&channel, left).await {
+    let sent = || request.sent_as(attempt, begin_by, micros_left).with_age(inner).taking_along(&inner.lanes, link.node);
+    match sent().call(&channel, left).await {
         Ok(Ok(reply)) => {
             link.health.succeeded(micros(started.elapsed()));
             SendResult::Answer(reply)

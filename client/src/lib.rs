@@ -41,6 +41,7 @@ mod calls;
 mod change;
 mod client;
 mod clock;
+mod cluster_time;
 mod collection;
 mod commit;
 mod compat;

@@ -20,6 +20,7 @@ use quorate_rpc::login::Login;
 use quorate_rpc::net::Network;
 
 use crate::clock::Clock;
+use crate::cluster_time::ClusterTime;
 use crate::link::Link;
 
 /// Least time between two refreshes that operations cause.
@@ -33,6 +34,7 @@ pub(crate) struct LinkSettings {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) connect_timeout: Duration,
     pub(crate) clock: Clock,
+    pub(crate) time: Arc<ClusterTime>,
     /// The node in this process, if there is one.
     pub(crate) local: Option<Arc<dyn Local>>,
 }

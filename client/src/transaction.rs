@@ -17,7 +17,7 @@ use quorate_protocol::{Body, Level};
 use tokio::time::{Instant, sleep};
 
 use crate::bucket::Bucket;
-use crate::clock::{Budget, wall_ms};
+use crate::clock::Budget;
 use crate::commit::{Commit, Name, TransactionError, incremented};
 use crate::error::Verb;
 use crate::get::Read;
@@ -161,7 +161,7 @@ pub(crate) async fn run<T, E: From<TransactionError>>(
     bucket: &Bucket,
     mut decide: impl AsyncFnMut(&mut Transaction) -> Result<T, E>,
 ) -> Result<T, E> {
-    let (budget, since_ms) = (bucket.inner.clock.budget(bucket.settings.deadline), Some(wall_ms()));
+    let (budget, since_ms) = (bucket.inner.clock.budget(bucket.settings.deadline), Some(bucket.inner.now_ms()));
     let mut conflicts = 0;
     loop {
         let began = Instant::now();

@@ -54,6 +54,12 @@ impl Clock {
         self.majority.bounds_ms(now.tick, now.wall_ms).1
     }
 
+    /// Whether the clock of any peer was heard.
+    #[must_use]
+    pub fn has_heard(&self) -> bool {
+        self.majority.has_heard()
+    }
+
     /// A peer's wall clock has shown `shown_ms`, at most `age_micros` ago. Returns how far ahead this machine's own is,
     /// in milliseconds, when it has turned out to disagree with most members'.
     pub fn hear(&mut self, peer: NodeId, shown_ms: u64, age_micros: u64, now: Moment) -> Option<i64> {

@@ -109,6 +109,12 @@ impl MajorityTime {
         self.middle = (shown.len() > 1).then(|| (shown[shown.len() / 2 - 1], shown[shown.len().div_ceil(2)]));
     }
 
+    /// Whether any other clock was heard.
+    #[must_use]
+    pub fn has_heard(&self) -> bool {
+        !self.others.is_empty()
+    }
+
     /// The earliest and the latest that the time can be, this node's own clock showing `own_ms`: of two clocks either
     /// may be wrong. With more it is known.
     #[must_use]

@@ -245,12 +245,25 @@ pub struct Doors {
     pub http: Option<String>,
 }
 
+/// Between which bounds the time of day lies, by the members' clocks. They differ if a node knows only two clocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TimeBounds {
+    /// The earliest, in milliseconds since 1970.
+    pub earliest_ms: u64,
+    /// The latest.
+    pub latest_ms: u64,
+}
+
 /// A node in the caller's own process. It takes the calls of [`KeyValue`] without a connection.
 pub trait Local: std::fmt::Debug + Send + Sync {
     /// Which node it is.
     fn id(&self) -> NodeId;
     /// What its monotonic clock shows, in microseconds.
     fn tick(&self) -> u64;
+    /// As [`KeyValue::time`].
+    fn time(&self) -> Option<TimeBounds> {
+        None
+    }
     /// Where things are.
     fn topology(&self) -> Topology;
     /// For whom it serves the calls.
@@ -312,6 +325,8 @@ pub trait KeyValue {
     async fn settle(request: SettleRequest) -> Result<OutcomeReply, Failure>;
     /// The versions of the node's binary and data directory. Since version 19.
     async fn versions() -> Versions;
+    /// The time of day, unless the node has peers and has heard the clock of none. Since version 19.
+    async fn time() -> Option<TimeBounds>;
 }
 
 /// Refuses a call whose answer has no place for a [`Failure`]. The reason goes into the text: tarpc writes the kind of

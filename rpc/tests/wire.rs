@@ -460,6 +460,9 @@ fn the_bytes_of_version_19_are_frozen() {
     line(lines, "not rebuilt", &layout().changed(&rebuild).expect_err("it is of version 18"));
     line(lines, "discovery", &Hello::of_client(Some("shop"), Class::Discovery));
     line(lines, "presence", &HelloReply::Presence(Presence::of(&finalized, true, false)));
+    line(lines, "time", &KeyValueRequest::Time {});
+    let bounds = quorate_rpc::kv::TimeBounds { earliest_ms: 7, latest_ms: 300 };
+    line(lines, "time reply", &KeyValueResponse::Time(Some(bounds)));
     line(lines, "versions", &KeyValueRequest::Versions {});
     let versions = Versions { binary: version, directory: ProtocolVersion::V18 };
     line(lines, "versions reply", &KeyValueResponse::Versions(versions));

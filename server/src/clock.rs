@@ -11,6 +11,7 @@ use quorate_node::Moment;
 use quorate_protocol::hlc::Hlc;
 use quorate_protocol::{Options, Siblings, Tick};
 use quorate_ring::NodeId;
+use quorate_rpc::kv::TimeBounds;
 use tokio::time::Instant;
 
 /// All clocks of one node.
@@ -57,6 +58,15 @@ impl Clock {
     /// The latest that it can be.
     pub(crate) fn latest_ms(&self) -> u64 {
         self.time.lock().latest_ms(self.moment())
+    }
+
+    /// Both, for clients. This machine's clock alone counts only if the node `is_alone` in its cluster.
+    pub(crate) fn bounds(&self, is_alone: impl FnOnce() -> bool) -> Option<TimeBounds> {
+        let (time, now) = (self.time.lock(), self.moment());
+        let bounds = TimeBounds { earliest_ms: time.earliest_ms(now), latest_ms: time.latest_ms(now) };
+        let has_heard = time.has_heard();
+        drop(time);
+        (has_heard || is_alone()).then_some(bounds)
     }
 
     /// See [`quorate_node::Clock::hear`].

@@ -16,7 +16,7 @@ use quorate_node::service::guard::NodeCall;
 use quorate_protocol::outcome::Reason;
 use quorate_protocol::{BucketProperties, ProtocolVersion};
 use quorate_ring::NodeId;
-use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, Topology};
+use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, TimeBounds, Topology};
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_rpc::net::{Network, Stream};
 use quorate_rpc::tarpc::ServerError;
@@ -175,6 +175,11 @@ impl Running {
         }
     }
 
+    /// Does some work until it ends, or the node stops.
+    pub async fn until_stopped(&self, work: impl Future<Output = ()>) {
+        self.0.node.stopping.run_until_cancelled(work).await;
+    }
+
     /// Finishes the requests in flight, and closes the store.
     ///
     /// # Errors
@@ -202,6 +207,10 @@ impl Local for Running {
 
     fn tick(&self) -> u64 {
         self.0.node.clock.tick().0
+    }
+
+    fn time(&self) -> Option<TimeBounds> {
+        self.0.time_bounds()
     }
 
     fn topology(&self) -> Topology {

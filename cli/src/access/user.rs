@@ -1,7 +1,7 @@
 //! `quorate user`: who may log in, and what each may do. Passwords are hashed here: no node is told one but at a login.
 
 use std::io::{self, IsTerminal};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use argon2::password_hash::SaltString;
 use argon2::{Argon2, PasswordHasher};
@@ -179,7 +179,8 @@ async fn token(client: &Client, name: &UserName, output: Output) -> Result<(), C
 
 /// Makes a change that ends the certificates issued up to now.
 async fn end(client: &Client, change: impl Fn(u64) -> AccessChange, output: Output) -> Result<(), CliError> {
-    let now = || UNIX_EPOCH.elapsed().unwrap_or_default();
+    // A slow clock here must not spare a certificate.
+    let now = || client.now().max(SystemTime::now()).duration_since(UNIX_EPOCH).unwrap_or_default();
     let at_s = now().as_secs();
     let layout = layout::change(client, None, |_| Ok(LayoutChange::Access(change(at_s)))).await?;
     // Certificates tell whole seconds. One that is made right after this command must count.

@@ -1,7 +1,5 @@
 //! Making a backup.
 
-use std::time::SystemTime;
-
 use quorate_protocol::Level;
 
 use super::archive::{Archive, FORMAT, Layer, Manifest};
@@ -15,12 +13,12 @@ use crate::layout::newest;
 const LAYERS_MAX: usize = 32;
 
 pub(super) async fn run(archive: &Archive, full: bool, level: Level, globals: &Globals) -> Result<Manifest, CliError> {
-    let begun = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let (_, layout) = newest(&operator(globals).await?).await?;
     if layout.access().users.is_empty() {
         return Err(BackupError::NoAdmin.into());
     }
     let client = connect(globals, None).await?;
+    let begun = humantime::format_rfc3339_seconds(client.now()).to_string();
     let (cluster, partitions) = (client.topology().cluster.clone(), client.ring().partitions());
     let last = archive.numbers().await?.pop();
     let before = match last.filter(|_| !full) {

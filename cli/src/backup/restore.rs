@@ -56,7 +56,7 @@ pub(super) async fn run(
     check_cluster(&client, &layout, manifest, again).await?;
     layers::verify(archive, manifest).await?;
     let change = async |change: LayoutChange| layout::change(&manager, key.as_ref(), |_| Ok(change.clone())).await;
-    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let now_s = client.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let floor = RingEpoch(now_s.max(manifest.epoch.0 / EPOCHS_PER_SECOND + 2) * EPOCHS_PER_SECOND);
     for _ in 0..2 {
         layout = change(LayoutChange::RaiseEpoch(floor)).await?;

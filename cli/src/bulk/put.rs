@@ -93,7 +93,7 @@ impl Putter {
     async fn store(&self, record: &Record) -> Result<Retries, Failed> {
         let bucket = self.bucket_of(record);
         let mut retries = Retries::default();
-        let now = SystemTime::now();
+        let now = bucket.now();
         // What has expired would replace what the key holds by nothing.
         let is_there = |body: &&Body| moment(body).is_none_or(|at| at > now);
         for (place, body) in record.values.iter().filter(is_there).enumerate() {

@@ -346,6 +346,10 @@ impl KeyValue for Server {
         quorate_protocol::protocol_version::Versions::default()
     }
 
+    async fn time(self, _: tarpc::context::Context) -> Option<quorate_rpc::kv::TimeBounds> {
+        None
+    }
+
     async fn doors(self, _: tarpc::context::Context) -> quorate_client::Doors {
         quorate_client::Doors::default()
     }

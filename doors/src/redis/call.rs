@@ -1,6 +1,6 @@
 //! A Redis command on one key, without a Redis connection: for HTTP, the command line and the demo's prompt.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -67,7 +67,7 @@ pub async fn call(bucket: &Bucket, words: Vec<Bytes>) -> Result<Said, CallError>
 
 async fn run(bucket: &Bucket, OnKeys { step, does, .. }: OnKeys, key: &Bytes, args: &[Bytes]) -> Result<Answer, Error> {
     let cell = |siblings: &[Sibling]| {
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let now_ms = bucket.now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         Cell::new(siblings.last().map_or(Body::Tombstone, Sibling::body), now_ms)
     };
     let edit = match does {

@@ -25,8 +25,8 @@ use quorate_protocol::{BucketId, ProtocolVersion};
 use quorate_rpc::kv::{
     Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest,
     KeyValueResponse, LayoutReply, LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
-    PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, Status, Topology,
-    WriteReply, WriteRequest, Writes,
+    PartitionStatus, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, Status, TimeBounds,
+    Topology, WriteReply, WriteRequest, Writes,
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
@@ -80,6 +80,11 @@ impl KvService {
             act(&self.node);
             audit(Stage::Done).await;
         }
+    }
+
+    /// The answer to [`KeyValue::time`].
+    pub(crate) fn time_bounds(&self) -> Option<TimeBounds> {
+        self.node.clock.bounds(|| self.node.placement.layout().members().len() == 1)
     }
 
     /// The layout as the caller may see it, and can read it.
@@ -174,6 +179,10 @@ impl KeyValue for KvService {
 
     async fn tick(self, _: Context) -> u64 {
         self.node.clock.tick().0
+    }
+
+    async fn time(self, _: Context) -> Option<TimeBounds> {
+        self.time_bounds()
     }
 
     async fn compare(self, _: Context) {

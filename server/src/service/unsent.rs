@@ -96,6 +96,7 @@ impl Weighed for KeyValueResponse {
             | Self::Layout(_)
             | Self::ChangeLayout(_)
             | Self::Compare(())
+            | Self::Time(_)
             | Self::Scrub(()) => 0,
         }
     }
@@ -125,6 +126,7 @@ impl Weighed for KeyValueResponse {
             | Self::Layout(_)
             | Self::ChangeLayout(_)
             | Self::Compare(())
+            | Self::Time(_)
             | Self::Scrub(()) => {}
         }
     }
