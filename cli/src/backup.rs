@@ -14,6 +14,7 @@
 mod archive;
 mod create;
 mod layers;
+mod place;
 mod restore;
 mod scan;
 
@@ -86,6 +87,8 @@ enum BackupError {
     NoPlace(String),
     #[error("the place of the backups cannot be used")]
     Store(#[from] object_store::Error),
+    #[error("this machine has no root certificates: install ca-certificates, or name a file of them in SSL_CERT_FILE")]
+    NoRootCertificates,
     #[error("there is no such backup; `quorate backup list` shows those that there are")]
     NoBackup,
     #[error(
@@ -117,11 +120,12 @@ enum BackupError {
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         use BackupError::{
-            Damaged, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NotEmpty, OtherFormat, Overtaken, SameCluster, Store,
+            Damaged, Differs, LeftOut, NoAdmin, NoBackup, NoPlace, NoRootCertificates, NotEmpty, OtherFormat,
+            Overtaken, SameCluster, Store,
         };
         let exit = match error {
             NoPlace(_) | NoBackup | OtherFormat { .. } | SameCluster(_) | NotEmpty(_) => Exit::Usage,
-            Store(_) | Overtaken(_) => Exit::Failure,
+            Store(_) | NoRootCertificates | Overtaken(_) => Exit::Failure,
             Damaged { .. } | Differs | LeftOut(_) => Exit::CheckFailed,
             NoAdmin => Exit::Denied,
         };

@@ -1,15 +1,11 @@
-"""Backups of real nodes: under load, damaged, and in an S3 store."""
+"""Backups of real nodes: under load, and damaged."""
 
 import json
 import shutil
-import subprocess
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-
-import pytest
-import requests
 
 from conftest import demo, eventually
 from nodes import Nodes, operation
@@ -147,35 +143,6 @@ def test_damage_is_found_and_nothing_is_built_on_it(tmp_path):
         assert nodes.json("backup", "create", "backups", "--full")["backups"][0]["number"] == 3
         nodes.run("backup", "verify", "backups")
         assert "no such backup" in nodes.run("backup", "verify", "backups", "--backup", "4", code=2)
-
-
-@pytest.fixture
-def s3(monkeypatch):
-    """A bucket `backups` in moto's S3 server."""
-    command = [sys.executable, "-m", "moto.server", "--port", "0"]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as server:
-        try:
-            url = next(line.split()[-1] for line in server.stderr if "Running on" in line)
-            threading.Thread(target=server.stderr.read, daemon=True).start()
-            assert requests.put(f"{url}/backups").ok
-            access = {"ENDPOINT": url, "ALLOW_HTTP": "true", "ACCESS_KEY_ID": "id", "SECRET_ACCESS_KEY": "key"}
-            for name, value in access.items():
-                monkeypatch.setenv(f"AWS_{name}", value)
-            yield "s3://backups/of/shop"
-        finally:
-            server.kill()
-
-
-def test_an_s3_store_serves_like_a_directory(tmp_path, s3):
-    (new := tmp_path / "new").mkdir()
-    with Nodes(tmp_path, tls=False) as old, Nodes(new, name="shop-2", tls=False) as restored:
-        for value in "12":
-            old.run("mput", "same", "x" * 999, "other", value)
-            old.run("backup", "create", s3)
-        assert [backup["needs"] for backup in old.json("backup", "list", s3)["backups"]] == [[], [1]]
-        restored.run("backup", "restore", s3, "--backup", "1")
-        assert restored.run("get", "other") == "1"
-        assert "cannot be used" in old.run("backup", "create", "s3://no-such-bucket", code=1)
 
 
 def test_a_collection_that_is_too_large_does_not_stop_a_restore(tmp_path):

@@ -150,3 +150,8 @@ def test_the_package_has_the_licences_of_what_is_linked(package, tmp_path):
     for name in ["rocksdb/LICENSE.Apache", "liblz4/lib/LICENSE", "c_src/mimalloc/", "\ntokio "]:
         assert name in notices
     assert "GNU GENERAL PUBLIC LICENSE" not in notices and "\nproptest " not in notices
+
+
+def test_the_package_and_the_image_bring_root_certificates_for_backups_to_s3(package):
+    assert "ca-certificates" in subprocess.check_output(["dpkg-deb", "--field", package, "Recommends"], text=True)
+    assert ".deb ca-certificates" in (ROOT / "packaging/Containerfile").read_text()

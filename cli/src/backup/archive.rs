@@ -5,16 +5,8 @@
 //!   000007/<BLAKE3 hash>  a page: records in order, in postcard, compressed by LZ4
 //! ```
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use object_store::aws::AmazonS3Builder;
-use object_store::local::LocalFileSystem;
-use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 use quorate_node::access::Access;
 use quorate_protocol::BucketProperties;
 use quorate_ring::{Partitions, RingEpoch};
@@ -22,13 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::layers::{Entry, Sum};
+use super::place::Place;
 
 /// Raised by every change of these files that an earlier version would misread.
 pub(crate) const FORMAT: u32 = 1;
 
 /// A place with backups.
 #[derive(Clone)]
-pub(super) struct Archive(Arc<dyn ObjectStore>);
+pub(super) struct Archive(Arc<Place>);
 
 /// One backup.
 #[derive(Clone, Serialize, Deserialize)]
@@ -71,29 +64,19 @@ impl Layer {
 impl Archive {
     /// Opens a place. A directory is made if `may_make`, for its owner alone.
     pub(super) fn open(place: &str, may_make: bool) -> Result<Self, BackupError> {
-        let no_place = || BackupError::NoPlace(place.to_owned());
-        if let Some(rest) = place.strip_prefix("s3://") {
-            let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-            let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build()?;
-            return Ok(Self(Arc::new(PrefixStore::new(store, prefix))));
-        }
-        if may_make && !place.contains("://") {
-            let _told_below = DirBuilder::new().recursive(true).mode(0o700).create(place);
-        }
-        let store = LocalFileSystem::new_with_prefix(place).ok().filter(|_| std::path::Path::new(place).is_dir());
-        Ok(Self(Arc::new(store.ok_or_else(no_place)?.with_fsync(true))))
+        Ok(Self(Arc::new(Place::open(place, may_make)?)))
     }
 
     #[cfg(test)]
     pub(super) fn in_memory() -> Self {
-        Self(Arc::new(object_store::memory::InMemory::new()))
+        Self(Arc::new(Place::new(object_store::memory::InMemory::new())))
     }
 
     /// The numbers of all backups, in order.
     pub(super) async fn numbers(&self) -> Result<Vec<u32>, BackupError> {
-        let files = self.0.list_with_delimiter(None).await?.objects;
+        let files = self.0.list().await?;
         let number = |name: &str| name.strip_suffix(".json")?.parse().ok();
-        let mut numbers: Vec<u32> = files.iter().filter_map(|file| number(file.location.filename()?)).collect();
+        let mut numbers: Vec<u32> = files.iter().filter_map(|file| number(file)).collect();
         numbers.sort_unstable();
         Ok(numbers)
     }
@@ -112,7 +95,7 @@ impl Archive {
             format: u32,
         }
         let file = manifest_file(number);
-        let bytes = self.read(&file).await?.ok_or(BackupError::NoBackup)?;
+        let bytes = self.0.read(&file).await?.ok_or(BackupError::NoBackup)?;
         let damaged = || BackupError::Damaged { file: file.clone(), what: "damaged" };
         let parts = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim_end().rsplit_once('\n'));
         let (json, _) =
@@ -128,32 +111,23 @@ impl Archive {
     pub(super) async fn add(&self, manifest: &Manifest) -> Result<(), BackupError> {
         let json = serde_json::to_string(manifest).expect("its keys are texts");
         let text = format!("{json}\n\"{}\"\n", hash(json.as_bytes()));
-        match self.0.put_opts(&Path::from(manifest_file(manifest.number)), text.into(), PutMode::Create.into()).await {
-            Err(Error::AlreadyExists { .. }) => Err(BackupError::Overtaken(manifest.number)),
-            put => Ok(put.map(drop)?),
-        }
+        let is_ours = self.0.create(&manifest_file(manifest.number), &text.into()).await?;
+        is_ours.then_some(()).ok_or(BackupError::Overtaken(manifest.number))
     }
 
     pub(super) async fn add_page(&self, backup: u32, entries: &[Entry]) -> Result<Page, BackupError> {
         let bytes = lz4_flex::compress_prepend_size(&postcard::to_stdvec(entries).expect("records can be written"));
         let page = Page { hash: hash(&bytes), bytes: bytes.len() as u64 };
-        self.0.put(&Path::from(page_file(backup, &page)), bytes.into()).await?;
+        self.0.write(&page_file(backup, &page), &bytes.into()).await?;
         Ok(page)
     }
 
     pub(super) async fn page(&self, backup: u32, page: &Page) -> Result<Vec<Entry>, BackupError> {
         let file = page_file(backup, page);
         let damaged = |what| BackupError::Damaged { file: file.clone(), what };
-        let bytes = self.read(&file).await?.ok_or_else(|| damaged("missing"))?;
+        let bytes = self.0.read(&file).await?.ok_or_else(|| damaged("missing"))?;
         let plain = (hash(&bytes) == page.hash).then(|| lz4_flex::decompress_size_prepended(&bytes).ok()).flatten();
         plain.and_then(|plain| postcard::from_bytes(&plain).ok()).ok_or_else(|| damaged("damaged"))
-    }
-
-    async fn read(&self, file: &str) -> Result<Option<Bytes>, BackupError> {
-        match self.0.get(&Path::from(file)).await {
-            Err(Error::NotFound { .. }) => Ok(None),
-            found => Ok(Some(found?.bytes().await?)),
-        }
     }
 }
 

@@ -1,0 +1,195 @@
+//! A directory or an S3 store, as a set of files.
+//!
+//! **Rules.**
+//! - *Upon a failure that may pass*: say so, and repeat the request for [`PATIENCE`]. `object_store` could wait as
+//!   long, but it is silent, reuses a signature that expires, and also repeats what the store does not implement.
+//! - *Upon a store that demands checksums*, as one with Object Lock does: send them from then on. Some others refuse
+//!   them.
+//! - *Upon a place that cannot create a file only if it is absent*: look first, write, and read back.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::client::HttpError;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ClientConfigKey, Error, ObjectStore, ObjectStoreExt, PutMode, Result, RetryConfig};
+use tokio::time::{Instant, sleep};
+
+use super::BackupError;
+use crate::output;
+
+/// For how long one request is repeated.
+const PATIENCE: Duration = Duration::from_secs(10 * 60);
+
+/// The same while the store has never answered: its address may be wrong, and no work is lost.
+const FIRST_PATIENCE: Duration = Duration::from_secs(20);
+
+/// The pause before a request is repeated doubles from the one to the other.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Retries that are left to the library, which resumes a broken download with them.
+const QUICK_RETRIES: usize = 2;
+
+pub(super) struct Place {
+    store: Box<dyn ObjectStore>,
+    /// The same S3 store, to which each file is sent with its checksum.
+    with_checksums: Option<Box<dyn ObjectStore>>,
+    needs_checksums: AtomicBool,
+    has_answered: AtomicBool,
+}
+
+impl Place {
+    pub(super) fn new(store: impl ObjectStore) -> Self {
+        Self { store: Box::new(store), with_checksums: None, needs_checksums: false.into(), has_answered: false.into() }
+    }
+
+    /// A directory is made if `may_make`, for its owner alone.
+    pub(super) fn open(place: &str, may_make: bool) -> Result<Self, BackupError> {
+        if let Some(rest) = place.strip_prefix("s3://") {
+            let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+            return Self::in_s3(bucket, prefix);
+        }
+        if may_make && !place.contains("://") {
+            let _told_below = DirBuilder::new().recursive(true).mode(0o700).create(place);
+        }
+        let store = LocalFileSystem::new_with_prefix(place).ok().filter(|_| std::path::Path::new(place).is_dir());
+        Ok(Self::new(store.ok_or_else(|| BackupError::NoPlace(place.to_owned()))?.with_fsync(true)))
+    }
+
+    fn in_s3(bucket: &str, prefix: &str) -> Result<Self, BackupError> {
+        let retry = RetryConfig { max_retries: QUICK_RETRIES, ..RetryConfig::default() };
+        let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+        let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
+        let endpoint = endpoints.iter().find_map(|key| builder.get_config_value(key));
+        let is_plain = endpoint.is_some_and(|url| url.starts_with("http://"));
+        if is_plain && std::env::var_os("AWS_ALLOW_HTTP").is_none() {
+            builder = builder.with_allow_http(true);
+        }
+        let build = |builder: AmazonS3Builder| -> Result<Self> {
+            let with_checksums = builder.clone().with_checksum_algorithm(Checksum::SHA256).build()?;
+            let place = Self::new(PrefixStore::new(builder.build()?, prefix));
+            Ok(Self { with_checksums: Some(Box::new(PrefixStore::new(with_checksums, prefix))), ..place })
+        };
+        build(builder.clone()).or_else(|_| {
+            // If this succeeds, it was the root certificates. Such a client trusts no server over TLS.
+            let place =
+                build(builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true"))?;
+            if is_plain { Ok(place) } else { Err(BackupError::NoRootCertificates) }
+        })
+    }
+
+    /// The names of the files at the top.
+    pub(super) async fn list(&self) -> Result<Vec<String>> {
+        let files = self.with_retries(|| self.store.list_with_delimiter(None)).await?.objects;
+        Ok(files.iter().filter_map(|file| Some(file.location.filename()?.to_owned())).collect())
+    }
+
+    pub(super) async fn read(&self, file: &str) -> Result<Option<Bytes>> {
+        match self.with_retries(|| async { self.store.get(&Path::from(file)).await?.bytes().await }).await {
+            Err(Error::NotFound { .. }) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    pub(super) async fn write(&self, file: &str, bytes: &Bytes) -> Result<()> {
+        self.put(file, bytes, PutMode::Overwrite).await
+    }
+
+    /// Writes a file unless there is one. Returns whether the file then holds these bytes.
+    pub(super) async fn create(&self, file: &str, bytes: &Bytes) -> Result<bool> {
+        let Err(error) = self.put(file, bytes, PutMode::Create).await else { return Ok(true) };
+        if may_pass(&error) {
+            return Err(error);
+        }
+        // A request that was repeated may have met its own file.
+        if let Some(found) = self.read(file).await? {
+            return Ok(found == bytes);
+        }
+        if matches!(error, Error::AlreadyExists { .. }) {
+            return Ok(false);
+        }
+        self.write(file, bytes).await?;
+        Ok(self.read(file).await?.as_ref() == Some(bytes))
+    }
+
+    async fn put(&self, file: &str, bytes: &Bytes, mode: PutMode) -> Result<()> {
+        let path = Path::from(file);
+        loop {
+            let store = self.with_checksums.as_ref().filter(|_| self.needs_checksums.load(Ordering::Relaxed));
+            let put = || store.unwrap_or(&self.store).put_opts(&path, bytes.clone().into(), mode.clone().into());
+            match self.with_retries(put).await {
+                Err(error) if demands_checksum(&error) && !self.needs_checksums.swap(true, Ordering::Relaxed) => {}
+                put => return put.map(drop),
+            }
+        }
+    }
+
+    async fn with_retries<T, F: Future<Output = Result<T>>>(&self, request: impl Fn() -> F) -> Result<T> {
+        let patience = if self.has_answered.load(Ordering::Relaxed) { PATIENCE } else { FIRST_PATIENCE };
+        let (end, mut pause) = (Instant::now() + patience, PAUSE_MIN);
+        loop {
+            let error = match request().await {
+                Err(error) if may_pass(&error) && Instant::now() < end => error,
+                answer => return answer.inspect(|_| self.has_answered.store(true, Ordering::Relaxed)),
+            };
+            if pause == PAUSE_MIN {
+                let patience = humantime::format_duration(patience);
+                output::note(format_args!("the S3 store fails; trying again for up to {patience}: {error}"));
+            }
+            sleep(pause).await;
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+    }
+}
+
+/// The status of the store's answer. The library tells it only in words.
+fn status(error: &Error) -> Option<u16> {
+    error.to_string().split_once("status code: ")?.1.get(..3)?.parse().ok()
+}
+
+/// Whether the store was not reached, or is out of order for now.
+fn may_pass(error: &Error) -> bool {
+    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+    match status(error) {
+        Some(400) => error.to_string().contains("<Code>RequestTimeout<"),
+        Some(status) => matches!(status, 408 | 429 | 500 | 502..),
+        None => causes.any(|cause| cause.is::<HttpError>()),
+    }
+}
+
+fn demands_checksum(error: &Error) -> bool {
+    let text = error.to_string().to_lowercase();
+    status(error) == Some(400) && (text.contains("checksum") || text.contains("content-md5"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use object_store::client::HttpErrorKind;
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_has_answered_is_waited_for_long_and_no_store_for_ever() {
+        let place = Place::new(InMemory::new());
+        let refused = || async {
+            let source = HttpError::new(HttpErrorKind::Connect, io::Error::from(io::ErrorKind::ConnectionRefused));
+            Err::<(), _>(Error::Generic { store: "S3", source: source.into() })
+        };
+        for patience in [FIRST_PATIENCE, PATIENCE] {
+            let begun = Instant::now();
+            place.with_retries(refused).await.expect_err("it stays away");
+            assert!((patience..patience + 2 * PAUSE_MAX).contains(&begun.elapsed()));
+            place.list().await.expect("it answers");
+        }
+    }
+}
