@@ -27,6 +27,7 @@ mod keys;
 mod output;
 mod parser;
 mod recent;
+mod redirect;
 mod reply;
 mod scan;
 mod session;
@@ -41,6 +42,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
 use quorate_client::{Client, Doors, NodeId};
+use quorate_ring::Partitions;
 use quorate_rpc::kv::Local;
 use quorate_server::{Running, Visitor};
 
@@ -68,6 +70,8 @@ struct Door {
     cursors: scan::Cursors,
     /// The addresses of all nodes that answer.
     addresses: Cached<Vec<(NodeId, Doors)>>,
+    members: redirect::Members,
+    partitions: Partitions,
     /// How many connections there have been.
     connections: AtomicI64,
 }
@@ -84,8 +88,14 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         recent: Default::default(),
         cursors: Default::default(),
         addresses: Cached::default(),
+        members: Default::default(),
+        partitions: node.layout().partitions(),
         connections: AtomicI64::new(0),
     });
+    if !listeners.is_empty() {
+        let door = Arc::clone(&door);
+        tokio::spawn(async move { door.node.until_stopped(door.watch_members()).await });
+    }
     for Bound { socket, level, .. } in listeners {
         let door = Arc::clone(&door);
         let serve = move |Visitor { stream, visit, shown }| {

@@ -2,54 +2,77 @@
 //!
 //! Our slots are theirs. Every node that answers is shown as a master, with the slots of which it is the first home
 //! replica that answers. The Rust client sends its linearizable operations there too. Any node serves any key, so a
-//! client with an old map is only slower, and `MOVED` is never sent.
+//! client with an old map is only slower.
+//!
+//! A node that is cut off gives the slots that it cannot serve to the nodes out of its reach: see [`super::redirect`].
 
 use std::fmt::Write;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use quorate_client::{Doors, NodeId};
-use quorate_ring::{SLOTS, slot_of};
+use quorate_client::{Doors, Level, NodeId};
+use quorate_ring::{PartitionId, PlacementTable, SLOTS, slot_of};
 use quorate_rpc::kv::Local;
 
 use super::Door;
+use super::redirect::CUT_OFF;
 use super::reply::{Answer, Refusal, Reply};
 use super::session::Session;
 use crate::cached::soon;
 
-struct Master {
+pub(super) struct Master {
     node: NodeId,
-    host: String,
-    port: u16,
+    pub(super) host: String,
+    pub(super) port: u16,
     /// The first and the last slot of each range.
     slots: Vec<[u16; 2]>,
+}
+
+impl Master {
+    /// Without slots. None if the node has no listener with this level: a client must not change its level by routing.
+    pub(super) fn new(node: NodeId, doors: &Doors, listener_level: Option<Level>) -> Option<Self> {
+        let (_, address) = doors.redis.iter().find(|(level, _)| *level == listener_level)?;
+        let (host, port) = address.rsplit_once(':')?;
+        Some(Self { node, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()?, slots: Vec::new() })
+    }
+}
+
+/// All nodes, in the order in which they become the master of a partition.
+pub(super) fn in_order(table: &PlacementTable, partition: PartitionId) -> impl Iterator<Item = NodeId> {
+    table.preference_list(partition).iter().chain(table.walk(partition).iter().copied())
 }
 
 async fn addresses(door: &Door) -> Vec<(NodeId, Doors)> {
     door.client.refresh().await;
     let ask = |node| async move { Some((node, soon(door.client.doors_of(node)).await?)) };
     let asked: Vec<_> = door.client.nodes().into_iter().filter(|node| door.node.reaches(*node)).map(ask).collect();
-    join_all(asked).await.into_iter().flatten().collect()
+    let told: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+    door.members.doors.lock().extend(told.clone());
+    told
 }
 
-/// The nodes that listen at the level of this connection's listener: a client must not change its level by routing.
+/// The nodes that listen at the level of this connection's listener.
 async fn masters(session: &Session) -> Result<Vec<Master>, Refusal> {
     let door = &session.keys.door;
     let addresses = door.addresses.or(addresses(door)).await;
-    let master = |(node, doors): &(NodeId, Doors)| {
-        let (_, address) = doors.redis.iter().find(|(level, _)| *level == session.listener_level)?;
-        let (host, port) = address.rsplit_once(':').filter(|_| door.node.reaches(*node))?;
-        let host = host.trim_matches(['[', ']']).to_owned();
-        Some(Master { node: *node, host, port: port.parse().ok()?, slots: Vec::new() })
-    };
-    let mut masters: Vec<Master> = addresses.iter().filter_map(master).collect();
+    let reached = addresses.iter().filter(|(node, _)| door.node.reaches(*node));
+    let mut masters: Vec<Master> =
+        reached.filter_map(|(node, doors)| Master::new(*node, doors, session.listener_level)).collect();
+    let (reached, is_cut_off) = (masters.len(), door.is_cut_off());
     let (ring, replicas) = (door.client.ring(), door.rule(session.keys.bucket.name(), |rules| rules.replicas));
     let table = replicas.and_then(|replicas| ring.nearest_table(replicas)).filter(|_| !masters.is_empty());
     let table = table.ok_or(Refusal::new("CLUSTERDOWN this node is no member, or the bucket does not exist"))?;
     for partition in ring.partitions().iter() {
-        let mut order = table.preference_list(partition).as_slice().iter().chain(table.walk(partition));
-        let first = order.find_map(|node| masters.iter().position(|master| master.node == *node));
-        let (ranges, slots) = (&mut masters[first.unwrap_or(0)].slots, ring.partitions().slots(partition));
+        let place = |masters: &[Master], node| masters.iter().position(|master| master.node == node);
+        let first = if is_cut_off && let Some(other) = session.other_master(partition)? {
+            place(&masters, other.node).unwrap_or_else(|| {
+                masters.push(other);
+                masters.len() - 1
+            })
+        } else {
+            in_order(table, partition).find_map(|node| place(&masters[..reached], node)).unwrap_or(0)
+        };
+        let (ranges, slots) = (&mut masters[first].slots, ring.partitions().slots(partition));
         match ranges.last_mut() {
             Some([_, last]) if *last + 1 == slots.start => *last = slots.end - 1,
             _ => ranges.push([slots.start, slots.end - 1]),
@@ -64,6 +87,7 @@ fn id(node: NodeId) -> String {
 }
 
 pub(super) async fn slots(session: &mut Session, _: &[Bytes]) -> Answer {
+    session.routing.has_map = true;
     let masters = masters(session).await?;
     let mut ranges: Vec<_> =
         masters.iter().flat_map(|master| master.slots.iter().map(move |range| (*range, master))).collect();
@@ -76,6 +100,7 @@ pub(super) async fn slots(session: &mut Session, _: &[Bytes]) -> Answer {
 }
 
 pub(super) async fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
+    session.routing.has_map = true;
     let told = |Master { node, host, port, slots }| {
         let node = Reply::Map(vec![
             ("id", Reply::bulk(id(node))),
@@ -104,11 +129,19 @@ pub(super) async fn nodes(session: &mut Session, _: &[Bytes]) -> Answer {
 }
 
 pub(super) async fn info(session: &mut Session, _: &[Bytes]) -> Answer {
-    let (count, epoch) = (masters(session).await?.len(), session.keys.door.client.ring().epoch().0);
+    let door = &session.keys.door;
+    let count = match masters(session).await {
+        Err(refusal) if refusal == CUT_OFF => door.client.nodes().len(),
+        masters => masters?.len(),
+    };
+    let (epoch, is_cut_off) = (door.client.ring().epoch().0, door.is_cut_off());
+    let fails = |partition: &PartitionId| is_cut_off && !matches!(session.other_master(*partition), Ok(None));
+    let failed: usize = door.partitions.iter().filter(fails).map(|it| door.partitions.slots(it).len()).sum();
+    let (state, served) = (if failed == 0 { "ok" } else { "fail" }, usize::from(SLOTS) - failed);
     Ok(Reply::Text(format!(
-        "cluster_state:ok\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{SLOTS}\r\ncluster_slots_pfail:0\r\n\
-         cluster_slots_fail:0\r\ncluster_known_nodes:{count}\r\ncluster_size:{count}\r\n\
-         cluster_current_epoch:{epoch}\r\n"
+        "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{served}\r\n\
+         cluster_slots_pfail:{failed}\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{count}\r\n\
+         cluster_size:{count}\r\ncluster_current_epoch:{epoch}\r\n"
     )))
 }
 

@@ -163,6 +163,9 @@ impl Connection {
         if !is_logged_in && !command.needs_no_login() {
             return Err(Box::pin(self.session.not_logged_in()).await);
         }
+        if let (Run::Keys(_), Some(key)) = (&command.run, args.first()) {
+            self.session.route(key)?;
+        }
         let bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
         let held = self.session.keys.visit.hold(RUNNING_BYTES + bytes);
         if self.session.transaction.is_open() && !command.is_never_queued() {

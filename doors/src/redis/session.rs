@@ -12,6 +12,7 @@ use quorate_server::Visit;
 use super::Door;
 use super::about::REDIS_VERSION;
 use super::keys::Keys;
+use super::redirect::Routing;
 use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option, shown};
 use super::transaction::Transaction;
 
@@ -28,6 +29,7 @@ pub(super) struct Session {
     pub(super) level: Option<Level>,
     pub(super) listener_level: Option<Level>,
     pub(super) transaction: Transaction,
+    pub(super) routing: Routing,
     pub(super) is_resp3: bool,
     /// Nothing more is read.
     pub(super) is_over: bool,
@@ -50,6 +52,7 @@ impl Session {
             level,
             listener_level: level,
             transaction: Transaction::default(),
+            routing: Routing::default(),
             is_resp3: false,
             is_over: false,
             id: door.connections.fetch_add(1, Ordering::Relaxed) + 1,
