@@ -308,19 +308,31 @@ impl Commit {
 /// One update that does what two do after each other, if there is one.
 fn both(earlier: Update, later: Update) -> Option<Update> {
     use {Function as F, Update::Modify, Update::Write};
-    let joined = |head: &[u8], tail: &[u8]| Bytes::from([head, tail].concat());
     Some(match (earlier, later) {
         (_, Write(body)) => Write(body),
         (Modify(F::Increment(first)), Modify(F::Increment(second))) => Modify(F::Increment(first.checked_add(second)?)),
         (Write(body), Modify(F::Increment(by))) => Write(body.holding(incremented(body.value(), by)?)),
-        (Modify(F::Append(head)), Modify(F::Append(tail))) => Modify(F::Append(joined(&head, &tail))),
-        (Write(body), Modify(F::Append(tail))) => Write(body.holding(joined(body.value().map_or(&[], |it| it), &tail))),
-        (Modify(F::Log(LogChange::Push(first))), Modify(F::Log(LogChange::Push(second)))) => {
-            Modify(F::Log(LogChange::Push([first, second].concat())))
+        (Modify(F::Append(head)), Modify(F::Append(tail))) => {
+            Modify(F::Append(joined(head.into(), tail.into()).into()))
         }
-        (Modify(F::Edit(first)), Modify(F::Edit(second))) => Modify(F::Edit([first, second].concat())),
+        (Write(mut body), Modify(F::Append(tail))) => {
+            let head = body.value().cloned().unwrap_or_default();
+            // Bytes that have one owner grow in place.
+            body = body.holding(Bytes::new());
+            Write(body.holding(joined(head.into(), tail.into()).into()))
+        }
+        (Modify(F::Log(LogChange::Push(first))), Modify(F::Log(LogChange::Push(second)))) => {
+            Modify(F::Log(LogChange::Push(joined(first, second))))
+        }
+        (Modify(F::Edit(first)), Modify(F::Edit(second))) => Modify(F::Edit(joined(first, second))),
         _ => return None,
     })
+}
+
+/// Does not copy `head`: many steps on one key would take quadratic time.
+fn joined<T>(mut head: Vec<T>, tail: Vec<T>) -> Vec<T> {
+    head.extend(tail);
+    head
 }
 
 pub(crate) fn incremented(value: Option<&Bytes>, by: i64) -> Option<Bytes> {
