@@ -96,7 +96,10 @@ def test_a_restore_keeps_all_that_a_cluster_has(tmp_path):
             later = restored.json("put", "job", "yours", "--bucket", "locks")["token"]
             assert int(later.split(".")[0]) > int(token.split(".")[0]) + 999_999
             assert "has keys" in restored.run("backup", "restore", "../backups", code=2)
+            restored.run("put", "key:3", "beside", "--concurrent")
+            whole = restored.json("get", "key:4")["context"]
             restored.run("backup", "restore", "../backups", "--again")
+            assert restored.json("get", "key:4")["context"] == whole, "a retried put would have left two values"
             assert dump(restored) == dump(old)
 
 

@@ -11,7 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use quorate_client::Client;
+use futures::future::join_all;
+use quorate_client::{Client, Sibling};
 use quorate_node::access::{AccessChange, UserName};
 use quorate_node::layout::{Layout, LayoutChange};
 use quorate_protocol::limits::SIBLINGS_MAX;
@@ -71,7 +72,7 @@ pub(super) async fn run(
         change(if is_there { LayoutChange::SetBucket(open) } else { LayoutChange::CreateBucket(open) }).await?;
     }
     client.refresh().await;
-    let (written, left_out) = write(&client, Reader::new(archive, &manifest.layers), manifest).await?;
+    let (written, left_out) = write(&client, Reader::new(archive, &manifest.layers), manifest, again).await?;
     let (mut found, mut scanned) = (Sum::default(), scan::all(&client, &manifest.buckets, Level::Quorum));
     while let Some(entry) = scanned.try_next().await? {
         found.add(&lasting(entry));
@@ -105,7 +106,12 @@ async fn check_cluster(client: &Client, layout: &Layout, manifest: &Manifest, ag
 
 /// Writes all records. Returns the sum of the values that do not expire, and the keys of collections that are too
 /// large.
-async fn write(client: &Client, mut reader: Reader, manifest: &Manifest) -> Result<(Sum, Vec<String>), CliError> {
+async fn write(
+    client: &Client,
+    mut reader: Reader,
+    manifest: &Manifest,
+    again: bool,
+) -> Result<(Sum, Vec<String>), CliError> {
     let putter = |bucket: &BucketProperties| {
         let level = Some(if bucket.write_mode == WriteMode::LinOnly { Level::Linearizable } else { Level::Quorum });
         let (client, name) = (client.clone(), Arc::from(bucket.name.as_str()));
@@ -133,7 +139,10 @@ async fn write(client: &Client, mut reader: Reader, manifest: &Manifest) -> Resu
         }
         count += records.len() as u64;
         let putter = putters[&bucket].clone();
-        batches.spawn(async move { putter.store_all(&records).await.into_iter().find_map(Result::err) });
+        batches.spawn(async move {
+            let records = if again { still_to_write(&putter, records).await } else { records };
+            putter.store_all(&records).await.into_iter().find_map(Result::err)
+        });
         while batches.len() >= if next.is_some() { BATCHES_MAX } else { 1 } {
             if let Some(failed) = batches.join_next().await.expect("there is one").expect("writing does not panic") {
                 return Err(CliError::new(failed.exit(), failed.error));
@@ -143,6 +152,26 @@ async fn write(client: &Client, mut reader: Reader, manifest: &Manifest) -> Resu
     }
     display.end();
     Ok((sum, left_out))
+}
+
+/// Leaves out the records that an earlier restore has written, and deletes what it has left of the others: a put that
+/// is retried replaces nothing, so the old value would stay as a sibling. Reading back finds what has failed here.
+async fn still_to_write(putter: &Putter, records: Vec<Record>) -> Vec<Record> {
+    let bucket = &putter.client.bucket(&putter.bucket).level(putter.level.unwrap_or(Level::Quorum));
+    let look = |record: Record| async move {
+        if let Ok(read) = bucket.get(&record.key).deadline(PATIENCE).await
+            && !read.siblings().is_empty()
+        {
+            if read.siblings().iter().map(Sibling::body).eq(record.values.iter().cloned()) {
+                return None;
+            }
+            if putter.level != Some(Level::Linearizable) {
+                let _read_back = bucket.delete(&record.key).context(read.context()).deadline(PATIENCE).await;
+            }
+        }
+        Some(record)
+    };
+    join_all(records.into_iter().map(look)).await.into_iter().flatten().collect()
 }
 
 /// Without the values that expire: they may do so at any moment.
