@@ -51,6 +51,6 @@ mod parse;
 mod write;
 
 pub use self::error::{Problem, ReadError};
-pub use self::parse::read;
+pub use self::parse::{Reader, read};
 pub(crate) use self::write::OperationLine;
 pub use self::write::write;

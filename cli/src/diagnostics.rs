@@ -8,6 +8,9 @@ use std::sync::Arc;
 use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
 use quorate_config::{ConfigError, ConfigErrors};
 
+/// The most text that is shown with an error.
+const FRAME_BYTES_MAX: usize = 600;
+
 /// One error with the text it is about.
 #[derive(Debug)]
 struct Finding<'a> {
@@ -33,7 +36,8 @@ impl Diagnostic for Finding<'_> {
 
     fn source_code(&self) -> Option<&dyn SourceCode> {
         let file: &NamedSource<String> = self.file.as_deref()?;
-        self.error.span().is_some().then_some(file as &dyn SourceCode)
+        let frame = file.read_span(&self.error.span()?.into(), 1, 1).ok()?;
+        (frame.data().len() <= FRAME_BYTES_MAX).then_some(file as &dyn SourceCode)
     }
 
     fn labels(&self) -> Option<Box<dyn Iterator<Item = LabeledSpan> + '_>> {
@@ -66,6 +70,9 @@ fn render_with(errors: &ConfigErrors, theme: GraphicalTheme) -> String {
     for error in errors.errors() {
         let finding = Finding { error, file: file.clone() };
         handler.render_report(&mut text, &finding).expect("a String takes all text");
+    }
+    if errors.has_more() {
+        text.push_str("more errors are not shown");
     }
     text
 }

@@ -150,7 +150,7 @@ pub(crate) fn exit_of(error: &quorate_client::Error) -> Exit {
 
 impl From<&ConfigError> for FindingFields {
     fn from(error: &ConfigError) -> Self {
-        Self { origin: error.origin.to_string(), problem: error.problem.to_string(), help: error.help() }
+        Self { origin: error.origin.to_string(), problem: quorate_text::shortened(&error.problem), help: error.help() }
     }
 }
 

@@ -109,7 +109,9 @@ pub(crate) async fn operator(globals: &Globals) -> Result<Client, CliError> {
 pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
     /// Asked for once, however many clients a command makes.
     static TYPED: OnceLock<Option<String>> = OnceLock::new();
-    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    // `$(cat FILE)` keeps the byte-order mark and the carriage return of a file from Windows.
+    let bare = |value: String| value.trim_start_matches(quorate_text::BOM).trim_end_matches(['\r', '\n']).to_owned();
+    let variable = |name| std::env::var(name).ok().map(bare).filter(|value| !value.is_empty());
     let builder = globals.authority.iter().fold(Client::builder(), ClientBuilder::authority);
     let builder = globals.certificate.iter().fold(builder, ClientBuilder::certificate);
     let Some(user) = &globals.user else {

@@ -13,7 +13,7 @@ use comfy_table::{Cell, CellAlignment, ContentArrangement, Table};
 use serde::Serialize;
 
 use crate::error::CliError;
-use crate::text::Shown;
+use crate::text::{OneLine, Shown};
 
 /// Prints text and a line feed.
 pub(crate) fn print(text: impl fmt::Display) -> Result<(), CliError> {
@@ -35,7 +35,10 @@ pub(crate) fn print_values<'a>(values: impl IntoIterator<Item = &'a Bytes>) -> R
     if let ([only], false) = (&values[..], io::stdout().is_terminal()) {
         return print_bytes(only);
     }
-    values.iter().try_for_each(|value| print(Shown(value)))?;
+    match values[..] {
+        [only] => print(Shown(only))?,
+        _ => values.iter().try_for_each(|value| print(OneLine(value)))?,
+    }
     note_escaped(values);
     Ok(())
 }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::outcome::{Reason, Sized};
 use quorate_protocol::validate::{check_key, check_length};
+use quorate_text::{Decoded, Limits, Lines, Lookalike};
 
 /// What the tool `base64` puts into longer texts.
 const LINE_ENDS: [char; 2] = ['\r', '\n'];
@@ -113,9 +114,32 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
+/// The same as [`Shown`] for one entry of a list or a table: line breaks and tabs are escaped too.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OneLine<'a>(pub(crate) &'a [u8]);
+
+impl fmt::Display for OneLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&Shown(self.0).to_string().replace('\n', "\\n").replace('\t', "\\t"))
+    }
+}
+
+/// The lines of standard input, however they were saved.
+pub(crate) fn stdin_lines(limits: Limits) -> Lines<io::Stdin> {
+    Lines::new(Decoded::new(io::stdin(), None), limits)
+}
+
+/// Why a line cannot be split into words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum WordsError {
+    #[error("a quote is not closed")]
+    OpenQuote,
+    #[error("a word begins with {0}; write a plain quote, or put the word in plain quotes to keep this one")]
+    Typographic(Lookalike),
+}
+
 /// Splits a line at blanks that are not within quotes of either kind. A `#` that begins a word begins a comment.
-/// None if a quote is not closed.
-pub(crate) fn words(line: &str) -> Option<Vec<String>> {
+pub(crate) fn words(line: &str) -> Result<Vec<String>, WordsError> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     for c in line.chars() {
         match quote {
@@ -125,16 +149,19 @@ pub(crate) fn words(line: &str) -> Option<Vec<String>> {
                 quote = Some(c);
                 word.get_or_insert_default();
             }
-            None if c == '#' && word.is_none() => return Some(words),
+            None if c == '#' && word.is_none() => return Ok(words),
             None if c.is_whitespace() => words.extend(word.take()),
-            None => word.get_or_insert_default().push(c),
+            None => match Lookalike::of(c) {
+                Some(found) if found.is_quote() && word.is_none() => return Err(WordsError::Typographic(found)),
+                _ => word.get_or_insert_default().push(c),
+            },
         }
     }
     if quote.is_some() {
-        return None;
+        return Err(WordsError::OpenQuote);
     }
     words.extend(word);
-    Some(words)
+    Ok(words)
 }
 
 #[cfg(test)]

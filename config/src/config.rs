@@ -57,7 +57,7 @@ impl Config {
         let mut errors = Vec::new();
         let root = merge_sources(&sources, &mut errors);
         let Sources { file, .. } = sources;
-        if errors.iter().any(|error| matches!(error.problem, Problem::Syntax { .. })) {
+        if errors.iter().any(|error| matches!(error.problem, Problem::Syntax { .. } | Problem::Lookalike(_))) {
             return Err(ConfigErrors::new(errors, file));
         }
         let origin = file.as_ref().map_or(Origin::Default, |file| Origin::File(file.beginning()));

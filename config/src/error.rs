@@ -1,7 +1,7 @@
 //! What is wrong with a configuration, where, and what to write instead.
 //!
-//! Promise: every error names a place ([`Origin`]) and a remedy ([`ConfigError::help`]), and all errors that can be
-//! found are reported at once. An error keeps its parts as values; a command line renders them, with
+//! Promise: every error names a place ([`Origin`]) and a remedy ([`ConfigError::help`]), and up to twenty
+//! errors are reported at once. An error keeps its parts as values; a command line renders them, with
 //! [`ConfigError::span`] and [`ConfigErrors::file`] to underline the culprit.
 //!
 //! After an error nothing was changed and nothing was started: reading a configuration has no effects.
@@ -15,10 +15,14 @@ use std::path::PathBuf;
 use quorate_protocol::bucket::{BucketName, InvalidBucket};
 use quorate_protocol::{BucketId, InvalidLevel};
 use quorate_ring::{NODES_MAX, NodeId, REPLICAS_MAX};
+use quorate_text::{Lookalike, shortened};
 
 use crate::address::Address;
 use crate::layer::{ENVIRONMENT_PREFIX, Item, Shape};
 use crate::origin::{Origin, SourceFile};
+
+/// The most errors that are reported. A file with more is probably no configuration.
+pub(crate) const ERRORS_MAX: usize = 20;
 
 /// The configuration file could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -34,12 +38,13 @@ pub struct ReadError {
 #[derive(Clone, Debug)]
 pub struct ConfigErrors {
     errors: Vec<ConfigError>,
+    has_more: bool,
     file: Option<SourceFile>,
 }
 
 /// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-#[error("{}: {problem}", OriginOfError(origin))]
+#[error("{}: {}", OriginOfError(origin), shortened(problem))]
 pub struct ConfigError {
     /// Where it was written, or where it is missing.
     pub origin: Origin,
@@ -54,6 +59,9 @@ pub enum Problem {
     /// The file is not TOML.
     #[error("not valid TOML: {}", error.message())]
     Syntax { error: toml::de::Error },
+    /// The file is not TOML, because of a character that looks like one of TOML.
+    #[error("not valid TOML: here is {0}")]
+    Lookalike(Lookalike),
     /// A `--set` argument or variable name from which no key can be read.
     #[error("names no key and value")]
     MalformedOverride,
@@ -190,6 +198,7 @@ impl Problem {
                  behind #"
                     .to_owned()
             }
+            Self::Lookalike(_) => "type it again in plain ASCII; web pages and word processors bring these".to_owned(),
             Self::MalformedOverride => {
                 format!("write --set section.key=value, or {ENVIRONMENT_PREFIX}SECTION__KEY=value in the environment")
             }
@@ -262,7 +271,14 @@ impl ConfigErrors {
     pub(crate) fn new(mut errors: Vec<ConfigError>, file: Option<SourceFile>) -> Self {
         errors.sort_by_key(|error| error.origin.rank());
         let file = file.map(|file| SourceFile { text: file.masked(), ..file });
-        Self { errors, file }
+        let has_more = errors.len() > ERRORS_MAX;
+        errors.truncate(ERRORS_MAX);
+        Self { errors, has_more, file }
+    }
+
+    /// Whether there are too many errors to report them all.
+    pub fn has_more(&self) -> bool {
+        self.has_more
     }
 
     /// The errors, at least one: down the file, then the environment, then the command line.
@@ -284,7 +300,7 @@ impl fmt::Display for ConfigErrors {
             let line_break = if index == 0 { "" } else { "\n" };
             write!(f, "{line_break}{error}\n  {}", error.help())?;
         }
-        Ok(())
+        f.write_str(if self.has_more { "\nmore errors are not shown" } else { "" })
     }
 }
 

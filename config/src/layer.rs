@@ -12,14 +12,18 @@
 
 use std::collections::BTreeMap;
 
+use quorate_text::Lookalike;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::error::{ConfigError, Problem};
+use crate::error::{ConfigError, ERRORS_MAX, Problem};
 use crate::origin::{Origin, SourceFile};
 
 /// Environment variables that begin with this belong to the configuration; the rest of the name is the path.
 pub const ENVIRONMENT_PREFIX: &str = "QUORATE__";
+
+/// What is nested deeper is left out, to bound the stack. No setting is so deep, so what holds it is refused anyway.
+const DEPTH_MAX: usize = 16;
 
 /// Where the configuration comes from. Later fields win over earlier ones.
 #[derive(Clone, Debug, Default)]
@@ -89,16 +93,28 @@ pub(crate) fn merge_sources(sources: &Sources, errors: &mut Vec<ConfigError>) ->
 }
 
 fn read_file(file: &SourceFile, errors: &mut Vec<ConfigError>) -> Table {
-    let (document, broken) = DeTable::parse_recoverable(&file.text);
+    let (document, mut broken) = DeTable::parse_recoverable(&file.text);
     let line_ends = file.line_ends();
     let origin = |span| Origin::File(file.place(&line_ends, span));
     if broken.is_empty() {
-        return table(&document.into_inner(), &file.text, &origin);
+        return table(&document.into_inner(), &file.text, &origin, 0);
     }
+    let mut last_line = None;
+    broken.sort_by_key(|error| error.span().map(|span| span.start));
     for mut error in broken {
+        let span = error.span().unwrap_or(0..0);
+        let line = line_ends.partition_point(|end| *end < span.start);
+        // Further errors of a line follow from its first.
+        if last_line.replace(line) == Some(line) || errors.len() > ERRORS_MAX {
+            continue;
+        }
         error.set_input(None); // its own rendering would quote the text, secrets included
-        let origin = origin(error.span().unwrap_or(0..0));
-        errors.push(ConfigError { origin, problem: Problem::Syntax { error } });
+        let start = line_ends[..line].last().map_or(0, |end| end + 1);
+        let (span, problem) = match file.text[start..].lines().next().and_then(Lookalike::find) {
+            Some((at, found)) => (start + at..start + at + found.character.len_utf8(), Problem::Lookalike(found)),
+            None => (span, Problem::Syntax { error }),
+        };
+        errors.push(ConfigError { origin: origin(span), problem });
     }
     Table::new()
 }
@@ -109,7 +125,7 @@ fn override_key(root: &mut Table, path: &[String], value: &str, origin: Origin, 
         return;
     }
     let shape = match DeValue::parse(value) {
-        Ok(parsed) => shape(parsed.get_ref(), value, &|_| origin.clone()),
+        Ok(parsed) => shape(parsed.get_ref(), value, &|_| origin.clone(), 0),
         Err(_not_toml) => Shape::Text(value.to_owned()),
     };
     let leaf = Item { origin: origin.clone(), written: value.to_owned(), shape };
@@ -137,16 +153,16 @@ fn merge(base: &mut Table, over: Table) {
 
 type OriginOf<'a> = &'a dyn Fn(std::ops::Range<usize>) -> Origin;
 
-fn table(parsed: &DeTable<'_>, text: &str, origin: OriginOf<'_>) -> Table {
+fn table(parsed: &DeTable<'_>, text: &str, origin: OriginOf<'_>, depth: usize) -> Table {
     let entry = |(key, value): (&Spanned<_>, &Spanned<DeValue<'_>>)| Entry {
         key: origin(key.span()),
-        item: item(value, text, origin),
+        item: item(value, text, origin, depth + 1),
     };
     parsed.iter().map(|(key, value)| (key.get_ref().to_string(), entry((key, value)))).collect()
 }
 
-fn item(value: &Spanned<DeValue<'_>>, text: &str, origin: OriginOf<'_>) -> Item {
-    let shape = shape(value.get_ref(), text, origin);
+fn item(value: &Spanned<DeValue<'_>>, text: &str, origin: OriginOf<'_>, depth: usize) -> Item {
+    let shape = shape(value.get_ref(), text, origin, depth);
     let written = match shape {
         Shape::Table(_) | Shape::List(_) => String::new(),
         Shape::Text(_) | Shape::Integer(_) | Shape::Float(_) | Shape::Boolean(_) | Shape::Date => {
@@ -156,15 +172,16 @@ fn item(value: &Spanned<DeValue<'_>>, text: &str, origin: OriginOf<'_>) -> Item 
     Item { origin: origin(value.span()), written, shape }
 }
 
-fn shape(value: &DeValue<'_>, text: &str, origin: OriginOf<'_>) -> Shape {
+fn shape(value: &DeValue<'_>, text: &str, origin: OriginOf<'_>, depth: usize) -> Shape {
     match value {
+        _ if depth > DEPTH_MAX => Shape::Table(Table::new()),
         DeValue::String(text) => Shape::Text(text.to_string()),
         DeValue::Integer(digits) => Shape::Integer(i64::from_str_radix(digits.as_str(), digits.radix()).ok()),
         DeValue::Float(digits) => Shape::Float(digits.as_str().parse().ok().filter(|number: &f64| number.is_finite())),
         DeValue::Boolean(value) => Shape::Boolean(*value),
         DeValue::Datetime(_) => Shape::Date,
-        DeValue::Array(items) => Shape::List(items.iter().map(|value| item(value, text, origin)).collect()),
-        DeValue::Table(parsed) => Shape::Table(table(parsed, text, origin)),
+        DeValue::Array(items) => Shape::List(items.iter().map(|value| item(value, text, origin, depth + 1)).collect()),
+        DeValue::Table(parsed) => Shape::Table(table(parsed, text, origin, depth)),
     }
 }
 

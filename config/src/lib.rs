@@ -1,7 +1,7 @@
 //! The configuration of a node, as typed and validated values.
 //!
 //! **Promise.** A [`Config`] that exists is complete and consistent: every key has a value of its type and range, and
-//! no two contradict each other. A text that cannot become one is refused with *all* its errors, each with file, line
+//! no two contradict each other. A text that cannot become one is refused with up to 20 errors, each with file, line
 //! and column (or the variable or argument) and what to write instead. Nothing is ignored: an unknown key is an error.
 //!
 //! **Who takes part.** The binary gathers [`Sources`] (it reads environment and arguments; [`SourceFile::read`] reads

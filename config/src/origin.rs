@@ -7,6 +7,8 @@ use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use quorate_text::{Limits, Lookalike};
+
 use crate::error::ReadError;
 
 /// A configuration file that has been read: its name and its text.
@@ -54,9 +56,10 @@ impl SourceFile {
     /// Reads the file at `path`: the one place of this crate that touches the world.
     ///
     /// # Errors
-    /// [`ReadError`] if the file cannot be read or is not UTF-8.
+    /// [`ReadError`] if the file cannot be read as text, or is beyond [`Limits::SMALL_FILE`].
     pub fn read(path: &Path) -> Result<Self, ReadError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ReadError { path: path.to_owned(), source })?;
+        let text = quorate_text::read_to_string(path, Limits::SMALL_FILE)
+            .map_err(|source| ReadError { path: path.to_owned(), source })?;
         Ok(Self { path: path.to_owned(), text })
     }
 
@@ -102,11 +105,12 @@ impl SourceFile {
 fn secret_value(text: &str) -> Option<usize> {
     const WORD: &str = "secret";
     text.match_indices(WORD).find_map(|(at, _)| {
-        let behind = &text[at + WORD.len()..];
+        let behind = text[at + WORD.len()..].split(WORD).next()?;
         // Also matches a misspelt key such as `secrets`.
         let behind_word = behind.trim_start_matches(|c: char| c.is_alphanumeric() || "_-".contains(c));
-        let trimmed = behind_word.trim_start_matches([' ', '\t', '"', '\'']);
-        trimmed.starts_with('=').then(|| at + WORD.len() + (behind.len() - trimmed.len()) + 1)
+        let trimmed =
+            behind_word.trim_start_matches(|c| " \t\"'".contains(c) || (c != '＝' && Lookalike::of(c).is_some()));
+        trimmed.strip_prefix(['=', '＝']).map(|value| at + WORD.len() + behind.len() - value.len())
     })
 }
 

@@ -11,7 +11,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use futures::future::BoxFuture;
 use quorate_node::access::{Credential, Principal};
@@ -231,7 +231,10 @@ impl Files {
     }
 
     fn read(&self) -> Result<Texts, FileError> {
-        let read = |path: &PathBuf| fs::read(path).map_err(|error| FileError::of(path, error.into()));
+        let read = |path: &PathBuf| {
+            quorate_text::read(path, quorate_text::Limits::SMALL_FILE)
+                .map_err(|error| FileError::of(path, error.into()))
+        };
         Ok((read(&self.authority)?, self.certificate.as_ref().map(read).transpose()?))
     }
 

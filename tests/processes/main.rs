@@ -51,6 +51,7 @@ mod bad_input {
     mod configuration;
     mod contexts;
     mod data_directory;
+    mod files;
     mod full_disk;
     mod identity;
     mod levels;

@@ -6,7 +6,7 @@
 //!  5   doors     lab
 //!  4   server    client      sim
 //!  3   rpc       config
-//!  2   node
+//!  2   node      text
 //!  1   anti-entropy
 //!  0   ring  <-  protocol                 checker
 //! ```
@@ -39,6 +39,7 @@ const LEVELS: &[(&str, u8)] = &[
     ("quorate-rpc", 3),
     ("quorate-config", 3),
     ("quorate-node", 2),
+    ("quorate-text", 2),
     ("quorate-anti-entropy", 1),
     ("quorate-protocol", 0),
     ("quorate-ring", 0),
@@ -88,6 +89,7 @@ const HOMES: &[(&str, &[&str], &str)] = &[
     ("prometheus-client", &["quorate-server"], "a registry per node"),
     ("clap", &["quorate-cli"], "the command line is the topmost library"),
     ("miette", &["quorate-cli"], "libraries return typed errors"),
+    ("encoding_rs", &["quorate-text"], "text is decoded in one crate"),
     ("anyhow", &[], "errors are typed: thiserror"),
     ("bincode", &[], "abandoned: postcard"),
     ("openssl", &[], "rustls"),

@@ -23,13 +23,13 @@ pub fn read(mut input: impl BufRead) -> Result<History, ReadError> {
             return Ok(reader.history);
         }
         reader.line += 1;
-        reader.take(line.trim_ascii()).map_err(|problem| ReadError::Line { line: reader.line, problem })?;
+        reader.take(&line).map_err(|problem| ReadError::Line { line: reader.line, problem })?;
     }
 }
 
 /// A history being read.
 #[derive(Default)]
-struct Reader {
+pub struct Reader {
     history: History,
     /// Lines so far.
     line: u64,
@@ -37,8 +37,17 @@ struct Reader {
 }
 
 impl Reader {
+    /// The history of the lines so far.
+    pub fn finish(self) -> History {
+        self.history
+    }
+
     /// Takes one more line.
-    fn take(&mut self, line: &[u8]) -> Result<(), Problem> {
+    ///
+    /// # Errors
+    /// It is not one of a history.
+    pub fn take(&mut self, line: &[u8]) -> Result<(), Problem> {
+        let line = line.trim_ascii();
         if line.is_empty() {
             return Ok(());
         }

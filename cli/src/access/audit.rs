@@ -9,7 +9,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::globals::{Globals, Output, operator};
 use crate::output::{self, Columns};
-use crate::text::Shown;
+use crate::text::OneLine;
 
 /// Shows who has changed nodes, buckets, users and quotas, and when. Needs the right admin:*.
 ///
@@ -55,7 +55,7 @@ pub(crate) async fn run(globals: &Globals) -> Result<Exit, CliError> {
     }
     let mut table = Columns::new(&["at", "node", "who", "from", "outcome", "what"]);
     for (node, Act { at, who, from, what, outcome }) in acts {
-        table.row([at, node, who, from, outcome, Shown(what.as_bytes()).to_string()]);
+        table.row([at, node, who, from, outcome, OneLine(what.as_bytes()).to_string()]);
     }
     output::print(table)?;
     Ok(exit)

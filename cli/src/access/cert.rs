@@ -154,7 +154,8 @@ fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, CliError> {
     }
     let read = |name| {
         let path = directory.join(name);
-        fs::read_to_string(&path).map_err(|source| CliError::Unreadable { path, source })
+        quorate_text::read_to_string(&path, quorate_text::Limits::SMALL_FILE)
+            .map_err(|source| CliError::Unreadable { path, source })
     };
     let (key, certificate) = (read(AUTHORITY_KEY_FILE)?, read(AUTHORITY_FILE)?);
     let issuer = KeyPair::from_pem(&key).and_then(|key| Issuer::from_ca_cert_pem(&certificate, key));

@@ -1,105 +1,139 @@
-//! Comma-separated values with a line of names: what spreadsheets and databases export.
+//! Tables with a header: what spreadsheets and databases export (RFC 4180, with any delimiter).
 //!
 //! ```text
 //! id,name,city                      the key is the column `id`
 //! 7,Kim,"Paris, Texas"              7  ->  {"city":"Paris, Texas","id":"7","name":"Kim"}
 //! ```
 //!
-//! A value is a JSON object of the whole row, all of it texts. Fields in quotes may hold commas, quotes (written twice)
-//! and line breaks.
+//! A value is a JSON object of the whole row, all of it texts. Fields in quotes may hold delimiters, quotes (written
+//! twice) and line breaks. A field keeps its bytes; only the names of columns lose the spaces around them.
+//!
+//! The `csv` crate does not serve here: it accepts broken quotes, has no limits, and takes no space before a quote.
 
-use serde_json::{Map, Value};
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_text::shortened;
+
+/// The most columns: as many as a spreadsheet has.
+pub(crate) const COLUMNS_MAX: usize = 16_384;
+
+/// The delimiters that are recognised without `--delimiter`.
+pub(crate) const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+
+const SKIP: &str = "if a title or a comment stands above the header, --skip-lines leaves it out";
 
 /// Why a row is no record.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CsvError {
-    #[error("there is no column {name:?}; there are {there}")]
-    NoColumn { name: String, there: String },
-    #[error("the row has {found} fields, and the first line names {named} columns")]
+    #[error("there is no column {name:?}; there are {}; {SKIP}", shortened(there.join(", ").escape_debug()))]
+    NoColumn { name: String, there: Vec<String> },
+    #[error("two columns have the name {:?}; rename one", shortened(name))]
+    Twice { name: String },
+    #[error("column {column} has a value, but no name in the header; name it, or {SKIP}")]
+    Unnamed { column: usize },
+    #[error(
+        "the row has {found} fields, and the header has {named}; a field with a delimiter needs quotes, and {SKIP}"
+    )]
     Fields { found: usize, named: usize },
+    #[error("the row has more than the limit of {COLUMNS_MAX} columns")]
+    Columns,
+    #[error("the delimiter may be {0:?} or {1:?}; name it with --delimiter, or {SKIP}")]
+    Delimiter(char, char),
     #[error("a quote does not end")]
     Quote,
-    #[error("not in CSV")]
-    Malformed { source: csv::Error },
+    #[error("text follows the closing quote of field {field}; a quote within quotes is written twice")]
+    AfterQuote { field: usize },
 }
 
-/// The columns of a file, by its first line.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// How fields are separated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Syntax {
+    pub(crate) delimiter: char,
+    /// Spaces after a delimiter belong to it.
+    pub(crate) is_padded: bool,
+}
+
+/// Splits a row into fields, line by line.
+#[derive(Debug, Default)]
+pub(crate) struct Row {
+    pub(crate) fields: Vec<String>,
+    /// The last field has begun with a quote and not ended: the row goes on in the next line.
+    pub(crate) is_open: bool,
+}
+
+/// The columns of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Columns {
-    names: Vec<String>,
-    key: usize,
+    pub(crate) names: Vec<String>,
+    pub(crate) key: usize,
+}
+
+impl Row {
+    /// Adds a line, which ends with `end`. Quotes within a field that does not begin with one are text.
+    pub(crate) fn add(&mut self, mut line: &str, end: &str, syntax: Syntax) -> Result<(), CsvError> {
+        loop {
+            if !self.is_open {
+                if self.fields.len() == COLUMNS_MAX {
+                    return Err(CsvError::Columns);
+                }
+                line = if syntax.is_padded { line.trim_start_matches(' ') } else { line };
+                self.is_open = line.starts_with('"');
+                line = &line[usize::from(self.is_open)..];
+                self.fields.push(String::new());
+            }
+            let (is_quoted, field) = (self.is_open, self.fields.last_mut().expect("one has begun"));
+            while self.is_open {
+                let Some((text, rest)) = line.split_once('"') else {
+                    field.extend([line, end]);
+                    return Ok(());
+                };
+                self.is_open = rest.starts_with('"');
+                let (quote, rest) = rest.split_at(usize::from(self.is_open));
+                field.extend([text, quote]);
+                line = rest;
+            }
+            let split = line.split_once(syntax.delimiter);
+            match split.map_or(line, |(text, _)| text) {
+                text if !is_quoted => field.push_str(text),
+                text if text.trim().is_empty() => {}
+                _ => return Err(CsvError::AfterQuote { field: self.fields.len() }),
+            }
+            let Some((_, rest)) = split else { return Ok(()) };
+            line = rest;
+        }
+    }
 }
 
 impl Columns {
-    /// Reads the first line. The key is in the column of this name, else in the first one.
-    pub(crate) fn of(line: &[u8], key: Option<&str>) -> Result<Self, CsvError> {
-        // Spreadsheets begin a file with a byte order mark.
-        let names = fields(line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line))?;
-        let place = key.map_or(Some(0), |key| names.iter().position(|name| name == key));
-        match place {
-            Some(key) => Ok(Self { names, key }),
-            None => Err(CsvError::NoColumn { name: key.unwrap_or_default().to_owned(), there: names.join(", ") }),
+    /// The columns of a header. The key is in the one of this name, in any letter case; else in the first one.
+    pub(crate) fn of(header: &[String], key: Option<&str>) -> Result<Self, CsvError> {
+        let names: Vec<String> = header.iter().map(|name| name.trim().to_owned()).collect();
+        let mut seen = BTreeSet::new();
+        if let Some(name) = names.iter().find(|name| !name.is_empty() && !seen.insert(*name)) {
+            return Err(CsvError::Twice { name: name.clone() });
+        }
+        let Some(wanted) = key.map(str::trim) else { return Ok(Self { names, key: 0 }) };
+        let alike: Vec<_> = (0..names.len()).filter(|at| names[*at].to_lowercase() == wanted.to_lowercase()).collect();
+        match (names.iter().position(|name| name == wanted), &alike[..]) {
+            (Some(key), _) | (None, &[key]) => Ok(Self { names, key }),
+            (None, _) => Err(CsvError::NoColumn { name: wanted.to_owned(), there: names }),
         }
     }
 
     /// Reads one row as key and value.
-    pub(crate) fn decode(&self, row: &[u8]) -> Result<(String, String), CsvError> {
-        let fields = fields(row)?;
+    pub(crate) fn decode<'a>(&self, fields: &'a [String]) -> Result<(&'a str, String), CsvError> {
         if fields.len() != self.names.len() {
             return Err(CsvError::Fields { found: fields.len(), named: self.names.len() });
         }
-        let key = fields[self.key].clone();
-        let value: Map<String, Value> = self.names.iter().cloned().zip(fields.into_iter().map(Value::String)).collect();
-        Ok((key, Value::Object(value).to_string()))
-    }
-}
-
-/// Whether a row goes on after this line: a field in quotes has begun and not ended. `is_quoted` says so of the line
-/// before. Quotes within a field that does not begin with one are text.
-pub(crate) fn goes_on(line: &[u8], mut is_quoted: bool) -> bool {
-    let mut may_begin = true;
-    for byte in line {
-        match byte {
-            // Two quotes are one of the text: the first seems to end the field, the second begins it again.
-            b'"' => (is_quoted, may_begin) = (!is_quoted && may_begin, is_quoted),
-            _ => may_begin = *byte == b',',
+        let mut object = BTreeMap::new();
+        for (column, (name, field)) in (1..).zip(self.names.iter().zip(fields)) {
+            match (name.is_empty(), field.trim().is_empty()) {
+                (true, true) => {}
+                // R and pandas give the first column no name.
+                (true, false) if column > 1 => return Err(CsvError::Unnamed { column }),
+                _ => object.extend([(name, field)]),
+            }
         }
-    }
-    is_quoted
-}
-
-fn fields(row: &[u8]) -> Result<Vec<String>, CsvError> {
-    if goes_on(row, false) {
-        return Err(CsvError::Quote);
-    }
-    let mut reader = csv::ReaderBuilder::new().has_headers(false).from_reader(row);
-    let record = reader.records().next().transpose().map_err(|source| CsvError::Malformed { source })?;
-    Ok(record.unwrap_or_default().iter().map(str::to_owned).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_row_becomes_its_key_and_an_object_of_all_its_fields() {
-        let columns = Columns::of("\u{feff}id,name,city\r".as_bytes(), Some("name")).expect("three names");
-        let (key, value) = columns.decode(b"7,Kim,\"Paris, \"\"Texas\"\"\nUSA\"\r").expect("three fields");
-        assert_eq!((&key[..], &value[..]), ("Kim", r#"{"city":"Paris, \"Texas\"\nUSA","id":"7","name":"Kim"}"#));
-        let columns = Columns::of(b"id,name", None).expect("two names");
-        assert_eq!(columns.decode(b"7,").expect("an empty name").0, "7");
-        let (_, inch) = columns.decode(b"7,5\" pipe").expect("a quote within a field is text");
-        assert_eq!(inch, r#"{"id":"7","name":"5\" pipe"}"#);
-    }
-
-    #[test]
-    fn rows_that_fit_no_columns_are_refused() {
-        let columns = Columns::of(b"id,name", None).expect("two names");
-        let refused = |row: &[u8]| columns.decode(row).expect_err("no row").to_string();
-        assert_eq!(refused(b"7"), "the row has 1 fields, and the first line names 2 columns");
-        assert_eq!(refused(b"7,\"Kim"), "a quote does not end");
-        assert_eq!(refused(b"7,\xff"), "not in CSV");
-        let no_column = Columns::of(b"id,name", Some("city")).expect_err("there is none").to_string();
-        assert_eq!(no_column, "there is no column \"city\"; there are id, name");
+        Ok((&fields[self.key], serde_json::to_string(&object).expect("texts always serialise")))
     }
 }

@@ -378,7 +378,7 @@ mod tests {
         let all = record("carts", b"\xff", &[b"1", b"\xfe"]);
         assert_eq!(printer.print(all.clone()).expect("a Vec takes all"), None);
         let line = printer.out.strip_suffix(b"\n").expect("a line ends");
-        assert_eq!(jsonl::decode(line).expect("a record"), all);
+        assert_eq!(jsonl::decode(std::str::from_utf8(line).expect("text")).expect("a record"), all);
     }
 
     #[test]

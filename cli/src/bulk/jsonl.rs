@@ -7,19 +7,67 @@
 //! `bucket` may be missing when reading: the bucket of `--bucket`, else `default`. Of `key` and `key_base64` exactly
 //! one is present, and so in each sibling of `value` and `value_base64`. A value that expires has `expires_ms`, in
 //! milliseconds since 1970. Unknown fields are refused.
+//!
+//! A record with one value may have the fields of its sibling in place of `siblings`: `{"key":"a","value":"1"}`.
+
+use std::fmt;
 
 use bytes::Bytes;
+use quorate_protocol::bucket::BucketName;
 use quorate_protocol::{Body, MediaType};
-use serde::{Deserialize, Serialize};
+use quorate_text::{Lookalike, shortened};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Record;
+use super::cursor::ROW_BYTES_MAX;
 use crate::text::{InvalidInput, from_base64, text_or_base64};
+
+/// The most siblings of a line. Replicas that merge can give a key more than its bucket lets a client write.
+const SIBLINGS_MAX: usize = 1024;
+
+/// What people often have in a file in place of one JSON object on each line.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Mistake {
+    #[error("a JSON array, and not one object on each line; `jq -c '.[]'` converts it")]
+    Array,
+    #[error("an object goes on in the next line; `jq -c .` puts each on one")]
+    Indented,
+    #[error("a comment or a code fence, which JSON does not have; remove it")]
+    Comment,
+    #[error("a comma at the end of an object; remove it")]
+    Comma,
+    #[error("{0} outside of a text; type it again in plain ASCII")]
+    Lookalike(Lookalike),
+}
+
+impl Mistake {
+    /// The one in a line that could not be read, if any.
+    pub(crate) fn of(line: &str) -> Option<Self> {
+        match line.trim_ascii().as_bytes() {
+            [b'[', ..] => Some(Self::Array),
+            [b'{'] => Some(Self::Indented),
+            [b'#' | b'/' | b'`', ..] => Some(Self::Comment),
+            [.., b'}', b','] | [.., b',', b'}'] => Some(Self::Comma),
+            _ if line.len() > ROW_BYTES_MAX => None,
+            _ => Lookalike::find(line).map(|(_, found)| Self::Lookalike(found)),
+        }
+    }
+}
 
 /// Why a line is no record.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JsonlError {
-    #[error("not a record in JSON")]
-    Json { source: serde_json::Error },
+    #[error("not a record in JSON: {}", shortened(error).replace(" at line 1 column", " at column"))]
+    Json { error: serde_json::Error },
+    #[error(transparent)]
+    Mistake(Mistake),
+    #[error("a text is longer than the limit of {} MiB", ROW_BYTES_MAX >> 20)]
+    LongText,
+    #[error("no bucket can have the name {:?}", shortened(name))]
+    Bucket { name: String },
+    #[error("write either siblings or the fields of one value")]
+    Both,
     #[error("write exactly one of {what} and {what}_base64")]
     OneOf { what: &'static str },
     #[error(transparent)]
@@ -28,19 +76,29 @@ pub(crate) enum JsonlError {
     NoSiblings,
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct Line {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     bucket: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
-    siblings: Vec<Sibling>,
+    #[serde(deserialize_with = "bounded")]
+    siblings: Option<Vec<Sibling>>,
+    // Not a flattened `Sibling`: serde would first hold all unknown fields in memory.
+    #[serde(skip_serializing)]
+    value: Option<String>,
+    #[serde(skip_serializing)]
+    value_base64: Option<String>,
+    #[serde(skip_serializing)]
+    expires_ms: Option<u64>,
+    #[serde(skip_serializing)]
+    content_type: Option<MediaType>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Sibling {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,24 +119,82 @@ pub(crate) fn encode(record: &Record, line: &mut String) {
         Sibling { value, value_base64, expires_ms: body.expires_ms(), content_type: body.media_type().cloned() }
     };
     let siblings = record.values.iter().map(sibling).collect();
-    let object = Line { bucket: record.bucket.clone(), key, key_base64, siblings };
+    let object = Line { bucket: record.bucket.clone(), key, key_base64, siblings: Some(siblings), ..Line::default() };
     line.push_str(&serde_json::to_string(&object).expect("texts always serialise"));
     line.push('\n');
 }
 
 /// Reads one line.
-pub(crate) fn decode(line: &[u8]) -> Result<Record, JsonlError> {
-    let line: Line = serde_json::from_slice(line).map_err(|source| JsonlError::Json { source })?;
-    let key = one_of("key", line.key, line.key_base64)?;
+pub(crate) fn decode(line: &str) -> Result<Record, JsonlError> {
+    if has_long_text(line) {
+        return Err(JsonlError::LongText);
+    }
+    // Serde would take an array as the fields in their order.
+    if line.trim_ascii_start().starts_with('[') {
+        return Err(JsonlError::Mistake(Mistake::Array));
+    }
+    let wrong = |error: serde_json::Error| {
+        Mistake::of(line).filter(|_| !error.is_data()).map_or(JsonlError::Json { error }, JsonlError::Mistake)
+    };
+    let Line { bucket, key, key_base64, siblings, value, value_base64, expires_ms, content_type } =
+        serde_json::from_str(line).map_err(wrong)?;
+    if let Some(name) = bucket.as_ref().filter(|name| name.parse::<BucketName>().is_err()) {
+        return Err(JsonlError::Bucket { name: name.clone() });
+    }
+    let key = one_of("key", key, key_base64)?;
+    let single = Sibling { value, value_base64, expires_ms, content_type };
+    if siblings.is_some() && single != Sibling::default() {
+        return Err(JsonlError::Both);
+    }
     let value = |sibling: Sibling| {
         let value = one_of("value", sibling.value, sibling.value_base64)?;
         Ok::<_, JsonlError>(Body::until(value, sibling.expires_ms).typed(sibling.content_type))
     };
-    let values = line.siblings.into_iter().map(value).collect::<Result<Vec<_>, _>>()?;
+    let values = siblings.unwrap_or_else(|| vec![single]).into_iter().map(value).collect::<Result<Vec<_>, _>>()?;
     if values.is_empty() {
         return Err(JsonlError::NoSiblings);
     }
-    Ok(Record { bucket: line.bucket, key, values })
+    Ok(Record { bucket, key, values })
+}
+
+/// Serde holds a text several times over when it quotes it in an error.
+fn has_long_text(line: &str) -> bool {
+    let (mut bytes, mut is_quoted) = (0, false);
+    line.len() > ROW_BYTES_MAX
+        && line.split('"').any(|piece| {
+            bytes += piece.len() + 1;
+            let is_long = is_quoted && bytes > ROW_BYTES_MAX;
+            if (piece.len() - piece.trim_end_matches('\\').len()).is_multiple_of(2) {
+                (bytes, is_quoted) = (0, !is_quoted);
+            }
+            is_long
+        })
+}
+
+/// Reads siblings, and stops at the first that is too many.
+fn bounded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Sibling>>, D::Error> {
+    struct List;
+
+    impl<'de> Visitor<'de> for List {
+        type Value = Vec<Sibling>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a list of siblings")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+            let mut siblings = Vec::new();
+            while let Some(sibling) = list.next_element()? {
+                if siblings.len() == SIBLINGS_MAX {
+                    return Err(A::Error::custom(format_args!("more than the limit of {SIBLINGS_MAX} siblings")));
+                }
+                siblings.push(sibling);
+            }
+            Ok(siblings)
+        }
+    }
+
+    deserializer.deserialize_seq(List).map(Some)
 }
 
 fn one_of(what: &'static str, text: Option<String>, base64: Option<String>) -> Result<Bytes, JsonlError> {
@@ -115,18 +231,18 @@ mod tests {
         );
         let documented = format!(r#"{{"bucket":"default","key":"cart:7","siblings":{siblings}}}"#);
         assert_eq!(line.trim_end(), documented);
-        assert_eq!(decode(line.trim_end().as_bytes()).expect("written so"), record);
+        assert_eq!(decode(line.trim_end()).expect("written so"), record);
     }
 
     #[test]
     fn incomplete_and_ambiguous_lines_are_refused() {
-        let refused = |line: &str| decode(line.as_bytes()).expect_err("not a record").to_string();
+        let refused = |line: &str| decode(line).expect_err("not a record").to_string();
         assert_eq!(refused(r#"{"key":"a","siblings":[]}"#), "siblings is empty: a record has at least one value");
         assert_eq!(refused(r#"{"siblings":[{"value":"1"}]}"#), "write exactly one of key and key_base64");
         let both = r#"{"key":"a","siblings":[{"value":"1","value_base64":"MQ=="}]}"#;
         assert_eq!(refused(both), "write exactly one of value and value_base64");
         assert_eq!(refused(r#"{"key":"a","siblings":[{"value_base64":"?"}]}"#), "the value is not base64");
-        assert_eq!(refused(r#"{"key":"a","value":"1"}"#), "not a record in JSON");
+        assert_eq!(refused(r#"{"key":"a","value":"1","siblings":[]}"#), JsonlError::Both.to_string());
     }
 
     proptest! {
@@ -137,7 +253,7 @@ mod tests {
             let mut line = String::new();
             encode(&record, &mut line);
             prop_assert_eq!(line.matches('\n').count(), 1);
-            prop_assert_eq!(decode(line.trim_end().as_bytes()).expect("written so"), record);
+            prop_assert_eq!(decode(line.trim_end()).expect("written so"), record);
         }
     }
 }

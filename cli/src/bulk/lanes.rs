@@ -180,14 +180,13 @@ mod tests {
 
     use tempfile::NamedTempFile;
 
-    use super::super::Format;
     use super::super::source::Source;
     use super::*;
 
     fn source(text: &str) -> (NamedTempFile, Source) {
         let mut file = NamedTempFile::new().expect("a temporary file");
         file.write_all(text.as_bytes()).expect("written");
-        let source = Source::open(file.path(), Some(Format::Tsv)).expect("a file");
+        let source = Source::open(file.path(), &Default::default()).expect("a file");
         (file, source)
     }
 

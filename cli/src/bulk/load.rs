@@ -5,6 +5,7 @@
 //!
 //! **Rules.**
 //! - *Upon a file with a line that is no record*: refuse it by line number, before anything is sent.
+//! - *Upon a file with content and nothing to store*: refuse it. Of any other, say how it is read.
 //! - *Upon a failure*: put the record again, until `--give-up-after` ([`super::put`]).
 //! - *Upon a refusal that every record would meet* (no such bucket, an impossible level), *upon a record that was given
 //!   up while no other was stored, upon a line that is no record any more, and upon SIGINT, SIGTERM or SIGHUP*: begin
@@ -27,20 +28,27 @@ use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::Format;
+use super::detect::FileOptions;
 use super::lanes::{self, Done, Results};
 use super::put::{Failed, Putter, Retries};
 use super::resume::{Progress, ResumeError, Watermark};
 use super::source::{FileOffset, Source, SourceError, progress_path};
+use super::survey::Survey;
 use super::tally::{Stopped, Tally};
+use super::{Record, jsonl};
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::globals::{Globals, Output, connect};
+use crate::output::Count;
 use crate::progress::Display;
+use crate::text::Shown;
 use crate::{json, level, output, process};
 
 /// How often progress is shown and saved.
 const TICK: Duration = Duration::from_millis(200);
+
+/// Records that `--dry-run` prints.
+const PREVIEW_RECORDS: usize = 5;
 
 /// Puts every record of a file.
 ///
@@ -49,21 +57,21 @@ const TICK: Duration = Duration::from_millis(200);
 /// failure.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Load {
-    /// The file: TSV (key, tab, value; \t \n \\ escaped) or JSON lines, as `dump` prints them, or CSV; `-` reads stdin
-    /// to its end first.
+    /// The file: TSV (key, tab, value; \t \n \r \\ escaped) or JSON lines, as `dump` prints them, or CSV; `-` reads
+    /// stdin to its end first.
     file: PathBuf,
 
-    /// How the file is written [default: as its name ends, .tsv, .jsonl or .csv, else as its first line looks].
-    #[arg(long, value_enum)]
-    format: Option<Format>,
+    #[command(flatten)]
+    options: FileOptions,
 
-    /// The column of a CSV file that holds the keys [default: the first]. The value is a JSON object of the whole row.
-    #[arg(long, value_name = "COLUMN")]
-    key_column: Option<String>,
+    /// The bucket of records that name none, or of all if they all name the same one [default: the one that a record
+    /// names, else default].
+    #[arg(long, value_name = "BUCKET")]
+    bucket: Option<BucketName>,
 
-    /// The bucket of records that name none.
-    #[arg(long, value_name = "BUCKET", default_value_t = BucketName::default_bucket())]
-    bucket: BucketName,
+    /// Store nothing: check the whole file, say how it is read, and print its first records. Needs no cluster.
+    #[arg(long, conflicts_with = "resume")]
+    dry_run: bool,
 
     /// How many replicas must store each record [default: the bucket's own level].
     #[arg(long, value_name = "LEVEL", long_help = level::help(level::BUCKETS_OWN))]
@@ -97,6 +105,15 @@ struct LoadFields {
     /// The line from which `--resume` goes on; none if all is stored, or the progress could not be kept.
     resume_line: Option<u64>,
     error: Option<String>,
+    #[serde(flatten)]
+    reading: Reading,
+}
+
+/// How a file was understood.
+#[derive(Serialize)]
+struct Reading {
+    read_as: String,
+    warnings: Vec<String>,
 }
 
 /// Gathers what became of the records, shows it and keeps it.
@@ -115,6 +132,7 @@ struct Collector {
 /// A load that can begin: nothing has been sent.
 struct Begun {
     source: Source,
+    reading: Reading,
     putter: Putter,
     start: FileOffset,
     end: FileOffset,
@@ -134,7 +152,7 @@ struct Summary {
 
 /// Stdin does not come a second time. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
-#[error("what came from stdin cannot be gone on with; load it from a file")]
+#[error("what came from stdin or a pipe cannot be gone on with; load it from a file")]
 struct NothingToResume;
 
 /// Runs the command.
@@ -143,9 +161,12 @@ struct NothingToResume;
 /// Exit 2 for a file that is none of records, 6 if no node answers, 1 for a signal before anything was sent. Failures
 /// of single records are counted, and end in the exit code of the worst of them.
 pub(crate) async fn run(command: Load, globals: &Globals) -> Result<Exit, CliError> {
+    if command.dry_run {
+        return command.preview(globals.output).await;
+    }
     let started = Instant::now();
     let mut signals = process::signals()?;
-    let Begun { source, putter, start, end, progress } = tokio::select! {
+    let Begun { source, reading, putter, start, end, progress } = tokio::select! {
         begun = command.begin(globals) => begun?,
         _ = signals.next() => return Err(CliError::Interrupted),
     };
@@ -157,7 +178,7 @@ pub(crate) async fn run(command: Load, globals: &Globals) -> Result<Exit, CliErr
     });
     let summary = Collector::new(start, end, progress).run(results, &stop, &mut signals).await;
     client.close().await;
-    report(&summary, &source, started.elapsed(), globals.output)
+    report(&summary, &source, reading, started.elapsed(), globals.output)
 }
 
 impl Load {
@@ -166,17 +187,20 @@ impl Load {
         if self.resume && self.file == Path::new("-") {
             return Err(CliError::usage(NothingToResume));
         }
-        let (source, end) = self.read().await?;
+        let (source, end, reading) = self.read(globals.output).await?;
+        if self.resume && !source.is_lasting {
+            return Err(CliError::usage(NothingToResume));
+        }
         let progress = Progress::new(progress_path(&source.path), end);
         let start = if self.resume { progress.start().map_err(CliError::usage)? } else { FileOffset::default() };
         let putter = Putter {
             client: connect(globals, Some(Outcome::NotApplied)).await?,
-            bucket: Arc::from(self.bucket.as_str()),
+            bucket: Arc::from(self.bucket().as_str()),
             level: self.level,
             give_up_after: self.give_up_after,
             stop: CancellationToken::new(),
         };
-        let progress = match source.is_lasting().then(|| progress.save(start)) {
+        let progress = match source.is_lasting.then(|| progress.save(start)) {
             None => None,
             Some(Ok(())) => Some(progress),
             Some(Err(error)) if self.resume => return Err(CliError::usage(error)),
@@ -185,20 +209,53 @@ impl Load {
                 None
             }
         };
-        Ok(Begun { source, putter, start, end, progress })
+        Ok(Begun { source, reading, putter, start, end, progress })
     }
 
-    /// Reads the file to its end, beside the runtime.
-    async fn read(&self) -> Result<(Source, FileOffset), CliError> {
-        let (path, format, column) = (self.file.clone(), self.format, self.key_column.clone());
+    fn bucket(&self) -> BucketName {
+        self.bucket.clone().unwrap_or_else(BucketName::default_bucket)
+    }
+
+    /// Reads the file to its end, beside the runtime, and tells people how.
+    async fn read(&self, output: Output) -> Result<(Source, FileOffset, Reading), CliError> {
+        let (path, options, has_bucket) = (self.file.clone(), self.options.clone(), self.bucket.is_some());
         let read = move || {
-            let source = Source::open(&path, format)?.keyed_by(column.as_deref())?;
-            let end = source.check()?;
-            Ok((source, end))
+            let mut source = Source::open(&path, &options)?;
+            let survey = Survey::of(&source, &options)?;
+            source.ignores_buckets = has_bucket && survey.replaces_bucket()?;
+            Ok((source, survey))
         };
         let read: Result<_, SourceError> =
             tokio::task::spawn_blocking(read).await.expect("checking a file does not panic");
-        read.map_err(CliError::usage)
+        let (source, survey) = read.map_err(CliError::usage)?;
+        let destination = survey.destination(&source, self.bucket().as_str());
+        let read_as = format!("{}: {} for {destination}", source.read_as(), Count(survey.end.lines, "record"));
+        if output != Output::Json {
+            output::note(format_args!("read {} as {read_as}", source.path.display()));
+            survey.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
+        }
+        Ok((source, survey.end, Reading { read_as, warnings: survey.warnings }))
+    }
+
+    /// Runs `--dry-run`.
+    async fn preview(&self, output: Output) -> Result<Exit, CliError> {
+        let (source, end, Reading { read_as, warnings }) = self.read(output).await?;
+        let mut lines = String::new();
+        for placed in source.records(FileOffset::default()).map_err(CliError::usage)?.take(PREVIEW_RECORDS) {
+            let record = placed.map_err(CliError::usage)?.record;
+            let bucket = record.bucket.or_else(|| Some(self.bucket().to_string()));
+            jsonl::encode(&Record { bucket, ..record }, &mut lines);
+        }
+        if output == Output::Json {
+            let first: Vec<serde_json::Value> = lines.lines().map(|line| line.parse().expect("it is JSON")).collect();
+            output::print_json(&serde_json::json!({"outcome": "ok", "exit": Exit::Ok, "dry_run": true,
+                "file": source.path.display().to_string(), "records": end.lines, "stored": 0, "read_as": read_as,
+                "warnings": warnings, "first_records": first}))?;
+        } else {
+            let (first, records) = (Shown(lines.as_bytes()), Count(end.lines, "record"));
+            output::print(format_args!("{first}dry run: {records} checked, nothing stored"))?;
+        }
+        Ok(Exit::Ok)
     }
 }
 
@@ -310,7 +367,13 @@ impl fmt::Display for WithCause<'_> {
     }
 }
 
-fn report(summary: &Summary, source: &Source, took: Duration, output: Output) -> Result<Exit, CliError> {
+fn report(
+    summary: &Summary,
+    source: &Source,
+    reading: Reading,
+    took: Duration,
+    output: Output,
+) -> Result<Exit, CliError> {
     let Summary { tally, records, resume, broken } = summary;
     let resume_line = resume.and_then(|place| source.line_behind(place.bytes).ok());
     let exit = tally.exit();
@@ -337,6 +400,7 @@ fn report(summary: &Summary, source: &Source, took: Duration, output: Output) ->
             seconds: took.as_secs_f64(),
             resume_line,
             error,
+            reading,
         }))?;
         return Ok(exit);
     }

@@ -16,6 +16,8 @@ use clap::ValueEnum;
 use quorate_protocol::Body;
 
 pub(crate) mod csv;
+pub(crate) mod cursor;
+pub(crate) mod detect;
 pub(crate) mod dump;
 pub(crate) mod jsonl;
 pub(crate) mod lanes;
@@ -23,6 +25,7 @@ pub(crate) mod load;
 pub(crate) mod put;
 pub(crate) mod resume;
 pub(crate) mod source;
+mod survey;
 pub(crate) mod tally;
 pub(crate) mod tsv;
 
@@ -33,7 +36,7 @@ pub(crate) enum Format {
     Tsv,
     /// One JSON object per line.
     Jsonl,
-    /// Comma-separated values; the first line names the columns. Only to load.
+    /// A table, separated by commas, semicolons or tabs; the first line names the columns. Only to load.
     Csv,
 }
 
@@ -51,7 +54,7 @@ pub(crate) struct Record {
 impl Format {
     /// The format that a file's name ends in, if it ends in one.
     pub(crate) fn of_name(path: &Path) -> Option<Self> {
-        match path.extension().and_then(|extension| extension.to_str()) {
+        match path.extension().and_then(|extension| extension.to_str()).map(str::to_ascii_lowercase).as_deref() {
             Some("tsv") => Some(Self::Tsv),
             Some("jsonl") => Some(Self::Jsonl),
             Some("csv") => Some(Self::Csv),
@@ -61,7 +64,11 @@ impl Format {
 
     /// The format of records that begin with this line: one in TSV has a tab, which `dump` never writes into JSON.
     pub(crate) fn of_line(line: &[u8]) -> Self {
-        if line.starts_with(b"{") && !line.contains(&b'\t') { Self::Jsonl } else { Self::Tsv }
+        if matches!(line.trim_ascii_start(), [b'{' | b'[', ..]) && !line.contains(&b'\t') {
+            Self::Jsonl
+        } else {
+            Self::Tsv
+        }
     }
 }
 

@@ -95,7 +95,7 @@ impl Putter {
         let mut retries = Retries::default();
         let now = bucket.now();
         // What has expired would replace what the key holds by nothing.
-        let is_there = |body: &&Body| moment(body).is_none_or(|at| at > now);
+        let is_there = |body: &&Body| !has_expired(body, now);
         for (place, body) in record.values.iter().filter(is_there).enumerate() {
             retries.0 += self.put(&bucket, (&record.key, body, place > 0), Instant::now(), None).await?.0;
         }
@@ -138,6 +138,11 @@ impl Putter {
             sleep(wait).await;
         }
     }
+}
+
+/// Whether it is too late to put a value.
+pub(super) fn has_expired(body: &Body, now: SystemTime) -> bool {
+    moment(body).is_some_and(|at| at <= now)
 }
 
 /// When a value expires, if it does.

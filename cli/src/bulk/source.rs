@@ -1,26 +1,23 @@
 //! A file of records, read line by line.
 //!
 //! A file is read twice: first to its end, so that a malformed line at the end is found before anything is sent, and so
-//! that progress knows its goal; then again for sending. What comes from stdin can be read once only, and so is copied
-//! into a temporary file first.
+//! that progress knows its goal; then again for sending. What comes from a pipe can be read once only, and so is copied
+//! into a temporary file first. So is a file that is not UTF-8: places are those of its copy in UTF-8.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::BytesMut;
 use quorate_protocol::Body;
+use quorate_text::{Decoded, Encoding, Limits, Lines, UTF_8};
 
-use super::csv::{self, Columns, CsvError};
-use super::jsonl::{self, JsonlError};
-use super::tsv::{self, TsvError};
-use super::{Format, Record};
-use crate::text::{InvalidInput, checked_key, checked_value};
-
-/// Longest line, in bytes: more than a key with the most siblings of the largest size in base64, and little enough to
-/// hold.
-pub(crate) const LINE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+use super::csv::Syntax;
+use super::cursor::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX, WrongLine};
+use super::detect::{Dialect, FileOptions, Shape, detect};
+use super::{Record, jsonl, tsv};
+use crate::text::{checked_key, checked_value};
 
 /// Small keys and values share allocations of this size.
 const ROOM_BYTES: usize = 16 << 10;
@@ -30,11 +27,16 @@ const ROOM_BYTES: usize = 16 << 10;
 pub(crate) struct Source {
     /// The file; `stdin` if the records came from there.
     pub(crate) path: PathBuf,
-    /// How it is written.
-    format: Format,
-    /// Of CSV.
-    columns: Arc<Columns>,
-    /// The copy of stdin. It has no name, and is gone when nobody reads it any more.
+    /// Whether another process can read the same again.
+    pub(super) is_lasting: bool,
+    /// Whether records lose the bucket that they name.
+    pub(super) ignores_buckets: bool,
+    pub(super) shape: Shape,
+    /// The byte behind the header.
+    start: u64,
+    encoding: &'static Encoding,
+    has_bom: bool,
+    /// It has no name, and is gone when nobody reads it any more.
     copy: Option<Arc<File>>,
 }
 
@@ -61,195 +63,165 @@ pub(crate) struct Placed {
 pub(crate) enum SourceError {
     #[error("cannot read {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("cannot copy stdin into a temporary file in {}; TMPDIR names another \
+    #[error("cannot copy the input into a temporary file in {}; TMPDIR names another \
         directory", std::env::temp_dir().display())]
     Copy { source: io::Error },
-    #[error("{}:{line}: {source}", path.display())]
-    Line { path: PathBuf, line: u64, source: LineError },
-}
-
-/// Why a line is no record.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum LineError {
     #[error(transparent)]
-    Tsv(#[from] TsvError),
-    #[error(transparent)]
-    Jsonl(#[from] JsonlError),
-    #[error(transparent)]
-    Csv(#[from] CsvError),
-    #[error(transparent)]
-    Limit(#[from] InvalidInput),
-    #[error("the line has more than {LINE_BYTES_MAX} bytes")]
-    TooLong,
+    Line(WrongLine),
+    #[error("--key-column and --delimiter are for tables, and these are JSON lines; each has its key in \"key\"")]
+    NoTable,
+    #[error("--dialect is for TSV, and --format names another format")]
+    NoTsv,
+    #[error("{} has no record, only a header or lines that are left out; nothing was stored", path.display())]
+    NoRecords { path: PathBuf },
+    #[error("every value in {} has expired; nothing was stored", path.display())]
+    Expired { path: PathBuf },
+    #[error(
+        "the records name several buckets, and would replace each other in one; leave out --bucket, or dump one \
+         bucket. Nothing was stored"
+    )]
+    SeveralBuckets,
 }
 
 /// The records of a file from a place on.
 #[derive(Debug)]
 pub(crate) struct Records {
     source: Source,
-    reader: BufReader<File>,
-    place: FileOffset,
-    line: Vec<u8>,
+    pub(super) cursor: Cursor,
+    count: u64,
     /// Where the next keys and values go.
     room: BytesMut,
+    /// The last line of TSV ended with a carriage return that is now part of its value.
+    pub(super) kept_carriage_return: bool,
 }
 
 impl Source {
-    /// A file, `-` for what stdin brings, in the given format or in the one that its name or its first line tells.
-    pub(crate) fn open(path: &Path, format: Option<Format>) -> Result<Self, SourceError> {
+    /// Opens a file, `-` for stdin, and finds out how it is written.
+    pub(crate) fn open(path: &Path, options: &FileOptions) -> Result<Self, SourceError> {
         if path == Path::new("-") {
-            return Self::copy_of(io::stdin().lock(), format);
+            return Self::of(Path::new("stdin"), io::stdin().lock(), false, options);
         }
-        let mut source = Self { path: path.to_owned(), format: Format::Tsv, columns: Arc::default(), copy: None };
-        source.format = format
-            .or_else(|| Format::of_name(path))
-            .map_or_else(|| source.first_line().map(|line| Format::of_line(&line)), Ok)?;
-        Ok(source)
+        let file = File::open(path).map_err(|source| SourceError::Read { path: path.to_owned(), source })?;
+        Self::of(path, file, path.is_file(), options)
     }
 
-    fn copy_of(mut input: impl Read, format: Option<Format>) -> Result<Self, SourceError> {
-        let copied = tempfile::tempfile().and_then(|mut copy| io::copy(&mut input, &mut copy).map(|_bytes| copy));
-        let copy = copied.map_err(|source| SourceError::Copy { source })?;
-        let (path, columns) = ("stdin".into(), Arc::default());
-        let mut source = Self { path, format: Format::Tsv, columns, copy: Some(Arc::new(copy)) };
-        source.format = format.map_or_else(|| source.first_line().map(|line| Format::of_line(&line)), Ok)?;
-        Ok(source)
-    }
-
-    /// The same; in CSV the key is in the column of this name, else in the first one.
-    ///
-    /// # Errors
-    /// The first line names no such column.
-    pub(crate) fn keyed_by(mut self, column: Option<&str>) -> Result<Self, SourceError> {
-        if self.format == Format::Csv {
-            let columns = Columns::of(self.first_line()?.trim_ascii_end(), column);
-            let failed = |error: CsvError| SourceError::Line { path: self.path.clone(), line: 1, source: error.into() };
-            self.columns = Arc::new(columns.map_err(failed)?);
-        }
-        Ok(self)
-    }
-
-    /// Whether another process can read the same again.
-    pub(crate) fn is_lasting(&self) -> bool {
-        self.copy.is_none()
-    }
-
-    fn first_line(&self) -> Result<Vec<u8>, SourceError> {
-        let mut line = Vec::new();
-        let mut reader = BufReader::new(self.reader(0).map_err(|source| self.unreadable(source))?).take(LINE_BYTES_MAX);
-        reader.read_until(b'\n', &mut line).map_err(|source| self.unreadable(source))?;
-        Ok(line)
-    }
-
-    /// The file from a byte on. Of a copy there is one reader at a time.
-    fn reader(&self, start: u64) -> io::Result<File> {
-        let mut file = match &self.copy {
-            Some(copy) => copy.try_clone()?,
-            None => File::open(&self.path)?,
+    fn of(path: &Path, input: impl Read, is_lasting: bool, options: &FileOptions) -> Result<Self, SourceError> {
+        let mut input = match (options.dialect, options.encoding) {
+            (Some(Dialect::Dump), None) => Decoded::verbatim(input),
+            (_, encoding) => Decoded::new(input, encoding),
         };
-        file.seek(SeekFrom::Start(start))?;
-        Ok(file)
+        let path = path.to_owned();
+        let (encoding, has_bom) =
+            input.encoding().map_err(|source| SourceError::Read { path: path.clone(), source })?;
+        let shape = Shape::Pairs(options.dialect.unwrap_or(Dialect::Editor));
+        let mut source =
+            Self { path, is_lasting, ignores_buckets: false, shape, start: 0, encoding, has_bom, copy: None };
+        if !is_lasting || encoding != UTF_8 {
+            source.copy = Some(Arc::new(source.copy_of(input)?));
+        }
+        (source.shape, source.start) = detect(&source, options)?;
+        Ok(source)
+    }
+
+    /// Line by line, so that an endless one does not fill the disk.
+    fn copy_of(&self, input: Decoded<impl Read>) -> Result<File, SourceError> {
+        let failed = |source| SourceError::Copy { source };
+        let mut copy = BufWriter::new(tempfile::tempfile().map_err(failed)?);
+        let mut lines = Lines::new(input, Limits::per_line(LINE_BYTES_MAX));
+        while let Some((line, end)) = lines.next_bytes().map_err(|source| self.unreadable(source))? {
+            copy.write_all(line).and_then(|()| copy.write_all(end.as_str().as_bytes())).map_err(failed)?;
+        }
+        copy.into_inner().map_err(|error| failed(error.into_error()))
+    }
+
+    pub(super) fn is_plain_utf8(&self) -> bool {
+        self.encoding == UTF_8 && !self.has_bom
+    }
+
+    /// How the file is read, in words.
+    pub(super) fn read_as(&self) -> String {
+        let mark = if self.has_bom { " with a byte-order mark" } else { "" };
+        format!("{}, in {}{mark}", self.shape, self.encoding.name())
+    }
+
+    /// The file from a byte on. Of a copy there is one cursor at a time.
+    fn cursor(&self, start: u64) -> Result<Cursor, SourceError> {
+        let file = self.copy.as_deref().map_or_else(|| File::open(&self.path), File::try_clone);
+        let is_verbatim = self.shape == Shape::Pairs(Dialect::Dump);
+        file.and_then(|file| Cursor::new(file, start, is_verbatim)).map_err(|source| self.unreadable(source))
+    }
+
+    /// Reads something from a byte on. An error gets the number of its line.
+    pub(super) fn scan<T>(
+        &self,
+        start: u64,
+        read: impl FnOnce(&mut Cursor) -> Result<T, LineError>,
+    ) -> Result<T, SourceError> {
+        let mut cursor = self.cursor(start)?;
+        read(&mut cursor).map_err(|error| self.wrong(cursor.begun, error))
     }
 
     /// Opens the file at `start`.
     pub(crate) fn records(&self, start: FileOffset) -> Result<Records, SourceError> {
-        // The names of the columns are no record.
-        let names = if self.format == Format::Csv && start.bytes == 0 { self.first_line()?.len() as u64 } else { 0 };
-        let place = FileOffset { bytes: start.bytes + names, ..start };
-        let file = self.reader(place.bytes).map_err(|source| self.unreadable(source))?;
-        Ok(Records {
-            source: self.clone(),
-            reader: BufReader::new(file),
-            place,
-            line: Vec::new(),
-            room: BytesMut::new(),
-        })
+        let (cursor, room) = (self.cursor(start.bytes.max(self.start))?, BytesMut::new());
+        Ok(Records { source: self.clone(), cursor, count: start.lines, room, kept_carriage_return: false })
     }
 
     /// The number of the line that begins behind so many bytes. A record can have several lines.
     pub(crate) fn line_behind(&self, bytes: u64) -> Result<u64, SourceError> {
-        let mut before = BufReader::new(self.reader(0).map_err(|source| self.unreadable(source))?).take(bytes);
-        let mut line = 1;
-        while before.skip_until(b'\n').map_err(|source| self.unreadable(source))? > 0 {
+        let (mut cursor, mut line) = (self.cursor(0)?, 1);
+        while cursor.next < bytes && matches!(cursor.skip(LINE_BYTES_MAX), Ok(Some(_))) {
             line += 1;
         }
         Ok(line)
     }
 
-    /// Reads the whole file, so that no line of it can be found wrong later. Returns the place of its end.
-    ///
-    /// # Errors
-    /// [`SourceError`] for the first line that is no record.
-    pub(crate) fn check(&self) -> Result<FileOffset, SourceError> {
-        let mut end = FileOffset::default();
-        for placed in self.records(end)? {
-            end = placed?.end;
+    /// The error of the line that begins behind so many bytes.
+    pub(super) fn wrong(&self, bytes: u64, source: LineError) -> SourceError {
+        match self.line_behind(bytes) {
+            Ok(line) => SourceError::Line(WrongLine { path: self.path.clone(), line, source }),
+            Err(error) => error,
         }
-        Ok(end)
     }
 
     fn unreadable(&self, source: io::Error) -> SourceError {
         SourceError::Read { path: self.path.clone(), source }
     }
+}
 
-    fn decode(&self, line: &[u8], room: &mut BytesMut) -> Result<Record, LineError> {
-        let mut keep = |bytes: &[u8]| {
-            if room.capacity() < bytes.len() {
-                *room = BytesMut::with_capacity(bytes.len().max(ROOM_BYTES));
+impl Records {
+    fn read(&mut self) -> Result<Option<Placed>, LineError> {
+        let record = match &self.source.shape {
+            Shape::Jsonl => {
+                let Some((line, _)) = self.cursor.line(LINE_BYTES_MAX)? else { return Ok(None) };
+                let record = jsonl::decode(line)?;
+                Record { bucket: record.bucket.filter(|_| !self.source.ignores_buckets), ..record }
             }
-            room.extend_from_slice(bytes);
-            room.split().freeze()
-        };
-        let record = match self.format {
-            Format::Tsv => {
+            Shape::Table(syntax, columns) => {
+                let Some(fields) = self.cursor.row(*syntax)? else { return Ok(None) };
+                let (key, value) = columns.decode(&fields)?;
+                pair(key, &value, &mut self.room)
+            }
+            Shape::Pairs(Dialect::Spreadsheet) => {
+                let Some(fields) = self.cursor.row(Syntax { delimiter: '\t', is_padded: false })? else {
+                    return Ok(None);
+                };
+                let (key, value) = tsv::key_and_value(fields.iter().map(String::as_str))?;
+                pair(key, value, &mut self.room)
+            }
+            Shape::Pairs(Dialect::Dump | Dialect::Editor) => {
+                let Some((line, _)) = self.cursor.line(ROW_BYTES_MAX)? else { return Ok(None) };
+                self.kept_carriage_return = line.ends_with('\r');
                 let (key, value) = tsv::decode(line)?;
-                Record { bucket: None, key: keep(key.as_bytes()), values: vec![Body::Value(keep(value.as_bytes()))] }
-            }
-            Format::Jsonl => jsonl::decode(line)?,
-            Format::Csv => {
-                let (key, value) = self.columns.decode(line)?;
-                Record { bucket: None, key: keep(key.as_bytes()), values: vec![Body::Value(keep(value.as_bytes()))] }
+                pair(&key, &value, &mut self.room)
             }
         };
         checked_key(record.key.clone())?;
         for value in record.values.iter().filter_map(Body::value) {
             checked_value(value.clone())?;
         }
-        Ok(record)
-    }
-}
-
-impl Records {
-    fn read(&mut self) -> Result<Option<Placed>, SourceError> {
-        self.line.clear();
-        let mut goes_on = false;
-        loop {
-            let (begun, left) = (self.line.len(), LINE_BYTES_MAX.saturating_sub(self.line.len() as u64));
-            let read = (&mut self.reader).take(left).read_until(b'\n', &mut self.line);
-            let bytes = read.map_err(|source| self.source.unreadable(source))?;
-            goes_on = self.source.format == Format::Csv && csv::goes_on(&self.line[begun..], goes_on);
-            if bytes == 0 || !goes_on {
-                break;
-            }
-        }
-        let bytes = self.line.len();
-        if bytes == 0 {
-            return Ok(None);
-        }
-        self.place = FileOffset { lines: self.place.lines + 1, bytes: self.place.bytes + bytes as u64 };
-        let body = self.line.strip_suffix(b"\n").unwrap_or(&self.line);
-        let decoded = if body.len() as u64 == LINE_BYTES_MAX {
-            Err(LineError::TooLong)
-        } else {
-            self.source.decode(body, &mut self.room)
-        };
-        match decoded {
-            Ok(record) => Ok(Some(Placed { end: self.place, record })),
-            Err(source) => {
-                let line = self.source.line_behind(self.place.bytes - bytes as u64)?;
-                Err(SourceError::Line { path: self.source.path.clone(), line, source })
-            }
-        }
+        self.count += 1;
+        Ok(Some(Placed { end: FileOffset { lines: self.count, bytes: self.cursor.next }, record }))
     }
 }
 
@@ -257,8 +229,19 @@ impl Iterator for Records {
     type Item = Result<Placed, SourceError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read().transpose()
+        self.read().map_err(|error| self.source.wrong(self.cursor.begun, error)).transpose()
     }
+}
+
+fn pair(key: &str, value: &str, room: &mut BytesMut) -> Record {
+    let mut keep = |text: &str| {
+        if room.capacity() < text.len() {
+            *room = BytesMut::with_capacity(text.len().max(ROOM_BYTES));
+        }
+        room.extend_from_slice(text.as_bytes());
+        room.split().freeze()
+    };
+    Record { bucket: None, key: keep(key), values: vec![Body::Value(keep(value))] }
 }
 
 /// The file's name with `.progress` behind it.
@@ -269,68 +252,4 @@ pub(crate) fn progress_path(path: &Path) -> PathBuf {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::io::Write;
-
-    use tempfile::NamedTempFile;
-
-    use super::*;
-
-    fn file(text: &[u8]) -> (NamedTempFile, Source) {
-        let mut file = NamedTempFile::new().expect("a temporary file");
-        file.write_all(text).expect("written");
-        let source = Source::open(file.path(), None).expect("readable");
-        (file, source)
-    }
-
-    #[test]
-    fn reading_goes_on_where_it_stopped() {
-        let (_file, source) = file("a\t1\nü\t2\nc\t3".as_bytes());
-        let all: Vec<Placed> =
-            source.records(FileOffset::default()).expect("opens").map(|placed| placed.expect("a record")).collect();
-        assert_eq!(all.iter().map(|placed| placed.end.bytes).collect::<Vec<_>>(), [4, 9, 12]);
-        let rest: Vec<Placed> =
-            source.records(all[0].end).expect("opens").map(|placed| placed.expect("a record")).collect();
-        assert_eq!(rest, all[1..]);
-        assert_eq!(source.check().expect("sound"), FileOffset { lines: 3, bytes: 12 });
-    }
-
-    #[test]
-    fn what_stdin_brings_is_read_twice_like_a_file() {
-        let source = Source::copy_of(&b"{\"key\":\"a\",\"siblings\":[{\"value\":\"1\"}]}\n"[..], None).expect("copied");
-        assert_eq!(source.check().expect("sound").lines, 1);
-        let records: Vec<Placed> =
-            source.records(FileOffset::default()).expect("opens").map(|placed| placed.expect("a record")).collect();
-        assert_eq!((records.len(), &records[0].record.key[..]), (1, &b"a"[..]));
-        let wrong = Source::copy_of(&b"a\t1\nb\n"[..], None).expect("copied").check().expect_err("no tab");
-        assert_eq!(wrong.to_string(), "stdin:2: no tab between key and value");
-    }
-
-    #[test]
-    fn a_wrong_line_is_named_by_its_number() {
-        let refusal = |text: &[u8]| {
-            let (file, source) = file(text);
-            let error = source.check().expect_err("a wrong line").to_string();
-            error.trim_start_matches(&file.path().display().to_string()).to_owned()
-        };
-        let not_utf8 = ":2: not UTF-8 at byte 1 of the line; JSON lines can carry such values as base64";
-        assert_eq!(refusal(b"a\t1\nb\xff\t2\n"), not_utf8);
-        assert_eq!(refusal(b"a\t1\n\n"), ":2: no tab between key and value");
-        assert_eq!(refusal(b"\t1\n"), ":1: the key is empty; a key has 1 to 1024 bytes");
-    }
-
-    #[test]
-    fn a_wrong_row_of_csv_is_named_by_its_first_line() {
-        let (_file, source) = file(b"id,name\n1,5\" pipe\n2,\"two\nlines\"\n3,\"open\n4,four\n");
-        let source = Source { format: Format::Csv, ..source }.keyed_by(None).expect("two names");
-        let mut records = source.records(FileOffset::default()).expect("readable");
-        assert_eq!(records.by_ref().take_while(Result::is_ok).count(), 2);
-        assert!(source.check().expect_err("a quote is open").to_string().ends_with(":5: a quote does not end"));
-    }
-
-    #[test]
-    fn a_missing_file_is_named() {
-        let source = Source::open(Path::new("no/such.tsv"), None).expect("its name tells the format");
-        assert_eq!(source.check().expect_err("there is none").to_string(), "cannot read no/such.tsv");
-    }
-}
+mod tests;

@@ -3,79 +3,90 @@
 //! **Promise.** What [`encode`] writes, [`decode`] reads back: any key and value that are UTF-8. A line that is not in
 //! this format is refused, never guessed at.
 //!
-//! Three characters are escaped in keys and in values, so that a record is one line and has one tab:
+//! These characters are escaped in keys and in values, so that a record is one line and has one tab:
 //!
 //! ```text
-//! tab  \t      line feed  \n      backslash  \\
+//! tab  \t      line feed  \n      carriage return  \r      backslash  \\      byte-order mark  \u{feff}
 //! ```
 //!
-//! A carriage return is an ordinary character. Any other backslash is an error: a file with a lone backslash was not
-//! written with these rules, and reading it by them would change its values.
+//! So no data looks like the line ends or the first bytes of a file from Windows. Any other backslash is an error: a
+//! file with a lone backslash was not written with these rules, and reading it by them would change its values.
 //!
 //! **Deliberately missing.** Buckets, siblings, and bytes that are not UTF-8: [`super::jsonl`] has them.
 
 use std::borrow::Cow;
 
+use quorate_text::BOM;
+
+/// Each character that is escaped, and what follows the backslash.
+const ESCAPES: [(&str, &str); 5] = [("\t", "t"), ("\n", "n"), ("\r", "r"), ("\\", "\\"), (BOM, "u{feff}")];
+
 /// Why a line is no record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TsvError {
-    #[error("not UTF-8 at byte {at} of the line; JSON lines can carry such values as base64")]
-    NotUtf8 { at: usize },
-    #[error("no tab between key and value")]
+    #[error(
+        "no tab between key and value; for commas or semicolons write --format csv, for a title --skip-lines, for line \
+         breaks within quotes --dialect spreadsheet"
+    )]
     NoTab,
-    #[error("more than one tab; a tab within a key or value is written \\t")]
+    #[error(
+        "more than one tab; a tab within a key or value is written \\t, and a table with a header needs --key-column"
+    )]
     ManyTabs,
-    #[error("a backslash that is none of \\t, \\n and \\\\; a backslash itself is written \\\\")]
+    #[error(
+        "a backslash that is none of \\t, \\n, \\r and \\\\; a backslash itself is written \\\\, or kept with \
+         --dialect spreadsheet"
+    )]
     Escape,
+    #[error("a field is in quotes; write --dialect spreadsheet to drop them, or --dialect editor to store them")]
+    Quotes,
 }
 
 /// Writes one record, with its line feed, to the end of `line`.
 pub(crate) fn encode(key: &str, value: &str, line: &mut String) {
-    escape(key, line);
-    line.push('\t');
-    escape(value, line);
-    line.push('\n');
+    for (field, end) in [(key, "\t"), (value, "\n")] {
+        line.extend([std::str::from_utf8(&escaped(field.as_bytes())).expect("escapes are ASCII"), end]);
+    }
 }
 
-/// Reads one line, without its line feed, as key and value.
-pub(crate) fn decode(line: &[u8]) -> Result<(Cow<'_, str>, Cow<'_, str>), TsvError> {
-    let line = std::str::from_utf8(line).map_err(|error| TsvError::NotUtf8 { at: error.valid_up_to() })?;
-    let (key, value) = line.split_once('\t').ok_or(TsvError::NoTab)?;
-    if value.contains('\t') {
-        return Err(TsvError::ManyTabs);
-    }
+/// Reads one line, without its end, as key and value.
+pub(crate) fn decode(line: &str) -> Result<(Cow<'_, str>, Cow<'_, str>), TsvError> {
+    let (key, value) = key_and_value(line.split('\t'))?;
     Ok((unescape(key)?, unescape(value)?))
 }
 
-fn escape(text: &str, line: &mut String) {
-    for c in text.chars() {
-        match c {
-            '\t' => line.push_str("\\t"),
-            '\n' => line.push_str("\\n"),
-            '\\' => line.push_str("\\\\"),
-            c => line.push(c),
-        }
-    }
+/// The first two fields. A spreadsheet may add empty ones.
+pub(super) fn key_and_value<'a>(mut fields: impl Iterator<Item = &'a str>) -> Result<(&'a str, &'a str), TsvError> {
+    let pair = fields.next().zip(fields.next()).ok_or(TsvError::NoTab)?;
+    if fields.all(str::is_empty) { Ok(pair) } else { Err(TsvError::ManyTabs) }
 }
 
-fn unescape(text: &str) -> Result<Cow<'_, str>, TsvError> {
-    if !text.contains('\\') {
-        return Ok(Cow::Borrowed(text));
+/// A key or a value as one field. Bytes that are not UTF-8 stay as they are.
+pub(crate) fn escaped(mut rest: &[u8]) -> Vec<u8> {
+    let mut field = Vec::with_capacity(rest.len());
+    while let Some(at) = rest.iter().position(|byte| matches!(byte, b'\t' | b'\n' | b'\r' | b'\\' | 0xef)) {
+        if let Some((plain, escape)) = ESCAPES.iter().find(|(plain, _)| rest[at..].starts_with(plain.as_bytes())) {
+            field.extend_from_slice(&rest[..at]);
+            field.push(b'\\');
+            field.extend_from_slice(escape.as_bytes());
+            rest = &rest[at + plain.len()..];
+        } else {
+            field.extend_from_slice(&rest[..=at]);
+            rest = &rest[at + 1..];
+        }
     }
-    let mut plain = String::with_capacity(text.len());
-    let mut characters = text.chars();
-    while let Some(c) = characters.next() {
-        plain.push(match c {
-            '\\' => match characters.next() {
-                Some('t') => '\t',
-                Some('n') => '\n',
-                Some('\\') => '\\',
-                Some(_) | None => return Err(TsvError::Escape),
-            },
-            c => c,
-        });
+    field.extend_from_slice(rest);
+    field
+}
+
+fn unescape(mut rest: &str) -> Result<Cow<'_, str>, TsvError> {
+    let mut text = String::new();
+    while let Some((before, after)) = rest.split_once('\\') {
+        let (plain, escape) = ESCAPES.iter().find(|(_, escape)| after.starts_with(escape)).ok_or(TsvError::Escape)?;
+        text.extend([before, plain]);
+        rest = &after[escape.len()..];
     }
-    Ok(Cow::Owned(plain))
+    Ok(if text.is_empty() { Cow::Borrowed(rest) } else { Cow::Owned(text + rest) })
 }
 
 #[cfg(test)]
@@ -88,17 +99,16 @@ mod tests {
     fn a_record_is_one_line_with_one_tab() {
         let mut line = String::new();
         encode("a\tb", "c\\n\nd\r", &mut line);
-        assert_eq!(line, "a\\tb\tc\\\\n\\nd\r\n");
+        assert_eq!(line, "a\\tb\tc\\\\n\\nd\\r\n");
     }
 
     #[test]
     fn lines_of_another_format_are_refused() {
-        let refused = |line: &[u8]| decode(line).expect_err("not a record");
-        assert_eq!(refused(b"key value"), TsvError::NoTab);
-        assert_eq!(refused(b"key\tvalue\tmore"), TsvError::ManyTabs);
-        assert_eq!(refused(b"key\tC:\\dir"), TsvError::Escape);
-        assert_eq!(refused(b"key\tends with \\"), TsvError::Escape);
-        assert_eq!(refused(b"key\tabc\xff"), TsvError::NotUtf8 { at: 7 });
+        let refused = |line: &str| decode(line).expect_err("not a record");
+        assert_eq!(refused("key value"), TsvError::NoTab);
+        assert_eq!(refused("key\tvalue\tmore"), TsvError::ManyTabs);
+        assert_eq!(refused("key\tC:\\dir"), TsvError::Escape);
+        assert_eq!(refused("key\tends with \\"), TsvError::Escape);
     }
 
     proptest! {
@@ -111,7 +121,7 @@ mod tests {
             encode(&key, &value, &mut line);
             let body = line.strip_suffix('\n').expect("a line ends");
             prop_assert!(!body.contains('\n') && body.matches('\t').count() == 1);
-            prop_assert_eq!(decode(body.as_bytes()), Ok((key.into(), value.into())));
+            prop_assert_eq!(decode(body), Ok((key.into(), value.into())));
         }
     }
 }

@@ -38,24 +38,24 @@
 //! **A history that proves nothing is no pass.** Keys that the search gave up on, and histories without anything to
 //! judge, are undecided: exit 8.
 
+mod input;
 mod measures;
 mod promises;
 mod sample;
 mod transactions;
 
-use std::fs::File;
-use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
-use quorate_checker::format::{self, ReadError};
 use quorate_checker::history::History;
 use quorate_checker::promises::{Facts, Judged, REPLICAS_MAX, judge};
 use quorate_checker::verdict::Explained;
 use quorate_checker::{Limits, Overall, Report, Scope, check_with};
 use serde::Serialize;
 
+use self::input::Input;
 use self::measures::{Measures, MeasuresFields};
 use self::promises::{CheckFields, Findings};
 use self::sample::Sample;
@@ -93,6 +93,10 @@ pub(crate) struct Check {
     #[arg(long, value_name = "STATES", default_value_t = Limits::default().states)]
     limit: u64,
 
+    /// The largest history that is read, such as 4GiB [default: an eighth of the memory that this process may use].
+    #[arg(long, value_name = "SIZE")]
+    size_max: Option<ByteSize>,
+
     /// Check nothing: write a linearizable history of so many operations to FILE, which must not exist, to try the
     /// checker on.
     #[arg(
@@ -128,14 +132,6 @@ enum HoldTo {
     Levels,
     /// All operations to linearizability, whatever their level: shows what a level does not give.
     Linearizable,
-}
-
-/// The file is no history.
-#[derive(Debug, thiserror::Error)]
-#[error("{}: {source}", path.display())]
-struct Malformed {
-    path: PathBuf,
-    source: ReadError,
 }
 
 /// How long each part computed, on one core; and by the clock on the wall, all together.
@@ -211,12 +207,12 @@ pub(crate) fn run(command: &Check, globals: &Globals) -> Result<Exit, CliError> 
         sample::write(Sample { operations, keys: command.keys, stale: command.stale }, &command.file)?;
         return Ok(Exit::Ok);
     }
-    if let Some(history) = transactions::read(&command.file)? {
-        return transactions::judge(&history, globals.output);
-    }
     let begin = Instant::now();
-    let (history, read) = timed(|| read(&command.file));
-    let history = history?;
+    let (input, read) = timed(|| input::read(&command.file, command.size_max.map(|size| size.as_u64())));
+    let history = match input? {
+        Input::Operations(history) => history,
+        Input::Transactions(history) => return transactions::judge(&history, globals.output),
+    };
     let mut examined = examine(&history, command);
     examined.seconds.read = read;
     examined.seconds.wall = begin.elapsed().as_secs_f64();
@@ -226,15 +222,6 @@ pub(crate) fn run(command: &Check, globals: &Globals) -> Result<Exit, CliError> 
         Output::Table | Output::Raw => output::print(examined.told(&history, command, verdict))?,
     }
     Ok(verdict.exit())
-}
-
-fn read(path: &Path) -> Result<History, CliError> {
-    let unreadable = |source: io::Error| CliError::Unreadable { path: path.to_owned(), source };
-    let file = File::open(path).map_err(unreadable)?;
-    format::read(BufReader::new(file)).map_err(|error| match error {
-        ReadError::Source { source, .. } => unreadable(source),
-        source @ ReadError::Line { .. } => CliError::usage(Malformed { path: path.to_owned(), source }),
-    })
 }
 
 fn examine(history: &History, command: &Check) -> Examined {

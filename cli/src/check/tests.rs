@@ -3,6 +3,7 @@
 use std::thread;
 
 use clap::Parser;
+use quorate_checker::format;
 use quorate_checker::verdict::Method;
 use quorate_protocol::Defect;
 use quorate_sim::judge::Violation as SimViolation;

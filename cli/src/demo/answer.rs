@@ -16,7 +16,7 @@ use quorate_ring::NodeId;
 use crate::kv::{Found, Wanted, expires_in, left, value_line};
 use crate::output::Count;
 use crate::retry::{can_be_settled, quoted};
-use crate::text::Shown;
+use crate::text::OneLine;
 
 /// What a read found.
 pub(super) fn read(read: &Read) -> String {
@@ -47,13 +47,13 @@ pub(super) fn ttl(read: &Read) -> String {
 
 /// A key and its values, in a line each.
 pub(super) fn line(read: &Read) -> (Bytes, String) {
-    let lines = read.siblings().iter().map(|sibling| format!("{}    {}", Shown(read.key()), value_line(sibling)));
+    let lines = read.siblings().iter().map(|sibling| format!("{}    {}", OneLine(read.key()), value_line(sibling)));
     (read.key().clone(), lines.collect::<Vec<_>>().join("\n"))
 }
 
 /// A key alone.
 pub(super) fn key(key: &Bytes) -> (Bytes, String) {
-    (key.clone(), Shown(key).to_string())
+    (key.clone(), OneLine(key).to_string())
 }
 
 /// What a scan has found, and how to see the rest.
@@ -97,7 +97,7 @@ pub(super) fn siblings(read: &Read) -> String {
 fn sibling(sibling: &Sibling) -> String {
     let written = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(sibling.hlc.ms()));
     let expires = sibling.expiry.map(|expiry| format!("    {}", expires_in(Duration::from_millis(expiry.left_ms))));
-    format!("  {}    {}    written {written}{}", Shown(&sibling.value), sibling.dot, expires.unwrap_or_default())
+    format!("  {}    {}    written {written}{}", OneLine(&sibling.value), sibling.dot, expires.unwrap_or_default())
 }
 
 /// What a write left behind; `done` is its participle.
@@ -112,7 +112,7 @@ pub(super) fn changed<T>(done: &str, changed: &Changed<T>) -> String {
 
 /// What a compare-and-set found instead of what it expected.
 pub(super) fn conflict(key: &[u8], current: &Current) -> String {
-    let values = current.values.iter().flatten().map(|value| format!("\n  {}", Shown(value)));
+    let values = current.values.iter().flatten().map(|value| format!("\n  {}", OneLine(value)));
     format!("conflict: {}{}", Found { key, current }, values.collect::<String>())
 }
 

@@ -125,8 +125,8 @@ pub(super) struct Target {
 /// The line asks for nothing that there is. Nothing was done.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommandError {
-    #[error("a quote is not closed")]
-    OpenQuote,
+    #[error(transparent)]
+    Words(#[from] crate::text::WordsError),
     #[error("there is no command {word:?}; {}`help` lists all", Meant(word))]
     Unknown { word: String },
     #[error("{usage} is how it is written")]
@@ -177,7 +177,7 @@ impl FromStr for Command {
     type Err = CommandError;
 
     fn from_str(line: &str) -> Result<Self, Self::Err> {
-        let words = crate::text::words(line).ok_or(CommandError::OpenQuote)?;
+        let words = crate::text::words(line)?;
         let Some((name, rest)) = words.split_first() else { return Err(CommandError::Unknown { word: String::new() }) };
         let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
         let name = name.to_ascii_lowercase(); // as those write who come from Redis

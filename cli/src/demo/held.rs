@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::output::Count;
-use crate::text::Shown;
+use crate::text::OneLine;
 
 /// How long news of a key may take to come.
 const NEWS_WITHIN: Duration = Duration::from_millis(200);
@@ -67,7 +67,7 @@ impl Held {
     /// Takes a lock that nobody holds.
     pub(super) async fn lock(&mut self, bucket: &Bucket, name: &Bytes, ttl: Duration) -> Result<String, LockError> {
         let lease = bucket.lock(name).ttl(ttl).holder("this prompt").wait_at_most(Duration::ZERO).await?;
-        let (token, shown) = (lease.token(), Shown(name));
+        let (token, shown) = (lease.token(), OneLine(name));
         let said = format!(
             "{shown} is yours, fencing token {token}, until `unlock {shown}`\n  `put K V --fence {token}` is refused \
              once a later holder has written K"
@@ -84,9 +84,9 @@ impl Held {
 
 /// What a followed key holds now.
 fn line(read: &Read) -> String {
-    let values: Vec<String> = read.values().map(|value| Shown(value).to_string()).collect();
+    let values: Vec<String> = read.values().map(|value| OneLine(value).to_string()).collect();
     let holds = if values.is_empty() { "has no value".to_owned() } else { format!("is {}", values.join(" and ")) };
     let skipped = read.unseen().saturating_sub(1);
     let skipped = if skipped > 0 { format!(", after {} in between", Count(skipped, "change")) } else { String::new() };
-    format!("news: {} {holds}{skipped}", Shown(read.key()))
+    format!("news: {} {holds}{skipped}", OneLine(read.key()))
 }

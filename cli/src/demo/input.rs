@@ -8,12 +8,13 @@
 //! - *Upon a line from a person*: keep it in `quorate/history` where programs keep their state (`XDG_STATE_HOME`, else
 //!   `~/.local/state`), readable for that person alone. A line that begins with a blank is not kept, as in shells.
 
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::thread;
 use std::{env, fs};
 
 use nix::sys::termios::{SetArg, Termios, tcgetattr, tcsetattr};
+use quorate_text::Limits;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -26,6 +27,9 @@ pub(super) const PROMPT: &str = "quorate> ";
 
 /// Lines that are kept for the next run.
 const HISTORY_MAX: usize = 1_000;
+
+/// The longest line of a script: enough for a `cas` with two values of the largest size.
+const LINE_BYTES_MAX: usize = 4 << 20;
 
 /// What came from stdin.
 #[derive(Debug)]
@@ -93,12 +97,11 @@ impl Drop for Input {
 }
 
 fn read_lines(mut asked: mpsc::Receiver<Vec<String>>, lines: &mpsc::Sender<Line>) {
-    let mut stdin = io::stdin().lock();
+    let mut stdin = crate::text::stdin_lines(Limits::per_line(LINE_BYTES_MAX));
     while asked.blocking_recv().is_some() {
-        let mut text = String::new();
-        let line = match stdin.read_line(&mut text) {
-            Ok(0) => Line::End,
-            Ok(_) => Line::Text(text.trim().to_owned()),
+        let line = match stdin.next().transpose() {
+            Ok(None) => Line::End,
+            Ok(Some(text)) => Line::Text(text.trim().to_owned()),
             Err(source) => Line::Broken(InputError::Stdin { source }),
         };
         if lines.blocking_send(line).is_err() {

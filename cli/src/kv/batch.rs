@@ -103,7 +103,7 @@ fn print<T>(
     output: Output,
     line: impl Fn(T, &mut Lines) -> std::io::Result<Exit>,
 ) -> Result<Exit, CliError> {
-    let mut lines = Lines::new();
+    let mut lines = Lines::new(output);
     let exit = results.into_iter().try_fold(Exit::Ok, |exit, result| match result {
         Ok(answer) => line(answer, &mut lines).map(|of_key| exit.max(of_key)),
         Err(error) => failed_key(&error, output, &mut lines).map(|()| exit.max(exit_of(&error))),

@@ -11,7 +11,7 @@ use super::connect;
 use crate::error::CliError;
 use crate::exit::Exit;
 use crate::globals::{Globals, Output};
-use crate::text::Shown;
+use crate::text::{OneLine, Shown};
 use crate::{level, output};
 
 /// Runs a Redis command on one key: this is how hashes, sets, sorted sets and lists are read and changed.
@@ -54,6 +54,7 @@ pub(crate) async fn call(command: CallCommand, globals: &Globals) -> Result<Exit
     match (globals.output, &said) {
         (Output::Json, result) => output::print_json(&CallFields { outcome: "ok", result })?,
         (Output::Raw, Said::Bytes(value)) => output::print_bytes(value)?,
+        (Output::Table, Said::Bytes(value)) => output::print(Shown(value))?,
         _ => said_lines(&said).iter().try_for_each(output::print)?,
     }
     Ok(if said == Said::Nothing { Exit::NotFound } else { Exit::Ok })
@@ -64,7 +65,7 @@ pub(crate) fn said_lines(said: &Said) -> Vec<String> {
     match said {
         Said::Nothing => Vec::new(),
         Said::Number(number) => vec![number.to_string()],
-        Said::Bytes(bytes) => vec![Shown(bytes).to_string()],
+        Said::Bytes(bytes) => vec![OneLine(bytes).to_string()],
         Said::List(entries) => entries.iter().map(|entry| said_lines(entry).join("\t")).collect(),
     }
 }
@@ -72,8 +73,8 @@ pub(crate) fn said_lines(said: &Said) -> Vec<String> {
 /// A value for people. A collection is told by its kind and its entries.
 pub(crate) fn value_line(sibling: &Sibling) -> String {
     let Some(collection @ Collection { kind, .. }) = sibling.collection() else {
-        return Shown(&sibling.value).to_string();
+        return OneLine(&sibling.value).to_string();
     };
-    let entry = |words: &[Bytes]| words.iter().map(|word| Shown(word).to_string()).collect::<Vec<_>>().join(": ");
+    let entry = |words: &[Bytes]| words.iter().map(|word| OneLine(word).to_string()).collect::<Vec<_>>().join(": ");
     format!("{} {{{}}}", kind.name(), collection.entries().map(entry).collect::<Vec<_>>().join(", "))
 }

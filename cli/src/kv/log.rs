@@ -8,6 +8,7 @@ use quorate_client::{Entry, Log, LogError, OpId, Unreadable};
 use quorate_protocol::bucket::BucketName;
 use quorate_protocol::log::{ENTRY_BYTES_MAX, PUSH_MAX};
 use quorate_protocol::{Level, Outcome};
+use quorate_text::Decoded;
 use serde::Serialize;
 
 use super::transaction::failed;
@@ -15,7 +16,7 @@ use crate::error::CliError;
 use crate::exit::Exit;
 use crate::globals::{Globals, Output, connect};
 use crate::output;
-use crate::text::{self, Shown, text_or_base64};
+use crate::text::{self, OneLine, text_or_base64};
 
 /// A log: entries in one order, the same for everybody.
 #[derive(Clone, Debug, Args)]
@@ -39,6 +40,9 @@ enum Verb {
         /// The entry: at most 4 KiB, as text.
         #[arg(allow_hyphen_values = true)]
         entry: Option<String>,
+        /// Take standard input as bytes: keep a byte-order mark and the carriage return of CRLF, and decode no UTF-16.
+        #[arg(long, conflicts_with = "entry")]
+        verbatim: bool,
     },
     /// Prints entries, each with its position.
     ///
@@ -83,7 +87,7 @@ pub(crate) async fn log(LogCommand { verb, bucket }: LogCommand, globals: &Globa
     let log = connect(globals, unsent).await?.bucket(bucket.as_str()).log(name);
     let position = match verb {
         Verb::Push { entry: Some(entry), .. } => Some(log.push(entry).await.map_err(in_doubt)?),
-        Verb::Push { entry: None, .. } => push_lines(&log).await?,
+        Verb::Push { entry: None, verbatim, .. } => push_lines(&log, verbatim).await?,
         Verb::Read { from, follow, level, .. } => return read(&log.level(level), from, follow, globals.output).await,
         Verb::Trim { before, .. } => log.trim(before).await.map(|()| None).map_err(in_doubt)?,
     };
@@ -111,19 +115,22 @@ fn in_doubt(error: quorate_client::Error) -> CliError {
 }
 
 /// Lines that are there together share a push. Returns the position of the last.
-async fn push_lines(log: &Log) -> Result<Option<u64>, CliError> {
-    let (mut input, mut last, mut pushed) = (BufReader::with_capacity(1 << 18, io::stdin()), None, 0);
+async fn push_lines(log: &Log, is_verbatim: bool) -> Result<Option<u64>, CliError> {
+    let input = if is_verbatim { Decoded::verbatim(io::stdin()) } else { Decoded::new(io::stdin(), None) };
+    let (mut input, mut last, mut pushed) = (BufReader::with_capacity(1 << 18, input), None, 0);
     loop {
         let mut lines: Vec<Bytes> = Vec::new();
         while lines.is_empty() || (lines.len() < PUSH_MAX && input.buffer().contains(&b'\n')) {
             let mut line = Vec::new();
             let read = tokio::task::block_in_place(|| {
-                (&mut input).take(ENTRY_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line)
+                (&mut input).take(ENTRY_BYTES_MAX as u64 + 2).read_until(b'\n', &mut line)
             });
             if read.map_err(|source| CliError::Unreadable { path: "standard input".into(), source })? == 0 {
                 return Ok(last);
             }
-            line.pop_if(|byte| *byte == b'\n');
+            if line.pop_if(|byte| *byte == b'\n').is_some() && !is_verbatim {
+                line.pop_if(|byte| *byte == b'\r');
+            }
             lines.push(line.into());
         }
         let first = log.push_all(&lines).await.map_err(in_doubt).inspect_err(|_| {
@@ -160,7 +167,7 @@ async fn read(log: &Log, from: Option<u64>, follow: bool, how: Output) -> Result
 
 fn print(Entry { position, value }: &Entry, how: Output) -> Result<(), CliError> {
     match how {
-        Output::Table => output::print(format_args!("{position}\t{}", Shown(value))),
+        Output::Table => output::print(format_args!("{position}\t{}", OneLine(value))),
         Output::Raw => output::print_bytes(&[value, &b"\n"[..]].concat()),
         Output::Json => {
             let (value, value_base64) = text_or_base64(value);

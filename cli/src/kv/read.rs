@@ -12,7 +12,7 @@ use crate::exit::Exit;
 use crate::globals::{Globals, Output};
 use crate::json::ReadFields;
 use crate::output::{self, Columns};
-use crate::text::Shown;
+use crate::text::OneLine;
 
 /// Prints a key's value. Several concurrent values are all printed.
 ///
@@ -151,7 +151,7 @@ fn table(read: &Read) -> Columns {
             moment(sibling.hlc.ms()),
             sibling.op.map(|op| op.to_string()).unwrap_or_default(),
             sibling.expiry.map(|expiry| moment(expiry.at_ms)).unwrap_or_default(),
-            Shown(&sibling.value).to_string(),
+            OneLine(&sibling.value).to_string(),
         ]);
     }
     columns

@@ -16,6 +16,7 @@ use quorate_protocol::bucket::BucketName;
 use quorate_protocol::outcome::Reason;
 use serde::Serialize;
 
+use crate::bulk::tsv;
 use crate::error::{CliError, exit_of};
 use crate::exit::Exit;
 use crate::globals::{Globals, Output, connect};
@@ -28,6 +29,8 @@ use crate::{level, output};
 ///
 /// Each line is a key, a tab and a value; a key with several values has a line for each. Every key that was there all
 /// along is found once. A scan is no snapshot: each key is read when the scan comes to it.
+///
+/// Tabs, line breaks and backslashes are escaped, as by `dump`. With `--output raw` values keep their bytes.
 ///
 /// Keys with the same {tag} live in one partition. If the prefix contains the whole tag, only that partition's replicas
 /// are asked: `scan --prefix 'order:{c7}:'` costs little in a cluster of any size.
@@ -187,19 +190,22 @@ pub(super) struct Lines {
     out: BufWriter<io::Stdout>,
     /// Whether people read them.
     to_terminal: bool,
+    output: Output,
 }
 
 impl Lines {
-    pub(super) fn new() -> Self {
-        Self { out: BufWriter::new(io::stdout()), to_terminal: io::stdout().is_terminal() }
+    pub(super) fn new(output: Output) -> Self {
+        Self { out: BufWriter::new(io::stdout()), to_terminal: io::stdout().is_terminal(), output }
     }
 
-    /// People see escaped what could command their terminal. A file or a program gets the bytes as they are.
+    /// Prints a key, and perhaps a value, as a line of TSV. A raw value keeps its bytes. People also see escaped what
+    /// could command their terminal.
     pub(super) fn text(&mut self, fields: &[&Bytes]) -> io::Result<()> {
         for (place, field) in fields.iter().enumerate() {
             if place > 0 {
                 self.out.write_all(b"\t")?;
             }
+            let field: &[u8] = if place > 0 && self.output == Output::Raw { field } else { &tsv::escaped(field) };
             if self.to_terminal { write!(self.out, "{}", Shown(field))? } else { self.out.write_all(field)? }
         }
         self.out.write_all(b"\n")
@@ -221,7 +227,7 @@ async fn print<T>(
     key_of: fn(&T) -> &Bytes,
     line: impl Fn(&T, &mut Lines) -> io::Result<()>,
 ) -> Result<Exit, CliError> {
-    let mut lines = Lines::new();
+    let mut lines = Lines::new(output);
     let (mut printed, mut last, mut is_cut, mut exit, mut failed) = (0, None, false, Exit::Ok, None);
     while let Some(item) = found.next().await {
         let written = match item {

@@ -1,13 +1,16 @@
 //! `--session FILE`: what a script has seen so far, kept between its commands.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_client::{Session, SessionTextError};
+use quorate_text::Limits;
 
 use crate::bulk::resume::replace;
 use crate::error::CliError;
+
+/// Enough for the most keys of a session at the greatest length, with their contexts.
+const LIMITS: Limits = Limits { line_bytes_max: 1 << 20, bytes_max: 128 << 20 };
 
 /// A session and the file it lives in.
 #[derive(Debug)]
@@ -30,10 +33,11 @@ impl SessionFile {
     /// # Errors
     /// Exit 2 if the file cannot be read or holds something else.
     pub(super) fn open(path: &Path) -> Result<Self, CliError> {
-        let session = match fs::read_to_string(path) {
-            Ok(text) => {
-                text.parse().map_err(|source| CliError::usage(NotASession { path: path.to_owned(), source }))?
-            }
+        let session = match quorate_text::read_to_string(path, LIMITS) {
+            Ok(text) => text
+                .trim_end()
+                .parse()
+                .map_err(|source| CliError::usage(NotASession { path: path.to_owned(), source }))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Session::new(),
             Err(source) => return Err(CliError::Unreadable { path: path.to_owned(), source }),
         };
@@ -56,6 +60,8 @@ impl SessionFile {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::exit::Exit;
 

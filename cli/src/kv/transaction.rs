@@ -1,7 +1,6 @@
 //! `txn` and `snapshot`: several keys, all or none.
 
 use std::fmt;
-use std::io::{self, BufRead, Read};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -9,7 +8,8 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Commit, Committed, Fate, TransactionError, TransactionId};
 use quorate_protocol::bucket::BucketName;
-use quorate_protocol::limits::VALUE_BYTES_MAX;
+use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
+use quorate_text::{Limits, shortened};
 use serde::Serialize;
 
 use super::change::{ExpectText, ExpectTextError};
@@ -19,7 +19,7 @@ use crate::exit::Exit;
 use crate::globals::{Globals, Output, connect};
 use crate::json::{KeyFields, SiblingFields};
 use crate::output::{self, Columns};
-use crate::text::{self, Shown};
+use crate::text::{self, OneLine};
 use quorate_protocol::Outcome;
 
 /// Checks and changes several keys: all of it is applied, or nothing.
@@ -97,14 +97,28 @@ pub(crate) enum StepError {
     Unknown(String),
     #[error(transparent)]
     Expectation(#[from] ExpectTextError),
+    #[error(transparent)]
+    Words(#[from] text::WordsError),
 }
+
+/// A line of standard input is no step. Nothing was sent.
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {}", shortened(error))]
+struct WrongStep {
+    line: u64,
+    error: StepError,
+}
+
+/// Steps on standard input: the values that a transaction may bring, and as much again.
+const STEPS_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 
 impl FromStr for Step {
     type Err = StepError;
 
     fn from_str(line: &str) -> Result<Self, StepError> {
         let unknown = || StepError::Unknown(line.chars().take(80).collect());
-        let words = text::words(line).ok_or_else(unknown)?;
+        let mut words = text::words(line)?;
+        words.first_mut().ok_or_else(unknown)?.make_ascii_lowercase();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let action = match words[..] {
             ["bucket", name] => return name.parse().map(Self::Bucket).ok().ok_or_else(unknown),
@@ -147,21 +161,23 @@ pub(crate) fn built(bucket: &Bucket, steps: Vec<Step>) -> Result<(Commit, Vec<(S
             Action::Push(entry) => commit.push(&key, entry),
         };
         let named = (name.clone(), key);
-        keys.extend((!keys.contains(&named)).then_some(named));
+        // The client refuses more keys. Searching among all of them would take quadratic time.
+        if keys.len() < TRANSACTION_KEYS_MAX && !keys.contains(&named) {
+            keys.push(named);
+        }
     }
     Ok((commit, keys))
 }
 
 fn steps_of_stdin() -> Result<Vec<Step>, CliError> {
-    const BYTES_MAX: u64 = 2 * VALUE_BYTES_MAX as u64;
-    let unreadable = |source| CliError::Unreadable { path: "standard input".into(), source };
-    let mut input = io::stdin().lock().take(BYTES_MAX);
-    let lines: Vec<String> = (&mut input).lines().collect::<Result<_, _>>().map_err(unreadable)?;
-    if input.limit() == 0 {
-        return Err(unreadable(io::Error::other("a transaction brings at most 1 MiB of values")));
+    let mut steps = Vec::new();
+    for (line, text) in (1..).zip(text::stdin_lines(Limits::in_all(STEPS_BYTES_MAX))) {
+        let text = text.map_err(|source| CliError::Unreadable { path: "standard input".into(), source })?;
+        if !text::words(&text).is_ok_and(|words| words.is_empty()) {
+            steps.push(text.parse().map_err(|error| CliError::usage(WrongStep { line, error }))?);
+        }
     }
-    let has_words = |line: &&String| text::words(line).is_none_or(|words| !words.is_empty());
-    lines.iter().filter(has_words).map(|line| line.parse().map_err(CliError::usage)).collect()
+    Ok(steps)
 }
 
 /// Runs `txn`.
@@ -274,12 +290,12 @@ impl fmt::Display for Answers {
                 (Some(number), _) => number.to_string(),
                 (_, Some([])) => "(no value)".to_owned(),
                 (_, Some(siblings)) => {
-                    siblings.iter().map(|it| Shown(&it.value).to_string()).collect::<Vec<_>>().join(" + ")
+                    siblings.iter().map(|it| OneLine(&it.value).to_string()).collect::<Vec<_>>().join(" + ")
                 }
                 (None, None) => "ok".to_owned(),
             };
             table.row([
-                Shown(key).to_string(),
+                OneLine(key).to_string(),
                 result,
                 committed.token(key).map_or(String::new(), |it| it.to_string()),
             ]);

@@ -95,7 +95,7 @@ pub(crate) async fn watch(command: &WatchCommand, globals: &Globals) -> Result<E
     let watch = command.watch(&bucket)?;
     let mut updates = file.iter().fold(watch, |watch, file| watch.session(file.session())).stream();
     let mut signals = process::signals()?;
-    let (mut lines, mut left, mut is_saved) = (Lines::new(), command.changes, true);
+    let (mut lines, mut left, mut is_saved) = (Lines::new(globals.output), command.changes, true);
     let mut tick = interval(SAVE_AFTER);
     while left != Some(0) {
         let update = tokio::select! {

@@ -1,0 +1,214 @@
+//! Format detection: how a file of records is written, by its options, its name and its first lines.
+//!
+//! - *Upon TSV in UTF-8 without a byte-order mark, in which some line ends with a bare line feed*: `dump` may have
+//!   written it, so every other byte is data. Dumps of 0.1.0 have carriage returns in their values.
+//! - *Upon a table*: the delimiter is the one that splits the header. If several do, it is the one that gives the next
+//!   rows as many fields. If that leaves several, the file is refused.
+
+use std::cmp::Reverse;
+use std::fmt;
+
+use clap::{Args, ValueEnum};
+use quorate_text::{Encoding, LineEnd, shortened};
+
+use super::Format;
+use super::csv::{Columns, CsvError, DELIMITERS, Syntax};
+use super::cursor::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX};
+use super::source::{Source, SourceError};
+use crate::output::Count;
+
+/// Rows below the header on which a delimiter is tried.
+const SAMPLE_ROWS: usize = 20;
+
+/// What the user says about a file.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct FileOptions {
+    /// How the file is written [default: as its name ends, .tsv, .jsonl or .csv, else as its first line looks].
+    #[arg(long, value_enum)]
+    pub(super) format: Option<Format>,
+
+    /// The column of a table that holds the keys [default: the first]. The value is a JSON object of the whole row.
+    /// With this option, TSV is a table with a header too.
+    #[arg(long, value_name = "COLUMN")]
+    pub(super) key_column: Option<String>,
+
+    /// What separates the fields of a table: a character, or `tab` [default: comma, semicolon, tab or |, as in the
+    /// header].
+    #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
+    pub(super) delimiter: Option<char>,
+
+    /// What wrote a TSV file of keys and values [default: editor if it is not plain UTF-8 or no line ends with a bare
+    /// line feed, else dump].
+    #[arg(long, value_enum, conflicts_with_all = ["key_column", "delimiter"])]
+    pub(super) dialect: Option<Dialect>,
+
+    /// The encoding of a file without a byte-order mark, such as windows-1252 or shift-jis [default: UTF-8 or UTF-16].
+    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    pub(super) encoding: Option<&'static Encoding>,
+
+    /// Leave out so many lines at the top, such as a title.
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    pub(super) skip_lines: u32,
+}
+
+/// What wrote a TSV file of keys and values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Dialect {
+    /// Backslashes escape. Quotes, carriage returns and a byte-order mark are data.
+    Dump,
+    /// Backslashes escape. Quotes are data. Lines end with LF, CRLF or CR.
+    Editor,
+    /// Fields may be in quotes, as in CSV. Backslashes are data. Lines end with LF, CRLF or CR.
+    Spreadsheet,
+}
+
+/// How a file is read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Shape {
+    Pairs(Dialect),
+    Jsonl,
+    Table(Syntax, Columns),
+}
+
+/// How well a delimiter fits the top of a table.
+struct Trial {
+    syntax: Syntax,
+    columns: usize,
+    /// The numbers of fields of the next rows.
+    rows: Vec<usize>,
+}
+
+/// Finds the shape of a file, and the byte at which its records begin.
+pub(super) fn detect(source: &Source, options: &FileOptions) -> Result<(Shape, u64), SourceError> {
+    let start = source.scan(0, |cursor| {
+        let mut left = options.skip_lines;
+        while left > 0 && cursor.skip(LINE_BYTES_MAX)?.is_some() {
+            left -= 1;
+        }
+        Ok(cursor.next)
+    })?;
+    let format = match options.format.or(options.dialect.map(|_| Format::Tsv)).or(Format::of_name(&source.path)) {
+        Some(format) => format,
+        None => source.scan(start, format_of_text)?,
+    };
+    let is_table = options.key_column.is_some() || options.delimiter.is_some();
+    let shape = match (format, options.dialect) {
+        (Format::Tsv, Some(dialect)) => Shape::Pairs(dialect),
+        (_, Some(_)) => return Err(SourceError::NoTsv),
+        (Format::Jsonl, None) if is_table => return Err(SourceError::NoTable),
+        (Format::Jsonl, None) => Shape::Jsonl,
+        (_, None) if is_table || format == Format::Csv => return table(source, start, options),
+        (_, None) if source.is_plain_utf8() => Shape::Pairs(source.scan(start, dialect_of_line_ends)?),
+        (_, None) => Shape::Pairs(Dialect::Editor),
+    };
+    Ok((shape, start))
+}
+
+fn format_of_text(cursor: &mut Cursor) -> Result<Format, LineError> {
+    Ok(match cursor.line(LINE_BYTES_MAX)? {
+        // The first key of an old dump may be `{tag}` and a carriage return.
+        Some((line, LineEnd::Cr)) if !line.contains('"') => Format::Tsv,
+        Some((line, _)) => Format::of_line(line.as_bytes()),
+        None => Format::Tsv,
+    })
+}
+
+fn dialect_of_line_ends(cursor: &mut Cursor) -> Result<Dialect, LineError> {
+    let mut dialect = Dialect::Dump;
+    loop {
+        match cursor.skip(ROW_BYTES_MAX)? {
+            Some(LineEnd::Lf) => return Ok(Dialect::Dump),
+            Some(LineEnd::Cr | LineEnd::CrLf) => dialect = Dialect::Editor,
+            Some(LineEnd::Eof) | None => return Ok(dialect),
+        }
+    }
+}
+
+fn table(source: &Source, start: u64, options: &FileOptions) -> Result<(Shape, u64), SourceError> {
+    // A first line such as `sep=;` tells Excel the delimiter.
+    let (declared, start) = source.scan(start, |cursor| {
+        let line = cursor.line(ROW_BYTES_MAX)?;
+        let declared = line.and_then(|(line, _)| delimiter(line.trim_matches('"').strip_prefix("sep=")?).ok());
+        Ok((declared, if declared.is_some() { cursor.next } else { cursor.begun }))
+    })?;
+    let candidates = options.delimiter.or(declared).map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
+    let (mut trials, mut failure) = (Vec::new(), None);
+    for delimiter in candidates {
+        match Trial::run(source, start, delimiter) {
+            Ok(trial) => trials.push(trial),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    if let Some(error) = failure.filter(|_| trials.iter().all(|trial| trial.columns <= 1)) {
+        return Err(error);
+    }
+    source.scan(start, |cursor| {
+        let syntax = Trial::best(trials)?;
+        let header = cursor.row(syntax)?.unwrap_or_default();
+        let key = options.key_column.as_deref().filter(|_| !header.is_empty());
+        Ok((Shape::Table(syntax, Columns::of(&header, key)?), cursor.next))
+    })
+}
+
+impl Trial {
+    fn run(source: &Source, start: u64, delimiter: char) -> Result<Self, SourceError> {
+        let plain = Syntax { delimiter, is_padded: false };
+        let header = source.scan(start, |cursor| cursor.row(plain))?.unwrap_or_default();
+        let is_padded = header.get(1).is_some_and(|name| name.starts_with(' '))
+            && header[1..].iter().all(|name| name.is_empty() || name.starts_with(' '));
+        let syntax = Syntax { delimiter, is_padded };
+        source.scan(start, |cursor| {
+            let columns = cursor.row(syntax)?.map_or(0, |header| header.len());
+            let rows = std::iter::from_fn(|| cursor.row(syntax).transpose()).take(SAMPLE_ROWS);
+            Ok(Self { syntax, columns, rows: rows.map(|row| row.map_or(0, |fields| fields.len())).collect() })
+        })
+    }
+
+    fn fits(&self) -> bool {
+        self.columns > 1 && self.rows.iter().all(|fields| *fields == self.columns)
+    }
+
+    fn best(mut trials: Vec<Self>) -> Result<Syntax, CsvError> {
+        trials.sort_by_key(|trial| Reverse((trial.fits(), trial.columns)));
+        let (best, others) = trials.split_first().expect("a delimiter was tried");
+        // A header of one column above rows of several is a title.
+        let splits_rows =
+            |other: &Self| 2 * other.rows.iter().filter(|fields| **fields > 1).count() >= other.rows.len().max(1);
+        match others.iter().find(|other| other.fits() || (best.columns == 1 && splits_rows(other))) {
+            Some(other) => Err(CsvError::Delimiter(best.syntax.delimiter, other.syntax.delimiter)),
+            None => Ok(best.syntax),
+        }
+    }
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Jsonl => f.write_str("JSON lines"),
+            Self::Pairs(dialect) => {
+                let dialect = dialect.to_possible_value().expect("each has a name");
+                write!(f, "TSV of keys and values without a header (--dialect {})", dialect.get_name())
+            }
+            Self::Table(Syntax { delimiter, is_padded }, Columns { names, key }) => {
+                let Some(key) = names.get(*key) else { return f.write_str("an empty table") };
+                let (columns, spaces) =
+                    (Count(names.len() as u64, "column"), if *is_padded { " and spaces" } else { "" });
+                write!(
+                    f,
+                    "a table of {columns} separated by {delimiter:?}{spaces}, with keys from {:?}",
+                    shortened(key)
+                )
+            }
+        }
+    }
+}
+
+fn delimiter(text: &str) -> Result<char, &'static str> {
+    let character = if matches!(text, "tab" | "\\t") { Some('\t') } else { text.parse().ok() };
+    character.filter(|it| !matches!(it, '"' | '\r' | '\n')).ok_or("write one character, such as ';', or tab")
+}
+
+fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(name.as_bytes())
+        .ok_or("write a name such as windows-1252, windows-1251, macintosh, shift-jis, gbk, euc-kr or utf-16le")
+}

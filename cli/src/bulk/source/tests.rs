@@ -1,0 +1,159 @@
+//! Files as people save them: the same records as a clean file gives, or a message that names the cause.
+
+use clap::Parser;
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::*;
+use crate::bulk::survey::Survey;
+
+type Pairs = Vec<(String, String)>;
+
+#[derive(Parser)]
+struct Line {
+    name: PathBuf,
+    #[command(flatten)]
+    options: FileOptions,
+}
+
+/// The records and warnings of a file. A pipe gives the same records, and reading can go on behind each.
+fn read(arguments: &str, bytes: impl AsRef<[u8]>) -> Result<(Pairs, String), SourceError> {
+    let Line { name, options } = Line::parse_from(["load"].into_iter().chain(arguments.split(' ')));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = directory.path().join(name);
+    std::fs::write(&path, &bytes).expect("written");
+    let source = Source::open(&path, &options)?;
+    let survey = Survey::of(&source, &options)?;
+    let from = |source: &Source, start| source.records(start)?.collect::<Result<Vec<_>, _>>();
+    let all = from(&source, FileOffset::default())?;
+    for (done, placed) in (1..).zip(&all) {
+        assert_eq!(from(&source, placed.end)?, all[done..]);
+    }
+    let piped = from(&Source::of(&path, bytes.as_ref(), false, &options)?, FileOffset::default())?;
+    assert!(piped.iter().map(|it| &it.record).eq(all.iter().map(|it| &it.record)));
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let pair = |it: &Placed| (text(&it.record.key), text(it.record.values[0].value().expect("a value")));
+    Ok((all.iter().map(pair).collect(), survey.warnings.join("\n")))
+}
+
+#[track_caller]
+fn gives(arguments: &str, bytes: impl AsRef<[u8]>, expected: &[(&str, &str)]) {
+    let about = format!("{arguments}: {}", bytes.as_ref().escape_ascii());
+    let (pairs, _) = read(arguments, bytes).expect(&about);
+    assert_eq!(pairs.iter().map(|(key, value)| (&key[..], &value[..])).collect::<Vec<_>>(), expected, "{about}");
+}
+
+/// A text with every line end, in every encoding that needs no option.
+fn spellings(text: &str) -> Vec<Vec<u8>> {
+    let texts = [text.to_owned(), format!("\u{feff}{text}\n"), format!("{text}\n\n  \n")];
+    let texts = texts.iter().flat_map(|text| ["\n", "\r\n", "\r"].map(|end| text.replace('\n', end)));
+    let utf16 = |text: &str, order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
+    texts.flat_map(|text| [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()]).collect()
+}
+
+#[test]
+fn every_spelling_of_a_table_gives_the_same_records() {
+    let expected = [("1", r#"{"id":"1","name":"Lee, Kim"}"#), ("2", r#"{"id":"2","name":"Zoë"}"#)];
+    for (arguments, text) in [
+        ("a.CSV", "id,name\n1,\"Lee, Kim\"\n2,Zoë"),
+        ("a.csv", "id;name\n1;Lee, Kim\n2;Zoë"),
+        ("a.csv", "sep=:\nid:name\n1:Lee, Kim\n2:Zoë"),
+        ("a.csv", "\"id\";\"name\"\n\"1\";\"Lee, Kim\"\n\"2\";\"Zoë\""),
+        ("a.csv", "id, name\n1, \"Lee, Kim\"\n2, Zoë"),
+        ("a.csv", ";;\nid ;name ;\n1;Lee, Kim;\n\n2;Zoë;\n;;"),
+        ("a.csv --skip-lines 1", "Report\nid|name\n1|Lee, Kim\n2|Zoë"),
+        ("a.tsv --key-column ID", "name\tid\nLee, Kim\t1\nZoë\t2"),
+    ] {
+        spellings(text).iter().for_each(|bytes| gives(arguments, bytes, &expected));
+    }
+    gives("a.csv --encoding windows-1252", b"id;name\r\n1;Lee, Kim\r\n2;Zo\xeb\r\n", &expected);
+}
+
+#[test]
+fn every_spelling_of_keys_and_values_gives_the_same_records() {
+    for (arguments, text) in [
+        ("a", "u1\tKim\nu2\tZoë"),
+        ("a.tsv", "u1\tKim\t\n\t\t\nu2\tZoë\t"),
+        ("a --dialect spreadsheet", "\"u1\"\t\"Kim\"\nu2\tZoë"),
+        ("a", "{\"key\":\"u1\",\"value\":\"Kim\"}\n{\"key\":\"u2\",\"siblings\":[{\"value\":\"Zoë\"}]}"),
+    ] {
+        spellings(text).iter().for_each(|bytes| gives(arguments, bytes, &[("u1", "Kim"), ("u2", "Zoë")]));
+    }
+}
+
+#[test]
+fn fields_keep_their_bytes() {
+    gives("a.csv", "k,v\n007, 5\" pipe \n", &[("007", r#"{"k":"007","v":" 5\" pipe "}"#)]);
+    gives("a.csv", "k,\"v\nw\"\n1,\"\"\"a\"\"\r\n\nb\"\n", &[("1", r#"{"k":"1","v\nw":"\"a\"\r\n\nb"}"#)]);
+    gives("a.csv", "k;a, b\n1;2\n", &[("1", r#"{"a, b":"2","k":"1"}"#)]);
+    gives("a.csv", ",v\n0,a\n", &[("0", r#"{"":"0","v":"a"}"#)]);
+    gives("a --dialect spreadsheet", "k\tC:\\temp\r\n", &[("k", "C:\\temp")]);
+}
+
+/// 0.1.0 escaped neither a carriage return nor a byte-order mark.
+#[test]
+fn old_dumps_load_unchanged() {
+    gives("a", "{a}\rb\t1\r\n \t\nc\t\"x\ry\"\n", &[("{a}\rb", "1\r"), (" ", ""), ("c", "\"x\ry\"")]);
+    gives("a", "a\0b\0\t1\0\n", &[("a\0b\0", "1\0")]);
+    gives("a --dialect dump", "\u{feff}a\t1\r\n", &[("\u{feff}a", "1\r")]);
+    gives("a", "", &[]);
+}
+
+#[test]
+fn a_refusal_names_the_line_and_the_cause() {
+    for (arguments, bytes, cause) in [
+        ("a.csv", &b"id,name,name\n1,a,b\n"[..], ":1: two columns have the name \"name\""),
+        ("a.csv", b"id,name\r\n", "has no record"),
+        ("a.csv", b"id,name\r1,a\r\r2\r", ":4: the row has 1 fields"),
+        ("a.csv", b"id,name\n1,\"two\nlines\"\n3,\"open\n4,four\n", ":4: a quote does not end"),
+        ("a.csv", b"id,name\n1,\"a\" b\n", ":2: text follows the closing quote"),
+        ("a.csv", b"id;a,b\n1;2,5\n", "--delimiter"),
+        ("a.csv", b"Report\nid;name\n1;a\n", "--skip-lines"),
+        ("a.csv", b"Report,\nid,name\n1,a\n", "--skip-lines"),
+        ("a.csv", b"```csv\nid\n1\n```\n", ":1: this is a code fence"),
+        ("a.csv", b"id,name\n1,Zo\xeb\n", ":2: not UTF-8 at byte 4"),
+        ("a.csv", &[b';'; 20_000], "limit of 16384 columns"),
+        ("a.tsv", b"id\tname\tcity\n", "--key-column"),
+        ("a.tsv", b"a\t1\r\nb\t\"x, y\"\r\n", ":2: a field is in quotes"),
+        ("a.tsv", b"\t1\n", ":1: the key is empty"),
+        ("a.json", b"[\n{}\n]", "a JSON array"),
+        ("a.jsonl", "{\"key\":\u{a0}\"a\"}".as_bytes(), "no-break space"),
+        ("a.jsonl", br#"{"key":"a","value":"1","expires_ms":1}"#, "has expired"),
+        ("a.jsonl --key-column id", b"{}", "--key-column"),
+    ] {
+        let error = read(arguments, bytes).expect_err(cause).to_string();
+        assert!(error.contains(cause), "{error} lacks {cause}");
+    }
+}
+
+#[test]
+fn what_is_probably_not_meant_brings_a_warning() {
+    for (name, text, doubt) in [
+        ("a.tsv", "a\t1\nb\t2\r\n", ":2: the line ends are mixed"),
+        ("a.tsv", "a\t\"1\"\n", ":1: the quotes"),
+        ("a.tsv", "ID\tname\n1\ta\n", ":1: this looks like a header"),
+        ("a.tsv", "Report\t\n1\ta\n", "or a title"),
+        ("a.csv", "1,Kim\n2,Ada\n", "add a header"),
+        ("a.csv", "k,v\n1,a\n1,b\n1,c\n", ":3 (and 1 more): the row replaces"),
+        ("a.csv", "k,v\na,1\nTotal,1\n", ":3: this looks like a row of totals"),
+    ] {
+        let (_, warnings) = read(name, text).expect(doubt);
+        assert!(warnings.contains(doubt), "{warnings} lacks {doubt}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_dump_loads_back_unchanged(pairs in vec(("[a{` \"\\\\\t\r\n\u{feff}]{1,4}", "[r \"\\\\\t\r\n]{0,3}"), 1..4)) {
+        let mut dump = String::new();
+        pairs.iter().for_each(|(key, value)| tsv::encode(key, value, &mut dump));
+        prop_assert_eq!(read("a", dump).expect("a dump").0, pairs);
+    }
+
+    #[test]
+    fn quoted_fields_are_read_back(fields in vec("[a,; \"\r\n]{0,6}", 2)) {
+        let [a, b] = [0, 1].map(|at| fields[at].replace('"', "\"\""));
+        let value = serde_json::json!({"a": fields[0], "b": fields[1], "k": "1"}).to_string();
+        gives("a.csv", format!("k,a,b\n1,\"{a}\",\"{b}\"\n"), &[("1", &value)]);
+    }
+}

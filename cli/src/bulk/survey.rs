@@ -1,0 +1,147 @@
+//! The first pass over a file of records: it finds every wrong line, and what is allowed but probably not meant.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::SystemTime;
+
+use quorate_protocol::Body;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Record;
+use super::csv::Columns;
+use super::cursor::LINE_BYTES_MAX;
+use super::detect::{Dialect, FileOptions, Shape};
+use super::put::has_expired;
+use super::source::{FileOffset, Placed, Source, SourceError};
+use super::tsv::TsvError;
+
+/// Keys of a table that are remembered, to notice one that comes twice.
+const REMEMBERED_KEYS_MAX: usize = 1 << 20;
+
+/// What a file holds.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// The place behind its last record.
+    pub(super) end: FileOffset,
+    /// One for each kind of doubt, with the first line that raises it.
+    pub(super) warnings: Vec<String>,
+    /// The first bucket that a record names.
+    bucket: Option<String>,
+    has_several_buckets: bool,
+    has_record_without_bucket: bool,
+}
+
+/// Why a record may not be what its author meant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+enum Doubt {
+    #[error("the line ends are mixed, so this value ends with a carriage return; --dialect editor drops it")]
+    CarriageReturn,
+    #[error("the quotes around a field are stored too; --dialect spreadsheet drops them")]
+    Quotes,
+    #[error("this looks like a header or a title, and is stored as a record; see --key-column and --skip-lines")]
+    Header,
+    #[error("the header above this row has a number as a name; if it is a record, add a header")]
+    NoHeader,
+    #[error("this looks like a row of totals, and is stored as a record")]
+    Total,
+    #[error("the key begins or ends with a space, which is stored too")]
+    Space,
+    #[error("the row replaces an earlier one with the same key; --key-column chooses another column")]
+    Twice,
+    #[error("the record has expired; it counts as stored, and its key stays as it is")]
+    Expired,
+}
+
+impl Survey {
+    /// Reads the whole file, so that no line of it can be found wrong later.
+    ///
+    /// # Errors
+    /// The first line that is no record; or the file has content, and nothing to store.
+    pub(super) fn of(source: &Source, options: &FileOptions) -> Result<Self, SourceError> {
+        let (mut survey, mut keys, now) = (Self::default(), HashSet::new(), SystemTime::now());
+        // The byte at which each is first raised, and how often it is.
+        let mut doubts = BTreeMap::<Doubt, (u64, u64)>::new();
+        let mut records = source.records(FileOffset::default())?;
+        while let Some(Placed { end, record }) = records.next().transpose()? {
+            let doubt = match &source.shape {
+                Shape::Jsonl => record.values.iter().all(|body| has_expired(body, now)).then_some(Doubt::Expired),
+                Shape::Table(_, columns) => Doubt::of_row(&record, columns, &mut keys),
+                Shape::Pairs(_) if options.dialect.is_some() => None,
+                Shape::Pairs(_) if records.kept_carriage_return => Some(Doubt::CarriageReturn),
+                Shape::Pairs(_) => Doubt::of_pair(&record, end.lines == 1),
+            };
+            if doubt == Some(Doubt::Quotes) && source.shape == Shape::Pairs(Dialect::Editor) {
+                return Err(source.wrong(records.cursor.begun, TsvError::Quotes.into()));
+            }
+            if let Some(doubt) = doubt {
+                doubts.entry(doubt).or_insert((records.cursor.begun, 0)).1 += 1;
+            }
+            survey.end = end;
+            match record.bucket {
+                Some(name) => survey.has_several_buckets |= *survey.bucket.get_or_insert_with(|| name.clone()) != name,
+                None => survey.has_record_without_bucket = true,
+            }
+        }
+        let path = source.path.clone();
+        if survey.end.lines == 0 && source.scan(0, |cursor| Ok(cursor.line(LINE_BYTES_MAX)?.is_some()))? {
+            return Err(SourceError::NoRecords { path });
+        }
+        if doubts.get(&Doubt::Expired).is_some_and(|(_, count)| *count == survey.end.lines) {
+            return Err(SourceError::Expired { path });
+        }
+        for (doubt, (bytes, count)) in doubts {
+            let more = if count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
+            survey.warnings.push(format!("{}:{}{more}: {doubt}", path.display(), source.line_behind(bytes)?));
+        }
+        Ok(survey)
+    }
+
+    /// Whether `--bucket` replaces the bucket that the records name. It does if it would have no effect otherwise.
+    ///
+    /// # Errors
+    /// They name several.
+    pub(super) fn replaces_bucket(&self) -> Result<bool, SourceError> {
+        match (self.has_record_without_bucket, self.has_several_buckets) {
+            (true, _) => Ok(false),
+            (false, true) => Err(SourceError::SeveralBuckets),
+            (false, false) => Ok(true),
+        }
+    }
+
+    /// Where the records go, in words. `default` is for those that name no bucket.
+    pub(super) fn destination(&self, source: &Source, default: &str) -> String {
+        match self.bucket.as_ref().filter(|_| !source.ignores_buckets) {
+            None => format!("bucket {default}"),
+            Some(_) if self.has_record_without_bucket => format!("the buckets that they name, else {default}"),
+            Some(_) if self.has_several_buckets => "the buckets that they name".to_owned(),
+            Some(name) => format!("bucket {name}"),
+        }
+    }
+}
+
+impl Doubt {
+    fn of_pair(record: &Record, is_first: bool) -> Option<Self> {
+        let mut fields = record.values.iter().filter_map(Body::value).chain([&record.key]);
+        if fields.any(|field| matches!(field[..], [b'"', .., b'"'])) {
+            return Some(Self::Quotes);
+        }
+        let is_title = || record.values.iter().filter_map(Body::value).all(|value| value.is_empty());
+        (is_first && (is_title() || is_one_of(&record.key, &["id", "key", "name"]))).then_some(Self::Header)
+    }
+
+    fn of_row(record: &Record, columns: &Columns, keys: &mut HashSet<u64>) -> Option<Self> {
+        let (key, hash, is_first) = (String::from_utf8_lossy(&record.key), xxh3_64(&record.key), keys.is_empty());
+        let is_new = if keys.len() < REMEMBERED_KEYS_MAX { keys.insert(hash) } else { !keys.contains(&hash) };
+        let doubts = [
+            (is_first && columns.names.iter().any(|name| name.parse().is_ok_and(f64::is_finite)), Self::NoHeader),
+            (key == columns.names[columns.key] || (is_first && is_one_of(&record.key, &["id", "key"])), Self::Header),
+            (!is_new, Self::Twice),
+            (key.trim() != key, Self::Space),
+            (is_one_of(&record.key, &["total", "totals", "grand total", "sum"]), Self::Total),
+        ];
+        doubts.into_iter().find_map(|(is_raised, doubt)| is_raised.then_some(doubt))
+    }
+}
+
+fn is_one_of(key: &[u8], words: &[&str]) -> bool {
+    words.iter().any(|word| key.eq_ignore_ascii_case(word.as_bytes()))
+}
