@@ -30,7 +30,7 @@ use crate::{level, output};
 /// Each line is a key, a tab and a value; a key with several values has a line for each. Every key that was there all
 /// along is found once. A scan is no snapshot: each key is read when the scan comes to it.
 ///
-/// Tabs, line breaks and backslashes are escaped, as by `dump`. With `--output raw` values keep their bytes.
+/// A key or value with a tab or a line break is escaped, as by `dump`. With `--output raw` values keep their bytes.
 ///
 /// Keys with the same {tag} live in one partition. If the prefix contains the whole tag, only that partition's replicas
 /// are asked: `scan --prefix 'order:{c7}:'` costs little in a cluster of any size.
@@ -205,7 +205,10 @@ impl Lines {
             if place > 0 {
                 self.out.write_all(b"\t")?;
             }
-            let field: &[u8] = if place > 0 && self.output == Output::Raw { field } else { &tsv::escaped(field) };
+            // Backslashes alone stay: programs parse JSON values from these lines.
+            let is_raw = place > 0 && self.output == Output::Raw;
+            let breaks_line = memchr::memchr3(b'\t', b'\n', b'\r', field).is_some();
+            let field: &[u8] = if breaks_line && !is_raw { &tsv::escaped(field) } else { field };
             if self.to_terminal { write!(self.out, "{}", Shown(field))? } else { self.out.write_all(field)? }
         }
         self.out.write_all(b"\n")
