@@ -54,6 +54,9 @@ impl Place {
     pub(super) fn open(place: &str, may_make: bool) -> Result<Self, BackupError> {
         if let Some(rest) = place.strip_prefix("s3://") {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+            if bucket.is_empty() {
+                return Err(BackupError::NoPlace(place.to_owned()));
+            }
             return Self::in_s3(bucket, prefix);
         }
         if may_make && !place.contains("://") {
@@ -177,6 +180,13 @@ mod tests {
     use object_store::memory::InMemory;
 
     use super::*;
+
+    #[test]
+    fn a_place_without_a_bucket_is_refused_before_any_request() {
+        for place in ["s3://", "s3:///backups"] {
+            assert!(matches!(Place::open(place, true), Err(BackupError::NoPlace(_))));
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_store_that_has_answered_is_waited_for_long_and_no_store_for_ever() {
