@@ -27,15 +27,28 @@ groups:
             Run `quorate status`, and look for a full disk. The errors that clients get name the cause.
       - alert: QuorateStoreFails
         expr: >-
-          quorate_rocksdb_background_errors > 0 or quorate_rocksdb_writes_stopped > 0
+          increase(quorate_rocksdb_background_errors[15m]) > 0 or quorate_compactions_stopped > 0 or
+          quorate_rocksdb_writes_stopped > 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: >-
-            The store could not write a file, or takes no writes because its compactions are far behind.
+            The store could not write or check a file, does not compact, or takes no writes because compactions are
+            behind.
           description: >-
-            Read the log of the node. Free disk space, repair the disk, or write less. After an error, restart the node.
+            Read the log of the node. Free disk space, repair the disk, or write less. The store tries again by itself.
+      - alert: QuorateDiskFull
+        expr: >-
+          quorate_disk_full > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            The disk is full. The node refuses new values; reads and deletes go on.
+          description: >-
+            Delete keys, enlarge the disk, or add nodes. Writes resume by themselves.
       - alert: QuorateBallotUsedTwice
         expr: >-
           quorate_ballots_used_twice_total > 0
@@ -48,6 +61,18 @@ groups:
             answers.
           description: >-
             Keep the logs of all nodes, and report the bug.
+      - alert: QuorateDiskFillsUp
+        expr: >-
+          quorate_disk_room_bytes < 0.15 * quorate_disk_size_bytes or predict_linear(quorate_disk_room_bytes[1h], 4 *
+          3600) < 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Less than 15% of the disk is left for values, or it will be full within four hours at this rate.
+          description: >-
+            Delete keys, enlarge the disk, or add nodes.
       - alert: QuorateNodeDown
         expr: >-
           up{job="quorate"} == 0

@@ -25,6 +25,14 @@ pub trait Host {
     /// Why not.
     fn admit(&self) -> Result<(), Self::Error>;
 
+    /// Whether the disk has room for this change of a key's record, which is about to be written.
+    ///
+    /// # Errors
+    /// Why not.
+    fn admit_change(&self, _key: &StorageKey, _before: &KeyRecord, _after: &KeyRecord) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
     /// A key's record as of the last sync, and the bytes that it takes. The default record and 0 if there is none.
     ///
     /// # Errors

@@ -115,6 +115,7 @@ impl Records {
                     return Ok((result, on_its_way));
                 }
             }
+            host.admit_change(key, stored, &record)?;
             let (seq, bytes) = host.write(key, &record, Difference::between(key.key(), stored, &record, options))?;
             if options.has(Defect::ChangeToldEarly) {
                 host.shows(key);

@@ -17,7 +17,7 @@ const TABLES_MAX: usize = 512;
 const TABLES_MIN: usize = 32;
 const CLIENTS_MIN: usize = 16;
 
-/// For all else: logs, directories, the runtime, listeners, connections that this node makes.
+/// For all else: logs, directories, the runtime, listeners, connections that this node makes, files that a scrub tries.
 const OTHER: usize = 128;
 
 /// Who gets how many.

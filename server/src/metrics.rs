@@ -3,6 +3,7 @@
 //! A registry per node and no global recorder: many nodes may live in one process.
 
 mod access;
+mod disk;
 mod healing;
 mod labels;
 mod repairs;
@@ -62,6 +63,7 @@ pub(crate) struct Metrics {
     hints_pending: Family<PeerLabels, Gauge>,
     properties: Vec<(&'static str, Gauge<u64, AtomicU64>)>,
     damaged_files: Gauge,
+    disk: disk::Disk,
     fsyncs: Counter,
     commits: Counter,
     commit_durations: Histogram,
@@ -134,6 +136,7 @@ impl Metrics {
             hints_pending: Family::default(),
             properties: PROPERTIES.iter().map(|property| (property.name, Gauge::default())).collect(),
             damaged_files: Gauge::default(),
+            disk: disk::Disk::default(),
             fsyncs: Counter::default(),
             commits: Counter::default(),
             commit_durations,
@@ -265,6 +268,7 @@ impl Metrics {
         );
         r.register("requests_in_flight", "Client requests being worked on", self.in_flight.clone());
         r.register("damaged_files", "Damaged table files that are not replaced yet", self.damaged_files.clone());
+        self.disk.register(r);
         r.register("fsyncs", "Synced group commits since the start", self.fsyncs.clone());
         r.register("commits", "Records and hints committed since the start", self.commits.clone());
         r.register(
@@ -436,6 +440,7 @@ impl Metrics {
     ) {
         let counters = store.counters();
         self.damaged_files.set(i64::try_from(store.damaged_files().len()).unwrap_or(i64::MAX));
+        self.disk.refresh(store);
         self.fsyncs.inner().store(counters.fsyncs, Ordering::Relaxed);
         self.commits.inner().store(counters.writes, Ordering::Relaxed);
         self.ring_epoch.set(epoch);

@@ -321,15 +321,22 @@ impl Runtime for Node {
 }
 
 impl Files for Node {
-    fn forget_blocks(&self) {
-        self.store.forget_blocks();
+    async fn forget_blocks(&self) {
+        let forget = |store: &Store| {
+            store.forget_blocks();
+            Ok(())
+        };
+        // It fails only if the node is stopping.
+        let _ = self.blocking(forget).await;
     }
 
-    async fn prepare_next_start(&self) {
+    async fn prepare_next_start(&self) -> bool {
         match self.blocking(Store::prepare_next_start).await {
             Ok(commit) => drop(commit.await),
+            Err(StoreError::Unchecked) => return false,
             Err(error) => tracing::warn!(%error, "a damaged file is not replaced yet"),
         }
+        true
     }
 
     fn has_damage(&self) -> bool {

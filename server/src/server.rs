@@ -382,7 +382,7 @@ fn open_store(
     }
     crate::store::convert(config, init, options)?;
     let expected = Expected { cluster: config.cluster.id.to_string(), node: config.node.id };
-    Store::open(&config.node.data_dir, &expected, init, options)
+    Store::open(&config.node.data_dir, &expected, init, &options.with_reserve(&config.node.data_dir))
 }
 
 fn bytes(size: ByteSize) -> usize {

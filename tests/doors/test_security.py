@@ -483,7 +483,8 @@ def test_changes_are_audited(own):
         ("user deputy", "pause moves"),
     ]
     own.run("backup", "create", "backups", login=login)
-    written = b"".join(file.read_bytes() for file in own.home.rglob("*") if file.is_file())
+    files = [own.home / folder / name for folder, _, names in os.walk(own.home) for name in names]
+    written = b"".join(file.read_bytes() for file in files if file.is_file())
     assert b"deputy" in written and b"deputy-password" not in written and token[7:].encode() not in written
 
 

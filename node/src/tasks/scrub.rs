@@ -21,12 +21,16 @@ const EVERY: u64 = 7 * 24 * 60 * 60 * 1_000_000;
 /// How often to look whether a damaged file was found, in microseconds.
 const MEND_EVERY: u64 = 250_000;
 
+/// Pause after a check that could not be made, in microseconds. The scrub has not ended until it is made.
+const RETRY_AFTER: u64 = 5_000_000;
+
 /// A node that keeps its records in files. A simulated one has none.
 pub trait Files: Runtime {
     /// Forgets what memory holds of the files, so that they are read again.
-    fn forget_blocks(&self);
+    fn forget_blocks(&self) -> impl Future<Output = ()>;
     /// Tries whether all files would open at the next start, and replaces damaged ones that hold no records.
-    fn prepare_next_start(&self) -> impl Future<Output = ()>;
+    /// False if it could not be tried.
+    fn prepare_next_start(&self) -> impl Future<Output = bool>;
     /// Whether a file of records is known to be damaged.
     fn has_damage(&self) -> bool;
     /// Writes all records of a part anew.
@@ -57,13 +61,15 @@ pub async fn run(node: &impl Files) {
     loop {
         wait(node, scrub.now.raised(), node.now().after(EVERY)).await;
         let began = node.now();
-        node.forget_blocks();
+        node.forget_blocks().await;
         for part in node.layout().parts() {
             let began = node.now();
             compare::count(node, part).await;
             rest(node, node.now().since(began)).await;
         }
-        node.prepare_next_start().await;
+        while !node.prepare_next_start().await {
+            node.sleep_until(node.now().after(RETRY_AFTER)).await;
+        }
         scrub.began.store(began.0 + 1, Ordering::Relaxed);
     }
 }

@@ -245,7 +245,7 @@ fn status(node: &Node) -> Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot: node.boot.0 - Generation::of_boot(node.boot).boot_base().0,
         uptime_seconds: node.started.elapsed().as_secs(),
-        writable: node.store.is_writable(),
+        writable: node.store.takes_values(),
         faults_enabled: node.faults_enabled,
         partitions: node.placement.load(),
         records: records.map_or(0, |(_, count)| count),

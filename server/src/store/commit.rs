@@ -93,9 +93,9 @@ impl Tally {
 
 /// Starts the committing thread. It ends when the queue is closed and empty, or the disk full.
 pub(super) fn start(shared: Arc<Shared>) -> std::io::Result<JoinHandle<()>> {
+    shared.database.begin_compactions();
     thread::Builder::new().name("group-commit".to_owned()).spawn(move || {
         let _guard = AbortOnPanic;
-        shared.database.begin_compactions();
         let (mut gather_until, mut look_after) = (Instant::now(), LOOK_AFTER_MIN);
         while let Some(batch) = shared.queue.take_batch(gather_until) {
             let (waiters, begun) = (batch.waiters, Instant::now());
@@ -120,11 +120,13 @@ fn wait_for_room(shared: &Shared, look_after: Duration) -> bool {
         match shared.database.open_anew() {
             Ok(()) => {
                 tracing::info!("the disk has room again, the store takes writes");
+                shared.reserve.measure(&shared.database);
                 shared.queue.resume();
                 return true;
             }
             Err(error) if error.is_disk_full() => {
-                tracing::warn!(%error, "the disk has too little room to open the database")
+                tracing::warn!(%error, "the disk has too little room to open the database");
+                shared.database.only_read();
             }
             Err(error) => abort(&error),
         }
@@ -158,6 +160,7 @@ impl Drop for AbortOnPanic {
 
 /// Takes one batch to the disk and settles it. False if the disk is full: then it is queued again.
 pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
+    shared.reserve.before_write(&shared.database, batch.size_bytes as u64);
     match write(&shared.database, &batch) {
         Ok(()) => {
             shared.tally.note(&batch);
@@ -172,6 +175,7 @@ pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
         Err(error) if error.is_disk_full() => {
             tracing::error!(%error, "the disk is full, the store takes no writes until there is room");
             shared.database.only_read();
+            shared.reserve.make_free(u64::MAX);
             shared.queue.hold_back(batch);
             false
         }
@@ -181,11 +185,11 @@ pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
 
 /// Notes how much the directory holds now.
 fn note_position(shared: &Shared, batch: &Batch) {
-    if batch.writes.iter().any(|(_, write)| write.change.subject().moves_position())
-        && let Ok(engine) = shared.database.open()
-    {
-        shared.position.store(engine.position().0, Ordering::Release);
+    let Ok(at) = shared.database.open().map(|engine| engine.position()) else { return };
+    if batch.writes.iter().any(|(_, write)| write.change.subject().moves_position()) {
+        shared.position.store(at.0, Ordering::Release);
     }
+    shared.witness.lock().iter_mut().for_each(|witness| witness.follow(at));
 }
 
 /// A batch was not written.
@@ -224,9 +228,14 @@ fn write(database: &Database, batch: &Batch) -> Result<(), WriteError> {
     }
     let written = write_once(database, batch);
     match written {
-        Err(WriteError::Engine(error)) if database.go_on_without_compactions(&error)? => write_once(database, batch),
-        written => written,
+        Err(WriteError::Engine(error)) if database.go_on_without_compactions(&error)? => write_once(database, batch)?,
+        written => written?,
     }
+    // After the write, which reports an error that must end the process.
+    if batch.writes.iter().any(|(_, write)| matches!(write.change, Change::Reopen)) {
+        database.remove(&[])?;
+    }
+    Ok(())
 }
 
 fn write_once(database: &Database, batch: &Batch) -> Result<(), WriteError> {
@@ -262,8 +271,8 @@ fn changes(database: &Database, engine: &Engine, batch: &Batch) -> WriteBatch {
                 let end = after_prefix(&first).expect("partitions have lower numbers than a prefix can hold");
                 changes.delete_range(&first[..], &end);
             }),
-            // These are done already.
-            Change::FilesGone { .. } | Change::Rewrite(_) => {}
+            // These are done before or after.
+            Change::FilesGone { .. } | Change::Reopen | Change::Rewrite(_) => {}
             Change::Node { .. } | Change::Peer { .. } | Change::Layout { .. } | Change::Purged { .. } => {
                 let (key, value) = write.change.own().expect("what the node knows of itself");
                 changes.put_cf(engine.meta(), key, value);
@@ -290,9 +299,12 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
                 shared.tell_of(key);
             }
         }
-        Change::HintGone { target, seq } => shared.hints.forget(*target, *seq),
+        Change::HintGone { target, seq } => shared.reserve.note_garbage(shared.hints.forget(*target, *seq)),
         Change::Node { reserved, .. } => shared.node.reserved(*reserved),
-        Change::Anew { parts, since } => shared.begun_anew(parts, since),
+        Change::Anew { parts, since } => {
+            shared.begun_anew(parts, since);
+            shared.reserve.note_garbage(1);
+        }
         Change::FilesGone { last_hint: Some(last), .. } => {
             let there = shared.database.open().ok().and_then(|engine| Hints::load(&engine).ok().flatten());
             there.into_iter().for_each(|there| shared.hints.recount(*last, &there));
@@ -302,6 +314,7 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
         | Change::Layout { .. }
         | Change::Purged { .. }
         | Change::Rewrite(_)
+        | Change::Reopen
         | Change::FilesGone { .. } => {}
     }
 }

@@ -251,11 +251,19 @@ impl Store {
     /// their targets get the writes by comparing. Not for threads that run async tasks.
     ///
     /// # Errors
-    /// `Overloaded`, `DiskFull`, `Closed`: a damaged file is still there.
+    /// `Overloaded`, `DiskFull`, `Closed`: a damaged file is still there. `Unchecked`: there may be more.
     pub fn prepare_next_start(&self) -> Result<Commit, StoreError> {
-        if let Err(error) = self.shared.database.rehearse_start() {
-            tracing::warn!(%error, "it could not be tried whether all table files would open at the next start");
+        let checked = self.shared.database.rehearse_start();
+        let replaced = self.replace_files_without_records();
+        if let Err(error) = checked {
+            tracing::warn!(?error, "it could not be tried whether all table files would open at the next start");
+            self.shared.database.count_errors(1);
+            return Err(StoreError::Unchecked);
         }
+        replaced
+    }
+
+    fn replace_files_without_records(&self) -> Result<Commit, StoreError> {
         let (own, of_hints): (Vec<_>, Vec<_>) = {
             let files = self.shared.database.damages.files.lock();
             let others = files.iter().filter(|(_, damage)| !damage.is_of_records);

@@ -16,6 +16,7 @@
 //!   nothing is written over it and nothing promised in its place. Keys that lie elsewhere are served.
 //! - *Upon a compaction that meets one*: the database is opened anew without compactions, until the file is gone or the
 //!   next start. They would fail again and again. Reads then have to look into more and more files.
+//! - *Upon damage whose error names no file*: the same, and the file is searched for ([`super::tables`]).
 //! - *Upon the first meeting with each file*: the log says which keys may be concerned.
 //! - *Once all that it may hold has begun anew*: the file goes, see [`super::damage`].
 //! - *Upon one that cannot even be opened*: it goes at once, see [`super::lost`].
@@ -30,7 +31,7 @@ use std::io::{self, Write};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -40,7 +41,6 @@ use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 use quorate_protocol::KeyRecord;
 use quorate_protocol::runs::Position;
-use rocksdb::LiveFile;
 
 use super::StoredPart;
 use super::damage::Damages;
@@ -51,6 +51,7 @@ use super::lost;
 use super::manifest;
 use super::options::StoreOptions;
 use super::record;
+use super::tables;
 use super::wal;
 
 /// What must be free beyond what the log takes, which becomes table files when the database is opened: less would be
@@ -67,6 +68,10 @@ pub(super) struct Database {
     path: Option<PathBuf>,
     options: StoreOptions,
     compacts: AtomicBool,
+    /// Damage was met, and its file has still to be searched for.
+    suspects: AtomicBool,
+    /// Errors in the background that the open database does not count.
+    earlier_errors: AtomicU64,
     /// What the node knows of itself, as it was last written: a table file that holds it may be damaged.
     own: Mutex<Own>,
     pub(super) damages: Damages,
@@ -110,10 +115,11 @@ impl Database {
     pub(super) fn new(engine: Engine, path: Option<PathBuf>, options: &StoreOptions) -> Result<Self, NotOpened> {
         let damages = Damages::default();
         damages.note_lost(path.as_deref().map(lost::read).transpose()?.unwrap_or_default());
-        path.as_deref().map_or(Ok(()), |path| remove_directory(&copy_of(path)))?;
+        path.as_deref().map_or(Ok(()), tables::remove_scratch)?;
         let (own, compacts) = (Mutex::new(engine.own()?), AtomicBool::new(false));
         let engine = ArcSwapOption::from_pointee(engine);
-        Ok(Self { engine, path, options: options.clone(), compacts, own, damages })
+        let (suspects, earlier_errors) = Default::default();
+        Ok(Self { engine, path, options: options.clone(), compacts, suspects, earlier_errors, own, damages })
     }
 
     /// Keeps what the node knows of itself beside the database, which is about to be closed for good.
@@ -144,6 +150,29 @@ impl Database {
         }
     }
 
+    pub(super) fn compacts(&self) -> bool {
+        self.compacts.load(Ordering::Relaxed)
+    }
+
+    /// Asks for a search for damaged table files.
+    pub(super) fn suspect(&self) {
+        self.suspects.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether damage was met since the last call whose error named no file.
+    pub(super) fn take_suspicion(&self) -> bool {
+        self.suspects.swap(false, Ordering::Relaxed)
+    }
+
+    pub(super) fn count_errors(&self, count: u64) {
+        self.earlier_errors.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// RocksDB's measures; none while the database is opened anew.
+    pub(super) fn properties(&self) -> Vec<(&'static str, u64)> {
+        self.open().map(|engine| engine.properties(self.earlier_errors.load(Ordering::Relaxed))).unwrap_or_default()
+    }
+
     /// The open database.
     ///
     /// # Errors
@@ -155,6 +184,9 @@ impl Database {
 
     /// Has whatever is read from now on come from the disk.
     pub(super) fn forget_blocks(&self) {
+        if let Some(Err(error)) = self.path.as_deref().map(tables::drop_cached_pages) {
+            tracing::warn!(%error, "some files stay in the page cache, where damage on the disk does not show");
+        }
         if let Some(engine) = &*self.engine.load() {
             engine.forget_blocks(&self.options);
         }
@@ -185,6 +217,10 @@ impl Database {
                 self.note_damage(engine, &file, &source);
                 StoreError::DamagedTable { file, source }
             }
+            None if engine::is_corruption(&source) => {
+                self.suspect();
+                StoreError::DamagedTable { file: "that holds it".to_owned(), source }
+            }
             None => source.into(),
         }
     }
@@ -200,37 +236,32 @@ impl Database {
         }
     }
 
-    /// Reads what only a start reads, and opens a copy of the database as the next start will open the database itself.
+    /// Reads what only a start reads, and tries to open every table file.
     /// Notes what is damaged. Not for threads that run async tasks.
     ///
     /// # Errors
     /// It could not be tried. Nothing is known to be damaged.
     pub(super) fn rehearse_start(&self) -> Result<(), NotOpened> {
-        let (Some(path), Ok(engine)) = (&self.path, self.open()) else { return Ok(()) };
+        let engine = self.open().map_err(io::Error::other)?;
         for read in [engine.own().map(drop), Hints::load(&engine).map(drop)] {
             if let Err(error) = read {
                 self.failed(&engine, error);
             }
         }
-        let copy = copy_of(path);
-        remove_directory(&copy)?;
-        let opened = engine.copy_to(&copy).map_err(NotOpened::from).and_then(|()| self.open_copy(&engine, &copy));
-        // It would keep table files from going.
-        remove_directory(&copy)?;
-        opened
+        // So that the next start needs no old log. If it fails, the next write does, and says so.
+        drop(engine.flush());
+        drop(engine);
+        self.search_damage()
     }
 
-    /// Opens a copy of `engine`, without the files that turn out to be damaged.
-    fn open_copy(&self, engine: &Engine, copy: &Path) -> Result<(), NotOpened> {
-        // Or most files would be looked at when they are first read.
-        let options = StoreOptions { open_files_max: -1, ..self.options.clone() };
-        while let Err(error) = Engine::open_to_read(copy, &options) {
-            let files = Engine::open_to_list(copy, &options)?.files()?;
-            let name = engine::damaged_table(&error);
-            let is_damaged = |file: &LiveFile| name.as_deref() == Some(engine::file_name(file));
-            let Some(file) = files.into_iter().find(is_damaged) else { return Err(error.into()) };
-            self.note_damage(engine, engine::file_name(&file), &error);
-            manifest::remove(copy, &[file])?;
+    /// Notes the table files that cannot be opened. Not for threads that run async tasks.
+    pub(super) fn search_damage(&self) -> Result<(), NotOpened> {
+        let Some(path) = &self.path else { return Ok(()) };
+        let found = tables::unopenable(path, &self.options)?;
+        for file in self.open().map_err(io::Error::other)?.files()? {
+            if let Some((_, error)) = found.iter().find(|(name, _)| name == engine::file_name(&file)) {
+                self.damages.note(file, error);
+            }
         }
         Ok(())
     }
@@ -238,15 +269,15 @@ impl Database {
     /// Opens the database anew if `error`, which made it refuse a write, comes from a table file. It then compacts no
     /// more. False if something else is the matter.
     pub(super) fn go_on_without_compactions(&self, error: &rocksdb::Error) -> Result<bool, NotOpened> {
-        let Some(file) = engine::failed_table(error) else { return Ok(false) };
-        if self.path.is_none() {
+        let file = engine::failed_table(error);
+        if self.path.is_none() || (file.is_none() && !engine::is_corruption(error)) {
             return Ok(false);
         }
-        self.compacts.store(false, Ordering::Relaxed);
-        if let (Some(file), Some(engine)) = (engine::damaged_table(error), self.engine.load().as_ref()) {
-            self.note_damage(engine, &file, error);
+        if let Ok(engine) = self.open() {
+            self.failed(&engine, error.clone());
         }
-        tracing::error!(file, "table files are not compacted any more, for one is damaged: reads will get slower");
+        self.compacts.store(false, Ordering::Relaxed);
+        tracing::error!(file, %error, "table files are not compacted after this error: reads will get slower");
         self.open_anew()?;
         Ok(true)
     }
@@ -313,10 +344,12 @@ impl Database {
     /// if it was open.
     fn closed<T>(&self, look: impl FnOnce(&Engine) -> T) -> (&Path, Option<T>) {
         let last = self.engine.swap(None).map(|mut engine| {
+            // First: somebody may be waiting for a long compaction.
+            engine.quiesce();
             loop {
                 match Arc::try_unwrap(engine) {
                     Ok(engine) => {
-                        engine.quiesce();
+                        self.count_errors(engine.background_errors());
                         break look(&engine);
                     }
                     Err(in_use) => engine = in_use,
@@ -346,23 +379,16 @@ pub(super) fn open(path: &Path, options: &StoreOptions) -> Result<Engine, NotOpe
             }
             Err(error) => error,
         };
-        let is_out = engine::damaged_table(&error).map(|file| lost::take_out(path, &file, options)).transpose()?;
+        let is_out =
+            tables::blamed(path, &error, options).map(|file| lost::take_out(path, &file, options)).transpose()?;
         if is_out != Some(true) {
             return Err(error.into());
         }
     }
 }
 
-/// Where a copy of the database is for a moment.
-fn copy_of(database: &Path) -> PathBuf {
-    database.with_extension("copy")
-}
-
-fn remove_directory(path: &Path) -> io::Result<()> {
-    fs::remove_dir_all(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
-fn check_logs(database: &Path) -> Result<(), NotOpened> {
+/// Cuts off what a crash has left unfinished in the logs and the manifest.
+pub(super) fn check_logs(database: &Path) -> Result<(), NotOpened> {
     wal::cut_unfinished(database)?.map_or(Ok(()), |damage| Err(NotOpened::Damaged(damage)))
 }
 

@@ -8,6 +8,7 @@
 //! DIR/db.lost     which table files could not be opened, until it is made good (see super::lost)
 //! DIR/db.own      what the node knows of itself once more, while its database is closed (see super::lost)
 //! DIR/db.copy/    for a moment, while the store looks whether it would open again
+//! DIR/db.reserve  space held for deletes, on a disk that may soon be full (see super::reserve)
 //! DIR/db.room     for a moment, while a store whose disk was full looks whether there is room
 //! DIR/db.next/    the database while one of format 1 is converted; then db.1 and identity.1 (see super::format1)
 //! ```
@@ -41,6 +42,7 @@ use super::node_record::NodeRecord;
 use super::open_error::OpenError;
 use super::options::StoreOptions;
 use super::wal::DamagedLog;
+use super::{reserve, witness};
 
 const DATABASE: &str = "db";
 const DATABASE_UNFINISHED: &str = "db.new";
@@ -93,18 +95,21 @@ pub(super) fn open(
     if init == Init::Fresh {
         make(directory)?;
     }
+    let database = database_path(directory);
+    reserve::before_start(&database);
     let lock = take_lock(directory)?;
     if decide(directory, init)? == Step::Create {
         create(directory, expected, options)?;
     }
-    let identity =
+    let mut identity =
         read_identity(directory)?.ok_or_else(|| OpenError::IdentityMissing { directory: directory.to_owned() })?;
     compare(directory, &identity, expected)?;
     finish(directory)?;
     let (engine, last) = open_database(directory, identity.nonce, options)?;
     let file = directory.join(identity::FILE);
-    let is_moved =
-        identity.is_moved(&database_path(directory)).map_err(|error| failed(directory, "look at", &file, error))?;
+    let is_moved = witness::judge(&database, last.own.boot, engine.position())
+        .and_then(|verdict| identity.check_place(directory, &database, verdict))
+        .map_err(|error| failed(directory, "look at", &file, error))?;
     Ok(Directory { lock, engine, last, identity, is_moved })
 }
 
@@ -145,7 +150,7 @@ fn look(directory: &Path) -> io::Result<Contents> {
     if has(DATABASE) {
         return Ok(Contents::DatabaseOnly);
     }
-    let known = [LOCK, "lost+found", DATABASE_UNFINISHED, identity::FILE_UNFINISHED];
+    let known = [LOCK, "lost+found", DATABASE_UNFINISHED, identity::FILE_UNFINISHED, reserve::BALLAST];
     if let Some(entry) = names.iter().find(|name| !known.contains(&name.as_str())) {
         return Ok(Contents::Other { entry: entry.clone() });
     }

@@ -30,10 +30,11 @@ use quorate_ring::NodeId;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
     DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType, Env, ErrorKind, FlushOptions, LiveFile,
-    LogLevel, Options, ReadOptions, WriteBatch, WriteOptions, checkpoint::Checkpoint, properties, properties::PropName,
+    LogLevel, Options, ReadOptions, WriteBatch, WriteOptions, properties, properties::PropName,
 };
 
 use super::options::StoreOptions;
+use super::reserve::FILES_MIN;
 
 /// Where the node record is in the table `meta`.
 pub(super) const NODE_KEY: &[u8] = b"node";
@@ -76,6 +77,13 @@ const DELETED_SHARE: f64 = 0.25;
 const INFO_LOG_BYTES: usize = 4 << 20;
 const INFO_LOG_FILES: usize = 4;
 
+/// RocksDB's own sizes: of a table file, of the first level, of a compaction, and of the space that a manifest takes
+/// ahead. They shrink with the disk's reserve, in which a compaction must fit.
+const TABLE_BYTES: u64 = 64 << 20;
+const LEVEL_BYTES: u64 = 256 << 20;
+const COMPACTION_BYTES: u64 = 25 * TABLE_BYTES;
+const MANIFEST_BYTES: usize = 4 << 20;
+
 /// One of RocksDB's measures.
 pub struct Property {
     /// What it is called here.
@@ -92,6 +100,8 @@ enum Of {
     EveryTable(&'static PropName),
     /// Of the table of records, or of all tables together where RocksDB does not tell them apart.
     Records(&'static PropName),
+    /// RocksDB's count of errors, which begins anew with each opening, and those before.
+    Errors,
 }
 
 /// RocksDB's measures, as [`super::Store::properties`] lists them.
@@ -123,8 +133,8 @@ pub const PROPERTIES: [Property; 7] = [
     },
     Property {
         name: "background_errors",
-        help: "Flushes and compactions that failed since the start",
-        of: Of::Records(properties::BACKGROUND_ERRORS),
+        help: "Flushes, compactions and checks of files that failed since the start",
+        of: Of::Errors,
     },
     Property {
         name: "writes_stopped",
@@ -158,10 +168,15 @@ pub(super) fn is_disk_full(error: &rocksdb::Error) -> bool {
 /// that too many are open, is no damage.
 const LOST: [&str; 3] = ["Input/output error", "Structure needs cleaning", "No such file or directory"];
 
+/// Whether a failure means that stored bytes are wrong. It need not say in which file.
+pub(super) fn is_corruption(error: &rocksdb::Error) -> bool {
+    error.kind() == ErrorKind::Corruption
+}
+
 /// The table file that a failure speaks of, if it is damaged or the disk cannot read it.
 pub(super) fn damaged_table(error: &rocksdb::Error) -> Option<String> {
     let words: &str = error.as_ref();
-    let is_lost = error.kind() == ErrorKind::Corruption || LOST.iter().any(|lost| words.contains(lost));
+    let is_lost = is_corruption(error) || LOST.iter().any(|lost| words.contains(lost));
     failed_table(error).filter(|_| is_lost)
 }
 
@@ -250,6 +265,16 @@ impl Engine {
     pub(super) fn open_to_list(path: &Path, options: &StoreOptions) -> Result<Self, rocksdb::Error> {
         let mut settings = settings(options);
         settings.set_paranoid_checks(false);
+        Self::of(options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
+    }
+
+    /// Opens a database that has no logs, and every table file of it. If `is_strict`, one that does not open is an
+    /// error.
+    pub(super) fn open_tables(path: &Path, options: &StoreOptions, is_strict: bool) -> Result<Self, rocksdb::Error> {
+        let mut settings = Options::default();
+        settings.set_paranoid_checks(is_strict);
+        settings.set_max_open_files(-1);
+        settings.set_max_file_opening_threads(1);
         Self::of(options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
     }
 
@@ -391,9 +416,22 @@ impl Engine {
         walk
     }
 
-    /// Makes a copy of the database, which shares its table files and needs no logs.
-    pub(super) fn copy_to(&self, path: &Path) -> Result<(), rocksdb::Error> {
-        Checkpoint::new(&self.db)?.create_checkpoint(path)
+    /// Bytes of the table files in use, and of the memtables that will become some.
+    pub(super) fn data_bytes(&self) -> u64 {
+        let tables = TABLES.iter().filter_map(|name| self.db.cf_handle(name));
+        let sizes = [properties::LIVE_SST_FILES_SIZE, properties::CUR_SIZE_ALL_MEM_TABLES];
+        tables.flat_map(|table| sizes.map(|size| self.db.property_int_value_cf(table, size).ok()?)).flatten().sum()
+    }
+
+    /// Merges all that is newer into the last level, a few files at a time. What it has replaced goes. A compaction
+    /// that fails shows in [`Engine::background_errors`].
+    pub(super) fn drop_garbage(&self) -> Result<(), rocksdb::Error> {
+        self.flush()?;
+        for table in TABLES.iter().filter_map(|name| self.db.cf_handle(name)) {
+            self.db.compact_range_cf(table, None::<&[u8]>, None::<&[u8]>);
+        }
+        // It fails if the database was quiesced meanwhile, which ends a compaction without an error.
+        self.flush()
     }
 
     /// What the node knows of itself.
@@ -440,7 +478,7 @@ impl Engine {
     }
 
     /// Measures of the whole database: sums over the tables, except for the shared cache and the error count.
-    pub(super) fn properties(&self) -> Vec<(&'static str, u64)> {
+    pub(super) fn properties(&self, earlier_errors: u64) -> Vec<(&'static str, u64)> {
         let table = |name: &str, property| {
             let table = self.db.cf_handle(name).expect("the table was opened");
             self.db.property_int_value_cf(table, property).ok().flatten().unwrap_or(0)
@@ -448,6 +486,7 @@ impl Engine {
         let measure = |property: &Property| match property.of {
             Of::EveryTable(cname) => TABLES.iter().map(|name| table(name, cname)).sum(),
             Of::Records(cname) => table(RECORDS, cname),
+            Of::Errors => earlier_errors + self.background_errors(),
         };
         PROPERTIES.iter().map(|property| (property.name, measure(property))).collect()
     }
@@ -479,6 +518,9 @@ fn settings(options: &StoreOptions) -> Options {
     settings.set_max_total_wal_size(options.wal_bytes_max);
     settings.set_max_background_jobs(options.background_threads);
     settings.set_max_open_files(options.open_files_max);
+    if options.reserve_bytes_max.is_some() {
+        settings.set_manifest_preallocation_size(MANIFEST_BYTES.min(options.memtable_bytes / 8));
+    }
     settings.set_bytes_per_sync(1 << 20);
     settings.set_log_level(LogLevel::Warn);
     settings.set_max_log_file_size(INFO_LOG_BYTES);
@@ -510,6 +552,11 @@ fn table_settings(cache: &Cache, options: &StoreOptions) -> Options {
     table.set_memtable_whole_key_filtering(true);
     table.set_level_compaction_dynamic_level_bytes(true);
     table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_WINDOW / 2, DELETED_SHARE);
+    if let Some(reserve) = options.reserve_bytes_max {
+        table.set_target_file_size_base(TABLE_BYTES.min(reserve / FILES_MIN));
+        table.set_max_bytes_for_level_base(LEVEL_BYTES.min(reserve / 8));
+        table.set_max_compaction_bytes(COMPACTION_BYTES.min(reserve / 6));
+    }
     table.set_disable_auto_compactions(true);
     table
 }

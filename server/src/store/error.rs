@@ -25,6 +25,9 @@ pub enum StoreError {
     /// The database is opened anew, which takes a moment. Nothing was changed.
     #[error("the database is being opened anew")]
     Reopening,
+    /// Not all table files could be checked. The log says why.
+    #[error("the table files could not be checked")]
+    Unchecked,
     /// The store is being closed. Nothing was changed.
     #[error("the store is closed")]
     Closed,
@@ -67,7 +70,7 @@ impl StoreError {
             Self::Overloaded { .. } | Self::Reopening => Refusal::Overloaded,
             Self::DiskFull => Refusal::DiskFull,
             Self::DamagedRecord { .. } | Self::DamagedTable { .. } | Self::LostTable { .. } => Refusal::Damaged,
-            Self::Closed | Self::Engine { .. } => Refusal::StoreFailed,
+            Self::Closed | Self::Unchecked | Self::Engine { .. } => Refusal::StoreFailed,
         }
     }
 }

@@ -23,11 +23,12 @@ use quorate_protocol::BucketId;
 use quorate_ring::{NodeId, Partitions, Slot, slot_of};
 
 use super::database::{self, Database, NotOpened};
-use super::engine::{self, Engine, file_name, is_of_hints};
+use super::engine::{Engine, file_name, is_of_hints};
 use super::error::StoreError;
 use super::manifest;
 use super::options::StoreOptions;
 use super::queue::{Change, Commit, Durability, Queue};
+use super::tables;
 
 const ENTRY_KEY_BYTES: usize = 16;
 
@@ -129,16 +130,16 @@ impl Hints {
         index.targets.retain(|_, held| !held.hints.is_empty());
     }
 
-    /// Counts a hint no more.
-    pub(super) fn forget(&self, target: NodeId, seq: u64) {
+    /// Counts a hint no more. Returns its bytes.
+    pub(super) fn forget(&self, target: NodeId, seq: u64) -> u64 {
         let mut index = self.0.lock();
-        let Some(held) = index.targets.get_mut(&target) else { return };
-        if let Some((length, _)) = held.hints.remove(&seq) {
-            held.bytes -= u64::from(length);
-        }
+        let Some(held) = index.targets.get_mut(&target) else { return 0 };
+        let bytes = held.hints.remove(&seq).map_or(0, |(length, _)| u64::from(length));
+        held.bytes -= bytes;
         if held.hints.is_empty() {
             index.targets.remove(&target);
         }
+        bytes
     }
 
     pub(super) fn stats(&self, target: NodeId) -> HintLoad {
@@ -190,7 +191,7 @@ pub(super) fn load_readable(
             Ok(hints) => return Ok((engine, hints)),
             Err(error) => error,
         };
-        let name = engine::damaged_table(&error);
+        let name = path.and_then(|path| tables::blamed(path, &error, options));
         let files = || engine.files().unwrap_or_default().into_iter();
         let found = files().find(|file| is_of_hints(file) && Some(file_name(file)) == name.as_deref());
         let (Some(path), Some(file)) = (path, found) else { return Err(error.into()) };

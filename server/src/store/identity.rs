@@ -5,8 +5,9 @@
 //!
 //! The *nonce* is drawn once per directory from the system's randomness. It ties the database to the file beside it.
 //!
-//! The *place* says which directory the database is in, by a file there that nobody changes: its inode, its birth and
-//! its last change. A database that was copied or restored has another, and the node can tell.
+//! The *place* says which directory the database is in, by a file there that nobody changes: its inode and its birth.
+//! A copy has others. Whether a backup was written over the files is for [`super::witness`] to say. Where that cannot,
+//! any change of the file counts as a restore, even one of its owner.
 
 use std::fmt;
 use std::fs::{self, File, Metadata};
@@ -18,6 +19,8 @@ use std::time::UNIX_EPOCH;
 use quorate_protocol::ProtocolVersion;
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
+
+use super::witness::Verdict;
 
 /// The newest format.
 pub const FORMAT: u32 = 13;
@@ -162,15 +165,30 @@ impl Identity {
         replace_file(&directory.join(FILE), self.text().as_bytes())
     }
 
-    /// Whether the database is in another place than when this was written.
-    pub(super) fn is_moved(&self, database: &Path) -> io::Result<bool> {
-        let here = match fs::metadata(database.join(PLACE)) {
-            Ok(file) => Some(FileId::of(&file)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(error),
-        };
+    /// Whether the database was copied or restored since its place was written. If so, every later start finds the
+    /// same, until [`Identity::write_here`].
+    pub(super) fn check_place(&mut self, directory: &Path, database: &Path, witness: Verdict) -> io::Result<bool> {
         // A place that was never written down cannot have changed.
-        Ok(self.place.is_some() && self.place != here)
+        let Some(place) = self.place else { return Ok(false) };
+        let here = match fs::metadata(database.join(PLACE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
+            file => FileId::of(&file?),
+        };
+        let is_moved = match witness {
+            Verdict::Same => (place.inode, place.born) != (here.inode, here.born),
+            Verdict::Copied => true,
+            Verdict::Unknown => place != here,
+        };
+        if is_moved {
+            // The next witness will know nothing of it.
+            fs::remove_file(database.join(PLACE))?;
+            sync_directory(database)?;
+        } else if place != here {
+            // For a start without a witness, such as that of an earlier release.
+            self.place = Some(here);
+            self.write(directory)?;
+        }
+        Ok(is_moved)
     }
 
     fn parse(text: &[u8]) -> Result<Self, IdentityError> {
@@ -276,17 +294,22 @@ mod tests {
         let (data, database, backup) = (data.path(), data.path().join("db"), other.path());
         fs::create_dir(&database).expect("a new directory");
         let mut identity = sample();
+        let is_moved =
+            |identity: &mut Identity, database: &Path| identity.check_place(data, database, Verdict::Unknown);
         identity.write_here(data, &database).expect("written");
-        assert!(!identity.is_moved(&database).expect("it is there"));
+        assert!(!is_moved(&mut identity, &database).expect("it is there"));
         fs::copy(database.join(PLACE), backup.join(PLACE)).expect("copied");
-        assert!(identity.is_moved(backup).expect("it is there"), "a copy");
-        fs::copy(backup.join(PLACE), database.join(PLACE)).expect("copied back over the file");
-        assert!(identity.is_moved(&database).expect("it is there"), "restored");
+        assert!(is_moved(&mut identity, backup).expect("it is there"), "a copy");
+        fs::write(database.join(PLACE), []).expect("copied back over the file");
+        assert!(is_moved(&mut identity, &database).expect("it is there"), "restored");
         identity.write(data).expect("written");
-        assert!(identity.is_moved(&database).expect("it is there"), "it was written again and says so still");
+        assert!(is_moved(&mut identity, &database).expect("it is there"), "it was written again and says so still");
         identity.write_here(data, &database).expect("written");
-        assert!(!identity.is_moved(&database).expect("it is there"));
+        assert!(!is_moved(&mut identity, &database).expect("it is there"));
         fs::remove_file(database.join(PLACE)).expect("removed");
-        assert!(identity.is_moved(&database).expect("no file is no error"), "a database of before it had a place");
+        assert!(
+            is_moved(&mut identity, &database).expect("no file is no error"),
+            "a database of before it had a place"
+        );
     }
 }

@@ -52,6 +52,28 @@ pub(super) fn remove(database: &Path, files: &[LiveFile]) -> io::Result<()> {
     append(&mut manifest, length, &change)
 }
 
+/// Copies the manifest into another directory. If the database is open, the copy may end within a change.
+pub(super) fn copy(database: &Path, to: &Path) -> io::Result<()> {
+    let name = fs::read_to_string(database.join("CURRENT"))?;
+    fs::copy(database.join(name.trim_end()), to.join(name.trim_end()))?;
+    fs::write(to.join("CURRENT"), name)
+}
+
+/// Takes table files out of such a copy while `look` runs. Nothing is synced.
+pub(super) fn while_without<T>(copy: &Path, files: &[&[LiveFile]], look: impl FnOnce() -> T) -> io::Result<T> {
+    let (mut manifest, length) = manifest(copy)?;
+    let mut end = usize::try_from(length).expect("a file that is read into memory");
+    let tables = files.iter().flat_map(|files| files.chunk_by(|a, b| a.column_family_name == b.column_family_name));
+    for change in tables.filter_map(change) {
+        let bytes = wal::batch(end, &change);
+        manifest.write_all(&bytes)?;
+        end += bytes.len();
+    }
+    let seen = look();
+    manifest.set_len(length)?;
+    Ok(seen)
+}
+
 /// The manifest, and its length.
 fn manifest(database: &Path) -> io::Result<(File, u64)> {
     let name = fs::read_to_string(database.join("CURRENT"))?;

@@ -23,7 +23,7 @@
 //! - *Upon an update that changes nothing*: it is durable when the key's last write is; an acknowledgement never speaks
 //!   of a state that could still be lost.
 //! - *Upon an update beyond a limit, on a full disk or after closing*: refused, without effect. A disk that has room
-//!   again is used again.
+//!   again is used again. On one that is nearly full, only new values are refused; see `reserve`.
 //! - *Upon a damaged table file*: what lies elsewhere is read and written; see `database`. The parts that it concerns
 //!   can begin anew, and the file go; see `damage`.
 //! - *Upon closing*: what only memory holds is queued, everything queued is synced, then the clean-stop mark. Dropping
@@ -58,17 +58,21 @@ mod purged;
 mod queue;
 mod range;
 mod record;
+mod reserve;
 mod rewrite;
 mod runs;
 mod scan;
 mod stall;
 mod storage;
 mod stripes;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod trees;
+mod upkeep;
 mod wal;
 mod watch;
+mod witness;
 mod written;
 
 use std::collections::BTreeMap;
@@ -142,6 +146,7 @@ pub struct Opened {
 /// the scans are short enough for threads that run async tasks.
 pub struct Store {
     committer: Mutex<Option<Committer>>,
+    upkeep: Mutex<upkeep::Upkeep>,
     /// Callers commit.
     commits_in_place: bool,
     shared: Arc<Shared>,
@@ -173,6 +178,9 @@ impl Committer {
 pub struct Shared {
     database: database::Database,
     queue: queue::Queue,
+    reserve: reserve::Reserve,
+    /// A disk in memory has none.
+    witness: Mutex<Option<witness::Witness>>,
     stripes: stripes::Stripes,
     node: node_record::NodeLedger,
     peers: peers::Peers,
@@ -200,6 +208,10 @@ impl Host for &Shared {
 
     fn admit(&self) -> Result<(), StoreError> {
         self.queue.admit()
+    }
+
+    fn admit_change(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), StoreError> {
+        self.reserve.admit(key, before, after)
     }
 
     fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), StoreError> {
@@ -355,7 +367,12 @@ impl Store {
             last: last.own.clone(),
         };
         let position = AtomicU64::new(engine.position().0);
+        let witness = path.as_deref().map(|path| witness::Witness::begin(path, record.boot, engine.position()));
+        let witness =
+            witness.transpose().map_err(|error| directory::failed(directory, "write in", directory, error))?;
         let shared = Arc::new(Shared {
+            reserve: reserve::Reserve::new(path.clone(), options),
+            witness: Mutex::new(witness),
             database: database::Database::new(engine, path, options)
                 .map_err(|error| directory::not_opened(directory, error))?,
             queue: queue::Queue::new(options),
@@ -377,6 +394,7 @@ impl Store {
         let committer = Mutex::default();
         let store = Self {
             committer,
+            upkeep: Mutex::default(),
             commits_in_place: false,
             shared,
             directory: directory.to_owned(),
@@ -389,10 +407,10 @@ impl Store {
     /// Number of stripes that keys are spread over.
     pub const STRIPES: usize = stripes::Stripes::COUNT;
 
-    /// Starts the committing thread.
+    /// Starts the committing thread, and the upkeep.
     fn begin(&self) -> io::Result<()> {
         *self.committer.lock() = Some(Committer::Thread(commit::start(Arc::clone(&self.shared))?));
-        Ok(())
+        self.upkeep.lock().start(&self.shared)
     }
 
     /// Has what was queued committed: here, if no thread does it. The caller holds none of the store's locks.
@@ -657,7 +675,7 @@ impl Store {
         scan::page(&self.shared.database, walk, pick)
     }
 
-    /// Whether writes are taken: false while the disk is full, and once the store is closed.
+    /// Whether any writes are taken: false while the disk is full, and once the store is closed.
     #[must_use]
     pub fn is_writable(&self) -> bool {
         self.shared.queue.admit().is_ok()
@@ -685,7 +703,7 @@ impl Store {
     /// RocksDB's measures by name, in the order of [`PROPERTIES`]; none while the database is opened anew.
     #[must_use]
     pub fn properties(&self) -> Vec<(&'static str, u64)> {
-        self.shared.database.open().map_or_else(|_| Vec::new(), |database| database.properties())
+        self.shared.database.properties()
     }
 
     /// Bytes of all files of the database, logs included.
@@ -734,6 +752,7 @@ impl Store {
         }
         let database = self.shared.database.open()?;
         mark.store(&database)?;
+        self.shared.witness.lock().iter_mut().for_each(|witness| witness.advance(database.position()));
         database.flush()?;
         drop(database);
         self.shared.database.keep_own()
@@ -749,6 +768,7 @@ impl Drop for Store {
         if let Ok(database) = self.shared.database.open() {
             database.quiesce();
         }
+        self.upkeep.get_mut().stop();
     }
 }
 

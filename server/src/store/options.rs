@@ -28,6 +28,8 @@ pub struct StoreOptions {
     pub batch_writes_max: usize,
     /// Bytes after which a batch is closed. The write that reaches it still belongs to it.
     pub batch_bytes_max: usize,
+    /// Most bytes of the disk that are kept free for deletes and compactions, if any. Table files are sized to fit.
+    pub reserve_bytes_max: Option<u64>,
     /// Rules that it was told to break.
     pub rules: quorate_protocol::Options,
     /// The layout with which a new data directory is made. It gives the format, and the node's generation.
@@ -46,6 +48,7 @@ impl Default for StoreOptions {
             pending_bytes_max: 64 << 20,
             batch_writes_max: 4_096,
             batch_bytes_max: 4 << 20,
+            reserve_bytes_max: None,
             rules: quorate_protocol::Options::default(),
             first_layout: None,
         }

@@ -146,6 +146,8 @@ pub(super) enum Change {
     /// Damaged table files are taken out of the database. If they are of hints, some up to `last_hint` may go with
     /// them.
     FilesGone { files: Vec<String>, last_hint: Option<u64> },
+    /// The database is opened anew after this batch, and compacts unless a file is damaged.
+    Reopen,
 }
 
 impl Change {
@@ -168,6 +170,7 @@ impl Change {
             | Self::HintGone { .. }
             | Self::Anew { .. }
             | Self::Rewrite(_)
+            | Self::Reopen
             | Self::FilesGone { .. } => None,
         }
     }
@@ -181,7 +184,7 @@ impl Change {
             | Self::Layout { value }
             | Self::Purged { value, .. } => value.len(),
             Self::Anew { parts, .. } => size_of_val(parts.as_slice()),
-            Self::HintGone { .. } | Self::Rewrite(_) | Self::FilesGone { .. } => 0,
+            Self::HintGone { .. } | Self::Rewrite(_) | Self::Reopen | Self::FilesGone { .. } => 0,
         };
         payload + OVERHEAD_BYTES
     }

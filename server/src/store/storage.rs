@@ -71,6 +71,7 @@ impl Storage for Store {
     }
 
     fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<WriteSeq, Refusal> {
+        self.shared.reserve.admit_hint(&hint.delta)?;
         Ok(self.keep_hint(target, encode(hint))?)
     }
 

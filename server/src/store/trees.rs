@@ -70,7 +70,8 @@ impl Store {
         Ok(())
     }
 
-    /// Has whatever is counted or read from now on come from the disk, not from memory.
+    /// Has whatever is counted or read from now on come from the disk, not from memory. Not for threads that run
+    /// async tasks.
     pub fn forget_blocks(&self) {
         self.shared.database.forget_blocks();
     }

@@ -1,6 +1,8 @@
 //! A disk without space: the node refuses to write, says so, keeps what it acknowledged, and comes back when there is
 //! space.
 
+use std::fs::File;
+use std::io;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -119,7 +121,17 @@ async fn a_node_that_started_while_its_peer_was_full_serves_when_there_is_space(
     let mut cluster = TestCluster::start(spec).await;
     let ballast = disk.path().join("n1/ballast");
     std::fs::write(&ballast, vec![0; 12 << 20]).expect("there is space");
-    fill(&cluster.direct(N1).await).await;
+    // Until not even the reserve is left.
+    let (n1, mut rest) = (cluster.direct(N1).await, File::options().append(true).open(&ballast).expect("it is there"));
+    n1.write("k", value(0), Some(Level::All), WriteContext::Blind).await.expect("there is space");
+    eventually("n1 writes nothing", async || {
+        let is_full = cluster.log(N1).contains("takes no writes until there is room");
+        let _full = io::copy(&mut io::repeat(0), &mut rest);
+        let written = n1.write("k", value(0), Some(Level::One), WriteContext::Blind).await;
+        seen(is_full, written.is_ok())
+    })
+    .await;
+    drop(rest);
     [N2, N3].into_iter().for_each(|node| _ = cluster.kill(node).expect("it runs"));
     cluster.start_again(N2).unwrap_or_else(|error| panic!("{error}"));
     eventually("n2 listens", async || cluster.status(N2).await.map_err(|error| error.to_string())).await;

@@ -8,7 +8,7 @@ securityContext:
   runAsUser: 7400
   runAsGroup: 7400
   fsGroup: 7400
-  # Otherwise the kubelet changes the owner of every file at every start, and a node takes its directory for a copy.
+  # Otherwise the kubelet changes the owner of every file at every start. On NFS, that looks like a restore.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" }}

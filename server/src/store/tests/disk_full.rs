@@ -191,6 +191,7 @@ fn a_disk_with_too_little_room_for_the_store_is_not_used_by_its_engine_either() 
     fill_up(&last);
     let file = fs::File::options().write(true).open(largest).expect("writable");
     file.set_len(bytes(largest) - logged - (1 << 19)).expect("it gets shorter");
+    drop(file);
     // waits for: the engine, which would look every five seconds whether there is room
     thread::sleep(Duration::from_secs(6));
     assert!(!store.is_writable(), "the store needs as much as its log takes");

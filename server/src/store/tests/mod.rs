@@ -1,5 +1,6 @@
 //! Tests of the store as a whole: what callers and crashes can see of it.
 
+mod copies;
 mod crash;
 mod damage;
 mod directory;
@@ -12,6 +13,7 @@ mod node_record;
 mod purged;
 mod scan;
 mod space;
+mod tables;
 mod twin;
 
 use std::collections::BTreeMap;
