@@ -8,6 +8,7 @@
 //!   token of the read. If none has changed anything, the read alone answers them.
 //! - *Upon a conflict*: nothing was applied. What a node can do by itself is left to it: on a key that others change
 //!   all the time, no compare-and-set succeeds. For the rest wait a moment and begin again, for [`PATIENCE`] at most.
+//! - *Upon a read that full disks refuse*: the same, if a node can do something. A read may have to copy the value.
 //! - *Upon any other failure*: all updates of the turn fail. None is tried again, because the outcome may be unknown.
 
 use std::collections::HashMap;
@@ -20,6 +21,8 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::{Bucket, ClientId, Error, Level, Token, TransactionError};
 use quorate_protocol::limits::COMMANDS_MAX;
+use quorate_protocol::outcome::ReplicaStatus;
+use quorate_protocol::replica::Refusal::DiskFull;
 use quorate_server::Room;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -118,7 +121,11 @@ fn refill(all: &Updates, name: &Name, updates: &mut Vec<Update>) -> bool {
 
 /// The answers of the first updates, at least one; nothing upon a conflict.
 async fn turn(door: &Door, bucket: &Bucket, key: &Bytes, updates: &[Update]) -> Result<Option<Vec<Answer>>, Refusal> {
-    let read = bucket.get(key).await?;
+    let is_full = |error: &Error| error.replicas().iter().any(|it| it.status == ReplicaStatus::Refused(DiskFull));
+    let read = match bucket.get(key).await {
+        Err(error) if is_full(&error) && updates.iter().any(|update| update.by_node.is_some()) => return Ok(None),
+        read => read?,
+    };
     let token = read.token().expect("a linearizable read has a token");
     let (mut cell, mut answers, mut bytes) = (door.cell(bucket.name(), read.siblings())?, Vec::new(), 0);
     drop(read);
