@@ -13,6 +13,7 @@
 //! - [`records`]: a replica's records, on their way to the disk or in memory;
 //! - [`replica`]: how a replica answers, and which answer waits for which write;
 //! - [`queue`]: writes on their way to the disk, and what a full one means to them;
+//! - [`reserve`]: what is refused on a disk that is nearly full;
 //! - [`ledger`]: what a node durably knows about itself, and the numbers that it gives out once;
 //! - [`clock`]: what time of day it is;
 //! - [`bootstrap`]: whether a node with an empty data directory founds, joins or is rebuilt;
@@ -55,6 +56,7 @@ pub mod records;
 pub mod register;
 pub mod replica;
 pub mod request;
+pub mod reserve;
 pub mod runtime;
 pub mod service;
 mod spread;

@@ -121,6 +121,8 @@ pub(crate) struct Disk<W> {
     next_hint: u64,
     /// There is no room.
     pub(crate) is_full: bool,
+    /// There is no room but the reserve.
+    pub(crate) is_at_reserve: bool,
     /// The last change whose sync found no room.
     failed: Option<WriteSeq>,
 }
@@ -138,6 +140,7 @@ impl<W> Disk<W> {
             is_syncing: false,
             next_hint: 0,
             is_full: false,
+            is_at_reserve: false,
             failed: None,
         }
     }
@@ -183,6 +186,10 @@ impl<W> Disk<W> {
     /// Whether changes are taken.
     pub(crate) fn takes_writes(&self) -> bool {
         self.queue.takes(Subject::Own)
+    }
+
+    pub(crate) fn takes_hint(&self, hint: &Hint) -> bool {
+        self.takes_writes() && !(self.is_at_reserve && quorate_node::reserve::refuses_hint(&hint.delta))
     }
 
     /// The number of the next hint: none is used twice.

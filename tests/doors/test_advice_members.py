@@ -1,6 +1,5 @@
 """The advice about members, buckets and backups works, and loses no key."""
 
-import json
 
 from advice import KEYS, RECOVER, Shop, says
 from conftest import eventually
@@ -156,8 +155,7 @@ def test_keys_are_copied_to_a_bucket_with_the_other_write_mode(tmp_path):
         shop.refuses("bucket set default --write-mode lin_only", "write_mode of bucket .. is fixed")
         shop.do("bucket create strict --write-mode lin_only")
         shop.run("put", "key:1", KEYS["key:1"], "--context", shop.json("get", "key:1")["context"])
-        records = map(json.loads, shop.do("dump --bucket default --format jsonl").splitlines())
-        shop.do("load -", stdin="".join(json.dumps({**it, "bucket": "strict"}) + "\n" for it in records))
+        shop.do("load - --bucket strict", stdin=shop.do("dump --bucket default --format jsonl"))
         shop.buckets.append("strict")
         assert "expires" in shop.do("ttl session --bucket strict")
         assert "member" in shop.do("call --bucket strict SMEMBERS set")

@@ -207,7 +207,7 @@ impl Lines {
             }
             // Backslashes alone stay: programs parse JSON values from these lines.
             let is_raw = place > 0 && self.output == Output::Raw;
-            let breaks_line = memchr::memchr3(b'\t', b'\n', b'\r', field).is_some();
+            let breaks_line = field.iter().any(|byte| b"\t\n\r".contains(byte));
             let field: &[u8] = if breaks_line && !is_raw { &tsv::escaped(field) } else { field };
             if self.to_terminal { write!(self.out, "{}", Shown(field))? } else { self.out.write_all(field)? }
         }

@@ -4,7 +4,7 @@
 //!
 //! **Rules.**
 //! - *Upon no room beside the reserve*: a change that adds to a key's values is refused, without effect, and so is a
-//!   hint with a value. All else is written, layouts too: a full cluster must be able to grow.
+//!   hint with a value. All else is written. [`quorate_node::reserve`] decides.
 //! - *Upon room*, a little more than none so that the state does not flap: all is written again.
 //! - *Upon a disk that may soon be full*: a third of the reserve is held in a *ballast* file, where no other program
 //!   can take it. It is released when the store needs the space, also to start.
@@ -25,8 +25,8 @@ use std::time::Duration;
 use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
-use quorate_node::{StorageKey, register};
-use quorate_protocol::chain::votes::Stage;
+use quorate_node::StorageKey;
+use quorate_node::reserve::{refuses_change, refuses_hint};
 use quorate_protocol::{KeyRecord, Siblings};
 
 use super::database::Database;
@@ -100,7 +100,7 @@ impl Reserve {
     /// Whether a key's record may change so. Notes what that frees.
     pub(super) fn admit(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), StoreError> {
         let is_reached = self.is_reached();
-        if is_reached && key.bucket() != register::BUCKET && adds_values(before, after) {
+        if is_reached && refuses_change(key, before, after) {
             return Err(StoreError::DiskFull);
         }
         let freed = before.eventual.bytes().saturating_sub(after.eventual.bytes());
@@ -112,7 +112,7 @@ impl Reserve {
 
     /// Whether a hint with this write may be kept.
     pub(super) fn admit_hint(&self, delta: &Siblings) -> Result<(), StoreError> {
-        if self.is_reached() && delta.has_value() { Err(StoreError::DiskFull) } else { Ok(()) }
+        if self.is_reached() && refuses_hint(delta) { Err(StoreError::DiskFull) } else { Ok(()) }
     }
 
     pub(super) fn note_garbage(&self, bytes: u64) {
@@ -217,33 +217,6 @@ fn release(database: &Path, needed_bytes: u64) {
     if disk(database).is_ok_and(|(_, free)| free < needed_bytes) && fs::remove_file(ballast_path(database)).is_ok() {
         tracing::warn!(file = BALLAST, "the disk is full: the store uses the space that it has held for this");
     }
-}
-
-/// Whether a record holds more values than before, or than it was bound to by what it had accepted.
-fn adds_values(before: &KeyRecord, after: &KeyRecord) -> bool {
-    let accepted = before.chain.accepted.as_ref().map(|accepted| &accepted.state);
-    // A transaction that holds the key must be able to end.
-    if accepted.is_some_and(|state| state.votes.has_writer()) {
-        return false;
-    }
-    let learnt = accepted.map_or(0, |state| value_bytes(&before.eventual.clone().merged(&state.siblings)));
-    record_bytes(after) > record_bytes(before).max(learnt)
-}
-
-fn record_bytes(record: &KeyRecord) -> usize {
-    let accepted = record.chain.accepted.as_ref().map_or(0, |accepted| {
-        let voted = accepted.state.votes.iter().map(|vote| match &vote.stage {
-            Stage::Writes(update) => update.values().map(|value| value.len() + 1).sum(),
-            Stage::Reads | Stage::Committed => 0,
-        });
-        value_bytes(&accepted.state.siblings) + voted.sum::<usize>()
-    });
-    value_bytes(&record.eventual).max(accepted)
-}
-
-/// What a reader gets, so that the notes which a removal leaves do not count. An empty value does.
-fn value_bytes(siblings: &Siblings) -> usize {
-    siblings.visible().iter().filter_map(|(_, version)| version.value()).map(|value| value.len() + 1).sum()
 }
 
 /// The size of a file system, and what is free.

@@ -253,7 +253,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
 
     fn write_hint(&mut self, target: NodeId, hint: Hint) -> Option<WriteSeq> {
         let Self { node, env } = self;
-        let change = node.disk.takes_writes().then(|| Change::Hint(target, node.disk.number_hint(), hint))?;
+        let change = node.disk.takes_hint(&hint).then(|| Change::Hint(target, node.disk.number_hint(), hint))?;
         node.write(env, change);
         Some(node.disk.queue().last())
     }

@@ -3,6 +3,7 @@
 use std::ops::Deref;
 
 use quorate_anti_entropy::{Difference, Trees};
+use quorate_node::reserve::refuses_change;
 use quorate_node::{Host, Ledger, Purged, Records, StorageKey, WriteSeq};
 use quorate_protocol::chain::Ballot;
 use quorate_protocol::replica::Refusal;
@@ -35,6 +36,10 @@ impl Host for DiskHost<'_> {
 
     fn admit(&self) -> Result<(), Refusal> {
         if self.disk.takes_writes() { Ok(()) } else { Err(Refusal::DiskFull) }
+    }
+
+    fn admit_change(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), Refusal> {
+        if self.disk.is_at_reserve && refuses_change(key, before, after) { Err(Refusal::DiskFull) } else { Ok(()) }
     }
 
     fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), Refusal> {

@@ -346,6 +346,7 @@ impl Storage for Handle {
     }
 
     fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<WriteSeq, Refusal> {
+        self.with(|node, _| node.disk.takes_hint(hint)).then_some(()).ok_or(Refusal::DiskFull)?;
         self.write(|node| Change::Hint(target, node.disk.number_hint(), hint.clone()))?;
         Ok(self.last_write())
     }

@@ -145,6 +145,7 @@ impl World {
         self.trace.say(self.now, format_args!("{node} starts on the disk that it had lost"));
         *self.node(node) = *before;
         self.node(node).disk.is_full = false;
+        self.node(node).disk.is_at_reserve = false;
         self.node(node).installed = ProtocolVersion::NEWEST;
         self.with_node(node, Node::start);
         let stays = self.chance(node).below(5 * ASK_WITHIN);

@@ -95,7 +95,7 @@ impl World {
                 }
                 self.clients.get_mut(client).expect("clients stay").skew_ms += ms;
             }
-            Fault::DiskFull(node, is_full) => self.node(*node).disk.is_full = *is_full,
+            Fault::DiskFull(node, is_full) => self.fill_disk(episode, *node, *is_full),
             Fault::EpochLag(node, lags) => self.node(*node).lags = *lags,
             Fault::Overload(node, is_overloaded) => self.node(*node).is_overloaded = *is_overloaded,
             Fault::Crash(node) => return self.crash(*node),
@@ -233,6 +233,13 @@ impl World {
             self.schedule(self.now.after(wait), event);
         }
         true
+    }
+
+    /// In every third episode the reserve is left. In the others, another program has taken that too.
+    fn fill_disk(&mut self, episode: Episode, node: NodeId, is_full: bool) {
+        let has_reserve = !self.options.is_scripted && episode.0.is_multiple_of(3);
+        let disk = &mut self.node(node).disk;
+        (disk.is_full, disk.is_at_reserve) = (is_full && !has_reserve, is_full && has_reserve);
     }
 
     fn flip_bits(&mut self, node: NodeId) -> bool {
