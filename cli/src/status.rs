@@ -393,7 +393,7 @@ impl NodeFields {
     fn state(&self) -> &'static str {
         match (&self.refusal, self.writable) {
             (Some(_), _) => "serves nothing",
-            (None, false) => "read-only, disk full",
+            (None, false) => "no new values, disk full",
             (None, true) if !self.damaged_files.is_empty() => "up, disk damaged",
             (None, true) => "up",
         }
@@ -482,7 +482,7 @@ mod tests {
         assert_eq!(NodeFields { refusal, ..fields() }.state(), "serves nothing");
         assert_eq!(
             (fields().state(), NodeFields { writable: false, ..fields() }.state()),
-            ("up", "read-only, disk full")
+            ("up", "no new values, disk full")
         );
         assert_eq!(NodeFields { damaged_files: vec!["000012.sst".to_owned()], ..fields() }.state(), "up, disk damaged");
     }
