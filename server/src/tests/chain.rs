@@ -99,8 +99,9 @@ async fn what_one_node_writes_every_node_reads_and_compares_with() {
     assert_eq!(reply.changed, Changed::Applied { result: None });
     assert!(reply.token > token, "tokens grow");
     let beaten = service::change(&*n1.node, ChangeRequest { op: op(3), ..request }).await.expect("a majority is there");
-    let found = Changed::Conflict { current: Some(vec![bytes("b")]), recorded: false };
-    assert_eq!((beaten.changed, beaten.token), (found, reply.token));
+    // The conflict is recorded if n1 has not heard yet that the state was chosen.
+    let found = [false, true].map(|recorded| Changed::Conflict { current: Some(vec![bytes("b")]), recorded });
+    assert!(found.contains(&beaten.changed) && beaten.token == reply.token, "{beaten:?}");
     for (node, sum) in [(&n1, "5"), (&n2, "10"), (&n3, "15")] {
         let op = OpId { client: ClientId(8), ..op(sum.parse().expect("a number")) };
         let reply = service::change(&*node.node, change("n", Change::Modify(Function::Increment(5)), op, 0))
