@@ -19,6 +19,7 @@ DANGEROUS = re.compile(
 )
 # Rows that another test provokes and cures.
 ELSEWHERE = {
+    "has no disk space left": "tests/doors/test_disk.py::test_every_kind_of_delete_works_and_half_of_them_make_room",
     "has no room for a converted copy": (
         "server/src/store/format1/tests.rs::a_full_disk_leaves_format_1_and_gives_the_room_back"
     ),

@@ -1,7 +1,7 @@
 //! Why a retried eventual write can bring a deleted value back, under any rule of merging that keeps records bounded.
 //!
 //! Each of [`WRITES`] writes is first sent to n1. One of them, the *stranded* one, is stored there before n1 is cut off
-//! from n3. Any subset of the writes is retried at n3, because its clients got no answer, and each retried value is read
+//! from n3. Any subset of them is retried at n3, because its clients got no answer, and each retried value is read
 //! and deleted. When n1 returns, the stranded value must be gone if it was retried. Otherwise it was acknowledged, no
 //! delete has seen it, and it must stay. That holds at `one`, and at `quorum` once n2 has lost its disk.
 //!
