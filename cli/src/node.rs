@@ -192,6 +192,8 @@ enum NotMade {
     NotConfirmed,
     #[error("nothing was changed: this cluster is called {cluster:?}")]
     OtherName { cluster: String },
+    #[error("{node} keeps its keys: somebody has undone this change. Do not stop it; see `quorate node list`")]
+    Undone { node: NodeId },
 }
 
 /// Runs the command.
@@ -257,6 +259,11 @@ async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Glob
     if !how.no_wait {
         let begun = Instant::now();
         until_moved(client).await?;
+        if let LayoutChange::Member(MemberChange::Leave { node } | MemberChange::Drain { node }) = wanted
+            && newest(client).await?.1.members().get(&node).is_some_and(|site| site.membership == Membership::Stays)
+        {
+            return Err(CliError::new(Exit::Failure, NotMade::Undone { node }));
+        }
         output::note(format_args!("all keys have moved after {:.1} s", begun.elapsed().as_secs_f64()));
     }
     if globals.output == Output::Json {

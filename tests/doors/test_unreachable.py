@@ -1,6 +1,7 @@
-"""A node joins a cluster of one, and does not listen at the address that it names. Each way out keeps all keys."""
+"""Changes of members that go wrong, as when a new node does not listen at its address. Each way out keeps all keys."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -69,3 +70,15 @@ def test_a_new_bucket_begins_on_the_nodes_that_are_reached(tmp_path):
         eventually(lambda: "n4" in partitions(nodes))
         nodes.run("bucket", "create", "single", "--replicas", "1")
         assert partitions(nodes)["n4"] == 0
+
+
+def test_a_removal_that_is_undone_does_not_report_success(tmp_path):
+    with Nodes(tmp_path, tls=False, started=False) as nodes, ThreadPoolExecutor() as pool:
+        for node in 1, 2, 3:
+            # So many partitions keep moving until the abort comes.
+            nodes.start(node, "--init", "--set", "cluster.replicas=2", "--set", "cluster.partitions=2048")
+        nodes.until_ready()
+        removal = pool.submit(nodes.run, "node", "remove", "n3", "--yes", code=1)
+        eventually(lambda: "leaves" in nodes.run("node", "list"))
+        nodes.run("node", "abort", "--yes")
+        assert "n3 keeps its keys" in removal.result()
