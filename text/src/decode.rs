@@ -134,7 +134,9 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     let fits = |low: usize| {
         let is_ascii = |unit: &[u8; 2]| unit[1 - low] == 0 && matches!(unit[low], b'\t' | b'\n' | b'\r' | b' '..=b'~');
         let is_wide = |byte: &u8| units.iter().find(|unit| unit.contains(byte)).is_none_or(is_ascii);
-        units.get(..2).is_some_and(|first| first.iter().all(is_ascii)) && b"\t\n".iter().all(is_wide)
+        // Nor does it begin with a tab, as a dump seems to whose first key is a zero byte.
+        units.get(..2).is_some_and(|first| first.iter().all(is_ascii) && first[0] != [0, b'\t'])
+            && b"\t\n".iter().all(is_wide)
     };
     fits(0).then_some(UTF_16LE).or_else(|| fits(1).then_some(UTF_16BE))
 }

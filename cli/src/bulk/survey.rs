@@ -37,6 +37,8 @@ enum Doubt {
     CarriageReturn,
     #[error("the quotes around a field are stored too; --dialect spreadsheet drops them")]
     Quotes,
+    #[error("a backslash was read as an escape; --dialect spreadsheet keeps it, as a path of Windows needs")]
+    Escape,
     #[error("this looks like a header or a title, and is stored as a record; see --key-column and --skip-lines")]
     Header,
     #[error("the header above this row has a number as a name; if it is a record, add a header")]
@@ -67,7 +69,7 @@ impl Survey {
                 Shape::Table(_, columns) => Doubt::of_row(&record, columns, &mut keys),
                 Shape::Pairs(_) if options.dialect.is_some() => None,
                 Shape::Pairs(_) if records.kept_carriage_return => Some(Doubt::CarriageReturn),
-                Shape::Pairs(_) => Doubt::of_pair(&record, end.lines == 1),
+                Shape::Pairs(dialect) => Doubt::of_pair(&record, *dialect, end.lines == 1),
             };
             if doubt == Some(Doubt::Quotes) && source.shape == Shape::Pairs(Dialect::Editor) {
                 return Err(source.wrong(records.cursor.begun, TsvError::Quotes.into()));
@@ -119,10 +121,13 @@ impl Survey {
 }
 
 impl Doubt {
-    fn of_pair(record: &Record, is_first: bool) -> Option<Self> {
+    fn of_pair(record: &Record, dialect: Dialect, is_first: bool) -> Option<Self> {
         let mut fields = record.values.iter().filter_map(Body::value).chain([&record.key]);
-        if fields.any(|field| matches!(field[..], [b'"', .., b'"'])) {
+        if fields.clone().any(|field| matches!(field[..], [b'"', .., b'"'])) {
             return Some(Self::Quotes);
+        }
+        if dialect == Dialect::Editor && fields.any(|field| field.iter().any(|byte| b"\t\n\r\\".contains(byte))) {
+            return Some(Self::Escape);
         }
         let is_title = || record.values.iter().filter_map(Body::value).all(|value| value.is_empty());
         (is_first && (is_title() || is_one_of(&record.key, &["id", "key", "name"]))).then_some(Self::Header)

@@ -96,6 +96,7 @@ fn old_dumps_load_unchanged() {
     gives("a", "{a}\rb\t1\r\n \t\nc\t\"x\ry\"\n", &[("{a}\rb", "1\r"), (" ", ""), ("c", "\"x\ry\"")]);
     gives("a", "a\0b\0\t1\0\n", &[("a\0b\0", "1\0")]);
     gives("a --dialect dump", "\u{feff}a\t1\r\n", &[("\u{feff}a", "1\r")]);
+    gives("a", "\0\t\0\n", &[("\0", "\0")]);
     gives("a", "", &[]);
 }
 
@@ -131,6 +132,7 @@ fn what_is_probably_not_meant_brings_a_warning() {
     for (name, text, doubt) in [
         ("a.tsv", "a\t1\nb\t2\r\n", ":2: the line ends are mixed"),
         ("a.tsv", "a\t\"1\"\n", ":1: the quotes"),
+        ("a.tsv", "p\tC:\\temp\\new\r\n", ":1: a backslash was read as an escape"),
         ("a.tsv", "ID\tname\n1\ta\n", ":1: this looks like a header"),
         ("a.tsv", "Report\t\n1\ta\n", "or a title"),
         ("a.csv", "1,Kim\n2,Ada\n", "add a header"),
