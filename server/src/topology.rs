@@ -127,9 +127,10 @@ impl Placement {
         RingEpoch(self.acts_by.load(Ordering::Acquire))
     }
 
-    /// The layout in force, for somebody who knows that of `known`, unless it is the same.
+    /// The layout in force, for somebody who knows that of `known`, unless it is the same. Requests name its epoch
+    /// before it is [settled](Self::settled), so it must go with them from the start.
     pub(crate) fn layout_after(&self, known: RingEpoch) -> Option<Arc<Layout>> {
-        if known >= self.acts_by() { None } else { Some(self.layout()) }
+        if known >= self.epoch() { None } else { Some(self.layout()) }
     }
 
     /// What all layouts of the cluster have in common.

@@ -22,7 +22,7 @@ use crate::node::Node;
 use quorate_node::StorageKey;
 
 /// Three nodes that see each other.
-async fn three(settings: &[&str]) -> [TestNode; 3] {
+pub(super) async fn three(settings: &[&str]) -> [TestNode; 3] {
     let mut cluster = TestCluster::of(3, settings).await;
     let nodes = [N1, N2, N3].map(|node| cluster.start(node));
     nodes.iter().for_each(TestNode::connect);

@@ -9,6 +9,7 @@ mod dots;
 mod identity;
 mod instruments;
 mod late;
+mod layouts;
 mod memory;
 mod repairs;
 mod slow_reader;
