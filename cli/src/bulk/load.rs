@@ -18,7 +18,7 @@ use std::error::Error;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use quorate_lab::stop::StopSignals;
@@ -187,14 +187,17 @@ impl Load {
         if self.resume && self.file == Path::new("-") {
             return Err(CliError::usage(NothingToResume));
         }
-        let (source, end, reading) = self.read(globals.output).await?;
+        let (source, survey) = self.survey().await?;
+        let end = survey.end;
         if self.resume && !source.is_lasting {
             return Err(CliError::usage(NothingToResume));
         }
         let progress = Progress::new(progress_path(&source.path), end);
         let start = if self.resume { progress.start().map_err(CliError::usage)? } else { FileOffset::default() };
+        let client = connect(globals, Some(Outcome::NotApplied)).await?;
+        let reading = self.describe(&source, survey, client.now(), globals.output)?;
         let putter = Putter {
-            client: connect(globals, Some(Outcome::NotApplied)).await?,
+            client,
             bucket: Arc::from(self.bucket().as_str()),
             level: self.level,
             give_up_after: self.give_up_after,
@@ -216,8 +219,8 @@ impl Load {
         self.bucket.clone().unwrap_or_else(BucketName::default_bucket)
     }
 
-    /// Reads the file to its end, beside the runtime, and tells people how.
-    async fn read(&self, output: Output) -> Result<(Source, FileOffset, Reading), CliError> {
+    /// Reads the file to its end, beside the runtime.
+    async fn survey(&self) -> Result<(Source, Survey), CliError> {
         let (path, options, has_bucket) = (self.file.clone(), self.options.clone(), self.bucket.is_some());
         let read = move || {
             let mut source = Source::open(&path, &options)?;
@@ -227,19 +230,32 @@ impl Load {
         };
         let read: Result<_, SourceError> =
             tokio::task::spawn_blocking(read).await.expect("checking a file does not panic");
-        let (source, survey) = read.map_err(CliError::usage)?;
-        let destination = survey.destination(&source, self.bucket().as_str());
+        read.map_err(CliError::usage)
+    }
+
+    /// Tells people how the file is read, and what has expired by `now`.
+    fn describe(
+        &self,
+        source: &Source,
+        mut survey: Survey,
+        now: SystemTime,
+        output: Output,
+    ) -> Result<Reading, CliError> {
+        survey.check_expiry(source, now).map_err(CliError::usage)?;
+        let destination = survey.destination(source, self.bucket().as_str());
         let read_as = format!("{}: {} for {destination}", source.read_as(), Count(survey.end.lines, "record"));
         if output != Output::Json {
             output::note(format_args!("read {} as {read_as}", source.path.display()));
             survey.warnings.iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
         }
-        Ok((source, survey.end, Reading { read_as, warnings: survey.warnings }))
+        Ok(Reading { read_as, warnings: survey.warnings })
     }
 
     /// Runs `--dry-run`.
     async fn preview(&self, output: Output) -> Result<Exit, CliError> {
-        let (source, end, Reading { read_as, warnings }) = self.read(output).await?;
+        let (source, survey) = self.survey().await?;
+        let end = survey.end;
+        let Reading { read_as, warnings } = self.describe(&source, survey, SystemTime::now(), output)?;
         let mut lines = String::new();
         for placed in source.records(FileOffset::default()).map_err(CliError::usage)?.take(PREVIEW_RECORDS) {
             let record = placed.map_err(CliError::usage)?.record;

@@ -1,7 +1,7 @@
 //! The first pass over a file of records: it finds every wrong line, and what is allowed but probably not meant.
 
 use std::collections::{BTreeMap, HashSet};
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_protocol::Body;
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,7 +10,6 @@ use super::Record;
 use super::csv::Columns;
 use super::cursor::LINE_BYTES_MAX;
 use super::detect::{Dialect, FileOptions, Shape};
-use super::put::has_expired;
 use super::source::{FileOffset, Placed, Source, SourceError};
 use super::tsv::TsvError;
 
@@ -28,6 +27,10 @@ pub(super) struct Survey {
     bucket: Option<String>,
     has_several_buckets: bool,
     has_record_without_bucket: bool,
+    /// When the first record expires, in milliseconds since 1970, and the byte at which it begins.
+    first_expiry: Option<(u64, u64)>,
+    /// When the last record expires. `u64::MAX` stands for never.
+    last_expiry_ms: u64,
 }
 
 /// Why a record may not be what its author meant.
@@ -49,8 +52,6 @@ enum Doubt {
     Space,
     #[error("the row replaces an earlier one with the same key; --key-column chooses another column")]
     Twice,
-    #[error("the record has expired; it counts as stored, and its key stays as it is")]
-    Expired,
 }
 
 impl Survey {
@@ -59,13 +60,13 @@ impl Survey {
     /// # Errors
     /// The first line that is no record; or the file has content, and nothing to store.
     pub(super) fn of(source: &Source, options: &FileOptions) -> Result<Self, SourceError> {
-        let (mut survey, mut keys, now) = (Self::default(), HashSet::new(), SystemTime::now());
+        let (mut survey, mut keys) = (Self::default(), HashSet::new());
         // The byte at which each is first raised, and how often it is.
         let mut doubts = BTreeMap::<Doubt, (u64, u64)>::new();
         let mut records = source.records(FileOffset::default())?;
         while let Some(Placed { end, record }) = records.next().transpose()? {
             let doubt = match &source.shape {
-                Shape::Jsonl => record.values.iter().all(|body| has_expired(body, now)).then_some(Doubt::Expired),
+                Shape::Jsonl => None,
                 Shape::Table(_, columns) => Doubt::of_row(&record, columns, &mut keys),
                 Shape::Pairs(_) if options.dialect.is_some() => None,
                 Shape::Pairs(_) if records.kept_carriage_return => Some(Doubt::CarriageReturn),
@@ -78,6 +79,9 @@ impl Survey {
                 doubts.entry(doubt).or_insert((records.cursor.begun, 0)).1 += 1;
             }
             survey.end = end;
+            let expiry_ms = record.values.iter().map(|body| body.expires_ms().unwrap_or(u64::MAX)).max().unwrap_or(0);
+            survey.first_expiry = survey.first_expiry.into_iter().chain([(expiry_ms, records.cursor.begun)]).min();
+            survey.last_expiry_ms = survey.last_expiry_ms.max(expiry_ms);
             match record.bucket {
                 Some(name) => survey.has_several_buckets |= *survey.bucket.get_or_insert_with(|| name.clone()) != name,
                 None => survey.has_record_without_bucket = true,
@@ -87,14 +91,29 @@ impl Survey {
         if survey.end.lines == 0 && source.scan(0, |cursor| Ok(cursor.line(LINE_BYTES_MAX)?.is_some()))? {
             return Err(SourceError::NoRecords { path });
         }
-        if doubts.get(&Doubt::Expired).is_some_and(|(_, count)| *count == survey.end.lines) {
-            return Err(SourceError::Expired { path });
-        }
         for (doubt, (bytes, count)) in doubts {
             let more = if count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
             survey.warnings.push(format!("{}:{}{more}: {doubt}", path.display(), source.line_behind(bytes)?));
         }
         Ok(survey)
+    }
+
+    /// Warns if a record has expired by `now`, the cluster's time.
+    ///
+    /// # Errors
+    /// All have expired.
+    pub(super) fn check_expiry(&mut self, source: &Source, now: SystemTime) -> Result<(), SourceError> {
+        let has_passed = |at_ms| u128::from(at_ms) <= now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let Some((_, bytes)) = self.first_expiry.filter(|&(at_ms, _)| has_passed(at_ms)) else { return Ok(()) };
+        if has_passed(self.last_expiry_ms) {
+            return Err(SourceError::Expired { path: source.path.clone() });
+        }
+        self.warnings.push(format!(
+            "{}:{}: the record has expired; each such record counts as stored, and its key stays as it is",
+            source.path.display(),
+            source.line_behind(bytes)?
+        ));
+        Ok(())
     }
 
     /// Whether `--bucket` replaces the bucket that the records name. It does if it would have no effect otherwise.

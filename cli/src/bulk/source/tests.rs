@@ -23,7 +23,8 @@ fn read(arguments: &str, bytes: impl AsRef<[u8]>) -> Result<(Pairs, String), Sou
     let path = directory.path().join(name);
     std::fs::write(&path, &bytes).expect("written");
     let source = Source::open(&path, &options)?;
-    let survey = Survey::of(&source, &options)?;
+    let mut survey = Survey::of(&source, &options)?;
+    survey.check_expiry(&source, std::time::SystemTime::now())?;
     let from = |source: &Source, start| source.records(start)?.collect::<Result<Vec<_>, _>>();
     let all = from(&source, FileOffset::default())?;
     for (done, placed) in (1..).zip(&all) {
