@@ -6,14 +6,14 @@ const ts = require("typescript");
 
 const ROOT = path.dirname(__dirname);
 const MODULES = path.resolve(require.resolve("typescript/package.json"), "../..");
-// The scripts of a page share their declarations: all pages have those of web/, and the report has its own too.
+// The scripts of a page share their declarations: all pages have those of gateway/web/, the report also its own.
 const REPORT = path.join(ROOT, "lab/src/compare/page");
 
 const file = path.resolve(process.argv[2]);
 const name = path.extname(file) ? file : `${file}.js`;
-const folders = [path.join(ROOT, "web"), ...(file.startsWith(REPORT) ? [REPORT] : [])];
+const folders = [path.join(ROOT, "gateway/web"), ...(file.startsWith(REPORT) ? [REPORT] : [])];
 const neighbours = folders.flatMap((folder) => ts.sys.readDirectory(folder, [".js"]));
-const isForBrowser = [...folders, path.join(ROOT, "doors")].some((folder) => file.startsWith(folder));
+const isForBrowser = [...folders, path.join(ROOT, "gateway")].some((folder) => file.startsWith(folder));
 
 /** @type {import("typescript").CompilerOptions} */
 const options = {

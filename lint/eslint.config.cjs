@@ -6,5 +6,5 @@ const globals = require("globals");
 module.exports = [
   js.configs.recommended,
   { languageOptions: { globals: { ...globals.browser, ...globals.node } } },
-  { files: ["web/**/*.js", "lab/src/compare/page/**/*.js"], languageOptions: { sourceType: "script" } },
+  { files: ["gateway/web/**/*.js", "lab/src/compare/page/**/*.js"], languageOptions: { sourceType: "script" } },
 ];

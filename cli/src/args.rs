@@ -1,37 +1,43 @@
 //! The command line as a type. Help, completions and manual pages follow from it.
 
+pub(crate) mod completions;
+pub(crate) mod globals;
+pub(crate) mod level;
+pub(crate) mod refusal;
+pub(crate) mod synonyms;
+
 use std::fmt;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
-use crate::access::{AuditCommand, CertCommand, QuotaCommand, UserCommand};
+use crate::admission::{AuditCommand, CertCommand, QuotaCommand, UserCommand};
+use crate::args::completions::{Completions, Manual};
+use crate::args::globals::Globals;
 use crate::backup::BackupCommand;
 use crate::bank::BankCommand;
 use crate::bench::Bench;
-use crate::bucket::BucketCommand;
 use crate::bulk::dump::Dump;
 use crate::bulk::load::Load;
 use crate::check::Check;
 use crate::compare::Compare;
-use crate::completions::{Completions, Manual};
-use crate::config::Configuration;
 use crate::demo::Demo;
-use crate::exit::Exit;
-use crate::globals::Globals;
-use crate::json;
+use crate::error::exit::Exit;
 use crate::kv::{
     CallCommand, CasCommand, CountCommand, Del, ExpireCommand, Get, IncrCommand, Keys, LockCommand, LogCommand, Mget,
     Mput, OutcomeCommand, PersistCommand, Put, Scan, Siblings, SnapshotCommand, TtlCommand, TxnCommand, WatchCommand,
 };
-use crate::node::NodeCommand;
-use crate::ring::RingCommand;
+use crate::membership::bucket::BucketCommand;
+use crate::membership::node::NodeCommand;
+use crate::membership::ring::RingCommand;
+use crate::membership::status::StatusCommand;
+use crate::membership::upgrade::UpgradeCommand;
+use crate::output::json;
+use crate::repair::{ScrubCommand, SyncCommand};
 use crate::server::Server;
+use crate::server::config::Configuration;
 use crate::sim::Sim;
-use crate::status::StatusCommand;
 use crate::story::StoryCommand;
-use crate::sync::{ScrubCommand, SyncCommand};
-use crate::upgrade::UpgradeCommand;
 
 /// A leaderless replicated key-value store with a consistency level on every request.
 ///
@@ -150,7 +156,7 @@ mod tests {
     fn options_of_all_commands_may_stand_before_and_behind_the_command() {
         for line in ["quorate --output json get k --timeout 300ms", "quorate get k --timeout 300ms --output json"] {
             let parsed = CommandLine::try_parse_from(line.split_whitespace()).expect(line);
-            assert_eq!(parsed.globals.output, crate::globals::Output::Json, "{line}");
+            assert_eq!(parsed.globals.output, crate::args::globals::Output::Json, "{line}");
             assert_eq!(parsed.globals.timeout, Some(std::time::Duration::from_millis(300)), "{line}");
         }
     }

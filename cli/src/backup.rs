@@ -27,11 +27,11 @@ use serde_json::json;
 
 pub(crate) use self::archive::FORMAT;
 use self::archive::{Archive, Manifest};
+use crate::args::globals::{Globals, Output};
 use crate::args::one_of;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
-use crate::layout::Secret;
+use crate::error::exit::Exit;
+use crate::membership::layout::Secret;
 use crate::output::{self, Columns};
 
 /// Makes, checks and restores backups of a cluster while it runs. Needs the right admin:*.

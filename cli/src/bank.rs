@@ -11,12 +11,12 @@ use quorate_checker::transactions::{Transaction, check};
 use quorate_client::Client;
 use quorate_lab::bank::{self, BALANCE, Plan, Report};
 use quorate_lab::cluster::{BucketSpec, Cluster, ClusterSpec};
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 use serde::Serialize;
 
+use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
+use crate::error::exit::Exit;
 use crate::output::{self, Columns};
 use crate::process;
 

@@ -29,10 +29,10 @@ use quorate_lab::workload::{Distribution, Mix, Operation, VALUE_BYTES_MIN, Workl
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::{Access, InvalidLevel, Level};
 
+use crate::args::globals::{Globals, Output};
 use crate::args::{one_of, rate};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
+use crate::error::exit::Exit;
 use crate::output::{self, Columns};
 use crate::process;
 
@@ -193,7 +193,7 @@ impl Setup {
     async fn connect(seeds: &str, workers: u16, connections: u16, globals: &Globals) -> Result<Self, CliError> {
         let mut clients = Vec::new();
         for _ in 0..connections.min(workers) {
-            let builder = crate::globals::logged_in(globals)?.seeds(seeds);
+            let builder = crate::args::globals::logged_in(globals)?.seeds(seeds);
             clients.push(
                 globals.timeout.into_iter().fold(builder, quorate_client::ClientBuilder::deadline).connect().await?,
             );
@@ -272,7 +272,7 @@ async fn levels(command: &Bench, globals: &Globals) -> Result<Exit, CliError> {
         let longest = u64::try_from(report.longest_wait.as_micros()).unwrap_or(u64::MAX);
         output::note(format_args!(
             "no client was without an answer for longer than {}",
-            quorate_protocol::outcome::Micros(longest)
+            quorate_protocol::api::failure::Micros(longest)
         ));
         verdict.verified += report.verdict.verified;
         verdict.violations += report.verdict.violations;
@@ -326,7 +326,7 @@ fn show(report: &Report, table: &mut Columns, output: Output) -> Result<(), CliE
             output::print_json(row)?;
             continue;
         }
-        let micros = |micros: u64| quorate_protocol::outcome::Micros(micros).to_string();
+        let micros = |micros: u64| quorate_protocol::api::failure::Micros(micros).to_string();
         let mut cells = vec![
             report.level.to_string(),
             row.op.clone(),

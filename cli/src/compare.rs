@@ -37,14 +37,13 @@ use quorate_ring::NodeId;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
+use crate::args::globals::{Globals, Output};
 use crate::args::{one_of, rate};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
-use crate::output;
-use crate::planted::Planted;
-use crate::process;
-use crate::progress::Display;
+use crate::error::exit::Exit;
+use crate::output::progress::Display;
+use crate::server::planted::Planted;
+use crate::{output, process};
 
 /// How often progress is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

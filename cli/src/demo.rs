@@ -29,22 +29,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use command::{Command, CommandError, pair_and_round_trip};
+use input::{Input, InputError, Line, PROMPT};
 use quorate_client::Client;
 use quorate_lab::cluster::{Cluster, ClusterError, ClusterSpec, Dir, Doors, Node, Pair, Ports, Stranger, kept};
 use quorate_lab::stop::StopSignals;
 use quorate_protocol::Defect;
 use serde::Serialize;
-
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
-use crate::output;
-use crate::planted::Planted;
-use crate::process;
-use crate::retry::quoted;
-use command::{Command, CommandError, pair_and_round_trip};
-use input::{Input, InputError, Line, PROMPT};
 use shell::{Reply, Shell};
+
+use crate::args::globals::{Globals, Output};
+use crate::error::CliError;
+use crate::error::exit::Exit;
+use crate::output::retry::quoted;
+use crate::server::planted::Planted;
+use crate::{output, process};
 
 /// The first of the ports that commands look at when they are told no cluster.
 const PORT_BASE: u16 = 7400;

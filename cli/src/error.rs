@@ -4,6 +4,8 @@
 //! people goes to stderr; with `--output json` the error is an object on stdout, so that a script reads one stream in
 //! every case.
 
+pub(crate) mod exit;
+
 use std::error::Error as StdError;
 use std::ffi::OsString;
 use std::io;
@@ -12,17 +14,17 @@ use std::path::PathBuf;
 use quorate_client::{ConnectError, FailedSeed, LinkError, SeedError, Verb};
 use quorate_config::{ConfigError, ConfigErrors, ReadError};
 use quorate_protocol::Outcome;
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::api::failure::Reason;
 use quorate_rpc::hello::HelloError;
 use serde::Serialize;
 
-use crate::diagnostics;
-use crate::exit::Exit;
-use crate::globals::Output;
-use crate::json::{self, ReplicaFields};
+use crate::args::globals::Output;
+use crate::args::refusal::Refusal;
+use crate::error::exit::Exit;
 use crate::output;
-use crate::refusal::Refusal;
-use crate::retry;
+use crate::output::json::ReplicaFields;
+use crate::output::{json, retry};
+use crate::server::diagnostics;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -345,7 +347,7 @@ impl CliError {
 #[cfg(test)]
 pub(crate) mod tests {
     use quorate_client::{Error, Operation, Subject};
-    use quorate_protocol::outcome::Failure;
+    use quorate_protocol::api::failure::Failure;
     use quorate_protocol::{InvalidLevel, Level, SealedContext};
     use quorate_ring::NodeId;
 

@@ -33,50 +33,34 @@ use futures::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 
-mod access;
+use self::args::completions;
+use self::membership::{bucket, node, ring, status, upgrade};
+use self::server::config;
+
+mod admission;
 mod args;
 mod backup;
 mod bank;
 mod bench;
-mod bucket;
 mod bulk;
 mod check;
 mod compare;
-mod completions;
-mod config;
 mod demo;
-mod diagnostics;
-mod elsewhere;
 mod error;
-mod exit;
-mod explain;
-mod globals;
-mod json;
 mod kv;
-mod layout;
-mod level;
-mod node;
+mod membership;
 mod output;
-mod planted;
 mod process;
-mod progress;
-mod refusal;
-mod retry;
-mod ring;
+mod repair;
 mod server;
-mod settings;
 mod sim;
-mod status;
 mod story;
-mod sync;
-mod text;
-mod upgrade;
 
+use args::globals::{Globals, Output};
+use args::refusal::Refusal;
 use args::{Command, CommandLine};
 use error::CliError;
-use exit::Exit;
-use globals::{Globals, Output};
-use refusal::Refusal;
+use error::exit::Exit;
 
 /// Runs the command that the process's arguments name, and says how the process shall end.
 #[must_use]
@@ -122,15 +106,15 @@ fn run(command: Command, globals: &Globals) -> Result<ExitCode, CliError> {
         Command::Load(command) => with_runtime(bulk::load::run(command, globals)),
         Command::Dump(command) => with_runtime(bulk::dump::run(command, globals)),
         Command::Status(command) => with_runtime(status::run(&command, globals)),
-        Command::Sync(_) => with_runtime(sync::run(sync::Job::Sync, globals)),
-        Command::Scrub(_) => with_runtime(sync::run(sync::Job::Scrub, globals)),
+        Command::Sync(_) => with_runtime(repair::run(repair::Job::Sync, globals)),
+        Command::Scrub(_) => with_runtime(repair::run(repair::Job::Scrub, globals)),
         Command::Upgrade(command) => with_runtime(upgrade::run(&command, globals)),
         Command::Node(command) => with_runtime(node::run(&command, globals)),
         Command::Bucket(command) => with_runtime(bucket::run(&command, globals)),
-        Command::User(command) => with_runtime(access::user(command, globals)),
-        Command::Quota(command) => with_runtime(access::quota(&command, globals)),
-        Command::Audit(_) => with_runtime(access::audit(globals)),
-        Command::Cert(command) => access::cert(&command, globals),
+        Command::User(command) => with_runtime(admission::user(command, globals)),
+        Command::Quota(command) => with_runtime(admission::quota(&command, globals)),
+        Command::Audit(_) => with_runtime(admission::audit(globals)),
+        Command::Cert(command) => admission::cert(&command, globals),
         Command::Backup(command) => with_runtime(backup::run(&command, globals)),
         Command::Ring(command) => with_runtime(ring::run(&command, globals)),
         Command::Bench(command) => with_runtime(bench::run(command, globals)),

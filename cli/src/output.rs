@@ -4,6 +4,12 @@
 //! that closes the pipe early, such as `head`, is no failure: [`CliError::is_closed_pipe`] tells, and the process ends
 //! quietly.
 
+pub(crate) mod explain;
+pub(crate) mod json;
+pub(crate) mod progress;
+pub(crate) mod retry;
+pub(crate) mod text;
+
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 
@@ -13,7 +19,7 @@ use comfy_table::{Cell, CellAlignment, ContentArrangement, Table};
 use serde::Serialize;
 
 use crate::error::CliError;
-use crate::text::{OneLine, Shown};
+use crate::output::text::{OneLine, Shown};
 
 /// Prints text and a line feed.
 pub(crate) fn print(text: impl fmt::Display) -> Result<(), CliError> {

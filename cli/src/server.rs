@@ -9,6 +9,11 @@
 //! Logs go to stderr, as text or JSON. `RUST_LOG` wins over `log.filter`; under both lies `tarpc=off`, because tarpc
 //! opens a span for every call.
 
+pub(crate) mod config;
+pub(crate) mod diagnostics;
+pub(crate) mod planted;
+pub(crate) mod settings;
+
 use std::future::Future;
 use std::io::{self, IsTerminal};
 use std::net::ToSocketAddrs;
@@ -31,10 +36,11 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::planted::Planted;
-use crate::settings::Settings;
-use crate::{node, output};
+use crate::error::exit::Exit;
+use crate::membership::node;
+use crate::output;
+use crate::server::planted::Planted;
+use crate::server::settings::Settings;
 
 /// A start that has not failed after this time has its addresses and certificates.
 const STARTED_AFTER: Duration = Duration::from_secs(1);
@@ -187,7 +193,7 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
     let initial_faults = command.initial_faults.clone().unwrap_or_default();
     let (init, enable_faults, defect) = (command.init, command.enable_faults, command.planted.bug());
     let join = command.join.clone();
-    let listeners = quorate_doors::Listeners::bind(&config).await?;
+    let listeners = quorate_gateway::Listeners::bind(&config).await?;
     let doors = listeners.addresses();
     let auto = command.bootstraps(&config);
     let options = quorate_server::ServeOptions { init, auto, join, enable_faults, initial_faults, defect, doors };
@@ -208,7 +214,7 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
 
 /// Ends when a node that waits for its peers shall stop. It tells the service manager that the node has started: that
 /// may start the peers only afterwards.
-async fn while_waiting(mut shutdown: impl Future<Output = ()> + Unpin, listeners: &quorate_doors::Listeners) {
+async fn while_waiting(mut shutdown: impl Future<Output = ()> + Unpin, listeners: &quorate_gateway::Listeners) {
     if timeout(STARTED_AFTER, &mut shutdown).await.is_err() {
         let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
         let turn_away = async {

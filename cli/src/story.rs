@@ -22,6 +22,7 @@ mod words;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use judgement::Judged;
 use quorate_checker::Overall;
 use quorate_checker::measure::report::PromiseVerdict;
 use quorate_lab::story::record::Ending;
@@ -29,13 +30,12 @@ use quorate_lab::story::{Story, StoryCluster, StoryError};
 use quorate_protocol::Level;
 use serde::Serialize;
 
+use crate::args::globals::{Globals, Output};
 use crate::args::one_of;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
+use crate::error::exit::Exit;
 use crate::output::{self, Columns};
 use crate::process;
-use judgement::Judged;
 
 /// How often a schedule is played at one level before the story gives up: a busy machine may miss its moments.
 const TRIES_MAX: u32 = 5;

@@ -6,29 +6,29 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::stream::{StreamExt, iter};
-use quorate_protocol::collection::Command;
+use quorate_protocol::api::collection::Command;
 use quorate_protocol::{Body, Level, OpId};
 use quorate_ring::NodeId;
 
-use crate::batch;
-use crate::change::{Change, Compare};
 use crate::client::Inner;
-use crate::collection::{Hash, List, Set, SortedSet};
-use crate::commit::{Commit, TransactionError};
 use crate::error::Error;
-use crate::fate::AskFate;
-use crate::get::{Get, Read};
-use crate::lock::Lock;
-use crate::log::Log;
+use crate::kv::batch;
+use crate::kv::change::{Change, Compare};
+use crate::kv::fate::AskFate;
+use crate::kv::get::{Get, Read};
+use crate::kv::scan::Scan;
+use crate::kv::token::Token;
+use crate::kv::value::IntoBytes;
+use crate::kv::watch::Watch;
+use crate::kv::write::{Write, Written};
 use crate::operation::{Settings, Target};
-use crate::scan::Scan;
 use crate::session::Session;
-use crate::token::Token;
+use crate::transaction::commit::{Commit, TransactionError};
+use crate::transaction::log::Log;
 use crate::transaction::{self, Transaction};
-use crate::typed::JsonBucket;
-use crate::value::IntoBytes;
-use crate::watch::Watch;
-use crate::write::{Write, Written};
+use crate::types::collection::{Hash, List, Set, SortedSet};
+use crate::types::lock::Lock;
+use crate::types::typed::JsonBucket;
 
 /// Operations of one call that are under way at a time.
 const AT_ONCE_MAX: usize = 256;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use quorate_node::access::UserName;
 use quorate_protocol::Level;
-use quorate_protocol::session::attempts::AttemptOptions;
+use quorate_protocol::admission::users::UserName;
+use quorate_protocol::client::retry::AttemptOptions;
 use quorate_rpc::hello::{Class, Welcome};
 use quorate_rpc::kv::{Local, Topology};
 use quorate_rpc::login::Login;
@@ -17,11 +17,11 @@ use tarpc::client::RpcError;
 use tokio::time::timeout;
 
 use crate::client::Client;
-use crate::clock::Clock;
-use crate::cluster_time::ClusterTime;
 use crate::error::{ConnectError, FailedSeed, SeedError};
-use crate::link::{Channel, call_context};
-use crate::topology::{InvalidTopology, LinkSettings, Snapshot};
+use crate::net::link::{Channel, call_context};
+use crate::net::topology::{InvalidTopology, LinkSettings, Snapshot};
+use crate::operation::clock::Clock;
+use crate::operation::cluster_time::ClusterTime;
 
 /// How much longer a node may take to accept a connection if it has to check a password.
 const PASSWORD_TIME: Duration = Duration::from_secs(2);

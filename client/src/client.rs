@@ -9,15 +9,14 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use quorate_node::access::UserName;
-use quorate_node::access::quota::{Payer, Usage};
-use quorate_node::layout::{Layout, LayoutRefusal, UpgradeBlocker};
-use quorate_protocol::BucketProperties;
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::protocol_version::Versions;
-use quorate_protocol::session::attempts::AttemptOptions;
-use quorate_protocol::session::lanes::{CONFIRM_MICROS, Lanes, LanesExhausted};
-use quorate_protocol::{BucketId, ClientId, Level, OpId, ProtocolVersion};
+use quorate_protocol::admission::quota::{Payer, Usage};
+use quorate_protocol::admission::users::UserName;
+use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::client::op_ids::{CONFIRM_MICROS, Lanes, LanesExhausted};
+use quorate_protocol::client::retry::AttemptOptions;
+use quorate_protocol::membership::layout::{Layout, LayoutRefusal, UpgradeBlocker};
+use quorate_protocol::membership::protocol_version::Versions;
+use quorate_protocol::{BucketId, BucketProperties, ClientId, Level, OpId, ProtocolVersion};
 use quorate_ring::{NodeId, Ring};
 use quorate_rpc::kv::{
     Act, ConfirmRequest, Doors, LayoutRequest, NotChanged, PartitionStatus, Sibling, Status, Topology,
@@ -30,24 +29,24 @@ use tracing::{debug, warn};
 
 use crate::bucket::Bucket;
 use crate::builder::ClientBuilder;
-use crate::change::{Change, Compare};
-use crate::clock::{Budget, Clock, micros};
-use crate::collection::{Hash, List, Set, SortedSet};
-use crate::commit::{Commit, TransactionError};
-use crate::driver::Driven;
 use crate::error::{ConnectError, Error, Subject, Unreached, Verb};
-use crate::fate::AskFate;
-use crate::get::Get;
-use crate::link::{Channel, Link, LinkError, TopologyError, call_context};
-use crate::lock::Lock;
-use crate::log::Log;
+use crate::kv::change::{Change, Compare};
+use crate::kv::fate::AskFate;
+use crate::kv::get::Get;
+use crate::kv::value::IntoBytes;
+use crate::kv::watch::{WATCHES_MAX, Watch};
+use crate::kv::write::Write;
+use crate::net::link::{Channel, Link, LinkError, TopologyError, call_context};
+use crate::net::topology::{LinkSettings, REFRESH_WAIT, Snapshot};
+use crate::operation::clock::{Budget, Clock, micros};
+use crate::operation::driver::Driven;
 use crate::operation::{DEFAULT_BUCKET, Settings, operation};
 use crate::session::Session;
-use crate::topology::{LinkSettings, REFRESH_WAIT, Snapshot};
 use crate::transaction::Transaction;
-use crate::value::IntoBytes;
-use crate::watch::{WATCHES_MAX, Watch};
-use crate::write::Write;
+use crate::transaction::commit::{Commit, TransactionError};
+use crate::transaction::log::Log;
+use crate::types::collection::{Hash, List, Set, SortedSet};
+use crate::types::lock::Lock;
 
 /// Time-out for confirming operations to a node.
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(100);
@@ -486,7 +485,7 @@ impl Inner {
         self.client
     }
 
-    /// Milliseconds since 1970, see [`crate::cluster_time`].
+    /// Milliseconds since 1970, see [`crate::operation::cluster_time`].
     pub(crate) fn now_ms(&self) -> u64 {
         let LinkSettings { time, local, connect_timeout, .. } = &self.link_settings;
         if local.is_none()

@@ -11,11 +11,11 @@ pub(crate) mod blocking;
 
 use bytes::Bytes;
 use quorate_protocol::BucketProperties;
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::api::failure::Reason;
 
 use crate::error::{Error, Verb};
-use crate::get::Read;
-use crate::scan::Scan;
+use crate::kv::get::Read;
+use crate::kv::scan::Scan;
 
 /// What [`Bucket::keys`](crate::Bucket::keys) returns.
 pub type Keys = Scan<Bytes>;

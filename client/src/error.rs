@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::outcome::{Failure, Micros, Outcome, Reason, ReplicaReport};
-use quorate_protocol::session::lanes::LanesExhausted;
+use quorate_protocol::api::failure::{Failure, Micros, Outcome, Reason, ReplicaReport};
+use quorate_protocol::client::op_ids::LanesExhausted;
 use quorate_protocol::{Level, OpId};
 use quorate_ring::{NodeId, PartitionId};
 
-use crate::clock::micros;
-use crate::context::Context;
-use crate::key_text::KeyText;
-use crate::link::LinkError;
+use crate::kv::context::Context;
+use crate::kv::key_text::KeyText;
+use crate::kv::watch::WATCHES_MAX;
+use crate::net::link::LinkError;
+use crate::operation::clock::micros;
 use crate::session::SESSION_KEYS_MAX;
-use crate::watch::WATCHES_MAX;
 
 /// What an operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -487,7 +487,7 @@ pub enum SeedError {
     },
     /// Its topology is invalid.
     #[error(transparent)]
-    Topology(#[from] crate::topology::InvalidTopology),
+    Topology(#[from] crate::net::topology::InvalidTopology),
 }
 
 /// The end of an error's text: what became of a write. Reads have no effect and need none.

@@ -16,7 +16,7 @@
 //! happened all the same. A write is never applied twice unseen because the client sent it twice: what a retry cannot
 //! rule out stays visible as a sibling.
 //!
-//! **Who takes part.** The machine [`quorate_protocol::session::attempts`] decides about coordinators and retries; this
+//! **Who takes part.** The machine [`quorate_protocol::client::retry`] decides about coordinators and retries; this
 //! crate connects, sends, keeps time and remembers:
 //!
 //! ```text
@@ -32,75 +32,52 @@
 //! **Deliberately missing.** Sending one operation to two coordinators at once: a second one is asked
 //! only after the first was silent, because a retried write costs its coordinator a read.
 
-mod batch;
 #[cfg(feature = "blocking")]
 pub mod blocking;
 mod bucket;
 mod builder;
-mod calls;
-mod change;
 mod client;
-mod clock;
-mod cluster_time;
-mod collection;
-mod commit;
 mod compat;
-mod context;
-mod driver;
 mod error;
-mod fate;
-mod get;
-mod health;
-mod key_text;
-mod link;
-mod lock;
-mod log;
+mod kv;
+mod net;
 mod operation;
-mod routing;
-mod scan;
 mod session;
-mod token;
-mod topology;
 mod transaction;
-mod typed;
-mod value;
-mod watch;
-mod write;
-
-pub use bytes::Bytes;
-pub use quorate_protocol::chain::state::Inapplicable;
-pub use quorate_protocol::collection::{Collection, Command, Counter, End, Kind, Only};
-pub use quorate_protocol::log::Unreadable;
-pub use quorate_protocol::outcome::{Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
-pub use quorate_protocol::session::attempts::AttemptOptions;
-pub use quorate_protocol::{Body, BucketProperties, ClientId, Dot, Level, MediaType, OpId, OpIdTextError};
-pub use quorate_ring::NodeId;
-pub use quorate_rpc::kv::{Doors, Expiry, NotAppliedWhy, PartitionStatus, Sibling, Status, Topology, UnknownWhy};
+mod types;
 
 pub use bucket::Bucket;
 pub use builder::ClientBuilder;
-pub use change::{Cas, Change, Changed, Compare, Current, Expect, Expecting, InFull};
+pub use bytes::Bytes;
 pub use client::Client;
-pub use clock::DEADLINE_MAX;
-pub use collection::{Hash, List, Set, SortedSet};
-pub use commit::{Commit, Committed, TransactionError, TransactionId, TransactionIdTextError};
-pub use context::{Context, ContextTextError};
-pub use error::{ConnectError, Error, FailedSeed, Operation, SeedError, Subject, Unreached, Verb};
-pub use fate::{AskFate, Fate};
-pub use get::{Conflict, Get, Read};
-pub use key_text::KeyText;
-pub use link::LinkError;
-pub use lock::{Lease, Lock, LockError};
-pub use log::{Consumer, Entry, Follow, Log, LogError};
-pub use scan::{Items, Scan};
-pub use session::{LineProblem, SESSION_KEYS_MAX, Session, SessionTextError};
-pub use token::{Token, TokenTextError};
-pub use topology::InvalidTopology;
-pub use transaction::Transaction;
-pub use typed::{JsonBucket, TypedError, TypedRead, UPDATE_TRIES_MAX, Updated};
-pub use value::IntoBytes;
-pub use watch::{Update, WATCHES_MAX, Watch, WatchHost};
-pub use write::{Write, Written};
-
 #[doc(hidden)]
 pub use compat::{BucketInfo, Keys, SCAN_CONCURRENCY_MAX};
+pub use error::{ConnectError, Error, FailedSeed, Operation, SeedError, Subject, Unreached, Verb};
+pub use kv::change::{Cas, Change, Changed, Compare, Current, Expect, Expecting, InFull};
+pub use kv::context::{Context, ContextTextError};
+pub use kv::fate::{AskFate, Fate};
+pub use kv::get::{Conflict, Get, Read};
+pub use kv::key_text::KeyText;
+pub use kv::scan::{Items, Scan};
+pub use kv::token::{Token, TokenTextError};
+pub use kv::value::IntoBytes;
+pub use kv::watch::{Update, WATCHES_MAX, Watch, WatchHost};
+pub use kv::write::{Write, Written};
+pub use net::link::LinkError;
+pub use net::topology::InvalidTopology;
+pub use operation::clock::DEADLINE_MAX;
+pub use quorate_protocol::api::collection::{Collection, Command, Counter, End, Kind, Only};
+pub use quorate_protocol::api::failure::{Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
+pub use quorate_protocol::client::retry::AttemptOptions;
+pub use quorate_protocol::paxos::state::Inapplicable;
+pub use quorate_protocol::transaction::log::Unreadable;
+pub use quorate_protocol::{Body, BucketProperties, ClientId, Dot, Level, MediaType, OpId, OpIdTextError};
+pub use quorate_ring::NodeId;
+pub use quorate_rpc::kv::{Doors, Expiry, NotAppliedWhy, PartitionStatus, Sibling, Status, Topology, UnknownWhy};
+pub use session::{LineProblem, SESSION_KEYS_MAX, Session, SessionTextError};
+pub use transaction::Transaction;
+pub use transaction::commit::{Commit, Committed, TransactionError, TransactionId, TransactionIdTextError};
+pub use transaction::log::{Consumer, Entry, Follow, Log, LogError};
+pub use types::collection::{Hash, List, Set, SortedSet};
+pub use types::lock::{Lease, Lock, LockError};
+pub use types::typed::{JsonBucket, TypedError, TypedRead, UPDATE_TRIES_MAX, Updated};

@@ -1,27 +1,30 @@
 //! What all operations share: settings, checks before anything is sent, routing, and turning the end of a failed one
 //! into an error.
 
+pub(crate) mod clock;
+pub(crate) mod cluster_time;
+pub(crate) mod driver;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::BucketProperties;
-use quorate_protocol::outcome::{Reason, Sized};
-use quorate_protocol::validate::{check_key, check_length, check_ttl};
-use quorate_protocol::{Access, Attempt, Level, OpId};
+use quorate_protocol::api::failure::{Reason, Sized};
+use quorate_protocol::api::validate::{check_key, check_length, check_ttl};
+use quorate_protocol::{Access, Attempt, BucketProperties, Level, OpId};
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadReply, ReadRequest};
 use smallvec::SmallVec;
 use tokio::time::timeout_at;
 
 use crate::client::Inner;
-use crate::clock::Budget;
-use crate::driver::{Driven, Ended, Request, drive};
 use crate::error::{Error, Operation, Subject, Verb};
-use crate::routing;
+use crate::kv::token::Token;
+use crate::net::routing;
+use crate::net::topology::Snapshot;
+use crate::operation::clock::Budget;
+use crate::operation::driver::{Driven, Ended, Request, drive};
 use crate::session::{Full, Session, Turn};
-use crate::token::Token;
-use crate::topology::Snapshot;
 
 /// The bucket that every cluster has.
 pub(crate) const DEFAULT_BUCKET: &str = "default";

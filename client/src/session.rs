@@ -30,9 +30,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::SealedContext;
-use quorate_protocol::validate::check_key;
+use quorate_protocol::api::validate::check_key;
 
-use crate::context::{from_text, to_text};
+use crate::kv::context::{from_text, to_text};
 
 /// Most keys that a session remembers: some ten megabytes at usual sizes.
 pub const SESSION_KEYS_MAX: usize = 65_536;

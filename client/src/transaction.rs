@@ -3,25 +3,29 @@
 //! Its reads are single linearizable reads, and its writes are collected. The commit checks that nothing that it has
 //! read has changed: only that shows that the reads fit together. So it is checked also before an error is returned.
 
+pub(crate) mod commit;
+pub(crate) mod log;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::chain::state::{Inapplicable, number};
-use quorate_protocol::chain::votes::{Part, Update};
-use quorate_protocol::chain::{Expect, Function};
-use quorate_protocol::log::{self, LogChange};
-use quorate_protocol::outcome::{Excess, Reason};
+use quorate_protocol::api::failure::{Excess, Reason};
+use quorate_protocol::paxos::state::{Inapplicable, number};
+use quorate_protocol::paxos::{Expect, Function};
+use quorate_protocol::transaction::log::LogChange;
+use quorate_protocol::transaction::log::commits;
+use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::{Body, Level};
 use tokio::time::{Instant, sleep};
 
 use crate::bucket::Bucket;
-use crate::clock::Budget;
-use crate::commit::{Commit, Name, TransactionError, incremented};
 use crate::error::Verb;
-use crate::get::Read;
-use crate::value::IntoBytes;
+use crate::kv::get::Read;
+use crate::kv::value::IntoBytes;
+use crate::operation::clock::Budget;
+use crate::transaction::commit::{Commit, Name, TransactionError, incremented};
 
 /// After a conflict it waits for a part of the time that the try took. The part doubles so many times at most.
 const DOUBLINGS_MAX: u32 = 6;
@@ -144,7 +148,7 @@ impl Transaction {
             *expect = read.token().map(|token| Expect::Token(token.into()));
         }
         let options = self.commit.bucket.inner.options.options;
-        for parts in log::commits(std::mem::take(&mut self.commit.parts), self.position.as_ref(), options) {
+        for parts in commits(std::mem::take(&mut self.commit.parts), self.position.as_ref(), options) {
             let mut commit = self.commit.clone();
             commit.parts = parts;
             commit.run(self.budget).await?;

@@ -3,8 +3,8 @@
 //! There is always a bucket `default`; declaring it changes its properties. Two declared names with the same number are
 //! refused.
 
-use quorate_protocol::bucket::{BucketName, BucketProperties, InvalidBucket};
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::api::bucket::{BucketName, BucketProperties, InvalidBucket};
+use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketId, limits};
 use quorate_ring::REPLICAS_MAX;
 

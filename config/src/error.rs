@@ -7,12 +7,11 @@
 //! After an error nothing was changed and nothing was started: reading a configuration has no effects.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::{fmt, io};
 
-use quorate_protocol::bucket::{BucketName, InvalidBucket};
+use quorate_protocol::api::bucket::{BucketName, InvalidBucket};
 use quorate_protocol::{BucketId, InvalidLevel};
 use quorate_ring::{NODES_MAX, NodeId, REPLICAS_MAX};
 use quorate_text::{Lookalike, shortened};

@@ -8,8 +8,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use quorate_protocol::bucket::Counts;
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::api::bucket::Counts;
+use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketName, Level};
 use quorate_ring::{NodeId, Zone};
 

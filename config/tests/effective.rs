@@ -1,8 +1,8 @@
 //! What `config show` prints, and the values that a node gets.
 
 use quorate_config::{Config, Origin, SourceFile, Sources, Warning};
-use quorate_protocol::bucket::BucketName;
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::api::bucket::BucketName;
+use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketId, Level};
 use quorate_ring::{NodeId, PlacementTable, Ring, RingEpoch};
 

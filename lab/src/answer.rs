@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_client::{Cas, Changed, Error, Fate, Read, Token, Written};
-use quorate_protocol::outcome::{Receipt, ReplicaReport};
+use quorate_protocol::api::failure::{Receipt, ReplicaReport};
 use quorate_protocol::{OpId, Outcome};
 use quorate_ring::NodeId;
 

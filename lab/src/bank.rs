@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use quorate_checker::history::Outcome;
 use quorate_checker::transactions::{Access, Transaction};
 use quorate_client::{Bucket, Client, Commit, Committed, Level, NodeId, Token, TransactionError};
-use quorate_protocol::chain;
 use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use quorate_protocol::paxos;
 use rand::seq::IndexedRandom;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -68,12 +68,12 @@ fn account(number: u32) -> String {
 
 fn access(key: &str, token: Option<Token>, value: Option<i64>) -> Access {
     let version =
-        token.filter(|token| chain::Token::from(*token).seq > 0).and_then(|it| it.to_string().try_into().ok());
+        token.filter(|token| paxos::Token::from(*token).seq > 0).and_then(|it| it.to_string().try_into().ok());
     Access { key: key.to_owned(), version, value: value.map(|value| value.to_string()) }
 }
 
 fn number(value: &[u8]) -> Option<i64> {
-    chain::state::number(value).ok()
+    paxos::state::number(value).ok()
 }
 
 /// Opens the accounts, and lets the clients work.
@@ -163,7 +163,7 @@ impl Teller {
             let did = |done: &Committed| {
                 let of_key = |(key, by): (&String, i64)| {
                     let (token, sum) = (done.token(key)?, done.number(key)?);
-                    let before = chain::Token { seq: chain::Token::from(token).seq - 1, ..token.into() };
+                    let before = paxos::Token { seq: paxos::Token::from(token).seq - 1, ..token.into() };
                     Some((access(key, Some(before.into()), Some(sum - by)), access(key, Some(token), Some(sum))))
                 };
                 let unknown = || (Vec::new(), keys.iter().map(|key| access(key, None, None)).collect());

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::outcome::ReplicaStatus;
+use quorate_protocol::api::failure::ReplicaStatus;
 use serde::{Serialize, Serializer};
 
 use crate::answer::{Answer, Ending};
@@ -146,7 +146,7 @@ pub(crate) fn append(piece: &mut Vec<u8>, line: &impl Serialize) {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use quorate_protocol::outcome::ReplicaReport;
+    use quorate_protocol::api::failure::ReplicaReport;
     use quorate_protocol::{ClientId, OpId};
     use quorate_ring::NodeId;
 

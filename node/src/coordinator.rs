@@ -25,34 +25,36 @@
 //!   that comes of it, try again a few times: a write at a weaker level may be on its way.
 //! - *Upon an undecided reply to a strict read or command*: read the key at `linearizable` for it (`resolve`).
 
+pub(crate) mod commit_tracker;
 mod effects;
+pub mod operation;
 mod plan;
+pub mod request;
 mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_protocol::chain;
-use quorate_protocol::chain::operation::{Answer, Decision, Done, NotDone, Operation as Wish, Ticket};
-use quorate_protocol::chain::proposer::{PreparedBallot, Proposer, ProposerPlan};
-use quorate_protocol::chain::read::{ChainRead, Found};
-use quorate_protocol::eventual::read::{Read, ReadAnswer, ReadFailure};
-use quorate_protocol::eventual::undecided::UndecidedReplies;
-use quorate_protocol::eventual::write::{Write, WriteFailure, WriteFailureCause, Written};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
 use quorate_protocol::machine::{Effect, Input, Moved, Outbox, Timer};
-use quorate_protocol::outcome::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
-use quorate_protocol::quorum::WriteQuorum;
+use quorate_protocol::paxos::operation::{Answer, Decision, Done, NotDone, Operation as Wish, Ticket};
+use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, ProposerPlan};
+use quorate_protocol::paxos::read::{ChainRead, Found};
+use quorate_protocol::quorum::read::{Read, ReadAnswer, ReadFailure};
+use quorate_protocol::quorum::size::WriteQuorum;
+use quorate_protocol::quorum::undecided::UndecidedReplies;
+use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Written};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Context, Defect, Dot, Level, OpId, Options, Siblings, Tick};
+use quorate_protocol::{Context, Defect, Dot, Level, OpId, Options, Siblings, Tick, paxos};
 use quorate_ring::{NodeId, PreferenceList};
 
 use self::effects::{Ready, ask, down};
 use self::plan::{Plan, plan};
 use self::resolve::{Reader, Resolved};
-use crate::driver::{Driver, Kind, Location, Task};
-use crate::memory::Held;
+use crate::admission::memory::Held;
+use crate::coordinator::commit_tracker::Spread;
+use crate::coordinator::operation::{Driver, Kind, Location, Task};
+use crate::coordinator::request::{Good, Request, What};
 use crate::replica::Served;
-use crate::request::{Good, Request, What};
-use crate::spread::Spread;
 
 /// Rounds after which a read gives up on what its session has seen: it is a write at a weaker level, which a majority
 /// lacks.
@@ -687,11 +689,11 @@ pub fn unanswered(
 
 /// Takes in what is there, and changes nothing else.
 fn identity(deadline: Tick) -> Wish {
-    nameless(chain::Change::Identity, deadline)
+    nameless(paxos::Change::Identity, deadline)
 }
 
 /// What no client asked for.
-fn nameless(change: chain::Change, deadline: Tick) -> Wish {
+fn nameless(change: paxos::Change, deadline: Tick) -> Wish {
     Wish { change, op: None::<OpId>, tainted: false, deadline }
 }
 

@@ -10,27 +10,36 @@
 //! | *promised*, *accepted* | the key's last write: the answer shows it |
 //! | a view, a rejection, *learned* | nothing: nobody counts on them |
 
-use quorate_protocol::chain::{Ballot, ChainReply, ChainRequest, ChainState, Past};
+pub(crate) mod fallback;
+pub mod host;
+pub mod metadata;
+pub mod records;
+pub mod reserve;
+pub mod undecided;
+pub mod watchers;
+pub mod write_queue;
+
+use quorate_anti_entropy::tombstones::Purged;
+use quorate_protocol::api::validate::check_key;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::record::{PartitionRecord, Role};
+use quorate_protocol::paxos::{Ballot, ChainReply, ChainRequest, ChainState, Past};
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{
     Edit, Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply, mint, needs_fresh_epoch,
 };
-use quorate_protocol::validate::check_key;
 use quorate_protocol::{Actor, Context, Defect, KeyEpoch, KeyRecord, Level, Options, Siblings, Tick};
 use quorate_ring::NodeId;
 
-use crate::host::{Host, WriteSeq};
-use crate::key::StorageKey;
-use crate::purged::Purged;
-use crate::records::{Keeping, Records};
-use crate::tasks::Tasks;
-use crate::undecided::Left;
+use crate::replica::host::{Host, WriteSeq};
+use crate::replica::records::{Keeping, Records};
+use crate::replica::undecided::Left;
+use crate::task::Tasks;
 
 /// A node's replica, as whoever runs the node has it at hand.
 pub trait Replica {
-    /// See [`Runtime::serves`](crate::runtime::Runtime::serves).
+    /// See [`Runtime::serves`](crate::env::Runtime::serves).
     ///
     /// # Errors
     /// As there.
@@ -39,7 +48,7 @@ pub trait Replica {
     fn now(&self) -> Tick;
     /// What the node's tasks share.
     fn tasks(&self) -> &Tasks;
-    /// See [`Clock::follow`](crate::Clock::follow).
+    /// See [`Clock::follow`](crate::membership::clock::Clock::follow).
     fn follow(&mut self, sent: &Siblings);
     /// Runs [`Records::serve`] under the terms of the layout in force.
     fn apply(&mut self, key: &StorageKey, request: &ReplicaRequest, is_hint: bool) -> Served;

@@ -1,4 +1,4 @@
-//! Serving clients: from a request of the [`api`](crate::api) to its reply.
+//! Serving clients: from a request of the [`api`](quorate_protocol::api::message) to its reply.
 //!
 //! ```text
 //!   request ──> guard: rights, quotas ──> check, unseal, take memory and a turn ──> Coordinator, or a task
@@ -11,32 +11,34 @@
 //! These functions run in the task of whoever has brought the request. They need none of their own.
 
 pub mod guard;
+pub mod peer;
 mod read;
+pub mod scan;
 mod transaction;
-mod turns;
 mod write;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::message::{WriteReply, WriteRequest};
+use quorate_protocol::api::validate::check_key;
+use quorate_protocol::membership::register;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::sealed::ContextSeal;
-use quorate_protocol::validate::check_key;
+use quorate_protocol::replica::key::Key;
+use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{BucketId, BucketProperties, Context, Level, SealedContext, Tick};
 use quorate_ring::NodeId;
 
 pub use self::read::{copy, patience_for_news, read, read_observed, scan};
 pub use self::transaction::{Checked, check_commit, commit, settle};
-use self::turns::Turn;
-pub use self::turns::Turns;
 pub use self::write::{change, check_batch, forwarded, outcome, write, write_many};
-use crate::api::{WriteReply, WriteRequest};
+use crate::admission::large_requests::Turn;
+pub use crate::admission::large_requests::Turns;
+use crate::admission::memory::{Budget, Room};
 use crate::coordinator::NoAnswer;
-use crate::key::Key;
-use crate::memory::{Budget, Room};
-use crate::runtime::Runtime;
-use crate::{Good, Request, register};
+use crate::coordinator::request::{Good, Request};
+use crate::env::Runtime;
 
 /// What serving clients needs of whoever runs the node, beside a [`Runtime`].
 pub trait Service: Runtime {
@@ -56,7 +58,7 @@ pub trait Service: Runtime {
     fn seal(&self) -> &ContextSeal;
     /// The bucket of a key, if there is such a bucket.
     fn bucket(&self, id: BucketId, key: &[u8]) -> Option<Arc<BucketProperties>>;
-    /// Hands a request to the [`Coordinator`](crate::Coordinator), and holds its `share` until it is answered.
+    /// Hands a request to the [`Coordinator`](crate::coordinator::Coordinator), and holds its `share` until it is answered.
     ///
     /// # Errors
     /// The coordinator wants it forwarded.

@@ -4,8 +4,8 @@
 
 use std::ops::Deref;
 
-use crate::bucket::BucketName;
-use crate::outcome::Reason;
+use crate::api::bucket::BucketName;
+use crate::api::failure::Reason;
 
 impl Reason {
     /// The earlier name of [`Reason::Settled`]. Unlike a variant, it matches a reference only as `&Reason::Fenced`.

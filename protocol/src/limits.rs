@@ -47,7 +47,7 @@ pub const TRANSACTION_NAMES_BYTES_MAX: usize = 32 * 1024;
 /// Most bytes of the values that a transaction reads.
 pub const TRANSACTION_READ_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
 
-/// Most bytes of a collection: its names and values, and [`ENTRY_BYTES`](crate::collection::ENTRY_BYTES) for each
+/// Most bytes of a collection: its names and values, and [`ENTRY_BYTES`](crate::api::collection::ENTRY_BYTES) for each
 /// entry. Every change writes all of it. As one value it is no longer than this.
 pub const COLLECTION_BYTES_MAX: usize = VALUE_BYTES_MAX;
 

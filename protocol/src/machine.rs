@@ -9,13 +9,13 @@ use std::fmt;
 
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
-use crate::chain::Ballot;
-use crate::hlc::Hlc;
 use crate::ids::Tick;
 use crate::notes::{Mark, Notes};
-use crate::record::Role;
+use crate::paxos::Ballot;
+use crate::replica::record::Role;
 use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, TooManySiblings};
-use crate::siblings::Siblings;
+use crate::version::hlc::Hlc;
+use crate::version::siblings::Siblings;
 
 /// A key's home replicas, after some of them have changed while an operation was under way.
 #[derive(Clone, Debug)]
@@ -108,7 +108,7 @@ pub enum MintRefusal {
         bytes: usize,
     },
     /// It does not apply to what the key holds.
-    Inapplicable(crate::chain::state::Inapplicable),
+    Inapplicable(crate::paxos::state::Inapplicable),
     /// It is to replace counts that may not have arrived here.
     Behind,
     /// The local store cannot take the write.

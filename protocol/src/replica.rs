@@ -11,10 +11,10 @@
 //! - *Upon `Replicate`*: merge the delta, acknowledge. Storing the same delta again changes nothing and is acknowledged
 //!   again.
 //! - *Upon `Read`*: answer with the whole sibling set. Tell a strict read if that may lack a linearizable write
-//!   ([`crate::eventual::undecided`]).
+//!   ([`crate::quorum::undecided`]).
 //! - *Upon `Replicate` in a bucket of linearizable writes only*: refuse versions that no chain made; repair of chain
 //!   versions passes.
-//! - *Upon a message about the chain*: see [`crate::chain`].
+//! - *Upon a message about the chain*: see [`crate::paxos`].
 //! - *Upon a mint* (the coordinator's own record): give the write a dot that was never given out before, and merge its
 //!   delta. Refuse before that if the key would have more live versions than its bucket allows, or more bytes than a
 //!   message carries, or the write a context that is too long. A merge is never refused: what several coordinators have
@@ -27,27 +27,30 @@
 //!
 //! Sources: Dynamo (SOSP'07) §4.4; basho/riak_kv issue 679 and pull requests 1094, 1643.
 
+pub mod key;
+pub mod record;
+
 use std::fmt;
 
 use bytes::Bytes;
 use quorate_ring::{NodeId, RingEpoch};
 use serde::{Deserialize, Serialize};
 
-use crate::chain;
-use crate::chain::acceptor::BallotUsedTwice;
-use crate::chain::message::{ChainReply, ChainRequest};
-use crate::collection::Command;
-use crate::context::{Actor, Context, Dot};
+use crate::api::collection::Command;
 use crate::defect::{Defect, mutations};
-use crate::hlc::Hlc;
 use crate::ids::{KeyEpoch, OpId};
 use crate::limits::CONTEXT_LEN_MAX;
 use crate::machine::MintRefusal;
+use crate::membership::protocol_version::ProtocolVersion;
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
-use crate::protocol_version::ProtocolVersion;
-use crate::record::{KeyRecord, OwnDots, PartitionRecord, Role, WriteMode};
-use crate::siblings::{Body, Siblings, Writer};
+use crate::paxos;
+use crate::paxos::acceptor::BallotUsedTwice;
+use crate::paxos::message::{ChainReply, ChainRequest};
+use crate::replica::record::{KeyRecord, OwnDots, PartitionRecord, Role, WriteMode};
+use crate::version::context::{Actor, Context, Dot};
+use crate::version::hlc::Hlc;
+use crate::version::siblings::{Body, Siblings, Writer};
 
 /// What a coordinator asks of a home replica, about one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -262,7 +265,7 @@ pub fn apply(
             ReplicaReply::Stored
         }
         ReplicaRequest::Chain { request, .. } => {
-            match chain::replica::apply(record, partition.past, request, options, notes) {
+            match paxos::replica::apply(record, partition.past, request, options, notes) {
                 Ok(reply) => ReplicaReply::Chain(Box::new(reply)),
                 Err(BallotUsedTwice { .. }) => ReplicaReply::Refused(Refusal::BallotUsedTwice),
             }

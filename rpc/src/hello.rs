@@ -7,7 +7,7 @@
 //! - *The version* is negotiated. The caller offers its newest. A listener that speaks it answers in it; any other
 //!   refuses in its own newest. The caller then dials again with that one, if it may speak it ([`negotiate`]).
 //! - *Between nodes* each says which run of the other it remembers, and is told what became of that run: so either can
-//!   tell whether the other comes with the data directory that it knows ([`quorate_protocol::runs`]).
+//!   tell whether the other comes with the data directory that it knows ([`quorate_protocol::membership::incarnation`]).
 //! - *In a cluster with a secret* each side proves that it knows the secret, with a [`Proof`] over all that both have
 //!   said, from version 19 on also over the version. Nothing that a node says of itself or of the other is believed
 //!   without.
@@ -26,11 +26,11 @@ mod dial;
 
 use std::io;
 
-use quorate_node::access::UserName;
-use quorate_node::bootstrap::Presence;
-use quorate_node::hello::Unwelcome;
 use quorate_protocol::ProtocolVersion;
-use quorate_protocol::runs::{Position, RunId, Since};
+use quorate_protocol::admission::users::UserName;
+use quorate_protocol::membership::bootstrap::Presence;
+use quorate_protocol::membership::handshake::Unwelcome;
+use quorate_protocol::membership::incarnation::{Position, RunId, Since};
 use quorate_ring::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -126,7 +126,7 @@ pub struct Welcome {
     pub cluster: String,
     /// The node.
     pub node: NodeId,
-    /// What its monotonic clock shows, in microseconds: for [`FarClock`](quorate_protocol::far_clock::FarClock).
+    /// What its monotonic clock shows, in microseconds: for [`FarClock`](quorate_protocol::membership::remote_clock::FarClock).
     pub tick: u64,
     /// The user who has logged in.
     pub user: Option<UserName>,

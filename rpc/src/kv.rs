@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate_node::access::Principal;
-use quorate_node::access::quota::{Payer, Usage};
-use quorate_node::layout::{Group, Layout, LayoutChange};
-use quorate_protocol::outcome::{Failure, Reason};
-use quorate_protocol::protocol_version::Versions;
+use quorate_protocol::admission::quota::{Payer, Usage};
+use quorate_protocol::admission::users::Principal;
+use quorate_protocol::api::failure::{Failure, Reason};
+pub use quorate_protocol::api::message::*;
+use quorate_protocol::client::watch::News;
+use quorate_protocol::membership::layout::{Group, Layout, LayoutChange};
+use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::session::watch::News;
 use quorate_protocol::{BucketId, BucketProperties, Level};
 use quorate_ring::{NodeId, PartitionId, RingEpoch, RingSpec};
 use serde::{Deserialize, Serialize};
@@ -19,8 +20,6 @@ use serde::{Deserialize, Serialize};
 use crate::hello::HelloRefusal;
 use crate::proof::{PeerKey, Proof, Side};
 use crate::tls::TlsTrouble;
-
-pub use quorate_node::api::*;
 
 /// A client's requests under way on one connection, counted until their answers are written. The client lets further
 /// ones wait, the node refuses them: more would only wait for each other.

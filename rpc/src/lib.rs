@@ -6,7 +6,7 @@
 //! | class of connection | service | who calls |
 //! |---|---|---|
 //! | `Client` | [`kv::KeyValue`] | clients |
-//! | `Peer`, `Bulk` | [`peer::Peer`] | other nodes; bulk traffic has a connection of its own |
+//! | `Peer`, `Bulk` | [`quorate_server::wire::Peer`] | other nodes; bulk traffic has a connection of its own |
 //! | `Admin` | [`admin::Admin`] | tests and demonstrations, where the node allows it |
 //! | `Operator` | [`kv::KeyValue`], status and metrics only | whoever looks after the cluster |
 //!
@@ -19,7 +19,7 @@
 //! In a cluster with certificates all of that is inside [`tls`], and a caller must [log in](login).
 //!
 //! postcard is positional: methods and variants are added at the end only, and a new field is a new variant. Each says
-//! since which [version](quorate_protocol::protocol_version) a connection may carry it. Golden tests hold the bytes,
+//! since which [version](quorate_protocol::membership::protocol_version) a connection may carry it. Golden tests hold the bytes,
 //! and those of a release never change.
 
 pub mod admin;
@@ -31,7 +31,6 @@ pub mod kv;
 pub mod link;
 pub mod login;
 pub mod net;
-pub mod peer;
 pub mod proof;
 pub mod shared_flush;
 pub mod tls;

@@ -1,8 +1,8 @@
 //! How a caller says who it is, beside a certificate, and why it is not believed.
 
-use quorate_node::access::login::Denied;
-pub use quorate_node::access::login::{Login, SECRET_BYTES_MAX};
-use quorate_protocol::outcome::Micros;
+use quorate_protocol::admission::login::Denied;
+pub use quorate_protocol::admission::login::{Login, SECRET_BYTES_MAX};
+use quorate_protocol::api::failure::Micros;
 use serde::{Deserialize, Serialize};
 
 use crate::tls::TlsTrouble;

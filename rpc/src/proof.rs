@@ -14,7 +14,7 @@
 //!
 //! **Deliberately missing.** Without [TLS](crate::tls), what follows the hello is neither encrypted nor authenticated:
 //! a proof keeps strangers out, not those who can change what is on the wire.
-//! Contexts have a key of their own (`quorate_protocol::sealed`).
+//! Contexts have a key of their own (`quorate_protocol::version::sealed`).
 
 use serde::{Deserialize, Serialize};
 

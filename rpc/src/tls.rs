@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use futures::future::BoxFuture;
-use quorate_node::access::{Credential, Principal};
+use quorate_protocol::admission::users::{Credential, Principal};
 use quorate_ring::NodeId;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;

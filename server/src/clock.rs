@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use quorate_node::Moment;
-use quorate_protocol::hlc::Hlc;
+use quorate_node::membership::clock::Moment;
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Options, Siblings, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::TimeBounds;
@@ -19,13 +19,13 @@ use tokio::time::Instant;
 pub(crate) struct Clock {
     start: Instant,
     skew_ms: AtomicI64,
-    time: Mutex<quorate_node::Clock>,
+    time: Mutex<quorate_node::membership::clock::Clock>,
 }
 
 impl Clock {
     /// Clocks that begin now, the wall clock being wrong by `skew_ms`.
     pub(crate) fn start(skew_ms: i64, options: Options) -> Self {
-        let time = Mutex::new(quorate_node::Clock::new(options));
+        let time = Mutex::new(quorate_node::membership::clock::Clock::new(options));
         Self { start: Instant::now(), skew_ms: AtomicI64::new(skew_ms), time }
     }
 
@@ -50,7 +50,7 @@ impl Clock {
         self.time.lock().now_ms(self.moment())
     }
 
-    /// The earliest that the time of day can be, see [`quorate_node::Clock::earliest_ms`].
+    /// The earliest that the time of day can be, see [`quorate_node::membership::clock::Clock::earliest_ms`].
     pub(crate) fn earliest_ms(&self) -> u64 {
         self.time.lock().earliest_ms(self.moment())
     }
@@ -69,7 +69,7 @@ impl Clock {
         (has_heard || is_alone()).then_some(bounds)
     }
 
-    /// See [`quorate_node::Clock::hear`].
+    /// See [`quorate_node::membership::clock::Clock::hear`].
     pub(crate) fn hear(&self, peer: NodeId, shown_ms: u64, age_micros: u64) -> Option<i64> {
         self.time.lock().hear(peer, shown_ms, age_micros, self.moment())
     }

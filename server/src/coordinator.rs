@@ -1,4 +1,4 @@
-//! Runs the node's [`service`] and its [`Coordinator`](quorate_node::Coordinator) on tokio.
+//! Runs the node's [`service`] and its [`Coordinator`](quorate_node::coordinator::Coordinator) on tokio.
 //!
 //! ```text
 //!   service ──> shards ──> Coordinator ──> driver: replica, peers, store, timers
@@ -15,23 +15,22 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::Map;
 use prometheus_client::metrics::gauge::Gauge;
+use quorate_node::admission::memory::{Budget, Room};
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::key::Key;
-use quorate_node::memory::{Budget, Room};
+use quorate_node::coordinator::request::{Good, Request};
 use quorate_node::service::{self, Forward, Measure, Origin, Service, Share};
-use quorate_node::{Good, Request};
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::sealed::ContextSeal;
+use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::replica::key::Key;
+use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{BucketId, BucketProperties, Level, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{CommitReply, CommitRequest, WriteReply, WriteRequest};
+pub(crate) use shards::{Asker, Shards};
 use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-pub(crate) use shards::{Asker, Shards};
-
+use crate::net::links::context;
 use crate::node::Node;
-use crate::peers::context;
 
 /// Who waits for a coordinator.
 #[derive(Debug)]

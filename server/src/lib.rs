@@ -15,42 +15,29 @@
 //!
 //! Healing, moves and scans are tasks of `quorate-node`; `runtime.rs` runs them.
 
-mod accept;
-mod audit;
-mod bootstrap;
+mod admission;
 mod clock;
-mod connections;
 mod coordinator;
-mod counted;
-mod descriptors;
-mod faults;
-mod healing;
-mod http;
-mod identity;
-mod join;
-mod layout;
-mod login;
+mod env;
+mod membership;
 mod metrics;
+mod net;
 mod node;
-mod peers;
 mod replica;
 mod running;
-mod runtime;
 mod seldom;
 mod server;
-mod service;
 pub mod store;
 #[cfg(test)]
 mod tests;
-mod times;
 mod topology;
-mod vouching;
+pub mod wire;
 mod write_back;
 
-pub use connections::{Unread, Visit};
-pub use http::METRICS_MEDIA_TYPE;
-pub use join::{JoinError, joining};
-pub use login::open_tls;
-pub use quorate_node::memory::Room;
+pub use admission::connections::{Unread, Visit};
+pub use admission::login::open_tls;
+pub use membership::join::{JoinError, joining};
+pub use net::http::METRICS_MEDIA_TYPE;
+pub use quorate_node::admission::memory::Room;
 pub use running::{Running, Visitor};
 pub use server::{ServeError, ServeOptions, Surroundings, serve_in, start};

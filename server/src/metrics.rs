@@ -2,16 +2,23 @@
 //!
 //! A registry per node and no global recorder: many nodes may live in one process.
 
-mod access;
+mod admission;
 mod disk;
-mod healing;
 mod labels;
-mod repairs;
+pub(crate) mod progress;
+mod read_repair;
+mod repair;
+pub(crate) mod times;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use labels::{
+    ClosedLabels, DelayLabels, DroppedLabels, Ended, LevelLabel, LevelLabels, MessageLabels, OpLabel, PeerLabels,
+    RepairLabels, RequestLabels, Way,
+};
+pub(crate) use labels::{Dropped, MessageKind, RepairKind, WhyClosed};
 use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -19,24 +26,17 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate_anti_entropy::Trees;
-use quorate_node::runtime::Storage;
+use quorate_node::env::Storage;
 use quorate_node::service::{Ending, Op};
 use quorate_protocol::Level;
-use quorate_protocol::chain::state::Inapplicable;
-use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::paxos::state::Inapplicable;
 use quorate_ring::NodeId;
 use quorate_rpc::delay::Delays;
 use quorate_rpc::kv::{PartitionStatus, PeerStatus};
+pub(crate) use read_repair::Repairs;
 
 use crate::store::{PROPERTIES, Store};
-use crate::times;
-
-use labels::{
-    ClosedLabels, DelayLabels, DroppedLabels, Ended, LevelLabel, LevelLabels, MessageLabels, OpLabel, PeerLabels,
-    RepairLabels, RequestLabels, Way,
-};
-pub(crate) use labels::{Dropped, MessageKind, RepairKind, WhyClosed};
-pub(crate) use repairs::Repairs;
 
 /// Bucket bounds of request durations, in seconds: from a local read to a total deadline.
 const DURATION_BOUNDS: [f64; 14] =
@@ -110,7 +110,7 @@ pub(crate) struct Metrics {
     pub(crate) cut_short: Counter,
     /// Calls that brought many writes.
     pub(crate) batches: Counter,
-    pub(crate) access: access::AccessMetrics,
+    pub(crate) access: admission::AccessMetrics,
     /// Client requests being worked on.
     pub(crate) in_flight: Gauge,
 }
@@ -167,7 +167,7 @@ impl Metrics {
             connections_closed: Family::default(),
             cut_short: Counter::default(),
             batches: Counter::default(),
-            access: access::AccessMetrics::default(),
+            access: admission::AccessMetrics::default(),
             in_flight: Gauge::default(),
         };
         metrics.register();
@@ -466,8 +466,8 @@ impl Metrics {
 
     /// All metrics in Prometheus' text format.
     pub(crate) fn render(&self, peers: &[PeerStatus], partitions: &[PartitionStatus], valid_s: Option<i64>) -> String {
-        let (mut text, mut changing) = (String::new(), healing::registry(peers, partitions));
-        valid_s.into_iter().for_each(|seconds| access::register_validity(&mut changing, seconds));
+        let (mut text, mut changing) = (String::new(), repair::registry(peers, partitions));
+        valid_s.into_iter().for_each(|seconds| admission::register_validity(&mut changing, seconds));
         encode_registry(&mut text, &changing)
             .and_then(|()| encode(&mut text, &self.registry))
             .expect("writing to a string does not fail");

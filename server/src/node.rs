@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use quorate_config::Config;
-use quorate_node::access::login::Logins;
-use quorate_node::memory::Budget;
-use quorate_node::readiness::Readiness;
-use quorate_node::tasks::Tasks;
-use quorate_protocol::chain::Ballots;
+use quorate_node::admission::auth::Logins;
+use quorate_node::admission::memory::Budget;
+use quorate_node::membership::readiness::Readiness;
+use quorate_node::task::Tasks;
+use quorate_protocol::membership::incarnation::Runs;
+use quorate_protocol::paxos::Ballots;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::runs::Runs;
-use quorate_protocol::sealed::ContextSeal;
+use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{BootId, KeyEpoch, Options};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::Doors;
@@ -23,18 +23,18 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::audit::Audit;
+use crate::admission::audit::Audit;
+use crate::admission::connections::Connections;
 use crate::clock::Clock;
-use crate::connections::Connections;
 use crate::coordinator::Shards;
-use crate::faults::FaultTable;
-use crate::healing::Healing;
+use crate::membership::identity::Vouching;
 use crate::metrics::Metrics;
-use crate::peers::Peers;
+use crate::metrics::progress::Healing;
+use crate::net::faults::FaultTable;
+use crate::net::links::Peers;
 use crate::seldom::Seldom;
 use crate::store::Store;
 use crate::topology::Placement;
-use crate::vouching::Vouching;
 
 /// Ranges of keys that are read at a time. Further ones wait.
 pub(crate) const WALKS_MAX: usize = 16;

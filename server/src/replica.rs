@@ -1,8 +1,8 @@
 //! This node's own replica, at work on its store. [`quorate_node::replica`] decides.
 
-use quorate_node::StorageKey;
 use quorate_node::replica::{self, Replica, Served, Terms};
-use quorate_node::tasks::Tasks;
+use quorate_node::task::Tasks;
+use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Siblings, Tick};
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use quorate_config::Config;
-use quorate_node::access::Principal;
-use quorate_node::guests::Guest;
-use quorate_node::layout::Layout;
-use quorate_node::memory::Room;
-use quorate_node::runtime::Runtime;
+use quorate_node::admission::connections::Guest;
+use quorate_node::admission::memory::Room;
+use quorate_node::env::Runtime;
 use quorate_node::service::guard::NodeCall;
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::admission::users::Principal;
+use quorate_protocol::api::failure::Reason;
+use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::{BucketProperties, ProtocolVersion};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, Local, TimeBounds, Topology};
@@ -26,12 +26,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
-use crate::audit::Asker;
-use crate::connections::Visit;
+use crate::admission::audit::Asker;
+use crate::admission::connections::Visit;
+use crate::net::KvService;
+use crate::net::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
 use crate::node::Node;
 use crate::server::{ServeError, stop};
-use crate::service::KvService;
 
 /// A node that was started. Clones are the same node.
 #[derive(Clone)]

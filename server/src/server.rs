@@ -1,7 +1,7 @@
 //! Starting and stopping a node.
 //!
 //! **Rules.**
-//! - *Upon start*: listen, and [bootstrap](crate::bootstrap) an empty data directory. Open the store (which counts the
+//! - *Upon start*: listen, and [bootstrap](crate::membership::bootstrap) an empty data directory. Open the store (which counts the
 //!   boot, synced), connect, and serve once peers accept the data directory.
 //! - *Upon being told to stop*: turn unready and tell the peers. Then take no new requests, finish those in flight
 //!   within a grace period, and close the store cleanly.
@@ -12,16 +12,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use quorate_config::{Address, ByteSize, Config, Secret};
-use quorate_node::access::login::Logins;
-use quorate_node::layout::Layout;
-use quorate_node::memory::Budget;
-use quorate_node::runtime::Storage;
-use quorate_node::tasks::{Tasks, layouts, upgrade};
-use quorate_protocol::sealed::ContextSeal;
-use quorate_protocol::vouching::Directory;
+use quorate_node::admission::auth::Logins;
+use quorate_node::admission::memory::Budget;
+use quorate_node::env::Storage;
+use quorate_node::reconfiguration::{layout, upgrade};
+use quorate_node::task::Tasks;
+use quorate_protocol::membership::identity::Directory;
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{Defect, Options, ProtocolVersion};
 use quorate_ring::PlacementError;
 use quorate_rpc::admin::Faults;
@@ -35,25 +35,27 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::audit::Audit;
-use crate::bootstrap::Bootstrap;
+use crate::admission::audit::Audit;
+use crate::admission::connections::Connections;
+use crate::admission::descriptors::{Shares, TooFewFiles};
+use crate::admission::login::open_tls;
 use crate::clock::Clock;
-use crate::connections::Connections;
 use crate::coordinator::Shards;
-use crate::descriptors::{Shares, TooFewFiles};
-use crate::faults::FaultTable;
-use crate::healing::{self, Healing};
-use crate::join::JoinError;
-use crate::login::open_tls;
-use crate::metrics::Metrics;
+use crate::membership::bootstrap::Bootstrap;
+use crate::membership::identity::Vouching;
+use crate::membership::join::JoinError;
+use crate::membership::{identity, join, layout::compare_file};
+use crate::metrics::progress::Healing;
+use crate::metrics::{Metrics, progress};
+use crate::net::faults::FaultTable;
+use crate::net::links::Peers;
+use crate::net::{accept, http};
 use crate::node::{Inspections, Node, WALKS_MAX};
-use crate::peers::Peers;
 use crate::running::Running;
 use crate::seldom::Seldom;
 use crate::store::{Expected, Init, MemoryDisk, OpenError, Opened, Store, StoreError, StoreOptions};
 use crate::topology::Placement;
-use crate::vouching::Vouching;
-use crate::{accept, http, join, layout, runtime, vouching, write_back};
+use crate::{env, write_back};
 
 /// How often it is written down what peers say that they hold.
 const REMEMBER_EVERY: Duration = Duration::from_secs(1);
@@ -195,12 +197,12 @@ async fn start_node(
     let (node, directory) = open(surroundings, config, options, placement)?;
     let node = Node { tls, ..node }.into_shared();
     if let Some(layout) = joined
-        && let Err(error) = layouts::learn(&*node, &layout).await
+        && let Err(error) = layout::learn(&*node, &layout).await
     {
         tracing::warn!(%error, "the newest layout is not in force here yet");
     }
-    layout::compare_file(&node);
-    vouching::start(&node, directory);
+    compare_file(&node);
+    identity::start(&node, directory);
     node.spawn(remember_peers);
     // With port 0 the system chose them.
     let metrics_address = metrics_listener.as_ref().and_then(|listener| listener.local_addr().ok());
@@ -343,7 +345,7 @@ pub(crate) fn open(
         vouching,
         shards: Shards::default(),
         ballots: parking_lot::Mutex::new(opened.last.ballots(config.node.id, protocol)),
-        tasks: Tasks::new(runtime::timing(&config, protocol)),
+        tasks: Tasks::new(env::timing(&config, protocol)),
         layout_changed: watch::Sender::default(),
         healing: Healing::default(),
         readiness: parking_lot::Mutex::default(),
@@ -446,6 +448,6 @@ impl Node {
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
         self.metrics.refresh(&self.store, self.placement.epoch().0, self.tasks.undecided().len(), peers);
         let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());
-        self.metrics.render(&healing::peers(self), &healing::partitions(self), valid_s)
+        self.metrics.render(&progress::peers(self), &progress::partitions(self), valid_s)
     }
 }

@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use quorate_config::Config;
-use quorate_node::layout::{Group, Layout, Placed, possible};
-use quorate_node::moves::{partition_record, role};
-use quorate_node::{Location, register};
+use quorate_node::coordinator::operation::Location;
 use quorate_protocol::BucketId;
-use quorate_protocol::bucket::{BucketProperties, Counts};
-use quorate_protocol::chain::Ballot;
-use quorate_protocol::record::Role;
+use quorate_protocol::api::bucket::{BucketProperties, Counts};
+use quorate_protocol::membership::layout::{Group, Layout, Placed, possible};
+use quorate_protocol::membership::rebalance::{partition_record, role};
+use quorate_protocol::membership::register;
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::replica::record::Role;
 use quorate_ring::{NodeId, PartitionId, PlacementError, Ring, RingEpoch, RingSpec};
 use quorate_rpc::kv::Topology;
 

@@ -2,14 +2,14 @@
 //!
 //! **Promise.** What a replica promised, or was told to be chosen, does not rest in memory for much longer than
 //! [`AFTER`] sweeps, so that a restart has little to find out again. Nothing depends on it: see
-//! [`quorate_protocol::chain::volatile`].
+//! [`quorate_protocol::paxos::volatile`].
 //!
 //! *Upon a sweep*: write, of each stripe of the store, a few keys that have rested for long enough.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::records::Rest;
+use quorate_node::replica::records::Rest;
 use tokio::time::sleep;
 
 use crate::node::Node;

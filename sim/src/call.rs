@@ -1,15 +1,15 @@
-//! The calls of clients: the requests and replies of [`quorate_node::api`], and how a trace shows them.
+//! The calls of clients: the requests and replies of [`quorate_protocol::api::message`], and how a trace shows them.
 
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_node::api::{
+use quorate_protocol::api::message::{
     ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyPart, OutcomeReply, OutcomeRequest, ReadReply,
     ReadRequest, ScanReply, ScanRequest, SettleRequest, Sibling, WriteContext, WriteReply, WriteRequest,
 };
-use quorate_protocol::chain::operation::Decision;
-use quorate_protocol::chain::{Change, Confirmation, Expect, Function};
-use quorate_protocol::session::attempts::Sending;
+use quorate_protocol::client::retry::Sending;
+use quorate_protocol::paxos::operation::Decision;
+use quorate_protocol::paxos::{Change, Confirmation, Expect, Function};
 use quorate_protocol::{Attempt, Body, BootId, Context, Level, OpId, SealedContext, Siblings};
 
 use crate::message::{Address, BUCKET, Key, or};

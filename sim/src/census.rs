@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_protocol::chain::{Accepted, Ballot, ChainRecord, ChainState, Token};
+use quorate_protocol::paxos::{Accepted, Ballot, ChainRecord, ChainState, Token};
 use quorate_protocol::{Actor, Dot, OpId, Version};
 use quorate_ring::{NodeId, RingEpoch};
 
@@ -332,9 +332,9 @@ fn diverge(lower: Ballot, earlier: &ChainState, higher: Ballot, later: &ChainSta
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::chain::once::{Lookup, Recorded};
-    use quorate_protocol::chain::state::{Authorship, Change, Effect, Function};
-    use quorate_protocol::hlc::Hlc;
+    use quorate_protocol::paxos::dedup::{Lookup, Recorded};
+    use quorate_protocol::paxos::state::{Authorship, Change, Effect, Function};
+    use quorate_protocol::version::hlc::Hlc;
     use quorate_protocol::{BootId, ClientId};
     use quorate_ring::RingEpoch;
 

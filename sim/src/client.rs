@@ -8,17 +8,17 @@ mod workload;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_checker::history::Outcome as Ending;
-use quorate_node::api::{
+use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::message::{
     ChangeReply, Changed, OutcomeReply, OutcomeRequest, ReadReply, WriteContext, WriteReply, WriteRequest,
 };
-use quorate_protocol::chain::state::Inapplicable;
-use quorate_protocol::chain::{Change, Confirmation, Function, Token};
-use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::session::attempts::{
+use quorate_protocol::client::op_ids::{CONFIRM_MICROS, Lanes};
+use quorate_protocol::client::retry::{
     Alone, AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
 };
-use quorate_protocol::session::lanes::{CONFIRM_MICROS, Lanes};
+use quorate_protocol::notes::{Mark, Notes};
+use quorate_protocol::paxos::state::Inapplicable;
+use quorate_protocol::paxos::{Change, Confirmation, Function, Token};
 use quorate_protocol::{Actor, Attempt, Body, ClientId, Dot, Level, OpId, SealedContext, Tick};
 use quorate_ring::NodeId;
 

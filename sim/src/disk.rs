@@ -15,12 +15,14 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorate_anti_entropy::tree::{KeyCounts, leaf, print};
+use quorate_anti_entropy::merkle::{KeyCounts, leaf, print};
+use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Hint, HintLoad, Trees};
-use quorate_node::layout::Layout;
-use quorate_node::{Full, Purged, Queue, Subject, WriteSeq};
-use quorate_protocol::generation::Generation;
-use quorate_protocol::runs::{Position, Runs, Sighting};
+use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::write_queue::{Full, Queue, Subject};
+use quorate_protocol::membership::generation::Generation;
+use quorate_protocol::membership::incarnation::{Position, Runs, Sighting};
+use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::{KeyRecord, Options, ProtocolVersion};
 use quorate_ring::NodeId;
 
@@ -31,7 +33,7 @@ use crate::random::Random;
 /// What a node keeps about itself and its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeRecord {
-    pub(crate) own: quorate_node::NodeRecord,
+    pub(crate) own: quorate_node::replica::metadata::NodeRecord,
     /// All starts on this disk.
     pub(crate) runs: Rc<Runs>,
     /// It was put back from a copy, and has not been accepted since.
@@ -189,7 +191,7 @@ impl<W> Disk<W> {
     }
 
     pub(crate) fn takes_hint(&self, hint: &Hint) -> bool {
-        self.takes_writes() && !(self.is_at_reserve && quorate_node::reserve::refuses_hint(&hint.delta))
+        self.takes_writes() && !(self.is_at_reserve && quorate_node::replica::reserve::refuses_hint(&hint.delta))
     }
 
     /// The number of the next hint: none is used twice.

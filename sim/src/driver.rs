@@ -32,25 +32,31 @@ use std::task::{Poll, Waker};
 use futures::channel::oneshot;
 use quorate_anti_entropy::Trees;
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::hello::{Unwelcome, is_current, welcome};
-use quorate_node::layout::{Layout, LayoutChange, Placed};
-use quorate_node::ledger::Blocks;
-use quorate_node::question::{Answer, Question};
-use quorate_node::readiness::Readiness;
-use quorate_node::runtime::StoredPart;
-use quorate_node::tasks::{compare, finish, hints, layouts, serve, transactions};
-use quorate_node::watch::Watched;
-use quorate_node::{Clock, Ledger, Moment, Records, WriteSeq, moves};
-use quorate_protocol::chain::message::ChainReply;
-use quorate_protocol::chain::{Ballot, Ballots};
-use quorate_protocol::hlc::Hlc;
+use quorate_node::membership::clock::{Clock, Moment};
+use quorate_node::membership::readiness::Readiness;
+use quorate_node::message::{Answer, Question};
+use quorate_node::reconfiguration::layout;
+use quorate_node::repair::{hints, paxos, sync};
+use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::metadata::{Blocks, Ledger};
+use quorate_node::replica::records::Records;
+use quorate_node::replica::watchers::Watched;
+use quorate_node::service::peer;
+use quorate_node::transaction::recovery;
 use quorate_protocol::machine::{Input, Timer};
+use quorate_protocol::membership::handshake::{Unwelcome, is_current, welcome};
+use quorate_protocol::membership::identity::{Directory, PATIENCE_MICROS, Vouching};
+use quorate_protocol::membership::incarnation::{Run, RunId, Runs, Sighting};
+use quorate_protocol::membership::layout::{Layout, LayoutChange, Placed};
+use quorate_protocol::membership::rebalance;
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::record::PartitionRecord;
+use quorate_protocol::paxos::message::ChainReply;
+use quorate_protocol::paxos::{Ballot, Ballots};
+use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::replica::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
-use quorate_protocol::runs::{Run, RunId, Runs, Sighting};
-use quorate_protocol::siblings::{Known, Siblings};
-use quorate_protocol::vouching::{Directory, PATIENCE_MICROS, Vouching};
+use quorate_protocol::version::hlc::Hlc;
+use quorate_protocol::version::siblings::{Known, Siblings};
 use quorate_protocol::{Body, Context, Dot, KeyRecord, OpId, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, RingEpoch};
 
@@ -255,7 +261,7 @@ impl Node {
     ) -> Self {
         let (generation, version) = (layout.generation(id), layout.version());
         let runs = Rc::new(Runs(vec![Run { id: first, began_at: generation.position_base() }]));
-        let own = quorate_node::NodeRecord::of_generation(generation, options);
+        let own = quorate_node::replica::metadata::NodeRecord::of_generation(generation, options);
         let record = NodeRecord { own, runs, is_copy: false, version, known, layout: Arc::clone(&layout) };
         Self {
             id,
@@ -342,16 +348,16 @@ impl Node {
     }
 
     fn start_tasks(&mut self, options: &Options) {
-        self.spawn(async |node| compare::count_all(node).await);
-        self.spawn(async |node| finish::run(node).await);
-        self.spawn(async |node| transactions::run(node).await);
+        self.spawn(async |node| sync::count_all(node).await);
+        self.spawn(async |node| paxos::run(node).await);
+        self.spawn(async |node| recovery::run(node).await);
         for peer in self.process.peers.keys().copied().collect::<Vec<_>>() {
             self.spawn(async move |node| hints::deliver(node, peer).await);
         }
         if options.has_moves {
             self.spawn(async |node| hints::keep_readdressing(node).await);
-            self.spawn(async |node| layouts::run(node).await);
-            self.spawn(async |node| layouts::keep_dropping(node).await);
+            self.spawn(async |node| layout::run(node).await);
+            self.spawn(async |node| layout::keep_dropping(node).await);
         }
         if std::mem::take(&mut self.compares) {
             self.begin_comparing();
@@ -361,26 +367,26 @@ impl Node {
     /// From now on it compares what it holds with its peers. A real node always does, which would hide other bugs.
     pub(crate) fn begin_comparing(&mut self) {
         if !std::mem::replace(&mut self.compares, true) && self.process.executor.is_some() {
-            self.spawn(async |node| compare::run(node).await);
+            self.spawn(async |node| sync::run(node).await);
         }
     }
 
     /// Compares with one peer, once.
     pub(crate) fn compare_with(&mut self, peer: NodeId) {
-        self.spawn(async move |node| _ = compare::with(node, peer).await);
+        self.spawn(async move |node| _ = sync::with(node, peer).await);
     }
 
     /// An operator asks for a change.
     pub(crate) fn change_layout(&mut self, change: LayoutChange) {
         let epoch = self.layout.epoch();
         self.spawn(async move |node| {
-            drop(layouts::change(node, (&change, epoch), async |_, _| true, async |_| ()).await)
+            drop(layout::change(node, (&change, epoch), async |_, _| true, async |_| ()).await)
         });
     }
 
     /// Somebody wants this layout next.
     pub(crate) fn want(&mut self, next: Layout) {
-        self.spawn(async move |node| drop(layouts::agree(node, Some(&next)).await));
+        self.spawn(async move |node| drop(layout::agree(node, Some(&next)).await));
     }
 
     pub(crate) fn layout(&self) -> &Arc<Layout> {
@@ -473,7 +479,7 @@ impl Node {
         let is_dropping = self.process.dropping.iter().any(|part| Key::in_part(*part) == key);
         let me = (self.id, self.process.promise_floor);
         let placed = (self.placed(key), self.epoch(), self.layout.version());
-        moves::partition_record(placed, me, env.options.write_mode(key), is_dropping)
+        rebalance::partition_record(placed, me, env.options.write_mode(key), is_dropping)
     }
 
     fn send(&self, env: &mut Env<'_>, to: Address, payload: Payload) {
@@ -526,7 +532,7 @@ impl Node {
         }
         let layout = Arc::clone(&sender.layout);
         self.spawn(async move |node| {
-            let refusal = serve::hear(node, from, &layout).await.err();
+            let refusal = peer::hear(node, from, &layout).await.err();
             node.with(|node, env| node.dispatch(env, message, refusal));
         });
     }
@@ -575,7 +581,7 @@ impl Node {
     fn answer(&mut self, to: Address, ticket: Ticket, question: Question) {
         let Address::Node(peer) = to else { return };
         self.spawn(async move |node| {
-            let answer = node.leaving(serve::answer(node, peer, question).await, Answer::shed);
+            let answer = node.leaving(peer::answer(node, peer, question).await, Answer::shed);
             node.with(|node, env| node.send(env, to, Payload::Response(ticket, answer)));
         });
     }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::Part;
-use quorate_node::layout::{Group, Layout, Placed};
-use quorate_node::question::{Answer, Calls, Question};
-use quorate_node::runtime::StoredPart;
-use quorate_node::{StorageKey, register};
-use quorate_protocol::chain::Confirmation;
-use quorate_protocol::outcome::Failure;
+use quorate_node::message::{Answer, Calls, Question};
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::membership::incarnation::{Position, RunId, Runs};
+use quorate_protocol::membership::layout::{Group, Layout, Placed};
+use quorate_protocol::membership::register;
+use quorate_protocol::paxos::Confirmation;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
-use quorate_protocol::runs::{Position, RunId, Runs};
 use quorate_protocol::{BootId, BucketId, ClientId, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PartitionId};
 

@@ -12,7 +12,7 @@ use std::fmt;
 use quorate_protocol::Defect;
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::options::{Awkward, Options as CoreOptions};
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 
 pub use self::keys::Traffic;
 pub(crate) use self::keys::{KeyOptions, LevelMix, MIXED_OPERATIONS, Workload};
@@ -287,7 +287,7 @@ fn network(seed: u64, faults: &BTreeSet<FaultKind>) -> NetworkOptions {
     }
 }
 
-/// Two clocks that are both as wrong as this differ by less than [`quorate_protocol::far_clock`] allows.
+/// Two clocks that are both as wrong as this differ by less than [`quorate_protocol::membership::remote_clock`] allows.
 const DRIFT_PPM_MAX: u64 = 4_900;
 
 fn node(seed: u64, traffic: Traffic) -> NodeOptions {

@@ -6,12 +6,12 @@ mod chain;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_anti_entropy::tombstones::Purged;
 use quorate_checker::dots::Sighting;
 use quorate_checker::history::{
     Action, Detail, FinalState, FinalVersion, History, KeyId, Operation, Outcome, Seen, ValueId, WordId,
 };
-use quorate_node::Purged;
-use quorate_protocol::chain::{Change, Function, Token};
+use quorate_protocol::paxos::{Change, Function, Token};
 use quorate_protocol::{Attempt, Body, Context, Dot, Level, OpId, Siblings, Tick};
 
 use crate::driver::MintRecord;

@@ -3,13 +3,13 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use quorate_anti_entropy::tree::print;
+use quorate_anti_entropy::merkle::print;
+use quorate_anti_entropy::tombstones::to_end;
 use quorate_checker::history::History;
 use quorate_checker::promises::Facts;
-use quorate_node::layout::possible;
-use quorate_node::purged::to_end;
-use quorate_protocol::chain::Ballot;
+use quorate_protocol::membership::layout::possible;
 use quorate_protocol::notes::Mark;
+use quorate_protocol::paxos::Ballot;
 use quorate_protocol::{Dot, KeyRecord, Level, Tick};
 use quorate_ring::{NodeId, Ring};
 
@@ -494,7 +494,7 @@ fn record_finals(world: &mut World) {
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::chain::{Accepted, ChainRecord, ChainState};
+    use quorate_protocol::paxos::{Accepted, ChainRecord, ChainState};
     use quorate_ring::RingEpoch;
 
     use super::*;

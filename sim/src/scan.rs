@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_checker::history::{Action, History, Nanos, Operation, Outcome};
 use quorate_checker::level::Promise;
-use quorate_node::api::{ScanReply, ScanRequest};
-use quorate_node::range::Range;
+use quorate_protocol::api::message::{ScanReply, ScanRequest};
+use quorate_protocol::api::range::Range;
 use quorate_protocol::{Level, Tick};
 
 use crate::call::values;

@@ -50,10 +50,10 @@ mod transcript;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_node::api::WriteContext;
-use quorate_node::layout::Membership;
-use quorate_protocol::chain::Change;
-use quorate_protocol::chain::state::{Expect, Function};
+use quorate_protocol::api::message::WriteContext;
+use quorate_protocol::membership::layout::Membership;
+use quorate_protocol::paxos::Change;
+use quorate_protocol::paxos::state::{Expect, Function};
 use quorate_protocol::{Body, Level, Tick};
 use quorate_ring::NodeId;
 

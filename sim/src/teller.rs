@@ -14,11 +14,11 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use quorate_node::api::{CommitRequest, KeyPart, SettleRequest, WriteRequest};
-use quorate_protocol::chain::votes::{KeyName, Part};
-use quorate_protocol::chain::{Change, Token};
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::session::lanes::Lanes;
+use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::message::{CommitRequest, KeyPart, SettleRequest, WriteRequest};
+use quorate_protocol::client::op_ids::Lanes;
+use quorate_protocol::paxos::{Change, Token};
+use quorate_protocol::transaction::votes::{KeyName, Part};
 use quorate_protocol::{Attempt, ClientId, Level, OpId, Siblings, Tick};
 use quorate_ring::NodeId;
 

@@ -21,17 +21,17 @@ mod watch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_node::layout::{Group, Layout, Membership, Site};
-use quorate_node::purged::Purge;
-use quorate_node::register;
-use quorate_protocol::bucket::BucketName;
-use quorate_protocol::chain::Ballot;
-use quorate_protocol::far_clock::FarClock;
+use quorate_anti_entropy::tombstones::Purge;
+use quorate_protocol::api::bucket::BucketName;
+use quorate_protocol::client::retry::{Sending, Trouble};
+use quorate_protocol::membership::incarnation::{Position, RunId, Sighting};
+use quorate_protocol::membership::layout::{Group, Layout, Membership, Site};
+use quorate_protocol::membership::register;
+use quorate_protocol::membership::remote_clock::FarClock;
 use quorate_protocol::notes::Notes;
-use quorate_protocol::record::WriteMode;
-use quorate_protocol::runs::{Position, RunId, Sighting};
-use quorate_protocol::session::attempts::{Sending, Trouble};
-use quorate_protocol::tally::Needed;
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::quorum::tally::Needed;
+use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{BucketProperties, Level, ProtocolVersion, Tick};
 use quorate_ring::{Member, NodeId, Partitions, PlacementTable, PreferenceList, RingEpoch, RingSpec, Weight};
 

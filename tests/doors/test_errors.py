@@ -7,36 +7,36 @@ from pages import ROOT, read
 
 # The types whose messages users see, by file.
 ERRORS = {
-    "cli/src/access/user.rs": "UserError",
+    "cli/src/admission/user.rs": "UserError",
     "cli/src/backup.rs": "BackupError",
     "cli/src/server.rs": "SetUpError",
-    "client/src/commit.rs": "TransactionError",
+    "client/src/transaction/commit.rs": "TransactionError",
     "client/src/error.rs": "Error ConnectError SeedError",
-    "client/src/get.rs": "Conflict",
-    "client/src/link.rs": "LinkError",
-    "client/src/lock.rs": "LockError",
-    "client/src/typed.rs": "TypedError",
-    "node/src/access.rs": "AccessRefusal InvalidUserName",
-    "node/src/access/grant.rs": "InvalidGrant",
-    "node/src/api.rs": "NotChanged",
-    "node/src/layout/change.rs": "LayoutRefusal MemberRefusal BucketRefusal",
-    "node/src/layout/rebuild.rs": "RebuildRefusal",
-    "node/src/layout/upgrade.rs": "UpgradeBlocker",
-    "protocol/src/bucket.rs": "InvalidBucket",
-    "protocol/src/chain/state.rs": "Inapplicable",
-    "protocol/src/level.rs": "InvalidLevel",
-    "protocol/src/outcome.rs": "Reason Excess",
+    "client/src/kv/get.rs": "Conflict",
+    "client/src/net/link.rs": "LinkError",
+    "client/src/types/lock.rs": "LockError",
+    "client/src/types/typed.rs": "TypedError",
+    "protocol/src/admission/users.rs": "AccessRefusal InvalidUserName",
+    "protocol/src/admission/users/grant.rs": "InvalidGrant",
+    "protocol/src/api/message.rs": "NotChanged",
+    "protocol/src/membership/layout/change.rs": "LayoutRefusal MemberRefusal BucketRefusal",
+    "protocol/src/membership/layout/rebuild.rs": "RebuildRefusal",
+    "protocol/src/membership/layout/upgrade.rs": "UpgradeBlocker",
+    "protocol/src/api/bucket.rs": "InvalidBucket",
+    "protocol/src/paxos/state.rs": "Inapplicable",
+    "protocol/src/quorum/level.rs": "InvalidLevel",
+    "protocol/src/api/failure.rs": "Reason Excess",
     "protocol/src/replica.rs": "Refusal",
-    "protocol/src/session/lanes.rs": "LanesExhausted",
+    "protocol/src/client/op_ids.rs": "LanesExhausted",
     "rpc/src/hello.rs": "HelloRefusal HelloError",
     "rpc/src/kv.rs": "PeerTrouble",
     "rpc/src/login.rs": "LoginRefusal",
     "rpc/src/tls.rs": "FileError FileProblem TlsTrouble",
-    "server/src/descriptors.rs": "TooFewFiles",
-    "server/src/join.rs": "JoinError",
+    "server/src/admission/descriptors.rs": "TooFewFiles",
+    "server/src/membership/join.rs": "JoinError",
     "server/src/server.rs": "ServeError",
     "server/src/store/format1/error.rs": "ConversionError",
-    "server/src/store/open_error.rs": "OpenError",
+    "server/src/store/directory/open_error.rs": "OpenError",
 }
 # Messages that only pass another one on.
 WRAPPERS = {
@@ -82,16 +82,16 @@ def test_each_message_is_on_the_page():
 
 
 def test_each_exit_code_is_on_the_page():
-    assert first_column("code") == re.findall(r"^    \w+ = (\d+),", (ROOT / "cli/src/exit.rs").read_text(), re.M)
+    assert first_column("code") == re.findall(r"^    \w+ = (\d+),", (ROOT / "cli/src/error/exit.rs").read_text(), re.M)
 
 
 def test_each_first_word_of_a_redis_error_is_on_the_page():
-    code = code_below("doors/src/redis")
+    code = code_below("gateway/src/redis")
     words = re.findall(r'"([A-Z]{3,}) [A-Z]?[a-z{]', code) + re.findall(r'Kind::\w+.* => "([A-Z]+)"', code)
     assert {f"`{word}`" for word in words} == set(first_column("first word"))
 
 
 def test_each_http_status_of_an_error_is_on_the_page():
-    names = re.findall(r"StatusCode::([A-Z_]+)", code_below("doors/src"))
+    names = re.findall(r"StatusCode::([A-Z_]+)", code_below("gateway/src"))
     statuses = {413 if name == "PAYLOAD_TOO_LARGE" else HTTPStatus[name].value for name in names}
     assert {str(status) for status in statuses if status >= 400} == set(first_column("status"))

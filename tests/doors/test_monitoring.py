@@ -66,13 +66,13 @@ def unknown(query, metrics):
 def test_the_files_are_current(metrics, tmp_path):
     folder = ROOT if os.environ.get("REWRITE") else tmp_path
     subprocess.run([ROOT / "scripts/build-monitoring", folder], input=metrics, text=True, check=True)
-    for name in ["monitoring/dashboard.json", "monitoring/alerts.yml", "docs/alerts.md"]:
+    for name in ["packaging/monitoring/dashboard.json", "packaging/monitoring/alerts.yml", "docs/alerts.md"]:
         assert (ROOT / name).read_text() == (folder / name).read_text(), "write it anew with REWRITE=1"
 
 
 def test_alerts_and_panels_name_only_what_exists(metrics):
-    rules = yaml.safe_load((ROOT / "monitoring/alerts.yml").read_text())["groups"][0]["rules"]
-    panels = json.loads((ROOT / "monitoring/dashboard.json").read_text())["panels"]
+    rules = yaml.safe_load((ROOT / "packaging/monitoring/alerts.yml").read_text())["groups"][0]["rules"]
+    panels = json.loads((ROOT / "packaging/monitoring/dashboard.json").read_text())["panels"]
     queries = [part["expr"] for part in rules + [target for panel in panels for target in panel.get("targets", [])]]
     advised = re.findall(r"`(quorate_\w+)`", (ROOT / "docs/alerts.md").read_text())
     assert len(queries) > 50

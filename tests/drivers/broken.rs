@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use quorate_client::{Client, ClientId, Level, NodeId, OpId, Outcome};
-use quorate_protocol::outcome::ReplicaStatus;
+use quorate_protocol::api::failure::ReplicaStatus;
 use quorate_protocol::{Actor, Attempt, Body, BucketId};
 use quorate_rpc::kv::{WriteContext, WriteRequest};
 use tokio::time::{Instant, sleep};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::api::failure::Failure;
 use quorate_rpc::kv::{KeyValueClient, KeyValueRequest, KeyValueResponse, ReadRequest, WriteReply, WriteRequest};
 use quorate_rpc::net::Stream;
 use quorate_rpc::tarpc::client::Config;

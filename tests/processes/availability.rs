@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Level, NodeId, Outcome};
 use quorate_lab::cluster::ClusterSpec;
-use quorate_protocol::outcome::{Failure, Reason, ReplicaReport, ReplicaStatus};
+use quorate_protocol::api::failure::{Failure, Reason, ReplicaReport, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
 
 use crate::support::cluster::{N1, N2, N3, TestCluster, faulty, spec, unnoticed};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate_client::{Client, Level, Outcome};
 use quorate_lab::cluster::ClusterSpec;
+use quorate_protocol::api::failure::ReplicaStatus;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_protocol::outcome::ReplicaStatus;
 use quorate_rpc::kv::WriteContext;
 use tokio::task::JoinSet;
 
@@ -247,7 +247,7 @@ async fn hints_of_the_largest_values_are_delivered() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_of_the_largest_values_at_a_time_break_no_connection() {
     // On a busy machine a node may not run for a while; that large values in its way do no harm is shown in
-    // `server/src/peers/pump.rs`.
+    // `server/src/net/links/pump.rs`.
     let settings = vec!["peer.heartbeat_timeout=10s".to_owned()];
     let cluster = TestCluster::start(ClusterSpec { settings, ..spec(3) }).await;
     let kv = cluster.connect(Client::builder().deadline(Duration::from_secs(60))).await;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use futures::StreamExt;
 use quorate_client::{Cas, Expect, Level, Outcome};
 use quorate_lab::cluster::{BucketSpec, ClusterSpec};
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;

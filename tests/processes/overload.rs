@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Level, Outcome};
 use quorate_lab::cluster::ClusterSpec;
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::api::failure::Reason;
 use quorate_ring::NodeId;
 use quorate_rpc::kv::WriteContext;
 use tokio::net::TcpStream;

@@ -2,7 +2,7 @@
 
 use quorate_client::{Bucket, Client, Level, Outcome, Read};
 use quorate_lab::cluster::{BucketSpec, ClusterSpec};
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::api::failure::Reason;
 
 use crate::support::cluster::{TestCluster, spec};
 

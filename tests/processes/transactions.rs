@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use quorate_client::{Level, LogError, Outcome, Transaction, TransactionError, Unreadable};
-use quorate_protocol::log::Tail;
+use quorate_protocol::transaction::log::Tail;
 use quorate_ring::NodeId;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use crate::support::cli::run;
-use crate::support::cli::{Beside, quorate};
+use crate::support::cli::{Beside, quorate, run};
 use crate::support::cluster::{BINARY, N1, N2, N3, TestCluster, faulty, spec};
 use crate::support::wait::PATIENCE;
 

@@ -4,7 +4,7 @@
 
 use quorate_client::Level;
 use quorate_protocol::Attempt;
-use quorate_protocol::outcome::{Outcome, Reason};
+use quorate_protocol::api::failure::{Outcome, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_rpc::kv::{WriteContext, WriteRequest};
 

@@ -3,7 +3,7 @@
 //! ```text
 //!  7   quorate (binary)   tests
 //!  6   cli
-//!  5   doors     lab
+//!  5   gateway   lab
 //!  4   server    client      sim
 //!  3   rpc       config
 //!  2   node      text
@@ -31,7 +31,7 @@ use super::tree::{Violation, root};
 const LEVELS: &[(&str, u8)] = &[
     ("quorate", 7),
     ("quorate-cli", 6),
-    ("quorate-doors", 5),
+    ("quorate-gateway", 5),
     ("quorate-lab", 5),
     ("quorate-server", 4),
     ("quorate-client", 4),
@@ -85,7 +85,7 @@ const HOMES: &[(&str, &[&str], &str)] = &[
     ("rocksdb", &["quorate-server"], "the store is the server's"),
     ("librocksdb-sys", &[], "through rocksdb"),
     ("tarpc", &["quorate-rpc", "quorate-server", "quorate-client"], "the wire contract, its server and its session"),
-    ("axum", &["quorate-server", "quorate-doors"], "a node serves its metrics, and the HTTP door"),
+    ("axum", &["quorate-server", "quorate-gateway"], "a node serves its metrics, and the HTTP door"),
     ("prometheus-client", &["quorate-server"], "a registry per node"),
     ("clap", &["quorate-cli"], "the command line is the topmost library"),
     ("miette", &["quorate-cli"], "libraries return typed errors"),

@@ -41,7 +41,7 @@ const DISALLOWED: &[&str] = &[
 pub(crate) fn apart(texts: &[Text]) -> Vec<Violation> {
     let mut violations = Vec::new();
     // Fuzz targets are a workspace of their own.
-    let members = texts.iter().filter(|file| !file.path.starts_with("fuzz/"));
+    let members = texts.iter().filter(|file| !file.path.starts_with("tests/fuzz/"));
     for manifest in members.filter(|file| file.path.rsplit('/').next() == Some("Cargo.toml")) {
         if !section(&manifest.text, "lints").any(|(_, line)| line == "workspace = true") {
             violations.push(Violation::of(&manifest.path, "[lints] must say `workspace = true`"));

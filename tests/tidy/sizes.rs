@@ -156,7 +156,7 @@ fn a_long_line_is_found_unless_it_cannot_be_wrapped() {
     assert_eq!(found("a.rs", "//! | LONG |\na!(b, @r#\"\n\"LONG\"\n\"#);\n// LONG\n\"LONG\""), [5, 6]);
     assert_eq!(found("a.rs", "r#\"{\"a\":\"LONG\"}\"#,\nr#\"LONG\"#"), [2]);
     assert_eq!(found("sim/tests/scripts/a", "# LONG\njudge\n    LONG"), [1]);
-    assert!(found("rpc/tests/golden/a.txt", "LONG").is_empty());
+    assert!(found("server/tests/golden/a.txt", "LONG").is_empty());
 }
 
 #[test]

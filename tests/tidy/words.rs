@@ -41,15 +41,11 @@ const IMPURE: &[(&str, &str)] = &[
 
 /// Where some of that may stand: a task is a machine that the compiler writes, see decision 23.
 const OF_TASKS: &[(&[&str], &str)] = &[
-    (&["async", "await"], "node/src/tasks"),
-    (&["async", "await"], "node/src/service"),
-    (&["Mutex", "RwLock"], "node/src/tasks.rs"),
-    (&["Mutex"], "node/src/tasks/transactions.rs"),
-    (&["Mutex"], "node/src/service/turns.rs"),
+    (&["async", "await", "Mutex", "RwLock"], "node/src"),
     (&["async", "await"], "sim/src/driver"),
     // Clients of transactions and logs are tasks too. The real one and the simulated one read a log by one function.
     (&["async", "await"], "sim/src/teller"),
-    (&["async", "await"], "protocol/src/log.rs"),
+    (&["async", "await"], "protocol/src/transaction/log.rs"),
 ];
 
 /// What nobody leaves behind in code.

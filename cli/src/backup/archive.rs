@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use quorate_node::access::Access;
 use quorate_protocol::BucketProperties;
+use quorate_protocol::admission::users::Access;
 use quorate_ring::{Partitions, RingEpoch};
 use serde::{Deserialize, Serialize};
 

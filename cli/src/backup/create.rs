@@ -5,9 +5,9 @@ use quorate_protocol::Level;
 use super::archive::{Archive, FORMAT, Layer, Manifest};
 use super::layers::{self, Reader};
 use super::{BackupError, scan};
+use crate::args::globals::{Globals, connect, operator};
 use crate::error::CliError;
-use crate::globals::{Globals, connect, operator};
-use crate::layout::newest;
+use crate::membership::layout::newest;
 
 /// A backup that would have more layers is a full one: reading takes a page of memory for each.
 const LAYERS_MAX: usize = 32;

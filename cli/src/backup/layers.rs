@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::BackupError;
 use super::archive::{Archive, Layer, Manifest, Page, manifest_file};
 use crate::error::CliError;
-use crate::progress::Display;
+use crate::output::progress::Display;
 
 /// A page ends with the record that makes it this long.
 const PAGE_BYTES: usize = 4 << 20;

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use quorate_client::{Client, Sibling};
-use quorate_node::access::{AccessChange, UserName};
-use quorate_node::layout::{Layout, LayoutChange};
+use quorate_protocol::admission::users::{AccessChange, UserName};
+use quorate_protocol::api::validate::check_body;
 use quorate_protocol::limits::SIBLINGS_MAX;
-use quorate_protocol::record::WriteMode;
-use quorate_protocol::validate::check_body;
+use quorate_protocol::membership::layout::{Layout, LayoutChange};
+use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{Body, BucketId, BucketProperties, Level};
 use quorate_ring::RingEpoch;
 use quorate_rpc::proof::PeerKey;
@@ -27,12 +27,13 @@ use tokio_util::sync::CancellationToken;
 use super::archive::{Archive, Manifest};
 use super::layers::{self, Entry, Reader, Sum};
 use super::{BackupError, scan};
+use crate::args::globals::{Globals, connect, operator};
 use crate::bulk::Record;
 use crate::bulk::put::Putter;
 use crate::error::CliError;
-use crate::globals::{Globals, connect, operator};
-use crate::layout::{self, newest};
-use crate::progress::Display;
+use crate::membership::layout;
+use crate::membership::layout::newest;
+use crate::output::progress::Display;
 
 /// A restored cluster begins at so many ring epochs for each second since 1970. That is above those of the old cluster,
 /// and of any that was restored earlier, whatever they did after the backup. A recovery skips up to 69 minutes of them.

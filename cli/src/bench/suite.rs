@@ -11,13 +11,13 @@ use quorate_lab::cluster::{BucketSpec, Cluster, ClusterSpec, Dir};
 use quorate_lab::rival::{self, Comparison};
 use quorate_lab::workload::{Distribution, Mix, Workload};
 use quorate_protocol::Level;
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 use serde::Serialize;
 
 use super::{Bench, BenchError, CLIENTS_CLOSED, DEFAULT_BUCKET, Setup, WARM_UP, judged};
+use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
+use crate::error::exit::Exit;
 use crate::output::{self, Columns};
 use crate::process;
 

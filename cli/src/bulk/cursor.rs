@@ -9,7 +9,7 @@ use quorate_text::{BOM, LineEnd, read_line};
 use super::csv::{CsvError, Row, Syntax};
 use super::jsonl::JsonlError;
 use super::tsv::TsvError;
-use crate::text::InvalidInput;
+use crate::output::text::InvalidInput;
 
 /// The longest JSON line: more than all that a read of one key returns, with every byte escaped.
 pub(crate) const LINE_BYTES_MAX: usize = 256 << 20;

@@ -22,18 +22,18 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use clap::Args;
 use futures::stream::{self, Stream, StreamExt};
 use quorate_client::{Client, Error, Read, Sibling, Verb};
-use quorate_protocol::bucket::BucketName;
+use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::{Body, BucketProperties, Level};
 use serde::Serialize;
 
 use super::{Format, Record, jsonl, tsv};
+use crate::args::globals::{Globals, Output, connect};
+use crate::args::level;
+use crate::error::exit::Exit;
 use crate::error::{CliError, exit_of};
-use crate::exit::Exit;
-use crate::globals::{Globals, Output, connect};
-use crate::level;
+use crate::output::progress::Display;
+use crate::output::text::Shown;
 use crate::output::{self, Count};
-use crate::progress::Display;
-use crate::text::Shown;
 
 /// Partitions in a row that cannot be listed before the rest is not even tried.
 const UNLISTED_IN_A_ROW_MAX: u32 = 8;

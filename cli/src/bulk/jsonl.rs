@@ -13,7 +13,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_protocol::bucket::BucketName;
+use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::{Body, MediaType};
 use quorate_text::{Lookalike, shortened};
 use serde::de::{Error, SeqAccess, Visitor};
@@ -21,7 +21,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Record;
 use super::cursor::ROW_BYTES_MAX;
-use crate::text::{InvalidInput, from_base64, text_or_base64};
+use crate::output::text::{InvalidInput, from_base64, text_or_base64};
 
 /// The most siblings of a line. Replicas that merge can give a key more than its bucket lets a client write.
 const SIBLINGS_MAX: usize = 1024;

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use quorate_lab::stop::StopSignals;
-use quorate_protocol::bucket::BucketName;
+use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::{Level, Outcome};
 use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
@@ -36,13 +36,14 @@ use super::source::{FileOffset, Source, SourceError, progress_path};
 use super::survey::Survey;
 use super::tally::{Stopped, Tally};
 use super::{Record, jsonl};
+use crate::args::globals::{Globals, Output, connect};
+use crate::args::level;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output, connect};
-use crate::output::Count;
-use crate::progress::Display;
-use crate::text::Shown;
-use crate::{json, level, output, process};
+use crate::error::exit::Exit;
+use crate::output::progress::Display;
+use crate::output::text::Shown;
+use crate::output::{Count, json};
+use crate::{output, process};
 
 /// How often progress is shown and saved.
 const TICK: Duration = Duration::from_millis(200);

@@ -17,7 +17,7 @@ use super::csv::Syntax;
 use super::cursor::{Cursor, LINE_BYTES_MAX, LineError, ROW_BYTES_MAX, WrongLine};
 use super::detect::{Dialect, FileOptions, Shape, detect};
 use super::{Record, jsonl, tsv};
-use crate::text::{checked_key, checked_value};
+use crate::output::text::{checked_key, checked_value};
 
 /// Small keys and values share allocations of this size.
 const ROOM_BYTES: usize = 16 << 10;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_protocol::Outcome;
 
 use super::put::{Failed, Retries};
-use crate::exit::Exit;
+use crate::error::exit::Exit;
 use crate::output::Count;
 
 /// Counts records by what became of them.

@@ -8,7 +8,7 @@ use quorate_checker::measure::report::Rate;
 use quorate_checker::promises::Facts;
 use quorate_checker::sessions;
 use quorate_checker::staleness::{self, BOUNDS, Level};
-use quorate_protocol::outcome::Micros;
+use quorate_protocol::api::failure::Micros;
 use serde::Serialize;
 
 use crate::output::Columns;

@@ -59,9 +59,9 @@ use self::input::Input;
 use self::measures::{Measures, MeasuresFields};
 use self::promises::{CheckFields, Findings};
 use self::sample::Sample;
+use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
+use crate::error::exit::Exit;
 use crate::output::{self, Columns, Count};
 use crate::process;
 

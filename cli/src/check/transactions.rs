@@ -4,9 +4,9 @@ use quorate_checker::transactions::{Transaction, check};
 use serde_json::json;
 
 use super::HistoryResult;
+use crate::args::globals::Output;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::Output;
+use crate::error::exit::Exit;
 use crate::output::{self, Count};
 
 /// Judges a history, and prints the verdict.

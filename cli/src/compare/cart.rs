@@ -8,9 +8,9 @@ use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
 use super::{COMPARISON, Compare, Failure, shown, written};
+use crate::args::globals::Output;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::Output;
+use crate::error::exit::Exit;
 use crate::output::{self, Columns};
 use crate::process;
 

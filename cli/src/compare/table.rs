@@ -2,7 +2,7 @@
 
 use quorate_checker::Overall;
 use quorate_checker::measure::report::{Grade, Level, Quantiles, Rate, Report};
-use quorate_protocol::outcome::Micros;
+use quorate_protocol::api::failure::Micros;
 
 use crate::output::Columns;
 

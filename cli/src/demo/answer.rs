@@ -9,14 +9,14 @@ use quorate_client::{
     Bytes, Changed, Current, Error, Items, KeyText, Operation, Read, Receipt, ReplicaReport, ReplicaStatus, Sibling,
     Subject, Token, Verb, Written,
 };
-use quorate_protocol::outcome::{Micros, Reason};
+use quorate_protocol::api::failure::{Micros, Reason};
 use quorate_protocol::{Access, Level, Outcome};
 use quorate_ring::NodeId;
 
 use crate::kv::{Found, Wanted, expires_in, left, value_line};
 use crate::output::Count;
-use crate::retry::{can_be_settled, quoted};
-use crate::text::OneLine;
+use crate::output::retry::{can_be_settled, quoted};
+use crate::output::text::OneLine;
 
 /// What a read found.
 pub(super) fn read(read: &Read) -> String {
@@ -266,9 +266,9 @@ pub(super) fn list(nodes: &[NodeId]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::hlc::Hlc;
-    use quorate_protocol::outcome::Failure;
+    use quorate_protocol::api::failure::Failure;
     use quorate_protocol::replica::Refusal;
+    use quorate_protocol::version::hlc::Hlc;
     use quorate_protocol::{Actor, Dot, KeyEpoch, Level};
     use quorate_ring::RingEpoch;
 

@@ -11,16 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::{ContextTextError, Expect, OpId, OpIdTextError, TokenTextError};
 use quorate_lab::cluster::{InvalidFault, Pair, read_signed_ms, read_time};
-use quorate_protocol::bucket::{BucketName, InvalidBucketName};
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::api::bucket::{BucketName, InvalidBucketName};
+use quorate_protocol::api::failure::Reason;
 use quorate_protocol::{InvalidLevel, Level};
 use quorate_ring::{NodeId, NodeIdError};
 
 use super::manual::{self, Entry};
-use crate::elsewhere::called_here;
+use crate::args::refusal::nearest;
+use crate::args::synonyms::called_here;
 use crate::kv::{ExpectText, ExpectTextError, Wanted, WriteOptions};
-use crate::refusal::nearest;
-use crate::text::InvalidInput;
+use crate::output::text::InvalidInput;
 
 /// What `help` prints.
 pub(super) const HELP: &str = "\
@@ -126,7 +126,7 @@ pub(super) struct Target {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommandError {
     #[error(transparent)]
-    Words(#[from] crate::text::WordsError),
+    Words(#[from] crate::output::text::WordsError),
     #[error("there is no command {word:?}; {}`help` lists all", Meant(word))]
     Unknown { word: String },
     #[error("{usage} is how it is written")]
@@ -177,7 +177,7 @@ impl FromStr for Command {
     type Err = CommandError;
 
     fn from_str(line: &str) -> Result<Self, Self::Err> {
-        let words = crate::text::words(line)?;
+        let words = crate::output::text::words(line)?;
         let Some((name, rest)) = words.split_first() else { return Err(CommandError::Unknown { word: String::new() }) };
         let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
         let name = name.to_ascii_lowercase(); // as those write who come from Redis
@@ -188,7 +188,7 @@ impl FromStr for Command {
             ("incr", rest) => incr(rest),
             ("expire" | "persist", rest) => expire(&name, rest),
             ("call", rest @ [_, ..]) => call(None, rest),
-            (name, rest) if quorate_doors::is_collection_command(name) => call(Some(name), rest),
+            (name, rest) if quorate_gateway::is_collection_command(name) => call(Some(name), rest),
             ("outcome", rest) => outcome(rest),
             ("scan", rest) => scan("scan", Shows::Values, rest),
             ("keys", rest) => scan("keys", Shows::Keys, rest),

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::output::Count;
-use crate::text::OneLine;
+use crate::output::text::OneLine;
 
 /// How long news of a key may take to come.
 const NEWS_WITHIN: Duration = Duration::from_millis(200);

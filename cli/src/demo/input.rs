@@ -10,8 +10,7 @@
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
-use std::thread;
-use std::{env, fs};
+use std::{env, fs, thread};
 
 use nix::sys::termios::{SetArg, Termios, tcgetattr, tcsetattr};
 use quorate_text::Limits;
@@ -97,7 +96,7 @@ impl Drop for Input {
 }
 
 fn read_lines(mut asked: mpsc::Receiver<Vec<String>>, lines: &mpsc::Sender<Line>) {
-    let mut stdin = crate::text::stdin_lines(Limits::per_line(LINE_BYTES_MAX));
+    let mut stdin = crate::output::text::stdin_lines(Limits::per_line(LINE_BYTES_MAX));
     while asked.blocking_recv().is_some() {
         let line = match stdin.next().transpose() {
             Ok(None) => Line::End,

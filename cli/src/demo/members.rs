@@ -5,13 +5,14 @@ use std::fmt;
 
 use quorate_client::Client;
 use quorate_lab::cluster::{Life, Node};
-use quorate_node::layout::{Group, Layout, LayoutChange, MemberChange, Placed};
 use quorate_protocol::BucketId;
+use quorate_protocol::membership::layout::{Group, Layout, LayoutChange, MemberChange, Placed};
 use quorate_ring::{NodeId, Weight};
 use tokio::time::Instant;
 
 use super::shell::{Failure, Shell};
-use crate::layout::{self, LayoutError};
+use crate::membership::layout;
+use crate::membership::layout::LayoutError;
 use crate::output::Columns;
 
 /// Characters for what the node with the most partitions had and has.
@@ -143,7 +144,7 @@ impl fmt::Display for Moved {
 #[cfg(test)]
 mod tests {
     use quorate_protocol::BucketProperties;
-    use quorate_protocol::record::WriteMode;
+    use quorate_protocol::replica::record::WriteMode;
     use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 
     use super::*;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_client::{Bucket, Cas, Change, Changed, Client, Error, Expect, LockError, OpId, Receipt};
-use quorate_doors::CallError;
+use quorate_gateway::CallError;
 use quorate_lab::cluster::{Cluster, ClusterError, Life, Node, Pair};
 use quorate_protocol::{Access, Level};
 use quorate_ring::NodeId;
@@ -16,10 +16,11 @@ use super::answer::{self, list};
 use super::command::{Command, HELP, Shows, Target};
 use super::held::Held;
 use super::view;
-use crate::explain::{self, Request};
 use crate::kv::{FateInWords, Wanted, WriteOptions, expires_in};
-use crate::layout::LayoutError;
-use crate::text::Shown;
+use crate::membership::layout::LayoutError;
+use crate::output::explain;
+use crate::output::explain::Request;
+use crate::output::text::Shown;
 
 /// Everything that the prompt's commands work on.
 pub(super) struct Shell {
@@ -229,7 +230,7 @@ impl Shell {
     }
 
     async fn call(&self, target: &Target, words: Vec<String>) -> Result<String, Failure> {
-        match quorate_doors::call(&self.bucket(target), words.into_iter().map(Bytes::from).collect()).await {
+        match quorate_gateway::call(&self.bucket(target), words.into_iter().map(Bytes::from).collect()).await {
             Ok(said) => Ok(Some(crate::kv::said_lines(&said))
                 .filter(|it| !it.is_empty())
                 .map_or("nothing".into(), |it| it.join("\n"))),

@@ -3,14 +3,13 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_lab::cluster::{Cluster, Life, Node};
-use quorate_protocol::BucketId;
-use quorate_protocol::Level;
+use quorate_protocol::{BucketId, Level};
 use quorate_ring::{Ring, slot_of};
 use quorate_rpc::kv::{Status, Topology};
 
 use super::answer::list;
-use crate::json::nodes;
 use crate::output::Columns;
+use crate::output::json::nodes;
 
 /// Where a key lives, or how much of all keys each node has; by the bucket `default`.
 pub(super) fn ring(ring: &Ring, topology: &Topology, key: Option<&Bytes>) -> String {
@@ -74,8 +73,8 @@ fn row(node: &Node, status: Option<&Status>) -> [String; 7] {
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::bucket::{BucketName, BucketProperties};
-    use quorate_protocol::record::WriteMode;
+    use quorate_protocol::api::bucket::{BucketName, BucketProperties};
+    use quorate_protocol::replica::record::WriteMode;
     use quorate_ring::{Member, NodeId, Partitions, RingEpoch, RingSpec};
 
     use super::*;

@@ -5,15 +5,17 @@
 
 use clap::Args;
 use quorate_client::{Bucket, Error, KeyText};
-use quorate_protocol::bucket::BucketName;
+use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::{Level, Outcome};
 
 use super::scan::{Lines, failed_key};
+use crate::args::globals::{Globals, Output, connect};
+use crate::args::level;
+use crate::error::exit::Exit;
 use crate::error::{CliError, exit_of};
-use crate::exit::Exit;
-use crate::globals::{Globals, Output, connect};
-use crate::json::{ChangeFields, ReadFields};
-use crate::{level, output, text};
+use crate::output;
+use crate::output::json::{ChangeFields, ReadFields};
+use crate::output::text;
 
 /// Prints the values of many keys: each line is a key, a tab and a value.
 ///

@@ -3,16 +3,17 @@
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Collection, Level, Outcome, Sibling};
-use quorate_doors::{CallError, Said};
+use quorate_gateway::{CallError, Said};
 use quorate_protocol::BucketName;
 use serde::Serialize;
 
 use super::connect;
+use crate::args::globals::{Globals, Output};
+use crate::args::level;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
-use crate::text::{OneLine, Shown};
-use crate::{level, output};
+use crate::error::exit::Exit;
+use crate::output;
+use crate::output::text::{OneLine, Shown};
 
 /// Runs a Redis command on one key: this is how hashes, sets, sorted sets and lists are read and changed.
 ///
@@ -44,7 +45,7 @@ struct CallFields<'a> {
 pub(crate) async fn call(command: CallCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = connect(globals, Some(Outcome::NotApplied)).await?;
     let bucket = command.level.into_iter().fold(client.bucket(command.bucket.as_str()), quorate_client::Bucket::level);
-    let said = match quorate_doors::call(&bucket, command.words.into_iter().map(Bytes::from).collect()).await {
+    let said = match quorate_gateway::call(&bucket, command.words.into_iter().map(Bytes::from).collect()).await {
         Ok(said) => said,
         Err(refused @ CallError::Refused(_)) => return Err(CliError::usage(refused)),
         // It takes no name to be retried under.

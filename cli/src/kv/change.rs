@@ -9,12 +9,12 @@ use quorate_client::{Cas, Change, Changed, Current, Expect, KeyText, OpId, Token
 use quorate_protocol::Access;
 
 use super::{KeyOptions, Prepared, unsent};
+use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
-use crate::json::ChangeFields;
+use crate::error::exit::Exit;
 use crate::output;
-use crate::text::{InvalidInput, checked_value, from_base64};
+use crate::output::json::ChangeFields;
+use crate::output::text::{InvalidInput, checked_value, from_base64};
 
 /// Sets a key, or deletes it, if it is as expected: at most once, and in one order with all other linearizable
 /// operations.

@@ -7,11 +7,11 @@ use quorate_client::{Change, Changed, KeyText, OpId, Read};
 use quorate_protocol::Access;
 
 use super::{KeyOptions, Prepared, Target, read, unsent};
+use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
-use crate::json::{ChangeFields, ReadFields};
+use crate::error::exit::Exit;
 use crate::output;
+use crate::output::json::{ChangeFields, ReadFields};
 
 /// Has the value of a key expire after a time, whatever was said before. The key is then as if it had been deleted.
 ///

@@ -3,14 +3,15 @@
 use clap::Args;
 use quorate_client::{Fate, NotAppliedWhy, OpId};
 use quorate_protocol::Outcome;
-use quorate_protocol::bucket::BucketName;
+use quorate_protocol::api::bucket::BucketName;
 
+use crate::args::globals::{Globals, Output, connect};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output, connect};
-use crate::json::FateFields;
+use crate::error::exit::Exit;
 use crate::output;
-use crate::text::{self, Shown};
+use crate::output::json::FateFields;
+use crate::output::text;
+use crate::output::text::Shown;
 
 /// Says what became of an operation whose outcome was unknown.
 ///

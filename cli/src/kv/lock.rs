@@ -21,14 +21,15 @@ use nix::unistd::Pid;
 use quorate_client::{KeyText, Lease, LockError};
 use quorate_lab::stop::StopSignals;
 use quorate_protocol::Outcome;
-use quorate_protocol::bucket::BucketName;
+use quorate_protocol::api::bucket::BucketName;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
+use crate::args::globals::{Globals, Output, connect};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output, connect};
-use crate::{output, process, text};
+use crate::error::exit::Exit;
+use crate::output::text;
+use crate::{output, process};
 
 /// How often to look whether all that was asked to end has ended.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);

@@ -5,18 +5,19 @@ use std::io::{self, BufRead, BufReader, Read};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use quorate_client::{Entry, Log, LogError, OpId, Unreadable};
-use quorate_protocol::bucket::BucketName;
-use quorate_protocol::log::{ENTRY_BYTES_MAX, PUSH_MAX};
+use quorate_protocol::api::bucket::BucketName;
+use quorate_protocol::transaction::log::{ENTRY_BYTES_MAX, PUSH_MAX};
 use quorate_protocol::{Level, Outcome};
 use quorate_text::Decoded;
 use serde::Serialize;
 
 use super::transaction::failed;
+use crate::args::globals::{Globals, Output, connect};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output, connect};
+use crate::error::exit::Exit;
 use crate::output;
-use crate::text::{self, OneLine, text_or_base64};
+use crate::output::text;
+use crate::output::text::{OneLine, text_or_base64};
 
 /// A log: entries in one order, the same for everybody.
 #[derive(Clone, Debug, Args)]

@@ -20,15 +20,16 @@
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Client, Error, OpId, Receipt};
-use quorate_protocol::bucket::BucketName;
+use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::{Access, Level, Outcome};
 
+use crate::args::globals::{Globals, Output, connect};
+use crate::args::level;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::explain::{self, Request};
-use crate::globals::{Globals, Output, connect};
-use crate::level;
-use crate::{output, text};
+use crate::error::exit::Exit;
+use crate::output;
+use crate::output::explain::Request;
+use crate::output::{explain, text};
 
 mod batch;
 mod call;
@@ -53,11 +54,10 @@ pub(crate) use lock::{LockCommand, lock};
 pub(crate) use log::{LogCommand, log};
 pub(crate) use read::{Get, Siblings, get, siblings};
 pub(crate) use scan::{CountCommand, Keys, Scan, Wanted, count, keys, scan};
+use session::SessionFile;
 pub(crate) use transaction::{SnapshotCommand, TxnCommand, snapshot, txn};
 pub(crate) use watch::{WatchCommand, watch};
 pub(crate) use write::{Del, Put, WriteOptions, del, put};
-
-use session::SessionFile;
 
 /// What reads and plain writes can be told.
 #[derive(Clone, Debug, Args)]

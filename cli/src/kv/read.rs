@@ -7,12 +7,12 @@ use quorate_client::{KeyText, Read};
 use quorate_protocol::Access;
 
 use super::{Prepared, Target};
+use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
-use crate::json::ReadFields;
+use crate::error::exit::Exit;
+use crate::output::json::ReadFields;
+use crate::output::text::OneLine;
 use crate::output::{self, Columns};
-use crate::text::OneLine;
 
 /// Prints a key's value. Several concurrent values are all printed.
 ///

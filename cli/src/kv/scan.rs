@@ -10,20 +10,21 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Client, Error, Items, Read, Verb};
-use quorate_node::range::Range;
 use quorate_protocol::Level;
-use quorate_protocol::bucket::BucketName;
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::api::bucket::BucketName;
+use quorate_protocol::api::failure::Reason;
+use quorate_protocol::api::range::Range;
 use serde::Serialize;
 
+use crate::args::globals::{Globals, Output, connect};
+use crate::args::level;
 use crate::bulk::tsv;
+use crate::error::exit::Exit;
 use crate::error::{CliError, exit_of};
-use crate::exit::Exit;
-use crate::globals::{Globals, Output, connect};
-use crate::json::{ErrorOfKey, KeyFields, ScanFields};
-use crate::retry::quoted;
-use crate::text::{InvalidInput, Shown, from_base64, text_or_base64};
-use crate::{level, output};
+use crate::output;
+use crate::output::json::{ErrorOfKey, KeyFields, ScanFields};
+use crate::output::retry::quoted;
+use crate::output::text::{InvalidInput, Shown, from_base64, text_or_base64};
 
 /// Prints keys and their values, in byte order.
 ///

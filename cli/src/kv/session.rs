@@ -63,7 +63,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::exit::Exit;
+    use crate::error::exit::Exit;
 
     #[test]
     fn a_session_is_begun_kept_and_found_again() {

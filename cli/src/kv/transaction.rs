@@ -7,20 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, Commit, Committed, Fate, TransactionError, TransactionId};
-use quorate_protocol::bucket::BucketName;
+use quorate_protocol::Outcome;
+use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::limits::{TRANSACTION_KEYS_MAX, VALUE_BYTES_MAX};
 use quorate_text::{Limits, shortened};
 use serde::Serialize;
 
 use super::change::{ExpectText, ExpectTextError};
 use super::fate::{self, FateInWords};
+use crate::args::globals::{Globals, Output, connect};
+use crate::error::exit::Exit;
 use crate::error::{CliError, exit_of};
-use crate::exit::Exit;
-use crate::globals::{Globals, Output, connect};
-use crate::json::{KeyFields, SiblingFields};
-use crate::output::{self, Columns};
-use crate::text::{self, OneLine};
-use quorate_protocol::Outcome;
+use crate::output::json::{KeyFields, SiblingFields};
+use crate::output::text::OneLine;
+use crate::output::{self, Columns, text};
 
 /// Checks and changes several keys: all of it is applied, or nothing.
 ///

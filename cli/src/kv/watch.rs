@@ -11,18 +11,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Bucket, KeyText, Read, Update, Watch};
-use quorate_node::range::Range;
 use quorate_protocol::Level;
-use quorate_protocol::bucket::BucketName;
+use quorate_protocol::api::bucket::BucketName;
+use quorate_protocol::api::range::Range;
 use tokio::time::interval;
 
 use super::scan::Lines;
 use super::session::SessionFile;
+use crate::args::globals::{Globals, Output, connect};
+use crate::args::level;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output, connect};
-use crate::json::WatchFields;
-use crate::{level, output, process, text};
+use crate::error::exit::Exit;
+use crate::output::json::WatchFields;
+use crate::output::text;
+use crate::{output, process};
 
 /// How long a session file may lag behind what was printed.
 const SAVE_AFTER: Duration = Duration::from_secs(1);

@@ -7,16 +7,16 @@ use bytes::Bytes;
 use clap::Args;
 use quorate_client::{Context, KeyText, OpId, Receipt, Token, Write, Written};
 use quorate_protocol::Access;
+use quorate_protocol::api::failure::ReplicaStatus;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_protocol::outcome::ReplicaStatus;
 
 use super::{Prepared, Target, unsent};
+use crate::args::globals::{Globals, Output};
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::{Globals, Output};
-use crate::json::{ChangeFields, nodes};
+use crate::error::exit::Exit;
 use crate::output;
-use crate::text::{InvalidInput, checked_value, from_base64};
+use crate::output::json::{ChangeFields, nodes};
+use crate::output::text::{InvalidInput, checked_value, from_base64};
 
 /// Gives a key a value.
 ///
@@ -149,7 +149,7 @@ fn read_value(input: impl Read, is_base64: bool) -> Result<Bytes, InvalidInput> 
         bytes if bytes <= bytes_max => Ok(value.into()),
         COUNTED_BYTES_MAX => Err(InvalidInput::ValueNotCounted),
         _ if is_base64 => Err(InvalidInput::ValueNotCounted),
-        bytes => crate::text::check_value_length(bytes).map(|()| value.into()),
+        bytes => crate::output::text::check_value_length(bytes).map(|()| value.into()),
     }
 }
 

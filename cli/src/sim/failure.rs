@@ -83,7 +83,7 @@ impl Failure {
         let report = quietly(|| simulate(&small.options, true));
         if report.trace_hash != small.trace_hash {
             let (repeat, first, second) = (repeats(&small), small.trace_hash, report.trace_hash);
-            return Err(CliError::new(crate::exit::Exit::CheckFailed, NotRepeatable { repeat, first, second }));
+            return Err(CliError::new(crate::error::exit::Exit::CheckFailed, NotRepeatable { repeat, first, second }));
         }
         let directory = command.out.clone().unwrap_or_else(|| {
             let name = format!("quorate-sim-{}-{}", report.options.seed, hash(&report));

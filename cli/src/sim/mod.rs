@@ -37,13 +37,12 @@ use quorate_sim::options::{Limits, Traffic};
 use quorate_sim::run::Report;
 use quorate_sim::script::BugScript;
 
-use crate::args::one_of;
-use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::Globals;
-
 #[cfg(test)]
 pub(crate) use self::failure::write_history;
+use crate::args::globals::Globals;
+use crate::args::one_of;
+use crate::error::CliError;
+use crate::error::exit::Exit;
 
 /// A campaign begins at a seed below this one unless the command line says otherwise: code must not be fitted to the
 /// seeds that are always run, and a seed is to be read and typed by people.

@@ -11,9 +11,9 @@ use super::campaign::{TallyFields, counts};
 use super::failure::{self, drawing};
 use super::quiet::quietly;
 use super::{Sim, hash, repeats};
+use crate::args::globals::Output;
 use crate::error::CliError;
-use crate::exit::Exit;
-use crate::globals::Output;
+use crate::error::exit::Exit;
 use crate::output;
 
 /// What `--output json` prints of a run, and what a failing one leaves in `verdict.json`.

@@ -19,7 +19,7 @@ use std::time::Duration;
 use quorate_checker::history::Kind;
 use quorate_checker::measure::report::{ArrowKind, CounterExample, Role};
 use quorate_lab::story::record::{Act, Ending, Fault, Operation, Run};
-use quorate_protocol::outcome::ReplicaStatus;
+use quorate_protocol::api::failure::ReplicaStatus;
 
 use super::canvas::{Canvas, Ink};
 use super::judgement::Judged;

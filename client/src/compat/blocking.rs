@@ -29,15 +29,15 @@ use serde::de::DeserializeOwned;
 
 use super::Keys;
 use crate::blocking::{Wait, runtime};
-use crate::change::{Cas, Change, Compare, Expect, Expecting, InFull};
-use crate::context::Context;
 use crate::error::{ConnectError, Error};
-use crate::fate::AskFate;
-use crate::get::{Get, Read};
-use crate::scan::{Items, Scan};
+use crate::kv::change::{Cas, Change, Compare, Expect, Expecting, InFull};
+use crate::kv::context::Context;
+use crate::kv::fate::AskFate;
+use crate::kv::get::{Get, Read};
+use crate::kv::scan::{Items, Scan};
+use crate::kv::write::{Write, Written};
 use crate::session::Session;
-use crate::typed::{TypedError, TypedRead, Updated};
-use crate::write::{Write, Written};
+use crate::types::typed::{TypedError, TypedRead, Updated};
 
 /// A client was not made.
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate_protocol::outcome::{ReplicaStatus, Sized};
+use quorate_protocol::api::failure::{ReplicaStatus, Sized};
 use quorate_protocol::{ClientId, InvalidLevel, SealedContext};
 
 use super::*;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_client::{Level, Outcome, Reason};
-use quorate_protocol::chain::Confirmation;
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::paxos::Confirmation;
 
 use crate::fake::{Cluster, Script};
 

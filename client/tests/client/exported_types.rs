@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::*;
-use quorate_node::access::quota::Usage;
-use quorate_node::layout::{Buckets, Group, Layout, Membership, Site};
-use quorate_protocol::bucket::Counts;
-use quorate_protocol::hlc::Hlc;
-use quorate_protocol::outcome::{Excess, Failure, Limit, Sized};
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::admission::quota::Usage;
+use quorate_protocol::api::bucket::Counts;
+use quorate_protocol::api::failure::{Excess, Failure, Limit, Sized};
+use quorate_protocol::client::op_ids::LanesExhausted;
+use quorate_protocol::membership::layout::{Buckets, Group, Layout, Membership, Site};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::session::lanes::LanesExhausted;
-use quorate_protocol::siblings::Typed;
+use quorate_protocol::replica::record::WriteMode;
+use quorate_protocol::version::hlc::Hlc;
+use quorate_protocol::version::siblings::Typed;
 use quorate_protocol::{Actor, BucketId, BucketName, InvalidLevel, Options, SealedContext};
 use quorate_ring::{
     Headroom, Member, PartitionId, Partitions, PlacementError, Ring, RingEpoch, RingSpec, Weight, Zone,

@@ -8,18 +8,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt;
 use quorate_client::{Client, ClientBuilder, Level, NodeId, OpId, Outcome, Receipt, Sibling, Status, Topology};
-use quorate_node::access::quota::{Payer, Usage};
-use quorate_node::layout::Layout;
-use quorate_protocol::BucketProperties;
-use quorate_protocol::chain::once::{Lookup, Recorded};
-use quorate_protocol::chain::state::{Authorship, Effect};
-use quorate_protocol::chain::{Ballot, ChainState, Change, Token};
-use quorate_protocol::hlc::Hlc;
-use quorate_protocol::outcome::{Failure, Reason};
-use quorate_protocol::record::WriteMode;
-use quorate_protocol::sealed::{ContextSeal, InvalidContext};
-use quorate_protocol::session::watch::News;
-use quorate_protocol::{Actor, BootId, BucketId, Context, Dot, KeyEpoch, SealedContext, Siblings, Version};
+use quorate_protocol::admission::quota::{Payer, Usage};
+use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::client::watch::News;
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::paxos::dedup::{Lookup, Recorded};
+use quorate_protocol::paxos::state::{Authorship, Effect};
+use quorate_protocol::paxos::{Ballot, ChainState, Change, Token};
+use quorate_protocol::replica::record::WriteMode;
+use quorate_protocol::version::hlc::Hlc;
+use quorate_protocol::version::sealed::{ContextSeal, InvalidContext};
+use quorate_protocol::{
+    Actor, BootId, BucketId, BucketProperties, Context, Dot, KeyEpoch, SealedContext, Siblings, Version,
+};
 use quorate_ring::{Member, Partitions, RingEpoch, RingSpec};
 use quorate_rpc::hello::{self, HelloRefusal, HelloReply, Welcome};
 use quorate_rpc::kv::{
@@ -342,8 +343,8 @@ impl Server {
 }
 
 impl KeyValue for Server {
-    async fn versions(self, _: tarpc::context::Context) -> quorate_protocol::protocol_version::Versions {
-        quorate_protocol::protocol_version::Versions::default()
+    async fn versions(self, _: tarpc::context::Context) -> quorate_protocol::membership::protocol_version::Versions {
+        quorate_protocol::membership::protocol_version::Versions::default()
     }
 
     async fn time(self, _: tarpc::context::Context) -> Option<quorate_rpc::kv::TimeBounds> {

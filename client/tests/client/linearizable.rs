@@ -8,7 +8,7 @@ use quorate_client::{
     UnknownWhy,
 };
 use quorate_protocol::Attempt;
-use quorate_protocol::chain::state::Inapplicable;
+use quorate_protocol::paxos::state::Inapplicable;
 use quorate_rpc::kv::Changed;
 use tokio::sync::oneshot;
 

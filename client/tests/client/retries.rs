@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{AttemptOptions, Client, ClientBuilder, Error, Level, NodeId, OpId, Outcome, Reason};
 use quorate_protocol::Attempt;
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::api::failure::Failure;
 use quorate_protocol::replica::Refusal;
 use tokio::sync::oneshot;
 

@@ -4,7 +4,7 @@ use std::future::IntoFuture;
 use std::time::Duration;
 
 use quorate_client::{Error, Outcome, Reason, Session};
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::api::failure::Failure;
 use tokio::sync::oneshot;
 
 use crate::fake::{Cluster, Script};

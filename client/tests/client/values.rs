@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_client::{Client, Context, Error, Items, Outcome, Reason, TypedError};
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::api::failure::Failure;
 use quorate_rpc::kv::WriteContext;
 
 use crate::fake::{Cluster, SINGLE, Script, Seen};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{Defect, Level};
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_client::{Bucket, Context, Error, Expect, Read, Session, Written};
-use quorate_protocol::sealed::ContextSeal;
+use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{Access, BucketId, Context as Seen, Level};
 
 use super::note::Note;

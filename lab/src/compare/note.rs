@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use quorate_protocol::session::attempts::AttemptOptions;
+use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::{Context, Dot};
 use serde::Serialize;
 

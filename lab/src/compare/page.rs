@@ -6,7 +6,7 @@
 //! The files of the page are in `page/`: `report.html` names styles and scripts as any page does, each of which is
 //! replaced by what it holds. A new script is added in two places, there and in [`FILES`]; a test says so if one is
 //! forgotten. `page/report.example.json` is a report that shows every part of the page; `scripts/check-report` checks a
-//! page in a browser. What the page shares with the console is in `web/`, at the top of the repository.
+//! page in a browser. What the page shares with the console is in `gateway/web/`.
 //!
 //! **Deliberately missing.** A build step, and a framework.
 
@@ -15,15 +15,15 @@ const TEMPLATE: &str = include_str!("page/report.html");
 
 /// What the template names, with what it holds.
 const FILES: [(&str, &str); 25] = [
-    ("page.css", include_str!("../../../web/page.css")),
-    ("charts.css", include_str!("../../../web/charts.css")),
+    ("page.css", include_str!("../../../gateway/web/page.css")),
+    ("charts.css", include_str!("../../../gateway/web/charts.css")),
     ("timeline.css", include_str!("page/timeline.css")),
-    ("elements.js", include_str!("../../../web/elements.js")),
-    ("units.js", include_str!("../../../web/units.js")),
-    ("scales.js", include_str!("../../../web/scales.js")),
-    ("theme.js", include_str!("../../../web/theme.js")),
-    ("marks.js", include_str!("../../../web/marks.js")),
-    ("chart.js", include_str!("../../../web/chart.js")),
+    ("elements.js", include_str!("../../../gateway/web/elements.js")),
+    ("units.js", include_str!("../../../gateway/web/units.js")),
+    ("scales.js", include_str!("../../../gateway/web/scales.js")),
+    ("theme.js", include_str!("../../../gateway/web/theme.js")),
+    ("marks.js", include_str!("../../../gateway/web/marks.js")),
+    ("chart.js", include_str!("../../../gateway/web/chart.js")),
     ("faults.js", include_str!("page/faults.js")),
     ("tables.js", include_str!("page/tables.js")),
     ("availability.js", include_str!("page/availability.js")),

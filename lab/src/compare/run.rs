@@ -9,7 +9,7 @@ use quorate_checker::Limits;
 use quorate_checker::measure::Subject;
 use quorate_checker::measure::report::{Fault, Window};
 use quorate_client::{Client, ClientBuilder};
-use quorate_protocol::sealed::ContextSeal;
+use quorate_protocol::version::sealed::ContextSeal;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 use tokio_util::sync::CancellationToken;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_client::{Bucket, Client, Level, NodeId};
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 

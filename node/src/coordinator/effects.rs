@@ -6,19 +6,19 @@
 use std::collections::BTreeSet;
 
 use quorate_anti_entropy::Hint;
-use quorate_protocol::chain::proposer::Proposer;
-use quorate_protocol::chain::{Ballot, ChainRequest};
 use quorate_protocol::machine::{Drawn, Effect, Input};
-use quorate_protocol::record::Role;
+use quorate_protocol::paxos::proposer::Proposer;
+use quorate_protocol::paxos::{Ballot, ChainRequest};
+use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Defect, Siblings};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use smallvec::SmallVec;
 
-use crate::contact;
-use crate::driver::{AfterSync, Driver, Kind, Outgoing, Task};
-use crate::host::WriteSeq;
+use crate::coordinator::operation::{AfterSync, Driver, Kind, Outgoing, Task};
+use crate::membership::failure_detector;
 use crate::replica::Served;
+use crate::replica::host::WriteSeq;
 
 /// How long a proposer's message may take at least, in microseconds. The one that tells replicas what was chosen is of
 /// use after the operation's deadline too.
@@ -93,7 +93,7 @@ pub(super) fn keep_hint<K, C, D: Driver<K, C>>(
 
 /// Those of a key's homes that cannot be reached.
 pub(super) fn down<K, C>(driver: &impl Driver<K, C>, homes: &PreferenceList) -> BTreeSet<NodeId> {
-    contact::down(homes.iter(), |node| driver.is_up(node))
+    failure_detector::down(homes.iter(), |node| driver.is_up(node))
 }
 
 /// What this node's replica has answered, unless that has to wait for the write `after`.

@@ -1,21 +1,21 @@
 //! Who serves a request, and with which machine.
 
-use quorate_protocol::eventual::read::ReadPlan;
-use quorate_protocol::eventual::route::{Route, route};
-use quorate_protocol::eventual::write::WritePlan;
-use quorate_protocol::hlc::Hlc;
-use quorate_protocol::outcome::{Failure, Reason};
-use quorate_protocol::quorum::{ReadQuorum, WriteQuorum};
-use quorate_protocol::record::Role;
+use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::quorum::read::ReadPlan;
+use quorate_protocol::quorum::route::{Route, route};
+use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
+use quorate_protocol::quorum::write::WritePlan;
+use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Edit, Mint, Seen};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Body, Level, Siblings};
 use quorate_ring::NodeId;
 
 use super::effects::down;
 use super::nobody_there;
-use crate::contact::may_lack_writes;
-use crate::driver::{Driver, Location};
-use crate::request::{Request, What};
+use crate::coordinator::operation::{Driver, Location};
+use crate::coordinator::request::{Request, What};
+use crate::membership::failure_detector::may_lack_writes;
 
 /// How a request is served.
 pub(super) enum Plan {

@@ -1,18 +1,18 @@
 //! Resolving undecided Paxos state for a quorum operation, by a linearizable read that runs beside it.
-//! [`quorate_protocol::eventual::undecided`] has the rule.
+//! [`quorate_protocol::quorum::undecided`] has the rule.
 
 use std::collections::VecDeque;
 
-use quorate_protocol::chain::operation::Done;
-use quorate_protocol::chain::proposer::Proposer;
-use quorate_protocol::chain::read::ChainRead;
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::paxos::operation::Done;
+use quorate_protocol::paxos::proposer::Proposer;
+use quorate_protocol::paxos::read::ChainRead;
 use quorate_protocol::{Context, Level, Siblings, Tick};
 
 use super::plan::{Plan, plan};
 use super::{Asker, Coordinator, Look, Machine};
-use crate::driver::{Driver, Task};
-use crate::request::{Good, Request};
+use crate::coordinator::operation::{Driver, Task};
+use crate::coordinator::request::{Good, Request};
 
 /// Who waits for a linearizable read.
 #[derive(Debug)]

@@ -5,22 +5,22 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
-use quorate_protocol::chain::acceptor::Rejected;
-use quorate_protocol::chain::message::{ChainReply, ChainRequest};
-use quorate_protocol::chain::{Accepted, Ballot, Ballots, Change, Confirmed, Past};
-use quorate_protocol::hlc::Hlc;
 use quorate_protocol::machine::MintRefusal;
-use quorate_protocol::record::{PartitionRecord, Role, WriteMode};
+use quorate_protocol::paxos::acceptor::Rejected;
+use quorate_protocol::paxos::message::{ChainReply, ChainRequest};
+use quorate_protocol::paxos::{Accepted, Ballot, Ballots, Change, Confirmed, Past};
+use quorate_protocol::replica::record::{PartitionRecord, Role, WriteMode};
 use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{BootId, BucketId, SealedContext};
 use quorate_ring::RingEpoch;
 
 use super::*;
-use crate::driver::{AfterSync, Outgoing, Patience};
-use crate::host::WriteSeq;
-use crate::memory::Budget;
-use crate::purged::Purged;
+use crate::admission::memory::Budget;
+use crate::coordinator::operation::{AfterSync, Outgoing, Patience};
+use crate::replica::host::WriteSeq;
 
 const KEY: u8 = 7;
 
@@ -91,7 +91,7 @@ impl Driver<u8, ()> for Stub {
     fn is_up(&self, _: NodeId) -> bool {
         true
     }
-    fn add_chore(&mut self, _: &u8, _: quorate_protocol::chain::proposer::Chore) {}
+    fn add_chore(&mut self, _: &u8, _: quorate_protocol::paxos::proposer::Chore) {}
     fn is_going(&self) -> bool {
         false
     }

@@ -1,28 +1,28 @@
 //! Rights and quotas, checked for each call of a client before it is begun.
 //!
-//! What a right allows and when a quota is reached is in [`crate::access`].
+//! What a right allows and when a quota is reached is in [`quorate_protocol::admission::users`].
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_protocol::chain::Change;
-use quorate_protocol::chain::state::Function;
-use quorate_protocol::chain::votes::{KeyName, Update};
-use quorate_protocol::collection::{Command, Counter};
-use quorate_protocol::log::LogChange;
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::admission::quota::{Cost, Payer, Quota, Rates};
+use quorate_protocol::admission::users::{Principal, Right};
+use quorate_protocol::api::collection::{Command, Counter};
+use quorate_protocol::api::failure::Reason;
+use quorate_protocol::api::message::{
+    ChangeRequest, CommitRequest, KeyPart, OutcomeRequest, ReadRequest, SettleRequest, Sibling, WriteContext,
+    WriteRequest,
+};
+use quorate_protocol::api::range::Followed;
+use quorate_protocol::membership::layout::{Layout, LayoutChange};
+use quorate_protocol::paxos::Change;
+use quorate_protocol::paxos::state::Function;
+use quorate_protocol::transaction::log::LogChange;
+use quorate_protocol::transaction::votes::{KeyName, Update};
 use quorate_protocol::{Body, BucketId, ClientId, Level};
 use smallvec::SmallVec;
 
 use super::{Service, read};
-use crate::access::quota::{Cost, Payer, Quota, Rates};
-use crate::access::{Principal, Right};
-use crate::api::{
-    ChangeRequest, CommitRequest, KeyPart, OutcomeRequest, ReadRequest, SettleRequest, Sibling, WriteContext,
-    WriteRequest,
-};
-use crate::layout::{Layout, LayoutChange};
-use crate::watch::Followed;
 
 /// How long a refusal for a quota is held back, in milliseconds. A client that tries again at once then costs little.
 /// The time is random: refusals that leave together come back together, and others would wait behind that burst.

@@ -1,19 +1,21 @@
 //! A client's reads: of one key, of a page of keys, and of which keys have changed.
 
 use bytes::Bytes;
+use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::message::{
+    Expiry, NewsRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
+};
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Context, Level, Siblings};
 
-use super::{Ending, Measure, Op, Service, admit, bucket, coordinate, deadline, locate, open, room, share, turns};
-use crate::api::{
-    Expiry, NewsRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
-};
-use crate::question::{RangeRequest, ReplicaCall};
-use crate::range::Found;
-use crate::tasks::{scan::page, serve};
-use crate::{Good, Request, What};
+use super::{Ending, Measure, Op, Service, admit, bucket, coordinate, deadline, locate, open, room, share};
+use crate::admission::large_requests;
+use crate::coordinator::request::{Good, Request, What};
+use crate::message::{RangeRequest, ReplicaCall};
+use crate::service::peer;
+use crate::service::scan::page;
+use crate::service::scan::page::Found;
 
 /// The longest that a client waits for news, whatever it asks for: a day, in microseconds.
 const WAIT_MAX: u64 = 24 * 60 * 60 * 1_000_000;
@@ -38,7 +40,7 @@ pub async fn read_observed(
     let (level, deadline) = (request.level.unwrap_or(key.bucket().level), deadline(node, begun, request.micros_left));
     let (mut share, _counted) = (share(node, permit, 0)?, node.memory().turns.reading());
     let request = Request { key: key.clone(), level, deadline, what: What::Read { seen: seen.clone() } };
-    share.turn = turns::of_request(node, &request).await?;
+    share.turn = large_requests::of_request(node, &request).await?;
     let answer = coordinate(node, request, share).await;
     let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });
     node.measure(Measure::Answered(Op::Get, level, begun, Ending::of(&answer)));
@@ -65,7 +67,7 @@ pub async fn copy(node: &impl Service, id: BucketId, key: Bytes) -> Result<Vec<S
     let _permit = admit(node)?;
     bucket(node, id, &key)?;
     let call = ReplicaCall { bucket: id, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
-    match serve::replica(node, &[call], false).await.pop() {
+    match peer::replica(node, &[call], false).await.pop() {
         Some(ReplicaReply::State { siblings }) => Ok(shown(node, Level::One, &siblings)),
         Some(ReplicaReply::Refused(refusal)) => Err(refusal.into()),
         _ => unreachable!("a read is answered with a state"),
@@ -101,7 +103,7 @@ pub async fn scan(node: &impl Service, request: ScanRequest) -> Result<ScanReply
     Ok(ScanReply { keys: keys.collect(), next: page.next, receipt: page.receipt })
 }
 
-/// After how many microseconds a client that waits for [news](crate::watch) is told that there are none. It takes
+/// After how many microseconds a client that waits for [news](crate::replica::watchers) is told that there are none. It takes
 /// nothing of the node's limits meanwhile.
 ///
 /// # Errors

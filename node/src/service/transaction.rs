@@ -1,20 +1,21 @@
-//! A client's transaction. [`tasks::commit`](crate::tasks::commit) decides what becomes of it.
+//! A client's transaction. [`tasks::commit`](crate::transaction::commit) decides what becomes of it.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_protocol::chain::votes::{Part, Transaction};
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::api::message::{CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest};
 use quorate_protocol::limits::TRANSACTION_READ_BYTES_MAX;
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::transaction::votes::{Part, Transaction};
 use quorate_protocol::{Level, Tick};
 
 use super::read::shown;
-use super::{Ending, Measure, Op, Service, Share, admit, bucket, deadline, room, share, turns};
-use crate::Takes;
-use crate::api::{CommitReply, CommitRequest, KeyPart, KeyReply, OutcomeReply, SettleRequest};
-use crate::memory::PROPOSER_BYTES;
-use crate::tasks::commit::{Commit, KeyAnswer, Resolution};
-use crate::tasks::transactions;
+use super::{Ending, Measure, Op, Service, Share, admit, bucket, deadline, room, share};
+use crate::admission::large_requests;
+use crate::admission::memory::PROPOSER_BYTES;
+use crate::coordinator::request::Takes;
+use crate::transaction::commit::{Commit, KeyAnswer, Resolution};
+use crate::transaction::recovery;
 
 /// Memory that is set aside for each key whose values are read, up to what a transaction may read.
 const READ_BYTES: usize = 64 * 1024;
@@ -49,7 +50,7 @@ pub fn check_commit<S: Service>(node: &S, request: CommitRequest) -> Result<Chec
             Ok(Takes::of(&*bucket(node, key.bucket, &key.key)?).admit(part, ttl_ms, now_ms)?)
         };
         let parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
-        transactions::check(node, id, &keys, &parts)?;
+        recovery::check(node, id, &keys, &parts)?;
         let only_reads = parts.iter().all(|part| part.update.is_none());
         let reads = parts.iter().filter(|part| only_reads || part.is_get()).count();
         let names: usize = keys.iter().map(|name| name.key.len()).sum();
@@ -72,7 +73,8 @@ pub async fn commit<S: Service>(
     answer: impl FnOnce(Result<CommitReply, Failure>),
 ) {
     let (level, begun) = (Level::Linearizable, checked.begun);
-    let turn = turns::of_transaction(node, checked.work_bytes, &checked.commit.transaction, checked.deadline).await;
+    let turn =
+        large_requests::of_transaction(node, checked.work_bytes, &checked.commit.transaction, checked.deadline).await;
     let _held = match turn.and_then(|turn| Ok((turn, room(node, checked.further_bytes)?))) {
         Ok(held) => held,
         Err(failure) => return answer(Err(failure.of(checked.commit.attempt))),
@@ -91,7 +93,7 @@ pub async fn commit<S: Service>(
             Resolution::Aborted(why) => CommitReply::Aborted(why),
         }));
     };
-    transactions::commit(node, &checked.commit, checked.deadline, checked.until_written, reply).await;
+    recovery::commit(node, &checked.commit, checked.deadline, checked.until_written, reply).await;
 }
 
 /// Says what became of a transaction, and ends it if that was open.
@@ -101,5 +103,5 @@ pub async fn commit<S: Service>(
 pub async fn settle(node: &impl Service, request: SettleRequest) -> Result<OutcomeReply, Failure> {
     let (_permit, SettleRequest { id, keys, micros_left }) = (admit(node)?, request);
     keys.iter().try_for_each(|key| bucket(node, key.bucket, &key.key).map(drop))?;
-    transactions::outcome(node, (id, &keys), deadline(node, node.now(), micros_left)).await
+    recovery::outcome(node, (id, &keys), deadline(node, node.now(), micros_left)).await
 }

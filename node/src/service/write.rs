@@ -2,21 +2,20 @@
 
 use futures::FutureExt;
 use futures::future::{Either, join, join_all};
-use quorate_protocol::chain::operation::{Decision, Done};
-use quorate_protocol::chain::{Change, Confirmation};
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::message::{
+    ChangeReply, ChangeRequest, Changed, Edit, OutcomeReply, OutcomeRequest, WriteContext, WriteReply, WriteRequest,
+};
+use quorate_protocol::paxos::operation::{Decision, Done};
+use quorate_protocol::paxos::{Change, Confirmation};
+use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, SealedContext, Tick};
 
-use super::{
-    Ending, Forward, Measure, Op, Origin, Service, Share, admit, coordinate, deadline, locate, open, share, turns,
-};
-use crate::api::{
-    ChangeReply, ChangeRequest, Changed, Edit, OutcomeReply, OutcomeRequest, WriteContext, WriteReply, WriteRequest,
-};
+use super::{Ending, Forward, Measure, Op, Origin, Service, Share, admit, coordinate, deadline, locate, open, share};
+use crate::admission::large_requests;
+use crate::coordinator::request::{Extras, Good, Request, Takes, What};
 use crate::coordinator::unanswered;
-use crate::key::Key;
-use crate::{Extras, Good, Request, Takes, What};
 
 type Answer = Result<WriteReply, Failure>;
 
@@ -44,7 +43,7 @@ struct Pending {
 pub async fn write(node: &impl Service, request: WriteRequest) -> Answer {
     let begun = {
         let mut checked = check_write(node, &request)?;
-        checked.share.turn = turns::of_request(node, &checked.request).await?;
+        checked.share.turn = large_requests::of_request(node, &checked.request).await?;
         begin(node, checked, request, Origin::Direct)
     };
     begun.await
@@ -106,14 +105,14 @@ pub async fn write_many(node: &impl Service, requests: Vec<WriteRequest>) -> Vec
 /// It says whether the change may have been applied.
 pub async fn change(node: &impl Service, request: ChangeRequest) -> Result<ChangeReply, Failure> {
     let Checked { request, mut share, mut pending } = check_change(node, request)?;
-    share.turn = turns::of_request(node, &request).await?;
+    share.turn = large_requests::of_request(node, &request).await?;
     let reply = coordinate(node, request, share).await.and_then(|good| pending.changed(node, good.into_done()));
     let is_conflict = matches!(reply, Ok(ChangeReply { changed: Changed::Conflict { .. }, .. }));
     pending.ended(node, if is_conflict { Ending::Conflict } else { Ending::of(&reply) });
     reply
 }
 
-/// Says what became of an operation, and settles it if the client wants that. See [`crate::outcome`].
+/// Says what became of an operation, and settles it if the client wants that. See [`quorate_protocol::api::outcome`].
 ///
 /// # Errors
 /// There is no answer now. That says nothing about the operation.
@@ -127,7 +126,7 @@ pub async fn outcome(node: &impl Service, request: OutcomeRequest) -> Result<Out
         return Ok(found);
     }
     if node.options().has(Defect::SettledByLooking) {
-        return Ok(OutcomeReply::NotApplied(crate::outcome::NotAppliedWhy::Settled));
+        return Ok(OutcomeReply::NotApplied(quorate_protocol::api::outcome::NotAppliedWhy::Settled));
     }
     let (what, share) = (What::Change { op, attempt: Attempt(1), change: Change::Settle }, share(node, permit, 0)?);
     let done = coordinate(node, Request { key, level: Level::Linearizable, deadline, what }, share).await;

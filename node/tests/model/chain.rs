@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use quorate_protocol::chain::Ballot;
 use quorate_protocol::notes::Mark;
+use quorate_protocol::paxos::Ballot;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use crate::coordinator::Move;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::notes::Mark;
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 
 use crate::chain::explore;
 use crate::history::Do::{

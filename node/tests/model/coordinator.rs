@@ -1,21 +1,21 @@
 //! What a node does for its clients: carries the effects of its machines out, and tells clients what they came to.
 
-use quorate_protocol::chain::operation::{Answer as Sent, Decision, Done, NotDone, Operation};
-use quorate_protocol::chain::proposer::{Proposer, ProposerPlan};
-use quorate_protocol::chain::read::{ChainRead, Found};
-use quorate_protocol::chain::{ChainRequest, ChainState, Confirmed};
-use quorate_protocol::context::Context;
-use quorate_protocol::eventual::read::{Read, ReadAnswer, ReadPlan};
-use quorate_protocol::eventual::write::{Write, WriteFailure, WritePlan, Written};
-use quorate_protocol::hlc::Hlc;
 use quorate_protocol::ids::{Attempt, KeyEpoch, Tick};
-use quorate_protocol::level::Level;
 use quorate_protocol::machine::{Drawn, Effect, Input, Outbox, Timer};
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::quorum::{ReadQuorum, WriteQuorum};
-use quorate_protocol::record::Role;
+use quorate_protocol::paxos::operation::{Answer as Sent, Decision, Done, NotDone, Operation};
+use quorate_protocol::paxos::proposer::{Proposer, ProposerPlan};
+use quorate_protocol::paxos::read::{ChainRead, Found};
+use quorate_protocol::paxos::{ChainRequest, ChainState, Confirmed};
+use quorate_protocol::quorum::level::Level;
+use quorate_protocol::quorum::read::{Read, ReadAnswer, ReadPlan};
+use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
+use quorate_protocol::quorum::write::{Write, WriteFailure, WritePlan, Written};
+use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, ReplicaReply, Seen, mint, needs_fresh_epoch};
-use quorate_protocol::siblings::Siblings;
+use quorate_protocol::version::context::Context;
+use quorate_protocol::version::hlc::Hlc;
+use quorate_protocol::version::siblings::Siblings;
 use quorate_protocol::{Actor, Defect, Dot, Outcome, ProtocolVersion};
 
 use crate::history::{Answer, Do, Event, Values};
@@ -220,7 +220,7 @@ impl Move<'_> {
     fn loss_matters(&self, message: &Envelope, reply: ReplicaReply) -> bool {
         let counts = match &reply {
             ReplicaReply::Stored => true,
-            ReplicaReply::Chain(reply) => matches!(**reply, quorate_protocol::chain::ChainReply::Accepted { .. }),
+            ReplicaReply::Chain(reply) => matches!(**reply, quorate_protocol::paxos::ChainReply::Accepted { .. }),
             ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } | ReplicaReply::Refused(_) => false,
         };
         if !counts {
@@ -292,7 +292,7 @@ impl Move<'_> {
         }
     }
 
-    fn draw(&mut self, me: usize, seen: quorate_protocol::chain::Ballot) -> Drawn {
+    fn draw(&mut self, me: usize, seen: quorate_protocol::paxos::Ballot) -> Drawn {
         let epoch = self.world.layout(me).epoch();
         let ballots = &mut self.world.nodes[me].ballots;
         let (ballot, next) = ballots.fresh_two(epoch, seen).expect("few ballots");
@@ -419,7 +419,7 @@ impl Move<'_> {
         }
     }
 
-    fn found(&mut self, at: usize, found: Option<Result<Found, quorate_protocol::eventual::read::ReadFailure>>) {
+    fn found(&mut self, at: usize, found: Option<Result<Found, quorate_protocol::quorum::read::ReadFailure>>) {
         match found {
             None => {}
             Some(Ok(Found::State { state, .. })) => {

@@ -1,7 +1,7 @@
 //! The models' own test: with a rule of the protocol broken, they find a run that shows it.
 
 use quorate_protocol::Defect;
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 
 use crate::chain::shortest;
 use crate::configurations::{

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::KeyRecord;
-use quorate_protocol::chain::once::Lookup;
-use quorate_protocol::chain::{Ballot, ChainState};
-use quorate_protocol::context::Actor;
 use quorate_protocol::ids::OpId;
-use quorate_protocol::siblings::Siblings;
-use quorate_protocol::tally::Needed;
+use quorate_protocol::paxos::dedup::Lookup;
+use quorate_protocol::paxos::{Ballot, ChainState};
+use quorate_protocol::quorum::tally::Needed;
+use quorate_protocol::version::context::Actor;
+use quorate_protocol::version::siblings::Siblings;
 use quorate_ring::PreferenceList;
 
 use crate::replica::Gone;

@@ -1,4 +1,4 @@
-//! Other home replicas for the key: the model's driver of `quorate_node::layout` and `quorate_node::moves`.
+//! Other home replicas for the key: the model's driver of `quorate_protocol::membership::layout` and `quorate_protocol::membership::rebalance`.
 //!
 //! **Agreeing.** Layouts follow one another as if by themselves. Each is made by `Moves::next`, which knows all that
 //! anybody has taken. A home that is not full yet may as well be down, so nobody waits for it.
@@ -7,17 +7,16 @@
 //! know it from then on.
 
 use quorate_anti_entropy::Listed;
-use quorate_anti_entropy::pull::{Taking, taking};
-use quorate_anti_entropy::tree::KeyCounts;
-use quorate_node::Moves;
-use quorate_node::comparison::offered;
-use quorate_node::layout::{Group, Layout, Placed};
-use quorate_node::moves::{begins_anew, role, takes};
-use quorate_protocol::eventual::route::{Route, route};
+use quorate_anti_entropy::merkle::KeyCounts;
+use quorate_anti_entropy::sync::{Taking, taking};
+use quorate_node::repair::sync::scope::offered;
 use quorate_protocol::ids::Tick;
 use quorate_protocol::machine::{Moved, Outbox};
-use quorate_protocol::quorum::WriteQuorum;
-use quorate_protocol::record::Role;
+use quorate_protocol::membership::layout::{Group, Layout, Placed};
+use quorate_protocol::membership::rebalance::{Moves, begins_anew, role, takes};
+use quorate_protocol::quorum::route::{Route, route};
+use quorate_protocol::quorum::size::WriteQuorum;
+use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{KeyRecord, Level};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};

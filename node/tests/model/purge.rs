@@ -1,11 +1,11 @@
-//! Removing the records of a deleted key: the model's driver of `quorate_node::purged`.
+//! Removing the records of a deleted key: the model's driver of `quorate_anti_entropy::tombstones`.
 //!
 //! **Asking.** Every replica asks all others twice, and counts the answers. To say yes changes nothing at a replica
 //! that has no run of dots to end, and whoever has heard more can only remove its record earlier. So each says yes as
 //! soon as it holds what was deleted, to all that may ask, and again. A replica that has a run to end may say yes at
 //! any time.
 
-use quorate_node::purged::{Purging, Retired};
+use quorate_anti_entropy::tombstones::{Purging, Retired};
 use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::{Context, KeyEpoch};
 

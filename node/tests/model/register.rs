@@ -1,11 +1,11 @@
-//! The key that holds the layout: the model's driver of `quorate_node::register`.
+//! The key that holds the layout: the model's driver of `quorate_protocol::membership::register`.
 //!
 //! Its homes agree on the layout that follows theirs, and so on who is home to it after them. Nodes act by what they
 //! find there, or hear from those who have.
 
-use quorate_node::layout::{Layout, Site};
-use quorate_node::register::{Step, step};
-use quorate_protocol::chain::{ChainState, Change};
+use quorate_protocol::membership::layout::{Layout, Site};
+use quorate_protocol::membership::register::{Step, step};
+use quorate_protocol::paxos::{ChainState, Change};
 use quorate_ring::Weight;
 
 use crate::coordinator::Move;

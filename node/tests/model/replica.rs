@@ -6,10 +6,12 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
 use quorate_anti_entropy::Difference;
-use quorate_node::purged::Purge;
-use quorate_node::{Host, Purged, Records, StorageKey, WriteSeq};
-use quorate_protocol::chain::{Ballot, Past};
+use quorate_anti_entropy::tombstones::{Purge, Purged};
+use quorate_node::replica::host::{Host, WriteSeq};
+use quorate_node::replica::records::Records;
+use quorate_protocol::paxos::{Ballot, Past};
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::{BucketId, Context, KeyEpoch, KeyRecord};
 use quorate_ring::PartitionId;
 

@@ -9,9 +9,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_protocol::hlc::Hlc;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::replica::{Mint, Seen, mint};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Body, ClientId, Context, KeyEpoch, KeyRecord, OpId, Options};
 use quorate_ring::NodeId;
 

@@ -1,12 +1,12 @@
 //! What is explored: who does what, and what may go wrong.
 
-use quorate_protocol::chain::ChainRequest;
-use quorate_protocol::chain::state::{Change, Expect, Function};
-use quorate_protocol::chain::votes::{KeyName, Part, Transaction, Update};
 use quorate_protocol::ids::{BucketId, ClientId, OpId};
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::paxos::ChainRequest;
+use quorate_protocol::paxos::state::{Change, Expect, Function};
 use quorate_protocol::replica::ReplicaRequest;
-use quorate_protocol::siblings::Body;
+use quorate_protocol::replica::record::WriteMode;
+use quorate_protocol::transaction::votes::{KeyName, Part, Transaction, Update};
+use quorate_protocol::version::siblings::Body;
 use quorate_protocol::{Defect, Options, ProtocolVersion};
 
 use crate::history::Do;
@@ -166,7 +166,7 @@ pub(crate) fn change(what: Do) -> Change {
         Do::Delete => Change::Write(Body::Tombstone),
         Do::CasAbsent(value) => cas(Expect::Absent, value),
         Do::Cas(expected, value) => cas(Expect::Value(bytes(expected)), value),
-        Do::CasUnchanged(value) => cas(Expect::Token(quorate_protocol::chain::Token::default()), value),
+        Do::CasUnchanged(value) => cas(Expect::Token(quorate_protocol::paxos::Token::default()), value),
         Do::Increment => Change::Modify(Function::Increment(1)),
         Do::End => Change::End { before_ms: ENDED_BEFORE_MS },
         Do::Vote(value) => {

@@ -1,6 +1,6 @@
 //! Every order in which the steps of a few transactions can reach their keys, tried in stateright.
 //!
-//! **Promise.** What is explored is what a node runs: the functions of `quorate_node::tasks::commit`, and what a key
+//! **Promise.** What is explored is what a node runs: the functions of `quorate_node::transaction::commit`, and what a key
 //! makes of their steps. A key is one state here; that its replicas act as one is shown by the models in `../model/`.
 //! Anybody may stop at any step, and a step that nobody waits for any more may still arrive.
 //!

@@ -8,14 +8,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use quorate_node::outcome::OutcomeReply;
-use quorate_node::tasks::commit::{self, Chains, Commit, Resolution, Said};
-use quorate_protocol::chain::operation::Decision;
-use quorate_protocol::chain::state::number;
-use quorate_protocol::chain::votes::{KeyName, Part, Transaction, Update};
-use quorate_protocol::chain::{Change, Expect, Function, Token};
-use quorate_protocol::log::{self, LogChange, Unreadable};
-use quorate_protocol::outcome::{Failure, Outcome};
+use quorate_node::transaction::commit;
+use quorate_node::transaction::commit::{Chains, Commit, Resolution, Said};
+use quorate_protocol::api::failure::{Failure, Outcome};
+use quorate_protocol::api::outcome::OutcomeReply;
+use quorate_protocol::paxos::operation::Decision;
+use quorate_protocol::paxos::state::number;
+use quorate_protocol::paxos::{Change, Expect, Function, Token};
+use quorate_protocol::transaction::log;
+use quorate_protocol::transaction::log::{LogChange, Unreadable};
+use quorate_protocol::transaction::votes::{KeyName, Part, Transaction, Update};
 use quorate_protocol::{Attempt, BucketId, ClientId, Level, OpId, Options, Siblings};
 
 use crate::world::Scenario;

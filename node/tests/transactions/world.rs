@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_node::tasks::commit::Said;
-use quorate_protocol::chain::operation::{Decision, Operation};
-use quorate_protocol::chain::state::Authorship;
-use quorate_protocol::chain::votes::KeyName;
-use quorate_protocol::chain::{Ballot, ChainState, Change, Confirmed, Function};
-use quorate_protocol::hlc::Hlc;
-use quorate_protocol::log::LogChange;
+use quorate_node::transaction::commit::Said;
+use quorate_protocol::paxos::operation::{Decision, Operation};
+use quorate_protocol::paxos::state::Authorship;
+use quorate_protocol::paxos::{Ballot, ChainState, Change, Confirmed, Function};
+use quorate_protocol::transaction::log::LogChange;
+use quorate_protocol::transaction::votes::KeyName;
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Attempt, Awkward, Defect, OpId, Options, Tick};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 

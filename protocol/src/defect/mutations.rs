@@ -2,12 +2,12 @@
 
 use quorate_ring::NodeId;
 
-use crate::chain::ChainState;
-use crate::context::{Actor, Context, Dot};
 use crate::ids::KeyEpoch;
 use crate::options::Options;
-use crate::record::{KeyRecord, OwnDots};
-use crate::siblings::{Siblings, Writer};
+use crate::paxos::ChainState;
+use crate::replica::record::{KeyRecord, OwnDots};
+use crate::version::context::{Actor, Context, Dot};
+use crate::version::siblings::{Siblings, Writer};
 
 /// [`super::Defect::DotFromContext`]: the number after the highest one seen of this node, in one run of dots for ever.
 pub(crate) fn own_from_context(record: &KeyRecord, node: NodeId) -> OwnDots {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate_ring::NodeId;
 
 use super::*;
-use crate::chain::{Ballot, Past};
-use crate::siblings::Version;
+use crate::paxos::{Ballot, Past};
+use crate::version::siblings::Version;
 
 const HOME: PartitionRecord = PartitionRecord {
     version: crate::ProtocolVersion::NEWEST,

@@ -4,26 +4,27 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
-use quorate_node::key::Key;
-use quorate_node::memory::{Budget, Room};
+use quorate_node::admission::memory::{Budget, Room};
+use quorate_node::coordinator::operation::{AfterSync, Driver, Kind, Location, Outgoing, Patience, Task};
+use quorate_node::coordinator::request::Good;
+use quorate_node::env::{Runtime, Storage};
+use quorate_node::replica::host::WriteSeq;
 use quorate_node::replica::{FALLBACK_KEYS_MAX, Minter, Served};
-use quorate_node::runtime::{Runtime, Storage};
 use quorate_node::service::Forward;
-use quorate_node::{AfterSync, Driver, Good, Kind, Location, Outgoing, Patience, Purged, Task, WriteSeq};
-use quorate_protocol::chain::operation::{Done, NotDone, Ticket};
-use quorate_protocol::chain::proposer::Chore;
-use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
-use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
-use quorate_protocol::hlc::Hlc;
+use quorate_protocol::api::failure::Failure;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
-use quorate_protocol::outcome::Failure;
-use quorate_protocol::record::Role;
+use quorate_protocol::paxos::operation::{Done, NotDone, Ticket};
+use quorate_protocol::paxos::proposer::{Chore, PreparedBallot, Proposer};
+use quorate_protocol::paxos::{Accepted, Ballots, Confirmed};
+use quorate_protocol::replica::key::Key;
+use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaRequest};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{BucketId, Context, Options, SealedContext, Tick};
 use quorate_ring::{NodeId, PreferenceList};
-use quorate_rpc::peer::ReplicaCall;
 use smallvec::SmallVec;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -31,9 +32,10 @@ use super::shards::{Asker, Timers};
 use super::{Caller, Permit};
 use crate::clock::micros;
 use crate::metrics::{Dropped, Repairs};
+use crate::net::links::{Queued, ReplyTo};
 use crate::node::Node;
-use crate::peers::{Queued, ReplyTo};
 use crate::replica;
+use crate::wire::ReplicaCall;
 
 /// How long to wait for an answer before a message about a chain is sent again, in microseconds. Messages are lost with
 /// their connection only, which is noticed; this is for what is lost otherwise.

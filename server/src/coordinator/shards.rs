@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use quorate_node::Coordinator;
+use quorate_node::coordinator::Coordinator;
 #[cfg(test)]
-use quorate_node::Kind;
-use quorate_node::key::Key;
+use quorate_node::coordinator::operation::Kind;
 use quorate_protocol::Tick;
 use quorate_protocol::machine::{Input, Timer};
+use quorate_protocol::replica::key::Key;
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 use xxhash_rust::xxh3::xxh3_64;

@@ -3,7 +3,7 @@
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use quorate_node::service::Op;
 use quorate_protocol::Level;
-use quorate_protocol::outcome::Outcome;
+use quorate_protocol::api::failure::Outcome;
 
 /// Which operation a request was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -17,13 +17,17 @@
 //! - *Upon room*: open the database anew, write what was held back, and take writes again. The log may end in the batch
 //!   that failed, whole or not; writing it again changes nothing about it.
 //! - *Upon a database that takes no writes because the disk is too full for its table files*: the same
-//!   ([`super::stall`]).
-//! - *Upon a damaged table file*: go on without compactions ([`super::database`]), and write the batch again.
+//!   ([`super::engine::stall`]).
+//! - *Upon a damaged table file*: go on without compactions ([`super::engine::database`]), and write the batch again.
 //! - *Upon any other failure*: the process aborts. After a failed sync the kernel may have dropped the dirty pages and
 //!   report success on the next one, so going on would acknowledge what is not there. A file system that an error has
 //!   made read-only stays so until the process has ended.
 //!
 //! Sources: Rebello et al., *Can Applications Recover from fsync Failures?* (ATC'20).
+
+pub(crate) mod queue;
+pub(crate) mod reserve;
+pub(crate) mod upkeep;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,17 +35,18 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::Histogram;
-use quorate_node::WriteSeq;
-use quorate_node::key::{after_prefix, prefix};
+use quorate_node::replica::host::WriteSeq;
+use quorate_protocol::replica::key::{after_prefix, prefix};
 use rocksdb::WriteBatch;
 
+use self::queue::{Batch, Change, Write};
 use super::Shared;
-use super::database::{Database, NotOpened};
-use super::engine::{self, Engine};
+use super::engine::database::{Database, NotOpened};
+use super::engine::stall::NoRoom;
+use super::engine::{self, Engine, stall};
 use super::error::StoreError;
-use super::hints::{self, Hints};
-use super::queue::{self, Batch, Change, Write};
-use super::stall::{self, NoRoom};
+use super::repair::hints;
+use super::repair::hints::Hints;
 
 /// How many must have waited for a batch for the next one to be gathered: fewer than that, and a sync costs less than
 /// it would save. A message of another node counts as one.

@@ -1,14 +1,14 @@
 //! The data directory: what lies in it, who may use it, and how it comes to be.
 //!
 //! ```text
-//! DIR/identity    whose data it is (see super::identity)
+//! DIR/identity    whose data it is (see self::identity)
 //! DIR/db/         the database (see super::engine)
 //! DIR/lock        held by the process that uses the directory; holds its process id
 //! DIR/db.new/     the database while `--init` makes it
-//! DIR/db.lost     which table files could not be opened, until it is made good (see super::lost)
-//! DIR/db.own      what the node knows of itself once more, while its database is closed (see super::lost)
+//! DIR/db.lost     which table files could not be opened, until it is made good (see super::repair::lost)
+//! DIR/db.own      what the node knows of itself once more, while its database is closed (see super::repair::lost)
 //! DIR/db.copy/    for a moment, while the store looks whether it would open again
-//! DIR/db.reserve  space held for deletes, on a disk that may soon be full (see super::reserve)
+//! DIR/db.reserve  space held for deletes, on a disk that may soon be full (see super::commit::reserve)
 //! DIR/db.room     for a moment, while a store whose disk was full looks whether there is room
 //! DIR/db.next/    the database while one of format 1 is converted; then db.1 and identity.1 (see super::format1)
 //! ```
@@ -26,23 +26,27 @@
 //!
 //! A `lost+found` is no content: it makes no difference whether the directory is a disk of its own.
 
+pub(crate) mod identity;
+pub(crate) mod open_error;
+pub(crate) mod witness;
+
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_node::layout::Layout;
+use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 
-use super::database::{self, NotOpened};
-use super::engine::{self, Engine};
-use super::identity::{self, Identity, IdentityError, Nonce, sync_directory};
-use super::node_record::NodeRecord;
-use super::open_error::OpenError;
+use self::identity::{Identity, IdentityError, Nonce, sync_directory};
+use self::open_error::OpenError;
+use super::commit::reserve;
+use super::engine::database::NotOpened;
+use super::engine::wal::DamagedLog;
+use super::engine::{self, Engine, database};
+use super::membership::metadata::NodeRecord;
 use super::options::StoreOptions;
-use super::wal::DamagedLog;
-use super::{reserve, witness};
 
 const DATABASE: &str = "db";
 const DATABASE_UNFINISHED: &str = "db.new";
@@ -247,7 +251,10 @@ fn create(directory: &Path, expected: &Expected, options: &StoreOptions) -> Resu
     let Expected { cluster, node } = expected.clone();
     let first = options.first_layout.as_deref();
     let generation = first.map(|layout| layout.generation(node)).unwrap_or_default();
-    let record = NodeRecord { nonce, own: quorate_node::NodeRecord::of_generation(generation, options.rules) };
+    let record = NodeRecord {
+        nonce,
+        own: quorate_node::replica::metadata::NodeRecord::of_generation(generation, options.rules),
+    };
     record.store_with(first, &engine).map_err(|error| engine_failed(directory, error))?;
     drop(engine);
     let version = first.map(Layout::version).unwrap_or_default();

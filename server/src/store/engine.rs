@@ -9,32 +9,40 @@
 //! **Why these options.**
 //! - *Recovery mode*: the default stops at the first bad log record and opens successfully, so a flipped bit would
 //!   silently drop later, acknowledged writes. `TolerateCorruptedTailRecords` forgives a torn end and refuses a bad
-//!   checksum. What it still misses, damaged lengths and types, [`super::wal`] finds beforehand.
+//!   checksum. What it still misses, damaged lengths and types, [`self::wal`] finds beforehand.
 //! - *No log recycling*: in a recycled file the old records behind the end look like damage.
 //! - *Logs tracked*: each log names its predecessor, closed logs are listed in the manifest, and a database without any
 //!   log is refused, so a log that was deleted is missed.
 //! - *Atomic flush*: the tables are flushed together, so a small table never keeps old logs alive, and there is usually
 //!   one.
 //! - *Compactions begin when they are told to*: a start writes a little, which a compaction that meets a damaged table
-//!   would forbid ([`super::database`]).
+//!   would forbid ([`self::database`]).
 //! - *No pipelined, unordered or concurrent second-queue writes*: RocksDB then writes the log, syncs it, enters the
 //!   memtable, and publishes, in this order. That is what reads rest on.
+
+pub(crate) mod database;
+pub(crate) mod manifest;
+pub(crate) mod memory;
+pub(crate) mod stall;
+pub(crate) mod tables;
+pub(crate) mod wal;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_node::key::PREFIX_BYTES;
-use quorate_protocol::runs::Position;
+use quorate_protocol::membership::incarnation::Position;
+use quorate_protocol::replica::key::PREFIX_BYTES;
 use quorate_ring::NodeId;
+use rocksdb::properties::PropName;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
     DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType, Env, ErrorKind, FlushOptions, LiveFile,
-    LogLevel, Options, ReadOptions, WriteBatch, WriteOptions, properties, properties::PropName,
+    LogLevel, Options, ReadOptions, WriteBatch, WriteOptions, properties,
 };
 
+use super::commit::reserve::FILES_MIN;
 use super::options::StoreOptions;
-use super::reserve::FILES_MIN;
 
 /// Where the node record is in the table `meta`.
 pub(super) const NODE_KEY: &[u8] = b"node";
@@ -232,7 +240,7 @@ pub(super) fn is_refused_by_system(error: &rocksdb::Error) -> bool {
 /// The table `meta`: small, and read at a start only.
 pub(super) type Own = BTreeMap<Vec<u8>, Bytes>;
 
-pub(super) struct Engine {
+pub(crate) struct Engine {
     db: DB,
     /// Blocks of table files, as they were when they were read.
     blocks: Cache,

@@ -6,7 +6,7 @@
 use quorate_protocol::replica::Refusal;
 
 use super::engine::is_disk_full;
-use super::record::RecordError;
+use super::records::encoding::RecordError;
 
 /// A read or a write failed.
 #[derive(Clone, Debug, thiserror::Error)]

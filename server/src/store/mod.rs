@@ -39,41 +39,18 @@
 //! **Deliberately missing.** Snapshots across keys, transactions, expiry: one key's record is the unit of everything.
 
 mod commit;
-mod damage;
-mod database;
 mod directory;
+mod disk;
 mod engine;
 mod error;
 mod format1;
-mod hints;
-mod identity;
-mod lost;
-mod manifest;
-mod memory;
-mod node_record;
-mod open_error;
+mod membership;
 mod options;
-mod peers;
-mod purged;
-mod queue;
-mod range;
-mod record;
-mod reserve;
-mod rewrite;
-mod runs;
-mod scan;
-mod stall;
-mod storage;
-mod stripes;
-mod tables;
+mod records;
+mod repair;
 #[cfg(test)]
 mod tests;
-mod trees;
-mod upkeep;
-mod wal;
 mod watch;
-mod witness;
-mod written;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -85,41 +62,49 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
-use prometheus_client::metrics::histogram::Histogram;
-use quorate_anti_entropy::HintLoad;
-use quorate_anti_entropy::{Difference, Trees};
-use quorate_node::layout::Layout;
-use quorate_node::range::HeldPage;
-use quorate_node::records::{Keeping, Rest};
-use quorate_node::replica::{Minter, Served, Terms};
-use quorate_node::{Host, Purged, Records, StorageKey, WriteSeq};
-use quorate_protocol::chain::{Accepted, Ballot};
-use quorate_protocol::machine::MintRefusal;
-use quorate_protocol::notes::Notes;
-use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaRequest};
-use quorate_protocol::runs::{Asked, Position, RunId, Runs, Sighting};
-use quorate_protocol::{BootId, KeyEpoch, KeyRecord, Options, ProtocolVersion, vouching};
-use quorate_ring::{NodeId, PartitionId, Partitions};
-use quorate_rpc::peer::RangeRequest;
-
-use crate::times;
-
 pub use commit::Counters;
+pub use commit::queue::{Commit, Durability, Listener, Pending};
+pub use directory::identity::{FORMAT, IdentityError, Nonce, format_of};
+pub use directory::open_error::OpenError;
 pub use directory::{Expected, Init};
+pub use engine::memory::MemoryDisk;
 pub use engine::{PROPERTIES, Property};
 pub use error::StoreError;
 pub use format1::ConversionError;
 pub(crate) use format1::convert;
-pub use hints::PartitionHints;
-pub use identity::{FORMAT, IdentityError, Nonce, format_of};
-pub use memory::MemoryDisk;
-pub use open_error::OpenError;
+pub use membership::peers::PeerError;
 pub use options::StoreOptions;
-pub use peers::PeerError;
-pub use queue::{Commit, Durability, Listener, Pending};
-pub use quorate_node::runtime::{Page, PageLimit, StoredPart, Walk};
-pub use record::{RecordError, read_any_record};
+use parking_lot::{Mutex, RwLock};
+use prometheus_client::metrics::histogram::Histogram;
+use quorate_anti_entropy::tombstones::Purged;
+use quorate_anti_entropy::{Difference, HintLoad, Trees};
+pub use quorate_node::env::{Page, PageLimit, Walk};
+use quorate_node::replica::host::{Host, WriteSeq};
+use quorate_node::replica::records::{Keeping, Records, Rest};
+use quorate_node::replica::{Minter, Served, Terms};
+use quorate_node::service::scan::page::HeldPage;
+use quorate_protocol::machine::MintRefusal;
+use quorate_protocol::membership::identity::Directory;
+use quorate_protocol::membership::incarnation::{Asked, Position, RunId, Runs, Sighting};
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::notes::Notes;
+use quorate_protocol::paxos::{Accepted, Ballot};
+use quorate_protocol::replica::key::StorageKey;
+pub use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaRequest};
+use quorate_protocol::{BootId, KeyEpoch, KeyRecord, Options, ProtocolVersion};
+use quorate_ring::{NodeId, PartitionId, Partitions};
+pub use records::encoding::{RecordError, read_any_record};
+pub use repair::hints::PartitionHints;
+
+use self::commit::{queue, reserve, upkeep};
+use self::directory::{identity, witness};
+use self::engine::{database, memory};
+use self::membership::{incarnations, metadata, peers};
+use self::records::{bloom, encoding, range, scan, stripes};
+use self::repair::{hints, tombstones};
+use crate::metrics::times;
+use crate::wire::RangeRequest;
 
 /// What a store found and did when it was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,11 +120,11 @@ pub struct Opened {
     /// All starts on this directory, this one last.
     pub runs: Runs,
     /// Whether it has served before, and is where it was.
-    pub standing: vouching::Directory,
+    pub standing: Directory,
     /// The newest layout that it had learnt.
     pub layout: Option<Layout>,
     /// What the process before knew of its node.
-    pub last: quorate_node::NodeRecord,
+    pub last: quorate_node::replica::metadata::NodeRecord,
 }
 
 /// An open data directory. Shared by reference between threads; all its calls but [`Store::open`], [`Store::close`] and
@@ -182,11 +167,11 @@ pub struct Shared {
     /// A disk in memory has none.
     witness: Mutex<Option<witness::Witness>>,
     stripes: stripes::Stripes,
-    node: node_record::NodeLedger,
+    node: metadata::NodeLedger,
     peers: peers::Peers,
     hints: hints::Hints,
     trees: Mutex<Trees>,
-    written: written::Written,
+    written: bloom::Written,
     /// The record of a key that has none. A clone of it needs no allocation.
     absent: KeyRecord,
     /// Keys that have changed, for those who follow them.
@@ -233,7 +218,7 @@ impl Host for &Shared {
         record: &KeyRecord,
         difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), StoreError> {
-        let value = (!record.is_empty()).then(|| record::encode(record));
+        let value = (!record.is_empty()).then(|| encoding::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
         self.written.add(key.as_bytes());
         let (seq, _commit) =
@@ -342,7 +327,7 @@ impl Store {
         directory: &Path,
         path: Option<PathBuf>,
         engine: engine::Engine,
-        last: &node_record::NodeRecord,
+        last: &metadata::NodeRecord,
         options: &StoreOptions,
     ) -> Result<(Self, Opened), OpenError> {
         let damaged = |error| directory::engine_failed(directory, error);
@@ -351,11 +336,11 @@ impl Store {
         let (engine, hints) = hints::load_readable(engine, path.as_deref(), options)
             .map_err(|error| directory::not_opened(directory, error))?;
         let hints = hints.ok_or_else(|| unreadable("list of hints"))?;
-        let purged = purged::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of purged keys"))?;
+        let purged = tombstones::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of purged keys"))?;
         let layout = engine.layout().map_err(damaged)?.map(|bytes| postcard::from_bytes(&bytes));
         let layout = layout.transpose().map_err(|_damaged| unreadable("layout"))?;
-        let mut runs = runs::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of starts"))?;
-        let (node, record) = node_record::NodeLedger::start(last, &mut runs, &engine).map_err(damaged)?;
+        let mut runs = incarnations::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of starts"))?;
+        let (node, record) = metadata::NodeLedger::start(last, &mut runs, &engine).map_err(damaged)?;
         let opened = Opened {
             boot: record.boot,
             nonce: last.nonce,
@@ -381,7 +366,7 @@ impl Store {
             peers,
             hints,
             trees: Mutex::default(),
-            written: written::Written::new(),
+            written: bloom::Written::new(),
             absent: KeyRecord::default(),
             watched: watch::listeners(options.rules),
             purged,
@@ -561,7 +546,7 @@ impl Store {
     /// What the directory holds, as of the last sync.
     #[must_use]
     pub fn position(&self) -> Position {
-        node_record::position(self.shared.boot, Position(self.shared.position.load(Ordering::Acquire)))
+        metadata::position(self.shared.boot, Position(self.shared.position.load(Ordering::Acquire)))
     }
 
     /// The last run of a peer that was accepted.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_node::layout::Layout;
+use quorate_protocol::membership::layout::Layout;
 
 /// Sizes and limits of one store.
 ///

@@ -1,13 +1,14 @@
-//! Telling those who follow keys that some have changed, see [`quorate_node::watch`].
+//! Telling those who follow keys that some have changed, see [`quorate_node::replica::watchers`].
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_node::StorageKey;
-use quorate_node::watch::{Followed, Question, Watched};
+use quorate_node::replica::watchers::{Question, Watched};
 use quorate_protocol::Options;
-use quorate_protocol::session::watch::{News, Position};
+use quorate_protocol::api::range::Followed;
+use quorate_protocol::client::watch::{News, Position};
+use quorate_protocol::replica::key::StorageKey;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

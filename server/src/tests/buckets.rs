@@ -1,6 +1,6 @@
 //! Buckets that nodes do not have alike, or do not know.
 
-use quorate_protocol::outcome::{Outcome, Reason};
+use quorate_protocol::api::failure::{Outcome, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{BucketId, Level};
 use quorate_rpc::hello::HelloRefusal;

@@ -3,23 +3,23 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_node::repair::paxos;
 use quorate_node::service;
-use quorate_node::tasks::finish;
-use quorate_protocol::chain::state::{Authorship, Expect, Function};
-use quorate_protocol::chain::{Accepted, Ballot, ChainRequest, ChainState, Change};
-use quorate_protocol::hlc::Hlc;
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::paxos::state::{Authorship, Expect, Function};
+use quorate_protocol::paxos::{Accepted, Ballot, ChainRequest, ChainState, Change};
+use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Attempt, Body, BootId, BucketId, ClientId, Level, OpId};
 use quorate_ring::RingEpoch;
 use quorate_rpc::kv::{
     ChangeRequest, Changed, NotAppliedWhy, OutcomeReply, OutcomeRequest, UnknownWhy, WriteContext, WriteRequest,
 };
-use quorate_rpc::peer::ReplicaCall;
 
 use super::{N1, N2, N3, TestCluster, TestNode, put, read};
 use crate::node::Node;
-use quorate_node::StorageKey;
+use crate::wire::ReplicaCall;
 
 /// Three nodes that see each other.
 pub(super) async fn three(settings: &[&str]) -> [TestNode; 3] {
@@ -54,7 +54,7 @@ async fn lin_put(node: &TestNode, key: &'static str, value: &str, seq: u64) -> q
 }
 
 /// The values and the token that a linearizable read shows.
-async fn lin_get(node: &TestNode, key: &'static str) -> (Vec<Bytes>, quorate_protocol::chain::Token) {
+async fn lin_get(node: &TestNode, key: &'static str) -> (Vec<Bytes>, quorate_protocol::paxos::Token) {
     let reply = service::read(&*node.node, read(key, Level::Linearizable)).await.expect("a majority is there");
     (reply.siblings.into_iter().map(|sibling| sibling.value).collect(), reply.token.expect("linearizable"))
 }
@@ -164,7 +164,7 @@ async fn eventual_writes_of_the_same_key_enter_the_chain_once_and_lose_nothing()
     assert_eq!(service::change(&*n1.node, merged).await.expect("there").changed, Changed::Applied { result: None });
     // The news that it was chosen may reach the slowest replica before the state does. That one then finds out itself.
     for node in [&n1, &n2, &n3] {
-        node.node.spawn(|node| async move { quorate_node::tasks::finish::run(&*node).await });
+        node.node.spawn(|node| async move { quorate_node::repair::paxos::run(&*node).await });
     }
     super::eventually("every replica has learned what was chosen", || {
         [&n1, &n2, &n3]
@@ -280,9 +280,9 @@ async fn a_coordinator_that_dies_after_accept_leaves_nothing_undecided_for_long(
     let [n1, n2] = two().await;
     let left = left_behind(&[&n1], "k", "orphan").await;
     assert_eq!(n1.node.tasks.undecided().len(), 1);
-    finish::finish_due(&*n1.node, n1.node.clock.tick()).await;
+    paxos::finish_due(&*n1.node, n1.node.clock.tick()).await;
     assert_eq!(n1.node.tasks.undecided().len(), 1, "its coordinator still has time");
-    finish::finish_due(&*n1.node, n1.node.clock.tick().after(10_000_000)).await;
+    paxos::finish_due(&*n1.node, n1.node.clock.tick().after(10_000_000)).await;
     assert_eq!((n1.node.tasks.undecided().len(), n1.node.metrics.lin_finished.get()), (0, 1));
     super::eventually("both replicas know that it is chosen", || {
         [&n1, &n2].iter().all(|node| record(&node.node, "k").is_some_and(|record| record.chain.decided == left.ballot))
@@ -302,7 +302,7 @@ async fn undecided_keys_are_found_again_by_walking() {
     for key in ["k", "other"] {
         n1.node.tasks.undecided().note(
             &storage_key(&n1.node, key),
-            quorate_node::undecided::Left::Nothing,
+            quorate_node::replica::undecided::Left::Nothing,
             n1.node.clock.tick(),
         );
     }
@@ -311,7 +311,7 @@ async fn undecided_keys_are_found_again_by_walking() {
         n1.node.store.update(&storage_key(&n1.node, "other"), crate::store::Durability::Synced, decide).expect("open");
     commit.await.expect("synced");
     for part in n1.node.placement.layout().parts() {
-        finish::find(&*n1.node, part).await.expect("readable");
+        paxos::find(&*n1.node, part).await.expect("readable");
     }
     assert_eq!(n1.node.tasks.undecided().len(), 1);
 }

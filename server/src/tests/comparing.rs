@@ -1,10 +1,10 @@
 //! Comparing what does not fit into one message, which the simulator's few small keys always do.
 
 use bytes::Bytes;
-use quorate_node::runtime::Runtime;
-use quorate_node::tasks::compare::{count_all, with};
-use quorate_protocol::hlc::Hlc;
+use quorate_node::env::Runtime;
+use quorate_node::repair::sync::{count_all, with};
 use quorate_protocol::replica::ReplicaRequest;
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Actor, Context, Dot, KeyEpoch, Siblings, Version};
 
 use super::*;

@@ -1,12 +1,12 @@
 //! A node that was told to break a rule breaks it, wherever the rule is kept.
 
 use quorate_node::service;
+use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::{BucketId, Defect, Level};
 
 use super::chain::left_behind;
 use super::repairs::one_ahead;
 use super::{N1, N2, N3, TestCluster, TestNode, count, envelope, read};
-use quorate_node::StorageKey;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_synchronous_repair_a_strict_read_repairs_behind_its_answer() {

@@ -1,7 +1,7 @@
 //! Who may speak as a node, and with which data directory.
 
 use quorate_protocol::ProtocolVersion;
-use quorate_protocol::runs::{Position, RunId, Since};
+use quorate_protocol::membership::incarnation::{Position, RunId, Since};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{
     Caller, Class, Hello, HelloError, HelloRefusal, Host, NotWelcome, Speaker, Standing, introduce, introduce_node,
@@ -63,7 +63,7 @@ async fn a_node_with_another_secret_is_refused_and_told_why() {
     let n1 = cluster.start(N1);
     cluster.settings = vec!["cluster.secret=another".to_owned()];
     let n2 = cluster.start(N2);
-    let refused = crate::peers::dial(&n2.node, N1, &n1.address.to_string(), Class::Peer).await.err();
+    let refused = crate::net::links::dial(&n2.node, N1, &n1.address.to_string(), Class::Peer).await.err();
     assert_eq!(refused, Some(PeerTrouble::Refused(HelloRefusal::Unproven)));
 }
 

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
-use quorate_node::runtime::Runtime;
+use quorate_node::env::Runtime;
 use quorate_node::service::{self, write, write_many};
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
-use quorate_protocol::record::Role;
+use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::replica::record::Role;
 use quorate_protocol::{Attempt, BucketId, KeyRecord, Level, OpId, SealedContext};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, WriteContext, WriteRequest};
 use quorate_rpc::tarpc::{ClientMessage, Request, Response};
 use quorate_rpc::transport::{Transport, framed};
 
 use super::{N1, N2, TestCluster, TestNode, put};
-use quorate_node::StorageKey;
 
 /// Far more than a write takes to begin.
 const LONG: Duration = Duration::from_secs(3_600);

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use quorate_node::layout::LayoutChange;
-use quorate_node::runtime::Runtime;
+use quorate_node::env::Runtime;
 use quorate_node::service;
 use quorate_protocol::Level;
+use quorate_protocol::membership::layout::LayoutChange;
 
 use super::chain::three;
 use super::put;

@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{join_all, maybe_done};
-use quorate_node::key::Key;
-use quorate_node::runtime::Runtime;
+use quorate_node::env::Runtime;
 use quorate_node::service::{self, Share};
+use quorate_protocol::api::failure::{Outcome, Reason};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_protocol::outcome::{Outcome, Reason};
+use quorate_protocol::replica::key::Key;
 use quorate_protocol::{BucketId, Level};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, ReadRequest, WriteRequest};
 use quorate_rpc::tarpc::{ClientMessage, Request, Response};
@@ -20,8 +20,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{N1, TestCluster, TestNode, count, envelope, put, read};
-use crate::audit::Asker;
-use crate::service::KvService;
+use crate::admission::audit::Asker;
+use crate::net::KvService;
 
 const MIB: usize = 1 << 20;
 
@@ -110,8 +110,13 @@ async fn an_answer_counts_until_its_caller_takes_it() {
     // The first linearizable read needs a proposer, and the second does not.
     for level in [Level::One, Level::Linearizable, Level::Linearizable] {
         super::eventually("nothing is held", || held() == 0).await;
-        let request = quorate_node::Request::look(key.clone(), node.clock.tick().after(60_000_000));
-        let answer = service::coordinate(node, quorate_node::Request { level, ..request }, Share::default());
+        let request =
+            quorate_node::coordinator::request::Request::look(key.clone(), node.clock.tick().after(60_000_000));
+        let answer = service::coordinate(
+            node,
+            quorate_node::coordinator::request::Request { level, ..request },
+            Share::default(),
+        );
         super::eventually("the operation has ended", || node.background.is_empty()).await;
         assert!(held() >= MIB, "at {level}");
         answer.await.expect("read");
@@ -164,7 +169,7 @@ async fn a_look_at_the_node_keeps_its_turn_when_nobody_waits_for_it() {
 #[tokio::test]
 async fn a_write_takes_its_share_as_long_as_it_is_worked_on_and_no_longer() {
     let n1 = TestCluster::of(1, &[]).await.start(N1);
-    let asker = Asker { principal: quorate_node::access::Principal::Anybody, from: None }.into();
+    let asker = Asker { principal: quorate_protocol::admission::users::Principal::Anybody, from: None }.into();
     let service = KvService {
         node: std::sync::Arc::clone(&n1.node),
         is_operators: false,

@@ -26,19 +26,19 @@ use quorate_protocol::{Attempt, Body, BucketId, ClientId, Defect, Level, OpId};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{Class, Hello, introduce};
 use quorate_rpc::kv::{KeyValueClient, ReadRequest, WriteContext, WriteRequest};
-use quorate_rpc::peer::ReplicaCall;
 use quorate_rpc::tarpc;
 use quorate_rpc::transport::{framed, prepare};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep};
 
-use crate::accept;
 use crate::coordinator::Shards;
+use crate::net::accept;
+use crate::net::links::Peers;
 use crate::node::Node;
-use crate::peers::Peers;
 use crate::server::{ServeOptions, Surroundings, open};
 use crate::topology::Placement;
+use crate::wire::ReplicaCall;
 
 /// How long anything may take. Far above what it takes, since other programs may keep the machine busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -205,7 +205,7 @@ pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
 
 /// What a node's replica answers to one request of another node.
 async fn serve_one(node: &Node, call: &ReplicaCall, is_hint: bool) -> ReplicaReply {
-    quorate_node::tasks::serve::replica(node, &[ReplicaCall { micros_left: u64::MAX, ..call.clone() }], is_hint)
+    quorate_node::service::peer::replica(node, &[ReplicaCall { micros_left: u64::MAX, ..call.clone() }], is_hint)
         .await
         .remove(0)
 }

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use quorate_node::service;
-use quorate_protocol::hlc::Hlc;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, Level, Siblings, Version};
-use quorate_rpc::peer::ReplicaCall;
 
 use super::{N1, N2, N3, TestCluster, TestNode, count, read};
+use crate::wire::ReplicaCall;
 
 /// Three nodes, of which n2 alone holds a write of `k`.
 async fn with_one_ahead() -> [TestNode; 3] {

@@ -2,8 +2,8 @@
 
 use futures::{SinkExt, StreamExt};
 use quorate_protocol::Level;
+use quorate_protocol::api::failure::Reason;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
-use quorate_protocol::outcome::Reason;
 use quorate_rpc::kv::{IN_FLIGHT_MAX, KeyValueRequest, KeyValueResponse};
 use quorate_rpc::tarpc::{ClientMessage, Request, Response};
 use quorate_rpc::transport::{Transport, framed};
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{PATIENCE, TestCluster, envelope, eventually, put, read};
-use crate::connections::UNSENT_BYTES_MAX;
+use crate::admission::connections::UNSENT_BYTES_MAX;
 use crate::tests::N1;
 
 /// More requests than a connection may have under way, and more bytes of answers than may wait.

@@ -1,26 +1,26 @@
 //! A new node serves once a majority of the other members vouch for it.
 
-use quorate_node::range::Range;
 use quorate_node::service;
-use quorate_protocol::outcome::{Failure, Outcome, Reason};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason};
+use quorate_protocol::api::range::Range;
+use quorate_protocol::membership::identity::Directory;
+use quorate_protocol::membership::incarnation::{Position, RunId, Since};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::runs::{Position, RunId, Since};
-use quorate_protocol::vouching::Directory;
 use quorate_protocol::{BucketId, Level};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
 use quorate_rpc::hello::Standing;
 use quorate_rpc::kv::ScanRequest;
-use quorate_rpc::peer::{RangeRequest, ReplicaCall};
 
 use super::{N1, N2, N3, TestCluster, TestNode, envelope, put, read};
-use crate::vouching;
+use crate::membership::identity;
+use crate::wire::{RangeRequest, ReplicaCall};
 
 fn not_vouched() -> Failure {
     Failure::refused(Reason::Refused { refusal: Refusal::NotVouched })
 }
 
 fn begin(node: &TestNode) {
-    vouching::start(&node.node, Directory::New);
+    identity::start(&node.node, Directory::New);
 }
 
 async fn until_serving(node: &TestNode) {
@@ -57,7 +57,7 @@ async fn a_new_node_serves_no_client_and_is_no_replica() {
     assert_eq!(super::serve_one(&n1.node, &call, true).await, refused, "nor does it take hints");
     let epoch = RingEpoch(1);
     let request = RangeRequest { epoch, bucket, partitions: vec![partition], range, with_values: false, keys_max: 1 };
-    assert_eq!(quorate_node::tasks::scan::held(&*n1.node, request).await, Err(Refusal::NotVouched));
+    assert_eq!(quorate_node::service::scan::held(&*n1.node, request).await, Err(Refusal::NotVouched));
     let status = n1.client().await.status(envelope()).await.expect("it says how it is all the same");
     assert_eq!(status.refusal, Some(Refusal::NotVouched));
 }
@@ -118,7 +118,7 @@ async fn a_second_directory_under_one_name_never_serves() {
     let mut cluster = TestCluster::of(3, &[]).await;
     let (n2, n3) = (cluster.start_new(N2), cluster.start_new(N3));
     let first = Standing { run: RunId(1), since: Since::Same, position: Position(1) };
-    assert_eq!(crate::identity::accept(&n3.node, N1, None, first).await, Ok(true));
+    assert_eq!(crate::membership::handshake::accept(&n3.node, N1, None, first).await, Ok(true));
     let n1 = cluster.start_new(N1);
     begin(&n1);
     n1.connect();

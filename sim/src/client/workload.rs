@@ -3,9 +3,9 @@
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_node::api::WriteContext;
-use quorate_protocol::chain::state::{Expect, Function};
-use quorate_protocol::chain::{Change, Token};
+use quorate_protocol::api::message::WriteContext;
+use quorate_protocol::paxos::state::{Expect, Function};
+use quorate_protocol::paxos::{Change, Token};
 use quorate_protocol::{Body, Level, OpId, SealedContext};
 
 use super::Client;

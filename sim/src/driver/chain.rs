@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_protocol::OpId;
-use quorate_protocol::chain::message::{ChainReply, ChainRequest};
-use quorate_protocol::chain::operation::{Decision, Ticket};
-use quorate_protocol::chain::proposer::{PreparedBallot, Proposer};
-use quorate_protocol::chain::{Accepted, Ballot};
 use quorate_protocol::machine::Input;
+use quorate_protocol::paxos::message::{ChainReply, ChainRequest};
+use quorate_protocol::paxos::operation::{Decision, Ticket};
+use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer};
+use quorate_protocol::paxos::{Accepted, Ballot};
 use quorate_protocol::replica::ReplicaReply;
 use quorate_ring::NodeId;
 

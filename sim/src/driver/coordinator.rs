@@ -5,21 +5,24 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
-use quorate_node::memory::Budget;
+use quorate_node::admission::memory::Budget;
+use quorate_node::coordinator::Coordinator;
+use quorate_node::coordinator::operation::{AfterSync, Driver, Location, Outgoing, Patience, Task};
+use quorate_node::coordinator::request::{Good, Request};
+use quorate_node::membership::failure_detector;
 use quorate_node::replica::Served;
-use quorate_node::{
-    AfterSync, Coordinator, Driver, Good, Location, Outgoing, Patience, Purged, Request, Task, WriteSeq, contact,
-};
-use quorate_protocol::chain::operation::{Done, NotDone, Ticket as Turn};
-use quorate_protocol::chain::proposer::{Chore, PreparedBallot, Proposer};
-use quorate_protocol::chain::{Accepted, Ballots, Confirmed};
-use quorate_protocol::hlc::Hlc;
+use quorate_node::replica::host::WriteSeq;
+use quorate_protocol::api::failure::Failure;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
-use quorate_protocol::outcome::Failure;
-use quorate_protocol::record::Role;
+use quorate_protocol::paxos::operation::{Done, NotDone, Ticket as Turn};
+use quorate_protocol::paxos::proposer::{Chore, PreparedBallot, Proposer};
+use quorate_protocol::paxos::{Accepted, Ballots, Confirmed};
+use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{BucketId, Context, Options, SealedContext, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 use smallvec::SmallVec;
@@ -185,7 +188,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
 
     fn rtt_micros(&self, _: &PreferenceList) -> u64 {
         let micros = self.env.options.network.delay_micros_max * 2 + self.env.options.node.sync_micros_max / 2;
-        contact::round_trip([micros].into_iter())
+        failure_detector::round_trip([micros].into_iter())
     }
 
     fn stamp(&mut self) -> Hlc {

@@ -1,8 +1,10 @@
 //! What a node writes, and who waits until it is durable.
 
 use futures::channel::oneshot;
-use quorate_node::tasks::Signal;
-use quorate_node::{AfterSync, Full, WriteSeq};
+use quorate_node::coordinator::operation::AfterSync;
+use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::write_queue::Full;
+use quorate_node::task::Signal;
 use quorate_protocol::machine::Input;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::replica::Refusal;

@@ -1,4 +1,4 @@
-//! Polls the [tasks](quorate_node::tasks) of a simulated node.
+//! Polls the [tasks](quorate_node::task) of a simulated node.
 //!
 //! **Promise.** Tasks run in the order in which they were woken, after the event that woke them, and take no time. They
 //! die with their process.
@@ -17,12 +17,12 @@ use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use quorate_anti_entropy::HandoffOptions;
-use quorate_node::memory::Budget;
+use quorate_node::admission::memory::Budget;
+use quorate_node::replica::undecided::FINISH_MICROS;
 use quorate_node::service::Turns;
-use quorate_node::tasks::{Signal, Tasks, Timing};
-use quorate_node::undecided::FINISH_MICROS;
+use quorate_node::task::{Signal, Tasks, Timing};
 use quorate_protocol::Tick;
-use quorate_protocol::sealed::ContextSeal;
+use quorate_protocol::version::sealed::ContextSeal;
 use quorate_ring::NodeId;
 
 use super::{Action, Env, HEARTBEAT_MICROS, Node};

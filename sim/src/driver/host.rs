@@ -2,11 +2,15 @@
 
 use std::ops::Deref;
 
+use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, Trees};
-use quorate_node::reserve::refuses_change;
-use quorate_node::{Host, Ledger, Purged, Records, StorageKey, WriteSeq};
-use quorate_protocol::chain::Ballot;
+use quorate_node::replica::host::{Host, WriteSeq};
+use quorate_node::replica::metadata::Ledger;
+use quorate_node::replica::records::Records;
+use quorate_node::replica::reserve::refuses_change;
+use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::{KeyEpoch, KeyRecord};
 use quorate_ring::RingEpoch;
 
@@ -83,7 +87,11 @@ impl Host for DiskHost<'_> {
 }
 
 /// Writes down what a node knows about itself.
-fn note(disk: &mut Disk<Waiter>, own: &quorate_node::NodeRecord, must_sync: &mut bool) -> Result<(), Refusal> {
+fn note(
+    disk: &mut Disk<Waiter>,
+    own: &quorate_node::replica::metadata::NodeRecord,
+    must_sync: &mut bool,
+) -> Result<(), Refusal> {
     if !disk.takes_writes() {
         return Err(Refusal::DiskFull);
     }

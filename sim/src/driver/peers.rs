@@ -3,14 +3,16 @@
 use std::convert::Infallible;
 use std::rc::Rc;
 
-use quorate_node::contact::{self, Contact};
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::hello::{self, Unwelcome};
+use quorate_node::membership::failure_detector;
+use quorate_node::membership::failure_detector::Contact;
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::machine::Input;
+use quorate_protocol::membership::handshake;
+use quorate_protocol::membership::handshake::Unwelcome;
+use quorate_protocol::membership::identity::Vouching;
+use quorate_protocol::membership::incarnation::{Asked, Meeting, RunId, Sighting, Since};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::runs::{Asked, Meeting, RunId, Sighting, Since};
-use quorate_protocol::vouching::Vouching;
 use quorate_ring::NodeId;
 
 use super::{Action, Alarm, Env, HEARTBEAT_MICROS, HELD_HEARTBEATS, Node, SILENT_MICROS};
@@ -44,10 +46,11 @@ impl Node {
         let sighting = Sighting { run: *run, position: *position };
         let since = known.map_or(Since::Same, |known| runs.since(known.run));
         let meeting = Meeting::with(*run, Asked { run: known.map(|known| known.run), since }, known, env.options.core);
-        let is_new = hello::meet(meeting, || self.disk.current().node.known.keys().filter(|it| *it != node).count())?;
+        let is_new =
+            handshake::meet(meeting, || self.disk.current().node.known.keys().filter(|it| *it != node).count())?;
         if !is_new && has_position {
             self.disk.told(*node, sighting);
-        } else if is_new && hello::vouches(&self.remember(env, Change::Peer(*node, sighting)))? {
+        } else if is_new && handshake::vouches(&self.remember(env, Change::Peer(*node, sighting)))? {
             self.send(env, Address::Node(*node), Payload::Vouch);
         }
         Ok(())
@@ -179,7 +182,7 @@ impl Node {
     /// Some nodes in the order in which to ask them, if all others are equally far.
     pub(super) fn preferred(&self, env: &mut Env<'_>, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
         env.random.shuffle(&mut nodes);
-        nodes.sort_by_key(|node| contact::distance((*node != self.id).then_some(0)));
+        nodes.sort_by_key(|node| failure_detector::distance((*node != self.id).then_some(0)));
         nodes
     }
 }

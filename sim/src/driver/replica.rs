@@ -1,14 +1,17 @@
 //! The node's own replica: requests of other nodes, and dots for its own writes.
 
-use quorate_node::question::ReplicaCall;
-use quorate_node::records::{Keeping, Rest};
+use quorate_node::coordinator::operation::Task;
+use quorate_node::message::ReplicaCall;
+use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::records::{Keeping, Rest};
 use quorate_node::replica::{self, Minter, Replica, Served, Terms};
-use quorate_node::tasks::{Tasks, serve};
-use quorate_node::{StorageKey, Task, WriteSeq};
-use quorate_protocol::chain::message::{ChainReply, ChainRequest};
+use quorate_node::service::peer;
+use quorate_node::task::Tasks;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::Notes;
-use quorate_protocol::record::{KeyRecord, Role};
+use quorate_protocol::paxos::message::{ChainReply, ChainRequest};
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::replica::record::{KeyRecord, Role};
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply};
 use quorate_protocol::{Actor, Siblings, Tick};
 
@@ -55,7 +58,7 @@ impl Node {
         let (stored, micros_left) = (key.stored(), deadline.since(env.now));
         let calls = [ReplicaCall { bucket: stored.bucket(), key: stored.key().to_vec().into(), micros_left, request }];
         self.spawn(async move |node| {
-            let reply = serve::replica(node, &calls, false).await.remove(0);
+            let reply = peer::replica(node, &calls, false).await.remove(0);
             node.with(|node, env| {
                 say(env, key, &reply);
                 node.send(env, to, Payload::Reply { ticket, reply });
@@ -124,7 +127,7 @@ impl Node {
         }
     }
 
-    /// Gives a write its dot, see [`Records::mint`](quorate_node::Records::mint).
+    /// Gives a write its dot, see [`Records::mint`](quorate_node::replica::records::Records::mint).
     pub(super) fn mint(
         &mut self,
         env: &mut Env<'_>,

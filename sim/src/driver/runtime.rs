@@ -1,4 +1,4 @@
-//! What the [tasks](quorate_node::tasks) of a simulated node see of virtual time, the network and the disk.
+//! What the [tasks](quorate_node::task) of a simulated node see of virtual time, the network and the disk.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -7,24 +7,26 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use quorate_anti_entropy::tombstones::{PartId, Purged};
 use quorate_anti_entropy::{Found, Hint, Trees};
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::layout::{Layout, possible};
-use quorate_node::purged::PartId;
-use quorate_node::question::{Answer, Question, RangeRequest};
-use quorate_node::range::{HeldKey, HeldPage};
-use quorate_node::records::Keeping;
+use quorate_node::coordinator::request::{Good, Request};
+use quorate_node::env::{Event, Page, Runtime, Storage, Walk};
+use quorate_node::message::{Answer, Question, RangeRequest};
+use quorate_node::reconfiguration::layout::{LearnError, put_in_force};
 use quorate_node::replica::Served;
-use quorate_node::runtime::{Event, Page, Runtime, Storage, StoredPart, Walk};
-use quorate_node::tasks::Tasks;
-use quorate_node::tasks::layouts::{LearnError, put_in_force};
-use quorate_node::{Good, Purged, Records, Request, StorageKey, WriteSeq};
+use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::records::{Keeping, Records};
+use quorate_node::service::scan::page::{HeldKey, HeldPage};
+use quorate_node::task::Tasks;
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::layout::{Layout, possible};
+use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::notes::Mark;
-use quorate_protocol::outcome::Failure;
-use quorate_protocol::protocol_version::Versions;
-use quorate_protocol::record::PartitionRecord;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::replica::record::PartitionRecord;
 use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::runs::RunId;
 use quorate_protocol::{Actor, BucketId, KeyRecord, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PlacementError, PreferenceList, Ring, RingEpoch};
 

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::channel::oneshot::{self, Canceled};
 use futures::future::{Join, Map, Ready, join, ready};
-use quorate_node::api::{ChangeReply, CommitReply, WriteReply, WriteRequest};
+use quorate_node::admission::memory::Budget;
 use quorate_node::coordinator::NoAnswer;
-use quorate_node::memory::Budget;
+use quorate_node::coordinator::request::Good;
 use quorate_node::service::{self, Forward, Origin, Service, Share};
-use quorate_node::{Good, key};
+use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::message::{ChangeReply, CommitReply, WriteReply, WriteRequest};
+use quorate_protocol::client::retry::Sending;
 use quorate_protocol::notes::Mark;
-use quorate_protocol::outcome::{Failure, Reason};
-use quorate_protocol::sealed::ContextSeal;
-use quorate_protocol::session::attempts::Sending;
+use quorate_protocol::replica::key;
+use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{BucketId, BucketProperties, Siblings};
 use quorate_ring::NodeId;
 
@@ -113,11 +114,11 @@ impl Service for Handle {
 
     fn begin(
         &self,
-        quorate_node::Request { key, level, deadline, what }: quorate_node::Request<key::Key>,
+        quorate_node::coordinator::request::Request { key, level, deadline, what }: quorate_node::coordinator::request::Request<key::Key>,
         share: Share<()>,
         origin: Origin<'_>,
     ) -> Result<Self::Answer, Forward<()>> {
-        let request = quorate_node::Request { key: Key::of(key.stored()), level, deadline, what };
+        let request = quorate_node::coordinator::request::Request { key: Key::of(key.stored()), level, deadline, what };
         self.with(|node, env| {
             let answer = node.begin(env, request, matches!(origin, Origin::Forwarded));
             if let Some((home, needed)) = node.process.forward.take() {

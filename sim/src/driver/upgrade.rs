@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use quorate_node::bootstrap::Presence;
-use quorate_node::layout::{Layout, LayoutChange};
-use quorate_node::tasks::{layouts, upgrade};
+use quorate_node::reconfiguration::{layout, upgrade};
+use quorate_protocol::membership::bootstrap::Presence;
+use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use quorate_protocol::{Options, ProtocolVersion};
 use quorate_ring::NodeId;
 
@@ -66,7 +66,7 @@ impl Node {
         let epoch = self.layout.epoch();
         self.process.admissions.insert(request, Poll::Pending);
         self.spawn(async move |node| {
-            let changed = layouts::change(node, (&change, epoch), async |_, _| true, async |_| ()).await;
+            let changed = layout::change(node, (&change, epoch), async |_, _| true, async |_| ()).await;
             node.with(|node, _| {
                 let layout = changed.ok().map(|()| Arc::clone(&node.layout));
                 node.process.admissions.insert(request, Poll::Ready(layout));

@@ -1,10 +1,11 @@
 //! Telling a client that follows all keys which of them have changed.
 
 use bytes::Bytes;
-use quorate_node::api::NewsRequest;
-use quorate_node::watch::Followed;
-use quorate_node::{StorageKey, service};
-use quorate_protocol::session::watch::{News, Position};
+use quorate_node::service;
+use quorate_protocol::api::message::NewsRequest;
+use quorate_protocol::api::range::Followed;
+use quorate_protocol::client::watch::{News, Position};
+use quorate_protocol::replica::key::StorageKey;
 
 use super::{Env, Node};
 use crate::message::{Address, BUCKET, Payload};

@@ -1,7 +1,7 @@
 //! Writes with a fencing token: whoever has lost a lock changes nothing that a later holder has written.
 
 use quorate_checker::history::KeyId;
-use quorate_protocol::chain::Token;
+use quorate_protocol::paxos::Token;
 
 use super::Violation;
 use crate::recorder::{Guarded, Index, Recorder};

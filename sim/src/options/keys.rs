@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{Defect, Level};
 use serde::Serialize;
 

@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use quorate_checker::history::{Action, Outcome, Seen};
-use quorate_node::api::Changed;
-use quorate_protocol::chain::state::Expect;
-use quorate_protocol::chain::{ChainState, Change, Function, Token};
+use quorate_protocol::api::message::Changed;
+use quorate_protocol::paxos::state::Expect;
+use quorate_protocol::paxos::{ChainState, Change, Function, Token};
 use quorate_protocol::{Actor, Body, Context, OpId, Tick};
 
 use super::{Given, Index, Recorder};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::str::FromStr;
 
-use quorate_protocol::record::WriteMode;
+use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::{Defect, Level};
 use quorate_ring::{NodeId, PreferenceList};
 

@@ -1,7 +1,7 @@
 //! What replicas hold, in words.
 
 use quorate_protocol::Siblings;
-use quorate_protocol::chain::ChainRecord;
+use quorate_protocol::paxos::ChainRecord;
 
 use crate::driver::{Node, State};
 

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
 use quorate_checker::transactions::{self, Access, Transaction};
-use quorate_node::api::{CommitReply, KeyReply, OutcomeReply, WriteContext};
-use quorate_protocol::chain::votes::{Part, Update};
-use quorate_protocol::chain::{ChainState, Change, Expect, Function, Token};
-use quorate_protocol::context::{Actor, Context, Dot};
+use quorate_protocol::api::message::{CommitReply, KeyReply, OutcomeReply, WriteContext};
+use quorate_protocol::paxos::{ChainState, Change, Expect, Function, Token};
+use quorate_protocol::transaction::votes::{Part, Update};
+use quorate_protocol::version::context::{Actor, Context, Dot};
 use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Tick};
 
 use super::{Ending, Teller, Wish, text};

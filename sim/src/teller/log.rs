@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
-use quorate_node::api::{ChangeReply, Changed, CommitReply};
-use quorate_protocol::chain::votes::{Part, Update};
-use quorate_protocol::chain::{Change, Function};
-use quorate_protocol::log::{self, LogChange, Page, Unreadable};
+use quorate_protocol::api::message::{ChangeReply, Changed, CommitReply};
+use quorate_protocol::paxos::{Change, Function};
+use quorate_protocol::transaction::log;
+use quorate_protocol::transaction::log::{LogChange, Page, Unreadable};
+use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::{Level, Outcome, Tick};
 
 use super::{Teller, Wish, text};

@@ -5,8 +5,8 @@ mod judge;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quorate_checker::history::Outcome as Ended;
-use quorate_node::api::{Edit, WriteContext, WriteRequest};
-use quorate_protocol::collection::{Command, Counter, End, Kind};
+use quorate_protocol::api::collection::{Command, Counter, End, Kind};
+use quorate_protocol::api::message::{Edit, WriteContext, WriteRequest};
 use quorate_protocol::{Body, Context, Dot, Level, OpId, Outcome, Siblings, Tick};
 use quorate_ring::NodeId;
 

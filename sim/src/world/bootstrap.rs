@@ -1,4 +1,4 @@
-//! Nodes that start with an empty data directory, and found, join or are rebuilt by [`quorate_node::bootstrap`].
+//! Nodes that start with an empty data directory, and found, join or are rebuilt by [`quorate_protocol::membership::bootstrap`].
 //!
 //! A round of questions takes no time here: each node that runs and is not cut off answers, unless the answer is lost.
 //! The request for admission goes to a member's own tasks, and a later round fetches the answer. Now
@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Poll;
 
-use quorate_node::bootstrap::{self, Presence, Step};
-use quorate_node::layout::{Layout, Membership};
 use quorate_protocol::ProtocolVersion;
+use quorate_protocol::membership::bootstrap;
+use quorate_protocol::membership::bootstrap::{Presence, Step};
+use quorate_protocol::membership::layout::{Layout, Membership};
 use quorate_ring::NodeId;
 
 use super::{Event, World, site};
@@ -52,7 +53,7 @@ impl World {
 
     /// The node with a new data directory.
     fn made(&mut self, id: NodeId, layout: Arc<Layout>) -> Node {
-        let run = quorate_protocol::runs::RunId(self.chance(id).next());
+        let run = quorate_protocol::membership::incarnation::RunId(self.chance(id).next());
         let Node { clock, compares, skew_ms, .. } = *self.nodes[&id];
         let mut node = Node::new(id, clock, run, ByNode::default(), layout, (compares, self.options.core));
         node.skew_ms = skew_ms;

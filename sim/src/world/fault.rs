@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use quorate_anti_entropy::Hint;
 use quorate_protocol::Dot;
-use quorate_protocol::runs::RunId;
+use quorate_protocol::membership::incarnation::RunId;
 use quorate_ring::NodeId;
 
 use super::{CrashPoint, Event, World};
@@ -289,7 +289,7 @@ impl World {
     }
 
     /// A process dies, and its disk becomes what it was when it was copied. Does nothing if no peer was told of
-    /// anything since: then nobody can tell, see [`quorate_protocol::runs`].
+    /// anything since: then nobody can tell, see [`quorate_protocol::membership::incarnation`].
     fn restore_disk(&mut self, node: NodeId) -> bool {
         let Some(copy) = self.copies.remove(&node) else { return false };
         let told = |peer: &Node| {

@@ -1,15 +1,15 @@
 //! Keys that move while the run goes on: who wants it, and which layouts there have been.
 //!
-//! Nodes agree on the next layout by their register, see `quorate_node::register`. Here it is only seen that they do.
+//! Nodes agree on the next layout by their register, see `quorate_protocol::membership::register`. Here it is only seen that they do.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_node::layout::{Layout, LayoutChange, Membership, Placed};
-use quorate_node::register;
 use quorate_protocol::Tick;
-use quorate_protocol::chain::ChainState;
+use quorate_protocol::membership::layout::{Layout, LayoutChange, Membership, Placed};
+use quorate_protocol::membership::register;
+use quorate_protocol::paxos::ChainState;
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::{Event, World, site};

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use quorate_node::layout::{Layout, LayoutChange, MemberChange};
 use quorate_protocol::BucketProperties;
+use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange};
 use quorate_ring::{NodeId, Weight, Zone};
 
 use super::{World, first_run};

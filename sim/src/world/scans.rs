@@ -1,7 +1,7 @@
 //! Scans that go on beside everything else.
 
 use quorate_protocol::Tick;
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::api::failure::Failure;
 use quorate_ring::NodeId;
 
 use super::{Event, World};

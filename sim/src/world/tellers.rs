@@ -7,7 +7,7 @@ use std::task::{Context, Waker};
 
 use futures::future::LocalBoxFuture;
 use quorate_protocol::Tick;
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::api::failure::Failure;
 use quorate_ring::NodeId;
 
 use super::{Event, World};

@@ -10,8 +10,8 @@
 
 use std::sync::Arc;
 
-use quorate_node::layout::{Layout, LayoutChange};
-use quorate_protocol::generation::Generation;
+use quorate_protocol::membership::generation::Generation;
+use quorate_protocol::membership::layout::{Layout, LayoutChange};
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use quorate_protocol::session::watch::{News, Watch, WatchEffect};
+use quorate_protocol::client::watch::{News, Watch, WatchEffect};
 use quorate_protocol::{Level, Siblings};
 use quorate_ring::NodeId;
 

@@ -2,7 +2,7 @@
 
 use quorate_client::{Client, Context, Error, Outcome};
 use quorate_lab::cluster::{BucketSpec, ClusterSpec};
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::api::failure::Reason;
 
 use crate::support::cli::run;
 use crate::support::cluster::{TestCluster, spec};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Level, Outcome};
 use quorate_lab::cluster::{ClusterSpec, Dir};
-use quorate_protocol::outcome::{Reason, Receipt, ReplicaReport, ReplicaStatus};
+use quorate_protocol::api::failure::{Reason, Receipt, ReplicaReport, ReplicaStatus};
 use quorate_protocol::replica::Refusal;
 use quorate_rpc::kv::WriteContext;
 use tempfile::TempDir;

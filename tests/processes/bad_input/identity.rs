@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate_client::{Level, NodeId};
 use quorate_lab::cluster::ClusterSpec;
-use quorate_protocol::outcome::{Failure, Reason};
+use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_rpc::hello::HelloRefusal;
 use quorate_rpc::kv::PeerTrouble;

@@ -3,7 +3,7 @@
 use quorate_client::{Error, Level, Outcome};
 use quorate_lab::cluster::ClusterSpec;
 use quorate_protocol::InvalidLevel;
-use quorate_protocol::outcome::Reason;
+use quorate_protocol::api::failure::Reason;
 
 use crate::support::cluster::{N1, N2, N3, TestCluster, spec};
 

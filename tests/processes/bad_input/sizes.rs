@@ -1,9 +1,9 @@
 //! Empty and too long keys, too long values; and the longest that are allowed.
 
 use quorate_client::{Client, Error, Level, Outcome};
+use quorate_protocol::api::failure::{Reason, Sized};
+use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use quorate_protocol::outcome::{Reason, Sized};
-use quorate_protocol::session::attempts::AttemptOptions;
 use quorate_rpc::kv::WriteContext;
 
 use crate::support::cluster::{N1, TestCluster, spec};

@@ -5,8 +5,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_protocol::far_clock::FarClock;
-use quorate_protocol::outcome::Failure;
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::membership::remote_clock::FarClock;
 use quorate_protocol::{Attempt, Body, BucketId, ClientId, Level, OpId, SealedContext, Tick};
 use quorate_rpc::hello::{Class, Hello, HelloError, introduce};
 use quorate_rpc::kv::{KeyValueClient, ReadReply, ReadRequest, WriteContext, WriteReply, WriteRequest};

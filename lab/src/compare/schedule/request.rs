@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::str::FromStr;
 use std::time::Duration;
 
-use quorate_protocol::hlc::AHEAD_MS_MAX;
+use quorate_protocol::version::hlc::AHEAD_MS_MAX;
 use quorate_ring::{NodeId, NodeIdError};
 
 use super::target::{FaultKind, Target, UnknownKind, short};

@@ -13,17 +13,18 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_node::runtime::StoredPart;
 use quorate_protocol::BucketId;
+use quorate_protocol::replica::key::StoredPart;
 use quorate_ring::PartitionId;
 use rocksdb::WriteBatch;
 
 use super::{Conversion, ConversionError, DATABASE_NEXT, legacy};
-use crate::store::database::NotOpened;
 use crate::store::directory::{database_path, engine_failed, not_opened};
-use crate::store::engine::{Engine, LAYOUT_KEY, NODE_KEY};
-use crate::store::node_record::NodeRecord;
-use crate::store::{OpenError, StoreOptions, record, wal};
+use crate::store::engine::database::NotOpened;
+use crate::store::engine::{Engine, LAYOUT_KEY, NODE_KEY, wal};
+use crate::store::membership::metadata::NodeRecord;
+use crate::store::records::encoding;
+use crate::store::{OpenError, StoreOptions};
 
 /// How often the log says how far the copy is.
 const TELL_EVERY: Duration = Duration::from_secs(5);
@@ -91,7 +92,7 @@ fn copy_records(conversion: &Conversion<'_>, old: &Engine, writer: &mut Writer<'
         let (Some(part), Some(converted)) = (part_of(key), legacy::record(value)) else {
             return Err(unreadable(directory, "record", key));
         };
-        writer.batch.put(key, record::encode(&converted));
+        writer.batch.put(key, encoding::encode(&converted));
         records += 1;
         misplaced += u64::from(!layout.of_part(part).is_some_and(|placed| placed.homes.contains(identity.node)));
         if writer.write_if_full().map_err(failed)? && progress.is_due() {
@@ -143,7 +144,7 @@ fn unreadable(directory: &Path, table: &'static str, key: &[u8]) -> OpenError {
 /// Takes entries to the new database in batches.
 ///
 /// It flushes the memtable before that is full. A flush in the background that found the disk full would have the next
-/// write wait until there is room, see [`crate::store::stall`].
+/// write wait until there is room, see [`crate::store::engine::stall`].
 struct Writer<'a> {
     engine: &'a Engine,
     options: &'a StoreOptions,

@@ -12,8 +12,8 @@
 //! - *Upon `fsync_before_ack`*: keep it, but leave it out of the origin. Nodes of format 1 did not compare it.
 
 use quorate_config::Config;
-use quorate_node::layout::Layout;
 use quorate_protocol::BucketProperties;
+use quorate_protocol::membership::layout::Layout;
 use quorate_ring::{Headroom, PlacementError, RingSpec};
 
 use super::error::ConversionError;

@@ -12,11 +12,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_protocol::chain::once::OnceTable;
-use quorate_protocol::chain::{self, Ballot};
-use quorate_protocol::record::OwnDots;
-use quorate_protocol::siblings::{Known, NotWellFormed};
-use quorate_protocol::{BucketId, Context, Dot, KeyRecord, Version};
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::paxos::dedup::OnceTable;
+use quorate_protocol::replica::record::OwnDots;
+use quorate_protocol::version::siblings::{Known, NotWellFormed};
+use quorate_protocol::{BucketId, Context, Dot, KeyRecord, Version, paxos};
 use quorate_ring::{NodeId, RingEpoch};
 use serde::Deserialize;
 
@@ -71,7 +71,7 @@ pub(super) fn record(bytes: &[u8]) -> Option<KeyRecord> {
     match bytes.split_first()? {
         (&EVENTUAL, body) => {
             let (own, Siblings(eventual)): (Option<OwnDots>, _) = whole(body)?;
-            Some(KeyRecord { own, eventual, chain: chain::ChainRecord::default() })
+            Some(KeyRecord { own, eventual, chain: paxos::ChainRecord::default() })
         }
         (&CHAINED, body) => {
             let (own, chain, eventual): (Option<OwnDots>, ChainRecord, Option<Siblings>) = whole(body)?;
@@ -121,7 +121,7 @@ struct ChainRecord {
     decided: Ballot,
 }
 
-impl From<ChainRecord> for chain::ChainRecord {
+impl From<ChainRecord> for paxos::ChainRecord {
     fn from(ChainRecord { promised, accepted, decided }: ChainRecord) -> Self {
         Self { promised, accepted: accepted.map(|accepted| Arc::new(accepted.into())), decided }
     }
@@ -133,7 +133,7 @@ struct Accepted {
     state: ChainState,
 }
 
-impl From<Accepted> for chain::Accepted {
+impl From<Accepted> for paxos::Accepted {
     fn from(Accepted { ballot, state }: Accepted) -> Self {
         Self { ballot, state: state.into() }
     }
@@ -148,7 +148,7 @@ struct ChainState {
     once: OnceTable,
 }
 
-impl From<ChainState> for chain::ChainState {
+impl From<ChainState> for paxos::ChainState {
     fn from(ChainState { inc, seq, siblings: Siblings(siblings), once }: ChainState) -> Self {
         Self { inc, seq, siblings, once, ..Self::default() }
     }

@@ -36,19 +36,17 @@ mod legacy;
 #[cfg(test)]
 mod tests;
 
-use std::fs;
-use std::io;
 use std::path::Path;
-
-use quorate_config::Config;
-use quorate_node::layout::Layout;
-
-use super::directory::{self, Expected, Init, database_path, failed, read_identity};
-use super::identity::{self, Identity, Nonce, replace_file, sync_directory};
-use super::open_error::OpenError;
-use super::options::StoreOptions;
+use std::{fs, io};
 
 pub use error::ConversionError;
+use quorate_config::Config;
+use quorate_protocol::membership::layout::Layout;
+
+use super::directory::identity::{Identity, Nonce, replace_file, sync_directory};
+use super::directory::open_error::OpenError;
+use super::directory::{self, Expected, Init, database_path, failed, identity, read_identity};
+use super::options::StoreOptions;
 
 /// The format that is converted.
 const FROM_FORMAT: u32 = 1;
@@ -61,7 +59,7 @@ const IDENTITY_KEPT: &str = "identity.1";
 
 /// What a conversion may leave that did not commit.
 const UNFINISHED: [&str; 3] = [DATABASE_NEXT, "identity.1.new", identity::FILE_UNFINISHED];
-/// What an operator may leave who has gone back to format 1, see [`super::lost`].
+/// What an operator may leave who has gone back to format 1, see [`super::repair::lost`].
 const NOTES_OF_FORMAT_12: [&str; 2] = ["db.own", "db.lost"];
 
 /// Converts the node's data directory if it has format 1, or finishes a conversion that was interrupted. Leaves any

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_config::{SourceFile, Sources};
-use quorate_node::layout::Group;
+use quorate_protocol::membership::layout::Group;
 use quorate_protocol::{BucketId, KeyRecord};
 use quorate_ring::{Headroom, NodeId, PlacementTable, RingSpec};
 use rocksdb::WriteBatch;
@@ -14,8 +14,9 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::store::engine::Engine;
-use crate::store::node_record::NodeRecord;
-use crate::store::{Opened, Store, record};
+use crate::store::membership::metadata::NodeRecord;
+use crate::store::records::encoding;
+use crate::store::{Opened, Store};
 use crate::topology::Placement;
 
 /// The directories of a cluster of format 1. The tests take n1, which was killed and holds hints.
@@ -29,7 +30,7 @@ struct Old {
 struct Held {
     records: BTreeMap<Vec<u8>, KeyRecord>,
     hints: BTreeMap<Vec<u8>, quorate_anti_entropy::Hint>,
-    node: quorate_node::NodeRecord,
+    node: quorate_node::replica::metadata::NodeRecord,
 }
 
 impl Old {
@@ -102,7 +103,7 @@ impl Old {
     }
 
     fn held_after(&self) -> Held {
-        self.held(|bytes| record::decode(bytes).ok(), |bytes| postcard::from_bytes(bytes).ok())
+        self.held(|bytes| encoding::decode(bytes).ok(), |bytes| postcard::from_bytes(bytes).ok())
     }
 
     /// The bytes of all files but the lock.
@@ -205,7 +206,7 @@ const RECORDS: [(&str, &str); 2] = [
 #[test]
 fn golden_records_of_format_1_become_those_of_format_12() {
     for (old, new) in RECORDS.map(|(old, new)| (bytes(old), bytes(new))) {
-        assert_eq!(record::encode(&legacy::record(&old).expect("a record")), new);
+        assert_eq!(encoding::encode(&legacy::record(&old).expect("a record")), new);
         assert!((0..old.len()).all(|end| legacy::record(&old[..end]).is_none()), "cut short");
         assert_eq!(legacy::record(&[&old[..], &[0]].concat()), None, "too long");
         assert_eq!(legacy::record(&new), None, "converted already");
@@ -230,7 +231,7 @@ fn everything_is_converted_and_the_old_files_are_kept() {
     assert!(identity.contains(&format!("\"format\": {TO_FORMAT},")), "{identity}");
     old.assert_converted(&held, &files);
     let (_, opened) = old.open().expect("it opens");
-    assert_eq!(opened.standing, quorate_protocol::vouching::Directory::Known);
+    assert_eq!(opened.standing, quorate_protocol::membership::identity::Directory::Known);
     assert_eq!(opened.layout.as_ref(), Some(&*Placement::new(&old.config(&[])).expect("a ring").layout()));
     let converted = old.files();
     old.convert(&[]).expect("there is nothing to do");

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use quorate_protocol::chain::state::Authorship;
-use quorate_protocol::chain::volatile::Volatile;
-use quorate_protocol::chain::{Accepted, Ballot, ChainRecord, ChainState, Change};
-use quorate_protocol::hlc::Hlc;
+use quorate_protocol::paxos::state::Authorship;
+use quorate_protocol::paxos::volatile::Volatile;
+use quorate_protocol::paxos::{Accepted, Ballot, ChainRecord, ChainState, Change};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{BootId, Options};
 use quorate_ring::RingEpoch;
 

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_anti_entropy::Part;
-use quorate_protocol::chain::Ballot;
-use quorate_protocol::chain::volatile::Volatile;
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::paxos::volatile::Volatile;
 
 use super::*;
 use crate::store::StoredPart;
@@ -485,7 +485,7 @@ fn bytes_that_are_no_record_are_named_and_go_when_their_part_begins_anew() {
     let place = TestStore::new();
     let (store, part) = (place.init(), SHARED[0]);
     let key = key_in(part, 0);
-    let garbage = super::super::queue::Change::Record { key: key.clone(), value: Some(vec![9]) };
+    let garbage = crate::store::commit::queue::Change::Record { key: key.clone(), value: Some(vec![9]) };
     let (_, written) = store.shared.queue.push(garbage, super::Durability::Synced).expect("there is room");
     written.wait().expect("there is room");
     assert!(matches!(store.read(&key), Err(StoreError::DamagedRecord { .. })));

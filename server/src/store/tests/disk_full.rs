@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_node::hello::Unwelcome;
+use quorate_protocol::membership::handshake::Unwelcome;
 
 use super::*;
 

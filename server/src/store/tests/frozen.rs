@@ -8,22 +8,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::Hint;
-use quorate_node::Purged;
-use quorate_node::purged::Purge;
-use quorate_protocol::chain::once::Recorded;
-use quorate_protocol::chain::state::{Authorship, Inapplicable};
-use quorate_protocol::chain::votes::{KeyName, Stage, Transaction, Update, Vote};
-use quorate_protocol::chain::{Accepted, Ballot, ChainRecord, ChainState, Function, Past, Token};
-use quorate_protocol::collection::{Command, Counter, End, Kind, Only};
-use quorate_protocol::runs::Run;
-use quorate_protocol::siblings::Writer;
+use quorate_anti_entropy::tombstones::{Purge, Purged};
+use quorate_protocol::api::collection::{Command, Counter, End, Kind, Only};
+use quorate_protocol::membership::incarnation::Run;
+use quorate_protocol::paxos::dedup::Recorded;
+use quorate_protocol::paxos::state::{Authorship, Inapplicable};
+use quorate_protocol::paxos::{Accepted, Ballot, ChainRecord, ChainState, Function, Past, Token};
+use quorate_protocol::transaction::votes::{KeyName, Stage, Transaction, Update, Vote};
+use quorate_protocol::version::siblings::Writer;
 use quorate_protocol::{BootId, ClientId, MediaType, OpId};
 use quorate_ring::RingEpoch;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::store::{engine, hints, purged, record};
+use crate::store::engine;
+use crate::store::records::encoding;
+use crate::store::repair::{hints, tombstones};
 
 const BALLOT: Ballot = Ballot { epoch: RingEpoch(1), counter: 300, node: NodeId(2), boot: BootId(3) };
 const TOKEN: Token = Token { inc: BALLOT, seq: 4 };
@@ -101,7 +102,7 @@ fn purged_parts() -> Vec<(&'static str, Vec<u8>)> {
     let parts = noted.add([&Purge { deleted, open: vec![dot(2, 1).actor] }]);
     let entry = |part| {
         assert!(Purged::default().load(part, &noted.part(part)));
-        [("key of purged runs", purged::part_key(part).to_vec()), ("purged runs", noted.part(part))]
+        [("key of purged runs", tombstones::part_key(part).to_vec()), ("purged runs", noted.part(part))]
     };
     parts.into_iter().flat_map(entry).collect()
 }
@@ -110,8 +111,8 @@ fn purged_parts() -> Vec<(&'static str, Vec<u8>)> {
 fn the_bytes_of_format_12_are_frozen() {
     let records = eventual_records().into_iter().chain([("record, undecided", undecided_record())]);
     let records = records.map(|(name, record)| {
-        let bytes = record::encode(&record);
-        assert_eq!(record::decode(&bytes), Ok(record));
+        let bytes = encoding::encode(&record);
+        assert_eq!(encoding::decode(&bytes), Ok(record));
         (name, bytes)
     });
     let delta = written(Body::Value("v".into()));

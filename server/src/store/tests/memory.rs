@@ -1,6 +1,6 @@
 //! Disks in memory.
 
-use quorate_protocol::chain::Ballot;
+use quorate_protocol::paxos::Ballot;
 use quorate_protocol::{BootId, KeyRecord};
 use quorate_ring::{NodeId, RingEpoch};
 

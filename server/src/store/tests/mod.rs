@@ -17,27 +17,23 @@ mod tables;
 mod twin;
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, io, thread};
 
-use quorate_node::runtime::Storage;
-use quorate_protocol::chain::volatile::Volatile;
-use quorate_protocol::hlc::Hlc;
-use quorate_protocol::record::{OwnDots, WriteMode};
-use quorate_protocol::runs::Asked;
-use quorate_protocol::runs::{Position, RunId, Sighting, Since};
-use quorate_protocol::vouching::Directory;
+use quorate_node::env::Storage;
+use quorate_node::replica::records::{Keeping, Records, Rest};
+use quorate_protocol::membership::identity::Directory;
+use quorate_protocol::membership::incarnation::{Asked, Position, RunId, Sighting, Since};
+use quorate_protocol::paxos::volatile::Volatile;
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::replica::record::{OwnDots, WriteMode};
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, KeyRecord, Options, Siblings, Version};
 use quorate_ring::{NodeId, PartitionId};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
-
-use quorate_node::records::{Keeping, Rest};
-use quorate_node::{Records, StorageKey};
 
 use super::{
     Commit, Durability, Expected, Init, OpenError, Opened, PeerError, Shared, Store, StoreError, StoreOptions,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::thread;
 
-use quorate_node::hello::Unwelcome;
 use quorate_protocol::BootId;
+use quorate_protocol::membership::handshake::Unwelcome;
 
 use super::*;
 

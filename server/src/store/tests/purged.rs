@@ -1,13 +1,13 @@
 //! Deleted keys whose records are gone.
 
-use quorate_node::purged::{Purge, Retired};
+use quorate_anti_entropy::tombstones::{Purge, Retired};
+use quorate_node::repair::tombstones::remove;
 use quorate_node::replica::Terms;
-use quorate_node::tasks::purge::remove;
-use quorate_protocol::chain::acceptor::Rejected;
-use quorate_protocol::chain::once::Recorded;
-use quorate_protocol::chain::state::Authorship;
-use quorate_protocol::chain::{Accepted, Ballot, ChainReply, ChainRequest, ChainState, Change, Past};
-use quorate_protocol::record::{PartitionRecord, Role};
+use quorate_protocol::paxos::acceptor::Rejected;
+use quorate_protocol::paxos::dedup::Recorded;
+use quorate_protocol::paxos::state::Authorship;
+use quorate_protocol::paxos::{Accepted, Ballot, ChainReply, ChainRequest, ChainState, Change, Past};
+use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BootId, ClientId, OpId};
 use quorate_ring::RingEpoch;

@@ -1,12 +1,12 @@
 //! Scans: one bucket in one partition, in order, page by page.
 
 use bytes::Bytes;
-use quorate_node::range::Range;
+use quorate_protocol::api::range::Range;
 use quorate_ring::RingEpoch;
-use quorate_rpc::peer::RangeRequest;
 
 use super::*;
 use crate::store::{Page, PageLimit, Walk};
+use crate::wire::RangeRequest;
 
 fn filled(place: &TestStore) -> Store {
     let store = place.init();

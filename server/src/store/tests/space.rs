@@ -1,6 +1,6 @@
 //! How much disk a typical record takes.
 
-use quorate_protocol::hlc::Hlc;
+use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Actor, Body, ClientId, Context, Dot, OpId, Siblings, Version};
 
 use super::*;

@@ -3,7 +3,8 @@
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, statfs};
 
 use super::*;
-use crate::store::{engine, tables};
+use crate::store::engine;
+use crate::store::engine::tables;
 
 fn key_in(partition: u16) -> StorageKey {
     StorageKey::new(PartitionId(partition), BucketId(0), b"key")

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
-use quorate_protocol::collection::{Collection, Command, Counter, Kind};
-use quorate_protocol::hlc::Hlc;
-use quorate_protocol::siblings::{Known, Place};
+use quorate_protocol::api::collection::{Collection, Command, Counter, Kind};
+use quorate_protocol::version::hlc::Hlc;
+use quorate_protocol::version::siblings::{Known, Place};
 use quorate_protocol::{Actor, Dot, Level, Siblings, Tick};
 
 use super::{Asked, Does, Seer, Sighting, TRIES, Typed};

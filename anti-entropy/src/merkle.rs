@@ -1,0 +1,508 @@
+//! Hash trees: what a replica holds of a partition, in a few numbers.
+//!
+//! **Promise.** Two replicas whose trees of a partition have the same sum hold the same of every key in it: the same
+//! eventual versions, and the same state of its chain. Where the sums differ, those of the parts say where.
+//!
+//! A key's [`print`](fn@print) belongs to one of [`LEAVES`] leaves, and a leaf is the sum of its keys' prints. So a
+//! change of a record changes two numbers, its leaf and the sum of them all, and nothing has to be read for it. Sums
+//! between the two are added up when somebody asks, which is seldom: only if two replicas differ.
+//!
+//! **What a print covers.** The versions that a record shows once the state that it has accepted is known to be chosen,
+//! and the ballot of that state. So a replica's print does not change when it learns that a state was chosen, which it
+//! may keep in memory. If such a state has seen eventual writes that the replica itself has not, the print differs:
+//! until it learns that the state was chosen, the replica cannot show them. A state that is accepted somewhere and
+//! undecided makes a difference until it is finished; see `quorate_node::replica::undecided`. Promises and the dots that a node
+//! gives out are its own and not covered.
+//!
+//! Sources: Merkle (1987); Dynamo (SOSP'07) §4.7. Sums in place of hashes of hashes are those of Bellare and
+//! Micciancio's *AdHash* (1997): a client that finds colliding keys and values hides only its own writes from the
+//! comparison.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use quorate_protocol::{Actor, BucketId, Context, Defect, Dot, KeyRecord, Options, Version};
+use quorate_ring::PartitionId;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Parts of a part.
+const FAN_OUT: u16 = 16;
+
+/// Levels below a partition.
+const DEPTH: u8 = 3;
+
+/// Leaves of one partition's tree. With a hundred million keys in 256 partitions, a leaf has a hundred.
+pub const LEAVES: u16 = FAN_OUT.pow(DEPTH as u32);
+
+/// Room for what is printed of a record with a few versions, so that it needs no allocation.
+const TYPICAL_BYTES: usize = 512;
+
+/// Results up to this size, such as counts, do not count among the bytes of a key.
+const SHORT_RESULT_BYTES: usize = 256;
+
+/// A part of what a replica holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Part {
+    /// All of a bucket that the two replicas have in common.
+    Bucket(BucketId),
+    /// Part of one partition of a bucket.
+    Partition {
+        /// The bucket.
+        bucket: BucketId,
+        /// The partition.
+        partition: PartitionId,
+        /// The level: 0 is the whole partition, 3 a leaf.
+        depth: u8,
+        /// The place among all parts of its level.
+        index: u16,
+    },
+}
+
+impl Part {
+    /// A whole partition.
+    #[must_use]
+    pub fn whole(bucket: BucketId, partition: PartitionId) -> Self {
+        Self::Partition { bucket, partition, depth: 0, index: 0 }
+    }
+
+    /// One leaf.
+    #[must_use]
+    pub fn leaf(bucket: BucketId, partition: PartitionId, index: u16) -> Self {
+        Self::Partition { bucket, partition, depth: DEPTH, index }
+    }
+
+    /// The bucket.
+    pub(crate) fn bucket(self) -> BucketId {
+        match self {
+            Self::Bucket(bucket) | Self::Partition { bucket, .. } => bucket,
+        }
+    }
+
+    /// What it consists of; nothing if it is a leaf. `partitions` are those that the replicas have in common.
+    pub(crate) fn parts(self, partitions: &[PartitionId]) -> Vec<Self> {
+        match self {
+            Self::Bucket(bucket) => partitions.iter().map(|partition| Self::whole(bucket, *partition)).collect(),
+            Self::Partition { depth: DEPTH.., .. } => Vec::new(),
+            Self::Partition { bucket, partition, depth, index } => (0..FAN_OUT)
+                .map(|n| Self::Partition { bucket, partition, depth: depth + 1, index: index * FAN_OUT + n })
+                .collect(),
+        }
+    }
+}
+
+/// The leaf that a key belongs to.
+#[must_use]
+pub fn leaf(key: &[u8]) -> u16 {
+    // Below `LEAVES`, which is a power of two.
+    (xxh3_64(key) & u64::from(LEAVES - 1)) as u16
+}
+
+/// A key's record as a number, 0 if it holds nothing that others should have too.
+#[must_use]
+pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
+    let accepted = record.chain.accepted.as_ref();
+    let (versions, missed) = match accepted {
+        Some(accepted) if accepted.state.siblings != record.eventual => {
+            let versions = record.eventual.clone().merged(&accepted.state.siblings);
+            let missed = print_missed(record.eventual.context(), versions.context());
+            (Cow::Owned(versions), missed)
+        }
+        _ => (Cow::Borrowed(&record.eventual), 0),
+    };
+    if accepted.is_none() && versions.is_empty() {
+        return 0;
+    }
+    // A dot names a version: its value need not be looked at. One that expires may be gone on some replicas already.
+    let stays = |(dot, version): (Dot, &Version)| version.body.expires_ms().is_none().then_some(dot);
+    let live: SmallVec<[Dot; 4]> = versions.live().filter_map(stays).collect();
+    let items = versions.item_dots().fold(0, |sum: u64, dot| sum.wrapping_add(dot.n));
+    let printed = (key, record.chain.accepted_at(), versions.known(), &live[..], items);
+    let mut room = [0; TYPICAL_BYTES];
+    let print = match postcard::to_slice(&printed, &mut room) {
+        Ok(bytes) => xxh3_64(bytes),
+        Err(_more_than_typical) => {
+            xxh3_64(&postcard::to_stdvec(&printed).expect("a record holds no sequence of unknown length"))
+        }
+    };
+    print ^ missed
+}
+
+/// What a replica has seen of the eventual writes to a key, as a number; 0 if that is all that its chain has seen.
+fn print_missed(seen: &Context, by_chain: &Context) -> u64 {
+    let is_of_node = |(first, _): &(Dot, u64)| !matches!(first.actor, Actor::Chain(_));
+    if seen.spans().filter(is_of_node).eq(by_chain.spans().filter(is_of_node)) {
+        return 0;
+    }
+    let seen = seen.without_actors(|actor| matches!(actor, Actor::Chain(_)));
+    xxh3_64(&postcard::to_stdvec(&seen).expect("a context has a known length"))
+}
+
+/// What a change of a key's record means to the tree that the key belongs to.
+#[derive(Clone, Copy, Debug)]
+pub struct Difference {
+    leaf: u16,
+    /// The prints before and after.
+    prints: [u64; 2],
+    /// What it counted as, and counts as.
+    counts: [KeyCounts; 2],
+}
+
+/// How many keys there are of some kinds: a task need not read a partition that has none of those that it looks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyCounts {
+    /// Deleted ones that still have a record.
+    pub deleted: u64,
+    /// Those with a value that expires some time, or has.
+    pub expiring: u64,
+    /// Those whose record has a state that it does not know to be chosen.
+    pub undecided: u64,
+    /// Those with a value.
+    pub live: u64,
+    /// Their bytes and those of their values; and what was popped from any key and is kept for a retry.
+    pub live_bytes: u64,
+}
+
+impl KeyCounts {
+    /// Of one key.
+    #[must_use]
+    pub fn of(key: &[u8], record: &KeyRecord) -> Self {
+        if record.is_empty() {
+            return Self::default();
+        }
+        // That the accepted state was chosen may be known in memory only.
+        let accepted = record.chain.accepted.as_ref().filter(|accepted| accepted.ballot > record.chain.decided);
+        let versions = accepted.map_or(&record.eventual, |accepted| &accepted.state.siblings);
+        let values = versions.live().filter_map(|(_, version)| Some(version.value()?.len()));
+        let collection = Some(versions.collection_bytes()).filter(|bytes| *bytes > 0);
+        let bytes = values.chain(collection).reduce(usize::saturating_add);
+        let results = record.chain.accepted.iter().flat_map(|accepted| accepted.state.once.results());
+        let popped: usize = results.map(|result| result.len()).filter(|bytes| *bytes > SHORT_RESULT_BYTES).sum();
+        Self {
+            live: u64::from(versions.has_value()),
+            live_bytes: (bytes.map_or(0, |bytes| key.len() + bytes) + popped) as u64,
+            deleted: u64::from(record.is_deleted()),
+            expiring: u64::from(record.eventual.expires_ms().is_some()),
+            undecided: u64::from(record.chain.accepted_at() > record.chain.decided),
+        }
+    }
+
+    /// Of two sets of keys.
+    #[must_use]
+    pub fn and(self, more: Self) -> Self {
+        self.each(more, u64::wrapping_add)
+    }
+
+    /// May pass below 0 until all records are counted.
+    fn less(self, less: Self) -> Self {
+        self.each(less, u64::wrapping_sub)
+    }
+
+    fn each(self, other: Self, combine: fn(u64, u64) -> u64) -> Self {
+        Self {
+            deleted: combine(self.deleted, other.deleted),
+            expiring: combine(self.expiring, other.expiring),
+            undecided: combine(self.undecided, other.undecided),
+            live: combine(self.live, other.live),
+            live_bytes: combine(self.live_bytes, other.live_bytes),
+        }
+    }
+}
+
+impl Difference {
+    /// Between a key's record before and after a change. None if trees do not show it.
+    #[must_use]
+    pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {
+        let mut prints = [before, after].map(|record| print(key, record));
+        let counts = [before, after].map(|record| KeyCounts::of(key, record));
+        if options.has(Defect::LeafNotUpdated) && after.eventual.live().all(|(_, version)| version.value().is_none()) {
+            prints[1] = prints[0];
+        }
+        (prints[0] != prints[1] || counts[0] != counts[1]).then(|| Self { leaf: leaf(key), prints, counts })
+    }
+}
+
+/// What a replica holds, by bucket and partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Trees(BTreeMap<BucketId, Vec<Tree>>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Tree {
+    leaves: LeafSums,
+    /// Their sum.
+    sum: u64,
+    counts: KeyCounts,
+    /// It holds changes only until the records that were there before are counted.
+    is_counted: bool,
+}
+
+impl Tree {
+    fn change(&mut self, leaf: u16, less: u64, more: u64) {
+        let more = more.wrapping_sub(less);
+        self.sum = self.sum.wrapping_add(more);
+        self.leaves.add(leaf, more);
+    }
+}
+
+/// The leaves of a tree. Every write changes one, so it must be found without a walk through memory.
+#[derive(Clone, Debug, Eq)]
+enum LeafSums {
+    /// Those that are not 0, in their order: a small bucket takes little memory.
+    Few(Vec<(u16, u64)>),
+    All(Box<[u64]>),
+}
+
+impl LeafSums {
+    /// With more, all leaves take at most 256 bytes for each key.
+    const FEW_MAX: usize = 128;
+
+    fn add(&mut self, leaf: u16, more: u64) {
+        let few = match self {
+            Self::All(all) => return all[usize::from(leaf)] = all[usize::from(leaf)].wrapping_add(more),
+            Self::Few(few) => few,
+        };
+        match few.binary_search_by_key(&leaf, |(leaf, _)| *leaf) {
+            Ok(at) if few[at].1.wrapping_add(more) == 0 => _ = few.remove(at),
+            Ok(at) => few[at].1 = few[at].1.wrapping_add(more),
+            Err(_) if more == 0 => {}
+            Err(at) => few.insert(at, (leaf, more)),
+        }
+        if few.len() > Self::FEW_MAX {
+            let mut all = vec![0; usize::from(LEAVES)];
+            few.iter().for_each(|(leaf, sum)| all[usize::from(*leaf)] = *sum);
+            *self = Self::All(all.into());
+        }
+    }
+
+    fn sum(&self, leaves: RangeInclusive<u16>) -> u64 {
+        match self {
+            Self::Few(few) => {
+                few.iter().filter(|(leaf, _)| leaves.contains(leaf)).map(|(_, sum)| *sum).fold(0, u64::wrapping_add)
+            }
+            Self::All(all) => leaves.filter_map(|leaf| all.get(usize::from(leaf)).copied()).fold(0, u64::wrapping_add),
+        }
+    }
+}
+
+impl Default for LeafSums {
+    fn default() -> Self {
+        Self::Few(Vec::new())
+    }
+}
+
+impl PartialEq for LeafSums {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Few(one), Self::Few(other)) => one == other,
+            _ => (0..LEAVES).all(|leaf| self.sum(leaf..=leaf) == other.sum(leaf..=leaf)),
+        }
+    }
+}
+
+impl Trees {
+    /// A key's record changed.
+    pub fn change(&mut self, place: (BucketId, PartitionId), difference: Difference) {
+        let Difference { leaf, prints: [less, more], counts: [before, after] } = difference;
+        let tree = self.tree(place);
+        tree.counts = tree.counts.less(before).and(after);
+        tree.change(leaf, less, more);
+    }
+
+    /// From now on a partition's tree holds changes only, until [`Trees::counted`].
+    pub fn begin(&mut self, bucket: BucketId, partition: PartitionId) {
+        *self.tree((bucket, partition)) = Tree::default();
+    }
+
+    /// There is nothing in a partition any more. A count that is under way does not matter.
+    pub fn empty(&mut self, bucket: BucketId, partition: PartitionId) {
+        *self.tree((bucket, partition)) = Tree { is_counted: true, ..Tree::default() };
+    }
+
+    /// These are the prints of all keys, by leaf, and their counts, as of [`Trees::begin`].
+    pub fn counted(
+        &mut self,
+        (bucket, partition): (BucketId, PartitionId),
+        prints: impl Iterator<Item = (u16, u64)>,
+        counts: KeyCounts,
+    ) {
+        let tree = self.tree((bucket, partition));
+        if tree.is_counted {
+            // Everything has gone meanwhile.
+            return;
+        }
+        prints.for_each(|(leaf, print)| tree.change(leaf, 0, print));
+        tree.counts = tree.counts.and(counts);
+        tree.is_counted = true;
+    }
+
+    /// Those of a partition; none until it is counted.
+    #[must_use]
+    pub fn counts(&self, bucket: BucketId, partition: PartitionId) -> KeyCounts {
+        self.counted_keys(bucket, partition).unwrap_or_default()
+    }
+
+    /// The same, if it is counted.
+    #[must_use]
+    pub fn counted_keys(&self, bucket: BucketId, partition: PartitionId) -> Option<KeyCounts> {
+        self.counted_tree(bucket, partition).map(|tree| tree.counts)
+    }
+
+    /// How many keys were deleted and still have a record to purge, as far as they are counted.
+    #[must_use]
+    pub fn all_deleted(&self) -> u64 {
+        self.0.values().flatten().filter(|tree| tree.is_counted).map(|tree| tree.counts.deleted).sum()
+    }
+
+    /// A part's sum; none as long as it is not counted. `partitions` are those that the replicas have in common.
+    #[must_use]
+    pub fn sum(&self, part: Part, partitions: &[PartitionId]) -> Option<u64> {
+        match part {
+            Part::Bucket(bucket) => partitions.iter().try_fold(0, |sum: u64, partition| {
+                Some(sum.wrapping_mul(31).wrapping_add(self.sum(Part::whole(bucket, *partition), &[])?))
+            }),
+            Part::Partition { bucket, partition, depth, index } => {
+                let width = FAN_OUT.checked_pow(u32::from(DEPTH.checked_sub(depth)?))?;
+                let first = index.checked_mul(width)?;
+                let tree = self.counted_tree(bucket, partition)?;
+                if depth == 0 && index == 0 {
+                    return Some(tree.sum);
+                }
+                Some(tree.leaves.sum(first..=first.checked_add(width - 1)?))
+            }
+        }
+    }
+
+    fn tree(&mut self, (bucket, partition): (BucketId, PartitionId)) -> &mut Tree {
+        let (trees, at) = (self.0.entry(bucket).or_default(), usize::from(partition.0));
+        if trees.len() <= at {
+            trees.resize_with(at + 1, Tree::default);
+        }
+        &mut trees[at]
+    }
+
+    fn counted_tree(&self, bucket: BucketId, partition: PartitionId) -> Option<&Tree> {
+        self.0.get(&bucket)?.get(usize::from(partition.0)).filter(|tree| tree.is_counted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use quorate_protocol::paxos::{Accepted, Ballot, ChainState};
+    use quorate_protocol::version::hlc::Hlc;
+    use quorate_protocol::{Actor, Body, BootId, Context, Dot, KeyEpoch, Siblings, Version};
+    use quorate_ring::{NodeId, RingEpoch};
+
+    use super::*;
+
+    const PLACE: (BucketId, PartitionId) = (BucketId(1), PartitionId(2));
+
+    fn record(n: u64) -> KeyRecord {
+        let dot = Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n };
+        let version = Version { body: Body::Value(Bytes::from_static(b"a")), hlc: Hlc(n), op: None };
+        KeyRecord { eventual: Siblings::delta(Context::empty(), dot, version), ..KeyRecord::default() }
+    }
+
+    fn difference(key: &[u8], before: &KeyRecord, after: &KeyRecord) -> Difference {
+        Difference::between(key, before, after, Options::default()).expect("the records differ")
+    }
+
+    fn trees(records: &[(&[u8], u64)]) -> Trees {
+        let mut trees = Trees::default();
+        trees.begin(PLACE.0, PLACE.1);
+        let counts = records.iter().map(|(key, n)| KeyCounts::of(key, &record(*n)));
+        let counts = counts.fold(KeyCounts::default(), |all, one| all.each(one, u64::wrapping_add));
+        trees.counted(PLACE, records.iter().map(|(key, n)| (leaf(key), print(key, &record(*n)))), counts);
+        trees
+    }
+
+    /// A new home replica once counted as full without a write that only an undecided state of its had seen.
+    #[test]
+    fn who_has_missed_a_write_that_its_accepted_state_has_seen_differs_until_it_learns_that_this_was_chosen() {
+        let ballot = Ballot { epoch: RingEpoch(1), counter: 1, node: NodeId(1), boot: BootId(1) };
+        let state = ChainState::default().absorb(&record(1).eventual, ballot);
+        let chosen = Accepted { ballot, state };
+        let accepts = |mut record: KeyRecord| {
+            record.chain.accepted = Some(chosen.clone().into());
+            record
+        };
+        let (has_it, mut missed_it) = (accepts(record(1)), accepts(KeyRecord::default()));
+        assert_ne!(print(b"a", &missed_it), print(b"a", &has_it));
+        missed_it.chain.learn(&chosen, &mut missed_it.eventual).expect("one state");
+        assert_eq!(print(b"a", &missed_it), print(b"a", &has_it));
+    }
+
+    #[test]
+    fn a_tree_that_follows_changes_is_the_one_that_counts_them_all() {
+        let mut followed = trees(&[(b"a", 1), (b"b", 1)]);
+        let nothing = KeyRecord::default();
+        followed.change(PLACE, difference(b"a", &record(1), &record(2)));
+        followed.change(PLACE, difference(b"b", &record(1), &nothing));
+        followed.change(PLACE, difference(b"c", &nothing, &record(7)));
+        assert_eq!(followed, trees(&[(b"c", 7), (b"a", 2)]));
+    }
+
+    #[test]
+    fn what_was_counted_before_everything_went_is_not_there() {
+        let mut counting = Trees::default();
+        counting.begin(PLACE.0, PLACE.1);
+        counting.empty(PLACE.0, PLACE.1);
+        counting.change(PLACE, difference(b"c", &KeyRecord::default(), &record(7)));
+        counting.counted(
+            PLACE,
+            [(leaf(b"a"), print(b"a", &record(1)))].into_iter(),
+            KeyCounts { deleted: 1, ..KeyCounts::default() },
+        );
+        assert_eq!(counting, trees(&[(b"c", 7)]));
+    }
+
+    #[test]
+    fn changes_before_the_count_are_not_lost() {
+        let mut counting = Trees::default();
+        counting.begin(PLACE.0, PLACE.1);
+        counting.change(PLACE, difference(b"a", &record(1), &record(2)));
+        assert_eq!(counting.sum(Part::whole(PLACE.0, PLACE.1), &[]), None, "nobody may compare with it yet");
+        counting.counted(PLACE, [(leaf(b"a"), print(b"a", &record(1)))].into_iter(), KeyCounts::of(b"a", &record(1)));
+        assert_eq!(counting, trees(&[(b"a", 2)]));
+    }
+
+    #[test]
+    fn the_parts_of_a_part_add_up_to_it() {
+        let keys: Vec<[u8; 1]> = (0..100).map(|n| [n]).collect();
+        let records: Vec<(&[u8], u64)> = keys.iter().map(|key| (&key[..], 1)).collect();
+        let trees = trees(&records);
+        let mut level = vec![Part::whole(PLACE.0, PLACE.1)];
+        let whole = trees.sum(level[0], &[]);
+        for _ in 0..DEPTH {
+            level = level.iter().flat_map(|part| part.parts(&[])).collect();
+            let sum = level.iter().fold(0, |sum: u64, part| sum.wrapping_add(trees.sum(*part, &[]).expect("counted")));
+            assert_eq!(Some(sum), whole);
+        }
+        assert_eq!(level.len(), usize::from(LEAVES));
+        assert!(level[0].parts(&[]).is_empty(), "a leaf has no parts");
+    }
+
+    #[test]
+    fn a_part_that_does_not_exist_has_no_sum() {
+        let trees = trees(&[]);
+        for (depth, index) in [(4, 0), (200, 0), (0, 17), (3, u16::MAX), (1, 4_096)] {
+            let part = Part::Partition { bucket: PLACE.0, partition: PLACE.1, depth, index };
+            assert!(trees.sum(part, &[]).is_none_or(|sum| sum == 0), "{part:?}");
+        }
+    }
+
+    #[test]
+    fn leaves_add_up_alike_while_they_are_few_and_once_they_are_many() {
+        let (mut leaves, mut twin) = (LeafSums::default(), vec![0_u64; usize::from(LEAVES)]);
+        for n in 0..600_u64 {
+            let (at, more) = (leaf(&(n / 2).to_be_bytes()), if n % 6 == 1 { (n - 1).wrapping_neg() } else { n });
+            leaves.add(at, more);
+            twin[usize::from(at)] = twin[usize::from(at)].wrapping_add(more);
+            assert_eq!(leaves.sum(at..=at), twin[usize::from(at)]);
+            assert_eq!(leaves.sum(256..=u16::MAX), twin[256..].iter().copied().fold(0, u64::wrapping_add));
+        }
+        assert!(matches!(leaves, LeafSums::All(_)));
+    }
+}

@@ -1,0 +1,139 @@
+//! `quorate quota`: how much buckets and users hold, and how much they may.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+
+use bytesize::ByteSize;
+use clap::{Args, Subcommand};
+use quorate_protocol::BucketName;
+use quorate_protocol::admission::quota::{Payer, Quota, Rates, Usage};
+use quorate_protocol::admission::users::AccessChange;
+use quorate_protocol::membership::layout::{Layout, LayoutChange};
+use serde_json::{Value, json};
+
+use crate::args::globals::{Globals, Output, operator};
+use crate::error::CliError;
+use crate::error::exit::Exit;
+use crate::membership::layout;
+use crate::membership::layout::{Secret, newest};
+use crate::output::{self, Columns};
+
+/// Shows how much each bucket holds, and sets its limits. Those of a user are set by `quorate user`.
+///
+/// What is over a quota is not applied, and is told when to try again. Rates count at each node that clients ask. A
+/// full bucket still takes deletes, and writes that add nothing.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct QuotaCommand {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum What {
+    /// Shows all buckets, and the users that have a size.
+    List,
+    /// Sets limits of a bucket. What is not named stays as it is.
+    Set {
+        bucket: BucketName,
+        #[command(flatten)]
+        limits: Limits,
+        #[command(flatten)]
+        secret: Secret,
+    },
+}
+
+/// The limits of a bucket or a user. A user holds the keys that it may write.
+#[derive(Clone, Debug, Args)]
+pub(super) struct Limits {
+    /// Operations a second at each node; 0 for no limit.
+    #[arg(long, value_name = "COUNT")]
+    operations_per_second: Option<u64>,
+    /// Bytes written and read a second at each node, such as 10MiB; 0 for no limit.
+    #[arg(long, value_name = "SIZE")]
+    bytes_per_second: Option<ByteSize>,
+
+    /// Keys in the whole cluster; 0 for no limit. Of a user: those that it may write.
+    #[arg(long, value_name = "COUNT")]
+    keys: Option<u64>,
+
+    /// Bytes of these keys and their values, without copies, such as 10GiB; 0 for no limit.
+    #[arg(long, value_name = "SIZE")]
+    bytes: Option<ByteSize>,
+}
+
+impl Limits {
+    /// This quota, but for what is named.
+    pub(super) fn over(&self, Quota { rates, keys, bytes }: Quota) -> Quota {
+        let size = |size: ByteSize| NonZeroU64::new(size.as_u64());
+        let operations = self.operations_per_second.map_or(rates.operations, NonZeroU64::new);
+        Quota {
+            rates: Rates { operations, bytes: self.bytes_per_second.map_or(rates.bytes, size) },
+            keys: self.keys.map_or(keys, NonZeroU64::new),
+            bytes: self.bytes.map_or(bytes, size),
+        }
+    }
+}
+
+/// A limit in a table.
+pub(super) fn shown(limit: Option<NonZeroU64>) -> String {
+    limit.map_or_else(|| "-".to_owned(), |limit| limit.to_string())
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// Exit 2 for what must not be, 6 if no node answers, 10 without the right.
+pub(crate) async fn run(command: &QuotaCommand, globals: &Globals) -> Result<Exit, CliError> {
+    let client = operator(globals).await?;
+    if let What::Set { bucket, limits, secret } = &command.what {
+        let change = |layout: &Layout| {
+            let quota = limits.over(layout.access().quotas.get(bucket).copied().unwrap_or_default());
+            Ok(LayoutChange::Access(AccessChange::SetQuota(bucket.clone(), quota)))
+        };
+        layout::change(&client, secret.key()?.as_ref(), change).await?;
+    }
+    let (node, layout) = newest(&client).await?;
+    let usage = client.usage_by(node).await?.map_err(|failure| CliError::new(Exit::Denied, failure.reason))?;
+    print(&layout, &usage, globals.output)?;
+    Ok(Exit::Ok)
+}
+
+fn print(layout: &Layout, usage: &BTreeMap<Payer, Usage>, output: Output) -> Result<(), CliError> {
+    let access = layout.access();
+    let mut buckets: Vec<_> = layout.buckets().values().map(|bucket| &bucket.name).collect();
+    buckets.sort();
+    let of_bucket =
+        |name: &BucketName| (Payer::Bucket(name.clone()), access.quotas.get(name).copied().unwrap_or_default());
+    let users = access.users.iter().filter(|(_, user)| user.quota.limits_size());
+    let (buckets, of_buckets) = listed("bucket", buckets.into_iter().map(of_bucket), usage);
+    let (users, of_users) = listed("user", users.map(|(name, user)| (Payer::User(name.clone()), user.quota)), usage);
+    match output {
+        Output::Json => output::print_json(&json!({ "outcome": "ok", "buckets": buckets, "users": users })),
+        _ if users.is_empty() => output::print(of_buckets),
+        _ => output::print(format_args!("{of_buckets}\n\n{of_users}")),
+    }
+}
+
+/// As objects and as a table.
+fn listed(
+    kind: &str,
+    quotas: impl Iterator<Item = (Payer, Quota)>,
+    usage: &BTreeMap<Payer, Usage>,
+) -> (Vec<Value>, Columns) {
+    let mut objects = Vec::new();
+    let mut table = Columns::new(&[kind, "#keys", "#at most", "#bytes", "#at most", "#operations/s", "#bytes/s"]);
+    for (payer, Quota { rates, keys, bytes }) in quotas {
+        let held = usage.get(&payer).copied().unwrap_or_default();
+        let name = match payer {
+            Payer::User(name) => name.to_string(),
+            Payer::Bucket(name) => name.to_string(),
+        };
+        objects.push(json!({
+            "name": name, "keys": held.keys, "keys_max": keys, "bytes": held.bytes, "bytes_max": bytes,
+            "operations_per_second": rates.operations, "bytes_per_second": rates.bytes,
+        }));
+        let sizes = [name, held.keys.to_string(), shown(keys), held.bytes.to_string(), shown(bytes)];
+        table.row(sizes.into_iter().chain([rates.operations, rates.bytes].map(shown)));
+    }
+    (objects, table)
+}

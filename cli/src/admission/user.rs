@@ -1,0 +1,218 @@
+//! `quorate user`: who may log in, and what each may do. Passwords are hashed here: no node is told one but at a login.
+
+use std::io::{self, IsTerminal};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use argon2::password_hash::SaltString;
+use argon2::{Argon2, PasswordHasher};
+use clap::{Args, Subcommand};
+use quorate_client::Client;
+use quorate_protocol::admission::users::{AccessChange, AccessRefusal, Grant, User, UserName, digest};
+use quorate_protocol::membership::layout::{Layout, LayoutChange};
+use quorate_rpc::login::SECRET_BYTES_MAX;
+use serde_json::json;
+
+use super::quota::{Limits, shown};
+use crate::args::globals::{Globals, Output, operator};
+use crate::error::CliError;
+use crate::error::exit::Exit;
+use crate::membership::layout;
+use crate::membership::layout::newest;
+use crate::output::{self, Columns};
+
+const PASSWORD_BYTES_MIN: usize = 8;
+
+/// Shows, makes and changes the users of a cluster with TLS. Needs the right admin:*.
+///
+/// When the command returns, the change is in force on all nodes that are up, also for connections that are open.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct UserCommand {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum What {
+    /// Shows all users.
+    List,
+    /// Makes a user. It logs in with a password, a token, or a certificate of `quorate cert NAME`.
+    Add(Wanted),
+    /// Changes a user. What is not named stays as it is.
+    Set(Wanted),
+    /// Prints a new token of a user, for HTTP's Bearer, Redis's AUTH or `QUORATE_TOKEN`. It is shown this once.
+    Token { name: UserName },
+    /// Ends all tokens of a user, and all its certificates that were made so far.
+    Revoke { name: UserName },
+    /// Removes a user.
+    Remove { name: UserName },
+}
+
+#[derive(Clone, Debug, Args)]
+struct Wanted {
+    /// Its name: 1 to 64 of a-z 0-9 _ - . @
+    name: UserName,
+    /// Gives a right: read:BUCKET, write:BUCKET or admin:BUCKET, with * for all buckets. With a prefix, as in
+    /// write:default/cart: it is for those keys only. Each right includes the lesser ones. May be repeated.
+    #[arg(long, value_name = "RIGHT")]
+    allow: Vec<Grant>,
+    /// Takes back a right, written as it was given. May be repeated.
+    #[arg(long, value_name = "RIGHT")]
+    disallow: Vec<Grant>,
+    /// Asks for a new password, or reads it from stdin.
+    #[arg(long)]
+    password: bool,
+    /// Takes its password away.
+    #[arg(long, conflicts_with = "password")]
+    no_password: bool,
+    #[command(flatten)]
+    limits: Limits,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum UserError {
+    #[error("users need TLS, and this command has not logged in: without TLS whoever connects may do anything")]
+    NoTls,
+    #[error("users are shown and changed only with the right admin:*")]
+    NoAdmin,
+    #[error("a password has {PASSWORD_BYTES_MIN} to {SECRET_BYTES_MAX} bytes")]
+    Length,
+    #[error("the two passwords differ")]
+    Mistyped,
+    #[error("cannot read the password")]
+    Unread(#[from] io::Error),
+    #[error("{0} was not given the right {1}; `quorate user list` shows its rights")]
+    NotGiven(UserName, Grant),
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// Exit 2 for what must not be, 6 if no node answers, 10 without the right.
+pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit, CliError> {
+    let client = operator(globals).await?;
+    let (_, before) = newest(&client).await?;
+    if !globals.has_tls() {
+        return Err(CliError::usage(UserError::NoTls));
+    }
+    if before.access().users.is_empty() {
+        return Err(CliError::new(Exit::Denied, UserError::NoAdmin));
+    }
+    match command.what {
+        What::List => print(&before, None, globals.output),
+        What::Add(wanted) if before.access().users.contains_key(&wanted.name) => {
+            Err(CliError::usage(AccessRefusal::Exists(wanted.name)))
+        }
+        What::Add(wanted) => set(&client, &before, &wanted, Some(User::default()), globals.output).await,
+        What::Set(wanted) => set(&client, &before, &wanted, None, globals.output).await,
+        What::Token { name } => token(&client, &name, globals.output).await,
+        What::Revoke { name } => end(&client, |at_s| AccessChange::Revoke(name.clone(), at_s), globals.output).await,
+        What::Remove { name } => {
+            end(&client, |at_s| AccessChange::RemoveUser(name.clone(), at_s), globals.output).await
+        }
+    }?;
+    Ok(Exit::Ok)
+}
+
+fn find(layout: &Layout, name: &UserName) -> Result<User, AccessRefusal> {
+    layout.access().users.get(name).cloned().ok_or_else(|| AccessRefusal::NoUser(name.clone()))
+}
+
+/// Changes a user, or a `new` one.
+async fn set(
+    client: &Client,
+    before: &Layout,
+    wanted: &Wanted,
+    new: Option<User>,
+    output: Output,
+) -> Result<(), CliError> {
+    let known = |layout: &Layout| new.clone().map_or_else(|| find(layout, &wanted.name), Ok);
+    let grants = known(before).map_err(CliError::usage)?.grants;
+    if let Some(grant) = wanted.disallow.iter().find(|grant| !grants.contains(grant)) {
+        return Err(CliError::usage(UserError::NotGiven(wanted.name.clone(), grant.clone())));
+    }
+    let hash = wanted.password.then(new_password).transpose().map_err(CliError::usage)?;
+    let change = |layout: &Layout| {
+        let mut user = known(layout)?;
+        user.grants.retain(|grant| !wanted.disallow.contains(grant) && !wanted.allow.contains(grant));
+        user.grants.extend(wanted.allow.iter().cloned());
+        user.password = hash.clone().or(user.password).filter(|_| !wanted.no_password);
+        user.quota = wanted.limits.over(user.quota);
+        Ok(LayoutChange::Access(AccessChange::SetUser(wanted.name.clone(), user)))
+    };
+    print(&*layout::change(client, None, change).await?, Some(&wanted.name), output)
+}
+
+/// Reads a password, and returns its hash.
+fn new_password() -> Result<String, UserError> {
+    let password = if io::stdin().is_terminal() {
+        let password = rpassword::prompt_password("new password: ")?;
+        (rpassword::prompt_password("once more: ")? == password).then_some(password).ok_or(UserError::Mistyped)?
+    } else {
+        crate::output::text::stdin_lines(quorate_text::Limits::SMALL_FILE).next().transpose()?.unwrap_or_default()
+    };
+    if !(PASSWORD_BYTES_MIN..=SECRET_BYTES_MAX).contains(&password.len()) {
+        return Err(UserError::Length);
+    }
+    let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>()).expect("16 bytes are a salt");
+    Ok(Argon2::default().hash_password(password.as_bytes(), &salt).expect("the default costs are valid").to_string())
+}
+
+/// 256 random bits.
+pub(super) fn random_digits() -> String {
+    blake3::Hash::from_bytes(rand::random()).to_string()
+}
+
+async fn token(client: &Client, name: &UserName, output: Output) -> Result<(), CliError> {
+    let token = format!("{name}.{}", random_digits());
+    let change = |layout: &Layout| {
+        let mut user = find(layout, name)?;
+        user.tokens.retain(|known| *known != digest(&token));
+        user.tokens.push(digest(&token));
+        Ok(LayoutChange::Access(AccessChange::SetUser(name.clone(), user)))
+    };
+    layout::change(client, None, change).await?;
+    if output == Output::Json {
+        output::print_json(&json!({ "outcome": "ok", "token": token }))
+    } else {
+        output::print(token)
+    }
+}
+
+/// Makes a change that ends the certificates issued up to now.
+async fn end(client: &Client, change: impl Fn(u64) -> AccessChange, output: Output) -> Result<(), CliError> {
+    // A slow clock here must not spare a certificate.
+    let now = || client.now().max(SystemTime::now()).duration_since(UNIX_EPOCH).unwrap_or_default();
+    let at_s = now().as_secs();
+    let layout = layout::change(client, None, |_| Ok(LayoutChange::Access(change(at_s)))).await?;
+    // Certificates tell whole seconds. One that is made right after this command must count.
+    tokio::time::sleep(Duration::from_secs(at_s + 1).saturating_sub(now())).await;
+    print(&layout, None, output)
+}
+
+fn print(layout: &Layout, only: Option<&UserName>, output: Output) -> Result<(), CliError> {
+    let users = layout.access().users.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    if output == Output::Json {
+        let fields = |(name, user): (&UserName, &User)| {
+            json!({
+                "name": name, "rights": user.grants, "password": user.password.is_some(), "tokens": user.tokens.len(),
+                "operations_per_second": user.quota.rates.operations, "bytes_per_second": user.quota.rates.bytes,
+                "keys_max": user.quota.keys, "bytes_max": user.quota.bytes,
+            })
+        };
+        return output::print_json(&json!({ "outcome": "ok", "users": users.map(fields).collect::<Vec<_>>() }));
+    }
+    let mut table = Columns::new(&["user", "password", "#tokens", "#operations/s", "#bytes/s", "rights"]);
+    for (name, User { grants, password, tokens, quota }) in users {
+        let password = if password.is_some() { "yes" } else { "no" }.to_owned();
+        let grants = grants.iter().map(Grant::to_string).collect::<Vec<_>>().join(" ");
+        table.row([
+            name.to_string(),
+            password,
+            tokens.len().to_string(),
+            shown(quota.rates.operations),
+            shown(quota.rates.bytes),
+            grants,
+        ]);
+    }
+    output::print(table)
+}

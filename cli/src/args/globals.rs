@@ -1,0 +1,182 @@
+//! What every command shares: which cluster, how long to wait, how to print.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use clap::{Args, ColorChoice, ValueEnum};
+use quorate_client::{Client, ClientBuilder};
+use quorate_protocol::Outcome;
+
+use crate::error::CliError;
+
+/// Where a local demo cluster listens when these ports are free.
+pub(crate) const CLUSTER_DEFAULT: &str = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402";
+
+/// Longest wait for one seed: a cluster that answers at all does so in less.
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_millis(500);
+
+/// How results are printed to stdout.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Output {
+    /// For people; a single value that goes into a file or a pipe is written as it is.
+    #[default]
+    Table,
+    /// One JSON object, with the field names that the manual lists.
+    Json,
+    /// The value's bytes and nothing else: nothing, and exit 5, if the key has several values; the same as `table`
+    /// where there is no value to print.
+    Raw,
+}
+
+/// The options of all commands.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Options of all commands")]
+pub(crate) struct Globals {
+    /// Nodes to ask first; one that answers is enough. Read only by commands that ask a cluster.
+    #[arg(
+        long,
+        global = true,
+        value_name = "HOST:PORT,..",
+        env = "QUORATE_CLUSTER",
+        value_delimiter = ',',
+        default_value = CLUSTER_DEFAULT
+    )]
+    pub(crate) cluster: Vec<String>,
+
+    /// The cluster's authority.pem, if it has TLS [default: the one beside --certificate].
+    #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITY")]
+    authority: Option<PathBuf>,
+
+    /// Log in with this file of `quorate cert`.
+    #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CERTIFICATE")]
+    certificate: Option<PathBuf>,
+
+    /// Log in as this user, with the password in `QUORATE_PASSWORD`, or else one that is asked for. A token in
+    /// `QUORATE_TOKEN` needs no name. Either counts in place of a certificate.
+    #[arg(long, global = true, value_name = "NAME", env = "QUORATE_USER")]
+    user: Option<String>,
+
+    /// How long one operation may take in all, retries included, such as 300ms or 5s [default: the client's, 2s].
+    #[arg(long, global = true, value_name = "DURATION", value_parser = timeout)]
+    pub(crate) timeout: Option<Duration>,
+
+    /// How results are printed; logs and progress go to stderr in any case.
+    #[arg(long, global = true, value_enum, default_value_t)]
+    pub(crate) output: Output,
+
+    /// Whether to use colours; `auto` obeys `NO_COLOR` and asks whether the output is a terminal.
+    #[arg(long, global = true, value_enum, value_name = "WHEN", default_value = "auto")]
+    pub(crate) color: ColorChoice,
+}
+
+impl Globals {
+    /// Whether connections are encrypted.
+    pub(crate) fn has_tls(&self) -> bool {
+        self.authority.is_some() || self.certificate.is_some()
+    }
+
+    /// The seeds as one text, as [`Client::connect`] reads them.
+    pub(crate) fn seeds(&self) -> String {
+        self.cluster.join(",")
+    }
+}
+
+/// Connects to the cluster that the options name, and learns its ring. `outcome` is that of the command's write, if it
+/// has one, should nobody answer.
+///
+/// # Errors
+/// [`CliError::Connect`] if a seed is no address, or none answers. Nothing was sent.
+pub(crate) async fn connect(globals: &Globals, outcome: Option<Outcome>) -> Result<Client, CliError> {
+    client(globals)?.connect().await.map_err(|source| CliError::Connect { source, outcome })
+}
+
+/// A client of the cluster that the options name, to be.
+pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
+    let mut builder = logged_in(globals)?.seeds(&globals.seeds());
+    if let Some(timeout) = globals.timeout {
+        builder = builder.deadline(timeout).connect_timeout(timeout.min(CONNECT_TIMEOUT_MAX));
+    }
+    Ok(builder)
+}
+
+/// Connects as one who looks after the cluster.
+pub(crate) async fn operator(globals: &Globals) -> Result<Client, CliError> {
+    Ok(client(globals)?.operator().connect().await?)
+}
+
+/// A client of any cluster, with the login that the options name.
+pub(crate) fn logged_in(globals: &Globals) -> Result<ClientBuilder, CliError> {
+    /// Asked for once, however many clients a command makes.
+    static TYPED: OnceLock<Option<String>> = OnceLock::new();
+    // `$(cat FILE)` keeps the byte-order mark and the carriage return of a file from Windows.
+    let bare = |value: String| value.trim_start_matches(quorate_text::BOM).trim_end_matches(['\r', '\n']).to_owned();
+    let variable = |name| std::env::var(name).ok().map(bare).filter(|value| !value.is_empty());
+    let builder = globals.authority.iter().fold(Client::builder(), ClientBuilder::authority);
+    let builder = globals.certificate.iter().fold(builder, ClientBuilder::certificate);
+    let Some(user) = &globals.user else {
+        return Ok(variable("QUORATE_TOKEN").iter().fold(builder, |builder, token| builder.token(token)));
+    };
+    let typed = || TYPED.get_or_init(|| rpassword::prompt_password(format!("password of {user}: ")).ok()).clone();
+    Ok(builder.password(user, variable("QUORATE_PASSWORD").or_else(typed).ok_or_else(|| CliError::usage(NoPassword))?))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("--user needs a password: set QUORATE_PASSWORD, or run the command at a terminal")]
+struct NoPassword;
+
+fn timeout(text: &str) -> Result<Duration, InvalidTimeout> {
+    let duration = humantime::parse_duration(text).map_err(|source| InvalidTimeout::Unreadable { source })?;
+    if duration.is_zero() { Err(InvalidTimeout::Zero) } else { Ok(duration) }
+}
+
+/// The text is no time to wait.
+#[derive(Clone, Debug, thiserror::Error)]
+enum InvalidTimeout {
+    #[error("not a duration such as 300ms or 5s")]
+    Unreadable { source: humantime::DurationError },
+    #[error("a timeout of nothing leaves no time to answer")]
+    Zero,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::error::exit::Exit;
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(flatten)]
+        globals: Globals,
+    }
+
+    fn parse(arguments: &[&str]) -> Result<Globals, clap::Error> {
+        let arguments = std::iter::once(&"quorate").chain(arguments);
+        Line::try_parse_from(arguments).map(|line| line.globals)
+    }
+
+    #[test]
+    fn seeds_are_kept_in_order() {
+        let globals = parse(&["--cluster", "db2:7401,127.0.0.1:7400"]).expect("two addresses");
+        assert_eq!(globals.seeds(), "db2:7401,127.0.0.1:7400");
+    }
+
+    /// A wrong `QUORATE_CLUSTER` used to stop commands that ask no cluster, such as `config check`.
+    #[tokio::test]
+    async fn seeds_are_checked_by_whoever_uses_them() {
+        for seeds in ["db2", "", "db2:x"] {
+            let globals = parse(&["--cluster", seeds]).expect("any text");
+            let refused = connect(&globals, None).await.expect_err(seeds);
+            assert_eq!(refused.exit(), Exit::Usage, "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_timeout_has_a_unit_and_is_not_nothing() {
+        let globals = parse(&["--timeout", "300ms"]).expect("a duration");
+        assert_eq!(globals.timeout, Some(Duration::from_millis(300)));
+        assert!(parse(&["--timeout", "300"]).is_err() && parse(&["--timeout", "0s"]).is_err());
+    }
+}

@@ -1,0 +1,190 @@
+//! `quorate bucket`: which buckets there are, making more, and changing them, while the cluster runs.
+
+use clap::{Args, Subcommand};
+use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
+use quorate_protocol::membership::layout::{BucketRefusal, Layout, LayoutChange, LayoutRefusal};
+use quorate_protocol::replica::record::WriteMode;
+use quorate_protocol::{BucketId, Level};
+use serde::Serialize;
+
+use crate::args::globals::{Globals, Output, operator};
+use crate::error::CliError;
+use crate::error::exit::Exit;
+use crate::membership::layout;
+use crate::membership::layout::{Secret, newest};
+use crate::output::{self, Columns};
+
+/// Shows the buckets of the cluster, makes new ones, and changes them.
+///
+/// All nodes agree on a change. When the command returns, all that are up know it; others learn it as soon as they are
+/// back.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct BucketCommand {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum What {
+    /// Shows all buckets.
+    List,
+    /// Makes a bucket.
+    Create(Wanted),
+    /// Changes a bucket. What is not named stays as it is; the write mode cannot change.
+    ///
+    /// With other replicas, copies are made or given up in the background, and reads and writes go on meanwhile.
+    Set(Wanted),
+}
+
+#[derive(Clone, Debug, Args)]
+struct Wanted {
+    /// Its name: 1 to 64 of a-z 0-9 _ -
+    name: BucketName,
+    /// Nodes that keep a copy of each key. A new bucket has as many as the bucket default.
+    #[arg(long, value_name = "COUNT")]
+    replicas: Option<u8>,
+    /// Which writes it takes: all, or linearizable ones only, which then need one round trip.
+    #[arg(long, value_name = "MODE")]
+    write_mode: Option<WriteMode>,
+    /// The level of requests that name none.
+    #[arg(long)]
+    level: Option<Level>,
+    /// Concurrent values that one key may hold.
+    #[arg(long, value_name = "COUNT")]
+    siblings_max: Option<usize>,
+    /// Whether a write may replace what its client has not read.
+    #[arg(long, value_name = "BOOL")]
+    blind_writes: Option<bool>,
+    /// Whether replicas sync writes below quorum before they acknowledge them.
+    #[arg(long, value_name = "BOOL")]
+    fsync_before_ack: Option<bool>,
+    /// Whether Redis clients are shown the newest of several siblings, and no error.
+    #[arg(long, value_name = "BOOL")]
+    show_newest: Option<bool>,
+    /// How INCRBY, HINCRBY and ZINCRBY count below linearizable: linearizable, or merge.
+    #[arg(long, value_name = "HOW")]
+    counts: Option<Counts>,
+    #[command(flatten)]
+    secret: Secret,
+}
+
+#[derive(Serialize)]
+struct ListFields {
+    outcome: &'static str,
+    epoch: u64,
+    buckets: Vec<BucketFields>,
+}
+
+#[derive(Serialize)]
+struct BucketFields {
+    name: String,
+    replicas: u8,
+    write_mode: WriteMode,
+    level: Level,
+    siblings_max: usize,
+    blind_writes: bool,
+    fsync_before_ack: bool,
+    show_newest: bool,
+    counts: Counts,
+}
+
+impl Wanted {
+    /// A bucket like this, but for what is named.
+    fn over(&self, bucket: BucketProperties) -> BucketProperties {
+        BucketProperties {
+            replicas: self.replicas.unwrap_or(bucket.replicas),
+            write_mode: self.write_mode.unwrap_or(bucket.write_mode),
+            level: self.level.unwrap_or(bucket.level),
+            siblings_max: self.siblings_max.unwrap_or(bucket.siblings_max),
+            blind_writes: self.blind_writes.unwrap_or(bucket.blind_writes),
+            fsync_before_ack: self.fsync_before_ack.unwrap_or(bucket.fsync_before_ack),
+            show_newest: self.show_newest.unwrap_or(bucket.show_newest),
+            counts: self.counts.unwrap_or(bucket.counts),
+            ..bucket
+        }
+    }
+
+    fn created(&self, layout: &Layout) -> LayoutChange {
+        let like = layout.buckets().get(&BucketId(0)).map_or(1, |default| default.replicas);
+        let (replicas, write_mode) = (self.replicas.unwrap_or(like), self.write_mode.unwrap_or_default());
+        LayoutChange::CreateBucket(self.over(BucketProperties::new(self.name.clone(), replicas, write_mode)))
+    }
+
+    fn set(&self, layout: &Layout) -> Result<LayoutChange, LayoutRefusal> {
+        let known = layout.buckets().get(&self.name.id()).filter(|known| known.name == self.name);
+        let known = known.ok_or_else(|| BucketRefusal::NoBucket { bucket: self.name.clone() })?;
+        Ok(LayoutChange::SetBucket(self.over(known.clone())))
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// Exit 2 for what must not be, 6 if no node answers; [`CliError::Stdout`].
+pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Exit, CliError> {
+    let client = operator(globals).await?;
+    let (layout, only) = match &command.what {
+        What::List => (newest(&client).await?.1, None),
+        What::Create(wanted) => {
+            let change = |layout: &Layout| Ok(wanted.created(layout));
+            (layout::change(&client, wanted.secret.key()?.as_ref(), change).await?, Some(&wanted.name))
+        }
+        What::Set(wanted) => {
+            let change = |layout: &Layout| wanted.set(layout);
+            (layout::change(&client, wanted.secret.key()?.as_ref(), change).await?, Some(&wanted.name))
+        }
+    };
+    let shown = layout.buckets().values().filter(|bucket| only.is_none_or(|only| bucket.name == *only));
+    print_list(&layout, shown, globals.output)?;
+    Ok(Exit::Ok)
+}
+
+fn print_list<'a>(
+    layout: &Layout,
+    buckets: impl Iterator<Item = &'a BucketProperties>,
+    output: Output,
+) -> Result<(), CliError> {
+    let fields = |bucket: &BucketProperties| BucketFields {
+        name: bucket.name.to_string(),
+        replicas: bucket.replicas,
+        write_mode: bucket.write_mode,
+        level: bucket.level,
+        siblings_max: bucket.siblings_max,
+        blind_writes: bucket.blind_writes,
+        fsync_before_ack: bucket.fsync_before_ack,
+        show_newest: bucket.show_newest,
+        counts: bucket.counts,
+    };
+    let mut buckets: Vec<BucketFields> = buckets.map(fields).collect();
+    buckets.sort_by(|a, b| a.name.cmp(&b.name));
+    if output == Output::Json {
+        return output::print_json(&ListFields { outcome: "ok", epoch: layout.epoch().0, buckets });
+    }
+    let mut table = Columns::new(&[
+        "bucket",
+        "replicas",
+        "write mode",
+        "level",
+        "siblings max",
+        "blind writes",
+        "fsync before ack",
+        "show newest",
+        "counts",
+    ]);
+    for bucket in buckets {
+        table.row([
+            bucket.name,
+            bucket.replicas.to_string(),
+            bucket.write_mode.to_string(),
+            bucket.level.to_string(),
+            bucket.siblings_max.to_string(),
+            bucket.blind_writes.to_string(),
+            bucket.fsync_before_ack.to_string(),
+            bucket.show_newest.to_string(),
+            bucket.counts.to_string(),
+        ]);
+    }
+    output::print(table)?;
+    layout::note_left(layout);
+    Ok(())
+}

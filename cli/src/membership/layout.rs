@@ -1,0 +1,279 @@
+//! Looking at the layout, changing members or buckets, and waiting until keys have moved: for `quorate node`,
+//! `quorate bucket` and the demo.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use futures::future::join_all;
+use quorate_client::Client;
+use quorate_protocol::membership::layout::{
+    Group, Layout, LayoutChange, LayoutRefusal, Membership, UpgradeBlocker, possible,
+};
+use quorate_ring::{NodeId, PartitionId};
+use quorate_rpc::kv::{LayoutRequest, NotChanged};
+use quorate_rpc::proof::PeerKey;
+use tokio::time::{Instant, sleep};
+
+use crate::error::CliError;
+use crate::error::exit::Exit;
+use crate::output;
+use crate::output::json;
+use crate::output::progress::Display;
+use crate::server::settings::Settings;
+
+/// How often to look how far keys have moved, or to ask again.
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+/// After how long without progress to ask who is missing.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
+
+/// For how long to ask again when somebody else has changed the layout meanwhile, or members did not agree.
+const AGREE_WITHIN: Duration = Duration::from_secs(20);
+
+/// The way to prove that who asks may change the cluster.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Secret {
+    /// The configuration of any node. Needed if the cluster has a secret and no TLS.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// What that node is started with beside the file, such as --set node.id=n1.
+    #[arg(long = "set", value_name = "KEY=VALUE", requires = "config")]
+    overrides: Vec<String>,
+}
+
+/// The layout is not known, or stays as it is, or not all keys have moved.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LayoutError {
+    #[error(transparent)]
+    Refused(#[from] NotChanged),
+    #[error(transparent)]
+    Unanswered(#[from] quorate_client::Error),
+    #[error(
+        "{left} partitions wait for {down}, which does not answer; they move on when it is back, or once it is given \
+         up: `quorate node remove {down} --lost`"
+    )]
+    Waits { left: usize, down: NodeId },
+    #[error(
+        "{node} is still a member: it may keep writes that nobody else has, as hints, and {down} does not answer. It \
+         leaves when {down} is back, or given up: `quorate node remove {down} --lost`"
+    )]
+    Stays { node: NodeId, down: NodeId },
+    #[error("{left} partitions wait until `quorate node resume` lets them move")]
+    Paused { left: usize },
+    #[error(
+        "too many copies of partitions {partitions} are damaged, on {}: they cannot heal, and a write that only these \
+         nodes hold may be lost. To go on from the other copies, stop these nodes, run `quorate node recover \
+         --accept-data-loss`, and let new nodes join",
+        json::nodes(nodes.iter().copied()).join(", ")
+    )]
+    Damaged { partitions: String, nodes: BTreeSet<NodeId> },
+    #[error("damaged copies of partitions {partitions} heal once {down} is back, which does not answer")]
+    HealingWaits { partitions: String, down: NodeId },
+    #[error("no node tells where keys live")]
+    Untold,
+}
+
+impl From<LayoutRefusal> for LayoutError {
+    fn from(refusal: LayoutRefusal) -> Self {
+        NotChanged::from(refusal).into()
+    }
+}
+
+impl From<LayoutError> for CliError {
+    fn from(error: LayoutError) -> Self {
+        match error {
+            LayoutError::Refused(NotChanged::Denied(_)) => Self::new(Exit::Denied, error),
+            LayoutError::Refused(NotChanged::Refused(LayoutRefusal::Upgrade(_))) => Self::new(Exit::Unavailable, error),
+            LayoutError::Refused(_) => Self::usage(error),
+            LayoutError::Unanswered(error) => error.into(),
+            LayoutError::Waits { .. }
+            | LayoutError::Stays { .. }
+            | LayoutError::Damaged { .. }
+            | LayoutError::HealingWaits { .. }
+            | LayoutError::Paused { .. }
+            | LayoutError::Untold => Self::new(Exit::Unavailable, error),
+        }
+    }
+}
+
+impl Secret {
+    pub(crate) fn key(&self) -> Result<Option<PeerKey>, CliError> {
+        let Some(config) = &self.config else { return Ok(None) };
+        let cluster = Settings { config: config.clone(), set: self.overrides.clone() }.read()?.cluster;
+        Ok(cluster.secret.map(|known| PeerKey::new(cluster.id.as_str(), known.expose())))
+    }
+}
+
+/// The newest layout that any node tells, and who.
+pub(crate) async fn newest(client: &Client) -> Result<(NodeId, Arc<Layout>), LayoutError> {
+    let nodes: Vec<NodeId> = client.topology().addresses.iter().map(|(node, _)| *node).collect();
+    let told = join_all(nodes.iter().map(|node| client.layout_of(*node))).await;
+    let newest = nodes.into_iter().zip(told).filter_map(|(node, told)| Some((node, told.ok()??)));
+    newest.max_by_key(|(_, layout)| layout.epoch()).ok_or(LayoutError::Untold)
+}
+
+/// Has all nodes agree on a change of the newest layout, and returns the layout after it. No key has moved yet.
+pub(crate) async fn change(
+    client: &Client,
+    key: Option<&PeerKey>,
+    wanted: impl Fn(&Layout) -> Result<LayoutChange, LayoutRefusal>,
+) -> Result<Arc<Layout>, LayoutError> {
+    let until = Instant::now() + AGREE_WITHIN;
+    loop {
+        let (node, layout) = newest(client).await?;
+        let request = LayoutRequest::new(wanted(&layout)?, layout.epoch(), key);
+        let refusal = match client.change_layout(node, request).await? {
+            Ok(layout) => return Ok(layout),
+            Err(refusal) => refusal,
+        };
+        let may_change = match refusal {
+            NotChanged::Changed | NotChanged::Disagreed { .. } => true,
+            // The others may not have noticed yet that it is gone.
+            NotChanged::Answers { node } => client.status_of(node).await.is_err(),
+            // A node that was just restarted answers this command before its peers see it up.
+            NotChanged::Refused(LayoutRefusal::Upgrade(UpgradeBlocker::Down { node })) => {
+                client.status_of(node).await.is_ok()
+            }
+            NotChanged::Refused(_) | NotChanged::NotProven | NotChanged::NotThere { .. } | NotChanged::Denied(_) => {
+                false
+            }
+        };
+        if !may_change || Instant::now() >= until {
+            return Err(refusal.into());
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Shows how far keys have moved, until all have and nobody is leaving any more.
+pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
+    let all = left(&newest(client).await?.1);
+    let mut display = Display::new("partitions have moved", Some(all as u64));
+    let (mut least, mut since, mut damage) = (all, Instant::now(), DamageWatch::new());
+    loop {
+        damage.check(client).await?;
+        let (_, layout) = newest(client).await?;
+        let left = left(&layout);
+        let last = match (left, layout.members().keys().find(|node| layout.is_going(**node))) {
+            (0, None) if is_known_to_most(client, &layout).await => {
+                display.end();
+                return Ok(());
+            }
+            (0, going) => going.copied(),
+            _ if layout.is_paused() => return Err(LayoutError::Paused { left }),
+            _ => None,
+        };
+        let hints = last.map_or(String::new(), |node| format!("{node} hands over its hints"));
+        display.at(all.saturating_sub(left) as u64, &hints);
+        if left < least {
+            (least, since) = (left, Instant::now());
+        } else if since.elapsed() >= STALLED_AFTER
+            && let Some((down, _)) = first_down(client, &layout).await
+        {
+            return Err(last.map_or(LayoutError::Waits { left, down }, |node| LayoutError::Stays { node, down }));
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Until then a node that has left must stay: members that start without knowing it wait for it to accept them.
+async fn is_known_to_most(client: &Client, layout: &Layout) -> bool {
+    // A member may have a new address.
+    client.refresh().await;
+    let members = layout.members().iter().filter(|(_, site)| site.membership != Membership::Lost);
+    let told = join_all(members.map(|(node, _)| client.layout_of(*node))).await;
+    2 * told.iter().flatten().flatten().filter(|known| known.epoch() >= layout.epoch()).count() > told.len()
+}
+
+/// Ends a wait for the cluster that cannot end by itself, because too many copies of some keys are damaged.
+pub(crate) struct DamageWatch {
+    looked: Instant,
+    /// What could not heal at that look. Once is not enough: a node shows no sum of what it is just reading.
+    found: BTreeSet<Group>,
+}
+
+impl DamageWatch {
+    pub(crate) fn new() -> Self {
+        Self { looked: Instant::now(), found: BTreeSet::new() }
+    }
+
+    /// Asks the nodes now and then.
+    pub(crate) async fn check(&mut self, client: &Client) -> Result<(), LayoutError> {
+        if self.looked.elapsed() < STALLED_AFTER {
+            return Ok(());
+        }
+        let (_, layout) = newest(client).await?;
+        let answers = join_all(layout.members().keys().map(|node| client.status_of(*node))).await;
+        let is_unreadable = |node, group| {
+            answers.iter().flatten().any(|status| status.node == node && status.unreadable.contains(&group))
+        };
+        let is_silent = |node| !answers.iter().flatten().any(|status| status.node == node);
+        let is_damaged = |group| layout.members().keys().any(|node| is_unreadable(*node, group));
+        let mut stuck =
+            layout.beyond_healing(|node, group| is_unreadable(node, group) || (is_silent(node) && is_damaged(group)));
+        let before = std::mem::replace(self, Self { looked: Instant::now(), found: stuck.keys().copied().collect() });
+        stuck.retain(|group, _| before.found.contains(group));
+        if stuck.is_empty() {
+            return Ok(());
+        }
+        let partitions = ranges(stuck.keys().map(|group| group.partition));
+        let is_lost = |node: &NodeId| layout.members().get(node).is_none_or(|site| site.membership == Membership::Lost);
+        let nodes: BTreeSet<NodeId> = stuck.into_values().flatten().filter(|node| !is_lost(node)).collect();
+        Err(match nodes.iter().copied().find(|node| is_silent(*node)) {
+            Some(down) => LayoutError::HealingWaits { partitions, down },
+            None => LayoutError::Damaged { partitions, nodes },
+        })
+    }
+}
+
+/// Partitions as in `1-3 7`.
+pub(crate) fn ranges(partitions: impl IntoIterator<Item = PartitionId>) -> String {
+    let numbers: BTreeSet<u16> = partitions.into_iter().map(|partition| partition.0).collect();
+    let range = |run: &[u16]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    Vec::from_iter(numbers).chunk_by(|one, next| one + 1 == *next).map(range).collect::<Vec<_>>().join(" ")
+}
+
+/// A member that another one does not reach, and that was not given up; and that other one.
+async fn first_down(client: &Client, layout: &Layout) -> Option<(NodeId, NodeId)> {
+    let answers = join_all(layout.members().keys().map(|node| client.status_of(*node))).await;
+    let peers = answers.iter().flatten().flat_map(|status| status.peers.iter().map(|peer| (peer, status.node)));
+    peers.filter(|(peer, _)| !peer.up && !layout.is_given_up(peer.node)).map(|(peer, by)| (peer.node, by)).next()
+}
+
+/// While keys are to move, names a member that is not reached.
+pub(crate) async fn note_unreached(client: &Client, layout: &Layout) {
+    if left(layout) > 0
+        && let Some((node, by)) = first_down(client, layout).await
+    {
+        let address = &layout.members()[&node].address;
+        output::note(format_args!(
+            "no keys move to {node} until {by} reaches it at {address}. Start it, open the firewall, or correct the \
+             address: `quorate node set {node} --address HOST:PORT`. `quorate node abort` undoes a change of members"
+        ));
+    }
+}
+
+/// Whether a group is of a bucket that clients can use.
+pub(crate) fn holds_keys(layout: &Layout, group: Group) -> bool {
+    group != Group::OF_LAYOUT && layout.is_used(group)
+}
+
+/// Groups that are not yet where they belong.
+pub(crate) fn left(layout: &Layout) -> usize {
+    let ring = possible(layout.ring()).ok();
+    layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).filter(|group| *group != Group::OF_LAYOUT).count()
+}
+
+/// Says how many groups are not yet where they belong, if there are any.
+pub(crate) fn note_left(layout: &Layout) {
+    let left = left(layout);
+    if left > 0 {
+        let paused = if layout.is_paused() { "; they wait for `quorate node resume`" } else { "" };
+        output::note(format_args!("{left} partitions are on their way{paused}"));
+    }
+}

@@ -1,0 +1,376 @@
+//! `quorate node`: who takes part, and letting nodes go. A node comes by itself, with `quorate server --join`.
+//!
+//! Each change shows first what it means, and asks. Then keys move by themselves: the command only watches.
+
+mod ok_to_stop;
+mod plan;
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal, Write};
+use std::time::Instant;
+
+use clap::{Args, Subcommand};
+use futures::future::join_all;
+use quorate_client::{Client, ClientBuilder};
+use quorate_config::{Address, Config};
+use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange, Membership, Site, possible};
+use quorate_ring::{NodeId, Weight, Zone};
+use quorate_rpc::kv::NotChanged;
+use quorate_rpc::tls::Files;
+use serde::Serialize;
+
+use crate::args::globals::{Globals, Output, operator};
+use crate::error::CliError;
+use crate::error::exit::Exit;
+use crate::membership::layout;
+use crate::membership::layout::{LayoutError, Secret, holds_keys, newest, until_moved};
+use crate::output::{self, Columns};
+
+/// Shows the members of the cluster, and lets them go.
+///
+/// A new node joins with `quorate server --join HOST:PORT`. Keys then move to where they belong, while reads and writes
+/// of every level go on.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct NodeCommand {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum What {
+    /// Shows who takes part, and how far keys have moved.
+    List,
+    /// Says whether every partition keeps its majority without a member. Ends with 0 if so, and with 6 if not.
+    OkToStop {
+        /// The member.
+        node: NodeId,
+    },
+    /// Lets a member go: others take over all that it holds. Stop it when this is done.
+    Remove {
+        /// The member.
+        node: NodeId,
+        /// It is gone for good, with its disk. What it alone held is lost: writes at `any` and `one` of the last
+        /// moments before. It cannot come back under this id.
+        #[arg(long)]
+        lost: bool,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Lets a member go whose place another one has taken. The new one joins first.
+    Replace {
+        /// The member that goes. If it does not answer, it is given up as lost.
+        node: NodeId,
+        /// The member that has joined for it.
+        #[arg(long, value_name = "NODE")]
+        with: NodeId,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Goes on after a majority of the copies of some keys is gone for good. Says what may be lost, and asks for the
+    /// cluster's name.
+    ///
+    /// Use it only if the lost nodes cannot come back with their disks. If some can, start them: then nothing is lost.
+    /// Never start a node again that was given up so: it would serve its old keys beside the cluster.
+    Recover {
+        /// A member that is gone for good; may be given several times [default: all that do not answer]
+        #[arg(long, value_name = "NODE")]
+        lost: Vec<NodeId>,
+        /// You know that acknowledged writes may be lost.
+        #[arg(long, required = true)]
+        accept_data_loss: bool,
+        /// The cluster's name, for scripts: who gives it is not asked.
+        #[arg(long, value_name = "CLUSTER")]
+        confirm: Option<String>,
+        #[command(flatten)]
+        secret: Secret,
+    },
+    /// Has a member give all that it holds to others, and remain one: for work on its disk or machine. It still takes
+    /// requests. `keep` gives it its share again.
+    Drain {
+        /// The member.
+        node: NodeId,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Lets a member stay that was to go, or gives a drained one its share of the keys again.
+    Keep {
+        /// The member.
+        node: NodeId,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Changes what the cluster knows of a member. What its configuration file says of it does not count any more.
+    #[group(id = "changed", required = true, multiple = true, args = ["address", "zone", "no_zone", "weight"])]
+    Set {
+        /// The member.
+        node: NodeId,
+        /// Host and port where others reach it from now on. It must run there already.
+        #[arg(long, value_name = "HOST:PORT")]
+        address: Option<Address>,
+        /// What fails together with it. Copies of a key are spread over as many zones as there are.
+        #[arg(long)]
+        zone: Option<Zone>,
+        /// It has no zone from now on.
+        #[arg(long, conflicts_with = "zone")]
+        no_zone: bool,
+        /// How much it holds beside the others, 1 to 1000: one with 200 holds twice as much as one with 100, which most
+        /// have.
+        #[arg(long)]
+        weight: Option<Weight>,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Puts a member into another zone: short for `set NODE --zone ZONE`.
+    MoveZone {
+        /// The member.
+        node: NodeId,
+        /// What fails together with it from now on.
+        zone: Zone,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Takes back all changes of members whose keys still move. Keys then move back, also after `pause`.
+    ///
+    /// Nodes that have joined leave again, those that were to go stay, and zones and weights are as before. A node that
+    /// was given up as lost does not come back.
+    Abort {
+        #[command(flatten)]
+        how: How,
+    },
+    /// Lets no more keys begin to move, until `resume`. Moves that have begun end.
+    Pause {
+        #[command(flatten)]
+        secret: Secret,
+    },
+    /// Lets keys move again.
+    Resume {
+        #[command(flatten)]
+        secret: Secret,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+struct How {
+    /// Do not ask.
+    #[arg(long)]
+    yes: bool,
+    /// Return at once, not only when all keys have moved.
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    secret: Secret,
+}
+
+#[derive(Serialize)]
+struct ListFields {
+    outcome: &'static str,
+    epoch: u64,
+    paused: bool,
+    nodes: Vec<MemberFields>,
+}
+
+#[derive(Serialize)]
+struct MemberFields {
+    node: String,
+    address: String,
+    zone: Option<String>,
+    weight: u16,
+    membership: &'static str,
+    /// Partitions of which it holds a copy, over all replica counts that buckets have.
+    partitions: usize,
+    /// Those that it is to hold once all keys have moved.
+    partitions_in_the_end: usize,
+}
+
+/// A change was not made.
+#[derive(Debug, thiserror::Error)]
+enum NotMade {
+    #[error("{node} has not joined: start it with `quorate server --join`")]
+    NotJoined { node: NodeId },
+    #[error("{node} cannot take its own place: name the node that has joined for it")]
+    SameNode { node: NodeId },
+    #[error("nothing was changed: answer with y, or give --yes")]
+    NotConfirmed,
+    #[error("nothing was changed: this cluster is called {cluster:?}")]
+    OtherName { cluster: String },
+    #[error("{node} keeps its keys: somebody has undone this change. Do not stop it; see `quorate node list`")]
+    Undone { node: NodeId },
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// Exit 2 for what must not be, 6 if no node answers; [`CliError::Stdout`].
+pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit, CliError> {
+    let client = operator(globals).await?;
+    let goes = |node, is_lost| if is_lost { MemberChange::Lose { node } } else { MemberChange::Leave { node } };
+    let (wanted, how) = match &command.what {
+        What::List => {
+            let (_, layout) = newest(&client).await?;
+            print_list(&layout, globals.output)?;
+            if globals.output != Output::Json {
+                layout::note_unreached(&client, &layout).await;
+            }
+            return Ok(Exit::Ok);
+        }
+        What::OkToStop { node } => return ok_to_stop::run(&client, *node, globals.output).await,
+        What::Recover { lost, confirm, secret, .. } => {
+            return recover(&client, lost, confirm.as_deref(), secret, globals).await;
+        }
+        What::Pause { secret } | What::Resume { secret } => {
+            let pause = LayoutChange::Pause(matches!(command.what, What::Pause { .. }));
+            let layout = layout::change(&client, secret.key()?.as_ref(), |_| Ok(pause.clone())).await?;
+            print_list(&layout, globals.output)?;
+            return Ok(Exit::Ok);
+        }
+        What::Abort { how } => return change(&client, LayoutChange::Abort, how, globals).await,
+        What::Drain { node, how } => (MemberChange::Drain { node: *node }, how),
+        What::Keep { node, how } => (MemberChange::Stay { node: *node }, how),
+        What::MoveZone { node, zone, how } => {
+            (MemberChange::Set { node: *node, address: None, zone: Some(Some(zone.clone())), weight: None }, how)
+        }
+        What::Set { node, address, zone, no_zone, weight, how } => {
+            let address = address.as_ref().map(Address::to_string);
+            let zone = if *no_zone { Some(None) } else { zone.clone().map(Some) };
+            (MemberChange::Set { node: *node, address, zone, weight: *weight }, how)
+        }
+        What::Remove { node, lost, how } => (goes(*node, *lost), how),
+        What::Replace { node, with, how } => {
+            let (_, layout) = newest(&client).await?;
+            if with == node {
+                return Err(CliError::usage(NotMade::SameNode { node: *node }));
+            }
+            if layout.members().get(with).is_none_or(|site| site.membership != Membership::Stays) {
+                return Err(CliError::usage(NotMade::NotJoined { node: *with }));
+            }
+            (goes(*node, client.status_of(*node).await.is_err()), how)
+        }
+    };
+    change(&client, LayoutChange::Member(wanted), how, globals).await
+}
+
+async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Globals) -> Result<Exit, CliError> {
+    let (_, layout) = newest(client).await?;
+    let next = layout.changed(&wanted).map_err(LayoutError::from)?;
+    output::note(plan::describe(client, &layout, &next).await);
+    if !how.yes {
+        confirm()?;
+    }
+    layout::change(client, how.secret.key()?.as_ref(), |_| Ok(wanted.clone())).await?;
+    if !how.no_wait {
+        let begun = Instant::now();
+        until_moved(client).await?;
+        if let LayoutChange::Member(MemberChange::Leave { node } | MemberChange::Drain { node }) = wanted
+            && newest(client).await?.1.members().get(&node).is_some_and(|site| site.membership == Membership::Stays)
+        {
+            return Err(CliError::new(Exit::Failure, NotMade::Undone { node }));
+        }
+        output::note(format_args!("all keys have moved after {:.1} s", begun.elapsed().as_secs_f64()));
+    }
+    if globals.output == Output::Json {
+        print_list(&newest(client).await?.1, globals.output)?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// What it means if the node of this configuration joins the cluster of `member`. None if it is a member already.
+pub(crate) async fn plan_of_join(config: &Config, member: &str) -> Result<Option<String>, CliError> {
+    let own = config.tls.directory.iter().filter_map(|directory| Files::of_node(directory, config.node.id).certificate);
+    let client = own.fold(Client::builder(), ClientBuilder::certificate);
+    let client = client.seeds(member).cluster(config.cluster.id.as_str()).operator().connect().await?;
+    let (_, layout) = newest(&client).await?;
+    let next = layout.changed(&quorate_server::joining(config)).map_err(LayoutError::from)?;
+    Ok(if next == *layout { None } else { Some(plan::describe(&client, &layout, &next).await) })
+}
+
+/// Has those who are left go on without the others.
+async fn recover(
+    client: &Client,
+    lost: &[NodeId],
+    confirm: Option<&str>,
+    secret: &Secret,
+    globals: &Globals,
+) -> Result<Exit, CliError> {
+    let (_, layout) = newest(client).await?;
+    let members: Vec<NodeId> = layout.members().keys().copied().collect();
+    let answers = join_all(members.iter().map(|node| client.status_of(*node))).await;
+    let silent = members.into_iter().zip(answers).filter(|(_, answer)| answer.is_err()).map(|(node, _)| node);
+    let silent: BTreeSet<NodeId> = silent.collect();
+    let gone = if lost.is_empty() { silent.clone() } else { lost.iter().copied().collect() };
+    // The node that is asked may be cut off from one that this command reaches.
+    if let Some(node) = gone.iter().copied().find(|node| layout.members().contains_key(node) && !silent.contains(node))
+    {
+        return Err(LayoutError::from(NotChanged::Answers { node }).into());
+    }
+    let wanted = LayoutChange::Recover { lost: gone.clone(), jump: rand::random() };
+    layout.changed(&wanted).map_err(LayoutError::from)?;
+    output::note(plan::of_recovery(&layout, &gone));
+    let cluster = client.topology().cluster.clone();
+    if confirm.map_or_else(|| asked("Type the cluster's name to go on: "), |name| Some(name.to_owned())).as_ref()
+        != Some(&cluster)
+    {
+        return Err(CliError::usage(NotMade::OtherName { cluster }));
+    }
+    let after = layout::change(client, secret.key()?.as_ref(), |_| Ok(wanted.clone())).await?;
+    output::note("the nodes that are left serve all keys; `quorate server --join` adds others, which then take copies");
+    print_list(&after, globals.output)?;
+    Ok(Exit::Ok)
+}
+
+/// What somebody at a terminal answers.
+fn asked(question: &str) -> Option<String> {
+    if !io::stdin().is_terminal() {
+        return None;
+    }
+    eprint!("{question}");
+    let mut answer = String::new();
+    io::stderr().flush().and_then(|()| io::stdin().read_line(&mut answer)).ok()?;
+    Some(answer.trim().to_owned())
+}
+
+/// Asks whether to go on. Anything but yes is an error.
+pub(crate) fn confirm() -> Result<(), CliError> {
+    let is_yes = asked("Go on? [y/N] ").is_some_and(|answer| matches!(answer.as_str(), "y" | "Y" | "yes"));
+    if is_yes { Ok(()) } else { Err(CliError::usage(NotMade::NotConfirmed)) }
+}
+
+fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
+    let ring = possible(layout.ring()).ok();
+    let groups = || layout.iter().filter(|(group, _)| holds_keys(layout, *group));
+    let fields = |(node, site): (&NodeId, &Site)| MemberFields {
+        node: node.to_string(),
+        address: site.address.clone(),
+        zone: site.zone.as_ref().map(ToString::to_string),
+        weight: site.weight.get(),
+        membership: match site.membership {
+            Membership::Stays => "stays",
+            Membership::Drained => "drained",
+            Membership::Leaves => "leaves",
+            Membership::Lost => "lost",
+        },
+        partitions: groups().filter(|(_, placed)| placed.homes.contains(*node)).count(),
+        partitions_in_the_end: groups()
+            .filter(|(group, _)| {
+                ring.as_ref().and_then(|ring| layout.aim(*group, ring)).is_some_and(|aim| aim.contains(*node))
+            })
+            .count(),
+    };
+    let nodes: Vec<MemberFields> = layout.members().iter().map(fields).collect();
+    if output == Output::Json {
+        return output::print_json(&ListFields {
+            outcome: "ok",
+            epoch: layout.epoch().0,
+            paused: layout.is_paused(),
+            nodes,
+        });
+    }
+    let mut table = Columns::new(&["node", "address", "zone", "#weight", "membership", "#partitions", "#in the end"]);
+    for node in nodes {
+        let zone = node.zone.unwrap_or_default();
+        let (now, then) = (node.partitions.to_string(), node.partitions_in_the_end.to_string());
+        table.row([node.node, node.address, zone, node.weight.to_string(), node.membership.to_owned(), now, then]);
+    }
+    output::print(table)?;
+    layout::note_left(layout);
+    Ok(())
+}

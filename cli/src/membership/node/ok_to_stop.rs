@@ -1,0 +1,96 @@
+//! `quorate node ok-to-stop`: whether every partition keeps its majority without one member.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use quorate_client::{Client, Status};
+use quorate_protocol::membership::layout::{Group, Layout, LayoutRefusal, MemberRefusal};
+use quorate_ring::NodeId;
+use serde::Serialize;
+
+use crate::args::globals::Output;
+use crate::error::CliError;
+use crate::error::exit::Exit;
+use crate::membership::layout::{LayoutError, newest};
+use crate::output::{self, Count};
+
+#[derive(Serialize)]
+struct Fields {
+    outcome: &'static str,
+    exit: Exit,
+    node: String,
+    ok_to_stop: bool,
+    /// Partitions that would have no majority, over all replica counts that buckets have.
+    partitions: usize,
+    /// The buckets that they belong to.
+    buckets: Vec<String>,
+    /// Why other members do not count.
+    reasons: Vec<String>,
+}
+
+/// Ends with 0 if the member may be stopped now, and with 6 if not.
+pub(super) async fn run(client: &Client, node: NodeId, output: Output) -> Result<Exit, CliError> {
+    let (_, layout) = newest(client).await?;
+    if !layout.members().contains_key(&node) {
+        return Err(LayoutError::from(LayoutRefusal::from(MemberRefusal::NoMember { node })).into());
+    }
+    let others = layout.others(node);
+    let statuses = join_all(others.iter().map(|other| client.status_of(*other))).await;
+    let statuses: Vec<Status> = statuses.into_iter().flatten().collect();
+    let serves = |other| others.contains(&other) && trouble(other, &statuses).is_none();
+    let groups = layout.without_majority_if_stopped(node, serves);
+    let replicas: BTreeSet<NodeId> = groups.iter().flat_map(|group| layout.of(*group).homes.iter()).collect();
+    let reason = |other: &NodeId| {
+        let refilling = layout.is_refilling(*other).then(|| "is still taking its copies from the others".to_owned());
+        Some(format!("{other} {}", trouble(*other, &statuses).or(refilling)?))
+    };
+    let fields = Fields {
+        outcome: "ok",
+        exit: if groups.is_empty() { Exit::Ok } else { Exit::Unavailable },
+        node: node.to_string(),
+        ok_to_stop: groups.is_empty(),
+        partitions: groups.iter().filter(|group| **group != Group::OF_LAYOUT).count(),
+        buckets: buckets(&layout, &groups),
+        reasons: replicas.iter().filter(|other| **other != node).filter_map(reason).collect(),
+    };
+    match output {
+        Output::Json => output::print_json(&fields)?,
+        Output::Table | Output::Raw => output::print(fields.in_words())?,
+    }
+    Ok(fields.exit)
+}
+
+/// Why a member would not count for a majority, by what the members that stay say.
+fn trouble(node: NodeId, statuses: &[Status]) -> Option<String> {
+    let Some(own) = statuses.iter().find(|status| status.node == node) else {
+        return Some("does not answer".to_owned());
+    };
+    let takes_for_down = |status: &&Status| status.peers.iter().any(|peer| peer.node == node && !peer.up);
+    let unused =
+        || statuses.iter().find(takes_for_down).map(|status| format!("is down in the view of {}", status.node));
+    let unwritable = || (!own.writable).then(|| "takes no writes".to_owned());
+    let damaged = || (!own.unreadable.is_empty()).then(|| "has damaged files".to_owned());
+    own.refusal.as_ref().map(ToString::to_string).or_else(unwritable).or_else(damaged).or_else(unused)
+}
+
+/// The names of the buckets that have keys in these groups.
+fn buckets(layout: &Layout, groups: &[Group]) -> Vec<String> {
+    let ids: BTreeSet<_> = groups.iter().flat_map(|group| layout.parts_of(*group)).map(|(id, _)| id).collect();
+    ids.iter().filter_map(|id| layout.buckets().get(id)).map(|bucket| bucket.name.to_string()).collect()
+}
+
+impl Fields {
+    fn in_words(&self) -> String {
+        let Self { node, partitions, buckets, reasons, .. } = self;
+        let what = match (self.ok_to_stop, partitions) {
+            (true, _) => return format!("yes: every partition keeps its majority without {node}"),
+            (false, 0) => "the layout of the cluster".to_owned(),
+            (false, _) => format!("{} of {}", Count(*partitions as u64, "partition"), buckets.join(", ")),
+        };
+        let why = match reasons.as_slice() {
+            [] => "with fewer than three copies, a majority needs every one".to_owned(),
+            reasons => reasons.join("\n  "),
+        };
+        format!("no: without {node}, {what} would have no majority\n  {why}")
+    }
+}

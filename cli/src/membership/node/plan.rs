@@ -1,0 +1,150 @@
+//! What a change of members means: what moves, how long that takes, which levels are at risk, and what is lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use humantime::format_duration;
+use quorate_client::{Client, Status};
+use quorate_protocol::membership::layout::{Layout, Loss, Membership, Site, possible};
+use quorate_protocol::membership::rebalance::MOVING_MAX;
+use quorate_protocol::quorum::tally::Needed;
+use quorate_ring::{NodeId, PartitionId, PreferenceList};
+
+use crate::membership::layout::{holds_keys, ranges};
+use crate::output::json;
+
+/// What a node on a small machine is assumed to take in a second. `quorate status` goes by the real pace later.
+const RECORDS_A_SECOND: u64 = 4_000;
+const BYTES_A_SECOND: u64 = 10 << 20;
+
+/// Where a partition is, and where it will be.
+struct Route<'a> {
+    partition: PartitionId,
+    from: &'a PreferenceList,
+    to: &'a PreferenceList,
+}
+
+/// The plan for getting from one layout to the next, a line for each point.
+pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> String {
+    let Ok(ring) = possible(next.ring()) else { return String::new() };
+    let groups = now.iter().filter(|(group, _)| holds_keys(now, *group));
+    let routes: Vec<Route> = groups
+        .map(|(group, placed)| {
+            let from = &placed.homes;
+            Route { partition: group.partition, from, to: next.aim(group, &ring).unwrap_or(from) }
+        })
+        .collect();
+    let answers = join_all(now.members().keys().map(|node| client.status_of(*node))).await;
+    let serving: Vec<Status> = answers.into_iter().flatten().filter(|status| status.refusal.is_none()).collect();
+    let is_new = |node: &NodeId| !now.members().contains_key(node);
+    // A node that joins will be up.
+    let joining = next.members().keys().copied().filter(is_new);
+    let up: BTreeSet<NodeId> = serving.iter().map(|status| status.node).chain(joining).collect();
+    let mut lines = Vec::new();
+    for (node, site) in next.members().iter().filter(|(node, site)| now.members().get(node) != Some(site)) {
+        let Site { address, zone, weight, membership } = site;
+        let zone = zone.as_ref().map_or_else(|| "no zone".to_owned(), |zone| format!("zone {zone}"));
+        let verb = if is_new(node) { "joins" } else { "stays" };
+        lines.push(match membership {
+            Membership::Stays => format!("{node} {verb} at {address}, with {zone} and weight {}", weight.get()),
+            Membership::Drained => format!("{node} is drained"),
+            Membership::Leaves => format!("{node} leaves"),
+            Membership::Lost => loss(client, &routes, &up, *node).await,
+        });
+    }
+    lines.extend(transfer(&routes, &serving));
+    lines.extend(levels(&routes, &up, now.members().keys().copied().filter(|node| !up.contains(node))));
+    lines.join("\n")
+}
+
+/// Who takes which partitions, and what that costs.
+fn transfer(routes: &[Route], serving: &[Status]) -> Vec<String> {
+    let mut taken = BTreeMap::<NodeId, Vec<PartitionId>>::new();
+    for route in routes {
+        for node in route.to.iter().filter(|node| !route.from.contains(*node)) {
+            taken.entry(node).or_default().push(route.partition);
+        }
+    }
+    let counts = || taken.values().map(|partitions| partitions.len() as u64);
+    let (copies, Some(most)) = (counts().sum::<u64>(), counts().max()) else {
+        return vec!["no keys have to move".to_owned()];
+    };
+    let sum = |of: fn(&Status) -> u64| serving.iter().map(of).sum::<u64>();
+    let held = sum(|status| status.partitions).max(1);
+    let (bytes, records) = (sum(|status| status.disk_bytes) / held, sum(|status| status.records) / held);
+    // Nodes take at the same time. Each step of the move adds about a second.
+    let copying = (most * records / RECORDS_A_SECOND).max(most * bytes / BYTES_A_SECOND);
+    let time = format_duration(Duration::from_secs(copying + copies.div_ceil(MOVING_MAX as u64)));
+    let all = format!("{copies} copies of partitions move, about {} MiB in roughly {time}", (copies * bytes) >> 20);
+    let each =
+        taken.iter().map(|(node, taken)| format!("  {node} takes {}: {}", taken.len(), ranges(taken.iter().copied())));
+    [all].into_iter().chain(each).collect()
+}
+
+/// What may be lost if the cluster goes on without these members.
+pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
+    let (count, gone_names) = (layout.ring().partitions.count(), json::nodes(gone.iter().copied()).join(", "));
+    let mut lines = vec![format!("given up for good, with all that nobody else holds: {gone_names}")];
+    for bucket in layout.buckets().values() {
+        let Loss { most, all } = layout.loss(bucket, gone);
+        lines.push(format!("bucket {}:", bucket.name));
+        lines.push(match most.len() {
+            0 => "  a majority of every partition is left: nothing that one has acknowledged is lost".to_owned(),
+            lost => format!("  of {lost} of {count} partitions no majority is left: {}", ranges(most)),
+        });
+        if !all.is_empty() {
+            lines.push(format!("  of {} of them no copy is left, all their keys are lost: {}", all.len(), ranges(all)));
+        }
+    }
+    lines.push(
+        "Without a majority, acknowledged writes may be missing: deleted keys may be back, counters may go back, a \
+         lock may be given out twice, and a transaction may be there in part. `quorate ring KEY` tells the partition \
+         of a key."
+            .to_owned(),
+    );
+    lines.push(
+        "If one of these nodes still has its data directory, do not go on: start it on that directory, at the address \
+         that `quorate node list` shows."
+            .to_owned(),
+    );
+    lines.join("\n")
+}
+
+/// Which levels can be reached meanwhile, and which if one more node dies.
+fn levels(routes: &[Route], up: &BTreeSet<NodeId>, down: impl Iterator<Item = NodeId>) -> [String; 2] {
+    let failing = |needed: fn(&PreferenceList) -> Needed, dies: Option<NodeId>| {
+        let is_met = |homes| needed(homes).is_met(homes, |node| up.contains(&node) && Some(node) != dies);
+        routes.iter().filter(|route| !is_met(route.from) || !is_met(route.to)).count()
+    };
+    let down = json::nodes(down).join(", ");
+    let meanwhile = match (failing(Needed::all, None), failing(Needed::majority, None)) {
+        (0, _) => "every level stays available".to_owned(),
+        (all, 0) => format!("without {down}, `all` fails in {all} partitions; `quorum` and `linearizable` go on"),
+        (all, most) => {
+            format!("without {down}, `all` fails in {all} partitions, `quorum` and `linearizable` in {most}")
+        }
+    };
+    let then = match up.iter().map(|node| failing(Needed::majority, Some(*node))).max() {
+        None | Some(0) => "every partition keeps its majority: only `all` fails".to_owned(),
+        Some(most) => format!("up to {most} partitions lose their majority until it is back"),
+    };
+    [meanwhile, format!("if another node dies meanwhile, {then}")]
+}
+
+/// What only a lost node held. Nobody else has heard of it, but all that it held at its last comparison is safe.
+async fn loss(client: &Client, routes: &[Route<'_>], up: &BTreeSet<NodeId>, lost: NodeId) -> String {
+    let mut compared = BTreeMap::new();
+    for (node, told) in up.iter().zip(join_all(up.iter().map(|node| client.partitions_of(*node))).await) {
+        compared.extend(told.into_iter().flatten().filter_map(|of| Some(((*node, of.partition), of.compared_ms?))));
+    }
+    let last = |route: &Route| route.from.iter().filter_map(|home| compared.get(&(home, route.partition))).min();
+    let ages: Option<Vec<&u64>> = routes.iter().filter(|route| route.from.contains(lost)).map(last).collect();
+    let oldest = ages.and_then(|ages| ages.into_iter().max()).map(|ms| Duration::from_secs(ms.div_ceil(1_000)));
+    let bound = oldest.map_or_else(String::new, |age| format!("; none is older than {}", format_duration(age)));
+    format!(
+        "{lost} is given up for good. Nothing is lost that a majority has acknowledged. Lost, in unknown number:\n  \
+         writes that no replica but {lost} had, as at `one`{bound}\n  \
+         writes at `any` that were only hints at {lost}"
+    )
+}

@@ -1,0 +1,217 @@
+//! `quorate sync` and `quorate scrub`: have all nodes do at once what they do now and then by themselves, and wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use clap::Args;
+use futures::future::join_all;
+use quorate_client::{Client, Error};
+use quorate_protocol::membership::layout::Layout;
+use quorate_ring::NodeId;
+use quorate_rpc::kv::{PeerStatus, Status};
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::args::globals::{Globals, Output, operator};
+use crate::error::CliError;
+use crate::error::exit::Exit;
+use crate::membership::layout::{DamageWatch, LayoutError, newest};
+use crate::output;
+use crate::output::progress::Display;
+
+/// How often to look.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Waits until everything acknowledged so far is on all its replicas that are up.
+///
+/// Nodes compare what they hold all the time, and take from each other what they lack. This has them do it now, and
+/// says when each is done. A node that is down does it when it is back. Stop the command whenever you like: the nodes
+/// go on.
+///
+/// A node that has just started may hold the last linearizable writes without knowing that they are decided. It finds
+/// out by itself; until then reads below quorum there do not show them.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SyncCommand {}
+
+/// Has all nodes read everything that they hold, to find damaged files.
+///
+/// They do so once a week by themselves. What a damaged file held, a node takes from the other replicas while it runs.
+/// The command waits for that, too. Stop it whenever you like: the nodes go on.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ScrubCommand {}
+
+/// What nodes are to do at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Job {
+    /// Take from each other what they lack.
+    Sync,
+    /// Read everything.
+    Scrub,
+}
+
+impl Job {
+    async fn ask(self, client: &Client, node: NodeId) -> Result<(), Error> {
+        match self {
+            Self::Sync => client.compare(node).await,
+            Self::Scrub => client.scrub(node).await,
+        }
+    }
+
+    /// Whether a node has done it since the command began, so long before it was asked, and before it had answered.
+    fn is_done(
+        self,
+        status: &Status,
+        all: &[NodeId],
+        down: &[NodeId],
+        (asked, answered): (Duration, Duration),
+    ) -> bool {
+        match self {
+            Self::Sync => is_synced(status, all, down, asked),
+            // It began at once, and does not do it again.
+            Self::Scrub => status.damaged_files.is_empty() && is_since(status.scrubbed_ms, answered),
+        }
+    }
+
+    fn done(self) -> &'static str {
+        match self {
+            Self::Sync => "has everything",
+            Self::Scrub => "can read all that it holds",
+        }
+    }
+
+    fn later(self) -> &'static str {
+        match self {
+            Self::Sync => "it takes what it lacks when it is back",
+            Self::Scrub => "it reads everything when it starts",
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct SyncFields {
+    outcome: &'static str,
+    nodes: Vec<SyncedNode>,
+    /// Nodes that did not answer.
+    down: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct SyncedNode {
+    node: String,
+    seconds: f64,
+}
+
+/// Shows how many nodes are done, and how many records all have taken meanwhile.
+struct Progress {
+    display: Display,
+    /// How many each had taken at its first answer, and at its last.
+    pulled: BTreeMap<NodeId, (u64, u64)>,
+}
+
+impl Progress {
+    fn new(nodes: usize) -> Self {
+        Self { display: Display::new("nodes are done", Some(nodes as u64)), pulled: BTreeMap::new() }
+    }
+
+    fn show<'a>(&mut self, done: usize, answers: impl Iterator<Item = &'a Status>) {
+        for status in answers {
+            let pulled = status.peers.iter().map(|peer| peer.pulled).sum();
+            self.pulled.entry(status.node).or_insert((pulled, pulled)).1 = pulled;
+        }
+        let taken = self.pulled.values().map(|(first, last)| last.saturating_sub(*first)).sum();
+        self.display.at(done as u64, &format!("{} taken", output::Count(taken, "record")));
+    }
+}
+
+/// Runs one of the commands.
+///
+/// # Errors
+/// Exit 6 if no node answers, or damage cannot heal; [`CliError::Stdout`].
+pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
+    let client = operator(globals).await?;
+    let begun = Instant::now();
+    let all: Vec<NodeId> = client.topology().addresses.iter().map(|(node, _)| *node).collect();
+    let mut synced = BTreeMap::new();
+    let mut down: Vec<NodeId> = Vec::new();
+    let mut damaged = BTreeSet::new();
+    let asked = join_all(all.iter().map(|node| job.ask(&client, *node))).await;
+    if asked.iter().all(Result::is_err)
+        && let Some(Err(error)) = asked.into_iter().next()
+    {
+        return Err(error.into());
+    }
+    let (mut progress, mut damage) = (Progress::new(all.len()), DamageWatch::new());
+    while synced.len() + down.len() < all.len() {
+        damage.check(&client).await?;
+        let waiting: Vec<NodeId> =
+            all.iter().copied().filter(|node| !synced.contains_key(node) && !down.contains(node)).collect();
+        let looked = begun.elapsed();
+        let answers = join_all(waiting.iter().map(|node| client.status_of(*node))).await;
+        let times = (looked, begun.elapsed());
+        progress.show(synced.len() + down.len(), answers.iter().flatten());
+        for (node, answer) in waiting.into_iter().zip(answers) {
+            match answer {
+                Err(_) => {
+                    progress.display.note(format_args!("{node} does not answer: {}", job.later()));
+                    down.push(node);
+                }
+                Ok(status) if job.is_done(&status, &all, &down, times) => {
+                    let took = begun.elapsed();
+                    progress.display.note(format_args!("{node} {} after {:.1} s", job.done(), took.as_secs_f64()));
+                    synced.insert(node, took);
+                }
+                Ok(status) => {
+                    if job == Job::Sync {
+                        // It may have begun to compare within the moment that this answer took, and would not again
+                        // soon.
+                        let _unanswered = job.ask(&client, node).await;
+                    }
+                    for file in status.damaged_files.into_iter().filter(|_| job == Job::Scrub) {
+                        if damaged.insert((node, file.clone())) {
+                            progress.display.note(format_args!(
+                                "{node}: {file} is damaged; what it held is taken from the other replicas"
+                            ));
+                        }
+                    }
+                }
+            }
+        }
+        sleep(LOOK_EVERY).await;
+    }
+    progress.display.end();
+    if job == Job::Scrub && down.is_empty() {
+        until_refilled(&client, damage).await?;
+    }
+    if globals.output == Output::Json {
+        let nodes =
+            synced.iter().map(|(node, took)| SyncedNode { node: node.to_string(), seconds: took.as_secs_f64() });
+        let down = down.iter().map(ToString::to_string).collect();
+        output::print_json(&SyncFields { outcome: "ok", nodes: nodes.collect(), down })?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// Waits until no node lacks any more what a damaged file held: only then can another one bear damage.
+async fn until_refilled(client: &Client, mut damage: DamageWatch) -> Result<(), LayoutError> {
+    let mut is_told = false;
+    let refills = |layout: &Layout| layout.iter().any(|(_, placed)| !placed.refilling.is_empty());
+    while newest(client).await.is_ok_and(|(_, layout)| refills(&layout)) {
+        if !std::mem::replace(&mut is_told, true) {
+            output::note("what was lost is taken from the other replicas");
+        }
+        damage.check(client).await?;
+        sleep(LOOK_EVERY).await;
+    }
+    Ok(())
+}
+
+/// Whether a node holds everything that the others, but for those that are `down`, held when the command began, so long
+/// before it was asked, and keeps nothing for them. One that cannot reach them does not.
+fn is_synced(status: &Status, all: &[NodeId], down: &[NodeId], began_before: Duration) -> bool {
+    let is_recent = |peer: &PeerStatus| peer.hints == 0 && is_since(peer.compared_ms, began_before);
+    status.peers.iter().filter(|peer| all.contains(&peer.node) && !down.contains(&peer.node)).all(is_recent)
+}
+
+fn is_since(ago_ms: Option<u64>, began_before: Duration) -> bool {
+    ago_ms.is_some_and(|ago| u128::from(ago) < began_before.as_millis())
+}

@@ -1,0 +1,13 @@
+//! Key-value operations: reads, writes, compare-and-set, scans and watches.
+
+pub(crate) mod batch;
+pub(crate) mod change;
+pub(crate) mod context;
+pub(crate) mod fate;
+pub(crate) mod get;
+pub(crate) mod key_text;
+pub(crate) mod scan;
+pub(crate) mod token;
+pub(crate) mod value;
+pub(crate) mod watch;
+pub(crate) mod write;

@@ -1,0 +1,205 @@
+//! Many eventual writes in one call.
+//!
+//! **Promise.** Each write has the name, the outcome and the guarantees that it would have alone.
+//!
+//! **Rules.**
+//! - Writes whose keys have the same first home replica share a call. To [`Attempts`] that call is one eventual write:
+//!   it begins in time or not at all, and is sent again as a whole if no answer comes.
+//! - *Upon a write that failed in a call that was answered*: send it again alone, if that may help. If it may have been
+//!   applied, do so under its name, and only when no sending of the call can begin any more.
+//! - Whatever cannot share a call goes alone: a write of a session, a linearizable one, one that is refused anyway.
+//!
+//! [`Attempts`]: quorate_protocol::client::retry::Attempts
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::stream::{StreamExt, iter};
+use quorate_protocol::api::failure::{Failure, Receipt};
+use quorate_protocol::api::validate::{check_key, check_write};
+use quorate_protocol::client::retry::{Alone, Nature};
+use quorate_protocol::limits::VALUE_BYTES_MAX;
+use quorate_protocol::{Access, Attempt, Body, BucketProperties, Level};
+use quorate_ring::NodeId;
+use quorate_rpc::kv::{WRITES_MAX, WriteContext, WriteReply, WriteRequest, Writes};
+use tarpc::client::RpcError;
+use tokio::time::sleep_until;
+
+use crate::bucket::{Bucket, at_once};
+use crate::error::{Error, Verb};
+use crate::kv::write::Written;
+use crate::net::link::{Channel, call_context};
+use crate::net::topology::Snapshot;
+use crate::operation::clock::Budget;
+use crate::operation::driver::Request;
+
+/// Most bytes of the values of one call. A larger value goes alone.
+const CALL_BYTES_MAX: usize = VALUE_BYTES_MAX / 4;
+
+/// Calls that are under way at a time.
+const CALLS_MAX: usize = 4;
+
+/// Keys with their values.
+type Pairs = [(Bytes, Bytes)];
+
+/// The position of a pair, and its outcome.
+type Placed = (usize, Result<Written, Error>);
+
+/// Writes all pairs, and returns their outcomes in the same order.
+pub(crate) async fn write_many(bucket: &Bucket, pairs: Vec<(Bytes, Bytes)>) -> Vec<Result<Written, Error>> {
+    let Some((first, _)) = pairs.first() else { return Vec::new() };
+    let (target, pairs) = (bucket.target_of(first.clone()), &pairs[..]);
+    let prepared = target.prepare(Verb::Put, Access::Write, bucket.inner.clock.budget(bucket.settings.deadline)).await;
+    let mut results: Vec<Option<Result<Written, Error>>> = pairs.iter().map(|_| None).collect();
+    if let Ok((snapshot, info)) = &prepared
+        && let level = target.level(info)
+        && level != Level::Linearizable
+        && bucket.settings.session.is_none()
+        && bucket.settings.fence.is_none()
+        && check_write(level, true, info.write_mode, info.name.as_str()).is_ok()
+    {
+        let batch = &Batch { bucket, snapshot, info, level, pairs };
+        let mut calls = iter(batch.calls()).map(|places| batch.send(places)).buffer_unordered(CALLS_MAX);
+        while let Some(placed) = calls.next().await {
+            placed.into_iter().for_each(|(place, result)| results[place] = Some(result));
+        }
+    }
+    let alone: Vec<usize> = (0..pairs.len()).filter(|place| results[*place].is_none()).collect();
+    let put = |place: usize| bucket.put(&pairs[place].0, pairs[place].1.clone());
+    let mut alone = at_once(alone.into_iter().map(put)).await.into_iter();
+    results.into_iter().filter_map(|result| result.or_else(|| alone.next())).collect()
+}
+
+/// Writes that may share calls.
+struct Batch<'a> {
+    bucket: &'a Bucket,
+    snapshot: &'a Snapshot,
+    info: &'a BucketProperties,
+    level: Level,
+    pairs: &'a Pairs,
+}
+
+impl Batch<'_> {
+    /// The places of the pairs of each call.
+    fn calls(&self) -> Vec<Vec<usize>> {
+        let (mut calls, mut open) = (Vec::new(), BTreeMap::<NodeId, (Vec<usize>, usize)>::new());
+        let now = self.bucket.inner.clock.now();
+        for (place, (key, value)) in self.pairs.iter().enumerate() {
+            if check_key(key).is_err() || value.len() > CALL_BYTES_MAX {
+                continue;
+            }
+            let (homes, _) = self.snapshot.placed(self.info, self.snapshot.ring.partitions().of_key(key));
+            let answers = |home: &NodeId| self.snapshot.link(*home).health.standing(now).answers();
+            let (places, bytes) = open.entry(homes.iter().find(answers).unwrap_or(homes.first())).or_default();
+            if places.len() == WRITES_MAX || *bytes + value.len() > CALL_BYTES_MAX {
+                calls.push(std::mem::take(places));
+                *bytes = 0;
+            }
+            places.push(place);
+            *bytes += value.len();
+        }
+        calls.extend(open.into_values().map(|(places, _)| places));
+        calls
+    }
+
+    async fn send(&self, places: Vec<usize>) -> Vec<Placed> {
+        let Bucket { inner, settings, .. } = self.bucket;
+        let (budget, writes) = (inner.clock.budget(settings.deadline), self.named(&places));
+        let partition = self.snapshot.ring.partitions().of_key(&writes.0[0].key);
+        let driven = inner.send(&writes, (self.snapshot, self.info), partition, settings.via, budget).await;
+        let operation = |write: &WriteRequest| {
+            self.bucket.target_of(write.key.clone()).operation(Verb::Put, Some(self.info), Some(write.op))
+        };
+        let writes = places.into_iter().zip(&writes.0);
+        let answers = match driven.result {
+            Ok(answers) => answers,
+            Err(ended) => {
+                return writes
+                    .map(|(place, write)| (place, Err(ended.clone().into_error(operation(write), budget))))
+                    .collect();
+            }
+        };
+        let coordinator = driven.answered_by.expect("somebody has answered");
+        let (mut placed, mut failed) = (Vec::with_capacity(answers.len()), Vec::new());
+        for ((place, write), answer) in writes.zip(answers) {
+            match answer {
+                Ok(reply) => placed.push((place, Ok(Written::new(write.op, reply, driven.sendings)))),
+                Err(failure) => {
+                    let alone = driven.leftover.alone(failure.outcome);
+                    let outcome = alone.outcome();
+                    let error =
+                        Error::Failed { operation: operation(write), coordinator, failure: Box::new(failure), outcome };
+                    failed.push(self.again(place, error, alone, budget));
+                }
+            }
+        }
+        placed.extend(join_all(failed).await);
+        placed
+    }
+
+    /// The writes of some pairs, each under a name of its own.
+    fn named(&self, places: &[usize]) -> Writes {
+        let (now_ms, mut lanes) = (self.bucket.inner.now_ms(), self.bucket.inner.lanes.lock());
+        let write = |(key, value): &(Bytes, Bytes)| WriteRequest {
+            bucket: self.info.id,
+            key: key.clone(),
+            body: Body::Value(value.clone()),
+            ttl_ms: None,
+            fence: None,
+            context: WriteContext::Blind,
+            level: Some(self.level),
+            op: lanes.name_eventual(now_ms),
+            attempt: Attempt(0),
+            session: None,
+            micros_left: 0,
+            begin_by: None,
+            edit: None,
+            confirmed: None,
+        };
+        Writes(places.iter().map(|place| &self.pairs[*place]).map(write).collect())
+    }
+
+    /// Goes on alone with a write that has failed in its call.
+    async fn again(&self, place: usize, error: Error, alone: Alone, budget: Budget) -> Placed {
+        let (key, value) = &self.pairs[place];
+        let mut put = self.bucket.put(key, value.clone());
+        if let (Alone::Again(from), Some(op)) = (alone, error.op()) {
+            sleep_until(budget.clock.instant(from)).await;
+            put = put.op_id(op);
+        }
+        let may_help = error.is_retryable() && error.retry_after().is_none() && budget.micros_left() > 0;
+        (place, if may_help { put.deadline(budget.total_left()).await } else { Err(error) })
+    }
+}
+
+impl Request for Writes {
+    type Reply = Vec<Result<WriteReply, Failure>>;
+
+    fn nature(&self) -> Nature {
+        Nature::Write
+    }
+
+    fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self {
+        Self(self.0.iter().map(|write| write.sent_as(attempt, begin_by, micros_left)).collect())
+    }
+
+    async fn call(self, channel: &Channel, left: Duration) -> Result<Result<Self::Reply, Failure>, RpcError> {
+        let count = self.0.len();
+        match channel.calls.write_many(call_context(left), self).await? {
+            // Nobody can say which write an answer belongs to.
+            Ok(answers) if answers.len() != count => Err(RpcError::Shutdown),
+            answers => Ok(answers),
+        }
+    }
+
+    fn receipt(answers: &Self::Reply) -> Option<&Receipt> {
+        answers.iter().flatten().map(|reply| &reply.receipt).next()
+    }
+
+    /// The first home replica is the one that all of them have.
+    fn wants_ring_order(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,347 @@
+//! Compare-and-set and the functions that every node knows: changes of one key that depend on what is there.
+//!
+//! All of them are linearizable and take no other level. **Promise.** Each is applied at most once, however often it is
+//! sent and whatever breaks: nodes remember what they have applied under the operation's name, and what they answered.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_protocol::api::failure::Receipt;
+use quorate_protocol::paxos::Function;
+use quorate_protocol::transaction::log::LogChange;
+use quorate_protocol::{Access, Body, Level, OpId, paxos};
+use quorate_rpc::kv::{ChangeReply, ChangeRequest, Changed as Became};
+
+use crate::error::{Error, Verb};
+use crate::kv::context::Context;
+use crate::kv::token::Token;
+use crate::kv::value::IntoBytes;
+use crate::operation::{Mutated, Target, check_value, ttl_ms};
+use crate::session::Session;
+
+/// What a compare-and-set expects of the key.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Expect {
+    /// Nothing has changed since the answer that told this token.
+    Token(Token),
+    /// The key is absent or deleted.
+    Absent,
+    /// The key has exactly one value, and it is this.
+    Value(Bytes),
+}
+
+impl Expect {
+    /// That the key has exactly one value, and it is this.
+    pub fn value(value: impl IntoBytes) -> Self {
+        Self::Value(value.into_bytes())
+    }
+}
+
+impl From<Token> for Expect {
+    fn from(token: Token) -> Self {
+        Self::Token(token)
+    }
+}
+
+impl From<Expect> for paxos::Expect {
+    fn from(expect: Expect) -> Self {
+        match expect {
+            Expect::Token(token) => Self::Token(token.into()),
+            Expect::Absent => Self::Absent,
+            Expect::Value(value) => Self::Value(value),
+        }
+    }
+}
+
+/// What became of a compare-and-set.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Cas<V = Bytes> {
+    /// What was expected held, and the value was set.
+    Applied {
+        /// The key's version since: a fencing token for what the value stands for, such as a lock.
+        token: Token,
+    },
+    /// Something else was there. Nothing was changed, and nothing will be.
+    Conflict {
+        /// What was there.
+        current: Current<V>,
+    },
+}
+
+/// What a compare-and-set found instead of what it expected.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Current<V = Bytes> {
+    /// The values; none if the key is absent. Not told if the conflict was remembered from an earlier sending of the
+    /// operation: what was there then is not what is there now.
+    pub values: Option<Vec<V>>,
+    /// The version that was compared with. A further compare-and-set may expect it.
+    pub token: Token,
+}
+
+impl<V> Cas<V> {
+    /// True when the value was set.
+    pub fn is_applied(&self) -> bool {
+        matches!(self, Self::Applied { .. })
+    }
+}
+
+impl<V> Current<V> {
+    /// The only value, if it is told and there is exactly one.
+    pub fn single(&self) -> Option<&V> {
+        match self.values.as_deref() {
+            Some([only]) => Some(only),
+            _ => None,
+        }
+    }
+}
+
+/// A compare-and-set that does not say yet what it expects.
+#[derive(Clone, Debug)]
+#[must_use = "say what it expects"]
+pub struct Compare {
+    target: Target,
+}
+
+impl Compare {
+    pub(crate) fn new(target: Target) -> Self {
+        Self { target }
+    }
+
+    /// What must hold for the value to be set.
+    pub fn expect(self, expect: impl Into<Expect>) -> Expecting {
+        Expecting { target: self.target, expect: expect.into() }
+    }
+}
+
+/// A compare-and-set that does not say yet what it sets.
+#[derive(Clone, Debug)]
+#[must_use = "say what is set"]
+pub struct Expecting {
+    target: Target,
+    expect: Expect,
+}
+
+impl Expecting {
+    /// Sets this value, in place of all that is there.
+    pub fn set(self, value: impl IntoBytes) -> Change<Cas> {
+        self.write(Body::Value(value.into_bytes()))
+    }
+
+    /// Deletes all that is there.
+    pub fn delete(self) -> Change<Cas> {
+        self.write(Body::Tombstone)
+    }
+
+    /// Sets a value with its expiry and media type, or deletes.
+    pub fn write(self, body: Body) -> Change<Cas> {
+        let change = paxos::Change::Cas { expect: self.expect.into(), body };
+        Change::new(self.target, Verb::Cas, change, |reply| {
+            let token = reply.token.into();
+            Some(match &reply.changed {
+                Became::Applied { .. } => Cas::Applied { token },
+                Became::Conflict { current, .. } => {
+                    Cas::Conflict { current: Current { values: current.clone(), token } }
+                }
+            })
+        })
+    }
+}
+
+/// A change to be sent by `.await`, which gives what the change returns; by [`Change::in_full`] also how it came about.
+#[derive(Clone, Debug)]
+#[must_use = "a change is sent by `.await`"]
+pub struct Change<T> {
+    target: Target,
+    verb: Verb,
+    change: paxos::Change,
+    ttl: Option<Duration>,
+    read: fn(&ChangeReply) -> Option<T>,
+}
+
+impl<T> Change<T> {
+    fn new(mut target: Target, verb: Verb, change: paxos::Change, read: fn(&ChangeReply) -> Option<T>) -> Self {
+        target.settings.level = Some(Level::Linearizable);
+        Self { target, verb, change, ttl: None, read }
+    }
+
+    /// The total deadline, instead of the client's.
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.target.settings.deadline = deadline;
+        self
+    }
+
+    /// Does nothing if the key was changed with a greater fencing token, see [`Write::fence`](crate::Write::fence).
+    pub fn fence(mut self, fence: impl Into<Token>) -> Self {
+        self.target.settings.fence(fence.into());
+        self
+    }
+
+    /// Makes the session see this change.
+    pub fn session(mut self, session: &Session) -> Self {
+        self.target.settings.session = Some(session.clone());
+        self
+    }
+
+    /// Sends the change under the name that an earlier call gave it ([`Error::op`]), whose outcome is unknown: it is
+    /// applied now unless it had been, and answered as it was then.
+    pub fn op_id(mut self, op: OpId) -> Self {
+        self.target.sent_before = Some(op);
+        self
+    }
+
+    /// Gives the receipt, the operation's name, the token and a context too.
+    pub fn in_full(self) -> InFull<T> {
+        InFull { change: self }
+    }
+
+    async fn run(self) -> Result<Changed<T>, Error> {
+        let Self { target, verb, change, ttl, read } = self;
+        let budget = target.inner.clock.budget(target.settings.deadline);
+        let ttl_ms = change
+            .values()
+            .try_for_each(check_value)
+            .and_then(|()| ttl.map(ttl_ms).transpose())
+            .map_err(|reason| target.invalid(verb, None, reason))?;
+        let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
+        let turn = target.turn(verb, &info, budget).await?;
+        let session = turn.as_ref().and_then(|turn| turn.seen());
+        let request = |op, attempt| ChangeRequest {
+            bucket: info.id,
+            key: target.key.clone(),
+            change: change.clone(),
+            ttl_ms,
+            fence: target.settings.fence.map(Token::into),
+            op,
+            attempt,
+            session: session.clone(),
+            micros_left: 0,
+            confirmed: None,
+        };
+        let Mutated { op, reply, .. } = target.mutate(verb, (&snapshot, &info), budget, request).await?;
+        let value = read(&reply).ok_or_else(|| {
+            let operation = target.operation(verb, Some(&info), Some(op));
+            Error::Unreadable { operation, coordinator: reply.receipt.coordinator }
+        })?;
+        if let Some(turn) = turn {
+            turn.remember(reply.session.unwrap_or_else(|| reply.context.clone()), true);
+        }
+        Ok(Changed { value, op, token: reply.token.into(), context: reply.context.into(), receipt: reply.receipt })
+    }
+}
+
+impl Change<Cas> {
+    /// Has the value that it sets expire after this time, see [`Write::ttl`](crate::Write::ttl).
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
+        self
+    }
+}
+
+impl Change<bool> {
+    /// Changes when the value of a key expires; whether it has one.
+    pub(crate) fn expire(target: Target, ttl: Option<Duration>) -> Self {
+        let verb = if ttl.is_some() { Verb::Expire } else { Verb::Persist };
+        let change = paxos::Change::Modify(Function::Expire(None));
+        let had_value = |reply: &ChangeReply| match &reply.changed {
+            Became::Applied { result } => Some(result.is_some()),
+            Became::Conflict { .. } => None,
+        };
+        Self { ttl, ..Self::new(target, verb, change, had_value) }
+    }
+}
+
+impl Change<i64> {
+    /// Adds to a decimal number; no value counts as 0.
+    pub(crate) fn increment(target: Target, by: i64) -> Self {
+        Self::new(target, Verb::Increment, paxos::Change::Modify(Function::Increment(by)), number)
+    }
+
+    /// Puts a decimal number if it is greater than the value.
+    pub(crate) fn set_if_greater(target: Target, than: i64) -> Self {
+        Self::new(target, Verb::SetIfGreater, paxos::Change::Modify(Function::SetIfGreater(than)), number)
+    }
+}
+
+impl Change<u64> {
+    pub(crate) fn of_log(target: Target, change: LogChange) -> Self {
+        let verb = if matches!(change, LogChange::Push(_)) { Verb::Push } else { Verb::Trim };
+        // A log that is not there has nothing to trim.
+        let read =
+            |reply: &ChangeReply| number(reply).or((reply.changed == Became::Applied { result: None }).then_some(0));
+        Self::new(target, verb, paxos::Change::Modify(Function::Log(change)), read)
+    }
+
+    /// Appends bytes; no value counts as empty.
+    pub(crate) fn append(target: Target, tail: Bytes) -> Self {
+        Self::new(target, Verb::Append, paxos::Change::Modify(Function::Append(tail)), number)
+    }
+}
+
+/// The number that a function returned.
+fn number<N: std::str::FromStr>(reply: &ChangeReply) -> Option<N> {
+    let Became::Applied { result: Some(result) } = &reply.changed else { return None };
+    std::str::from_utf8(result).ok()?.parse().ok()
+}
+
+impl<T: Send + 'static> IntoFuture for Change<T> {
+    type Output = Result<T, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.run().map(|changed| changed.map(|changed| changed.value)).boxed()
+    }
+}
+
+/// A change to be sent by `.await`, which gives all that is known of how it came about.
+#[derive(Clone, Debug)]
+#[must_use = "a change is sent by `.await`"]
+pub struct InFull<T> {
+    change: Change<T>,
+}
+
+impl<T: Send + 'static> IntoFuture for InFull<T> {
+    type Output = Result<Changed<T>, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.change.run().boxed()
+    }
+}
+
+/// What a change returned and left behind.
+#[derive(Clone, Debug)]
+pub struct Changed<T> {
+    /// What it returned.
+    pub value: T,
+    op: OpId,
+    token: Token,
+    context: Context,
+    receipt: Receipt,
+}
+
+impl<T> Changed<T> {
+    /// The name of the operation, the same in every sending of it. It is for records: now that the change is answered,
+    /// nodes forget the name, and would take the change for a new one if it were sent again.
+    pub fn op(&self) -> OpId {
+        self.op
+    }
+
+    /// The key's version right after it; of a conflict, the version that was compared with.
+    pub fn token(&self) -> Token {
+        self.token
+    }
+
+    /// What the change had seen, and itself. It covers nothing if the change was found to have been applied by an
+    /// earlier sending.
+    pub fn context(&self) -> &Context {
+        &self.context
+    }
+
+    /// What was reached: replicas, rounds, times.
+    pub fn receipt(&self) -> &Receipt {
+        &self.receipt
+    }
+}

@@ -1,0 +1,198 @@
+//! Reading one key.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_protocol::api::failure::Receipt;
+use quorate_protocol::{Access, Level, SealedContext};
+use quorate_rpc::kv::{ReadReply, ReadRequest, ScannedValue, Sibling};
+
+use crate::error::{Error, Verb};
+use crate::kv::context::Context;
+use crate::kv::key_text::KeyText;
+use crate::kv::token::Token;
+use crate::operation::Target;
+use crate::session::Session;
+
+/// A read to be sent by `.await`.
+#[derive(Clone, Debug)]
+#[must_use = "a read is sent by `.await`"]
+pub struct Get {
+    target: Target,
+}
+
+impl Get {
+    pub(crate) fn new(target: Target) -> Self {
+        Self { target }
+    }
+
+    /// The level, instead of the client's or the bucket's.
+    pub fn level(mut self, level: Level) -> Self {
+        self.target.settings.level = Some(level);
+        self
+    }
+
+    /// The total deadline, instead of the client's.
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.target.settings.deadline = deadline;
+        self
+    }
+
+    /// Covers what the session has seen, and adds to it.
+    pub fn session(mut self, session: &Session) -> Self {
+        self.target.settings.session = Some(session.clone());
+        self
+    }
+
+    async fn run(self) -> Result<Read, Error> {
+        let target = self.target;
+        let budget = target.inner.clock.budget(target.settings.deadline);
+        let (snapshot, info) = target.prepare(Verb::Get, Access::Read, budget).await?;
+        let turn = target.turn(Verb::Get, &info, budget).await?;
+        let request = ReadRequest {
+            bucket: info.id,
+            key: target.key.clone(),
+            level: target.level_sent(&info),
+            seen: turn.as_ref().and_then(|turn| turn.seen()),
+            micros_left: 0,
+        };
+        let result = match target.inner.read_here(&request, target.settings.via, &snapshot, budget).await {
+            Some(result) => result,
+            None => {
+                let partition = snapshot.ring.partitions().of_key(&target.key);
+                Box::pin(target.inner.run(&request, (&snapshot, &info), partition, target.settings.via, budget)).await
+            }
+        };
+        let reply = result.map_err(|ended| ended.into_error(target.operation(Verb::Get, Some(&info), None), budget))?;
+        if let Some(turn) = turn {
+            turn.remember(reply.context.clone(), !reply.siblings.is_empty());
+        }
+        Ok(Read::new(target.key, reply))
+    }
+}
+
+impl IntoFuture for Get {
+    type Output = Result<Read, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.run().boxed()
+    }
+}
+
+/// What a read found.
+#[derive(Clone, Debug)]
+pub struct Read {
+    key: Bytes,
+    siblings: Vec<Sibling>,
+    context: Context,
+    token: Option<Token>,
+    unseen: u64,
+    receipt: Receipt,
+}
+
+impl Read {
+    fn new(key: Bytes, reply: ReadReply) -> Self {
+        let token = reply.token.map(Token::from);
+        let ReadReply { siblings, context, unseen, receipt, .. } = reply;
+        Self { key, siblings, context: context.into(), token, unseen, receipt }
+    }
+
+    /// The same, found by a scan: the receipt is that of the page.
+    pub(crate) fn scanned(key: Bytes, found: ScannedValue, receipt: &Receipt) -> Self {
+        let context = found.context.unwrap_or_else(|| SealedContext::from_bytes(Bytes::new()));
+        let (siblings, token) = (found.siblings, found.token);
+        Self::new(key, ReadReply { siblings, context, token, unseen: 0, receipt: receipt.clone() })
+    }
+
+    /// The value, or `None` if the key is absent or deleted. A collection is one value, see [`Sibling::collection`].
+    ///
+    /// # Errors
+    /// [`Conflict`] when concurrent writes left several values: merge them, and put the result with this read's
+    /// context.
+    pub fn single(&self) -> Result<Option<Bytes>, Conflict> {
+        match self.siblings.as_slice() {
+            [] => Ok(None),
+            [only] => Ok(Some(only.value.clone())),
+            siblings => {
+                Err(Conflict { key: self.key.clone(), siblings: siblings.to_vec(), context: self.context.clone() })
+            }
+        }
+    }
+
+    /// The current values with their origin, oldest first: none if the key is absent or deleted, several after
+    /// concurrent writes.
+    pub fn siblings(&self) -> &[Sibling] {
+        &self.siblings
+    }
+
+    /// The current values, oldest first.
+    pub fn values(&self) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.siblings.iter().map(|sibling| &sibling.value)
+    }
+
+    /// How long the value is still there, by the clock of the node that answered; `None` if it stays, or there is none.
+    /// Of several the one that expires first counts.
+    pub fn ttl(&self) -> Option<Duration> {
+        let left = self.siblings.iter().filter_map(|sibling| Some(sibling.expiry?.left_ms));
+        left.min().map(Duration::from_millis)
+    }
+
+    /// What this read has seen, for the write that replaces it. There is one even if the key is absent.
+    pub fn context(&self) -> &Context {
+        &self.context
+    }
+
+    /// At `linearizable`, the version that was read: what a compare-and-set may expect, and a fencing token. Other
+    /// levels have none.
+    pub fn token(&self) -> Option<Token> {
+        self.token
+    }
+
+    /// About how many changes of the key this read has seen and its session had not. More than one: there were states
+    /// in between.
+    pub fn unseen(&self) -> u64 {
+        self.unseen
+    }
+
+    /// What was reached: level, replicas, repairs, times.
+    pub fn receipt(&self) -> &Receipt {
+        &self.receipt
+    }
+
+    /// The key that was read.
+    pub fn key(&self) -> &Bytes {
+        &self.key
+    }
+}
+
+/// A key has several values, because writes that had not seen each other left them. None is better than the others; the
+/// program decides.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{} has {} siblings; merge them and put the result with the context of this \
+    read", KeyText(key), siblings.len())]
+pub struct Conflict {
+    key: Bytes,
+    siblings: Vec<Sibling>,
+    context: Context,
+}
+
+impl Conflict {
+    /// The key.
+    pub fn key(&self) -> &Bytes {
+        &self.key
+    }
+
+    /// The values with their origin, oldest first; at least two.
+    pub fn siblings(&self) -> &[Sibling] {
+        &self.siblings
+    }
+
+    /// What a write must have seen to replace them all.
+    pub fn context(&self) -> &Context {
+        &self.context
+    }
+}

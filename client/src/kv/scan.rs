@@ -1,0 +1,241 @@
+//! Going through the keys of a bucket in byte order.
+//!
+//! **Promise.** Every key that was there all along is found once, and in order. What is found is what a read of that
+//! key at the level finds when its page is made: a scan is no snapshot. A key that is written or deleted meanwhile may
+//! be found or not.
+//!
+//! **Rules.**
+//! - *Page by page*: each is an operation of its own with its own deadline, sent to any node. No node remembers a scan.
+//! - *To go on later*, or with another client: begin [`after`](Scan::after) the last key. That works across restarts,
+//!   failures and changes of members.
+//! - *Upon a key that cannot be read*: the error is an item like any other, and the scan goes on.
+//! - *Upon a page that cannot be read*: the error is the last item.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, Stream, StreamExt};
+use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
+use quorate_protocol::api::range::Range;
+use quorate_protocol::{Access, Level};
+use quorate_ring::PartitionId;
+use quorate_rpc::kv::{ScanReply, ScanRequest, ScannedKey, ScannedValue};
+
+use crate::bucket::Bucket;
+use crate::error::{Error, Subject, Verb};
+use crate::kv::get::Read;
+use crate::operation::{check_level, operation};
+
+/// Keys of a page unless told otherwise.
+const PAGE_KEYS: u32 = 1_000;
+
+/// A scan builder: of keys with what they hold ([`Read`]), or of keys alone ([`Bytes`]).
+///
+/// ```no_run
+/// # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
+/// let mut carts = kv.bucket("carts").scan().prefix("cart:").limit(100).stream();
+/// while let Some(read) = carts.next().await {
+///     let read = read?;
+///     println!("{:?} has {} values", read.key(), read.siblings().len());
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "keys are found by the scan's stream"]
+pub struct Scan<T = Read> {
+    bucket: Bucket,
+    range: Range,
+    partition: Option<PartitionId>,
+    limit: Option<u64>,
+    page_keys: u32,
+    with_values: bool,
+    finishes: bool,
+    item: fn(Bytes, ScannedValue, &Receipt) -> T,
+}
+
+impl Scan<Read> {
+    pub(crate) fn of_values(bucket: Bucket) -> Self {
+        Self::new(bucket, true, Read::scanned)
+    }
+
+    /// Reads undecided keys at `linearizable`, and repairs no others. At `quorum` or `all` it then finds every
+    /// acknowledged linearizable write, also in a cluster of version 18. That costs far less than `linearizable`.
+    pub fn finishing(mut self) -> Self {
+        self.finishes = true;
+        self
+    }
+}
+
+impl Scan<Bytes> {
+    pub(crate) fn of_keys(bucket: Bucket) -> Self {
+        Self::new(bucket, false, |key, _, _| key)
+    }
+
+    /// Counts the keys.
+    ///
+    /// # Errors
+    /// Some could not be read: how many there are is not known.
+    pub async fn count(self) -> Result<u64, Error> {
+        let (mut keys, mut count) = (self.stream(), 0);
+        while let Some(key) = keys.next().await {
+            key?;
+            count += 1;
+        }
+        Ok(count)
+    }
+}
+
+impl<T: Send + 'static> Scan<T> {
+    fn new(bucket: Bucket, with_values: bool, item: fn(Bytes, ScannedValue, &Receipt) -> T) -> Self {
+        let (range, partition, limit) = (Range::default(), None, None);
+        Self { bucket, range, partition, limit, page_keys: PAGE_KEYS, with_values, finishes: false, item }
+    }
+
+    /// Only keys that begin so. If the prefix contains a whole `{tag}`, all of them live in one partition, and only its
+    /// replicas are asked.
+    pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Self {
+        self.range.prefix = Bytes::copy_from_slice(prefix.as_ref());
+        self
+    }
+
+    /// Only keys above this one, in byte order. There need not be such a key.
+    pub fn after(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.range.after = Some(Bytes::copy_from_slice(key.as_ref()));
+        self
+    }
+
+    /// Only so many keys, at least one.
+    pub fn limit(mut self, keys: u64) -> Self {
+        self.limit = Some(keys);
+        self
+    }
+
+    /// Only the keys of one partition: for whoever wants what there is although others cannot be read.
+    pub fn partition(mut self, partition: PartitionId) -> Self {
+        self.partition = Some(partition);
+        self
+    }
+
+    /// The level at which each key is read, instead of the bucket's.
+    pub fn level(mut self, level: Level) -> Self {
+        self.bucket.settings.level = Some(level);
+        self
+    }
+
+    /// The deadline of each page, instead of the client's.
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.bucket.settings.deadline = deadline;
+        self
+    }
+
+    /// Most keys of a page, at least one; 1000 by default.
+    pub fn page_keys(mut self, count: u32) -> Self {
+        self.page_keys = count.max(1);
+        self
+    }
+
+    /// Begins to scan when polled.
+    pub fn stream(self) -> Items<T> {
+        Items::new(self.pages().flat_map(stream::iter).boxed())
+    }
+
+    pub(crate) fn pages(self) -> impl Stream<Item = Vec<Result<T, Error>>> {
+        stream::unfold(Some(self), |scan| async { scan?.next().await })
+    }
+
+    /// The next page, and the rest of the scan.
+    async fn next(mut self) -> Option<(Vec<Result<T, Error>>, Option<Self>)> {
+        let ScanReply { mut keys, next, receipt } = match self.page().await {
+            Ok(page) => page,
+            Err(error) => return Some((vec![Err(error)], None)),
+        };
+        if let Some(left) = &mut self.limit {
+            keys.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
+            *left -= keys.len() as u64;
+        }
+        let items = keys.into_iter().map(|key| self.item(key, &receipt)).collect();
+        let goes_on = next.is_some() && self.limit != Some(0);
+        self.range.after = next;
+        Some((items, goes_on.then_some(self)))
+    }
+
+    fn item(&self, ScannedKey { key, found }: ScannedKey, receipt: &Receipt) -> Result<T, Error> {
+        found.map(|value| (self.item)(key.clone(), value, receipt)).map_err(|failure| Error::Failed {
+            operation: Box::new(operation(Verb::Get, Subject::Key(key), &self.bucket.name, Some(receipt.level))),
+            coordinator: receipt.coordinator,
+            failure: Box::new(failure),
+            outcome: Outcome::NotApplied,
+        })
+    }
+
+    async fn page(&self) -> Result<ScanReply, Error> {
+        let Bucket { inner, name, settings } = &self.bucket;
+        let budget = inner.clock.budget(settings.deadline);
+        let subject = || match self.partition {
+            Some(partition) => Subject::Partition(partition),
+            None => Subject::Keys(self.range.prefix.clone()),
+        };
+        let operation = |level| Box::new(operation(Verb::Scan, subject(), name, level));
+        let invalid = |level, reason| Error::Invalid { operation: operation(level), reason: Box::new(reason) };
+        self.range.check().map_err(|reason| invalid(settings.level, reason))?;
+        if self.limit == Some(0) {
+            return Err(invalid(settings.level, Reason::LimitOfZero));
+        }
+        let (snapshot, info) = inner.bucket(name, budget).await.map_err(|reason| invalid(settings.level, reason))?;
+        let level = settings.level.or(Some(info.level));
+        check_level(settings.level, Access::Read, &info).map_err(|reason| invalid(level, reason))?;
+        if settings.via.is_some_and(|via| !snapshot.links.contains_key(&via)) {
+            return Err(Error::UnknownNode { operation: operation(level) });
+        }
+        let wanted = self.limit.map_or(self.page_keys, |limit| u32::try_from(limit).unwrap_or(u32::MAX));
+        let request = ScanRequest {
+            bucket: info.id,
+            range: self.range.clone(),
+            partition: self.partition,
+            with_values: self.with_values,
+            keys_max: wanted.min(self.page_keys),
+            level: settings.level,
+            finishes: self.finishes,
+            micros_left: 0,
+        };
+        // Keys with one tag are best read where they live. Others live everywhere: nodes take turns.
+        let partitions = snapshot.ring.partitions();
+        let from = self.range.after.as_ref().unwrap_or(&self.range.prefix);
+        let of_one = self.partition.or_else(|| partitions.of_prefix(&self.range.prefix));
+        let partition = of_one.unwrap_or_else(|| partitions.of_key(from));
+        let page = inner.run(&request, (&snapshot, &info), partition, settings.via, budget).await;
+        page.map_err(|ended| ended.into_error(operation(level), budget))
+    }
+}
+
+/// What a scan finds, one by one. A stream, for those who like combinators.
+#[must_use = "nothing happens until it is polled"]
+pub struct Items<T>(BoxStream<'static, Result<T, Error>>);
+
+impl<T> Items<T> {
+    pub(crate) fn new(items: BoxStream<'static, Result<T, Error>>) -> Self {
+        Self(items)
+    }
+
+    /// The next item; `None` at the end.
+    pub async fn next(&mut self) -> Option<Result<T, Error>> {
+        self.0.next().await
+    }
+}
+
+impl<T> Stream for Items<T> {
+    type Item = Result<T, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(cx)
+    }
+}
+
+impl<T> std::fmt::Debug for Items<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Items")
+    }
+}

@@ -1,0 +1,231 @@
+//! Writing and deleting one key.
+
+use std::future::IntoFuture;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_protocol::api::bucket::Counts;
+use quorate_protocol::api::collection::Command;
+use quorate_protocol::api::failure::{Outcome, Reason, Receipt};
+use quorate_protocol::api::validate::{check_commands, check_write};
+use quorate_protocol::paxos::state::Inapplicable;
+use quorate_protocol::{Access, Body, Dot, Level, OpId};
+use quorate_rpc::kv::{Edit, WriteContext, WriteReply, WriteRequest};
+
+use crate::error::{Error, Verb};
+use crate::kv::change::Changed;
+use crate::kv::context::Context;
+use crate::kv::token::Token;
+use crate::operation::{Mutated, Target, check_value, ttl_ms};
+use crate::session::Session;
+
+/// A put or delete to be sent by `.await`. A delete is a write too: it replaces values with the fact that there is
+/// none.
+#[derive(Clone, Debug)]
+#[must_use = "a write is sent by `.await`"]
+pub struct Write {
+    target: Target,
+    verb: Verb,
+    body: Body,
+    ttl: Option<Duration>,
+    context: WriteContext,
+    /// What it does instead.
+    command: Option<Command>,
+}
+
+impl Write {
+    pub(crate) fn new(target: Target, body: Body) -> Self {
+        let verb = if body.value().is_some() { Verb::Put } else { Verb::Delete };
+        Self { target, verb, body, ttl: None, context: WriteContext::Blind, command: None }
+    }
+
+    pub(crate) fn edit(target: Target, command: Command) -> Self {
+        Self { verb: Verb::Edit, command: Some(command), ..Self::new(target, Body::Tombstone) }
+    }
+
+    /// The level, instead of the client's or the bucket's.
+    pub fn level(mut self, level: Level) -> Self {
+        self.target.settings.level = Some(level);
+        self
+    }
+
+    /// The total deadline, instead of the client's.
+    pub fn deadline(mut self, deadline: Duration) -> Self {
+        self.target.settings.deadline = deadline;
+        self
+    }
+
+    /// Has the value expire after this time, a millisecond to a hundred years: the key is then as if it had been
+    /// deleted. Nodes go by their clocks, not by this one's. A later put replaces the value together with its time to
+    /// live.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
+        self
+    }
+
+    /// Does nothing if the key was changed with a greater fencing token: this holder has lost the lock, and a later
+    /// holder has written. The write is linearizable. Guard a key by one lock: only tokens of the same one compare.
+    pub fn fence(mut self, fence: impl Into<Token>) -> Self {
+        self.target.settings.fence(fence.into());
+        self
+    }
+
+    /// Replaces what this context has seen, and nothing else. Not at `linearizable`, where a write replaces all that
+    /// was ordered before it: [`crate::Bucket::cas`] with a token compares.
+    pub fn context(mut self, context: &Context) -> Self {
+        self.context = WriteContext::Seen(context.sealed().clone());
+        self
+    }
+
+    /// Replaces nothing: every other value stays as a sibling. The raw behaviour of Dynamo, up to the bucket's limit.
+    pub fn concurrent(mut self) -> Self {
+        self.context = WriteContext::Concurrent;
+        self
+    }
+
+    /// Makes the session see this write.
+    pub fn session(mut self, session: &Session) -> Self {
+        self.target.settings.session = Some(session.clone());
+        self
+    }
+
+    /// Sends the write under the name that an earlier call gave it ([`Error::op`]), with the same value and context, to
+    /// find out whether that took effect and to make it so if not.
+    ///
+    /// It counts as a retry from its first sending: the coordinator looks for the operation before it writes. It goes
+    /// out at once: a failure is told only when nothing that was sent before can begin any more.
+    pub fn op_id(mut self, op: OpId) -> Self {
+        self.target.sent_before = Some(op);
+        self
+    }
+
+    async fn run(self) -> Result<Written, Error> {
+        let again = self.command.is_some().then(|| Box::new(self.clone()));
+        let sent = self.send().await;
+        // Only consensus ends a collection: this node may have missed a later date.
+        let has_expired = |error: &Error| {
+            error.outcome() == Outcome::NotApplied
+                && error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::Expired })
+        };
+        match again.filter(|_| sent.as_ref().is_err_and(has_expired)) {
+            Some(again) => Box::pin(again.level(Level::Linearizable).send()).await,
+            None => sent,
+        }
+    }
+
+    async fn send(self) -> Result<Written, Error> {
+        let Self { mut target, verb, body, ttl, context, command } = self;
+        let budget = target.inner.clock.budget(target.settings.deadline);
+        let checked = body.value().map_or(Ok(()), check_value).and_then(|()| ttl.map(ttl_ms).transpose());
+        let checked = check_commands(command.as_slice()).and(checked);
+        let ttl_ms = checked.map_err(|reason| target.invalid(verb, None, reason))?;
+        let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
+        let is_exact_count = matches!(command, Some(Command::Add(..))) && info.counts == Counts::Linearizable;
+        if is_exact_count || command.as_ref().is_some_and(|command| !command.merges()) {
+            target.settings.level = Some(Level::Linearizable);
+        }
+        check_write(target.level(&info), context == WriteContext::Blind, info.write_mode, info.name.as_str())
+            .map_err(|reason| target.invalid(verb, Some(&info), reason))?;
+        let turn = target.turn(verb, &info, budget).await?;
+        let session = turn.as_ref().and_then(|turn| turn.seen());
+        let request = |op, attempt| WriteRequest {
+            bucket: info.id,
+            key: target.key.clone(),
+            body: body.clone(),
+            ttl_ms,
+            fence: target.settings.fence.map(Token::into),
+            context: context.clone(),
+            // Said in any case: whether nodes remember the write under its name depends on it.
+            level: Some(target.level(&info)),
+            op,
+            attempt,
+            session: session.clone(),
+            micros_left: 0,
+            begin_by: None,
+            edit: command.clone().map(|command| Box::new(Edit { command, age_ms: 0 })),
+            confirmed: None,
+        };
+        let Mutated { op, reply, sendings } = target.mutate(verb, (&snapshot, &info), budget, request).await?;
+        if let Some(turn) = turn {
+            let seen = reply.session.clone().unwrap_or_else(|| reply.context.clone());
+            turn.remember(seen, body.value().is_some() || command.is_some());
+        }
+        Ok(Written::new(op, reply, sendings))
+    }
+}
+
+impl IntoFuture for Write {
+    type Output = Result<Written, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        self.run().boxed()
+    }
+}
+
+/// What a write left behind.
+#[derive(Clone, Debug)]
+pub struct Written {
+    op: OpId,
+    dot: Option<Dot>,
+    context: Context,
+    token: Option<Token>,
+    result: Option<Bytes>,
+    receipt: Receipt,
+    sendings: u32,
+}
+
+impl Written {
+    pub(crate) fn new(op: OpId, reply: WriteReply, sendings: u32) -> Self {
+        let token = reply.token.map(Token::from);
+        let WriteReply { dot, context, result, receipt, .. } = reply;
+        Self { op, dot, context: context.into(), token, result, receipt, sendings }
+    }
+
+    /// What a change left behind that set a value.
+    pub(crate) fn by_change<T>(changed: &Changed<T>) -> Self {
+        let (context, receipt) = (changed.context().clone(), changed.receipt().clone());
+        Self { op: changed.op(), dot: None, context, token: Some(changed.token()), result: None, receipt, sendings: 1 }
+    }
+
+    /// The name of the operation, the same in every sending of it. It is for records: a linearizable write that was
+    /// answered is forgotten under its name, and would be taken for a new one if it were sent again.
+    pub fn op(&self) -> OpId {
+        self.op
+    }
+
+    /// The version that it became, as [`Sibling::dot`](crate::Sibling::dot) names it to whoever reads it. Absent at
+    /// `linearizable`, which has a token instead.
+    pub fn dot(&self) -> Option<Dot> {
+        self.dot
+    }
+
+    /// What the write had seen, and itself: for the write that replaces it. A sibling that it had not seen is not in
+    /// it.
+    pub fn context(&self) -> &Context {
+        &self.context
+    }
+
+    /// At `linearizable`, the key's version since: a fencing token. Other levels have none.
+    pub fn token(&self) -> Option<Token> {
+        self.token
+    }
+
+    /// What its [`Command`] tells.
+    pub fn result(&self) -> Option<&Bytes> {
+        self.result.as_ref()
+    }
+
+    /// What was reached: level, replicas, hints, times.
+    pub fn receipt(&self) -> &Receipt {
+        &self.receipt
+    }
+
+    /// How often this call sent it, to whichever node, until it was answered. More than one sending of an eventual
+    /// write may have been applied: each is a version then, with the same value.
+    pub fn sendings(&self) -> u32 {
+        self.sendings
+    }
+}

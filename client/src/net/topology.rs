@@ -1,0 +1,121 @@
+//! What the client knows of the cluster, as one immutable snapshot that every operation reads without a lock.
+//!
+//! **Rules.**
+//! - *Upon a node's answer that names a later ring epoch, an unknown bucket, or trouble with a node*: learn the
+//!   topology anew, from the first node that tells it; at most once per [`REFRESH_WAIT`] and one at a time.
+//! - *Upon a new topology*: make a new snapshot and swap it in. Links to nodes whose address did not change are kept.
+//!
+//! **Invariants.** A snapshot's ring has a table for the replica count of every bucket in it, and a link for every
+//! member.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_protocol::BucketProperties;
+use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring};
+use quorate_rpc::hello::Class;
+use quorate_rpc::kv::{Local, Topology};
+use quorate_rpc::login::Login;
+use quorate_rpc::net::Network;
+
+use crate::net::link::Link;
+use crate::operation::clock::Clock;
+use crate::operation::cluster_time::ClusterTime;
+
+/// Least time between two refreshes that operations cause.
+pub(crate) const REFRESH_WAIT: Duration = Duration::from_secs(1);
+
+/// The parts of the client's settings that links need.
+#[derive(Clone, Debug)]
+pub(crate) struct LinkSettings {
+    pub(crate) class: Class,
+    pub(crate) login: Option<Login>,
+    pub(crate) network: Arc<dyn Network>,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) clock: Clock,
+    pub(crate) time: Arc<ClusterTime>,
+    /// The node in this process, if there is one.
+    pub(crate) local: Option<Arc<dyn Local>>,
+}
+
+/// One version of the client's knowledge.
+#[derive(Debug)]
+pub(crate) struct Snapshot {
+    pub(crate) topology: Arc<Topology>,
+    pub(crate) ring: Arc<Ring>,
+    pub(crate) links: BTreeMap<NodeId, Arc<Link>>,
+    buckets: Vec<Arc<BucketProperties>>,
+}
+
+/// A topology that no operation could be routed by.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidTopology {
+    /// The placement of keys cannot be computed.
+    #[error("its ring is impossible")]
+    Placement {
+        /// Why.
+        #[from]
+        source: PlacementError,
+    },
+    /// A member has no address.
+    #[error("it names no address of {node}")]
+    NoAddress {
+        /// The member.
+        node: NodeId,
+    },
+    /// The node that told it belongs to another cluster than the client.
+    #[error("it is of cluster {found:?}, not {expected:?}")]
+    OtherCluster {
+        /// The cluster that was meant.
+        expected: String,
+        /// The cluster found.
+        found: String,
+    },
+}
+
+impl Snapshot {
+    /// Computes the placement; takes over links of `before` where the address is the same.
+    pub(crate) fn new(
+        topology: Topology,
+        settings: &LinkSettings,
+        before: Option<&Self>,
+    ) -> Result<Self, InvalidTopology> {
+        if let Some(before) = before.filter(|before| before.topology.cluster != topology.cluster) {
+            return Err(InvalidTopology::OtherCluster {
+                expected: before.topology.cluster.clone(),
+                found: topology.cluster,
+            });
+        }
+        let members = u8::try_from(topology.ring.members.len()).unwrap_or(u8::MAX);
+        let replicas = topology.buckets.iter().map(|bucket| bucket.replicas.min(members));
+        let ring = Ring::new(topology.ring.clone(), replicas)?;
+        // Also to nodes that hold no keys: somebody may ask how they are.
+        let link = |(node, address): &(NodeId, String)| {
+            let kept = before.and_then(|before| before.links.get(node)).filter(|link| link.address == *address);
+            let new = || Link::new(*node, address.clone(), topology.cluster.clone(), settings.clone());
+            (*node, kept.cloned().unwrap_or_else(|| Arc::new(new())))
+        };
+        let links: BTreeMap<NodeId, Arc<Link>> = topology.addresses.iter().map(link).collect();
+        if let Some(member) = ring.members().iter().find(|member| !links.contains_key(&member.id)) {
+            return Err(InvalidTopology::NoAddress { node: member.id });
+        }
+        let buckets = topology.buckets.iter().cloned().map(Arc::new).collect();
+        Ok(Self { topology: Arc::new(topology), ring: Arc::new(ring), links, buckets })
+    }
+
+    pub(crate) fn bucket(&self, name: &str) -> Option<Arc<BucketProperties>> {
+        self.buckets.iter().find(|bucket| bucket.name.as_str() == name).cloned()
+    }
+
+    /// The home replicas of a partition for a bucket, and the other nodes in ring order.
+    pub(crate) fn placed(&self, bucket: &BucketProperties, partition: PartitionId) -> (&PreferenceList, &[NodeId]) {
+        let table = self.ring.nearest_table(bucket.replicas).expect("the ring was made for every bucket");
+        (table.preference_list(partition), table.walk(partition))
+    }
+
+    pub(crate) fn link(&self, node: NodeId) -> &Arc<Link> {
+        self.links.get(&node).expect("every member has a link")
+    }
+}

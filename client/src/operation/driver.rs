@@ -1,0 +1,588 @@
+//! Runs one operation: the machine [`Attempts`] decides, this file sends, waits and keeps time for it.
+//!
+//! **Promise.** The operation ends by its deadline. It is sent only as the machine says, with the attempt number the
+//! machine says; what went wrong is told to the machine as exactly as it is known: *not sent*, *lost*, or the
+//! coordinator's own words.
+//!
+//! **Rules.**
+//! - *Upon `Send`*: connect if need be and call; too little time left to get an answer is told as *not sent*. The time
+//!   by which an eventual write must begin travels as the node's clock shows it.
+//! - *Upon an answer*: measure its node. *Upon silence, a broken connection or a failed connect*: suspect its node.
+//! - *Upon the end*: drop the calls that are still out, which cancels them as far as that is possible.
+
+use std::future::{Future, poll_fn};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
+use quorate_protocol::client::op_ids::Lanes;
+use quorate_protocol::client::retry::{
+    Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Leftover, Nature, Sending, Trouble,
+};
+use quorate_protocol::notes::Notes;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::{Attempt, Level, Tick};
+use quorate_ring::NodeId;
+use quorate_rpc::kv::{
+    ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, KeyValueRequest, KeyValueResponse, OutcomeReply,
+    OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, SettleRequest, WriteReply, WriteRequest,
+};
+use smallvec::SmallVec;
+use tarpc::client::RpcError;
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
+
+use crate::client::Inner;
+use crate::error::Unreached;
+use crate::net::link::{Channel, Link, LinkError, call_context};
+use crate::operation::clock::{Budget, micros};
+
+/// The coordinator's reply or failure, unless the call itself failed.
+pub(crate) type CallResult<R> = Result<Result<R, Failure>, RpcError>;
+
+/// A request as it travels.
+pub(crate) trait Request: Clone + Send + Sync {
+    type Reply: Send;
+    /// The kind of operation, which decides when it may be sent again.
+    fn nature(&self) -> Nature;
+
+    /// The number of its first sending.
+    fn first_attempt(&self) -> Attempt {
+        Attempt(0)
+    }
+
+    /// The request with what differs from sending to sending; `begin_by` is in the ticks of the node it goes to.
+    fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self;
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<Self::Reply>> + Send;
+
+    fn receipt(reply: &Self::Reply) -> Option<&Receipt>;
+
+    /// Whether all clients should ask the same coordinator first.
+    fn wants_ring_order(&self) -> bool {
+        false
+    }
+
+    /// The request, with the time since it was named if the node needs that.
+    fn with_age(self, _: &Inner) -> Self {
+        self
+    }
+
+    /// The request, with what it takes along to this node.
+    fn taking_along(self, _: &Mutex<Lanes>, _: NodeId) -> Self {
+        self
+    }
+
+    /// Whether the answer holds only if no other sending is answered otherwise.
+    fn is_provisional(_: &Self::Reply) -> bool {
+        false
+    }
+}
+
+impl Request for ReadRequest {
+    type Reply = ReadReply;
+
+    fn nature(&self) -> Nature {
+        Nature::Read
+    }
+
+    fn sent_as(&self, _: Attempt, _: Option<u64>, micros_left: u64) -> Self {
+        Self { micros_left, ..self.clone() }
+    }
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ReadReply>> + Send {
+        channel.direct.send(left, KeyValueRequest::Read { request: self }).map(|answer| match answer? {
+            KeyValueResponse::Read(answer) => Ok(answer),
+            _ => Err(RpcError::Shutdown),
+        })
+    }
+
+    fn receipt(reply: &ReadReply) -> Option<&Receipt> {
+        Some(&reply.receipt)
+    }
+
+    fn wants_ring_order(&self) -> bool {
+        self.level == Some(Level::Linearizable)
+    }
+}
+
+impl Request for WriteRequest {
+    type Reply = WriteReply;
+
+    /// A linearizable write is applied once, in its place in the order, whenever a sending of it begins.
+    fn nature(&self) -> Nature {
+        match &self.edit {
+            _ if self.level == Some(Level::Linearizable) => Nature::Change,
+            Some(edit) if !edit.command.is_repeatable() => Nature::Once,
+            _ => Nature::Write,
+        }
+    }
+
+    /// A write under a name that was sent before begins as a retry.
+    fn first_attempt(&self) -> Attempt {
+        self.attempt
+    }
+
+    fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self {
+        Self { attempt, begin_by, micros_left, ..self.clone() }
+    }
+
+    fn with_age(mut self, inner: &Inner) -> Self {
+        if let Some(edit) = &mut self.edit {
+            edit.age_ms = inner.now_ms().saturating_sub(self.op.issued_ms);
+        }
+        self
+    }
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<WriteReply>> + Send {
+        channel.direct.send(left, KeyValueRequest::Write { request: self }).map(|answer| match answer? {
+            KeyValueResponse::Write(answer) => Ok(answer),
+            _ => Err(RpcError::Shutdown),
+        })
+    }
+
+    fn receipt(reply: &WriteReply) -> Option<&Receipt> {
+        Some(&reply.receipt)
+    }
+
+    fn taking_along(self, lanes: &Mutex<Lanes>, node: NodeId) -> Self {
+        let confirmed = lanes.lock().taken_along(&self.op, node);
+        Self { confirmed, ..self }
+    }
+
+    fn wants_ring_order(&self) -> bool {
+        self.level == Some(Level::Linearizable)
+    }
+}
+
+impl Request for ChangeRequest {
+    type Reply = ChangeReply;
+
+    fn nature(&self) -> Nature {
+        Nature::Change
+    }
+
+    fn first_attempt(&self) -> Attempt {
+        self.attempt
+    }
+
+    fn sent_as(&self, attempt: Attempt, _: Option<u64>, micros_left: u64) -> Self {
+        Self { attempt, micros_left, ..self.clone() }
+    }
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ChangeReply>> + Send {
+        channel.direct.send(left, KeyValueRequest::Change { request: self }).map(|answer| match answer? {
+            KeyValueResponse::Change(answer) => Ok(answer),
+            _ => Err(RpcError::Shutdown),
+        })
+    }
+
+    fn receipt(reply: &ChangeReply) -> Option<&Receipt> {
+        Some(&reply.receipt)
+    }
+
+    fn taking_along(self, lanes: &Mutex<Lanes>, node: NodeId) -> Self {
+        let confirmed = lanes.lock().taken_along(&self.op, node);
+        Self { confirmed, ..self }
+    }
+
+    fn wants_ring_order(&self) -> bool {
+        true
+    }
+
+    fn is_provisional(reply: &ChangeReply) -> bool {
+        matches!(reply.changed, Changed::Conflict { recorded: false, .. })
+    }
+}
+
+impl Request for OutcomeRequest {
+    type Reply = OutcomeReply;
+
+    /// What failed is to find out what became of a write: that stays unknown.
+    fn nature(&self) -> Nature {
+        Nature::Change
+    }
+
+    fn first_attempt(&self) -> Attempt {
+        Attempt(1)
+    }
+
+    fn sent_as(&self, _: Attempt, _: Option<u64>, micros_left: u64) -> Self {
+        Self { micros_left, ..self.clone() }
+    }
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<OutcomeReply>> + Send {
+        channel.calls.outcome(call_context(left), self)
+    }
+
+    fn receipt(_: &OutcomeReply) -> Option<&Receipt> {
+        None
+    }
+
+    fn wants_ring_order(&self) -> bool {
+        true
+    }
+}
+
+impl Request for CommitRequest {
+    type Reply = CommitReply;
+
+    fn nature(&self) -> Nature {
+        if self.parts.iter().all(|part| part.part.update.is_none()) { Nature::Read } else { Nature::Change }
+    }
+
+    fn first_attempt(&self) -> Attempt {
+        self.attempt
+    }
+
+    fn sent_as(&self, attempt: Attempt, _: Option<u64>, micros_left: u64) -> Self {
+        Self { attempt, micros_left, ..self.clone() }
+    }
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<CommitReply>> + Send {
+        channel.calls.commit(call_context(left), self)
+    }
+
+    fn receipt(_: &CommitReply) -> Option<&Receipt> {
+        None
+    }
+
+    fn wants_ring_order(&self) -> bool {
+        true
+    }
+}
+
+impl Request for SettleRequest {
+    type Reply = OutcomeReply;
+
+    fn nature(&self) -> Nature {
+        Nature::Change
+    }
+
+    fn first_attempt(&self) -> Attempt {
+        Attempt(1)
+    }
+
+    fn sent_as(&self, _: Attempt, _: Option<u64>, micros_left: u64) -> Self {
+        Self { micros_left, ..self.clone() }
+    }
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<OutcomeReply>> + Send {
+        channel.calls.settle(call_context(left), self)
+    }
+
+    fn receipt(_: &OutcomeReply) -> Option<&Receipt> {
+        None
+    }
+}
+
+impl Request for ScanRequest {
+    type Reply = ScanReply;
+
+    fn nature(&self) -> Nature {
+        Nature::Read
+    }
+
+    fn sent_as(&self, _: Attempt, _: Option<u64>, micros_left: u64) -> Self {
+        Self { micros_left, ..self.clone() }
+    }
+
+    fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<ScanReply>> + Send {
+        channel.calls.scan(call_context(left), self)
+    }
+
+    fn receipt(reply: &ScanReply) -> Option<&Receipt> {
+        Some(&reply.receipt)
+    }
+}
+
+/// How an operation failed, with what is known from all its sendings.
+#[derive(Clone, Debug)]
+pub(crate) struct Ended {
+    pub(crate) outcome: Outcome,
+    /// What a coordinator said last, even if other trouble came after it, or earlier if that told who holds the write.
+    pub(crate) failure: Option<(NodeId, Failure)>,
+    pub(crate) unreached: Vec<Unreached>,
+    /// Nodes that it was sent to and that did not answer.
+    pub(crate) silent: Vec<NodeId>,
+    pub(crate) timed_out: bool,
+    /// The key refuses names issued up to this time as too old. Nothing was applied; a later name helps.
+    pub(crate) forgotten_until_ms: Option<u64>,
+}
+
+/// What one sending brought.
+enum SendResult<R> {
+    Answer(R),
+    Failure(Failure),
+    Unreached(Arc<LinkError>),
+    TooLate,
+    Lost,
+}
+
+/// What came of an operation.
+pub(crate) struct Driven<R> {
+    pub(crate) result: Result<R, Ended>,
+    /// Whether some node could not be reached or broke off, even if another one answered.
+    pub(crate) had_link_trouble: bool,
+    /// How often it was sent to a node, connected or not.
+    pub(crate) sendings: u32,
+    /// Who gave the good answer.
+    pub(crate) answered_by: Option<NodeId>,
+    pub(crate) leftover: Leftover,
+}
+
+/// Sends `request` to the candidates, in order and as often as it takes. Ends by the budget's deadline.
+///
+/// # Panics
+/// If there is no candidate.
+pub(crate) async fn drive<R: Request>(
+    request: &R,
+    candidates: &[&Arc<Link>],
+    inner: &Inner,
+    budget: Budget,
+    seed: u64,
+) -> Driven<R::Reply> {
+    let nodes = candidates.iter().map(|link| link.node).collect();
+    let mut machine =
+        Attempts::new(inner.options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
+    let (mut notes, mut effects) = (Notes::default(), Vec::with_capacity(4));
+    let mut timers = Timers::new(budget);
+    let mut out = SmallVec::new();
+    let mut story = Story::default();
+    let sleep = sleep_until(budget.end());
+    tokio::pin!(sleep);
+    machine.step(budget.started, ClientInput::Start, &mut effects, &mut notes);
+    loop {
+        for effect in effects.drain(..) {
+            match effect {
+                ClientEffect::Send { sending, to, attempt, begin_by } => {
+                    let link =
+                        *candidates.iter().find(|link| link.node == to).expect("the machine sends to candidates");
+                    story.sent.push(Sent { link, is_out: true });
+                    let sent = Box::pin(send(link, request, inner, (attempt, begin_by), budget));
+                    out.push(sent.map(move |brought| (sending, brought)));
+                }
+                ClientEffect::SetTimer(timer, at) => timers.set(timer, at),
+                ClientEffect::Finish(end) => {
+                    return Driven {
+                        had_link_trouble: story.had_link_trouble(),
+                        sendings: u32::try_from(story.sent.len()).unwrap_or(u32::MAX),
+                        answered_by: story.answered_by.filter(|_| end.is_ok()),
+                        leftover: machine.leftover(),
+                        result: end.map_err(|gave_up| story.ended(gave_up)),
+                    };
+                }
+            }
+        }
+        timers.arm(sleep.as_mut());
+        let input = tokio::select! {
+            biased;
+            (sending, brought) = first(&mut out) => story.input::<R>(sending, brought, budget),
+            () = sleep.as_mut() => ClientInput::Timer(timers.due()),
+        };
+        if let ClientInput::Timer(ClientTimer::Silence(sending)) = &input {
+            story.silence(*sending);
+        }
+        machine.step(budget.clock.now(), input, &mut effects, &mut notes);
+    }
+}
+
+/// Waits for the first of a few sendings to end, and takes it out. `FuturesUnordered` would wake its task at once, and
+/// a caller that joins many operations takes that as a reason to yield: its requests would leave two by two.
+async fn first<F: Future + Unpin>(out: &mut SmallVec<[F; 1]>) -> F::Output {
+    poll_fn(|cx| {
+        for place in 0..out.len() {
+            if let Poll::Ready(brought) = out[place].poll_unpin(cx) {
+                out.remove(place);
+                return Poll::Ready(brought);
+            }
+        }
+        Poll::Pending
+    })
+    .await
+}
+
+/// One sending to one node, connecting if need be. What is seldom needed is boxed: each sending would have room for it.
+async fn send<R: Request>(
+    link: &Arc<Link>,
+    request: &R,
+    inner: &Inner,
+    (attempt, begin_by): (Attempt, Option<Tick>),
+    budget: Budget,
+) -> SendResult<R::Reply> {
+    let channel = match link.live() {
+        Some(channel) => channel,
+        None if budget.micros_left() == 0 => return SendResult::TooLate,
+        None => match Box::pin(timeout(budget.time_left(), link.channel())).await {
+            Ok(Ok(channel)) => channel,
+            Ok(Err(error)) => return SendResult::Unreached(error),
+            Err(_elapsed) => return SendResult::TooLate,
+        },
+    };
+    let begin_by = match begin_by {
+        Some(tick) => match channel.tick_at(tick, budget.time_left()).await {
+            Ok(tick) => Some(tick),
+            // Only the time was asked for so far.
+            Err(RpcError::Server(_)) => return SendResult::Failure(Failure::refused(Reason::Overloaded)),
+            Err(RpcError::Send(_) | RpcError::Shutdown | RpcError::Channel(_) | RpcError::DeadlineExceeded) => {
+                return SendResult::Unreached(Arc::new(LinkError::Broken));
+            }
+        },
+        None => None,
+    };
+    let micros_left = budget.micros_left();
+    if micros_left == 0 {
+        return SendResult::TooLate;
+    }
+    let started = Instant::now();
+    let left = Duration::from_micros(micros_left);
+    let sent = || request.sent_as(attempt, begin_by, micros_left).with_age(inner).taking_along(&inner.lanes, link.node);
+    match sent().call(&channel, left).await {
+        Ok(Ok(reply)) => {
+            link.health.succeeded(micros(started.elapsed()));
+            SendResult::Answer(reply)
+        }
+        Ok(Err(failure)) => {
+            if failure.reason == (Reason::Refused { refusal: Refusal::Expired }) {
+                channel.came_late();
+            }
+            SendResult::Failure(failure)
+        }
+        // So the node refuses requests above the number that one connection may have under way, before it looks at
+        // them.
+        Err(RpcError::Server(_)) => SendResult::Failure(Failure::refused(Reason::Overloaded)),
+        // The frame was never begun.
+        Err(RpcError::Send(_)) => SendResult::Unreached(Arc::new(LinkError::Broken)),
+        Err(RpcError::Shutdown | RpcError::Channel(_) | RpcError::DeadlineExceeded) => SendResult::Lost,
+    }
+}
+
+struct Sent<'a> {
+    link: &'a Arc<Link>,
+    is_out: bool,
+}
+
+/// What the sendings brought so far, for the error's text and the nodes' standing; the machine decides without it.
+#[derive(Default)]
+struct Story<'a> {
+    sent: SmallVec<[Sent<'a>; 1]>,
+    /// Who gave a good answer last.
+    answered_by: Option<NodeId>,
+    failure: Option<(NodeId, Failure)>,
+    unreached: Vec<Unreached>,
+    silent: Vec<NodeId>,
+}
+
+impl Story<'_> {
+    fn input<R: Request>(
+        &mut self,
+        sending: Sending,
+        brought: SendResult<R::Reply>,
+        budget: Budget,
+    ) -> ClientInput<R::Reply> {
+        let sent = &mut self.sent[sending.0 as usize];
+        sent.is_out = false;
+        let (link, node) = (sent.link, sent.link.node);
+        let trouble = match brought {
+            SendResult::Answer(reply) => {
+                self.answered_by = Some(node);
+                let is_provisional = R::is_provisional(&reply);
+                return if is_provisional {
+                    ClientInput::Provisional(sending, reply)
+                } else {
+                    ClientInput::Answered(sending, reply)
+                };
+            }
+            SendResult::Failure(failure) => {
+                link.health.trust();
+                if failure.reason.is_retryable()
+                    && !matches!(failure.reason, Reason::Behind | Reason::Held | Reason::OverQuota { .. })
+                {
+                    link.health.avoid(budget.clock.now());
+                }
+                if self.failure.as_ref().is_none_or(|(_, told)| !tells_more(told, &failure)) {
+                    self.failure = Some((node, failure.clone()));
+                }
+                Trouble::Failed(failure)
+            }
+            SendResult::Unreached(error) => {
+                self.unreached.retain(|unreached| unreached.node != node);
+                self.unreached.push(Unreached { node, error });
+                Trouble::NotSent
+            }
+            SendResult::TooLate => Trouble::NotSent,
+            SendResult::Lost => {
+                link.suspect(Arc::new(LinkError::Broken));
+                self.silence_of(node);
+                Trouble::Lost
+            }
+        };
+        ClientInput::Troubled(sending, trouble)
+    }
+
+    /// A sending has been silent for long.
+    fn silence(&mut self, sending: Sending) {
+        let sent = &self.sent[sending.0 as usize];
+        if sent.is_out {
+            sent.link.suspect(Arc::new(LinkError::Silent));
+        }
+    }
+
+    fn had_link_trouble(&self) -> bool {
+        !self.unreached.is_empty() || !self.silent.is_empty()
+    }
+
+    fn silence_of(&mut self, node: NodeId) {
+        if !self.silent.contains(&node) {
+            self.silent.push(node);
+        }
+    }
+
+    fn ended(mut self, gave_up: GaveUp) -> Ended {
+        let out: Vec<NodeId> = self.sent.iter().filter(|sent| sent.is_out).map(|sent| sent.link.node).collect();
+        for node in out {
+            self.silence_of(node);
+        }
+        let Self { failure, unreached, silent, .. } = self;
+        let forgotten_until_ms = gave_up.forgotten_until_ms();
+        Ended { outcome: gave_up.outcome, failure, unreached, silent, timed_out: gave_up.timed_out, forgotten_until_ms }
+    }
+}
+
+/// Whether an earlier failure says who holds the write and a later one does not, as a retry that could not even look
+/// does not.
+fn tells_more(earlier: &Failure, later: &Failure) -> bool {
+    earlier.outcome == Outcome::Unknown && earlier.answered().next().is_some() && later.answered().next().is_none()
+}
+
+/// The operation's timers, behind one sleeper.
+struct Timers {
+    budget: Budget,
+    set: SmallVec<[(Tick, ClientTimer); 2]>,
+}
+
+impl Timers {
+    fn new(budget: Budget) -> Self {
+        Self { budget, set: SmallVec::new() }
+    }
+
+    fn set(&mut self, timer: ClientTimer, at: Tick) {
+        self.set.push((at, timer));
+    }
+
+    fn arm(&self, mut sleep: std::pin::Pin<&mut Sleep>) {
+        let next = self.set.iter().map(|(at, _)| *at).min().unwrap_or(self.budget.deadline);
+        let at = self.budget.clock.instant(next);
+        if sleep.deadline() != at {
+            sleep.as_mut().reset(at);
+        }
+    }
+
+    /// Takes the timer that has gone off.
+    fn due(&mut self) -> ClientTimer {
+        let first = (0..self.set.len()).min_by_key(|index| self.set[*index].0);
+        first.map_or(ClientTimer::Deadline, |index| self.set.swap_remove(index).1)
+    }
+}

@@ -1,0 +1,287 @@
+//! A log: entries in one order that everybody sees. Its rules are in [`quorate_protocol::transaction::log`].
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_protocol::Level;
+use quorate_protocol::api::failure::{Outcome, Reason};
+use quorate_protocol::api::validate::check_function;
+use quorate_protocol::paxos::Function;
+use quorate_protocol::paxos::state::{Inapplicable, number};
+use quorate_protocol::transaction::log;
+use quorate_protocol::transaction::log::{LogChange, Page, Unreadable};
+use tokio::time::{Instant, sleep};
+
+use crate::bucket::Bucket;
+use crate::error::{Error, Verb};
+use crate::kv::change::Change;
+use crate::kv::key_text::KeyText;
+use crate::kv::scan::Items;
+use crate::kv::value::IntoBytes;
+use crate::kv::watch::Update;
+use crate::transaction::Transaction;
+use crate::transaction::commit::TransactionError;
+
+/// Pause before a push to a full tail is tried again, and between two looks whether trimmed chunks are gone.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// Pause of a reader after the cluster has not answered.
+const AFTER_FAILURE: Duration = Duration::from_millis(200);
+
+/// A log.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Log {
+    bucket: Bucket,
+    name: Bytes,
+}
+
+/// An entry of a log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// Its place, from 0 on.
+    pub position: u64,
+    /// What was pushed.
+    pub value: Bytes,
+}
+
+/// Why a log was not read or consumed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LogError {
+    /// The entries are not there.
+    #[error("log {}: {why}", KeyText(log))]
+    Unreadable {
+        /// The log.
+        log: Bytes,
+        /// Why.
+        why: Unreadable,
+    },
+    /// A key could not be read.
+    #[error(transparent)]
+    Failed(#[from] Error),
+    /// A consumer could not commit.
+    #[error(transparent)]
+    NotCommitted(#[from] TransactionError),
+}
+
+impl LogError {
+    /// Whether it may go well a little later.
+    fn passes(&self) -> bool {
+        match self {
+            Self::Failed(error) | Self::NotCommitted(TransactionError::Failed { error, .. }) => {
+                error.is_retryable() || error.outcome() == Outcome::Unknown
+            }
+            Self::NotCommitted(error) => matches!(error, TransactionError::Conflict { .. } | TransactionError::Aborted),
+            Self::Unreadable { .. } => false,
+        }
+    }
+}
+
+impl Log {
+    pub(crate) fn new(bucket: Bucket, name: Bytes) -> Self {
+        Self { bucket, name }
+    }
+
+    /// The level at which its end is read, instead of `linearizable`. Below `quorum` the log may seem shorter.
+    pub fn level(mut self, level: Level) -> Self {
+        self.bucket.settings.level = Some(level);
+        self
+    }
+
+    /// Adds an entry, once, and gives its position.
+    ///
+    /// # Errors
+    /// As for any linearizable change.
+    pub async fn push(&self, entry: impl IntoBytes) -> Result<u64, Error> {
+        self.push_all([entry]).await
+    }
+
+    /// Adds up to [`PUSH_MAX`](log::PUSH_MAX) entries in a row, all or none, and gives the position of the first.
+    ///
+    /// # Errors
+    /// As for any linearizable change.
+    pub async fn push_all(&self, entries: impl IntoIterator<Item = impl IntoBytes>) -> Result<u64, Error> {
+        let push = LogChange::Push(entries.into_iter().map(IntoBytes::into_bytes).collect());
+        let (target, end) = (self.bucket.target_of(self.name.clone()), Instant::now() + self.bucket.settings.deadline);
+        let checked = check_function(&self.name, &Function::Log(push.clone()));
+        checked.map_err(|reason| target.invalid(Verb::Push, None, reason))?;
+        let is_full = |error: &Error| error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::LogFull });
+        loop {
+            match Change::of_log(target.clone(), push.clone()).await {
+                Err(error) if is_full(&error) && Instant::now() < end => sleep(PAUSE).await,
+                pushed => return pushed,
+            }
+        }
+    }
+
+    /// Removes the entries before a position, and waits until their space is given back.
+    ///
+    /// # Errors
+    /// As for any linearizable change. It can be asked for again.
+    pub async fn trim(&self, before: u64) -> Result<(), Error> {
+        let trim = |before| Change::of_log(self.bucket.target_of(self.name.clone()), LogChange::Trim(before));
+        let (mut left, mut since) = (trim(before).await?, Instant::now());
+        // Each request has some chunks deleted. If none goes, the next push or trim tries again.
+        while left > 0 && since.elapsed() < self.bucket.settings.deadline {
+            sleep(PAUSE).await;
+            let now_left = trim(0).await?;
+            since = if now_left < left { Instant::now() } else { since };
+            left = now_left;
+        }
+        Ok(())
+    }
+
+    /// Some entries from a position on. None only at the end of the log.
+    ///
+    /// # Errors
+    /// [`LogError`]: it is trimmed, or could not be read.
+    pub async fn read(&self, from: u64) -> Result<Vec<Entry>, LogError> {
+        let get = |key: Bytes, level| async move {
+            Ok::<_, Error>(self.bucket.get(key).level(level).await?.values().cloned().collect())
+        };
+        let level = self.bucket.settings.level.unwrap_or(Level::Linearizable);
+        let page = log::read(get, &self.name, (from, level), self.bucket.inner.options.options).await?;
+        let Page { entries, .. } = page.map_err(|why| LogError::Unreadable { log: self.name.clone(), why })?;
+        Ok((from..).zip(entries).map(|(position, value)| Entry { position, value }).collect())
+    }
+
+    /// All entries from a position on, also those that are pushed later.
+    pub fn follow(&self, from: u64) -> Follow {
+        Follow { log: self.clone(), next: from, entries: VecDeque::new(), changes: None }
+    }
+
+    /// The consumer of this name. Its position is the key `<log>/consumer/<name>`, and begins at 0.
+    pub fn consumer(&self, name: impl AsRef<[u8]>) -> Consumer {
+        let key = [&self.name[..], b"/consumer/", name.as_ref()].concat().into();
+        Consumer { log: self.clone(), key, batch: 1 }
+    }
+
+    /// Waits until the log may have grown since the last call, or since the first, which does not wait.
+    async fn changed(&self, changes: &mut Option<Items<Update>>) -> Result<(), Error> {
+        let watch = || self.bucket.watch(&self.name).level(self.bucket.settings.level.unwrap_or(Level::Linearizable));
+        changes.get_or_insert_with(|| watch().stream()).next().await.transpose().map(drop)
+    }
+}
+
+/// The entries of a log, one by one and without end.
+#[derive(Debug)]
+#[must_use = "nothing happens until it is asked"]
+pub struct Follow {
+    log: Log,
+    /// The position after those that were read.
+    next: u64,
+    entries: VecDeque<Entry>,
+    changes: Option<Items<Update>>,
+}
+
+impl Follow {
+    /// The next entry. It waits for one, and for a cluster that does not answer.
+    ///
+    /// # Errors
+    /// The entry is trimmed, or the key is no log.
+    pub async fn next(&mut self) -> Result<Entry, LogError> {
+        loop {
+            if let Some(entry) = self.entries.pop_front() {
+                return Ok(entry);
+            }
+            match self.log.read(self.next).await {
+                Ok(entries) if entries.is_empty() => self.log.changed(&mut self.changes).await?,
+                Ok(entries) => (self.next, self.entries) = (self.next + entries.len() as u64, entries.into()),
+                Err(error) if error.passes() => sleep(AFTER_FAILURE).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// Somebody who processes each entry of a log exactly once: the effects and the step to the next entry are one
+/// transaction. It may be killed at any moment, and several of one name may run.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Consumer {
+    log: Log,
+    key: Bytes,
+    batch: usize,
+}
+
+impl Consumer {
+    /// Most entries of one transaction, instead of one. Their effects together must fit into it.
+    pub fn batch(mut self, entries: usize) -> Self {
+        self.batch = entries.max(1);
+        self
+    }
+
+    /// Processes entries for ever. `effect` may be called several times for an entry; one of its transactions is
+    /// committed.
+    ///
+    /// # Errors
+    /// What `effect` returns, or what waiting does not mend.
+    pub async fn each<E: From<LogError> + From<TransactionError>>(
+        &self,
+        mut effect: impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
+    ) -> Result<std::convert::Infallible, E> {
+        let mut changes = None;
+        loop {
+            self.until_end(&mut effect).await?;
+            self.log.changed(&mut changes).await.map_err(LogError::from)?;
+        }
+    }
+
+    /// Processes entries until it has come to the end of the log, and gives that position.
+    ///
+    /// # Errors
+    /// As for [`Consumer::each`].
+    pub async fn until_end<E: From<LogError> + From<TransactionError>>(
+        &self,
+        mut effect: impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
+    ) -> Result<u64, E> {
+        loop {
+            let step = async |transaction: &mut Transaction| self.step(transaction, &mut effect).await;
+            match self.log.bucket.transaction(step).await {
+                Ok(Some(end)) => return Ok(end),
+                Ok(None) => {}
+                // If it was committed after all, the position shows it.
+                Err(Stop::Log(error)) if error.passes() => sleep(AFTER_FAILURE).await,
+                Err(Stop::Log(error)) => return Err(error.into()),
+                Err(Stop::Effect(error)) => return Err(error),
+            }
+        }
+    }
+
+    /// Processes the next entries. If there are none, gives the position.
+    async fn step<E>(
+        &self,
+        transaction: &mut Transaction,
+        effect: &mut impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
+    ) -> Result<Option<u64>, Stop<E>> {
+        let read = self.log.bucket.get(&self.key).level(Level::Linearizable).await.map_err(TransactionError::from)?;
+        let text = read.single().map_err(TransactionError::from)?;
+        let position = text.map_or(Some(0), |text| u64::try_from(number(&text).ok()?).ok());
+        let no_number = || TransactionError::Inapplicable { key: self.key.clone(), why: Inapplicable::NotANumber };
+        let position = position.ok_or_else(no_number)?;
+        let mut entries = self.log.read(position).await.map_err(Stop::Log)?;
+        entries.truncate(self.batch);
+        let Some(last) = entries.last() else { return Ok(Some(position)) };
+        let token = read.token().expect("a linearizable read has a token").into();
+        let part = log::consumed(token, last.position + 1, self.log.bucket.inner.options.options);
+        let key = transaction.position.insert(transaction.commit.name(&self.key));
+        transaction.commit.parts.insert(key.clone(), (part, None));
+        for entry in &entries {
+            effect(transaction, entry).await.map_err(Stop::Effect)?;
+        }
+        Ok(None)
+    }
+}
+
+enum Stop<E> {
+    Log(LogError),
+    Effect(E),
+}
+
+impl<E> From<TransactionError> for Stop<E> {
+    fn from(error: TransactionError) -> Self {
+        Self::Log(error.into())
+    }
+}

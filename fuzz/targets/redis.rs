@@ -1,7 +1,0 @@
-//! Any bytes as Redis commands.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    quorate_doors::run_any_commands(bytes);
-});

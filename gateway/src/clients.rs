@@ -1,0 +1,37 @@
+//! The clients through which doors ask their node: one for each login, with that login's rights.
+//!
+//! So a door checks no right over keys itself. The node does, as for any other client.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_client::Client;
+use quorate_protocol::admission::users::Principal;
+use quorate_server::Running;
+
+/// Logins whose clients are kept. Beyond, all are made anew as they are needed.
+const KEPT_MAX: usize = 1_024;
+
+pub(crate) struct Clients {
+    node: Running,
+    kept: Mutex<HashMap<Principal, Client>>,
+}
+
+impl Clients {
+    pub(crate) fn new(node: &Running) -> Self {
+        Self { node: node.clone(), kept: Mutex::default() }
+    }
+
+    pub(crate) fn of(&self, principal: &Principal) -> Client {
+        let mut kept = self.kept.lock();
+        if let Some(client) = kept.get(principal) {
+            return client.clone();
+        }
+        let has_room = kept.len() < KEPT_MAX;
+        kept.retain(|principal, _| has_room && (*principal == Principal::Nobody || self.node.knows(principal)));
+        let builder = Client::builder().network(Arc::clone(self.node.network()));
+        let client = builder.inside(Arc::new(self.node.serving(principal.clone())));
+        kept.entry(principal.clone()).or_insert(client.expect("a running node has a possible topology")).clone()
+    }
+}

@@ -1,0 +1,221 @@
+//! How the cluster is, as this node sees it: health for each level, nodes, load.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use futures::future::{join, join_all};
+use futures::stream::unfold;
+use quorate_client::{BucketProperties, Level, NodeId, Status};
+use quorate_protocol::Access;
+use quorate_protocol::membership::layout::Site;
+use quorate_protocol::quorum::tally::Needed;
+use quorate_rpc::kv::Local;
+use quorate_server::METRICS_MEDIA_TYPE;
+use serde::Serialize;
+use tokio::time::sleep;
+use utoipa::ToSchema;
+
+use super::Door;
+use super::json::{self, event};
+use super::load::{self, Load};
+use super::problem::Problem;
+use super::request::Asked;
+use crate::cached::soon;
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Cluster {
+    name: String,
+    /// The node that answers.
+    node: String,
+    /// When the nodes were asked, in milliseconds since 1970.
+    at_ms: u64,
+    epoch: u64,
+    faults_enabled: bool,
+    partitions: u16,
+    buckets: Vec<BucketHealth>,
+    nodes: Vec<Member>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct BucketHealth {
+    name: String,
+    replicas: u8,
+    /// That of requests that name none.
+    level: String,
+    /// For each level, how many partitions have enough replicas in this node's reach.
+    available: BTreeMap<String, usize>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Member {
+    node: String,
+    address: String,
+    zone: Option<String>,
+    /// `stays`, `drained`, `leaves` or `lost`.
+    membership: String,
+    /// Whether its heartbeats reach this node.
+    up: bool,
+    /// Where its HTTP door is.
+    http: Option<String>,
+    /// What it says of itself, if it answers.
+    report: Option<Report>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Report {
+    version: String,
+    uptime_seconds: u64,
+    /// What is wrong with it, in words.
+    troubles: Vec<String>,
+    /// The nodes that it does not reach.
+    unreached: Vec<String>,
+    /// Estimated.
+    records: u64,
+    disk_bytes: u64,
+    requests_in_flight: u64,
+    /// Kept for other nodes.
+    hints: u64,
+    /// Partitions that have arrived since the present change of members began, and how long that took.
+    moved: u64,
+    moved_in_ms: u64,
+    /// By level.
+    load: BTreeMap<String, Load>,
+}
+
+/// Nodes, their load, and what each level can do
+#[utoipa::path(get, path = "/v1/cluster", tag = "Cluster",
+    responses((status = 200, description = "At most a second old.", body = Cluster)))]
+pub(super) async fn cluster(asked: Asked) -> Json<Arc<Cluster>> {
+    Json(asked.door().cluster.or(asked.door().look()).await)
+}
+
+/// The same, every second
+#[utoipa::path(get, path = "/v1/cluster/events", tag = "Cluster", responses(
+    (status = 200, description = "The data of `cluster` is a Cluster.", content_type = "text/event-stream")))]
+pub(super) async fn events(asked: Asked) -> Response {
+    json::events(unfold((asked, Duration::ZERO), |(asked, wait)| async move {
+        sleep(wait).await;
+        let cluster = asked.door().cluster.or(asked.door().look()).await;
+        asked.caller.is_logged_in().then(|| (event("cluster", cluster), (asked, Duration::from_secs(1))))
+    }))
+}
+
+/// This node's metrics, for Prometheus
+#[utoipa::path(get, path = "/metrics", tag = "Node",
+    responses((status = 200, description = "Text.", body = String, content_type = "application/openmetrics-text")))]
+pub(super) async fn metrics(asked: Asked) -> Result<Response, Problem> {
+    let text = asked.door().client.metrics_of(asked.door().node.id()).await?;
+    Ok(([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], text).into_response())
+}
+
+/// Whether the process runs
+#[utoipa::path(get, path = "/healthz", tag = "Node",
+    responses((status = 200, description = "It does.", body = String)))]
+pub(super) async fn healthz() -> &'static str {
+    "ok\n"
+}
+
+/// Whether this node takes requests
+#[utoipa::path(get, path = "/readyz", tag = "Node", responses((status = 200, description = "It does.", body = String)),
+    params(
+        ("level" = Option<String>, Query, description = "And can serve every key at this level.", example = "quorum"),
+        ("bucket" = Option<String>, Query, example = "default"),
+    ),
+)]
+pub(super) async fn readyz(asked: Asked) -> Result<&'static str, Problem> {
+    asked.head.takes(&["bucket"])?;
+    let (door, not_ready) = (asked.door(), |why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why));
+    let bucket = door.properties(&asked.bucket_name()?)?;
+    if let Some(level) = asked.head.query::<Level>("level")?.filter(|level| *level != Level::Any) {
+        for access in [Access::Read, Access::Write] {
+            level.needed(access, bucket.replicas).map_err(Problem::invalid)?;
+        }
+        let (available, all) = (door.available(&bucket, level), door.client.ring().partitions().count());
+        if available < all.into() {
+            return Err(not_ready(format!(
+                "at {level}, {available} of {all} partitions have enough replicas in reach"
+            )));
+        }
+    }
+    door.node.why_not_ready().map_or(Ok("ready\n"), |why| Err(not_ready(why)))
+}
+
+pub(super) fn names(nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
+    nodes.into_iter().map(|node| node.to_string()).collect()
+}
+
+impl Door {
+    async fn look(&self) -> Cluster {
+        self.client.refresh().await;
+        let layout = self.node.layout();
+        let health = |bucket: &BucketProperties| BucketHealth {
+            name: bucket.name.to_string(),
+            replicas: bucket.replicas,
+            level: bucket.level.to_string(),
+            available: [Level::One, Level::Quorum, Level::All, Level::Linearizable]
+                .map(|level| (level.to_string(), self.available(bucket, level)))
+                .into(),
+        };
+        Cluster {
+            name: self.node.config().cluster.id.to_string(),
+            node: self.node.id().to_string(),
+            at_ms: self.node.now_ms(),
+            epoch: layout.epoch().0,
+            faults_enabled: self.node.faults_enabled(),
+            partitions: self.client.ring().partitions().count(),
+            buckets: layout.buckets().values().map(health).collect(),
+            nodes: join_all(layout.members().iter().map(|(node, site)| self.member(*node, site))).await,
+        }
+    }
+
+    /// How many partitions can be read and written at a level through this node.
+    fn available(&self, bucket: &BucketProperties, level: Level) -> usize {
+        let layout = self.node.layout();
+        let partitions = self.client.ring().partitions().iter();
+        let homes = partitions.filter_map(|partition| Some(&layout.get(layout.group(bucket, partition))?.homes));
+        let is_met = |homes, access| {
+            Needed::of(level, access, homes).is_ok_and(|needed| needed.is_met(homes, |node| self.node.reaches(node)))
+        };
+        homes.filter(|homes| is_met(homes, Access::Read) && is_met(homes, Access::Write)).count()
+    }
+
+    async fn member(&self, node: NodeId, site: &Site) -> Member {
+        let report = async { Ok(report(self.client.status_of(node).await?, &self.client.metrics_of(node).await?)) };
+        let up = self.node.reaches(node);
+        let (report, doors) = join(soon(report), soon(self.client.doors_of(node))).await;
+        Member {
+            node: node.to_string(),
+            address: site.address.clone(),
+            zone: site.zone.as_ref().map(ToString::to_string),
+            membership: format!("{:?}", site.membership).to_lowercase(),
+            up,
+            http: doors.and_then(|doors| doors.http),
+            report,
+        }
+    }
+}
+
+fn report(status: Status, metrics: &str) -> Report {
+    let mut troubles: Vec<_> = status.refusal.iter().map(ToString::to_string).collect();
+    troubles.extend((!status.writable).then(|| "takes no writes: its disk is full".to_owned()));
+    troubles.extend(status.damaged_files.iter().map(|file| format!("has the damaged file {file}")));
+    troubles.extend(status.bug.map(|bug| format!("has the planted bug {bug}")));
+    Report {
+        version: status.version,
+        uptime_seconds: status.uptime_seconds,
+        troubles,
+        unreached: names(status.peers.iter().filter(|peer| !peer.up).map(|peer| peer.node)),
+        records: status.records,
+        disk_bytes: status.disk_bytes,
+        requests_in_flight: status.requests_in_flight,
+        hints: status.peers.iter().map(|peer| peer.hints).sum(),
+        moved: status.moved,
+        moved_in_ms: status.moved_in_ms,
+        load: load::by_level(metrics),
+    }
+}

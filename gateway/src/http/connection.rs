@@ -1,0 +1,162 @@
+//! One HTTP connection, and what it may cost.
+//!
+//! **Promise.** A head has [`HEAD_BYTES_MAX`] at most. A head or a body that takes longer than [`TRANSFER_MAX`] ends
+//! the connection, and so does a pause of [`IDLE_MAX`] between requests. Every byte of an answer counts as the
+//! connection's memory until it is written, and the node closes the connection when memory gets scarce.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, HttpBody};
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH};
+use axum::http::{Method, Request};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::FutureExt;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use quorate_protocol::admission::users::Principal;
+use quorate_rpc::net::Stream;
+use quorate_server::{Unread, Visit};
+use tower_service::Service;
+
+use super::kv::Reading;
+use super::login::Logins;
+use super::origin;
+use super::problem::Problem;
+use super::request::Asked;
+use super::runtime::{Joining, SharedTimer};
+
+const HEAD_BYTES_MAX: usize = 64 << 10;
+
+pub(super) const TRANSFER_MAX: Duration = Duration::from_secs(30);
+
+/// Longer than load balancers keep an idle connection. If the node closed it first, a request on its way would fail.
+const IDLE_MAX: Duration = Duration::from_secs(65 * 60);
+
+/// A piece of an answer that is no larger is not counted: hyper keeps only a few.
+const SMALL_BYTES: usize = 1 << 10;
+
+/// A piece of an answer that waits for its reader.
+struct Counted {
+    bytes: Bytes,
+    _held: Unread,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Any request, on its way through the router.
+async fn route(mut request: Request<Incoming>, routes: &Router, logins: &Logins) -> Result<Response, Problem> {
+    origin::check(&request, logins.unknown.door.node.config())?;
+    let caller = match logins.known(request.uri().path(), request.headers()) {
+        Some(caller) => caller,
+        None => Box::pin(logins.log_in(request.headers().get(AUTHORIZATION).cloned())).await?,
+    };
+    // Who has not logged in is the first to lose its place. So is a stream of events, once it has begun.
+    let _busy = (caller.principal != Principal::Nobody).then(|| caller.visit.asks());
+    request.extensions_mut().insert(caller);
+    let Ok(response) = routes.clone().call(request).await;
+    Ok(response)
+}
+
+/// Answers a request. The cheapest one, the read of a key by a caller who has logged in, goes around the router.
+///
+/// No work may begin before hyper polls it. hyper may be stuck with the last answer, and the work may take a lock.
+fn answer(
+    request: Request<Incoming>,
+    routes: &Router,
+    logins: &Logins,
+) -> impl Future<Output = Result<Response, Problem>> {
+    let path = request.uri().path();
+    let reader = (request.method() == Method::GET && names_key(path)).then(|| logins.known(path, request.headers()));
+    let Some(caller) = reader.flatten() else { return Box::pin(route(request, routes, logins)).left_future() };
+    let reading = origin::check(&request, caller.door.node.config())
+        .and_then(|()| Reading::of(Asked::new(&mut request.into_parts().0, caller)));
+    let read = async move {
+        let _busy = logins.unknown.visit.asks();
+        reading?.answer().await
+    };
+    read.right_future()
+}
+
+fn names_key(path: &str) -> bool {
+    let place = path.strip_prefix("/v1/kv/").and_then(|place| place.split_once('/'));
+    place.is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
+}
+
+/// Lets the pieces of an answer count as the connection's memory.
+fn count(response: &mut Response, visit: &Arc<Visit>) {
+    match response.body().size_hint().exact() {
+        Some(length) if length <= SMALL_BYTES as u64 => return,
+        // The counting body does not know its length.
+        Some(length) => drop(response.headers_mut().insert(CONTENT_LENGTH, length.into())),
+        None => {}
+    }
+    let visit = Arc::clone(visit);
+    let count = move |bytes: Bytes| match bytes.len() {
+        ..=SMALL_BYTES => bytes,
+        length => Bytes::from_owner(Counted { bytes, _held: visit.hold(length) }),
+    };
+    let body = response.body_mut();
+    *body = Body::new(std::mem::take(body).map_frame(move |frame| frame.map_data(&count)));
+}
+
+pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyper::Result<()> {
+    let (routes, logins) = (&routes, &logins);
+    let service = service_fn(move |request| {
+        answer(request, routes, logins).map(|answer| {
+            let mut response = answer.unwrap_or_else(Problem::into_response);
+            origin::mark(response.headers_mut());
+            count(&mut response, &logins.unknown.visit);
+            Ok::<_, Infallible>(response)
+        })
+    });
+    let (http, stream) = with_limits(stream);
+    http.serve_connection(stream, service).await
+}
+
+fn with_limits<S>(stream: S) -> (http1::Builder, TokioIo<Joining<S>>) {
+    let (mut http, timer) = (http1::Builder::new(), SharedTimer::default());
+    http.timer(timer.clone()).header_read_timeout(IDLE_MAX).max_buf_size(HEAD_BYTES_MAX);
+    (http, TokioIo::new(Joining(stream, timer)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, duplex};
+    use tokio::time::{Instant, timeout};
+
+    use super::*;
+
+    /// Sends the pieces with a pause behind each. Returns after how many seconds the connection is closed.
+    async fn closed_after_s(pieces: &[&str], pause_s: u64) -> u64 {
+        let ((mut caller, stream), begun) = (duplex(HEAD_BYTES_MAX), Instant::now());
+        let (http, stream) = with_limits(stream);
+        let service = service_fn(|_| async { Ok::<_, Infallible>(Response::new(Body::empty())) });
+        let mut serving = tokio::spawn(http.serve_connection(stream, service));
+        for piece in pieces {
+            caller.write_all(piece.as_bytes()).await.expect("it is open");
+            timeout(Duration::from_secs(pause_s), &mut serving).await.expect_err("it stays open");
+        }
+        serving.await.expect("no panic").expect_err("it times out");
+        begun.elapsed().as_secs()
+    }
+
+    /// hyper counts idle time as part of the next head, so idle connections were closed after 30 seconds.
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_outlasts_a_load_balancer_and_a_slow_head_does_not() {
+        let whole = "GET / HTTP/1.1\r\n\r\n";
+        assert_eq!(closed_after_s(&[whole, whole], 600).await, 600 + IDLE_MAX.as_secs());
+        assert_eq!(closed_after_s(&["G", "E", "T"], 9).await, TRANSFER_MAX.as_secs());
+        assert_eq!(closed_after_s(&[whole, "G", "E"], 9).await, 9 + TRANSFER_MAX.as_secs());
+    }
+}

@@ -1,0 +1,309 @@
+//! One key: `GET`, `PUT` and `DELETE`. A value travels as it is, with its content type.
+
+use std::fmt::{Display, Write as _};
+use std::time::Duration;
+
+use axum::Json;
+use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::FutureExt;
+use quorate_client::{
+    Body, Bucket, Cas, Change, ClientId, Context, Expect, Get, Level, MediaType, OpId, Receipt, ReplicaStatus, Sibling,
+    Token, Write,
+};
+use quorate_protocol::admission::users::UserName;
+use quorate_protocol::limits::VALUE_BYTES_MAX;
+use utoipa::{IntoParams, IntoResponses, ToSchema};
+
+use super::json::{Item, Value};
+use super::problem::Problem;
+use super::request::{Asked, Head, KeyPath, Named, parsed};
+
+/// The content type if the writer gave none.
+const BYTES: &str = "application/octet-stream";
+
+/// A value as it is, of 1 MiB at most.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[expect(dead_code, reason = "it only describes")]
+struct Raw(Vec<u8>);
+
+/// On what terms a key is written.
+#[derive(Default)]
+pub(super) struct Terms {
+    pub(super) expect: Option<Expect>,
+    pub(super) context: Option<Context>,
+    pub(super) op: Option<OpId>,
+    pub(super) ttl: Option<Duration>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+struct Conditions {
+    /// Compare-and-set: only if the key still has this `ETag`. Linearizable.
+    #[param(rename = "If-Match", nullable = false, pattern = r#"^"?([0-9]+\.){4}[0-9]+"?$"#)]
+    if_match: Option<String>,
+    /// `*`: only if the key has no value. Linearizable.
+    #[param(rename = "If-None-Match", nullable = false, pattern = r"^\*$")]
+    if_none_match: Option<String>,
+    /// Replace the values that the answer with this context has shown, and no others.
+    #[param(rename = "Quorate-Context", nullable = false)]
+    context: Option<String>,
+    /// Makes a retry safe. Either the `operation` of a 504, or any unique text. A text makes the write linearizable,
+    /// and is remembered for 10 minutes, on a busy key for 10 seconds.
+    #[param(rename = "Idempotency-Key", nullable = false, min_length = 1)]
+    idempotency_key: Option<String>,
+}
+
+#[derive(IntoResponses)]
+#[expect(dead_code, reason = "it only describes")]
+enum Answers {
+    /// Done.
+    #[response(status = 204, headers(
+        ("Quorate-Context" = String, description = "For the write that replaces this one."),
+        ("ETag" = String, description = "At `linearizable`: the key's new token."),
+    ))]
+    Done,
+    /// The condition does not hold. The problem has the current values and the token.
+    #[response(status = 412, content_type = "application/problem+json")]
+    Conflict(Problem),
+    /// The outcome is unknown: it may have been applied.
+    #[response(status = 504, content_type = "application/problem+json")]
+    Unknown(Problem),
+}
+
+/// What a write has left behind.
+pub(super) struct Done {
+    pub(super) context: Context,
+    pub(super) token: Option<Token>,
+    receipt: Receipt,
+}
+
+/// Read a key
+#[utoipa::path(get, path = "/v1/kv/{bucket}/{key}", tag = "Keys", params(KeyPath, Named), responses(
+    (status = 200, description = "The value, with its content type.", content_type = "*/*", headers(
+        ("Quorate-Context" = String, description = "For the write that replaces this value."),
+        ("ETag" = String, description = "At `linearizable`: the token for `If-Match`."),
+        ("Quorate-Ttl-Ms" = u64, description = "How long the value is still there, if it expires."),
+        ("Server-Timing" = String, description = "Which replica took how long."),
+    )),
+    (status = 300, description = "Concurrent writes have left several values. `Accept` chooses the form.",
+        content((Item = "application/json"), (Raw = "multipart/mixed"))),
+    (status = 404, description = "The key has no value.", body = Problem, content_type = "application/problem+json"),
+))]
+pub(super) async fn get(asked: Asked) -> Result<Response, Problem> {
+    Reading::of(asked)?.answer().await
+}
+
+/// A read that has not begun. It refers to no byte of its request, so the connection can use its buffer again.
+pub(super) struct Reading {
+    read: <Get as IntoFuture>::IntoFuture,
+    wants_parts: bool,
+    empty: HeaderMap,
+}
+
+impl Reading {
+    pub(super) fn of(asked: Asked) -> Result<Self, Problem> {
+        asked.head.takes(&[])?;
+        let KeyPath { bucket, key } = asked.head.place();
+        let read = asked.bucket(&bucket)?.get(key).into_future();
+        Ok(Self { read, wants_parts: asked.head.accepts("multipart/mixed"), empty: asked.head.into_empty_headers() })
+    }
+
+    pub(super) fn answer(self) -> impl Future<Output = Result<Response, Problem>> {
+        self.read.map(move |read| {
+            let read = read?;
+            let mut response = match read.siblings() {
+                [] => Problem::new(StatusCode::NOT_FOUND, "the key has no value").into_response(),
+                [only] => raw(only, self.empty),
+                several if self.wants_parts => multipart(several),
+                _ => (StatusCode::MULTIPLE_CHOICES, Json(Item::from(&read))).into_response(),
+            };
+            describe(response.headers_mut(), read.context(), read.token(), read.receipt());
+            Ok(response)
+        })
+    }
+}
+
+/// Write a key
+#[utoipa::path(put, path = "/v1/kv/{bucket}/{key}", tag = "Keys", responses(Answers),
+    params(KeyPath, Named, Conditions,
+        ("ttl" = Option<String>, Query, description = "The value expires after this time.", example = "30s")),
+    request_body(content = Raw, content_type = "application/octet-stream",
+        description = "The value. Any content type is taken, and stored with it."),
+)]
+pub(super) async fn put(asked: Asked, body: axum::body::Body) -> Result<Response, Problem> {
+    let (value, _held) = asked.read(body, VALUE_BYTES_MAX).await?;
+    asked.head.takes(&["ttl"])?;
+    write(&asked, Body::Value(value).typed(media_type(asked.head.header("content-type")?)?)).await
+}
+
+/// Delete a key
+#[utoipa::path(
+    delete,
+    path = "/v1/kv/{bucket}/{key}",
+    tag = "Keys",
+    params(KeyPath, Named, Conditions),
+    responses(Answers)
+)]
+pub(super) async fn delete(asked: Asked) -> Result<Response, Problem> {
+    asked.head.takes(&[])?;
+    write(&asked, Body::Tombstone).await
+}
+
+async fn write(asked: &Asked, body: Body) -> Result<Response, Problem> {
+    let (KeyPath { bucket, key }, terms) = (
+        asked.head.place(),
+        Terms::of(&asked.head, &body, asked.door().node.now_ms(), asked.caller.principal.user_name())?,
+    );
+    let Done { context, token, receipt } = terms.write(asked.bucket(&bucket)?, &key, body).await?;
+    let mut response = StatusCode::NO_CONTENT.into_response();
+    describe(response.headers_mut(), &context, token, &receipt);
+    Ok(response)
+}
+
+impl Terms {
+    pub(super) fn of(head: &Head, body: &Body, now_ms: u64, user: Option<&UserName>) -> Result<Self, Problem> {
+        let given = Conditions {
+            if_match: head.header("if-match")?,
+            if_none_match: head.header("if-none-match")?,
+            context: head.header("quorate-context")?,
+            idempotency_key: head.header("idempotency-key")?,
+        };
+        Ok(Self {
+            expect: expected(given.if_match, given.if_none_match)?,
+            context: given.context.map(|context| parsed("Quorate-Context", context.as_bytes())).transpose()?,
+            op: given.idempotency_key.map(|key| operation(&key, body, now_ms, user)).transpose()?,
+            ttl: ttl(head.query("ttl")?)?,
+        })
+    }
+
+    pub(super) async fn write(self, mut bucket: Bucket, key: &[u8], body: Body) -> Result<Done, Problem> {
+        let Self { expect, context, op, ttl } = self;
+        let Some(expect) = expect else {
+            if op.is_some_and(|op| !op.is_eventual()) {
+                bucket = bucket.level(Level::Linearizable);
+            }
+            let write = context.iter().fold(bucket.write(key, body), Write::context);
+            let done = ttl.into_iter().fold(op.into_iter().fold(write, Write::op_id), Write::ttl).await?;
+            return Ok(Done { context: done.context().clone(), token: done.token(), receipt: done.receipt().clone() });
+        };
+        if context.is_some() {
+            return Err(Problem::invalid("a compare-and-set takes no context: it replaces all that is there"));
+        }
+        let cas = op.into_iter().fold(bucket.cas(key).expect(expect).write(body), Change::op_id);
+        let done = ttl.into_iter().fold(cas, Change::ttl).in_full().await?;
+        if let Cas::Conflict { current } = done.value {
+            let mut problem = Problem::new(StatusCode::PRECONDITION_FAILED, "the key is not as expected");
+            problem.0.current = current.values.map(|values| values.iter().map(Value::from).collect());
+            problem.0.token = Some(current.token.to_string());
+            return Err(problem);
+        }
+        Ok(Done { context: done.context().clone(), token: Some(done.token()), receipt: done.receipt().clone() })
+    }
+}
+
+pub(super) fn expected(if_match: Option<String>, if_none_match: Option<String>) -> Result<Option<Expect>, Problem> {
+    match (if_match, if_none_match.as_deref()) {
+        (None, None) => Ok(None),
+        (Some(tag), None) => Ok(Some(Expect::Token(parsed("If-Match", tag.trim_matches('"').as_bytes())?))),
+        (None, Some("*")) => Ok(Some(Expect::Absent)),
+        _ => Err(Problem::invalid("give either If-Match with one token, or If-None-Match with *")),
+    }
+}
+
+pub(super) fn ttl(given: Option<String>) -> Result<Option<Duration>, Problem> {
+    /// The library panics on some longer ones.
+    const BYTES_MAX: usize = 16;
+    if given.as_ref().is_some_and(|given| given.len() > BYTES_MAX) {
+        return Err(Problem::invalid(format_args!("ttl has at most {BYTES_MAX} characters, such as 30s or 2h")));
+    }
+    given.map(|given| parsed::<humantime::Duration>("ttl", given.as_bytes()).map(Into::into)).transpose()
+}
+
+pub(super) fn media_type(given: Option<String>) -> Result<Option<MediaType>, Problem> {
+    given.filter(|given| given != BYTES).map(MediaType::try_from).transpose().map_err(Problem::invalid)
+}
+
+/// The operation that an idempotency key names. Any other text is a client of its own, with one operation. The same
+/// text with another value is another operation.
+fn operation(key: &str, body: &Body, now_ms: u64, user: Option<&UserName>) -> Result<OpId, Problem> {
+    if key.is_empty() {
+        return Err(Problem::invalid("Idempotency-Key is empty"));
+    }
+    let digest = blake3::derive_key("quorate idempotency key v1", key.as_bytes());
+    let digest = body.value().map_or(digest, |value| blake3::keyed_hash(&digest, value).into());
+    let client = ClientId(u128::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")));
+    let client = user.map_or(client, |user| user.client(client));
+    Ok(key.parse().unwrap_or(OpId { client, lane: 0, seq: 1, issued_ms: now_ms }))
+}
+
+fn raw(sibling: &Sibling, empty: HeaderMap) -> Response {
+    let mut response = Response::new(sibling.value.clone().into());
+    let headers = response.headers_mut();
+    *headers = empty;
+    headers.reserve(10);
+    match &sibling.media_type {
+        Some(media_type) => {
+            headers.insert(CONTENT_TYPE, header(media_type.as_str()));
+            // A stored HTML page must not get the console's origin.
+            headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+        }
+        None => drop(headers.insert(CONTENT_TYPE, HeaderValue::from_static(BYTES))),
+    }
+    if let Some(expiry) = sibling.expiry {
+        headers.insert("quorate-ttl-ms", expiry.left_ms.into());
+    }
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+fn multipart(siblings: &[Sibling]) -> Response {
+    let (boundary, mut body) = (format!("{:032x}", rand::random::<u128>()), Vec::new());
+    for Sibling { value, media_type, .. } in siblings {
+        let media_type = media_type.as_ref().map_or(BYTES, MediaType::as_str);
+        let head = format!("--{boundary}\r\nContent-Type: {media_type}\r\n\r\n");
+        body.extend([head.as_bytes(), value, b"\r\n"].concat());
+    }
+    body.extend(format!("--{boundary}--\r\n").bytes());
+    let media_type = format!("multipart/mixed; boundary={boundary}");
+    (StatusCode::MULTIPLE_CHOICES, [(CONTENT_TYPE, media_type)], body).into_response()
+}
+
+fn describe(headers: &mut HeaderMap, context: &Context, token: Option<Token>, receipt: &Receipt) {
+    // One allocation for three headers.
+    let mut text = String::with_capacity(192);
+    write!(text, "{}", receipt.level).expect("a string takes everything");
+    let level = text.len();
+    context.write_to(&mut text);
+    let timing = text.len();
+    for report in receipt.replicas.iter().filter(|report| report.status == ReplicaStatus::Answered) {
+        text.extend(["n", itoa::Buffer::new().format(report.node.0)]);
+        add_duration(&mut text, report.micros);
+        text.push_str(if report.stale { ";desc=stale, " } else { ", " });
+    }
+    text.push_str("total");
+    add_duration(&mut text, receipt.micros);
+    let end = text.len();
+    let text = Bytes::from(text);
+    let part = |range| HeaderValue::from_maybe_shared(text.slice(range)).expect("it is printable ASCII");
+    headers.insert(const { HeaderName::from_static("quorate-level") }, part(0..level));
+    headers.insert(const { HeaderName::from_static("quorate-context") }, part(level..timing));
+    if let Some(token) = token {
+        headers.insert(ETAG, header(format_args!("\"{token}\"")));
+    }
+    headers.insert(const { HeaderName::from_static("server-timing") }, part(timing..end));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+}
+
+/// In milliseconds. With `write!` a read at `one` would cost a twentieth more.
+fn add_duration(text: &mut String, micros: u64) {
+    text.extend([";dur=", itoa::Buffer::new().format(micros / 1_000), "."]);
+    text.push_str(&itoa::Buffer::new().format(1_000 + micros % 1_000)[1..]);
+}
+
+fn header(text: impl Display) -> HeaderValue {
+    text.to_string().try_into().expect("it is printable ASCII")
+}

@@ -1,0 +1,93 @@
+//! Who sends a request: by `Authorization`, Basic or Bearer, or else by the certificate of its connection.
+
+use std::sync::Arc;
+
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use parking_lot::Mutex;
+use quorate_client::{Client, Level};
+use quorate_protocol::admission::users::Principal;
+use quorate_rpc::login::{Login, LoginRefusal};
+use quorate_server::Visit;
+
+use super::Door;
+use super::problem::Problem;
+
+/// What a request has from its connection and its login.
+pub(super) struct Caller {
+    pub(super) door: Arc<Door>,
+    /// The listener's level.
+    pub(super) level: Option<Level>,
+    pub(super) visit: Arc<Visit>,
+    pub(super) principal: Principal,
+    /// With the rights of that login.
+    pub(super) client: Client,
+}
+
+/// The logins of one connection.
+pub(super) struct Logins {
+    /// Before any.
+    pub(super) unknown: Arc<Caller>,
+    shown: Principal,
+    /// The last one, with its header. Most connections use only one.
+    last: Mutex<Option<(Option<HeaderValue>, Arc<Caller>)>>,
+}
+
+impl Logins {
+    pub(super) fn new(door: &Arc<Door>, level: Option<Level>, visit: Arc<Visit>, shown: Principal) -> Self {
+        let principal = if shown == Principal::Anybody { Principal::Anybody } else { Principal::Nobody };
+        let unknown = Caller { door: Arc::clone(door), level, visit, client: door.clients.of(&principal), principal };
+        Self { unknown: Arc::new(unknown), shown, last: Mutex::default() }
+    }
+
+    /// Who sends a request, if no secret has to be checked for that. Probes need no login.
+    pub(super) fn known(&self, path: &str, headers: &HeaderMap) -> Option<Arc<Caller>> {
+        if self.shown == Principal::Anybody || matches!(path, "/healthz" | "/readyz") {
+            return Some(Arc::clone(&self.unknown));
+        }
+        let last = self.last.lock();
+        let (header, caller) = last.as_ref()?;
+        (header.as_ref() == headers.get(AUTHORIZATION) && caller.is_logged_in()).then(|| Arc::clone(caller))
+    }
+
+    pub(super) async fn log_in(&self, header: Option<HeaderValue>) -> Result<Arc<Caller>, Problem> {
+        let Caller { door, level, visit, .. } = &*self.unknown;
+        let principal = door.node.log_in(&self.shown, header.as_ref().map(login).as_ref(), visit).await?;
+        let client = door.clients.of(&principal);
+        let caller =
+            Arc::new(Caller { door: Arc::clone(door), level: *level, visit: Arc::clone(visit), principal, client });
+        *self.last.lock() = Some((header, Arc::clone(&caller)));
+        Ok(caller)
+    }
+}
+
+impl Caller {
+    pub(super) fn is_logged_in(&self) -> bool {
+        self.door.node.knows(&self.principal)
+    }
+}
+
+/// What cannot be read is a login of nobody.
+pub(super) fn login(header: &HeaderValue) -> Login {
+    let (scheme, rest) = header.to_str().ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Login::token(rest.trim());
+    }
+    let pair = BASE64_STANDARD.decode(rest.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"));
+    let pair = pair.and_then(|pair| String::from_utf8(pair).ok()).unwrap_or_default();
+    let (user, secret) = pair.split_once(':').unwrap_or_default();
+    Login::Secret { user: user.to_owned(), secret: secret.to_owned() }
+}
+
+impl From<LoginRefusal> for Problem {
+    fn from(refusal: LoginRefusal) -> Self {
+        let LoginRefusal::Throttled { retry_after_ms } = refusal else {
+            return Self::new(StatusCode::UNAUTHORIZED, refusal);
+        };
+        let mut problem = Self::new(StatusCode::TOO_MANY_REQUESTS, refusal);
+        problem.0.retry_after_ms = Some(retry_after_ms);
+        problem
+    }
+}

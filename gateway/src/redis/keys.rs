@@ -1,0 +1,289 @@
+//! Running a command on its keys: as a read, as a write, or linearizably if it is both.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::iter;
+use quorate_client::{
+    Body, Bucket, BucketProperties, ClientId, Command, Counter, Error, Inapplicable, Level, Reason, Sibling,
+};
+use quorate_protocol::ProtocolVersion;
+use quorate_protocol::admission::users::UserName;
+use quorate_protocol::api::bucket::Counts;
+use quorate_protocol::replica::record::WriteMode;
+use quorate_server::{Room, Visit};
+
+use super::Door;
+use super::cell::{Cell, Edit, Step};
+use super::collections::{Planned, number};
+use super::reply::{Answer, NO_INTEGER, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG, integer};
+use super::shared::Blind;
+use super::strings::amount;
+
+/// Keys of one command that are worked on at a time.
+const AT_ONCE_MAX: usize = 32;
+
+/// A command that does the same to each of its keys.
+#[derive(Clone, Copy)]
+pub(super) struct OnKeys {
+    pub(super) step: Step,
+    pub(super) does: Does,
+    pub(super) shape: Shape,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Does {
+    Read,
+    Write,
+    /// Adds its argument times this. Nodes can do that in one request.
+    Add(i64),
+    /// Appends its argument. Nodes can do that too.
+    Append,
+    /// Changes a collection, which nodes do at any level. If the arguments make no such change, it only reads.
+    Edit(fn(&[Bytes]) -> Planned),
+    /// Writes. At a weak level, of a collection or a count, what it has read there is enough.
+    Merge,
+}
+
+impl Does {
+    pub(super) fn writes(self) -> bool {
+        !matches!(self, Self::Read)
+    }
+}
+
+/// Which arguments are keys, and how their answers become one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shape {
+    /// The first.
+    One,
+    /// All; the answer is a list.
+    List,
+    /// All; the answer is a sum.
+    Sum,
+    /// Every other argument; the answer is OK.
+    Pairs,
+}
+
+impl Shape {
+    /// Each key, followed by its arguments.
+    pub(super) fn split(self, args: &[Bytes]) -> std::slice::Chunks<'_, Bytes> {
+        args.chunks(match self {
+            Self::One => args.len(),
+            Self::List | Self::Sum => 1,
+            Self::Pairs => 2,
+        })
+    }
+
+    fn check(self, args: &[Bytes]) -> Result<(), Refusal> {
+        if self == Self::Pairs && args.len() % 2 == 1 { Err(Refusal::arity("mset")) } else { Ok(()) }
+    }
+
+    fn join(self, mut replies: Vec<Reply>) -> Reply {
+        match self {
+            Self::One => replies.remove(0),
+            Self::List => Reply::Array(replies),
+            Self::Sum => Reply::count(replies.iter().filter(|reply| **reply == Reply::Integer(1)).count()),
+            Self::Pairs => OK,
+        }
+    }
+}
+
+impl OnKeys {
+    /// Applies a command, by doing `step` to each key with its arguments.
+    pub(super) fn apply(self, args: &[Bytes], mut step: impl FnMut(&Bytes, &[Bytes]) -> Answer) -> Answer {
+        self.shape.check(args)?;
+        let replies = self.shape.split(args).map(|part| step(&part[0], &part[1..]));
+        Ok(self.shape.join(replies.collect::<Result<_, _>>()?))
+    }
+}
+
+/// Where the commands of a connection go at present.
+pub(super) struct Keys {
+    pub(super) door: Arc<Door>,
+    /// The level in force; that of the bucket if absent.
+    pub(super) level: Option<Level>,
+    /// Whose the bucket is: each login has a client of its own.
+    pub(super) client: ClientId,
+    pub(super) user: Option<UserName>,
+    /// At that level.
+    pub(super) bucket: Bucket,
+    pub(super) visit: Arc<Visit>,
+}
+
+impl Keys {
+    /// Runs a command with several keys. Each of them is a request of its own.
+    pub(super) async fn run_many(&self, command: OnKeys, args: &[Bytes]) -> Answer {
+        command.shape.check(args)?;
+        let mut parts: Vec<&[Bytes]> = command.shape.split(args).collect();
+        if command.does.writes() {
+            // Of a key that is named twice, the last counts.
+            parts.reverse();
+            parts.sort_by_key(|part| &part[0]);
+            parts.dedup_by_key(|part| &part[0]);
+        }
+        let run = |place: usize| self.run_held(command, parts[place]);
+        let mut answers = iter(0..parts.len()).map(run).buffered(AT_ONCE_MAX);
+        let (mut replies, mut held) = (Vec::new(), self.visit.hold(0));
+        while let Some((answer, _held)) = answers.next().await {
+            let may_be_partial = command.does.writes() && parts.len() > 1;
+            let reply = answer.map_err(|refusal| if may_be_partial { refusal.of_one_key() } else { refusal })?;
+            if held.grow(reply.bytes()) > REPLY_BYTES_MAX {
+                return Err(TOO_LONG);
+            }
+            replies.push(reply);
+        }
+        Ok(command.shape.join(replies))
+    }
+
+    /// Runs a command on one key. Its answer counts as the connection's memory while it waits for earlier ones.
+    pub(super) async fn run_held(&self, command: OnKeys, args: &[Bytes]) -> (Answer, quorate_server::Unread) {
+        let answer = self.run(command, &args[0], &args[1..]).await;
+        let held = self.visit.hold(answer.as_ref().map_or(0, Reply::bytes));
+        (answer, held)
+    }
+
+    /// At the level at which a key is read now, or all keys are, see [`super::recent`].
+    pub(super) fn bucket_for(&self, key: Option<&[u8]>) -> Cow<'_, Bucket> {
+        let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
+            && self.door.recent.has(key)
+            && self.door.node.layout().version() < ProtocolVersion::V19
+            && self.level.or_else(|| self.door.rule(self.bucket.name(), |rules| rules.level)) == Some(Level::Quorum);
+        if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
+    }
+
+    async fn run(&self, OnKeys { step, does, .. }: OnKeys, key: &Bytes, args: &[Bytes]) -> Answer {
+        let by_node = match does {
+            Does::Read => return self.read(step, key, args).await,
+            Does::Edit(plan) => {
+                let Ok(edit) = plan(args) else { return Box::pin(self.read(step, key, args)).await };
+                return Box::pin(self.edit(key, edit)).await;
+            }
+            Does::Merge => Box::pin(self.merge(step, key, args)).await?,
+            Does::Add(sign) if self.merges_counts() => return Box::pin(self.edit(key, counted(sign, args)?)).await,
+            Does::Add(sign) => self.change_blindly(key, Blind::Add(amount(sign, args)?)).await?.map(Reply::Integer),
+            Does::Append => match self.bucket.append(key, args[0].clone()).await {
+                Err(error) if is_inapplicable(&error) => None,
+                length => Some(Reply::count(length.inspect(|_| self.door.recent.note(key))?)),
+            },
+            Does::Write => {
+                // A trial shows whether the command depends on what is there.
+                let mut trial = Cell::new(Body::Tombstone, self.door.node.now_ms());
+                let answer = step(&mut trial, args);
+                if !trial.was_read {
+                    if trial.was_written {
+                        self.change_blindly(key, Blind::Write(trial.into_body())).await?;
+                    }
+                    return answer;
+                }
+                None
+            }
+        };
+        if let Some(reply) = by_node {
+            return Ok(reply);
+        }
+        // The step deals with siblings, and knows the errors of Redis.
+        let by_node = {
+            // It may become large, so it must not wait with the command.
+            let mut trial = Cell::new(Body::Tombstone, self.door.node.now_ms());
+            step(&mut trial, args).ok().and(trial.by_node)
+        };
+        let args = args.to_vec();
+        Box::pin(self.update(key, None, Box::new(move |cell| step(cell, &args)), by_node)).await
+    }
+
+    async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
+        let read = self.bucket_for(Some(key)).get(key).await?;
+        step(&mut self.door.cell(self.bucket.name(), read.siblings())?, args)
+    }
+
+    async fn edit(&self, key: &Bytes, edit: Edit) -> Answer {
+        let (answer, is_linearizable) = send(&self.bucket_for(Some(key)), key, edit).await?;
+        if is_linearizable {
+            self.door.recent.note(key);
+        }
+        answer
+    }
+
+    fn merges_counts(&self) -> bool {
+        self.door.rule(self.bucket.name(), |rules| rules.counts) == Some(Counts::Merge)
+    }
+
+    /// See [`Does::Merge`]. None if it has to be linearizable.
+    async fn merge(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Option<Reply>, Refusal> {
+        let rules = self.door.rule(self.bucket.name(), |rules| {
+            (self.level.unwrap_or(rules.level), rules.blind_writes && rules.write_mode == WriteMode::Mixed)
+        });
+        let Some((level, true)) = rules.filter(|(level, _)| !level.is_strict()) else { return Ok(None) };
+        let read = self.bucket.get(key).level(if level == Level::Any { Level::One } else { level }).await?;
+        let mut cell = self.door.cell(self.bucket.name(), read.siblings())?;
+        let is_count = self.merges_counts() && cell.value().is_ok_and(|it| it.is_some_and(|it| integer(&it).is_ok()));
+        let is_collection = cell.kind().is_some();
+        let reply = step(&mut cell, args)?;
+        drop(read);
+        let _room = self.door.room(cell.bytes() + reply.bytes())?;
+        match (cell.exists(), cell.commands()) {
+            (_, Some([])) if is_collection => {}
+            (_, Some([command])) => _ = self.bucket.edit(key, command.clone()).await?,
+            (false, _) if is_collection || is_count => _ = self.bucket.delete(key).await?,
+            _ => return Ok(None),
+        }
+        Ok(Some(reply))
+    }
+}
+
+/// `INCR` and its like, as nodes run them at any level.
+pub(super) fn counted(sign: i64, args: &[Bytes]) -> Planned {
+    Ok(Edit(Command::Add(Counter::Value, amount(sign, args)?), number))
+}
+
+/// Has a node run a command. Returns its answer, and whether it has changed the key linearizably.
+pub(super) async fn send(bucket: &Bucket, key: &[u8], Edit(command, reply): Edit) -> Result<(Answer, bool), Error> {
+    let is_plain = command.kind().is_none();
+    let error = match bucket.edit(key, command).await {
+        Ok(written) => {
+            return Ok((Ok(reply(written.result().cloned().unwrap_or_default())), written.token().is_some()));
+        }
+        Err(error) => error,
+    };
+    match error.reason().filter(|_| is_inapplicable(&error)) {
+        Some(Reason::Inapplicable { why: Inapplicable::NotANumber }) if is_plain => Ok((Err(NO_INTEGER), false)),
+        Some(Reason::Inapplicable { why }) => Ok((Err((*why).into()), false)),
+        _ => Err(error),
+    }
+}
+
+pub(super) fn is_inapplicable(error: &Error) -> bool {
+    matches!(error.reason(), Some(Reason::Inapplicable { .. }))
+        && error.outcome() == quorate_client::Outcome::NotApplied
+}
+
+impl Door {
+    /// One of the rules of a bucket, if that exists.
+    pub(super) fn rule<T>(&self, bucket: &str, rule: impl FnOnce(&BucketProperties) -> T) -> Option<T> {
+        self.node.layout().buckets().values().find(|rules| rules.name.as_str() == bucket).map(rule)
+    }
+
+    /// Memory for cells and replies while their write is under way. A command of a few bytes can make a large value.
+    pub(super) fn room(&self, bytes: usize) -> Result<Room, Refusal> {
+        self.node
+            .room(bytes)
+            .ok_or(Refusal::new("OVERLOADED too many large values are being changed; not applied, try again"))
+    }
+
+    /// What a read found, as one value.
+    pub(super) fn cell(&self, bucket: &str, siblings: &[Sibling]) -> Result<Cell, Refusal> {
+        let body = match siblings {
+            [_, _, ..] if self.rule(bucket, |rules| rules.show_newest) == Some(false) => {
+                return Err(Refusal::new(
+                    "CONFLICT the key has several values: QUORATE SIBLINGS shows them, QUORATE PUT with that context \
+                     replaces them",
+                ));
+            }
+            [.., newest] => newest.body(),
+            [] => Body::Tombstone,
+        };
+        Ok(Cell::new(body, self.node.now_ms()))
+    }
+}

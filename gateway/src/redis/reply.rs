@@ -1,0 +1,207 @@
+//! Answers, and their bytes in both versions of the protocol.
+
+use std::borrow::Cow;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use quorate_client::{Error, Inapplicable, TransactionError};
+use quorate_protocol::paxos::state::number;
+
+use super::parser::WORD_BYTES;
+use crate::failure::Kind;
+
+/// Most memory of one answer.
+pub(super) const REPLY_BYTES_MAX: usize = 32 << 20;
+
+pub(super) const OK: Reply = Reply::Status("OK");
+pub(super) const SYNTAX: Refusal = Refusal::new("ERR syntax error");
+pub(super) const NO_INTEGER: Refusal = Refusal::new("ERR value is not an integer or out of range");
+pub(super) const TOO_LONG: Refusal = Refusal::new("ERR the answer would be larger than 32 MiB: ask for less at a time");
+
+pub(super) type Answer = Result<Reply, Refusal>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    Status(&'static str),
+    Error(Refusal),
+    Integer(i64),
+    Bulk(Bytes),
+    /// Lines for people.
+    Text(String),
+    Nil,
+    NilArray,
+    Array(Vec<Reply>),
+    Set(Vec<Reply>),
+    Map(Vec<(&'static str, Reply)>),
+    /// A score, as it is printed.
+    Double(String),
+    /// Names and values in turn. In RESP3 a map.
+    Fields(Vec<Reply>),
+    /// Members and scores in turn. In RESP3 a list of pairs.
+    Pairs(Vec<Reply>),
+}
+
+/// An error as the client reads it: a word in capitals, and a sentence.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Refusal(Cow<'static, str>);
+
+impl Refusal {
+    pub(super) const fn new(text: &'static str) -> Self {
+        Self(Cow::Borrowed(text))
+    }
+
+    /// The error of a write of several keys, if one key had this error.
+    pub(super) fn of_one_key(self) -> Self {
+        format!("UNKNOWN some keys may have been written; one failed: {}", self.0).into()
+    }
+
+    pub(super) fn arity(command: &str) -> Self {
+        format!("ERR wrong number of arguments for '{command}' command").into()
+    }
+}
+
+impl From<String> for Refusal {
+    fn from(text: String) -> Self {
+        Self(text.replace(['\r', '\n'], " ").into())
+    }
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Of a command on a collection.
+impl From<Inapplicable> for Refusal {
+    fn from(why: Inapplicable) -> Self {
+        Self::new(match why {
+            Inapplicable::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
+            Inapplicable::NotANumber => "ERR hash value is not an integer",
+            Inapplicable::Overflow => "ERR increment or decrement would overflow",
+            Inapplicable::NoScore => "ERR resulting score is not a number (NaN)",
+            Inapplicable::NoSuchKey => "ERR no such key",
+            Inapplicable::NoSuchIndex => "ERR index out of range",
+            why => return format!("ERR {why}").into(),
+        })
+    }
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        let word = match Kind::of(&error) {
+            Kind::Unknown => &error.op().map_or_else(|| "UNKNOWN".to_owned(), |op| format!("UNKNOWN {op}")),
+            Kind::Unavailable => "UNAVAILABLE",
+            Kind::Overloaded => "OVERLOADED",
+            Kind::Conflict => "CONFLICT",
+            Kind::Invalid => "ERR",
+            Kind::NotLoggedIn => "NOAUTH",
+            Kind::Denied => "NOPERM",
+        };
+        format!("{word} {error}").into()
+    }
+}
+
+impl From<TransactionError> for Refusal {
+    fn from(error: TransactionError) -> Self {
+        match error {
+            TransactionError::Failed { error, id: Some(id) } => format!("UNKNOWN {id} {error}").into(),
+            TransactionError::Failed { error, id: None } => error.into(),
+            error => format!("CONFLICT {error}").into(),
+        }
+    }
+}
+
+impl Reply {
+    pub(super) fn bulk(text: impl ToString) -> Self {
+        Self::Bulk(text.to_string().into())
+    }
+
+    pub(super) fn count(count: impl TryInto<i64>) -> Self {
+        Self::Integer(count.try_into().unwrap_or(i64::MAX))
+    }
+
+    pub(super) fn value(value: Option<Bytes>) -> Self {
+        value.map_or(Self::Nil, Self::Bulk)
+    }
+
+    /// About how much memory it takes.
+    pub(super) fn bytes(&self) -> usize {
+        let content = match self {
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Array(items) | Self::Set(items) | Self::Fields(items) | Self::Pairs(items) => {
+                items.iter().map(Self::bytes).sum()
+            }
+            Self::Map(pairs) => pairs.iter().map(|(_, value)| value.bytes()).sum(),
+            _ => 0,
+        };
+        WORD_BYTES / 2 + content
+    }
+
+    pub(super) fn encode(&self, is_resp3: bool, out: &mut BytesMut) {
+        match self {
+            Self::Status(text) => line(b'+', text, out),
+            Self::Error(Refusal(text)) => line(b'-', text, out),
+            Self::Integer(number) => head(b':', *number, out),
+            Self::Bulk(bytes) => counted(b'$', bytes, out),
+            Self::Text(text) if is_resp3 => counted(b'=', format!("txt:{text}").as_bytes(), out),
+            Self::Text(text) => counted(b'$', text.as_bytes(), out),
+            Self::Nil | Self::NilArray if is_resp3 => line(b'_', "", out),
+            Self::Nil => head(b'$', -1, out),
+            Self::NilArray => head(b'*', -1, out),
+            Self::Double(text) if is_resp3 => line(b',', text, out),
+            Self::Double(text) => counted(b'$', text.as_bytes(), out),
+            Self::Fields(items) if is_resp3 => {
+                head(b'%', items.len() / 2, out);
+                items.iter().for_each(|item| item.encode(is_resp3, out));
+            }
+            Self::Pairs(items) if is_resp3 => {
+                head(b'*', items.len() / 2, out);
+                items.chunks(2).for_each(|pair| Self::Array(pair.to_vec()).encode(is_resp3, out));
+            }
+            Self::Array(items) | Self::Set(items) | Self::Fields(items) | Self::Pairs(items) => {
+                head(if is_resp3 && matches!(self, Self::Set(_)) { b'~' } else { b'*' }, items.len(), out);
+                items.iter().for_each(|item| item.encode(is_resp3, out));
+            }
+            Self::Map(pairs) => {
+                let (mark, count) = if is_resp3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
+                head(mark, count, out);
+                for (name, value) in pairs {
+                    counted(b'$', name.as_bytes(), out);
+                    value.encode(is_resp3, out);
+                }
+            }
+        }
+    }
+}
+
+fn line(mark: u8, text: &str, out: &mut BytesMut) {
+    out.put_u8(mark);
+    out.put_slice(text.as_bytes());
+    out.put_slice(b"\r\n");
+}
+
+fn head(mark: u8, number: impl itoa::Integer, out: &mut BytesMut) {
+    line(mark, itoa::Buffer::new().format(number), out);
+}
+
+fn counted(mark: u8, bytes: &[u8], out: &mut BytesMut) {
+    head(mark, bytes.len(), out);
+    out.reserve(bytes.len() + 2);
+    out.put_slice(bytes);
+    out.put_slice(b"\r\n");
+}
+
+/// An argument or a value that has to be an integer.
+pub(super) fn integer(word: &[u8]) -> Result<i64, Refusal> {
+    number(word).or(Err(NO_INTEGER))
+}
+
+/// The beginning of an argument, for an error.
+pub(super) fn shown(word: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&word[..word.len().min(128)])
+}
+
+/// An argument that names an option, in lower case.
+pub(super) fn option(word: &[u8]) -> String {
+    shown(word).to_ascii_lowercase()
+}

@@ -1,0 +1,226 @@
+//! What a connection remembers, and the commands that change it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use quorate_client::Level;
+use quorate_protocol::admission::users::{Principal, UserName};
+use quorate_rpc::login::{Login, LoginRefusal};
+use quorate_server::Visit;
+
+use super::Door;
+use super::about::REDIS_VERSION;
+use super::keys::Keys;
+use super::redirect::Routing;
+use super::reply::{Answer, OK, Refusal, Reply, SYNTAX, integer, option, shown};
+use super::transaction::Transaction;
+
+/// The longest name of a connection.
+const NAME_BYTES_MAX: usize = 1_024;
+
+const WRONGPASS: Refusal = Refusal::new("WRONGPASS invalid username-password pair or user is disabled.");
+
+pub(super) struct Session {
+    /// Follows from `db`, the levels and the transaction.
+    pub(super) keys: Arc<Keys>,
+    /// The place of its bucket in `redis.buckets`.
+    pub(super) db: usize,
+    pub(super) level: Option<Level>,
+    pub(super) listener_level: Option<Level>,
+    pub(super) transaction: Transaction,
+    pub(super) routing: Routing,
+    pub(super) is_resp3: bool,
+    /// Nothing more is read.
+    pub(super) is_over: bool,
+    /// Whose certificate the caller has shown.
+    shown: Principal,
+    /// Who has logged in; at first the same.
+    principal: Principal,
+    id: i64,
+    name: Option<Bytes>,
+}
+
+impl Session {
+    pub(super) fn new(door: &Arc<Door>, level: Option<Level>, visit: Arc<Visit>, shown: Principal) -> Self {
+        let principal = if door.node.knows(&shown) { shown.clone() } else { Principal::Nobody };
+        Self {
+            keys: keys(door, (&principal, 0), level, visit),
+            shown,
+            principal,
+            db: 0,
+            level,
+            listener_level: level,
+            transaction: Transaction::default(),
+            routing: Routing::default(),
+            is_resp3: false,
+            is_over: false,
+            id: door.connections.fetch_add(1, Ordering::Relaxed) + 1,
+            name: None,
+        }
+    }
+
+    /// The bucket or the level may have changed.
+    pub(super) fn renew_keys(&mut self) {
+        let level = self.transaction.is_watching().then_some(Level::Linearizable).or(self.level);
+        self.keys = keys(&self.keys.door, (&self.principal, self.db), level, Arc::clone(&self.keys.visit));
+    }
+
+    /// Whether somebody has logged in, and that still counts.
+    pub(super) fn is_logged_in(&self) -> bool {
+        self.keys.door.node.knows(&self.principal)
+    }
+
+    /// The answer to a command that needs a login.
+    pub(super) async fn not_logged_in(&self) -> Refusal {
+        let shown = if self.principal == Principal::Nobody { &self.shown } else { &Principal::Nobody };
+        match self.keys.door.node.log_in(shown, None, &self.keys.visit).await {
+            Err(refusal @ LoginRefusal::Revoked) => format!("NOAUTH {refusal}").into(),
+            _ => Refusal::new("NOAUTH Authentication required."),
+        }
+    }
+
+    fn protocol(&self) -> u8 {
+        2 + u8::from(self.is_resp3)
+    }
+}
+
+fn keys(door: &Arc<Door>, (principal, db): (&Principal, usize), level: Option<Level>, visit: Arc<Visit>) -> Arc<Keys> {
+    let client = door.clients.of(principal);
+    let bucket = client.bucket(door.node.config().redis.buckets[db].as_str());
+    let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::level);
+    Arc::new(Keys {
+        door: Arc::clone(door),
+        level,
+        client: client.id(),
+        user: principal.user_name().cloned(),
+        bucket,
+        visit,
+    })
+}
+
+pub(super) fn ping(args: &[Bytes]) -> Answer {
+    match args {
+        [] => Ok(Reply::Status("PONG")),
+        [text] => Ok(Reply::Bulk(text.clone())),
+        _ => Err(Refusal::arity("ping")),
+    }
+}
+
+/// A secret alone is a token, or the password of the user `default`.
+pub(super) async fn auth(session: &mut Session, args: &[Bytes]) -> Answer {
+    if session.shown == Principal::Anybody {
+        return auth_without_users(args);
+    }
+    let (node, text) = (&session.keys.door.node, |word: &Bytes| String::from_utf8_lossy(word).into_owned());
+    let login = match args {
+        [secret] if Login::is_token(&text(secret)) => Login::token(&text(secret)),
+        [secret] => Login::Secret { user: "default".to_owned(), secret: text(secret) },
+        [user, secret] => Login::Secret { user: text(user), secret: text(secret) },
+        _ => return Err(SYNTAX),
+    };
+    session.principal = match node.log_in(&session.shown, Some(&login), &session.keys.visit).await {
+        Ok(principal) => principal,
+        Err(LoginRefusal::Wrong) => return Err(WRONGPASS),
+        Err(refusal) => return Err(format!("WRONGPASS {refusal}").into()),
+    };
+    session.renew_keys();
+    Ok(OK)
+}
+
+/// As a Redis without passwords.
+fn auth_without_users(args: &[Bytes]) -> Answer {
+    match args {
+        [_] => Err(Refusal::new(
+            "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
+             configuration is correct?",
+        )),
+        [user, _] if user == "default" => Ok(OK),
+        [_, _] => Err(WRONGPASS),
+        _ => Err(SYNTAX),
+    }
+}
+
+pub(super) async fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
+    let is_resp3 = match args.first().map(|version| integer(version)) {
+        None => session.is_resp3,
+        Some(Ok(version @ (2 | 3))) => version == 3,
+        Some(Ok(_)) => return Err(Refusal::new("NOPROTO unsupported protocol version")),
+        Some(Err(_)) => return Err(Refusal::new("ERR Protocol version is not an integer or out of range")),
+    };
+    let mut options = args.get(1..).unwrap_or_default();
+    while let [name, rest @ ..] = options {
+        options = match (option(name).as_str(), rest) {
+            ("auth", [_, _, behind @ ..]) => auth(session, &rest[..2]).await.map(|_| behind)?,
+            ("setname", [_, behind @ ..]) => set_name(session, rest).map(|_| behind)?,
+            _ => return Err(format!("ERR Syntax error in HELLO option '{}'", shown(name)).into()),
+        };
+    }
+    if !session.is_logged_in() {
+        return Err(session.not_logged_in().await);
+    }
+    session.is_resp3 = is_resp3;
+    Ok(Reply::Map(vec![
+        ("server", Reply::bulk("quorate")),
+        ("version", Reply::bulk(REDIS_VERSION)),
+        ("proto", Reply::count(session.protocol())),
+        ("id", Reply::Integer(session.id)),
+        ("mode", Reply::bulk("standalone")),
+        ("role", Reply::bulk("master")),
+        ("modules", Reply::Array(Vec::new())),
+    ]))
+}
+
+pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Answer {
+    let buckets = session.keys.door.node.config().redis.buckets.len();
+    let db = usize::try_from(integer(&args[0])?).ok().filter(|db| *db < buckets);
+    session.db = db.ok_or(Refusal::new("ERR DB index is out of range"))?;
+    session.renew_keys();
+    Ok(OK)
+}
+
+pub(super) fn quit(session: &mut Session, _: &[Bytes]) -> Answer {
+    session.is_over = true;
+    Ok(OK)
+}
+
+pub(super) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
+    let new = Session::new(
+        &session.keys.door,
+        session.listener_level,
+        Arc::clone(&session.keys.visit),
+        session.shown.clone(),
+    );
+    *session = Session { id: session.id, ..new };
+    Ok(Reply::Status("RESET"))
+}
+
+pub(super) fn set_name(session: &mut Session, args: &[Bytes]) -> Answer {
+    if !args[0].iter().all(u8::is_ascii_graphic) {
+        return Err(Refusal::new("ERR Client names cannot contain spaces, newlines or special characters."));
+    }
+    if args[0].len() > NAME_BYTES_MAX {
+        return Err(format!("ERR a client name has at most {NAME_BYTES_MAX} bytes").into());
+    }
+    session.name = Some(args[0].clone()).filter(|name| !name.is_empty());
+    Ok(OK)
+}
+
+pub(super) fn name(session: &mut Session, _: &[Bytes]) -> Answer {
+    Ok(Reply::value(session.name.clone()))
+}
+
+pub(super) fn id(session: &mut Session, _: &[Bytes]) -> Answer {
+    Ok(Reply::Integer(session.id))
+}
+
+pub(super) fn info(session: &mut Session, _: &[Bytes]) -> Answer {
+    let name = String::from_utf8_lossy(session.name.as_deref().unwrap_or_default());
+    Ok(Reply::Text(format!(
+        "id={} name={name} db={} user={} resp={}\n",
+        session.id,
+        session.db,
+        session.principal.user_name().map_or("default", UserName::as_str),
+        session.protocol()
+    )))
+}

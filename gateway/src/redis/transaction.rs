@@ -1,0 +1,243 @@
+//! `WATCH`, `MULTI` and `EXEC`.
+//!
+//! **Promise.** The commands between `MULTI` and `EXEC` are applied together or not at all, at one moment. On one key
+//! that is one linearizable update. Several keys are read as a snapshot, and a transaction writes them if none has
+//! changed. If one has that is not watched, all of it is done again.
+//!
+//! While a key is watched, the connection works at `linearizable`. A read at a lower level could be older than the
+//! version that is watched, and `EXEC` would then write what was computed from an old value.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_client::{Commit, Level, Token, TransactionError};
+use quorate_protocol::api::failure::Excess;
+use quorate_protocol::limits::TRANSACTION_KEYS_MAX;
+use tokio::time::{Instant, sleep};
+
+use super::cell::Cell;
+use super::keys::Keys;
+use super::parser::{COMMAND_BYTES_MAX, WORD_BYTES};
+use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG};
+use super::session::Session;
+use super::table::{Command, Run};
+use super::updates::{OVERTAKEN, PATIENCE};
+use crate::pace::give_way;
+
+/// Most commands of a transaction. Each may copy the largest value, and nothing else runs on that thread meanwhile.
+const COMMANDS_MAX: usize = 256;
+
+/// The number of a bucket, and a key.
+type Name = (usize, Bytes);
+
+type Queued = Vec<(&'static Command, Vec<Bytes>)>;
+
+#[derive(Default)]
+pub(super) struct Transaction {
+    /// Its keys. Those that are watched have the version that they had then.
+    keys: BTreeMap<Name, Option<Token>>,
+    /// The commands since `MULTI`, if that was sent.
+    queued: Option<Queued>,
+    /// The memory of both.
+    pub(super) bytes: usize,
+    is_spoiled: bool,
+}
+
+impl Transaction {
+    pub(super) fn is_open(&self) -> bool {
+        self.queued.is_some()
+    }
+
+    pub(super) fn is_watching(&self) -> bool {
+        self.keys.values().any(Option::is_some)
+    }
+
+    /// A command was refused: `EXEC` will do nothing.
+    pub(super) fn spoil(&mut self) {
+        self.is_spoiled |= self.is_open();
+    }
+
+    pub(super) fn queue(&mut self, db: usize, command: &'static Command, args: Vec<Bytes>) -> Answer {
+        match command.run {
+            Run::Keys(on_keys) => on_keys.shape.split(&args).try_for_each(|part| self.name(db, &part[0]).map(drop))?,
+            Run::Plain(_) => {}
+            _ if command.name == "unwatch" => {}
+            _ => return Err(Refusal::new("ERR Command not allowed inside a transaction")),
+        }
+        let bytes = self.bytes + args.iter().map(|word| word.len() + WORD_BYTES).sum::<usize>();
+        let queued = self.queued.get_or_insert_default();
+        if queued.len() == COMMANDS_MAX || bytes > COMMAND_BYTES_MAX {
+            return Err(format!("ERR a transaction has at most {COMMANDS_MAX} commands and 16 MiB").into());
+        }
+        queued.push((command, args));
+        self.bytes = bytes;
+        Ok(Reply::Status("QUEUED"))
+    }
+
+    /// Returns the version at which the key is watched.
+    fn name(&mut self, db: usize, key: &Bytes) -> Result<&mut Option<Token>, Refusal> {
+        let name = (db, key.clone());
+        if !self.keys.contains_key(&name) {
+            if self.keys.len() == TRANSACTION_KEYS_MAX {
+                let advice = "to send more commands together, use a pipeline without MULTI";
+                return Err(format!("ERR a transaction has at most {TRANSACTION_KEYS_MAX} keys; {advice}").into());
+            }
+            self.bytes += key.len();
+        }
+        Ok(self.keys.entry(name).or_default())
+    }
+}
+
+pub(super) async fn watch(session: &mut Session, keys: &[Bytes]) -> Answer {
+    let transaction = &mut session.transaction;
+    if transaction.is_open() {
+        return Err(Refusal::new("ERR WATCH inside MULTI is not allowed"));
+    }
+    if !transaction.is_watching() {
+        // An earlier `WATCH` may have failed, and clients send no `UNWATCH` then.
+        *transaction = Transaction::default();
+    }
+    // A client that has sent its transaction without waiting for this answer must not have it applied unwatched.
+    let was_spoiled = std::mem::replace(&mut transaction.is_spoiled, true);
+    let mut watched =
+        Transaction { keys: transaction.keys.clone(), bytes: transaction.bytes, ..Transaction::default() };
+    for key in keys {
+        let version = watched.name(session.db, key)?;
+        if version.is_none() {
+            *version = session.keys.bucket.get(key).level(Level::Linearizable).await?.token();
+        }
+    }
+    *transaction = Transaction { is_spoiled: was_spoiled, ..watched };
+    session.renew_keys();
+    Ok(OK)
+}
+
+pub(super) fn unwatch(session: &mut Session, _: &[Bytes]) -> Answer {
+    end(session);
+    Ok(OK)
+}
+
+pub(super) fn multi(session: &mut Session, _: &[Bytes]) -> Answer {
+    if session.transaction.is_open() {
+        return Err(Refusal::new("ERR MULTI calls can not be nested"));
+    }
+    session.transaction.queued = Some(Vec::new());
+    Ok(OK)
+}
+
+pub(super) fn discard(session: &mut Session, args: &[Bytes]) -> Answer {
+    if session.transaction.is_open() { unwatch(session, args) } else { Err(Refusal::new("ERR DISCARD without MULTI")) }
+}
+
+pub(super) async fn exec(session: &mut Session, args: &[Bytes]) -> Answer {
+    if !args.is_empty() {
+        end(session);
+        return Err(Refusal::new(
+            "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+        ));
+    }
+    let queued = session.transaction.queued.take().ok_or(Refusal::new("ERR EXEC without MULTI"))?;
+    let (Transaction { keys, is_spoiled, .. }, db) = (end(session), session.db);
+    if is_spoiled {
+        return Err(Refusal::new("EXECABORT Transaction discarded because of previous errors."));
+    }
+    match keys.first_key_value() {
+        None => apply(&queued, db, &mut BTreeMap::new()),
+        Some((name, watched)) if keys.len() == 1 && name.0 == db => {
+            let only = name.clone();
+            let change = move |cell: &mut Cell| {
+                let mut cells = BTreeMap::from([(only.clone(), cell.clone())]);
+                apply(&queued, db, &mut cells).inspect(|_| *cell = cells[&only].clone())
+            };
+            session.keys.update(&name.1, *watched, Box::new(change), None).await
+        }
+        Some(_) => Box::pin(session.keys.transact(&keys, db, &queued)).await,
+    }
+}
+
+fn end(session: &mut Session) -> Transaction {
+    let ended = std::mem::take(&mut session.transaction);
+    session.renew_keys();
+    ended
+}
+
+impl Keys {
+    async fn transact(&self, keys: &BTreeMap<Name, Option<Token>>, db: usize, queued: &Queued) -> Answer {
+        let (since, mut longest) = (Instant::now(), 1.0);
+        loop {
+            let begun = Instant::now();
+            if let Some(reply) = self.try_once(keys, db, queued).await? {
+                return Ok(reply);
+            }
+            if since.elapsed() > PATIENCE {
+                return Err(OVERTAKEN);
+            }
+            sleep(begun.elapsed().mul_f64(longest * rand::random::<f64>()).min(PATIENCE / 20)).await;
+            longest = f64::min(2.0 * longest, 32.0);
+        }
+    }
+
+    /// None if a key has changed meanwhile.
+    async fn try_once(
+        &self,
+        keys: &BTreeMap<Name, Option<Token>>,
+        db: usize,
+        queued: &Queued,
+    ) -> Result<Option<Reply>, Refusal> {
+        let bucket = |db: usize| self.door.node.config().redis.buckets[db].as_str();
+        let get = |commit: Commit, (db, key): &Name| commit.bucket(bucket(*db)).get(key);
+        let mut found = keys.keys().fold(self.bucket.commit(), get).await?;
+        let (mut cells, mut commit) = (BTreeMap::new(), self.bucket.commit().until_written());
+        for (name @ (db, key), watched) in keys {
+            found = found.bucket(bucket(*db));
+            let (token, siblings) = found.token(key).zip(found.siblings(key)).expect("a snapshot has all its keys");
+            if watched.is_some_and(|watched| watched != token) {
+                return Ok(Some(Reply::NilArray));
+            }
+            cells.insert(name.clone(), self.door.cell(bucket(*db), siblings)?);
+            commit = commit.bucket(bucket(*db)).check(key, token);
+        }
+        let begun = Instant::now();
+        let reply = apply(queued, db, &mut cells)?;
+        drop(found);
+        cells.retain(|_, cell| cell.was_written);
+        let _room = self.door.room(reply.bytes() + cells.values().map(Cell::bytes).sum::<usize>())?;
+        give_way(begun).await;
+        if cells.is_empty() {
+            return Ok(Some(reply));
+        }
+        let write = |commit: Commit, ((db, key), cell): (Name, Cell)| cell.write(commit.bucket(bucket(db)), &key);
+        match cells.into_iter().fold(commit, write).await {
+            Ok(_) => keys.keys().for_each(|(_, key)| self.door.recent.note(key)),
+            Err(TransactionError::Conflict { .. }) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(Some(reply))
+    }
+}
+
+/// If it fails, the cells are not to be used.
+fn apply(queued: &Queued, db: usize, cells: &mut BTreeMap<Name, Cell>) -> Answer {
+    let (mut replies, mut bytes) = (Vec::new(), 0);
+    for (command, args) in queued {
+        let answer = match command.run {
+            Run::Keys(on_keys) => on_keys.apply(args, |key, args| {
+                (on_keys.step)(cells.get_mut(&(db, key.clone())).expect("it was named when it was queued"), args)
+            }),
+            Run::Plain(plain) => plain(args),
+            // Only `UNWATCH` is queued of these. `EXEC` does its work.
+            Run::Session(_) | Run::Waits(_) => Ok(OK),
+        };
+        let reply = answer.unwrap_or_else(Reply::Error);
+        bytes += reply.bytes();
+        if bytes > REPLY_BYTES_MAX {
+            return Err(TOO_LONG);
+        }
+        // No node would take them.
+        if cells.values().map(Cell::bytes).sum::<usize>() > COMMAND_BYTES_MAX {
+            return Err(format!("ERR {}; not applied", Excess::Values).into());
+        }
+        replies.push(reply);
+    }
+    Ok(Reply::Array(replies))
+}

@@ -1,0 +1,304 @@
+//! Large requests take turns when a node is busy.
+//!
+//! More of them fit into memory than a node can finish in time. If it began them all, each would get half done and
+//! then time out, and so would the small requests between them (decision 48).
+//!
+//! **Promise.** The large requests of a class begin in the order of their arrival, a *window* of bytes at a time. Small
+//! ones never wait for a turn. There are four classes: requests on one key and transactions, each large or very large.
+//!
+//! **Rules.**
+//! - *Upon a request, while requests hold little memory, few read, and nobody has a turn*: it begins.
+//! - *Otherwise* it is weighed: its values, and what its keys hold. A small one begins, a large one joins the queue.
+//! - *Upon an answer, or a caller that leaves the queue*: those begin that fit now. The first one always fits. Changes
+//!   of one key share their rounds, so that key counts once.
+//! - *Upon a full queue, or a wait that has used three quarters of the request's time*: it is refused as overloaded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::FutureExt;
+use futures::channel::oneshot;
+use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::notes::Mark;
+use quorate_protocol::replica::key::{Key, StorageKey};
+use quorate_protocol::transaction::votes::Transaction;
+use quorate_protocol::{BucketId, Level, Siblings, Tick};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::coordinator::request::{Request, What};
+use crate::env::{Event, Storage};
+use crate::service::{Measure, Service};
+use crate::task::wait;
+
+/// A request is large, or very large, if fewer than so many of its size fit into the window.
+const LARGE_IN_WINDOW: usize = 256;
+const VERY_LARGE_IN_WINDOW: usize = 32;
+
+/// So many reads at a time make a node busy. Memory does not show them before their replies come.
+const READS_MIN: usize = 16;
+
+/// Nobody waits behind more requests than these: half of what a node lets in by default.
+const QUEUE_MAX: usize = 512;
+
+/// Of so many large keys the size is remembered, for so many microseconds. Loading one again for each retry would
+/// take all the time that refusing it has saved.
+const SIZES_MAX: usize = 4_096;
+const SIZE_MICROS: u64 = 10_000_000;
+
+/// The large requests of a node.
+#[derive(Debug)]
+pub struct Turns {
+    window_bytes: usize,
+    /// Each [`Turn`] has a clone.
+    queue: Arc<Mutex<Queue>>,
+    /// Each read has a clone.
+    reads: Arc<()>,
+    sizes: Mutex<Sizes>,
+    /// The tick from which all of them are too old.
+    sizes_until: AtomicU64,
+}
+
+/// Bytes by the hash of the key, with the time when it was so. Keys with the same hash only wait needlessly.
+type Sizes = BTreeMap<u64, (usize, Tick)>;
+
+#[derive(Debug, Default)]
+struct Queue {
+    window_bytes: usize,
+    last: u64,
+    /// The sender is dropped when its request may begin.
+    requests: BTreeMap<u64, (Weight, Option<oneshot::Sender<()>>)>,
+}
+
+/// How much work a request is.
+#[derive(Clone, Copy, Debug)]
+struct Weight {
+    /// Bytes that it brings.
+    own: usize,
+    /// Bytes that its keys hold.
+    stored: usize,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Read,
+    /// Of the key with this hash.
+    Change(u64),
+    /// It may keep its turn for long, while it waits for another one.
+    Transaction,
+}
+
+/// A place in the queue, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Turn(Arc<Mutex<Queue>>, u64);
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut queue = lock(&self.0);
+        queue.requests.remove(&self.1);
+        queue.advance();
+    }
+}
+
+impl Queue {
+    fn advance(&mut self) {
+        let (mut sums, mut keys) = ([[0; 2]; 2], BTreeSet::new());
+        for (Weight { own, stored, kind }, waits) in self.requests.values_mut() {
+            let is_very_large = *own + *stored > self.window_bytes / VERY_LARGE_IN_WINDOW;
+            let sum = &mut sums[usize::from(*kind == Kind::Transaction)][usize::from(is_very_large)];
+            let (is_first, is_counted) = (*sum == 0, matches!(*kind, Kind::Change(key) if !keys.insert(key)));
+            *sum += *own + if is_counted { 0 } else { *stored };
+            if is_first || *sum <= self.window_bytes {
+                *waits = None;
+            }
+        }
+    }
+}
+
+impl Turns {
+    /// With a window of so many bytes.
+    #[must_use]
+    pub fn new(window_bytes: usize) -> Self {
+        let queue = Arc::new(Mutex::new(Queue { window_bytes, ..Queue::default() }));
+        Self { window_bytes, queue, reads: Arc::default(), sizes: Mutex::default(), sizes_until: 0.into() }
+    }
+
+    pub(crate) fn is_large(&self, bytes: usize) -> bool {
+        bytes > self.window_bytes / LARGE_IN_WINDOW
+    }
+
+    /// Remembers what a key holds. A node that is no home of the key learns it only from replies.
+    pub(crate) fn note(&self, (bucket, key): (BucketId, &[u8]), bytes: usize, now: Tick) {
+        let mut sizes = lock(&self.sizes);
+        if sizes.len() >= SIZES_MAX {
+            sizes.clear();
+        }
+        sizes.insert(hash(bucket, key), (bytes, now));
+        self.sizes_until.store(now.after(SIZE_MICROS).0, Ordering::Relaxed);
+    }
+
+    /// The sizes, unless all are too old. So a node without large keys takes no lock.
+    fn sizes(&self, now: Tick) -> Option<MutexGuard<'_, Sizes>> {
+        (now.0 < self.sizes_until.load(Ordering::Relaxed)).then(|| lock(&self.sizes))
+    }
+
+    /// An answer shows what a key holds, which may have become small.
+    pub(crate) fn answered(&self, key: &Key, holds: &Siblings, now: Tick) {
+        if let Some(mut sizes) = self.sizes(now)
+            && !self.is_large(holds.bytes())
+        {
+            sizes.remove(&hash(key.bucket().id, key.name()));
+        }
+    }
+
+    /// Counts a read, until this is dropped.
+    pub(crate) fn reading(&self) -> Arc<()> {
+        Arc::clone(&self.reads)
+    }
+
+    /// Joins the queue, unless that is full and it would have to wait. The receiver ends when the turn has come.
+    fn join(&self, weight: Weight) -> Option<(Turn, oneshot::Receiver<()>)> {
+        let (mut queue, (waits, has_come)) = (lock(&self.queue), oneshot::channel());
+        queue.last += 1;
+        let number = queue.last;
+        queue.requests.insert(number, (weight, Some(waits)));
+        queue.advance();
+        if queue.requests.len() > QUEUE_MAX && queue.requests[&number].1.is_some() {
+            queue.requests.remove(&number);
+            return None;
+        }
+        Some((Turn(Arc::clone(&self.queue), number), has_come))
+    }
+}
+
+/// Waits for the turn of a request on one key, if it needs one. A read at `one` needs no other node as a rule, and an
+/// eventual write must begin at once (decision 7).
+pub(crate) async fn of_request(node: &impl Service, request: &Request<Key>) -> Result<Option<Turn>, Failure> {
+    let Request { key, level, deadline, what } = request;
+    if !is_busy(node) || *level == Level::One || matches!(what, What::Write { .. } | What::Edit { .. }) {
+        return Ok(None);
+    }
+    let (own, stored) = (what.values().map(|value| value.len()).sum::<usize>(), size(node, key.stored()));
+    if !node.memory().turns.is_large(own + stored) {
+        return Ok(None);
+    }
+    let kind = what.op().map_or(Kind::Read, |_| Kind::Change(hash(key.bucket().id, key.name())));
+    // Boxed: it is rare, and would enlarge every request.
+    Box::pin(take(node, Weight { own, stored, kind }, *deadline))
+        .await
+        .map(Some)
+        .map_err(|failure| failure.of(what.attempt()))
+}
+
+/// The same for a transaction that brings `own` bytes.
+pub(crate) async fn of_transaction(
+    node: &impl Service,
+    own: usize,
+    transaction: &Transaction,
+    deadline: Tick,
+) -> Result<Option<Turn>, Failure> {
+    if !is_busy(node) {
+        return Ok(None);
+    }
+    let turns = &node.memory().turns;
+    let keys = transaction.keys.iter().map(|name| node.locate(name.bucket, &name.key));
+    let stored = keys.fold(0, |sum, key| if sum > turns.window_bytes { sum } else { sum + size(node, &key) });
+    if !turns.is_large(own + stored) {
+        return Ok(None);
+    }
+    let turn = take(node, Weight { own, stored, kind: Kind::Transaction }, deadline).await?;
+    // Its answer will not show what they hold.
+    if let Some(mut sizes) = turns.sizes(node.now()) {
+        transaction.keys.iter().for_each(|name| _ = sizes.remove(&hash(name.bucket, &name.key)));
+    }
+    Ok(Some(turn))
+}
+
+fn is_busy(node: &impl Service) -> bool {
+    let Turns { window_bytes, queue, reads, .. } = &node.memory().turns;
+    node.memory().requests.held() >= *window_bytes
+        || Arc::strong_count(queue) > 1
+        || Arc::strong_count(reads) > READS_MIN
+}
+
+/// About how many bytes a key holds, as far as this node knows.
+fn size(node: &impl Service, key: &StorageKey) -> usize {
+    let (turns, now) = (&node.memory().turns, node.now());
+    let noted = turns.sizes(now).and_then(|sizes| sizes.get(&hash(key.bucket(), key.key())).copied());
+    if let Some((bytes, _)) = noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS) {
+        return bytes;
+    }
+    let bytes = node.storage().with_record(key, |records, host| records.bytes(host, key)).unwrap_or(0);
+    if turns.is_large(bytes) {
+        turns.note((key.bucket(), key.key()), bytes, now);
+    }
+    bytes
+}
+
+async fn take(node: &impl Service, weight: Weight, deadline: Tick) -> Result<Turn, Failure> {
+    let (turns, now) = (&node.memory().turns, node.now());
+    if let Some((turn, has_come)) = turns.join(weight)
+        && wait(node, has_come.map(drop), now.after(deadline.since(now) / 4 * 3)).await
+    {
+        node.report(Event::Mark(Mark::TookTurn));
+        // The node may have been quarantined meanwhile.
+        node.serves()?;
+        return Ok(turn);
+    }
+    node.report(Event::Mark(Mark::GotNoTurn));
+    node.measure(Measure::NoRoom);
+    Err(Reason::Overloaded.into())
+}
+
+fn hash(bucket: BucketId, key: &[u8]) -> u64 {
+    xxh3_64_with_seed(key, bucket.0.into())
+}
+
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Joined = Vec<(Turn, oneshot::Receiver<()>)>;
+
+    fn join(turns: &Turns, weights: &[(usize, Kind)]) -> Joined {
+        weights.iter().map_while(|&(stored, kind)| turns.join(Weight { own: 1, stored, kind })).collect()
+    }
+
+    fn begun(joined: &mut Joined) -> Vec<bool> {
+        joined.iter_mut().map(|(_, has_come)| has_come.try_recv().is_err()).collect()
+    }
+
+    #[test]
+    fn requests_begin_in_their_order_and_one_that_is_larger_than_the_window_goes_alone() {
+        let mut joined = join(&Turns::new(100), &[40, 40, 500, 10].map(|bytes| (bytes, Kind::Read)));
+        assert_eq!(begun(&mut joined), [true, true, false, false]);
+        joined.drain(..2);
+        assert_eq!(begun(&mut joined), [true, false]);
+    }
+
+    #[test]
+    fn whoever_leaves_the_queue_holds_up_nobody() {
+        let mut joined = join(&Turns::new(100), &[40, 500, 10].map(|bytes| (bytes, Kind::Read)));
+        drop(joined.remove(1));
+        assert_eq!(begun(&mut joined), [true, true]);
+    }
+
+    #[test]
+    fn changes_of_one_key_count_it_once() {
+        let mut joined = join(&Turns::new(100), &[1, 2, 1, 2, 3].map(|key| (40, Kind::Change(key))));
+        assert_eq!(begun(&mut joined), [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn a_full_queue_holds_up_no_other_class() {
+        let turns = Turns::new(100);
+        let full = join(&turns, &[(40, Kind::Transaction); QUEUE_MAX + 1]);
+        assert_eq!(full.len(), QUEUE_MAX);
+        assert_eq!(begun(&mut join(&turns, &[(99, Kind::Read), (1, Kind::Read), (1, Kind::Transaction)])), [true; 3]);
+    }
+}

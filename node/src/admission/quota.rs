@@ -1,0 +1,194 @@
+//! Counting what buckets and users hold in the whole cluster, for their [quotas](quorate_protocol::admission::quota).
+//!
+//! Each node asks all others, while somebody has a limit of its size.
+//!
+//! **Rules.**
+//! - A partition counts as much as its fullest home says. One whose homes are all silent counts as much as it did
+//!   before.
+//! - A user holds the keys that it may write, whoever wrote them.
+//! - Hash trees know nothing of prefixes. So a home reads the keys under one again when their partition has changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures::future::{join, join_all};
+use quorate_anti_entropy::merkle::KeyCounts;
+use quorate_protocol::BucketId;
+use quorate_protocol::admission::quota::{Payer, Usage};
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StoredPart;
+use quorate_ring::PartitionId;
+
+use crate::env::{PageLimit, Runtime, Storage, Walk};
+use crate::message::{Answer, Question};
+use crate::repair::sync;
+use crate::task::{Signal, walk};
+
+/// How often to count, and how long to wait for a node, in microseconds.
+const EVERY: u64 = 500_000;
+
+const PAGE: PageLimit = PageLimit { count: 512, bytes: 1 << 20 };
+
+/// The keys of a bucket that begin so.
+type Keys = (BucketId, Bytes);
+
+/// What is held of some keys, by partition.
+pub type Held = BTreeMap<Keys, BTreeMap<PartitionId, Usage>>;
+
+/// The last counts.
+#[derive(Debug, Default)]
+pub struct Counts {
+    /// In the whole cluster, of those who have a size.
+    all: BTreeMap<Payer, Usage>,
+    /// At this node, under the prefixes of those users.
+    read: Held,
+}
+
+impl Counts {
+    /// What somebody with a size holds.
+    #[must_use]
+    pub fn of(&self, payer: &Payer) -> Usage {
+        self.all.get(payer).copied().unwrap_or_default()
+    }
+}
+
+/// Counts, as long as the node runs.
+pub async fn run(node: &impl Runtime) {
+    let (mut held, due) = (Held::new(), Signal::default());
+    let everywhere = async {
+        loop {
+            let (began, limited) = (node.now(), limited(&node.layout()));
+            let wanted: BTreeSet<&Keys> = limited.iter().map(|(_, keys)| keys).collect();
+            held.retain(|keys, _| wanted.contains(keys));
+            node.tasks().usage().read.retain(|keys, _| wanted.contains(keys));
+            if !limited.is_empty() {
+                due.raise();
+                for (keys, parts) in gather(node, &limited).await {
+                    held.entry(keys).or_default().extend(parts);
+                }
+            }
+            node.tasks().usage().all = sums(limited, &held);
+            node.sleep_until(began.after(EVERY)).await;
+        }
+    };
+    let here = async {
+        let mut trees = TreeSums::new();
+        loop {
+            due.raised().await;
+            trees = read_prefixes(node, &trees).await;
+        }
+    };
+    join(everywhere, here).await;
+}
+
+/// What all buckets hold now, and all users with a size, as far as nodes answer.
+pub async fn count(node: &impl Runtime) -> BTreeMap<Payer, Usage> {
+    let layout = node.layout();
+    let mut wanted = limited(&layout);
+    wanted.extend(layout.buckets().values().map(|it| (Payer::Bucket(it.name.clone()), (it.id, Bytes::new()))));
+    let held = gather(node, &wanted).await;
+    sums(wanted, &held)
+}
+
+/// Which keys count for whom, of those who have a size.
+fn limited(layout: &Layout) -> BTreeSet<(Payer, Keys)> {
+    let buckets = layout.access().quotas.iter().filter(|(_, quota)| quota.limits_size());
+    let mut all: BTreeSet<_> =
+        buckets.map(|(name, _)| (Payer::Bucket(name.clone()), (name.id(), Bytes::new()))).collect();
+    for (name, user) in layout.access().users.iter().filter(|(_, user)| user.quota.limits_size()) {
+        for bucket in layout.buckets().values() {
+            let prefixes = user.writable(&bucket.name).into_iter().map(Bytes::copy_from_slice);
+            all.extend(prefixes.map(|prefix| (Payer::User(name.clone()), (bucket.id, prefix))));
+        }
+    }
+    all
+}
+
+fn sums(wanted: BTreeSet<(Payer, Keys)>, held: &Held) -> BTreeMap<Payer, Usage> {
+    let mut sums = BTreeMap::<Payer, Usage>::new();
+    for (payer, keys) in wanted {
+        let sum = sums.entry(payer).or_default();
+        *sum = held.get(&keys).into_iter().flat_map(BTreeMap::values).copied().fold(*sum, Usage::and);
+    }
+    sums
+}
+
+async fn gather(node: &impl Runtime, wanted: &BTreeSet<(Payer, Keys)>) -> Held {
+    let whole = wanted.iter().filter(|(_, (_, prefix))| prefix.is_empty()).map(|(_, (bucket, _))| *bucket);
+    let buckets = Vec::from_iter(whole.collect::<BTreeSet<_>>());
+    let ask = |peer| node.ask(peer, Question::Usage(buckets.clone()), EVERY);
+    let answers = join_all(node.peers().into_iter().filter(|peer| node.is_up(*peer)).map(ask)).await;
+    let told =
+        answers.into_iter().filter_map(|answer| if let Ok(Answer::Usage(it)) = answer { Some(it) } else { None });
+    let mut all = held(node, &buckets);
+    for (keys, parts) in told.flatten() {
+        let known = all.entry(keys).or_default();
+        for (partition, usage) in parts {
+            let most = known.entry(partition).or_default();
+            *most = Usage { keys: most.keys.max(usage.keys), bytes: most.bytes.max(usage.bytes) };
+        }
+    }
+    all
+}
+
+/// What this node holds of some buckets and under all prefixes, where it is a home and has counted.
+pub(crate) fn held(node: &impl Runtime, buckets: &[BucketId]) -> Held {
+    let mut held = node.tasks().usage().read.clone();
+    for (bucket, partition) in own_parts(node, buckets) {
+        let counts = node.storage().with_trees(|trees| trees.counted_keys(bucket, partition));
+        held.entry((bucket, Bytes::new())).or_default().extend(counts.map(|counts| (partition, usage(counts))));
+    }
+    held
+}
+
+fn own_parts(node: &impl Runtime, buckets: &[BucketId]) -> Vec<StoredPart> {
+    let mut parts = node.layout().parts();
+    let is_home = |part: &StoredPart| node.partition(*part).is_some_and(|partition| partition.role.is_listed());
+    parts.retain(|part| buckets.contains(&part.0) && is_home(part));
+    parts
+}
+
+fn usage(counts: KeyCounts) -> Usage {
+    Usage { keys: counts.live, bytes: counts.live_bytes }
+}
+
+/// What was found in a partition, and the sum of its hash tree before that.
+type TreeSums = BTreeMap<Keys, BTreeMap<PartitionId, (u64, Usage)>>;
+
+/// Counts the keys under each prefix of a user with a size. What cannot be read is left to the other homes.
+async fn read_prefixes(node: &impl Runtime, before: &TreeSums) -> TreeSums {
+    let wanted: BTreeSet<Keys> = limited(&node.layout()).into_iter().map(|(_, keys)| keys).collect();
+    let mut after = TreeSums::new();
+    for keys in wanted.into_iter().filter(|(_, prefix)| !prefix.is_empty()) {
+        let found = after.entry(keys.clone()).or_default();
+        for part in own_parts(node, &[keys.0]) {
+            let Some(sum) = sync::sum(node, part) else { continue };
+            let usage = match before.get(&keys).and_then(|parts| parts.get(&part.1)) {
+                Some((sum_before, usage)) if *sum_before == sum => Ok(*usage),
+                _ => read_all(node, Walk { prefix: keys.1.clone(), ..Walk::over(part, PAGE) }).await,
+            };
+            found.extend(usage.map(|usage| (part.1, (sum, usage))));
+        }
+        let found = found.iter().map(|(partition, (_, usage))| (*partition, *usage)).collect();
+        node.tasks().usage().read.insert(keys, found);
+        node.give_way().await;
+    }
+    after
+}
+
+async fn read_all(node: &impl Runtime, mut from: Walk) -> Result<Usage, Refusal> {
+    // Trees follow a write at once, and a walk shows it when it is durable.
+    node.storage().sync().await?;
+    let mut sum = Usage::default();
+    loop {
+        let mut page = walk(node, from.clone(), |key, record| {
+            let counts = KeyCounts::of(key, &record);
+            Some(((Bytes::copy_from_slice(key), usage(counts)), usize::try_from(counts.live_bytes).ok()?))
+        })
+        .await?;
+        sum = page.entries.iter().fold(sum, |sum, (_, usage)| sum.and(*usage));
+        let Some((last, _)) = page.entries.pop().filter(|_| page.more) else { return Ok(sum) };
+        from.after = Some(last);
+    }
+}

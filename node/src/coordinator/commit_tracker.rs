@@ -1,0 +1,182 @@
+//! Which home replicas still lack the state that a proposer got chosen.
+//!
+//! **Promise.** Every other home replica accepts the latest chosen state, or is kept a hint with it, unless the
+//! proposer's process dies first. Without a hint, reads there at weak levels would go on to show what was before, until
+//! somebody changes the key again.
+//!
+//! A majority is enough to answer, so a proposer does not wait for the others. It is watched here: by what it sends,
+//! and by what comes back. What it gave up on and others find to be chosen is brought to a majority only.
+
+use quorate_protocol::Siblings;
+use quorate_protocol::machine::{Input, Timer};
+use quorate_protocol::paxos::{Ballot, ChainReply, ChainRequest};
+use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_ring::NodeId;
+
+/// What would say that a replica holds the latest state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Awaited {
+    Nothing,
+    Accepted,
+    /// It was sent the state with the news that it is chosen.
+    Learned,
+}
+
+/// Who is not known to hold the latest state that was proposed.
+#[derive(Debug)]
+pub(crate) struct Spread {
+    /// The key's home replicas on other nodes.
+    others: Vec<NodeId>,
+    latest: Ballot,
+    versions: Option<Siblings>,
+    is_chosen: bool,
+    lacking: Vec<(NodeId, Awaited)>,
+}
+
+impl Spread {
+    pub(crate) fn new(others: impl Iterator<Item = NodeId>) -> Self {
+        let (latest, lacking) = (Ballot::ZERO, Vec::new());
+        Self { others: others.collect(), latest, versions: None, is_chosen: false, lacking }
+    }
+
+    fn awaits(&mut self, node: NodeId, answer: Awaited) {
+        self.lacking.iter_mut().filter(|(other, _)| *other == node).for_each(|(_, awaited)| *awaited = answer);
+    }
+
+    /// Something leaves for a replica.
+    pub(crate) fn asks(&mut self, to: NodeId, request: &ReplicaRequest) {
+        let ReplicaRequest::Chain { request, .. } = request else { return };
+        match request {
+            ChainRequest::Accept { proposal, .. } => {
+                if proposal.ballot != self.latest {
+                    (self.latest, self.is_chosen) = (proposal.ballot, false);
+                    self.versions = Some(proposal.state.siblings.clone());
+                    self.lacking.clear();
+                    self.lacking.extend(self.others.iter().map(|node| (*node, Awaited::Nothing)));
+                }
+                self.awaits(to, Awaited::Accepted);
+            }
+            ChainRequest::Learn { ballot, state } if *ballot == self.latest => {
+                self.is_chosen = true;
+                if state.is_some() {
+                    self.awaits(to, Awaited::Learned);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The proposer answers from a chosen state with these versions. If it was beaten, and then found its own state
+    /// chosen, it has told nobody.
+    pub(crate) fn answers(&mut self, chosen: &Siblings) {
+        if !self.is_chosen && self.versions.as_ref() == Some(chosen) {
+            self.is_chosen = true;
+            self.lacking.iter_mut().for_each(|(_, awaited)| *awaited = Awaited::Nothing);
+        }
+    }
+
+    /// Something comes back.
+    pub(crate) fn hears(&mut self, input: &Input) {
+        match input {
+            Input::Reply { from, reply: ReplicaReply::Chain(reply) } => match &**reply {
+                ChainReply::Accepted { ballot } if *ballot == self.latest => {
+                    self.lacking.retain(|(other, _)| other != from);
+                }
+                ChainReply::Learned => self.lacking.retain(|lacking| *lacking != (*from, Awaited::Learned)),
+                _ => {}
+            },
+            Input::Reply { from, reply: ReplicaReply::Refused(_) } | Input::PeerDown(from) => {
+                self.awaits(*from, Awaited::Nothing);
+            }
+            Input::Timer(Timer::Deadline) => {
+                self.lacking.iter_mut().for_each(|(_, awaited)| *awaited = Awaited::Nothing)
+            }
+            _ => {}
+        }
+    }
+
+    /// For whom to keep a hint now, and with what.
+    pub(crate) fn take_hint(&mut self) -> Option<(NodeId, Siblings)> {
+        let versions = self.versions.as_ref().filter(|_| self.is_chosen)?;
+        let at = self.lacking.iter().position(|(_, awaited)| *awaited == Awaited::Nothing)?;
+        Some((self.lacking.swap_remove(at).0, versions.clone()))
+    }
+
+    /// Whether everybody has what was chosen, as far as can be told.
+    pub(crate) fn is_done(&self) -> bool {
+        !self.is_chosen || self.lacking.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::BootId;
+    use quorate_protocol::paxos::{Accepted, ChainState};
+    use quorate_protocol::replica::Refusal;
+    use quorate_ring::RingEpoch;
+
+    use super::*;
+
+    const N2: NodeId = NodeId(2);
+    const N3: NodeId = NodeId(3);
+
+    fn ballot(counter: u64) -> Ballot {
+        Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) }
+    }
+
+    fn chain(request: ChainRequest) -> ReplicaRequest {
+        ReplicaRequest::Chain { epoch: RingEpoch(1), request }
+    }
+
+    fn accept(counter: u64) -> ReplicaRequest {
+        let proposal = Accepted { ballot: ballot(counter), state: ChainState::default() };
+        chain(ChainRequest::Accept { proposal: proposal.into(), next: None, clean: false })
+    }
+
+    fn accepted(from: NodeId, counter: u64) -> Input {
+        let reply = ReplicaReply::Chain(Box::new(ChainReply::Accepted { ballot: ballot(counter) }));
+        Input::Reply { from, reply }
+    }
+
+    /// The state is chosen with N2; of N3 nothing was heard.
+    fn chosen() -> Spread {
+        let mut spread = Spread::new([N2, N3].into_iter());
+        [N2, N3].into_iter().for_each(|node| spread.asks(node, &accept(1)));
+        spread.hears(&accepted(N2, 1));
+        assert!(spread.is_done(), "nothing is owed for a state that is not chosen");
+        spread.asks(N2, &chain(ChainRequest::Learn { ballot: ballot(1), state: None }));
+        let learned = Input::Reply { from: N3, reply: ReplicaReply::Chain(Box::new(ChainReply::Learned)) };
+        spread.hears(&learned);
+        assert!(!spread.is_done() && spread.take_hint().is_none(), "N3 may accept yet; news without the state is none");
+        spread
+    }
+
+    #[test]
+    fn who_answers_late_needs_no_hint() {
+        let mut spread = chosen();
+        spread.hears(&accepted(N3, 1));
+        assert!(spread.is_done() && spread.take_hint().is_none());
+    }
+
+    #[test]
+    fn who_refuses_vanishes_or_stays_silent_is_kept_a_hint() {
+        let refused = Input::Reply { from: N3, reply: ReplicaReply::Refused(Refusal::DiskFull) };
+        for input in [refused, Input::PeerDown(N3), Input::Timer(Timer::Deadline)] {
+            let mut spread = chosen();
+            spread.hears(&input);
+            assert_eq!(spread.take_hint().map(|(target, _)| target), Some(N3), "{input:?}");
+            assert!(spread.is_done() && spread.take_hint().is_none(), "once");
+        }
+    }
+
+    #[test]
+    fn who_was_not_asked_is_kept_a_hint_and_only_for_the_latest_state() {
+        let mut spread = chosen();
+        spread.asks(N2, &accept(2));
+        spread.hears(&accepted(N3, 1));
+        spread.hears(&accepted(N2, 2));
+        spread.asks(N2, &chain(ChainRequest::Learn { ballot: ballot(2), state: None }));
+        assert_eq!(spread.take_hint().map(|(target, _)| target), Some(N3));
+        assert!(spread.is_done());
+    }
+}

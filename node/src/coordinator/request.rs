@@ -1,0 +1,340 @@
+//! What a coordinator is asked, which requests are refused before that, and what it answers.
+
+use bytes::Bytes;
+use quorate_protocol::api::collection::Command;
+use quorate_protocol::api::failure::{Reason, Receipt, Sized};
+use quorate_protocol::api::validate::{
+    check_body, check_commands, check_function, check_length, check_ttl, check_write,
+};
+use quorate_protocol::paxos::ChainState;
+use quorate_protocol::paxos::operation::Done;
+use quorate_protocol::paxos::state::{Function, Token};
+use quorate_protocol::quorum::read::ReadAnswer;
+use quorate_protocol::quorum::write::Written;
+use quorate_protocol::replica::record::WriteMode;
+use quorate_protocol::replica::{Refusal, Seen};
+use quorate_protocol::transaction::votes::{Part, Update};
+use quorate_protocol::{Attempt, Body, BucketProperties, Context, Level, OpId, Tick, paxos};
+
+/// A client's request about the key `K`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request<K> {
+    /// The key.
+    pub key: K,
+    /// The level.
+    pub level: Level,
+    /// When to answer at the latest.
+    pub deadline: Tick,
+    /// What it wants.
+    pub what: What,
+}
+
+/// What a client wants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum What {
+    /// Read; the answer covers `seen`.
+    Read {
+        /// What its session has seen.
+        seen: Context,
+    },
+    /// Put or delete below linearizable.
+    Write {
+        /// The client's name for it.
+        op: OpId,
+        /// Whether an earlier sending may have had an effect.
+        attempt: Attempt,
+        /// The last tick at which it may begin, that is, look at what it replaces.
+        begin_by: Option<Tick>,
+        /// What it replaces.
+        seen: Seen,
+        /// What it puts.
+        body: Body,
+    },
+    /// Change a collection or a counter below linearizable.
+    Edit {
+        /// The client's name for it.
+        op: OpId,
+        /// Whether an earlier sending may have had an effect.
+        attempt: Attempt,
+        /// The last tick at which it may begin.
+        begin_by: Option<Tick>,
+        /// The change.
+        command: Command,
+        /// How many milliseconds ago it was first sent.
+        age_ms: u64,
+    },
+    /// Change the key by consensus.
+    Change {
+        /// The client's name for it.
+        op: OpId,
+        /// Whether an earlier sending may have had an effect.
+        attempt: Attempt,
+        /// What is to happen.
+        change: paxos::Change,
+    },
+    /// Change the key by consensus. Nodes want this, not clients. It has no name: done twice, it is as if done once.
+    Own(paxos::Change),
+}
+
+impl<K> Request<K> {
+    /// A look for the key's newest chosen state. What was left undecided is decided by it.
+    pub fn look(key: K, deadline: Tick) -> Self {
+        Self { key, level: Level::Linearizable, deadline, what: What::Read { seen: Context::empty() } }
+    }
+
+    /// The end of a deleted key's chain, see [`to_end`](quorate_anti_entropy::tombstones::to_end).
+    pub fn end(key: K, deadline: Tick, before_ms: u64) -> Self {
+        Self::own(key, deadline, paxos::Change::End { before_ms })
+    }
+
+    /// A change that this node itself wants, see [`What::Own`].
+    pub fn own(key: K, deadline: Tick, change: paxos::Change) -> Self {
+        Self { key, level: Level::Linearizable, deadline, what: What::Own(change) }
+    }
+}
+
+impl What {
+    /// A change that a client asks for.
+    ///
+    /// # Errors
+    /// Only a node may ask for it, it has a call or a field of its own, or it breaks a limit of logs.
+    pub fn of_client(key: &[u8], op: OpId, attempt: Attempt, change: paxos::Change) -> Result<Self, Reason> {
+        if let paxos::Change::Modify(function) = &change {
+            check_function(key, function)?;
+        }
+        match change {
+            paxos::Change::Identity
+            | paxos::Change::Settle
+            | paxos::Change::End { .. }
+            | paxos::Change::Vote(..)
+            | paxos::Change::Poll
+            | paxos::Change::Outcome { .. }
+            | paxos::Change::Fenced { .. } => Err(Reason::Refused { refusal: Refusal::Malformed }),
+            paxos::Change::Write(_) | paxos::Change::Cas { .. } | paxos::Change::Modify(_) => {
+                Ok(Self::Change { op, attempt, change })
+            }
+        }
+    }
+
+    /// The name of a mutation.
+    #[must_use]
+    pub fn op(&self) -> Option<OpId> {
+        match self {
+            Self::Read { .. } | Self::Own(_) => None,
+            Self::Write { op, .. } | Self::Edit { op, .. } | Self::Change { op, .. } => Some(*op),
+        }
+    }
+
+    /// Which attempt of it this is.
+    #[must_use]
+    pub fn attempt(&self) -> Attempt {
+        match self {
+            Self::Read { .. } | Self::Own(_) => Attempt(0),
+            Self::Write { attempt, .. } | Self::Edit { attempt, .. } | Self::Change { attempt, .. } => *attempt,
+        }
+    }
+
+    /// What a client wants, as it is served. Every write and change of one key passes here.
+    ///
+    /// # Errors
+    /// A value is too long, a time to live is invalid, or the level or the bucket does not allow it.
+    pub fn admit(
+        self,
+        level: Level,
+        extras: Extras,
+        bucket: Takes<'_>,
+        now_ms: impl Fn() -> u64,
+    ) -> Result<Self, Reason> {
+        self.expiring(extras.ttl_ms, now_ms)?.at(level, bucket)?.fenced(extras.fence)
+    }
+
+    /// As it is served at this level: a put, delete or command at linearizable changes the key by consensus.
+    fn at(self, level: Level, bucket: Takes<'_>) -> Result<Self, Reason> {
+        for value in self.values() {
+            check_length(Sized::Value, value.len())?;
+        }
+        match &self {
+            Self::Write { body, .. } => check_body(body)?,
+            Self::Change { change, .. } => {
+                if let paxos::Change::Write(body) | paxos::Change::Cas { body, .. } = change.without_fence() {
+                    check_body(body)?;
+                }
+            }
+            Self::Edit { op, attempt, command, .. } => {
+                check_commands(std::slice::from_ref(command))?;
+                check_write(level, true, bucket.write_mode, bucket.name)?;
+                if level == Level::Linearizable {
+                    let change = paxos::Change::Modify(Function::Edit(vec![command.clone()]));
+                    return Ok(Self::Change { op: *op, attempt: *attempt, change });
+                }
+                if !command.merges() || (attempt.is_retry() && !command.is_repeatable()) {
+                    return Err(Reason::NeedsConsensus);
+                }
+            }
+            Self::Read { .. } | Self::Own(_) => {}
+        }
+        let Self::Write { op, attempt, begin_by, seen, body } = self else { return Ok(self) };
+        check_write(level, seen == Seen::Blind, bucket.write_mode, bucket.name)?;
+        bucket.check_blind(seen == Seen::Blind)?;
+        if level != Level::Linearizable {
+            return Ok(Self::Write { op, attempt, begin_by, seen, body });
+        }
+        Ok(Self::Change { op, attempt, change: paxos::Change::Write(body) })
+    }
+
+    /// The same, with the value that it puts expiring after `ttl_ms`, if that is given.
+    fn expiring(mut self, ttl_ms: Option<u64>, now_ms: impl Fn() -> u64) -> Result<Self, Reason> {
+        let Some(ttl_ms) = ttl_ms else { return Ok(self) };
+        let at_ms = expiry_ms(ttl_ms, now_ms())?;
+        match &mut self {
+            Self::Write { body, .. }
+            | Self::Change { change: paxos::Change::Write(body) | paxos::Change::Cas { body, .. }, .. } => {
+                *body = body.expiring(Some(at_ms));
+            }
+            Self::Change { change: paxos::Change::Modify(Function::Expire(at)), .. } => *at = Some(at_ms),
+            Self::Read { .. } | Self::Edit { .. } | Self::Change { .. } | Self::Own(_) => {}
+        }
+        Ok(self)
+    }
+
+    /// The same, done only if the key was not changed with a greater fencing token.
+    fn fenced(self, fence: Option<Token>) -> Result<Self, Reason> {
+        let Some(fence) = fence else { return Ok(self) };
+        let Self::Change { op, attempt, change } = self else { return Err(Reason::FencedBelowLinearizable) };
+        Ok(Self::Change { op, attempt, change: paxos::Change::Fenced { fence, change: Box::new(change) } })
+    }
+
+    /// The values that it brings.
+    pub fn values(&self) -> impl Iterator<Item = &Bytes> {
+        let (put, change): (&[Bytes], _) = match self {
+            Self::Read { .. } => (&[], None),
+            Self::Write { body, .. } => (body.value().map_or(&[], std::slice::from_ref), None),
+            Self::Edit { command, .. } => (command.values(), None),
+            Self::Change { change, .. } | Self::Own(change) => (&[], Some(change)),
+        };
+        put.iter().chain(change.into_iter().flat_map(paxos::Change::values))
+    }
+}
+
+fn expiry_ms(ttl_ms: u64, now_ms: u64) -> Result<u64, Reason> {
+    Ok(now_ms.saturating_add(check_ttl(ttl_ms)?))
+}
+
+/// What a client may add to a write or a change.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Extras {
+    /// The value that it puts expires after this time.
+    pub ttl_ms: Option<u64>,
+    /// It is done only if the key was not changed with a greater fencing token.
+    pub fence: Option<Token>,
+}
+
+/// Which writes a bucket takes.
+#[derive(Clone, Copy, Debug)]
+pub struct Takes<'a> {
+    /// The bucket's name, for whoever is refused.
+    pub name: &'a str,
+    /// Whether it takes those below linearizable.
+    pub write_mode: WriteMode,
+    /// Whether it takes those without a context.
+    pub blind_writes: bool,
+}
+
+impl<'a> Takes<'a> {
+    /// Those of a bucket.
+    #[must_use]
+    pub fn of(bucket: &'a BucketProperties) -> Self {
+        Self { name: bucket.name.as_str(), write_mode: bucket.write_mode, blind_writes: bucket.blind_writes }
+    }
+
+    /// What a transaction wants of one key, as it is served.
+    ///
+    /// # Errors
+    /// The bucket takes no such write, or the time to live is invalid.
+    pub fn admit(self, mut part: Part, ttl_ms: Option<u64>, now_ms: u64) -> Result<Part, Reason> {
+        if let Some(Update::Write(body)) = &mut part.update {
+            self.check_blind(part.expect.is_none())?;
+            if let Some(ttl_ms) = ttl_ms {
+                *body = body.expiring(Some(expiry_ms(ttl_ms, now_ms)?));
+            }
+        }
+        Ok(part)
+    }
+
+    fn check_blind(self, is_blind: bool) -> Result<(), Reason> {
+        if is_blind && !self.blind_writes {
+            return Err(Reason::BlindWriteRefused { bucket: self.name.to_owned() });
+        }
+        Ok(())
+    }
+}
+
+/// A good answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Good {
+    /// To a read.
+    Read(ReadAnswer),
+    /// To a read at linearizable: the newest chosen state.
+    State {
+        /// The state.
+        state: ChainState,
+        /// What was reached.
+        receipt: Receipt,
+    },
+    /// To a write.
+    Written(Written),
+    /// To a change: it was decided, which does not say that it did something.
+    Decided(Box<Done>),
+}
+
+impl Good {
+    /// What became of a change.
+    ///
+    /// # Panics
+    /// If the request was no change.
+    #[must_use]
+    pub fn into_done(self) -> Done {
+        let Self::Decided(done) = self else { unreachable!("a change is decided") };
+        *done
+    }
+
+    /// The key's newest chosen state: what a linearizable read has found, or a change has left behind.
+    ///
+    /// # Panics
+    /// If the request was at a weaker level.
+    #[must_use]
+    pub fn into_state(self) -> ChainState {
+        match self {
+            Self::State { state, .. } => state,
+            Self::Decided(done) => done.state,
+            Self::Read(_) | Self::Written(_) => unreachable!("a linearizable operation finds a state"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::ClientId;
+    use quorate_protocol::limits::TTL_MS_MAX;
+
+    use super::*;
+
+    #[test]
+    fn a_time_to_live_becomes_a_moment_and_nothing_that_is_no_time_does() {
+        let op = OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 1 };
+        let value = Bytes::from_static(b"v");
+        let put = |body| What::Write { op, attempt: Attempt(0), begin_by: None, seen: Seen::Blind, body };
+        let expiring = |what: What, ttl_ms| what.expiring(ttl_ms, || 1_000);
+        let plain = put(Body::Value(value.clone()));
+        assert_eq!(expiring(plain.clone(), None), Ok(plain.clone()));
+        assert_eq!(expiring(plain.clone(), Some(5)), Ok(put(Body::Expiring { value, at_ms: 1_005 })));
+        assert_eq!(expiring(put(Body::Tombstone), Some(5)), Ok(put(Body::Tombstone)));
+        for ttl_ms in [0, TTL_MS_MAX + 1, u64::MAX] {
+            assert_eq!(expiring(plain.clone(), Some(ttl_ms)), Err(Reason::InvalidTtl { ms_max: TTL_MS_MAX }));
+        }
+        let expire =
+            |at_ms| What::Change { op, attempt: Attempt(0), change: paxos::Change::Modify(Function::Expire(at_ms)) };
+        assert_eq!(expiring(expire(None), Some(5)), Ok(expire(Some(1_005))));
+        assert_eq!(expiring(expire(None), None), Ok(expire(None)), "it stays");
+    }
+}

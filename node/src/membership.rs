@@ -1,0 +1,5 @@
+//! Membership: this node's view of the cluster. [`reconfiguration`](crate::reconfiguration) changes it.
+
+pub mod clock;
+pub mod failure_detector;
+pub mod readiness;

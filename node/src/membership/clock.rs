@@ -1,0 +1,88 @@
+//! What time of day it is, for whatever needs it: stamps of versions, and how old a hint is.
+//!
+//! **Promise.** One wrong clock among several members changes nothing: a node goes by the time that most of them show.
+//! Nothing is stored, so a wrong time does not survive a restart.
+
+use quorate_protocol::version::hlc::{AHEAD_MS_MAX, Hlc, HybridClock, MajorityTime};
+use quorate_protocol::{Options, Siblings, Tick};
+use quorate_ring::NodeId;
+
+/// A peer's clock reading is ignored if it took longer to arrive: the clock would seem slow.
+const AGE_MICROS_MAX: u64 = AHEAD_MS_MAX * 1_000 / 2;
+
+/// What the clocks of a machine show at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment {
+    /// The monotonic clock.
+    pub tick: Tick,
+    /// The one that tells the time of day, in milliseconds since 1970. It may be wrong, and jump.
+    pub wall_ms: u64,
+}
+
+/// The time of day, as this node tells it.
+#[derive(Debug, Default)]
+pub struct Clock {
+    options: Options,
+    hybrid: HybridClock,
+    majority: MajorityTime,
+    /// This machine's clock disagrees with most members', which was said.
+    is_off: bool,
+}
+
+impl Clock {
+    /// One that knows no other yet.
+    #[must_use]
+    pub fn new(options: Options) -> Self {
+        Self { options, ..Self::default() }
+    }
+
+    /// Milliseconds since 1970, by the clocks of most members.
+    #[must_use]
+    pub fn now_ms(&self, now: Moment) -> u64 {
+        self.majority.now_ms(now.tick, now.wall_ms)
+    }
+
+    /// The earliest that the time of day can be, as far as clocks are known: what has expired by then has.
+    #[must_use]
+    pub fn earliest_ms(&self, now: Moment) -> u64 {
+        self.majority.bounds_ms(now.tick, now.wall_ms).0
+    }
+
+    /// The latest that it can be: what is to expire in a while does not before then.
+    #[must_use]
+    pub fn latest_ms(&self, now: Moment) -> u64 {
+        self.majority.bounds_ms(now.tick, now.wall_ms).1
+    }
+
+    /// Whether the clock of any peer was heard.
+    #[must_use]
+    pub fn has_heard(&self) -> bool {
+        self.majority.has_heard()
+    }
+
+    /// A peer's wall clock has shown `shown_ms`, at most `age_micros` ago. Returns how far ahead this machine's own is,
+    /// in milliseconds, when it has turned out to disagree with most members'.
+    pub fn hear(&mut self, peer: NodeId, shown_ms: u64, age_micros: u64, now: Moment) -> Option<i64> {
+        if age_micros > AGE_MICROS_MAX {
+            return None;
+        }
+        self.majority.hear(peer, shown_ms, now.tick);
+        let ahead_ms = now.wall_ms.cast_signed().saturating_sub(self.now_ms(now).cast_signed());
+        let is_off = ahead_ms.unsigned_abs() > AHEAD_MS_MAX;
+        let was_off = std::mem::replace(&mut self.is_off, is_off);
+        (is_off && !was_off).then_some(ahead_ms)
+    }
+
+    /// The next stamp.
+    pub fn stamp(&mut self, now: Moment) -> Hlc {
+        self.hybrid.tick(self.majority.now_ms(now.tick, now.wall_ms), self.options)
+    }
+
+    /// Follows the stamps of versions that another node has sent, but for those from too far ahead.
+    pub fn follow(&mut self, sent: &Siblings, now: Moment) {
+        let now_ms = self.now_ms(now);
+        for hlc in sent.stamps() {
+            let _ = self.hybrid.observe(hlc, now_ms);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Readiness: whether the next node may be restarted, and clients may be sent to this one.
+//!
+//! **Promise.** A node that has started is not ready before every peer that is up uses it as a replica, and it holds
+//! its copies. So restarting nodes in turn, each when the last one is ready, leaves every partition its majority.
+//!
+//! Once ready, it stays so while other nodes restart: otherwise one node with a broken link would make all others
+//! unready. It turns unready again when no peer that is up uses it.
+
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::{Defect, Options};
+use quorate_ring::NodeId;
+use thiserror::Error;
+
+use crate::membership::failure_detector::Contact;
+
+/// Why a node that serves is not ready.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum NotReady {
+    /// A peer is up, and one of the two does not use the other yet.
+    #[error("{0} is up, and this node has not exchanged heartbeats with it yet")]
+    NotUsedBy(NodeId),
+    /// It has lost copies.
+    #[error("this node is still taking its copies from the others")]
+    Refilling,
+}
+
+/// Whether a process has been ready.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Readiness {
+    is_ready: bool,
+}
+
+impl Readiness {
+    /// Looks whether a node that serves is ready now.
+    ///
+    /// # Errors
+    /// Why it is not.
+    pub fn check(
+        &mut self,
+        (layout, me): (&Layout, NodeId),
+        peers: impl IntoIterator<Item = (NodeId, Contact)>,
+        options: Options,
+    ) -> Result<(), NotReady> {
+        let alive = peers.into_iter().filter(|(_, contact)| contact.is_alive());
+        let (using, waiting): (Vec<_>, Vec<_>) = alive.partition(|(_, contact)| contact.is_mutual());
+        let waiting = waiting.first().map(|(peer, _)| *peer).filter(|_| !options.has(Defect::ReadyBeforeUsed));
+        let verdict = match waiting {
+            Some(peer) if !self.is_ready || using.is_empty() => Err(NotReady::NotUsedBy(peer)),
+            _ if !self.is_ready && layout.is_refilling(me) => Err(NotReady::Refilling),
+            _ => Ok(()),
+        };
+        self.is_ready = verdict.is_ok();
+        verdict
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::membership::incarnation::RunId;
+
+    use super::*;
+    use crate::task::Signal;
+
+    fn check(readiness: &mut Readiness, contacts: [Contact; 2]) -> Result<(), NotReady> {
+        let peers = [NodeId(2), NodeId(3)].into_iter().zip(contacts);
+        readiness.check((&Layout::default(), NodeId(1)), peers, Options::default())
+    }
+
+    #[test]
+    fn a_node_is_ready_once_all_peers_that_are_up_use_it_and_stays_so_while_one_does() {
+        let down = Contact::new(1, 3);
+        let (mut greeted, mut up) = (down, down);
+        greeted.greeted();
+        up.answered(RunId(1), &Signal::default());
+        let mut mutual = up;
+        mutual.uses_this_node(RunId(1));
+        let mut restarted = mutual;
+        restarted.answered(RunId(2), &Signal::default());
+
+        let readiness = &mut Readiness::default();
+        assert_eq!(check(readiness, [mutual, greeted]), Err(NotReady::NotUsedBy(NodeId(3))));
+        assert_eq!(check(readiness, [up, mutual]), Err(NotReady::NotUsedBy(NodeId(2))));
+        assert_eq!(check(readiness, [mutual, restarted]), Err(NotReady::NotUsedBy(NodeId(3))));
+        assert_eq!(check(readiness, [mutual, down]), Ok(()));
+        assert_eq!(check(readiness, [mutual, up]), Ok(()), "n3 restarts");
+        assert_eq!(check(readiness, [up, up]), Err(NotReady::NotUsedBy(NodeId(2))));
+    }
+}

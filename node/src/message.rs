@@ -1,0 +1,277 @@
+//! What the [`tasks`](crate::task) of one node ask of another node, and what that answers.
+//!
+//! Every question may be lost or repeated. A list that is too long does not decode.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_anti_entropy::{Leaves, Listed, Part};
+use quorate_protocol::admission::quota::Usage;
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::api::range::Range;
+use quorate_protocol::bounded::at_most;
+use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout};
+use quorate_protocol::paxos::{Change, Past};
+use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
+use quorate_protocol::transaction::votes::KeyName;
+use quorate_protocol::{BootId, BucketId, Context, Dot, OpId, ProtocolVersion, Siblings, Version};
+use quorate_ring::{NODES_MAX, NodeId, PartitionId, RingEpoch, SLOTS};
+use serde::{Deserialize, Serialize};
+
+use crate::admission::quota::Held;
+use crate::env::Page;
+use crate::service::scan::page::{HeldKey, HeldPage};
+use crate::transaction::commit::Said;
+
+/// Most requests in one message: as many as `peer.batch_max` and `hints.replay_batch` may be set to. The smallest ones
+/// take a few bytes each, so a frame could hold millions, and hold up a thread for as long as they take.
+pub const CALLS_MAX: usize = 10_000;
+
+/// Most sums that one message asks for: those of all leaves of a partition, or of all partitions of a bucket.
+const PARTS_MAX: usize = 1 << 16;
+/// Most deleted keys that one message asks about.
+pub const RETIRED_MAX: usize = 512;
+/// Most finished transactions that one message names.
+pub const FINISHED_MAX: usize = 8_192;
+
+/// What a task asks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Question {
+    /// Nothing. Both nodes hear of each other's layout.
+    Ping,
+    /// Serve these requests, and sync what they write: they deliver hints, or fetch records.
+    Replica(Calls),
+    /// Which are the first keys of a range that you hold?
+    Range(RangeRequest),
+    /// What are the sums of these parts of your hash trees?
+    Sums(#[serde(deserialize_with = "at_most::<_, _, PARTS_MAX>")] Vec<Part>),
+    /// Which keys do you hold in some leaves?
+    Keys(KeysRequest),
+    /// Which deleted keys do you remember without a record?
+    Purged,
+    /// Have you seen these keys deleted? Each comes with all that was ever written to it.
+    Retire(BucketId, #[serde(deserialize_with = "at_most::<_, _, RETIRED_MAX>")] Vec<(Bytes, Context)>),
+    /// I have taken this, and it is durable.
+    Taken(Taken),
+    /// All have agreed on this layout, and nobody acts by it yet. Store it.
+    Store(Arc<Layout>),
+    /// Which versions of this key do you hold, after so many? Together they are too large for one message.
+    Versions(BucketId, Bytes, u32),
+    /// How much do you hold of these buckets, and under the prefixes of users with a size?
+    Usage(#[serde(deserialize_with = "at_most::<_, _, BUCKETS_MAX>")] Vec<BucketId>),
+    /// Have your proposer take this step of a transaction.
+    Propose(Box<Proposal>),
+    /// All keys of these transactions have the outcome.
+    Finished(#[serde(deserialize_with = "at_most::<_, _, FINISHED_MAX>")] Vec<OpId>),
+    /// Mark your data directory, so that no binary below this version opens it.
+    MarkDirectory(ProtocolVersion),
+    /// This process of mine is about to stop: send it no new requests.
+    Stopping(RunId),
+    /// Which members do you reach at their addresses?
+    Reached,
+}
+
+impl Question {
+    /// The first protocol version that has it. No connection of an earlier one may carry it.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Self::Ping
+            | Self::Replica(_)
+            | Self::Range(_)
+            | Self::Sums(_)
+            | Self::Keys(_)
+            | Self::Purged
+            | Self::Retire(..)
+            | Self::Taken(_)
+            | Self::Versions(..)
+            | Self::Usage(_)
+            | Self::Propose(_)
+            | Self::Finished(_) => ProtocolVersion::V18,
+            Self::Store(layout) => layout.version(),
+            Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached => ProtocolVersion::V19,
+        }
+    }
+}
+
+/// A step at one key, see [`Chains::change`](crate::transaction::commit::Chains::change).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal {
+    /// The key.
+    pub key: KeyName,
+    /// The transaction, if it is of one.
+    pub id: Option<OpId>,
+    /// The step.
+    pub change: Change,
+    /// Microseconds until the answer is of no use.
+    pub micros_left: u64,
+}
+
+/// The answer to the [`Question`] of the same name. Lists are in the order of the question.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// To a question that asks for no data.
+    Done,
+    /// To any question.
+    Refused(Refusal),
+    /// What the replica says.
+    Replica(Vec<ReplicaReply>),
+    /// The keys.
+    Range(HeldPage),
+    /// The sums; none where the node has not counted yet.
+    Sums(Vec<Option<u64>>),
+    /// The keys that have a record, deleted ones included; some with their versions, if those were wanted.
+    Keys(Page<(Listed, Option<Siblings>)>),
+    /// What the node remembers.
+    Purged(PurgedKeys),
+    /// What it knows of each key, durably.
+    Retire(Vec<Retired>),
+    /// The key without its versions, how many of those are live, and the next of them.
+    Versions(Siblings, u64, Vec<(Dot, Version)>),
+    /// What the node holds.
+    Usage(Held),
+    /// What the key has decided.
+    Proposed(Box<Result<Said, Failure>>),
+    /// The members that are up for the node.
+    Reached(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<NodeId>),
+}
+
+impl Answer {
+    /// Makes it small, because it finds no memory on its way out. A vote that was cast must not pass for refused.
+    pub fn shed(&mut self) {
+        match self {
+            Self::Proposed(said) => **said = Err(quorate_protocol::api::message::ask_again()),
+            _ => *self = Self::Refused(Refusal::Overloaded),
+        }
+    }
+
+    /// Roughly how many bytes it takes, if it can be large.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Replica(replies) => replies.iter().map(ReplicaReply::bytes).sum(),
+            Self::Range(page) => page.keys.iter().map(HeldKey::bytes).sum(),
+            Self::Keys(page) => {
+                let versions = page.entries.iter().filter_map(|(_, versions)| versions.as_ref().map(Siblings::bytes));
+                page.entries.iter().map(|entry| size_of_val(entry) + entry.0.key.len()).chain(versions).sum()
+            }
+            Self::Sums(sums) => size_of_val(sums.as_slice()),
+            Self::Purged(purged) => purged.parts.iter().map(|(.., runs)| runs.len()).sum(),
+            Self::Versions(rest, _, page) => {
+                rest.bytes() + page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum::<usize>()
+            }
+            Self::Usage(held) => held.values().map(|parts| parts.len() * size_of::<(StoredPart, Usage)>()).sum(),
+            Self::Proposed(said) => said.iter().flat_map(|said| &said.siblings).map(Siblings::bytes).sum(),
+            Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) => 0,
+        }
+    }
+}
+
+/// One replica request on the wire. Several travel in one message; each has its own deadline.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReplicaCall {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The key; it decides the partition.
+    pub key: Bytes,
+    /// Microseconds that were left of the operation's deadline when this was sent.
+    pub micros_left: u64,
+    /// What is asked.
+    pub request: ReplicaRequest,
+}
+
+impl ReplicaCall {
+    /// Roughly how many bytes it takes on the wire.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        64 + self.key.len() + self.request.bytes()
+    }
+}
+
+/// The requests of one message, at most [`CALLS_MAX`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Calls(#[serde(deserialize_with = "at_most::<_, _, CALLS_MAX>")] pub Vec<ReplicaCall>);
+
+/// The first keys of a range in some partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RangeRequest {
+    /// Answer for a partition only if its keys had the same home replicas at this ring epoch.
+    pub epoch: RingEpoch,
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The partitions.
+    #[serde(deserialize_with = "at_most::<_, _, { SLOTS as usize }>")]
+    pub partitions: Vec<PartitionId>,
+    /// Which keys.
+    pub range: Range,
+    /// Whether their values are wanted.
+    pub with_values: bool,
+    /// Most keys to return.
+    pub keys_max: u32,
+}
+
+/// A page of the keys in some leaves of a hash tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeysRequest {
+    /// The leaves.
+    pub leaves: Leaves,
+    /// Only keys above this one.
+    pub after: Option<Bytes>,
+    /// The asker lacks most of the keys: small records are to come along, which spares a lookup of each on both nodes.
+    pub with_versions: bool,
+}
+
+/// What a node has taken from another one, of groups that move.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Taken {
+    /// All that this node holds of them.
+    pub from: NodeId,
+    /// The groups.
+    pub groups: Vec<Group>,
+    /// The layout that both knew when it began.
+    pub epoch: RingEpoch,
+}
+
+/// Deleted keys whose records are gone, as a node stores what it remembers of them.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PurgedKeys {
+    /// What was done in their chains.
+    pub past: Past,
+    /// Their runs of dots, in parts: of which node, which start of it, and which number, and the runs.
+    pub parts: Vec<(NodeId, BootId, u64, Bytes)>,
+}
+
+#[cfg(test)]
+mod tests {
+    use postcard::from_bytes as decode;
+    use quorate_protocol::api::failure::Outcome;
+    use quorate_protocol::paxos::ChainState;
+
+    use super::*;
+
+    fn message(count: usize) -> Vec<u8> {
+        let call = ReplicaCall {
+            bucket: BucketId(0),
+            key: Bytes::new(),
+            micros_left: 0,
+            request: ReplicaRequest::Read { strict: None },
+        };
+        postcard::to_stdvec(&Calls(vec![call; count])).expect("encodes")
+    }
+
+    #[test]
+    fn a_message_of_too_many_requests_does_not_decode() {
+        assert_eq!(decode::<Calls>(&message(CALLS_MAX)).expect("as many as allowed").0.len(), CALLS_MAX);
+        assert!(decode::<Calls>(&message(CALLS_MAX + 1)).is_err());
+    }
+
+    #[test]
+    fn a_vote_that_finds_no_memory_does_not_pass_for_refused() {
+        let mut answer = Answer::Proposed(Box::new(Ok(Said::found(ChainState::default()))));
+        answer.shed();
+        let Answer::Proposed(said) = answer else { panic!("{answer:?} says that nothing was done") };
+        assert_eq!(said.expect_err("it is small now").outcome, Outcome::Unknown);
+    }
+}

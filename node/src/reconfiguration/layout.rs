@@ -1,0 +1,374 @@
+//! From one layout to the next: agreeing on it, putting it in force, and dropping what lives elsewhere.
+//!
+//! **Rules.**
+//! - *Upon a message from a node that acts by a newer layout*: it comes with that layout. [`learn`] it before anything
+//!   else of the message.
+//! - *Upon a newer layout in the register*: have all that are up store it, synced. Then act by it, and tell them.
+//! - *Upon a newer layout*: store it, synced, unless that was done. Put it in force, and wait for those who still act
+//!   by the one before. Then let operations under way go on by it.
+//! - *Upon a part that cannot be read*: have it agreed on that this node begins anew with it.
+//! - *Meanwhile*: whoever is first of the members that are up takes the steps that are due
+//!   ([`Moves::next`](quorate_protocol::membership::rebalance::Moves::next)), by the [`register`]. The last step of a member that leaves is its own.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_anti_entropy::Part;
+use quorate_protocol::Defect;
+use quorate_protocol::api::failure::Reason;
+use quorate_protocol::api::message::NotChanged;
+use quorate_protocol::membership::layout::{
+    Damage, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Objection,
+};
+use quorate_protocol::membership::rebalance::{begins_anew, role, without};
+use quorate_protocol::membership::register;
+use quorate_protocol::membership::register::Step;
+use quorate_protocol::paxos::ChainState;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::replica::record::Role;
+use quorate_ring::{NodeId, PlacementError, RingEpoch};
+
+use super::{reachability, upgrade};
+use crate::coordinator::request::{Good, Request};
+use crate::env::{Event, Runtime, Storage};
+use crate::message::{Question, Taken};
+use crate::repair::sync::{AGAIN, ask_sums, is_unreadable, sum};
+use crate::task::{tell_all, wait};
+
+/// Why a layout could not be put in force.
+#[derive(Debug, thiserror::Error)]
+pub enum LearnError {
+    /// The disk did not take it.
+    #[error("it could not be stored: this node {0}")]
+    Store(Refusal),
+    /// It has too few members.
+    #[error("keys cannot be placed by it")]
+    Placement(#[from] PlacementError),
+    /// The node was rebuilt, and this is its earlier data directory.
+    #[error("this node was rebuilt on another data directory: stop it, and start it on that one")]
+    Replaced,
+}
+
+/// Why another layout did not come about. It may still do so.
+#[derive(Debug, thiserror::Error)]
+pub enum AgreeError {
+    /// The register could not be read or written.
+    #[error("{0}")]
+    Failed(Reason),
+    /// It is of another build.
+    #[error("the layout that they keep cannot be read")]
+    Unreadable(#[from] postcard::Error),
+    /// This node cannot act by it.
+    #[error(transparent)]
+    NotLearnt(#[from] LearnError),
+}
+
+/// How far something has come that an operator has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It is about to be done.
+    Begun,
+    /// It was done.
+    Done,
+    /// It may have been done, or may be yet.
+    Unknown,
+}
+
+/// Takes the steps that are due, as long as the node runs.
+pub async fn run(node: &impl Runtime) {
+    let mut began = node.now();
+    for turn in 1.. {
+        node.sleep_until(began.after(node.tasks().timing.step_every)).await;
+        began = node.now();
+        if node.serves().is_err() {
+            continue;
+        }
+        let next = match without_damaged(node).await {
+            None => next_step(node, turn).await,
+            refilling => refilling,
+        };
+        if (next.is_some() || register::is_to_look(&node.layout(), node.me(), turn))
+            && let Err(error) = agree(node, next.as_ref()).await
+        {
+            tracing::debug!(%error, "the register of layouts could not be read or written");
+            let pause = register::backoff_micros(&node.layout(), node.me(), (began, node.now()));
+            if pause > 0 {
+                node.sleep_until(node.now().after(pause)).await;
+            }
+        }
+    }
+}
+
+/// The layout after all steps of moves that are due, if they are up to this node.
+async fn next_step(node: &impl Runtime, turn: u64) -> Option<Layout> {
+    let (layout, is_up) = (node.layout(), |other| node.is_up(other));
+    let gone = without(&layout, node.me(), || !node.storage().hint_targets().is_empty(), node.options());
+    if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, turn) {
+        return gone;
+    }
+    let ring = node.ring(&layout);
+    let aim = |group| layout.aim(group, ring.as_deref()?);
+    let next = |may_take: &dyn Fn(NodeId) -> bool| {
+        node.tasks().moves().next_among(&layout, aim, |group| layout.is_used(group), (is_up, may_take), node.options())
+    };
+    let wanted = next(&is_up)?;
+    let begins = wanted.iter().any(|(_, placed)| placed.next.is_some() && placed.since == wanted.epoch());
+    if !begins || node.options().has(Defect::MovedToUnreached) {
+        return Some(wanted);
+    }
+    let reached = reachability::reached(node, &layout).await;
+    next(&|member| reached.contains(&member))
+}
+
+/// The layout in which this node begins anew with what it cannot read, as far as [`Damage`] allows it.
+async fn without_damaged(node: &impl Runtime) -> Option<Layout> {
+    let layout = node.layout();
+    let mut damaged = layout.parts();
+    damaged.retain(|part| node.storage().is_part_damaged(*part));
+    if damaged.is_empty() {
+        return None;
+    }
+    let nothing_is_counted = node.tasks().lock_layout().await;
+    damaged.retain(|part| is_unreadable(node, *part));
+    drop(nothing_is_counted);
+    let is_damaged = |group| layout.parts_of(group).iter().any(|part| damaged.contains(part));
+    let mut damage = Damage::new(&layout, node.me(), is_damaged);
+    for peer in node.peers() {
+        let wholes = |group| layout.parts_of(group).into_iter().map(move |part| (group, Part::whole(part.0, part.1)));
+        let (groups, parts): (Vec<Group>, Vec<Part>) = damage.shared_with(peer).flat_map(wholes).unzip();
+        if !parts.is_empty() {
+            damage.shown(peer, groups, &ask_sums(node, peer, parts).await.unwrap_or_default());
+        }
+    }
+    damage.next()
+}
+
+/// Looks at the register. If this node wants another layout, all are to agree on it. What came of it is in force then.
+/// Returns whether this node has tried to write the register.
+///
+/// # Errors
+/// It may yet come about.
+pub async fn agree(node: &impl Runtime, next: Option<&Layout>) -> Result<bool, AgreeError> {
+    let key = node.locate(register::BUCKET, register::KEY);
+    let deadline = || node.now().after(node.tasks().timing.agree_within);
+    let held = chosen(node, Request::look(key.clone(), deadline())).await?;
+    let mut step = register::step(&node.layout(), &held, next, node.options())?;
+    let has_proposed = matches!(step, Step::Write(_));
+    if let Step::Write(change) = step {
+        // Nothing could follow a layout that nobody can put in force.
+        next.map_or(Ok(()), |next| node.check_layout(next)).map_err(LearnError::from)?;
+        let written = chosen(node, Request::own(key, deadline(), change)).await?;
+        step = register::step(&node.layout(), &written, None, node.options())?;
+    }
+    if let Step::Learn(newer) = step {
+        let newer = Arc::new(newer);
+        tell_all(node, Question::Store(Arc::clone(&newer))).await;
+        learn(node, &newer).await?;
+        tell(node).await;
+    }
+    Ok(has_proposed)
+}
+
+async fn chosen(node: &impl Runtime, request: Request<StorageKey>) -> Result<ChainState, AgreeError> {
+    node.coordinate(request).await.map(Good::into_state).map_err(|failure| AgreeError::Failed(failure.reason))
+}
+
+/// An operator wants a change of the layout of `epoch`. Returns when all members that are up know of it.
+///
+/// `is_at` tells whether a member answers at an address: with a wrong one it is cut off, and those who would have to
+/// agree on the right one may be cut off like it. `audit` writes a line of the audit log.
+///
+/// # Errors
+/// Why it was not made, or is not known to be.
+pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
+    node: &impl Runtime,
+    (change, epoch): (&LayoutChange, RingEpoch),
+    is_at: impl FnOnce(NodeId, String) -> A,
+    audit: impl Fn(Stage) -> B,
+) -> Result<(), NotChanged> {
+    let layout = node.layout();
+    match change.objection(epoch, &layout, |other| node.is_up(other)) {
+        Some(Objection::Outdated) => return Err(NotChanged::Changed),
+        Some(Objection::Answers(node)) => return Err(NotChanged::Answers { node }),
+        None => {}
+    }
+    if let Some((member, address)) = change.address_to_check()
+        && !is_at(member, address.to_owned()).await
+    {
+        return Err(NotChanged::NotThere { node: member, address: address.to_owned() });
+    }
+    let next = layout.changed_by(change, node.options())?;
+    if next != *layout {
+        if next.version() > layout.version() {
+            upgrade::prepare_all(node, &layout, next.version()).await.map_err(LayoutRefusal::from)?;
+        }
+        audit(Stage::Begun).await;
+        // If an earlier request has made this join, the node may have asked since to be rebuilt. That would replace the
+        // directory that it makes upon this answer.
+        let is_join = matches!(change, LayoutChange::Member(MemberChange::Join { .. }));
+        let is_made = |has_proposed: bool| *node.layout() == next && (has_proposed || !is_join);
+        let made = match change.needs_agreement() {
+            true => agree(node, Some(&next)).await.map(is_made),
+            false => recover(node, next).await.map(|()| true),
+        };
+        audit(if matches!(made, Ok(true)) { Stage::Done } else { Stage::Unknown }).await;
+        if !made.map_err(|error| NotChanged::Disagreed { why: error.to_string() })? {
+            return Err(NotChanged::Changed);
+        }
+    }
+    tell(node).await;
+    Ok(())
+}
+
+/// Goes on by a layout that the register has not chosen, because most of its homes may be gone for good.
+async fn recover(node: &impl Runtime, layout: Layout) -> Result<(), AgreeError> {
+    tracing::warn!(epoch = %layout.epoch(), "an operator has the cluster go on without most copies of some keys");
+    learn(node, &Arc::new(layout)).await?;
+    if let Err(error) = agree(node, None).await {
+        tracing::debug!(%error, "the register will hold the new layout as soon as it can be written");
+    }
+    Ok(())
+}
+
+/// Tells the layout in force to all members that are up, and waits until they act by it.
+pub async fn tell(node: &impl Runtime) {
+    tell_all(node, Question::Ping).await;
+}
+
+/// Puts a layout in force, if it is a newer one of this cluster.
+///
+/// # Errors
+/// The node goes on by the one that it has, and must not answer whoever acts by the newer one.
+pub async fn learn(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), LearnError> {
+    if layout.epoch() <= node.epoch() || layout.origin() != node.layout().origin() {
+        return Ok(());
+    }
+    node.learn(Arc::clone(layout)).await
+}
+
+/// The steps of [`learn`]. They must not be given up half way.
+///
+/// # Errors
+/// As there.
+pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<(), LearnError> {
+    let mut stored = node.tasks().lock_layout().await;
+    if layout.epoch() <= node.layout().epoch() {
+        return Ok(());
+    }
+    if is_replaced(node, &layout) {
+        return Err(LearnError::Replaced);
+    }
+    if *stored != layout.epoch() {
+        node.check_layout(&layout)?;
+        store(node, &layout).await.map_err(LearnError::Store)?;
+        *stored = layout.epoch();
+    }
+    // Somebody may ask for what this node has lost until the layout is in force here.
+    let lost = anew(node, &layout, Role::Refilling);
+    node.switch(&layout, &lost).await;
+    if !lost.is_empty() {
+        if let Err(refusal) = drop_parts(node, &lost).await {
+            tracing::debug!(%refusal, "damaged parts are not dropped yet, and will be found damaged again");
+        }
+        node.switch(&layout, &[]).await;
+    }
+    node.report(Event::Switched(&layout));
+    node.storage().expect_promises(layout.epoch());
+    // Operations may need new members. Peers may count on this node only once no operation goes by an older layout.
+    node.meet_members();
+    node.move_operations();
+    node.announce_layout();
+    node.wake_followers();
+    let tasks = node.tasks();
+    [&tasks.compare_now, &tasks.drop_now, &tasks.readdress_now].into_iter().for_each(crate::task::Signal::raise);
+    Ok(())
+}
+
+/// Stores a layout that nobody acts by yet, so that no request has to wait for the disk once somebody does. A node that
+/// has missed the one before learns both in one go, later.
+pub(crate) async fn store_ahead(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Refusal> {
+    let mut stored = node.tasks().lock_layout().await;
+    let known = node.layout();
+    let is_next = layout.epoch() == known.next_epoch() && layout.origin() == known.origin();
+    if is_next && layout.epoch() != *stored && !is_replaced(node, layout) && node.check_layout(layout).is_ok() {
+        store(node, layout).await?;
+        *stored = layout.epoch();
+    }
+    Ok(())
+}
+
+/// Whether a newer layout has this node rebuilt on another data directory.
+fn is_replaced(node: &impl Runtime, newer: &Layout) -> bool {
+    let me = node.me();
+    newer.generation(me) != node.layout().generation(me) && !node.options().has(Defect::ReplacedDirectoryServes)
+}
+
+/// Stores a layout, durably. First it drops what this node comes back to: nobody asks it for that.
+async fn store(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Refusal> {
+    upgrade::mark(node, layout.version()).await?;
+    drop_parts(node, &anew(node, layout, Role::Home)).await?;
+    if !node.options().has(Defect::LayoutNotStored) {
+        node.storage().write_layout(layout)?;
+    }
+    node.storage().sync().await
+}
+
+/// The parts with which this node begins anew by a newer layout, and in which it then has this role.
+fn anew(node: &impl Runtime, next: &Layout, wanted: Role) -> Vec<StoredPart> {
+    let (known, me) = (node.layout(), node.me());
+    let is_new = |part: &StoredPart| {
+        let placed = known.of_part(*part).zip(next.of_part(*part));
+        placed.is_some_and(|(before, after)| role(after, me) == wanted && begins_anew(before, after, me))
+    };
+    known.parts().into_iter().filter(is_new).collect()
+}
+
+/// Drops the records of keys that live elsewhere, as long as the node runs: once nobody can need them, or once damage
+/// keeps this node from showing them.
+pub async fn keep_dropping(node: &impl Runtime) {
+    let first = node.layout();
+    loop {
+        {
+            // A layout that makes this node a home once more waits.
+            let _layout_stays = node.tasks().lock_layout().await;
+            let parts = left_behind(node);
+            if let Err(refusal) = drop_parts(node, &parts).await {
+                tracing::debug!(%refusal, "records of keys that live elsewhere are not dropped yet");
+            }
+            if parts.iter().any(|(bucket, _)| node.options().has(forgets_layout(*bucket == register::BUCKET))) {
+                let _ = node.storage().write_layout(&first);
+            }
+        }
+        wait(node, node.tasks().drop_now.raised(), node.now().after(AGAIN)).await;
+    }
+}
+
+fn forgets_layout(with_register: bool) -> Defect {
+    if with_register { Defect::LayoutDroppedWithRegister } else { Defect::LayoutDroppedWithRecords }
+}
+
+fn left_behind(node: &impl Runtime) -> Vec<StoredPart> {
+    let (layout, is_counted) = (node.layout(), node.tasks().is_counted.load(Ordering::Relaxed));
+    let is_left = |part: &StoredPart| match layout.of_part(*part).map(|placed| role(placed, node.me())) {
+        Some(Role::Stranger) if sum(node, *part).map_or(is_counted, |sum| sum != 0) => true,
+        Some(Role::Stranger | Role::Leaving) => is_unreadable(node, *part),
+        Some(Role::Home | Role::Refilling) | None => false,
+    };
+    layout.parts().into_iter().filter(is_left).collect()
+}
+
+/// Nobody else may look at the parts meanwhile.
+async fn drop_parts(node: &impl Runtime, parts: &[StoredPart]) -> Result<(), Refusal> {
+    if !parts.is_empty() {
+        node.tasks().undecided().dropped(parts);
+        node.drop_parts(parts).await?;
+    }
+    Ok(())
+}
+
+/// A node, perhaps this one, says what it has taken.
+pub(crate) fn note_taken(node: &impl Runtime, by: NodeId, Taken { from, groups, epoch }: &Taken) {
+    let (layout, mut moves) = (node.layout(), node.tasks().moves());
+    groups.iter().for_each(|group| moves.taken(&layout, *group, *epoch, (by, *from), node.options()));
+}

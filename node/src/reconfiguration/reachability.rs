@@ -1,0 +1,56 @@
+//! Reachability: whether the members reach a node at its address, before it becomes a replica.
+//!
+//! A node behind a firewall, or with a mistyped address, still dials the others. It could begin a move to itself, take
+//! the keys, and serve them to nobody. So its own view does not count.
+//!
+//! **Rules.**
+//! - *Before a move begins*: ask each replica that is up which members it reaches over connections that it has dialled.
+//! - A node is *reached* if some replica other than itself answers, and all those that answer reach it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use quorate_protocol::membership::layout::Layout;
+use quorate_ring::NodeId;
+
+use crate::env::Runtime;
+use crate::message::{Answer, Question};
+
+/// The answer to [`Question::Reached`].
+pub(crate) fn reached_by(node: &impl Runtime) -> Vec<NodeId> {
+    node.peers().into_iter().filter(|peer| node.is_up(*peer)).collect()
+}
+
+/// The members that are reached.
+pub(crate) async fn reached(node: &impl Runtime, layout: &Layout) -> BTreeSet<NodeId> {
+    let views = join_all(layout.replica_nodes().into_iter().map(|replica| view_of(node, replica))).await;
+    let views = views.into_iter().flatten().collect();
+    layout.members().keys().copied().filter(|member| is_reached(*member, &views)).collect()
+}
+
+async fn view_of(node: &impl Runtime, replica: NodeId) -> Option<(NodeId, Vec<NodeId>)> {
+    if replica == node.me() {
+        return Some((replica, reached_by(node)));
+    }
+    node.version_with(replica).filter(|version| Question::Reached.since() <= *version)?;
+    let answer = node.ask(replica, Question::Reached, node.tasks().timing.note_within).await;
+    if let Ok(Answer::Reached(members)) = answer { Some((replica, members)) } else { None }
+}
+
+fn is_reached(member: NodeId, views: &BTreeMap<NodeId, Vec<NodeId>>) -> bool {
+    let mut others = views.iter().filter(|(replica, _)| **replica != member).peekable();
+    others.peek().is_some() && others.all(|(_, reached)| reached.contains(&member))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_other_replicas_that_answer_must_reach_a_node() {
+        let [n1, n2, n3] = [1, 2, 3].map(NodeId);
+        assert!(is_reached(n3, &[(n1, vec![n3]), (n3, vec![])].into()));
+        assert!(!is_reached(n3, &[(n1, vec![n2, n3]), (n2, vec![n1])].into()));
+        assert!(!is_reached(n3, &[(n3, vec![n1, n2])].into()));
+    }
+}

@@ -1,0 +1,62 @@
+//! Rolling upgrades: stopping a node without a failed request, and raising the cluster version.
+//!
+//! **Promise.** The cluster version rises only when no member can run an older binary any more.
+//!
+//! **Rules.** *Upon finalising*, which can be repeated:
+//! 1. Check that all members are up and speak the version. Otherwise change nothing.
+//! 2. Have each mark its data directory, synced. From now on an older binary refuses that directory.
+//! 3. Write the next layout by compare-and-set ([`super::layout::change`]). That fails if the members have changed.
+//!
+//! A node marks its directory also before it stores a layout of a later version: it may have been given up as lost.
+
+use futures::future::join_all;
+use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::layout::{Layout, UpgradeBlocker};
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::{Defect, ProtocolVersion};
+use quorate_ring::NodeId;
+
+use crate::env::Runtime;
+use crate::message::Question;
+use crate::task::{ask, tell_all};
+
+/// Tells the peers that this process is about to stop, and waits until they send it no new requests.
+pub async fn announce_stop(node: &impl Runtime, run: RunId) {
+    tell_all(node, Question::Stopping(run)).await;
+}
+
+/// Steps 1 and 2, for the members of `layout`.
+pub(crate) async fn prepare_all(
+    node: &impl Runtime,
+    layout: &Layout,
+    target: ProtocolVersion,
+) -> Result<(), UpgradeBlocker> {
+    let options = node.options();
+    let mut blockers = layout.upgrade_blockers(target, |member| node.version_with(member));
+    let is_ignored = |blocker: &UpgradeBlocker| matches!(blocker, UpgradeBlocker::Down { .. });
+    blockers.retain(|blocker| !(is_ignored(blocker) && options.has(Defect::FinalizedWithoutAll)));
+    if let Some(blocker) = blockers.into_iter().next() {
+        return Err(blocker);
+    }
+    let skips = |member| options.has(Defect::FinalizedWithoutAll) && !node.is_up(member);
+    let members = layout.members_to_upgrade().filter(|it| !skips(*it) && !options.has(Defect::FinalizedUnmarked));
+    join_all(members.map(|member| prepare(node, member, target))).await.into_iter().collect()
+}
+
+async fn prepare(node: &impl Runtime, member: NodeId, target: ProtocolVersion) -> Result<(), UpgradeBlocker> {
+    let is_marked = if member == node.me() {
+        mark(node, target).await.is_ok()
+    } else {
+        ask(node, member, Question::MarkDirectory(target)).await.is_ok()
+    };
+    is_marked.then_some(()).ok_or(UpgradeBlocker::NotMarked { node: member })
+}
+
+/// Makes sure that no binary below `version` opens this node's data directory.
+pub(crate) async fn mark(node: &impl Runtime, version: ProtocolVersion) -> Result<(), Refusal> {
+    let versions = node.versions();
+    if version > versions.binary {
+        return Err(Refusal::Malformed);
+    }
+    if version > versions.directory { node.mark_directory(version).await } else { Ok(()) }
+}

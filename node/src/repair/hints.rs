@@ -1,0 +1,166 @@
+//! Delivering hints. When one is sent and when it is removed is in [`quorate_anti_entropy::handoff`].
+//!
+//! *Upon a newer layout, and now and then*: a hint whose target is no home of its key any more goes to its [`heirs`].
+
+use std::collections::VecDeque;
+
+use quorate_anti_entropy::{Found, Handoff, HandoffEffect, HandoffInput, Hint};
+use quorate_protocol::Tick;
+use quorate_protocol::membership::rebalance::heirs;
+use quorate_protocol::notes::Notes;
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_ring::NodeId;
+
+use crate::env::{Event, Runtime, Storage};
+use crate::message::{Answer, Calls, Question, ReplicaCall};
+use crate::task::{ask, wait};
+
+/// Bytes after which a message of hints is closed. The hint that reaches it still belongs to it.
+const MESSAGE_BYTES_MAX: usize = 2 << 20;
+/// How often all hints are looked through, in microseconds.
+const READDRESS_EVERY: u64 = 60_000_000;
+/// Hints read at a time for that.
+const PAGE: usize = 64;
+
+/// Delivers the hints for one peer, as long as it is a member.
+pub async fn deliver(node: &impl Runtime, peer: NodeId) {
+    let machine = Handoff::new(node.tasks().timing.handoff);
+    let mut delivery = Delivery { peer, machine, timer: None, to_remove: Vec::new() };
+    let mut was_up = false;
+    loop {
+        delivery.remove(node);
+        if node.is_up(peer) != was_up {
+            was_up = !was_up;
+            delivery.step(node, if was_up { HandoffInput::PeerUp } else { HandoffInput::PeerDown }).await;
+        } else if node.storage().hint_targets().contains(&peer) {
+            delivery.step(node, HandoffInput::Kept).await;
+        }
+        match delivery.timer {
+            None => node.news_of(peer).await,
+            Some(at) if wait(node, node.news_of(peer), at).await => {}
+            Some(_) => {
+                delivery.timer = None;
+                delivery.step(node, HandoffInput::Timer).await;
+            }
+        }
+    }
+}
+
+struct Delivery {
+    peer: NodeId,
+    machine: Handoff,
+    timer: Option<Tick>,
+    /// Hints whose removal the disk has not taken yet, because it is full.
+    to_remove: Vec<u64>,
+}
+
+impl Delivery {
+    /// Tells the machine something, and all that follows from it.
+    async fn step(&mut self, node: &impl Runtime, input: HandoffInput) {
+        let mut inputs = VecDeque::from([input]);
+        while let Some(input) = inputs.pop_front() {
+            let (mut effects, mut notes, mut batch) = (Vec::new(), Notes::default(), VecDeque::new());
+            self.machine.step(node.now(), input, &mut effects, &mut notes);
+            notes.take().into_iter().for_each(|mark| node.report(Event::Mark(mark)));
+            for effect in effects {
+                match effect {
+                    HandoffEffect::Load { after, count_max } => {
+                        let hints = node.storage().load_hints(self.peer, after, count_max);
+                        inputs.push_back(HandoffInput::Loaded { hints, now_ms: node.now_ms() });
+                    }
+                    HandoffEffect::Send { seq, hint } => batch.push_back((seq, hint)),
+                    HandoffEffect::Remove { seqs, why } => {
+                        node.report(Event::HintsRemoved(self.peer, why, seqs.len() as u64));
+                        self.to_remove.extend(seqs);
+                        self.remove(node);
+                    }
+                    HandoffEffect::SetTimer(at) => self.timer = Some(at),
+                }
+            }
+            while !batch.is_empty() {
+                inputs.extend(self.send(node, &mut batch).await);
+            }
+        }
+    }
+
+    fn remove(&mut self, node: &impl Runtime) {
+        while self.to_remove.pop_if(|seq| node.storage().remove_hint(self.peer, *seq).is_ok()).is_some() {}
+    }
+
+    /// Sends as many hints of a batch as fit into one message.
+    async fn send(&self, node: &impl Runtime, batch: &mut VecDeque<(u64, Hint)>) -> Vec<HandoffInput> {
+        let (mut seqs, mut calls, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < MESSAGE_BYTES_MAX
+            && let Some((seq, Hint { bucket, key, delta, .. })) = batch.pop_front()
+        {
+            let request = ReplicaRequest::Replicate { strict: None, delta };
+            let call = ReplicaCall { bucket, key, micros_left: node.tasks().timing.answer_within, request };
+            bytes += call.bytes();
+            seqs.push(seq);
+            calls.push(call);
+        }
+        let mut replies = match ask(node, self.peer, Question::Replica(Calls(calls))).await {
+            Ok(Answer::Replica(replies)) => replies.into_iter(),
+            _ => Vec::new().into_iter(),
+        };
+        seqs.into_iter().map(|seq| HandoffInput::Answered { seq, reply: replies.next() }).collect()
+    }
+}
+
+/// Looks after hints for nodes that are no homes of their keys any more, as long as the node runs.
+pub async fn keep_readdressing(node: &impl Runtime) {
+    loop {
+        let mut pause = READDRESS_EVERY;
+        for target in node.storage().hint_targets() {
+            if let Err(refusal) = readdress(node, target).await {
+                tracing::debug!(peer = %target, %refusal, "hints are not given to the present homes yet");
+                pause = super::sync::AGAIN;
+            }
+        }
+        wait(node, node.tasks().readdress_now.raised(), node.now().after(pause)).await;
+    }
+}
+
+/// Gives the hints for a node to their heirs, as far as it is no home of their keys.
+///
+/// # Errors
+/// The rest stays.
+pub async fn readdress(node: &impl Runtime, target: NodeId) -> Result<(), Refusal> {
+    let mut after = 0;
+    loop {
+        let page = node.storage().load_hints(target, after, PAGE);
+        let Some((last, _)) = page.last() else { return Ok(()) };
+        after = *last;
+        for (seq, found) in page {
+            let layout = node.layout();
+            let Found::Hint(hint) = found else {
+                // No delivery will come across it.
+                if layout.is_former_member(target) {
+                    node.storage().remove_hint(target, seq)?;
+                }
+                continue;
+            };
+            let Some(placed) = layout.of_part(node.locate(hint.bucket, &hint.key).part()) else { continue };
+            let is_purged = node.storage().with_purged(|purged| purged.left_of(&hint.delta).is_some());
+            let Some(heirs) = heirs(placed, target, hint.only_copy && !is_purged) else {
+                continue;
+            };
+            heirs.iter().try_for_each(|heir| hand_to(node, *heir, &hint))?;
+            // Writes become durable in their order: no crash keeps this one without those for the heirs.
+            node.storage().remove_hint(target, seq)?;
+        }
+        node.storage().sync().await?;
+        node.give_way().await;
+    }
+}
+
+fn hand_to(node: &impl Runtime, heir: NodeId, hint: &Hint) -> Result<(), Refusal> {
+    if heir != node.me() {
+        return node.storage().write_hint(heir, hint).map(drop);
+    }
+    let request = ReplicaRequest::Replicate { strict: None, delta: hint.delta.clone() };
+    match node.serve(hint.bucket, &hint.key, &request, true).reply {
+        ReplicaReply::Refused(refusal) => Err(refusal),
+        _ => Ok(()),
+    }
+}

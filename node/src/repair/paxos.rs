@@ -1,0 +1,96 @@
+//! Finishing what dead coordinators left undecided. Which keys, and when, is in [`crate::replica::undecided`].
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::paxos::Change;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::{KeyRecord, Tick};
+
+use crate::coordinator::request::Request;
+use crate::env::{Event, PageLimit, Runtime, Storage, Walk};
+use crate::replica::undecided::{FINISH_MICROS, Left, rank};
+use crate::task::{AT_ONCE_MAX, Signal};
+use crate::transaction::recovery;
+
+/// How often to look, in microseconds.
+const EVERY: u64 = 500_000;
+/// Undecided keys that are noted in one go.
+const PAGE: PageLimit = PageLimit { count: 256, bytes: 1 << 20 };
+
+/// Finishes keys, as long as the node runs.
+pub async fn run(node: &impl Runtime) {
+    let has_overflowed = Signal::default();
+    let finish = async {
+        loop {
+            let began = node.now();
+            if node.serves().is_ok() {
+                finish_due(node, began).await;
+            }
+            if node.tasks().undecided().take_overflow() {
+                has_overflowed.raise();
+            }
+            node.sleep_until(began.after(EVERY)).await;
+        }
+    };
+    let search = async {
+        loop {
+            for part in node.layout().parts() {
+                if let Err(refusal) = find(node, part).await {
+                    tracing::debug!(%refusal, "records were not searched for undecided keys");
+                }
+            }
+            has_overflowed.raised().await;
+        }
+    };
+    futures::future::join(finish, search).await;
+}
+
+/// Finishes the keys that have waited for long enough at `now`. One that fails stays noted.
+pub async fn finish_due(node: &impl Runtime, now: Tick) {
+    let (layout, me) = (node.layout(), node.me());
+    let due = node.tasks().undecided().due(now, |key| Some(rank(&layout.of_part(key.part())?.homes, me)));
+    if due.is_empty() {
+        return;
+    }
+    let finish_one = |key| async move {
+        match finish(node, key).await {
+            Ok(()) => node.report(Event::Finished),
+            Err(failure) => tracing::debug!(reason = %failure.reason, "undecided key not finished"),
+        }
+    };
+    stream::iter(due).for_each_concurrent(AT_ONCE_MAX, finish_one).await;
+}
+
+/// A read decides the key, and waits for a transaction that is to change it. Other votes are left to settle.
+async fn finish(node: &impl Runtime, key: StorageKey) -> Result<(), Failure> {
+    let deadline = || node.now().after(FINISH_MICROS);
+    let votes = node.coordinate(Request::look(key.clone(), deadline())).await?.into_state().votes;
+    if !votes.is_empty() {
+        futures::future::join_all(votes.iter().map(|vote| recovery::settle(node, &vote.transaction))).await;
+        node.coordinate(Request::own(key, deadline(), Change::Identity)).await?;
+    }
+    Ok(())
+}
+
+/// Notes the undecided keys among the records of a part.
+///
+/// # Errors
+/// They cannot be read.
+pub async fn find(node: &impl Runtime, part: StoredPart) -> Result<(), Refusal> {
+    let is_undecided = KeyRecord::is_unfinished;
+    let mut walk = Some(Walk::over(part, PAGE));
+    while let Some(from) = walk {
+        let pick = move |key: &[u8], record| is_undecided(&record).then(|| (Bytes::copy_from_slice(key), key.len()));
+        let mut page = crate::task::walk(node, from.clone(), pick).await?;
+        for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
+            // That it was chosen may be known in memory only.
+            if is_undecided(&node.storage().with_record(&key, |records, host| records.latest(host, &key))?) {
+                node.tasks().undecided().note(&key, Left::Waiting, node.now());
+            }
+        }
+        walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });
+    }
+    Ok(())
+}

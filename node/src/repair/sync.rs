@@ -1,0 +1,432 @@
+//! Comparing with peers what this node holds, and taking what it lacks. What counts as taken is in
+//! [`crate::repair::sync::scope`].
+//!
+//! *Upon start*: count what there is, a partition at a time. *From then on*: compare with one peer after the other, all
+//! of them once in an interval, and then remove the records of deleted keys. While there are clients, both nodes rest
+//! several times as long as they work.
+
+pub mod scope;
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+
+use quorate_anti_entropy::merkle::{KeyCounts, print};
+use quorate_anti_entropy::{Ask, Leaves, Listed, Part};
+use quorate_protocol::limits::{KEY_BYTES_MAX, STATE_BYTES_MAX};
+use quorate_protocol::membership::layout::Group;
+use quorate_protocol::membership::rebalance::role;
+use quorate_protocol::notes::Mark;
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::replica::record::{PartitionRecord, Role};
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::{BucketId, KeyRecord, Siblings};
+use quorate_ring::NodeId;
+
+use super::tombstones;
+use super::tombstones::Purger;
+use crate::env::{Event, Page, PageLimit, Runtime, Storage, Walk};
+use crate::message::{Answer, Calls, KeysRequest, Question, ReplicaCall, Taken};
+use crate::reconfiguration::layout;
+use crate::repair::sync::scope::{Compared, Comparison, Fetched, Scope, offered};
+use crate::replica::host::WriteSeq;
+use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, rest, tell_all, wait, walk};
+
+/// When to compare again if something was left out, in microseconds: what is undecided is finished by then.
+pub(crate) const AGAIN: u64 = 5_000_000;
+/// Records asked for in one message, and bytes after which none is added: both nodes hold all of them in memory.
+const BATCH_MAX: usize = 64;
+const BATCH_BYTES_MAX: u64 = 2 << 20;
+/// Most messages for the versions of one key. Each carries as much as one coordinator lets a key hold.
+const VERSION_PAGES_MAX: usize = 32;
+/// How long to count before a rest, in microseconds: most partitions take far less.
+const COUNT_FOR: u64 = 10_000;
+/// Keys of one page. It is read and decoded in one go, so a larger one would be felt as latency.
+const PAGE: PageLimit = PageLimit { count: 512, bytes: 256 << 10 };
+const PAGE_WITH_VERSIONS: PageLimit = PageLimit { count: 128, ..PAGE };
+
+/// Compares and purges, as long as the node runs.
+pub async fn run(node: &impl Runtime) {
+    let (timing, mut purger, mut all_due) = (node.tasks().timing, Purger::new(node), node.now());
+    let mut again = AGAIN;
+    loop {
+        count_all(node).await;
+        let (began, peers) = (node.now(), node.peers());
+        let (is_with_all, mut is_whole) = (began >= all_due, true);
+        for peer in peers.iter().copied() {
+            if is_with_all || is_awaited(node, peer) {
+                is_whole &= node.is_up(peer) && with(node, peer).await;
+            }
+        }
+        purger.purge(node, began).await;
+        if is_with_all {
+            let (every, is_settled) = (timing.compare_every, is_settled(node));
+            all_due = began.after(if is_whole && is_settled { every } else { every.min(again) });
+            // Under linearizable load some key is always undecided, and a peer may be down for days.
+            again = if is_whole || !is_settled { AGAIN } else { again.saturating_mul(2) };
+        }
+        let is_urgent = peers.iter().any(|peer| node.is_up(*peer) && is_awaited(node, *peer));
+        let due = if is_urgent { all_due.min(began.after(timing.step_every)) } else { all_due };
+        if wait(node, node.tasks().compare_now.raised(), due).await {
+            (all_due, again) = (node.now(), AGAIN);
+        }
+    }
+}
+
+/// Whether something waits until this node has compared with a peer: keys that move, or blind writes.
+fn is_awaited(node: &impl Runtime, peer: NodeId) -> bool {
+    !node.is_made_up(peer) || node.tasks().moves().wait_for(&node.layout(), node.me(), peer)
+}
+
+/// Whether nothing moves that this node holds or is to hold.
+fn is_settled(node: &impl Runtime) -> bool {
+    node.layout().iter().all(|(_, placed)| placed.is_settled() || role(placed, node.me()) == Role::Stranger)
+}
+
+/// Counts all that was not counted yet.
+pub async fn count_all(node: &impl Runtime) {
+    let mut began = node.now();
+    for part in node.layout().parts() {
+        if sum(node, part).is_none() {
+            count(node, part).await;
+            if node.now().since(began) >= COUNT_FOR {
+                rest(node, node.now().since(began)).await;
+                began = node.now();
+            }
+        }
+    }
+    node.tasks().is_counted.store(true, Ordering::Relaxed);
+}
+
+/// Reads and counts one part. Nothing is dropped meanwhile.
+pub async fn count(node: &impl Runtime, part: StoredPart) {
+    let _layout_stays = node.tasks().lock_layout().await;
+    node.count(part).await;
+}
+
+/// The sum of all that a part holds; none if it is not counted yet.
+pub fn sum(node: &impl Runtime, (bucket, partition): StoredPart) -> Option<u64> {
+    node.storage().with_trees(|trees| trees.sum(Part::whole(bucket, partition), &[]))
+}
+
+/// Whether a damaged file concerns a part, and counting it has failed. For a moment also while it is counted.
+pub(crate) fn is_unreadable(node: &impl Runtime, part: StoredPart) -> bool {
+    node.storage().is_part_damaged(part) && node.tasks().is_counted.load(Ordering::Relaxed) && sum(node, part).is_none()
+}
+
+/// The groups of which this node cannot read something.
+pub fn unreadable(node: &impl Runtime) -> Vec<Group> {
+    let layout = node.layout();
+    let is_unreadable = |part: &StoredPart| is_unreadable(node, *part);
+    layout.iter().map(|(group, _)| group).filter(|group| layout.parts_of(*group).iter().any(is_unreadable)).collect()
+}
+
+/// Takes from one peer what this node lacks. False if it may still lack something.
+pub async fn with(node: &impl Runtime, peer: NodeId) -> bool {
+    let pulled = pull(node, peer).await;
+    pulled.inspect_err(|error| tracing::debug!(%peer, %error, "what the peer holds was not compared")).unwrap_or(false)
+}
+
+async fn pull(node: &impl Runtime, peer: NodeId) -> Result<bool, Interrupted> {
+    node.serves()?;
+    // The peer learns this layout before it answers. From then on neither acts by an earlier one.
+    let (began, epoch) = (node.now(), node.epoch());
+    let (comparison, mut next) = Comparison::begin(Scope::new(node.layout(), node.me(), peer), node.options());
+    if comparison.needs_purged() {
+        tombstones::take_remembered(node, peer).await?;
+    }
+    let mut taker = Taker { node, peer, comparison, written: None };
+    loop {
+        next = match next {
+            Ask::Sums(parts) => {
+                let theirs = ask_sums(node, peer, parts).await?;
+                node.storage().with_trees(|trees| taker.comparison.after_sums(&theirs, trees))
+            }
+            Ask::Keys(leaves) => {
+                let part = (leaves.bucket, leaves.partition);
+                let taken = taker.take_leaves(leaves).await;
+                taker.pass_over_damage(part, taken)?;
+                taker.comparison.after_keys()
+            }
+            Ask::Nothing => break,
+        }
+    }
+    let layout = node.layout();
+    let is_taken = |group| node.tasks().moves().has_taken(&layout, group, (node.me(), peer));
+    let filling: Vec<Group> = taker.comparison.filling().filter(|group| !is_taken(*group)).collect();
+    for part in filling.into_iter().flat_map(|group| layout.parts_of(group)) {
+        let taken = taker.take_chosen(part).await;
+        taker.pass_over_damage(part, taken)?;
+    }
+    let Compared { is_whole, complete, taken, to_clean, needs_sync } = taker.comparison.end();
+    // Reads show only what is durable.
+    if let Some(written) = taker.written.filter(|_| needs_sync) {
+        node.storage().durable(written).await?;
+    }
+    node.report(Event::Compared(peer, &complete, began));
+    if is_whole {
+        node.compared(peer, began);
+    }
+    if !taken.is_empty() {
+        for group in to_clean {
+            tombstones::clean(node, node.layout().parts_of(group)).await?;
+        }
+        if needs_sync {
+            node.storage().sync().await?;
+        }
+        let taken = Taken { from: peer, groups: taken, epoch };
+        node.report(Event::Taken(peer));
+        layout::note_taken(node, node.me(), &taken);
+        // Whoever does not hear it hears the next one.
+        tell_all(node, Question::Taken(taken)).await;
+    }
+    Ok(is_whole)
+}
+
+pub(crate) async fn ask_sums(
+    node: &impl Runtime,
+    peer: NodeId,
+    parts: Vec<Part>,
+) -> Result<Vec<Option<u64>>, Interrupted> {
+    let Answer::Sums(sums) = ask(node, peer, Question::Sums(parts)).await? else { return Err(WRONG_ANSWER) };
+    Ok(sums)
+}
+
+/// Takes records from one peer.
+struct Taker<'a, N> {
+    node: &'a N,
+    peer: NodeId,
+    comparison: Comparison,
+    /// The last write of a record that was taken.
+    written: Option<WriteSeq>,
+}
+
+impl<N: Runtime> Taker<'_, N> {
+    /// Takes what differs in some leaves.
+    async fn take_leaves(&mut self, leaves: Leaves) -> Result<(), Interrupted> {
+        let (node, part) = (self.node, (leaves.bucket, leaves.partition));
+        let empty = node.storage().with_trees(|trees| {
+            leaves.leaves.iter().filter(|leaf| trees.sum(Part::leaf(part.0, part.1, **leaf), &[]) == Some(0)).count()
+        });
+        let mut request = KeysRequest { with_versions: 2 * empty > leaves.leaves.len(), leaves, after: None };
+        loop {
+            let asked = self.before_asking(part).await?;
+            let Answer::Keys(page) = ask(node, self.peer, Question::Keys(request.clone())).await? else {
+                return Err(WRONG_ANSWER);
+            };
+            request.after = page.entries.last().map(|(last, _)| last.key.clone());
+            let (mut left, mut throttle) = (VecDeque::new(), Throttle::new(node.now()));
+            for (listed, versions) in page.entries {
+                throttle.next(node).await;
+                match versions {
+                    Some(siblings) => self.take(part, &listed, ReplicaReply::State { siblings }, asked)?,
+                    None => left.extend(self.if_differs(part, listed)),
+                }
+            }
+            while !left.is_empty() {
+                self.fetch(part, &mut left).await?;
+            }
+            if !page.more {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Takes the versions of the keys that are undecided here.
+    async fn take_chosen(&mut self, part: StoredPart) -> Result<(), Interrupted> {
+        let node = self.node;
+        if node.storage().with_trees(|trees| trees.counts(part.0, part.1).undecided) == 0 {
+            return Ok(());
+        }
+        // A walk shows only what is durable.
+        node.storage().sync().await?;
+        let pick = |key: &[u8], record: KeyRecord| {
+            let is_undecided = KeyCounts::of(&[], &record).undecided > 0;
+            is_undecided.then(|| (Listed { has_chain: false, ..Listed::new(key, &record) }, key.len()))
+        };
+        let mut from = Walk::over(part, PAGE);
+        loop {
+            let page = walk(node, from.clone(), pick).await?;
+            from.after = page.entries.last().map(|last| last.key.clone());
+            let mut left = VecDeque::from(page.entries);
+            while !left.is_empty() {
+                self.fetch(part, &mut left).await?;
+            }
+            if !page.more {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Damage in one part, here or at the peer, does not keep the others from being compared.
+    fn pass_over_damage(&mut self, part: StoredPart, taken: Result<(), Interrupted>) -> Result<(), Interrupted> {
+        let Err(Interrupted::Refused(Refusal::Damaged) | Interrupted::RefusedHere(Refusal::Damaged)) = taken else {
+            return taken;
+        };
+        self.comparison.leave_out(part);
+        Ok(())
+    }
+
+    /// Lets the disk catch up. Returns what this node is to the part then.
+    async fn before_asking(&mut self, part: StoredPart) -> Result<PartitionRecord, Refusal> {
+        if let Some(written) = self.written.take() {
+            self.node.storage().durable(written).await?;
+        }
+        self.node.partition(part).ok_or(Refusal::Stranger)
+    }
+
+    /// A key of the peer, unless its record is the same here.
+    fn if_differs(&mut self, (bucket, partition): StoredPart, listed: Listed) -> Option<Listed> {
+        let key = StorageKey::new(partition, bucket, &listed.key);
+        let ours = latest(self.node, &key).inspect_err(|_unreadable| self.comparison.leave_out(key.part())).ok()?;
+        (print(&listed.key, &ours) != listed.print).then_some(listed)
+    }
+
+    /// Takes the records of the next keys. What must be asked for again goes back into `left`.
+    async fn fetch(&mut self, part: StoredPart, left: &mut VecDeque<Listed>) -> Result<(), Interrupted> {
+        const DID_NOT_FIT: ReplicaReply = ReplicaReply::Refused(Refusal::Overloaded);
+        let asked = self.before_asking(part).await?;
+        let (mut batch, mut calls, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while batch.len() < BATCH_MAX
+            && bytes < BATCH_BYTES_MAX
+            && let Some(listed) = left.pop_front()
+        {
+            let (micros_left, request) = (self.node.tasks().timing.answer_within, listed.request(asked.epoch));
+            calls.push(ReplicaCall { bucket: part.0, key: listed.key.clone(), micros_left, request });
+            bytes = listed.bytes.saturating_add(bytes);
+            batch.push(listed);
+        }
+        let Answer::Replica(replies) = ask(self.node, self.peer, Question::Replica(Calls(calls))).await? else {
+            return Err(WRONG_ANSWER);
+        };
+        if replies.len() != batch.len() || replies.iter().all(|reply| *reply == DID_NOT_FIT) {
+            return Err(Interrupted::Refused(Refusal::Overloaded));
+        }
+        let mut throttle = Throttle::new(self.node.now());
+        for (listed, mut reply) in batch.into_iter().zip(replies) {
+            throttle.next(self.node).await;
+            if reply == ReplicaReply::Refused(Refusal::TooLarge) && !listed.has_chain {
+                reply = self
+                    .fetch_in_pages(part.0, &listed)
+                    .await?
+                    .map_or(reply, |siblings| ReplicaReply::State { siblings });
+            }
+            if reply == DID_NOT_FIT {
+                left.push_back(listed);
+            } else {
+                self.take(part, &listed, reply, asked)?;
+                left.extend(listed.rest().and_then(|rest| self.if_differs(part, rest)));
+            }
+        }
+        Ok(())
+    }
+
+    /// The versions of a key that do not fit into one message: each side of a partition may have written as many as
+    /// allowed. None if the key changes meanwhile.
+    async fn fetch_in_pages(&self, bucket: BucketId, listed: &Listed) -> Result<Option<Siblings>, Interrupted> {
+        let (mut first, mut live) = (None, Vec::new());
+        for _ in 0..VERSION_PAGES_MAX {
+            let question =
+                Question::Versions(bucket, listed.key.clone(), u32::try_from(live.len()).unwrap_or(u32::MAX));
+            let Answer::Versions(rest, count, page) = ask(self.node, self.peer, question).await? else {
+                return Err(WRONG_ANSWER);
+            };
+            // Under one context versions can only become fewer.
+            if *first.get_or_insert_with(|| (rest.clone(), count)) != (rest.clone(), count) {
+                break;
+            }
+            live.extend(page);
+            if live.len() as u64 == count {
+                return Ok(rest.with_versions(live));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes what the peer has shown of a key. `asked` is what this node was to its part when it asked.
+    fn take(
+        &mut self,
+        part @ (bucket, partition): StoredPart,
+        listed: &Listed,
+        reply: ReplicaReply,
+        asked: PartitionRecord,
+    ) -> Result<(), Refusal> {
+        let (node, key) = (self.node, StorageKey::new(partition, bucket, &listed.key));
+        let accepted = if listed.has_chain { latest(node, &key)?.chain.accepted_at() } else { Ballot::ZERO };
+        let _layout_stays = node.pin_layout();
+        let fetched = Fetched { reply, accepted, asked, now: node.partition(part).ok_or(Refusal::Stranger)? };
+        let Some(request) = self.comparison.take(&key, fetched) else { return Ok(()) };
+        node.report(Event::Mark(Mark::Pulled));
+        let served = node.serve(bucket, &listed.key, &request, true);
+        if let ReplicaReply::Refused(refusal) = served.reply {
+            return Err(refusal);
+        }
+        // Nothing is written if what the peer has is older.
+        if served.after.is_some() {
+            self.written = self.written.max(served.after);
+            node.report(Event::Pulled(self.peer, partition, listed.bytes));
+        }
+        Ok(())
+    }
+}
+
+fn latest(node: &impl Runtime, key: &StorageKey) -> Result<KeyRecord, Refusal> {
+    node.storage().with_record(key, |records, host| records.latest(host, key))
+}
+
+/// The sums that a peer asks for.
+pub(crate) fn sums(node: &impl Runtime, peer: NodeId, parts: &[Part]) -> Result<Vec<Option<u64>>, Refusal> {
+    node.serves()?;
+    let scope = Scope::new(node.layout(), peer, node.me());
+    Ok(parts.iter().map(|part| node.storage().with_trees(|trees| scope.sum(*part, trees))).collect())
+}
+
+/// The keys that a peer asks for.
+pub(crate) async fn keys(
+    node: &impl Runtime,
+    KeysRequest { leaves, after, with_versions }: KeysRequest,
+) -> Result<Page<(Listed, Option<Siblings>)>, Refusal> {
+    node.serves()?;
+    if after.as_ref().is_some_and(|after| after.len() > KEY_BYTES_MAX) {
+        return Err(Refusal::Malformed);
+    }
+    let part = (leaves.bucket, leaves.partition);
+    let role = node.partition(part).ok_or(Refusal::UnknownBucket)?.role;
+    // Only what is durable is listed, and the sums have counted all that was written.
+    node.storage().sync().await?;
+    let with_versions = with_versions && matches!(role, Role::Home | Role::Leaving);
+    let limit = if with_versions { PAGE_WITH_VERSIONS } else { PAGE };
+    let pick = move |key: &[u8], record: KeyRecord| {
+        let listed = Listed::new(key, &record);
+        let comes_along = with_versions && !listed.has_chain && record.eventual.bytes() <= limit.bytes;
+        let versions = comes_along.then_some(record.eventual);
+        let bytes = key.len() + versions.as_ref().map_or(0, Siblings::bytes);
+        Some(((offered(listed, role), versions), bytes))
+    };
+    let page = walk(node, Walk { after, leaves: Some(leaves.leaves), ..Walk::over(part, limit) }, pick).await;
+    if page == Err(Refusal::Damaged) {
+        // This fails too, and leaves the part without a sum: nobody takes it for whole any more.
+        count(node, part).await;
+    }
+    page
+}
+
+/// The versions that a peer asks for.
+pub(crate) async fn versions(node: &impl Runtime, bucket: BucketId, key: &[u8], after: u32) -> Result<Answer, Refusal> {
+    let served = node.serve(bucket, key, &ReplicaRequest::Read { strict: None }, true);
+    let siblings = match served.reply {
+        ReplicaReply::State { siblings } | ReplicaReply::Undecided { siblings } => siblings,
+        ReplicaReply::Refused(refusal) => return Err(refusal),
+        ReplicaReply::Stored | ReplicaReply::Chain(_) => unreachable!("a read is answered with a state"),
+    };
+    if let Some(written) = served.after {
+        node.storage().durable(written).await?;
+    }
+    let mut bytes = 0;
+    let page = siblings.live().skip(after as usize).take_while(|(_, version)| {
+        bytes += version.value().map_or(0, |value| value.len());
+        bytes <= STATE_BYTES_MAX
+    });
+    let page = page.map(|(dot, version)| (dot, version.clone())).collect();
+    Ok(Answer::Versions(siblings.without_versions(), siblings.live_count() as u64, page))
+}

@@ -1,0 +1,227 @@
+//! One comparison with one peer: what is compared, what is taken, and what the node may claim at the end.
+//!
+//! **Promise.** A node says that it has taken a group from a peer only if it left out nothing of that group. Moves rest
+//! on this, see [`quorate_protocol::membership::rebalance`]. How differences are found is in [`quorate_anti_entropy::sync`].
+//!
+//! **Rules.**
+//! - *Upon start*: compare the groups that this node is to take from the peer, by the layout of that moment. If a home
+//!   of one of them may have begun with nothing, first take what the peer remembers of purged keys.
+//! - *Upon a question for keys*: only a home offers the state of a chain. The chain goes on with the present homes.
+//! - *Upon a record*: leave it out if the homes have changed since it was asked for. This node may have left meanwhile
+//!   and come back with nothing, and the record may hold a value that was purged since.
+//! - *Upon the last difference*, in a group that a home is being filled with: take the peer's versions of each key that
+//!   is undecided here. The peer may know that its state was chosen, which sums do not show, and may have shown it to a
+//!   read at `quorum`. The next such read must find it, also when that peer is no home any more.
+//! - *Upon the end*: the groups that move and of which nothing was left out are taken. A new home drops what
+//!   it got of purged keys before it knew of them. When all that is durable, it tells everybody.
+//!
+//! If this node cannot store something, it drops the comparison, and nothing counts as taken.
+
+use std::sync::Arc;
+
+use quorate_anti_entropy::sync::{Taking, taking};
+use quorate_anti_entropy::{Ask, Listed, Part, Pull, Trees};
+use quorate_protocol::membership::layout::{Buckets, Group, Layout};
+use quorate_protocol::membership::rebalance::takes;
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::replica::record::{PartitionRecord, Role};
+use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::{BucketId, Defect, Options};
+use quorate_ring::{NodeId, PartitionId};
+
+/// What one node is to take from another one.
+#[derive(Debug)]
+pub struct Scope {
+    layout: Arc<Layout>,
+    buckets: Vec<(BucketId, Buckets)>,
+    groups: Vec<Group>,
+}
+
+impl Scope {
+    /// What `by` is to take from `from`.
+    #[must_use]
+    pub fn new(layout: Arc<Layout>, by: NodeId, from: NodeId) -> Self {
+        let groups = layout.iter().filter(|(_, placed)| takes(placed, by, from)).map(|(group, _)| group).collect();
+        Self { buckets: layout.groups_by_bucket().collect(), layout, groups }
+    }
+
+    /// The sum of a part, for the node that takes; none if it is not counted yet.
+    #[must_use]
+    pub fn sum(&self, part: Part, trees: &Trees) -> Option<u64> {
+        let whole = self.buckets.iter().find(|(bucket, _)| part == Part::Bucket(*bucket));
+        trees.sum(part, &whole.map_or_else(Vec::new, |(_, buckets)| self.partitions(*buckets)))
+    }
+
+    fn partitions(&self, buckets: Buckets) -> Vec<PartitionId> {
+        self.groups.iter().filter(|group| group.buckets == buckets).map(|group| group.partition).collect()
+    }
+
+    fn has_newcomers(&self, group: Group) -> bool {
+        self.layout.of(group).has_newcomers()
+    }
+}
+
+/// A key as a node in this role lists it for a peer.
+#[must_use]
+pub fn offered(listed: Listed, role: Role) -> Listed {
+    Listed { has_chain: listed.has_chain && role == Role::Home, ..listed }
+}
+
+/// A comparison under way, at the node that takes.
+#[derive(Debug)]
+pub struct Comparison {
+    scope: Scope,
+    pull: Pull,
+    options: Options,
+}
+
+/// A peer's answer to [`Listed::request`], and what this node knows of the key.
+#[derive(Debug)]
+pub struct Fetched {
+    /// The answer.
+    pub reply: ReplicaReply,
+    /// The ballot at which this node has accepted a state of the key's chain.
+    pub accepted: Ballot,
+    /// The key's partition when this node asked.
+    pub asked: PartitionRecord,
+    /// The same now.
+    pub now: PartitionRecord,
+}
+
+impl Fetched {
+    /// Whether the key's homes have changed since this node asked.
+    #[must_use]
+    pub fn has_moved(&self) -> bool {
+        self.asked.since != self.now.since
+    }
+}
+
+/// What a comparison has achieved.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Compared {
+    /// Nothing was left out: this node has all that the peer held, see [`crate::membership::failure_detector::Contact::compared`].
+    pub is_whole: bool,
+    /// Groups of which nothing was left out.
+    pub complete: Vec<Group>,
+    /// Those of them that move, for [`quorate_protocol::membership::rebalance::Moves::taken`].
+    pub taken: Vec<Group>,
+    /// Those of them whose records need [`crate::replica::records::Records::drop_purged`] before anybody is told.
+    pub to_clean: Vec<Group>,
+    /// Whether all that this node has written must be durable before anybody is told.
+    pub needs_sync: bool,
+}
+
+impl Comparison {
+    /// Begins a comparison. Returns its first question too.
+    #[must_use]
+    pub fn begin(scope: Scope, options: Options) -> (Self, Ask) {
+        let partitions = scope.buckets.iter().map(|(bucket, buckets)| (*bucket, scope.partitions(*buckets)));
+        let mut pull = Pull::new(partitions.collect());
+        let ask = pull.start();
+        (Self { scope, pull, options }, ask)
+    }
+
+    /// Whether this node must take what the peer remembers of purged keys before it takes any record.
+    #[must_use]
+    pub fn needs_purged(&self) -> bool {
+        self.filling().next().is_some()
+    }
+
+    /// The groups that some home is being filled with.
+    pub fn filling(&self) -> impl Iterator<Item = Group> {
+        self.scope.groups.iter().copied().filter(|group| self.scope.has_newcomers(*group))
+    }
+
+    /// The next question, after the peer's sums.
+    pub fn after_sums(&mut self, theirs: &[Option<u64>], ours: &Trees) -> Ask {
+        self.pull.compare(theirs, ours)
+    }
+
+    /// The next question, after the peer's keys.
+    pub fn after_keys(&mut self) -> Ask {
+        self.pull.go_on()
+    }
+
+    /// The request by which this node's replica takes what the peer has shown of a key, if there is anything to take.
+    pub fn take(&mut self, key: &StorageKey, fetched: Fetched) -> Option<ReplicaRequest> {
+        let taking = if fetched.has_moved() {
+            Taking::LeftOut
+        } else {
+            taking(fetched.reply, fetched.accepted, fetched.asked.epoch, self.options)
+        };
+        match taking {
+            Taking::Apply(request) => return Some(request),
+            Taking::Nothing => {}
+            Taking::LeftOut => self.leave_out(key.part()),
+        }
+        None
+    }
+
+    /// This node may lack what the peer holds of a part: it cannot read its own records, say.
+    pub fn leave_out(&mut self, (bucket, partition): StoredPart) {
+        self.pull.leave_out(bucket, partition);
+    }
+
+    /// The result, when nothing is left to ask and every record that was asked for has come.
+    #[must_use]
+    pub fn end(self) -> Compared {
+        let Self { scope, pull, options } = self;
+        let is_complete = |group: &Group| {
+            let mut of_group = scope.buckets.iter().filter(|(_, buckets)| *buckets == group.buckets);
+            of_group.all(|(bucket, _)| !pull.has_left_out_of(*bucket, group.partition))
+        };
+        let complete: Vec<Group> = scope.groups.iter().copied().filter(is_complete).collect();
+        let taken: Vec<Group> =
+            complete.iter().copied().filter(|group| !scope.layout.of(*group).is_settled()).collect();
+        let to_clean = taken.iter().copied().filter(|group| scope.has_newcomers(*group)).collect();
+        let needs_sync = !options.has(Defect::TakenNotSynced);
+        Compared { is_whole: !pull.has_left_out(), complete, taken, to_clean, needs_sync }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::membership::register;
+    use quorate_protocol::paxos::Past;
+    use quorate_protocol::{BucketProperties, Siblings};
+    use quorate_ring::{PreferenceList, RingEpoch};
+
+    use super::*;
+
+    #[test]
+    fn a_record_asked_for_under_other_homes_keeps_only_its_own_group_from_being_taken() {
+        let homes = |nodes: [u64; 2]| PreferenceList::new(nodes.map(NodeId).to_vec()).expect("distinct");
+        let groups = [0, 1, 2].map(|partition| Group::keeping(2, PartitionId(partition)));
+        let layout = Layout::of_groups(RingEpoch(1), groups.map(|group| (group, homes([1, 2]))));
+        let layout = layout.after(|next| groups[..2].iter().all(|group| next.begin(*group, &homes([2, 3]))));
+        let bucket = BucketProperties { id: BucketId(0), replicas: 2, ..register::bucket() };
+        let scope = Scope::new(Arc::new(layout.expect("two groups move").with_bucket(bucket)), NodeId(2), NodeId(1));
+        let (mut comparison, _) = Comparison::begin(scope, Options::default());
+        assert!(comparison.needs_purged());
+        let at = |since| PartitionRecord {
+            version: quorate_protocol::ProtocolVersion::NEWEST,
+            epoch: RingEpoch(since),
+            since: RingEpoch(since),
+            role: Role::Home,
+            write_mode: register::bucket().write_mode,
+            past: Past::default(),
+        };
+        let mut takes = |partition, since| {
+            let reply = ReplicaReply::State { siblings: Siblings::empty() };
+            let fetched = Fetched { reply, accepted: Ballot::ZERO, asked: at(2), now: at(since) };
+            comparison.take(&StorageKey::new(PartitionId(partition), BucketId(0), b"k"), fetched).is_some()
+        };
+        assert!(takes(0, 2) && !takes(1, 3));
+        assert_eq!(
+            comparison.end(),
+            Compared {
+                is_whole: false,
+                complete: vec![groups[0], groups[2]],
+                taken: vec![groups[0]],
+                to_clean: vec![groups[0]],
+                needs_sync: true
+            }
+        );
+    }
+}

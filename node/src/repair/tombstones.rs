@@ -1,0 +1,306 @@
+//! Removing the records of deleted keys, a page at a time. Why that is safe is in [`quorate_anti_entropy::tombstones`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use quorate_anti_entropy::tombstones::{PartId, Purge, Purged, Purging, Retired, ends_chains, to_end};
+use quorate_anti_entropy::{Part, Trees};
+use quorate_protocol::api::validate::check_key;
+use quorate_protocol::membership::layout::Placed;
+use quorate_protocol::membership::rebalance::may_purge;
+use quorate_protocol::paxos::Past;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::{BucketId, Context, KeyRecord, Options, Tick};
+use quorate_ring::{NodeId, PreferenceList};
+
+use super::sync::{ask_sums, sum};
+use crate::coordinator::request::Request;
+use crate::env::{Event, PageLimit, Runtime, Storage, Walk};
+use crate::message::{Answer, PurgedKeys, Question, RETIRED_MAX};
+use crate::replica::undecided::FINISH_MICROS;
+use crate::task::{AT_ONCE_MAX, Interrupted, Throttle, WRONG_ANSWER, ask, down, rest};
+
+/// Keys that are asked about in one message.
+const PAGE: PageLimit = PageLimit { count: RETIRED_MAX, bytes: 1 << 20 };
+/// After how many intervals expired values are looked for again: where any value expires, all are read for it.
+const EXPIRED_SELDOM: u64 = 10;
+/// Removed records after which their space is to come back; and the same if no deleted key is left.
+const RECLAIM_AFTER: u64 = 10_000;
+const RECLAIM_LAST: u64 = 1_000;
+
+/// What is kept from one round of purging to the next.
+#[derive(Debug, Default)]
+pub(crate) struct Purger {
+    /// No chain is ended before.
+    ends_from: Tick,
+    expired_due: Tick,
+    /// The first part that the last round had no time for, and whether it looked for expired values.
+    left: Option<(usize, bool)>,
+    /// Records removed since their space came back last.
+    removed: u64,
+}
+
+impl Purger {
+    /// Of a process that starts now.
+    pub(crate) fn new(node: &impl Runtime) -> Self {
+        Self { ends_from: node.now().after(node.tasks().timing.end_chains_after), ..Self::default() }
+    }
+
+    /// One round. What is left one interval after it `began` is for the next one, which begins there.
+    pub(crate) async fn purge(&mut self, node: &impl Runtime, began: Tick) {
+        let every = node.tasks().timing.compare_every;
+        let until = node.now().after(every);
+        let (first, with_expired) = self.left.take().unwrap_or((0, began >= self.expired_due));
+        if with_expired {
+            self.expired_due = began.after(every.saturating_mul(EXPIRED_SELDOM));
+        }
+        for (place, part) in node.layout().parts().into_iter().enumerate().skip(first) {
+            let counts = node.storage().with_trees(|trees| trees.counts(part.0, part.1));
+            let is_worth_it = counts.deleted > 0 || (with_expired && counts.expiring > 0);
+            if is_worth_it && node.now() >= until {
+                self.left = Some((place, with_expired));
+                break;
+            }
+            if is_worth_it && let Err(error) = self.purge_part(node, part).await {
+                tracing::debug!(%error, "records of deleted keys stay for now");
+                // Anything else would stop the next part too.
+                if !matches!(error, Interrupted::RefusedHere(Refusal::Damaged)) {
+                    break;
+                }
+            }
+        }
+        let is_last = || node.storage().with_trees(Trees::all_deleted) == 0;
+        if self.removed >= RECLAIM_AFTER || (self.removed >= RECLAIM_LAST && is_last()) {
+            self.removed = 0;
+            node.reclaim().await;
+        }
+    }
+
+    async fn purge_part(&mut self, node: &impl Runtime, part: StoredPart) -> Result<(), Interrupted> {
+        node.serves()?;
+        let Some(placed) = purgeable(node, part) else { return Ok(()) };
+        if !can_succeed(node, part, &placed.homes).await? {
+            return Ok(());
+        }
+        let mut walk = Walk::over(part, PAGE);
+        loop {
+            let (now_ms, options) = (node.earliest_ms(), node.options());
+            let gone = move |key: &[u8], record: KeyRecord| Gone::of(part, key, &record, now_ms, options);
+            let page = crate::task::walk(node, walk.clone(), gone).await?;
+            walk.after = page.entries.last().map(|gone| Bytes::copy_from_slice(gone.key.key()));
+            if node.now() >= self.ends_from && ends_chains(&placed.homes, &down(node, &placed.homes), node.me()) {
+                end_chains(node, &page.entries).await;
+            }
+            let keys = seen_by_all(node, part.0, &placed.homes, page.entries).await?;
+            let began = node.now();
+            {
+                let _layout_stays = node.pin_layout();
+                if purgeable(node, part).as_ref() != Some(&placed) {
+                    return Ok(());
+                }
+                remove(node.storage(), &keys, now_ms, options, |key, purge, is_gone| {
+                    self.removed += u64::from(is_gone);
+                    node.report(Event::Purged(key, purge, is_gone));
+                })?;
+            }
+            rest(node, node.now().since(began)).await;
+            if !page.more {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// A key that has no value any more.
+struct Gone {
+    key: StorageKey,
+    /// See [`to_end`].
+    end_before_ms: Option<u64>,
+    /// All that was ever written to it, if no chain goes on.
+    deleted: Option<Context>,
+}
+
+impl Gone {
+    fn of(part: StoredPart, key: &[u8], record: &KeyRecord, now_ms: u64, options: Options) -> Option<(Self, usize)> {
+        record.is_gone(now_ms).then(|| {
+            let (end_before_ms, deleted) = (to_end(record, now_ms, options), record.deleted(now_ms, options));
+            let gone = Self { key: StorageKey::new(part.1, part.0, key), end_before_ms, deleted };
+            (gone, key.len() + record.eventual.bytes())
+        })
+    }
+}
+
+/// Where a part lives, if this node may purge in it now.
+fn purgeable(node: &impl Runtime, part: StoredPart) -> Option<Placed> {
+    node.layout().of_part(part).filter(|placed| may_purge(placed, node.me())).cloned()
+}
+
+/// While a home is away, a key can be purged only if it was purged elsewhere. Then some other home differs.
+async fn can_succeed(node: &impl Runtime, part: StoredPart, homes: &PreferenceList) -> Result<bool, Interrupted> {
+    if homes.iter().all(|home| node.is_up(home)) {
+        return Ok(true);
+    }
+    for home in homes.as_slice().iter().copied() {
+        if home != node.me() && node.is_up(home) {
+            match ask_sums(node, home, vec![Part::whole(part.0, part.1)]).await {
+                Ok(theirs) if theirs != [sum(node, part)] => return Ok(true),
+                Ok(_) | Err(Interrupted::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Ends the chains that can end now. One that does not is looked at again later.
+async fn end_chains(node: &impl Runtime, keys: &[Gone]) {
+    let ends: Vec<_> = keys.iter().filter_map(|gone| Some((gone.key.clone(), gone.end_before_ms?))).collect();
+    let end = |(key, before_ms)| async move {
+        let _ = node.coordinate(Request::end(key, node.now().after(FINISH_MICROS), before_ms)).await;
+    };
+    stream::iter(ends).for_each_concurrent(AT_ONCE_MAX, end).await;
+}
+
+/// Those of the keys that all home replicas have seen deleted.
+async fn seen_by_all(
+    node: &impl Runtime,
+    bucket: BucketId,
+    homes: &PreferenceList,
+    keys: Vec<Gone>,
+) -> Result<Vec<(StorageKey, Purge)>, Interrupted> {
+    let begin = |gone: Gone| Some((gone.key, Purging::begin(gone.deleted?, homes, node.me(), node.options())));
+    let mut purging: Vec<(StorageKey, Purging)> = keys.into_iter().filter_map(begin).collect();
+    for home in homes.as_slice().repeat(Purging::ROUNDS) {
+        let open: Vec<_> = purging.iter_mut().filter(|(_, purging)| purging.missing().contains(&home)).collect();
+        if open.is_empty() || !node.is_up(home) {
+            continue;
+        }
+        let keys: Vec<_> =
+            open.iter().map(|(key, purging)| (Bytes::copy_from_slice(key.key()), purging.deleted().clone())).collect();
+        let answer = if home == node.me() {
+            Answer::Retire(retire(node, bucket, &keys).await?)
+        } else {
+            match ask(node, home, Question::Retire(bucket, keys)).await {
+                // Another home may have purged the keys already, which is enough.
+                Err(Interrupted::Refused(_)) => continue,
+                answer => answer?,
+            }
+        };
+        let Answer::Retire(answers) = answer else { return Err(WRONG_ANSWER) };
+        open.into_iter().zip(answers).for_each(|((_, purging), answer)| purging.hear(home, answer));
+    }
+    purging.retain(|(_, purging)| purging.is_seen_by_all());
+    Ok(purging.into_iter().map(|(key, purging)| (key, purging.into_purge())).collect())
+}
+
+/// Removes the records of keys that all home replicas have seen deleted. Tells `done` of each, and whether its record
+/// is gone: it stays if the key was written anew.
+///
+/// # Errors
+/// Some may be gone.
+pub fn remove(
+    storage: &impl Storage,
+    keys: &[(StorageKey, Purge)],
+    now_ms: u64,
+    options: Options,
+    mut done: impl FnMut(&StorageKey, &Purge, bool),
+) -> Result<(), Refusal> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let mut past = Past::default();
+    for (key, _) in keys {
+        past = past.and(storage.with_record(key, |records, host| records.past(host, key, options))?);
+    }
+    // This is written before any record goes, so no crash keeps the removal without it.
+    storage.change_purged(|purged| {
+        purged.add_past(past);
+        purged.add(keys.iter().map(|(_, purge)| purge))
+    })?;
+    for (key, purge) in keys {
+        let deleted = (&purge.deleted, now_ms);
+        done(key, purge, storage.with_record(key, |records, host| records.purge(host, key, deleted, options))?);
+    }
+    Ok(())
+}
+
+/// What this node knows of keys that were deleted. The answer is durable.
+pub(crate) async fn retire(
+    node: &impl Runtime,
+    bucket: BucketId,
+    keys: &[(Bytes, Context)],
+) -> Result<Vec<Retired>, Refusal> {
+    node.serves()?;
+    let (now_ms, options) = (node.earliest_ms(), node.options());
+    let (mut answers, mut last) = (Vec::with_capacity(keys.len()), None);
+    let mut throttle = Throttle::new(node.now());
+    for (key, deleted) in keys {
+        throttle.next(node).await;
+        check_key(key).map_err(|_too_long| Refusal::Malformed)?;
+        let _layout_stays = node.pin_layout();
+        let key = node.locate(bucket, key);
+        let is_known = node.is_accepted_by(&purgeable(node, key.part()).ok_or(Refusal::Stranger)?.homes);
+        let (retired, after) = node
+            .storage()
+            .with_record(&key, |records, host| records.retire(host, &key, (deleted, now_ms), is_known, options))?;
+        answers.push(retired);
+        last = last.max(after);
+    }
+    if let Some(seq) = last {
+        node.storage().durable(seq).await?;
+    }
+    Ok(answers)
+}
+
+/// The deleted keys that this node remembers without a record.
+pub(crate) fn remembered(node: &impl Runtime) -> Result<PurgedKeys, Refusal> {
+    node.serves()?;
+    Ok(node.storage().with_purged(|purged| {
+        let parts = purged.parts().map(|part| (part.node, part.boot, part.number, purged.part(part).into()));
+        PurgedKeys { past: purged.past(), parts: parts.collect() }
+    }))
+}
+
+/// Takes over which deleted keys a peer remembers, before any of its records: what was deleted there must not come back
+/// here.
+pub(crate) async fn take_remembered(node: &impl Runtime, peer: NodeId) -> Result<(), Interrupted> {
+    let Answer::Purged(PurgedKeys { past, parts }) = ask(node, peer, Question::Purged).await? else {
+        return Err(WRONG_ANSWER);
+    };
+    let mut theirs = Purged::default();
+    theirs.add_past(past);
+    if !parts.iter().all(|&(node, boot, number, ref runs)| theirs.load(PartId { node, boot, number }, runs)) {
+        return Err(WRONG_ANSWER);
+    }
+    Ok(node.storage().change_purged(|purged| {
+        purged.merge(&theirs);
+        theirs.parts().collect()
+    })?)
+}
+
+/// Drops what came to a new home before it had heard that it was deleted.
+pub(crate) async fn clean(node: &impl Runtime, parts: Vec<StoredPart>) -> Result<(), Refusal> {
+    let (purged, options) = (Arc::new(node.storage().with_purged(Purged::clone)), node.options());
+    if purged.parts().next().is_none() {
+        return Ok(());
+    }
+    // A walk shows only what is durable.
+    node.storage().sync().await?;
+    for part in parts {
+        let mut walk = Some(Walk::over(part, PAGE));
+        while let Some(from) = walk {
+            let purged = Arc::clone(&purged);
+            let pick = move |key: &[u8], record: KeyRecord| {
+                purged.left_of(&record.eventual).map(|_| (Bytes::copy_from_slice(key), key.len()))
+            };
+            let mut page = crate::task::walk(node, from.clone(), pick).await?;
+            for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
+                node.storage().with_record(&key, |records, host| records.drop_purged(host, &key, options))?;
+            }
+            walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });
+        }
+    }
+    Ok(())
+}

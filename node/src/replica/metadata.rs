@@ -1,0 +1,289 @@
+//! What a node durably knows about itself: how often it was started, and which numbers it has used up.
+//!
+//! **Promise.** A boot id and a key epoch are never used twice, whatever happens to the process: each is reserved,
+//! synced, before it is given out. Nothing is kept of its clock: a wrong one would be wrong for long.
+//!
+//! **Rules.**
+//! - *Upon start*: boot + 1, the clean-stop mark cleared and a first block of key epochs reserved, in one synced write
+//!   before anything is served.
+//! - *Upon start after a stop that was not clean*: the floor of key epochs rises above everything reserved so far. Dots
+//!   of lower epochs may have left the process before their record was durable, so no run of dots below the floor is
+//!   continued.
+//! - *Upon a clean stop*: everything queued is synced first, then the mark and the next unused epoch, in one synced
+//!   write.
+//! - *Upon running low*: the next block is reserved in the background; an epoch is given out only from durable blocks.
+//! - *Upon promises that come near the ceiling*: a higher one, in the background, see
+//!   [`quorate_protocol::paxos::volatile`]. What it was at the start is the floor, until a clean stop after a start
+//!   without one.
+//! - *Upon the node's peers vouching for its directory*: that they did, synced. It is never taken back.
+//!
+//! Sources: basho/riak_kv issue 679 (dots repeated after a forgotten counter).
+
+use quorate_protocol::membership::generation::Generation;
+use quorate_protocol::membership::identity::Directory;
+use quorate_protocol::paxos::volatile::Ceiling;
+use quorate_protocol::paxos::{Ballot, Ballots};
+use quorate_protocol::{BootId, Defect, KeyEpoch, Options};
+use quorate_ring::{NodeId, RingEpoch};
+use serde::{Deserialize, Serialize};
+
+/// What is written of it. The order of the fields is that on disks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeRecord {
+    /// How often the node was started.
+    pub boot: BootId,
+    /// The last process stopped in an orderly way.
+    pub clean_shutdown: bool,
+    /// No run of dots below it is continued.
+    pub epoch_floor: KeyEpoch,
+    /// Epochs below it may have been used.
+    pub epochs_reserved: KeyEpoch,
+    /// Nobody reads it. It keeps its place in the layout: older versions kept the clock's highest stamp there.
+    pub unused: u64,
+    /// Enough peers remember the directory for no other one to be accepted under this node's id.
+    pub vouched: bool,
+    /// Ballots up to it may have been promised without a trace in any key's record.
+    pub promise_ceiling: Ballot,
+}
+
+impl Default for NodeRecord {
+    /// That of a node that was never started.
+    fn default() -> Self {
+        Self {
+            boot: BootId(0),
+            clean_shutdown: true,
+            epoch_floor: KeyEpoch(1),
+            epochs_reserved: KeyEpoch(1),
+            unused: 0,
+            vouched: false,
+            promise_ceiling: Ballot::ZERO,
+        }
+    }
+}
+
+impl NodeRecord {
+    /// That of a new data directory. Its numbers are above those of the node's earlier generations.
+    #[must_use]
+    pub fn of_generation(generation: Generation, options: Options) -> Self {
+        let base = if options.has(Defect::RebuiltCountsAnew) { KeyEpoch(0) } else { generation.key_epoch_base() };
+        let first = KeyEpoch(base.0 + 1);
+        Self { boot: generation.boot_base(), epoch_floor: first, epochs_reserved: first, ..Self::default() }
+    }
+
+    /// What a process that finds this record takes its data directory for.
+    #[must_use]
+    pub fn directory(&self, is_moved: bool) -> Directory {
+        match (self.vouched, is_moved) {
+            (false, _) => Directory::New,
+            (true, false) => Directory::Known,
+            (true, true) => Directory::Moved,
+        }
+    }
+
+    /// The ballot below which a process that finds this record takes part in nothing.
+    #[must_use]
+    pub fn promise_floor(&self, options: Options) -> Ballot {
+        let forgets = options.has(Defect::PromiseNotSynced) || options.has(Defect::LayoutDroppedWithRegister);
+        if forgets { Ballot::ZERO } else { self.promise_ceiling }
+    }
+
+    /// The ballots of the process that finds this record: they name its boot.
+    #[must_use]
+    pub fn ballots(&self, me: NodeId, options: Options) -> Ballots {
+        if options.has(Defect::BallotReusedAfterRestart) {
+            return Ballots::new(me, BootId(1));
+        }
+        Ballots::new(me, self.next_boot()).above(self.promise_floor(options))
+    }
+
+    fn next_boot(&self) -> BootId {
+        BootId(self.boot.0.checked_add(1).expect("a node is started fewer than 2^32 times"))
+    }
+
+    /// The record under which the process that finds this one runs.
+    fn started(&self, blocks: Blocks) -> Self {
+        Self {
+            boot: self.next_boot(),
+            clean_shutdown: false,
+            epoch_floor: if self.clean_shutdown { self.epoch_floor } else { self.epochs_reserved },
+            epochs_reserved: KeyEpoch(self.epochs_reserved.0 + blocks.epochs),
+            ..self.clone()
+        }
+    }
+
+    /// What it reserves once it is durable.
+    #[must_use]
+    pub fn reserved(&self) -> Reserved {
+        Reserved { epochs: self.epochs_reserved, promises: self.promise_ceiling }
+    }
+}
+
+/// What a node record that became durable reserves.
+#[derive(Clone, Copy, Debug)]
+pub struct Reserved {
+    epochs: KeyEpoch,
+    promises: Ballot,
+}
+
+/// How much one synced write reserves.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Blocks {
+    /// Key epochs. A crash wastes up to so many.
+    pub epochs: u64,
+    /// Ballot counters by which the ceiling of promises is raised.
+    pub promises: u64,
+}
+
+/// The running node's record: where numbers are drawn from.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    /// As last written.
+    record: NodeRecord,
+    blocks: Blocks,
+    next_epoch: KeyEpoch,
+    /// Epochs below it are durably reserved.
+    durable_epochs: KeyEpoch,
+    /// How far promises may be given from memory.
+    promises: Ceiling,
+    /// What it was at the start.
+    promise_floor: Ballot,
+}
+
+impl Ledger {
+    /// Counts a start of the process that finds `last`. What [`Ledger::record`] says then must be synced before
+    /// anything else happens.
+    #[must_use]
+    pub fn start(last: &NodeRecord, blocks: Blocks) -> Self {
+        let record = last.started(blocks);
+        Self {
+            next_epoch: last.epochs_reserved,
+            durable_epochs: record.epochs_reserved,
+            promises: Ceiling::new(last.promise_ceiling, blocks.promises),
+            promise_floor: last.promise_ceiling,
+            record,
+            blocks,
+        }
+    }
+
+    /// The record as it was written last.
+    #[must_use]
+    pub fn record(&self) -> &NodeRecord {
+        &self.record
+    }
+
+    /// A key epoch that this node has never used. `write` takes a record to the disk, and is told later when that is
+    /// durable. Nothing if a whole block was used up within one sync.
+    ///
+    /// # Errors
+    /// Nothing is left, and the disk takes no record.
+    pub fn key_epoch<E>(&mut self, write: impl FnOnce(&NodeRecord) -> Result<(), E>) -> Result<Option<KeyEpoch>, E> {
+        if self.is_running_low() {
+            let epochs_reserved = KeyEpoch(self.record.epochs_reserved.0 + self.blocks.epochs);
+            // Refused: what is left is used up first, and the next call tries again.
+            let refused = self.write(NodeRecord { epochs_reserved, ..self.record.clone() }, write).err();
+            if let Some(refused) = refused.filter(|_| self.next_epoch >= self.durable_epochs) {
+                return Err(refused);
+            }
+        }
+        if self.next_epoch >= self.durable_epochs {
+            return Ok(None);
+        }
+        let epoch = self.next_epoch;
+        self.next_epoch.0 += 1;
+        Ok(Some(epoch))
+    }
+
+    fn is_running_low(&self) -> bool {
+        self.record.epochs_reserved == self.durable_epochs
+            && self.next_epoch.0 + self.blocks.epochs / 2 > self.durable_epochs.0
+    }
+
+    /// Up to which ballot promises may be given from memory, now that one of `promised` is to be.
+    pub fn promise_ceiling<E>(&mut self, promised: Ballot, write: impl FnOnce(&NodeRecord) -> Result<(), E>) -> Ballot {
+        if let Some(promise_ceiling) = self.promises.extend(promised)
+            && self.write(NodeRecord { promise_ceiling, ..self.record.clone() }, write).is_err()
+        {
+            self.promises.refused();
+        }
+        self.promises.durable()
+    }
+
+    /// The process is about to take part at a ring epoch: has the ceiling raised before the first promise needs it.
+    pub fn expect_promises<E>(&mut self, epoch: RingEpoch, write: impl FnOnce(&NodeRecord) -> Result<(), E>) {
+        self.promise_ceiling(Ballot { epoch, ..self.promise_floor }, write);
+    }
+
+    /// Notes that the node's peers vouch for its directory. Nothing if that is noted already.
+    ///
+    /// # Errors
+    /// It could not be written.
+    pub fn vouch<T, E>(&mut self, write: impl FnOnce(&NodeRecord) -> Result<T, E>) -> Result<Option<T>, E> {
+        if self.record.vouched {
+            return Ok(None);
+        }
+        self.write(NodeRecord { vouched: true, ..self.record.clone() }, write).map(Some)
+    }
+
+    fn write<T, E>(&mut self, record: NodeRecord, write: impl FnOnce(&NodeRecord) -> Result<T, E>) -> Result<T, E> {
+        let written = write(&record)?;
+        self.record = record;
+        Ok(written)
+    }
+
+    /// A record that was written is durable.
+    pub fn reserved(&mut self, reserved: Reserved) {
+        self.durable_epochs = self.durable_epochs.max(reserved.epochs);
+        self.promises.reserved(reserved.promises);
+    }
+
+    /// The record of a clean stop. `all_written` says that memory holds nothing of any key that is not written.
+    #[must_use]
+    pub fn stopped(&self, all_written: bool) -> NodeRecord {
+        let promise_ceiling = if all_written { self.promise_floor } else { self.record.promise_ceiling };
+        NodeRecord { clean_shutdown: true, epochs_reserved: self.next_epoch, promise_ceiling, ..self.record.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use super::*;
+
+    const BLOCKS: Blocks = Blocks { epochs: 4, promises: 4 };
+
+    #[test]
+    fn a_clean_stop_keeps_the_floor_and_an_unclean_one_raises_it_above_everything_reserved() {
+        let first = NodeRecord::default().started(BLOCKS);
+        assert_eq!((first.boot, first.epoch_floor), (BootId(1), KeyEpoch(1)));
+        let crashed = first.started(BLOCKS);
+        assert_eq!((crashed.boot, crashed.epoch_floor), (BootId(2), first.epochs_reserved));
+        let clean = NodeRecord { clean_shutdown: true, ..crashed.clone() }.started(BLOCKS);
+        assert_eq!(clean.epoch_floor, crashed.epoch_floor, "what a crash has put in doubt stays in doubt");
+    }
+
+    #[test]
+    fn epochs_are_reserved_ahead_of_need_and_given_out_only_when_that_is_durable() {
+        let mut ledger = Ledger::start(&NodeRecord::default(), BLOCKS);
+        let mut written = Vec::new();
+        let mut draw = |ledger: &mut Ledger| {
+            let write = |record: &NodeRecord| {
+                written.push(record.reserved());
+                Ok::<_, Infallible>(())
+            };
+            let Ok(epoch) = ledger.key_epoch(write);
+            epoch.map(|epoch| epoch.0)
+        };
+        assert_eq!([(); 5].map(|()| draw(&mut ledger)), [Some(1), Some(2), Some(3), Some(4), None]);
+        let [reserved] = written[..] else { panic!("one block was asked for") };
+        ledger.reserved(reserved);
+        assert_eq!(ledger.key_epoch(|_| Ok::<_, Infallible>(())), Ok(Some(KeyEpoch(5))));
+    }
+
+    #[test]
+    fn a_disk_that_takes_nothing_is_felt_when_the_last_epoch_is_used_up() {
+        let mut ledger = Ledger::start(&NodeRecord::default(), BLOCKS);
+        let drawn = [(); 5].map(|()| ledger.key_epoch(|_| Err("full")));
+        assert_eq!(drawn[3..], [Ok(Some(KeyEpoch(4))), Err("full")]);
+    }
+}

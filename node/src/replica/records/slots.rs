@@ -1,0 +1,267 @@
+//! What memory knows of some keys: a small table, made so that finding a key touches little memory.
+//!
+//! **Promise.** What is on its way to the disk, and what only memory holds, stays. Other records are a cache: of too
+//! many, one goes that was not used since the search for such a one last passed it (the *clock* algorithm).
+//!
+//! A table has some dozens of keys. Their short hashes lie side by side and are looked through from the first one on.
+
+use quorate_protocol::paxos::volatile::Volatile;
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::{BucketId, KeyRecord};
+use quorate_ring::PartitionId;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::replica::host::{Host, WriteSeq};
+
+/// Records that are kept decoded, beside those on their way. These count from when the next record is loaded.
+const CACHED_MAX: usize = 64;
+
+/// Largest record, in bytes as it is stored, that is kept decoded.
+const CACHED_BYTES_MAX: usize = 4 << 10;
+
+/// What only memory holds of a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Held {
+    pub(super) volatile: Volatile,
+    /// The sweep after which it came.
+    pub(super) since: u32,
+}
+
+/// What is known of one key. An unknown key has no slot.
+#[derive(Debug)]
+pub(super) struct Slot {
+    pub(super) key: StorageKey,
+    /// As it was written last. There while that is on its way.
+    pub(super) written: Option<KeyRecord>,
+    pub(super) on_its_way: Option<WriteSeq>,
+    pub(super) held: Option<Held>,
+    goes_when_durable: bool,
+    was_used: bool,
+}
+
+impl Slot {
+    /// The record as it was written last, durable or not.
+    pub(super) fn load<H: Host>(&mut self, host: &mut H) -> Result<&KeyRecord, H::Error> {
+        self.was_used = self.written.is_some();
+        match &mut self.written {
+            Some(written) => Ok(written),
+            absent @ None => {
+                let (record, bytes) = host.record(&self.key)?;
+                self.goes_when_durable = bytes > CACHED_BYTES_MAX;
+                Ok(absent.insert(record))
+            }
+        }
+    }
+
+    /// Enters a write of so many bytes, which contains what memory held. The first eventual write of a key is not
+    /// cached: a load or a move would drive out the keys that are in use.
+    pub(super) fn queued(&mut self, seq: WriteSeq, record: KeyRecord, bytes: usize) {
+        let is_new = self.written.as_ref().is_some_and(KeyRecord::is_empty) && record.chain.accepted.is_none();
+        (self.written, self.goes_when_durable) = (Some(record), is_new || bytes > CACHED_BYTES_MAX);
+        (self.on_its_way, self.held) = (Some(seq), None);
+    }
+
+    /// What memory holds beyond the last write.
+    pub(super) fn volatile(&self) -> Volatile {
+        self.held.map_or_else(Volatile::default, |held| held.volatile)
+    }
+
+    /// Whether its record is only cached.
+    fn is_cached(&self) -> bool {
+        self.written.is_some() && self.on_its_way.is_none()
+    }
+}
+
+/// The slots of some keys, in no order.
+#[derive(Debug, Default)]
+pub(super) struct Slots {
+    /// One for each slot.
+    tags: Vec<Tag>,
+    slots: Vec<Slot>,
+    /// How many have something that only memory holds.
+    held: usize,
+    /// How many have a record that can be evicted.
+    cached: usize,
+    /// Where the last eviction search stopped.
+    hand: usize,
+}
+
+/// A key's partition, and a short hash of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Tag(PartitionId, u16);
+
+impl Tag {
+    fn of(key: &StorageKey) -> Self {
+        Self(key.partition(), (xxh3_64(key.as_bytes()) >> 48) as u16)
+    }
+}
+
+impl Slots {
+    /// Works on a key's slot, which is empty if nothing is known of the key.
+    pub(super) fn update<T>(&mut self, key: &StorageKey, work: impl FnOnce(&mut Slot) -> T) -> T {
+        let mut at = self.find(key);
+        if at.is_none_or(|at| self.slots[at].written.is_none()) {
+            self.make_room();
+            // Slots have changed places.
+            at = at.and_then(|_| self.find(key));
+        }
+        let at = at.unwrap_or_else(|| self.add(key));
+        self.update_at(at, work)
+    }
+
+    /// What only memory holds of a key.
+    pub(super) fn volatile(&self, key: &StorageKey) -> Volatile {
+        let at = (self.held > 0).then(|| self.find(key)).flatten();
+        at.map_or_else(Volatile::default, |at| self.slots[at].volatile())
+    }
+
+    /// Of how many keys memory alone holds something.
+    pub(super) fn held(&self) -> usize {
+        self.held
+    }
+
+    /// Some of these keys, in their order.
+    pub(super) fn held_keys(&self, is_wanted: impl Fn(Held) -> bool) -> Vec<StorageKey> {
+        let held = self.iter().filter(|slot| slot.held.is_some()).take(self.held);
+        let mut keys: Vec<_> =
+            held.filter(|slot| slot.held.is_some_and(&is_wanted)).map(|slot| slot.key.clone()).collect();
+        keys.sort();
+        keys
+    }
+
+    /// The slots of a bucket's keys in a partition.
+    pub(super) fn of_part(&self, bucket: BucketId, partition: PartitionId) -> impl Iterator<Item = &Slot> {
+        let slots = self.tags.iter().zip(&self.slots).filter(move |(tag, _)| tag.0 == partition);
+        slots.map(|(_, slot)| slot).filter(move |slot| slot.key.bucket() == bucket)
+    }
+
+    /// Removes them.
+    pub(super) fn forget(&mut self, bucket: BucketId, partition: PartitionId) {
+        let gone: Vec<StorageKey> = self.of_part(bucket, partition).map(|slot| slot.key.clone()).collect();
+        gone.iter().for_each(|key| self.update(key, |slot| (slot.written, slot.held) = (None, None)));
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Slot> {
+        self.slots.iter()
+    }
+
+    fn find(&self, key: &StorageKey) -> Option<usize> {
+        let wanted = Tag::of(key);
+        self.tags.iter().zip(&self.slots).position(|(tag, slot)| *tag == wanted && slot.key == *key)
+    }
+
+    fn add(&mut self, key: &StorageKey) -> usize {
+        self.tags.push(Tag::of(key));
+        let key = key.clone();
+        self.slots.push(Slot {
+            key,
+            written: None,
+            on_its_way: None,
+            held: None,
+            goes_when_durable: false,
+            was_used: false,
+        });
+        self.slots.len() - 1
+    }
+
+    fn update_at<T>(&mut self, at: usize, work: impl FnOnce(&mut Slot) -> T) -> T {
+        let slot = &mut self.slots[at];
+        let (was_held, was_cached) = (slot.held.is_some(), slot.is_cached());
+        let result = work(slot);
+        if slot.goes_when_durable && slot.is_cached() {
+            slot.written = None;
+        }
+        self.held = self.held + usize::from(slot.held.is_some()) - usize::from(was_held);
+        self.cached = self.cached + usize::from(slot.is_cached()) - usize::from(was_cached);
+        if slot.written.is_none() && slot.held.is_none() {
+            self.tags.swap_remove(at);
+            self.slots.swap_remove(at);
+        }
+        result
+    }
+
+    /// Evicts records until there is room for another one.
+    fn make_room(&mut self) {
+        while self.cached >= CACHED_MAX {
+            self.hand = (self.hand + 1) % self.slots.len();
+            self.update_at(self.hand, |slot| {
+                if slot.is_cached() && !std::mem::take(&mut slot.was_used) {
+                    slot.written = None;
+                }
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(crate) fn key(n: usize) -> StorageKey {
+        StorageKey::new(PartitionId(0), BucketId(u32::from(!n.is_multiple_of(2))), &n.to_be_bytes())
+    }
+
+    pub(crate) fn hold(slots: &mut Slots, n: usize) {
+        slots.update(&key(n), |slot| slot.held = Some(Held { volatile: Volatile::default(), since: 0 }));
+    }
+
+    pub(crate) fn queue(slots: &mut Slots, n: usize, seq: WriteSeq, bytes: usize) {
+        slots.update(&key(n), |slot| slot.queued(seq, KeyRecord::default(), bytes));
+    }
+
+    /// Asking counts as using it.
+    fn is_cached(slots: &mut Slots, n: usize) -> bool {
+        slots.update(&key(n), |slot| {
+            slot.was_used = true;
+            slot.is_cached()
+        })
+    }
+
+    fn keep(slots: &mut Slots, n: usize, bytes: usize) {
+        queue(slots, n, WriteSeq(1), bytes);
+        slots.update(&key(n), |slot| slot.on_its_way = None);
+    }
+
+    /// What the counters say is what is there.
+    fn audit(slots: &Slots) {
+        assert!(slots.iter().map(|slot| Tag::of(&slot.key)).eq(slots.tags.iter().copied()));
+        assert_eq!(slots.iter().filter(|slot| slot.held.is_some()).count(), slots.held);
+        assert_eq!(slots.iter().filter(|slot| slot.is_cached()).count(), slots.cached);
+        assert!(slots.cached <= CACHED_MAX);
+    }
+
+    #[test]
+    fn of_too_many_records_those_stay_that_are_used_on_their_way_or_held() {
+        let mut slots = Slots::default();
+        queue(&mut slots, 0, WriteSeq(7), 100);
+        (1..=2).for_each(|n| keep(&mut slots, n, 100));
+        hold(&mut slots, 1);
+        for n in 3..5 * CACHED_MAX {
+            keep(&mut slots, n, 100);
+            assert!(is_cached(&mut slots, 2));
+            audit(&slots);
+        }
+        assert!(slots.update(&key(0), |slot| slot.written.is_some() && slot.on_its_way == Some(WriteSeq(7))));
+        assert!(!is_cached(&mut slots, 1) && slots.held_keys(|_| true) == [key(1)]);
+    }
+
+    #[test]
+    fn nothing_is_known_of_keys_that_are_gone() {
+        let mut slots = Slots::default();
+        (0..6).for_each(|n| keep(&mut slots, n, 100));
+        (0..2).for_each(|n| hold(&mut slots, n));
+        (2..4).for_each(|n| queue(&mut slots, n, WriteSeq(1), 100));
+        slots.forget(BucketId(0), PartitionId(0));
+        assert!((0..6).filter(|n| slots.find(&key(*n)).is_some()).eq([1, 3, 5]));
+        audit(&slots);
+    }
+
+    #[test]
+    fn a_large_record_is_here_only_while_it_is_on_its_way() {
+        let mut slots = Slots::default();
+        queue(&mut slots, 0, WriteSeq(1), CACHED_BYTES_MAX + 1);
+        assert!(slots.iter().any(|slot| slot.written.is_some()));
+        slots.update(&key(0), |slot| slot.on_its_way = None);
+        assert!(slots.slots.is_empty());
+    }
+}

@@ -1,0 +1,45 @@
+//! The disk reserve: which changes a replica refuses when its disk has no other room, so that deletes still fit.
+
+use quorate_protocol::membership::register;
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::transaction::votes::Stage;
+use quorate_protocol::{KeyRecord, Siblings};
+
+/// Whether this change of a key's record is refused. Layouts are not: a full cluster must be able to grow.
+#[must_use]
+pub fn refuses_change(key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> bool {
+    key.bucket() != register::BUCKET && adds_values(before, after)
+}
+
+/// Whether a hint with this write is refused.
+#[must_use]
+pub fn refuses_hint(delta: &Siblings) -> bool {
+    delta.has_value()
+}
+
+/// Whether a record holds more values than before, or than it was bound to by what it had accepted.
+fn adds_values(before: &KeyRecord, after: &KeyRecord) -> bool {
+    let accepted = before.chain.accepted.as_ref().map(|accepted| &accepted.state);
+    // A transaction that holds the key must be able to end.
+    if accepted.is_some_and(|state| state.votes.has_writer()) {
+        return false;
+    }
+    let learnt = accepted.map_or(0, |state| value_bytes(&before.eventual.clone().merged(&state.siblings)));
+    record_bytes(after) > record_bytes(before).max(learnt)
+}
+
+fn record_bytes(record: &KeyRecord) -> usize {
+    let accepted = record.chain.accepted.as_ref().map_or(0, |accepted| {
+        let voted = accepted.state.votes.iter().map(|vote| match &vote.stage {
+            Stage::Writes(update) => update.values().map(|value| value.len() + 1).sum(),
+            Stage::Reads | Stage::Committed => 0,
+        });
+        value_bytes(&accepted.state.siblings) + voted.sum::<usize>()
+    });
+    value_bytes(&record.eventual).max(accepted)
+}
+
+/// What a reader gets, so that the notes which a removal leaves do not count. An empty value does.
+fn value_bytes(siblings: &Siblings) -> usize {
+    siblings.visible().iter().filter_map(|(_, version)| version.value()).map(|value| value.len() + 1).sum()
+}

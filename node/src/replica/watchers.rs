@@ -1,0 +1,237 @@
+//! Keys that have changed at a node's replica, for those who follow some of them.
+//!
+//! **Promise.** Whoever asks from a position on is told each key that may show readers something new since then, or
+//! that this is not known any more. It may be told of keys that show nothing new.
+//!
+//! **Rules.**
+//! - *Upon a change that readers can see*: note the key, and answer everybody who waits for it.
+//! - *Upon a question*: answer at once if one of the keys has changed since, or if the position is none of this
+//!   process, or too old; otherwise once one changes.
+//! - *Upon other homes for some keys*: tell everybody that not all changes are known. Others have seen them.
+//!
+//! Nothing is noted before somebody has asked.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use quorate_protocol::api::range::Followed;
+use quorate_protocol::client::watch::{News, Position};
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::{Defect, Options};
+
+/// Changes that are remembered for those who are about to ask again: one megabyte, or eight if all keys are long.
+const RECENT_MAX: usize = 8_192;
+
+/// Most keys that one answer names.
+const KEYS_MAX: usize = 256;
+
+/// Which question it is, of those that wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Question(u64);
+
+/// What has changed, and who waits for more: `W` says how to answer them.
+#[derive(Debug)]
+pub struct Watched<W> {
+    run: u64,
+    changes: u64,
+    recent: VecDeque<StorageKey>,
+    waiting: BTreeMap<Followed, BTreeMap<Question, W>>,
+    /// Lengths of the prefixes that somebody waits for, and how many do.
+    lengths: BTreeMap<usize, usize>,
+    asked: u64,
+    options: Options,
+}
+
+impl<W> Default for Watched<W> {
+    fn default() -> Self {
+        Self::new(0, Options::default())
+    }
+}
+
+impl<W> Watched<W> {
+    /// That of a process which is named by `run`, as no other of the node.
+    #[must_use]
+    pub fn new(run: u64, options: Options) -> Self {
+        let (recent, waiting, lengths) = (VecDeque::new(), BTreeMap::new(), BTreeMap::new());
+        Self { run, changes: 0, recent, waiting, lengths, asked: 0, options }
+    }
+
+    /// Readers may find something new of a key. Returns whom to tell what.
+    #[must_use]
+    pub fn changed(&mut self, key: &StorageKey) -> Vec<(W, News<Bytes>)> {
+        if self.asked == 0 {
+            return Vec::new();
+        }
+        self.changes += 1;
+        if self.recent.len() == RECENT_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(key.clone());
+        let (bucket, name) = (key.bucket(), key.key());
+        let followed = |name: &[u8], is_key| Followed { bucket, name: Bytes::copy_from_slice(name), is_key };
+        let prefixes = self.lengths.range(..=name.len()).map(|(length, _)| followed(&name[..*length], false));
+        let all: Vec<Followed> = prefixes.chain([followed(name, true)]).collect();
+        let waiting: Vec<W> = all.iter().flat_map(|followed| self.take(followed)).collect();
+        let news = News { position: self.position(), keys: vec![Bytes::copy_from_slice(name)], is_all: true };
+        waiting.into_iter().map(|who| (who, news.clone())).collect()
+    }
+
+    /// Other nodes may have seen changes that this one has not. Returns whom to tell so.
+    #[must_use]
+    pub fn moved(&mut self) -> Vec<(W, News<Bytes>)> {
+        // Earlier positions are no longer valid.
+        self.run = self.run.wrapping_add(1);
+        let news = News { is_all: false, ..self.nothing() };
+        self.lengths.clear();
+        let waiting = std::mem::take(&mut self.waiting).into_values().flatten();
+        waiting.map(|(_, who)| (who, news.clone())).collect()
+    }
+
+    /// Somebody asks. Returns the answer, or the name of the question if it has to wait.
+    ///
+    /// # Errors
+    /// There is news. Nobody waits.
+    pub fn ask(&mut self, followed: Followed, since: Option<Position>, who: W) -> Result<Question, News<Bytes>> {
+        self.asked += 1;
+        if let Some(news) = self.since(&followed, since) {
+            return Err(news);
+        }
+        let question = Question(self.asked);
+        if !followed.is_key {
+            *self.lengths.entry(followed.name.len()).or_default() += 1;
+        }
+        self.waiting.entry(followed).or_default().insert(question, who);
+        Ok(question)
+    }
+
+    /// Nobody waits for the answer to a question any more. Returns what it would be now, if it had none.
+    pub fn give_up(&mut self, followed: &Followed, question: Question) -> Option<News<Bytes>> {
+        let waiting = self.waiting.get_mut(followed)?;
+        waiting.remove(&question)?;
+        if waiting.is_empty() {
+            self.waiting.remove(followed);
+        }
+        self.shorten(followed, 1);
+        Some(self.nothing())
+    }
+
+    /// How many wait.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.waiting.values().map(BTreeMap::len).sum()
+    }
+
+    fn take(&mut self, followed: &Followed) -> Vec<W> {
+        let Some(waiting) = self.waiting.remove(followed) else { return Vec::new() };
+        self.shorten(followed, waiting.len());
+        waiting.into_values().collect()
+    }
+
+    fn shorten(&mut self, followed: &Followed, count: usize) {
+        if !followed.is_key
+            && let Some(left) = self.lengths.get_mut(&followed.name.len())
+        {
+            *left -= count;
+            if *left == 0 {
+                self.lengths.remove(&followed.name.len());
+            }
+        }
+    }
+
+    fn position(&self) -> Position {
+        Position { run: self.run, changes: self.changes }
+    }
+
+    fn nothing(&self) -> News<Bytes> {
+        News { position: self.position(), keys: Vec::new(), is_all: true }
+    }
+
+    /// The changes since a position, if there are any.
+    fn since(&self, followed: &Followed, since: Option<Position>) -> Option<News<Bytes>> {
+        let known =
+            since.filter(|since| since.run == self.run).and_then(|since| self.changes.checked_sub(since.changes));
+        let missed =
+            known.and_then(|missed| usize::try_from(missed).ok()).filter(|missed| *missed <= self.recent.len());
+        let Some(missed) = missed else { return Some(News { is_all: false, ..self.nothing() }) };
+        let missed = if self.options.has(Defect::ChangeBetweenForgotten) { 0 } else { missed };
+        let (mut keys, mut position) = (BTreeSet::new(), self.position());
+        for (at, key) in self.recent.iter().enumerate().skip(self.recent.len() - missed) {
+            if keys.len() == KEYS_MAX {
+                position.changes -= (self.recent.len() - at) as u64;
+                break;
+            }
+            if followed.has(key) {
+                keys.insert(Bytes::copy_from_slice(key.key()));
+            }
+        }
+        (!keys.is_empty()).then(|| News { position, keys: keys.into_iter().collect(), is_all: true })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::BucketId;
+    use quorate_ring::PartitionId;
+
+    use super::*;
+
+    fn key(name: &str) -> StorageKey {
+        StorageKey::new(PartitionId(3), BucketId(0), name.as_bytes())
+    }
+
+    fn followed(name: &'static str, is_key: bool) -> Followed {
+        Followed { bucket: BucketId(0), name: Bytes::from_static(name.as_bytes()), is_key }
+    }
+
+    fn names(news: &News<Bytes>) -> Vec<&str> {
+        news.keys.iter().map(|key| std::str::from_utf8(key).expect("text")).collect()
+    }
+
+    #[test]
+    fn who_waits_is_told_of_its_keys_alone_and_who_is_on_the_way_misses_nothing() {
+        let mut watched = Watched::new(7, Options::default());
+        assert_eq!(watched.changed(&key("a")).len(), 0, "nobody has ever asked");
+        let first = watched.ask(followed("user:", false), None, "prefix").expect_err("it knows no position");
+        assert!(!first.is_all && first.keys.is_empty());
+        let since = Some(first.position);
+        watched.ask(followed("user:", false), since, "prefix").expect("nothing has changed");
+        watched.ask(followed("user:1", true), since, "key").expect("nothing has changed");
+        watched.ask(followed("", false), since, "all").expect("nothing has changed");
+        let told: BTreeSet<&str> = watched.changed(&key("user:12")).into_iter().map(|(who, _)| who).collect();
+        assert_eq!(told, BTreeSet::from(["all", "prefix"]));
+        assert_eq!(watched.changed(&key("user:1")).into_iter().map(|(who, _)| who).collect::<Vec<_>>(), ["key"]);
+        assert_eq!((watched.waiting(), watched.lengths.len()), (0, 0));
+        let missed = watched.ask(followed("user:", false), since, "prefix").expect_err("both have changed");
+        assert!(missed.is_all && names(&missed) == ["user:1", "user:12"]);
+        let question = watched.ask(followed("user:", false), Some(missed.position), "prefix").expect("it knows all");
+        assert_eq!(watched.give_up(&followed("user:", false), question), Some(News { keys: vec![], ..missed }));
+        assert_eq!((watched.waiting(), watched.lengths.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_position_of_another_process_or_of_too_long_ago_is_worth_nothing() {
+        let mut watched = Watched::new(7, Options::default());
+        let all = || followed("", false);
+        let since = watched.ask(all(), None, ()).expect_err("it knows no position").position;
+        let other = Position { run: 6, ..since };
+        assert!(!watched.ask(all(), Some(other), ()).expect_err("another process").is_all);
+        for number in 0..=RECENT_MAX {
+            assert!(watched.changed(&key(&number.to_string())).is_empty());
+        }
+        assert!(!watched.ask(all(), Some(since), ()).expect_err("too long ago").is_all);
+        let later = Position { changes: since.changes + 1, ..since };
+        let mut news = watched.ask(all(), Some(later), ()).expect_err("much has changed");
+        let mut told = BTreeSet::new();
+        while told.len() < RECENT_MAX {
+            assert!(news.is_all && news.keys.len() <= KEYS_MAX);
+            told.extend(news.keys);
+            match watched.ask(all(), Some(news.position), ()) {
+                Ok(_waits) => break,
+                Err(more) => news = more,
+            }
+        }
+        assert_eq!(told.len(), RECENT_MAX);
+        assert!(watched.moved().into_iter().all(|((), news)| !news.is_all));
+        assert!(!watched.ask(all(), Some(news.position), ()).expect_err("homes have moved").is_all);
+    }
+}

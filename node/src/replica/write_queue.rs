@@ -1,0 +1,213 @@
+//! Writes on their way to a disk, and who waits for them.
+//!
+//! **Promise.** Writes reach the disk in the order in which they were queued. Whoever waits for one is told once: that
+//! it and all before it are durable, or that the disk is full. What waits for room stays in its place: what it gave
+//! out, such as dots and promises, is used up.
+//!
+//! The disk and whatever takes the writes to it are the driver's.
+
+use std::collections::VecDeque;
+
+use quorate_protocol::{Defect, Options};
+
+use crate::replica::host::WriteSeq;
+
+/// There is no room on the disk: the write is not durable, and may become so later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Full;
+
+/// Changes `C`, and whoever `W` waits for them.
+#[derive(Clone, Debug)]
+pub struct Queue<C, W> {
+    writes: VecDeque<(WriteSeq, C)>,
+    /// In the order of what they wait for.
+    waiters: VecDeque<(WriteSeq, W)>,
+    last: WriteSeq,
+    durable: WriteSeq,
+    is_full: bool,
+    options: Options,
+}
+
+/// What a write is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// What this node holds.
+    Own,
+    /// What a peer has said of itself.
+    Peer,
+}
+
+impl Subject {
+    /// Whether the write moves the position that peers are told. What they say does not: they would write down in turn
+    /// that this was written, and so on for ever.
+    #[must_use]
+    pub fn moves_position(self) -> bool {
+        self == Self::Own
+    }
+}
+
+impl<C, W> Queue<C, W> {
+    /// An empty queue to a disk with room.
+    #[must_use]
+    pub fn new(options: Options) -> Self {
+        let (last, durable) = (WriteSeq::default(), WriteSeq::default());
+        Self { writes: VecDeque::new(), waiters: VecDeque::new(), last, durable, is_full: false, options }
+    }
+
+    /// Whether the disk was full when it was last written to.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Whether a write may be queued. The run of a peer waits for room, so that its earlier runs are refused meanwhile.
+    #[must_use]
+    pub fn takes(&self, subject: Subject) -> bool {
+        !self.is_full || subject == Subject::Peer
+    }
+
+    /// The last write that was queued.
+    #[must_use]
+    pub fn last(&self) -> WriteSeq {
+        self.last
+    }
+
+    /// Whether a write and all before it are durable.
+    #[must_use]
+    pub fn is_durable(&self, seq: WriteSeq) -> bool {
+        seq <= self.durable
+    }
+
+    /// How many writes are queued and were not taken.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.writes.len()
+    }
+
+    /// Whether none is.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.writes.is_empty()
+    }
+
+    /// They themselves.
+    pub fn writes(&self) -> impl Iterator<Item = &(WriteSeq, C)> {
+        self.writes.iter()
+    }
+
+    /// How many wait.
+    #[must_use]
+    pub fn waiters(&self) -> usize {
+        self.waiters.len()
+    }
+
+    /// Queues a change.
+    pub fn push(&mut self, change: C) -> WriteSeq {
+        self.last.0 += 1;
+        self.writes.push_back((self.last, change));
+        self.last
+    }
+
+    /// Has somebody told what becomes of a write. True if it is durable already: then nobody is told.
+    ///
+    /// # Errors
+    /// The disk is full.
+    pub fn wait(&mut self, seq: WriteSeq, waiter: impl FnOnce() -> W) -> Result<bool, Full> {
+        if self.is_durable(seq) {
+            return Ok(true);
+        }
+        if self.is_full {
+            return Err(Full);
+        }
+        let place = self.waiters.partition_point(|(other, _)| *other <= seq);
+        self.waiters.insert(place, (seq, waiter()));
+        Ok(false)
+    }
+
+    /// Takes the first `count` writes to the disk.
+    pub fn take(&mut self, count: usize) -> impl Iterator<Item = (WriteSeq, C)> {
+        self.writes.drain(..count)
+    }
+
+    /// What was taken is durable, up to this write. Returns whom to tell, in the order of what they wait for.
+    pub fn synced(&mut self, upto: WriteSeq) -> Vec<W> {
+        self.durable = self.durable.max(upto);
+        let told = self.waiters.partition_point(|(seq, _)| *seq <= upto);
+        self.waiters.drain(..told).map(|(_, waiter)| waiter).collect()
+    }
+
+    /// The disk had no room for what was taken: it comes back in front of everything else. Returns all who wait, and
+    /// what to tell them.
+    pub fn hold_back(&mut self, taken: impl DoubleEndedIterator<Item = (WriteSeq, C)>) -> (Vec<W>, Result<(), Full>) {
+        self.is_full = true;
+        taken.rev().for_each(|write| self.writes.push_front(write));
+        let told = self.waiters.drain(..).map(|(_, waiter)| waiter).collect();
+        (told, if self.options.has(Defect::FullDiskAcknowledged) { Ok(()) } else { Err(Full) })
+    }
+
+    /// There is room again: what was held back is taken next.
+    pub fn resume(&mut self) {
+        self.is_full = false;
+        if self.options.has(Defect::FullDiskForgets) {
+            self.forget();
+        }
+    }
+
+    /// Whether a process that stops now leaves nothing unwritten.
+    #[must_use]
+    pub fn is_written(&self) -> bool {
+        (self.durable == self.last && !self.is_full) || self.options.has(Defect::CleanStopAfterFullDisk)
+    }
+
+    /// Everything that is not durable is gone, with the process that knew of it.
+    pub fn forget(&mut self) {
+        self.writes.clear();
+        self.waiters.clear();
+        (self.durable, self.is_full) = (self.last, false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn queue(defect: Option<Defect>) -> Queue<char, u32> {
+        let mut queue = Queue::new(Options { defect, ..Options::default() });
+        for change in "abc".chars() {
+            queue.push(change);
+        }
+        queue
+    }
+
+    #[test]
+    fn whoever_waits_is_told_once_its_write_is_durable() {
+        let mut queue = queue(None);
+        assert_eq!([3, 1, 2].map(|n| queue.wait(WriteSeq(n), || n as u32)), [Ok(false); 3]);
+        let taken: Vec<_> = queue.take(2).collect();
+        assert_eq!(taken, [(WriteSeq(1), 'a'), (WriteSeq(2), 'b')]);
+        assert_eq!(queue.wait(WriteSeq(2), || 20), Ok(false), "it is on its way");
+        assert_eq!(queue.synced(WriteSeq(2)), [1, 2, 20]);
+        assert_eq!((queue.wait(WriteSeq(1), || 10), queue.waiters()), (Ok(true), 1));
+    }
+
+    #[test]
+    fn a_full_disk_keeps_the_order_and_tells_everybody() {
+        let mut queue = queue(None);
+        assert_eq!(queue.wait(WriteSeq(3), || 3), Ok(false));
+        let taken: Vec<_> = queue.take(2).collect();
+        assert_eq!(queue.hold_back(taken.into_iter()), (vec![3], Err(Full)));
+        assert_eq!((queue.wait(WriteSeq(1), || 1), queue.is_written()), (Err(Full), false));
+        queue.resume();
+        assert_eq!(queue.writes().map(|(_, change)| change).collect::<String>(), "abc");
+    }
+
+    #[test]
+    fn the_planted_bugs_break_what_they_say() {
+        let mut acknowledges = queue(Some(Defect::FullDiskAcknowledged));
+        assert_eq!(acknowledges.hold_back(std::iter::empty()).1, Ok(()));
+        let mut forgets = queue(Some(Defect::FullDiskForgets));
+        forgets.resume();
+        assert_eq!((forgets.len(), forgets.is_durable(WriteSeq(3))), (0, true));
+        assert!(queue(Some(Defect::CleanStopAfterFullDisk)).is_written());
+    }
+}

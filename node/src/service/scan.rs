@@ -1,0 +1,175 @@
+//! Reading one page of a scan. Whom to ask, and what the page holds, is in [`crate::service::scan::page`].
+
+pub mod page;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quorate_protocol::api::failure::{Failure, Reason, ReplicaStatus};
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::{Context, Level, Tick};
+use quorate_ring::NodeId;
+
+use crate::coordinator::NoAnswer;
+use crate::coordinator::request::{Request, What};
+use crate::env::Runtime;
+use crate::message::{Answer, Question, RangeRequest};
+use crate::service::scan::page::{
+    Found, HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, PATIENCE, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan,
+    has_moved, may_list,
+};
+use crate::task::down;
+
+/// How long to wait for news of a newer layout, by which the replicas that were asked act already, in microseconds.
+const HEARS_WITHIN: u64 = 50_000;
+
+/// Reads a page. It begins again if keys move meanwhile. `reserve` takes memory for the answers of nodes.
+///
+/// # Errors
+/// Why there is no page.
+pub async fn page<M>(
+    node: &impl Runtime,
+    mut request: RangeRequest,
+    (level, finishes): (Level, bool),
+    deadline: Tick,
+    reserve: impl Fn(usize) -> Result<M, Failure>,
+) -> Result<ScanPage, Failure> {
+    node.serves()?;
+    request.range.check().map_err(Failure::refused)?;
+    if request.keys_max == 0 {
+        return Err(Failure::refused(Reason::LimitOfZero));
+    }
+    request.keys_max = request.keys_max.min(KEYS_MAX);
+    loop {
+        let plan = ScanPlan { finishes, ..plan(node, &request, level, deadline)? };
+        let page = attempt(node, &request, plan, &reserve).await;
+        if !page.as_ref().is_err_and(has_moved) {
+            return page;
+        }
+        node.sleep_until(deadline.min(node.now().after(HEARS_WITHIN))).await;
+        if node.now() >= deadline {
+            return page;
+        }
+        request.epoch = node.epoch();
+    }
+}
+
+/// Where the keys of a range live, by the layout in force.
+fn plan(node: &impl Runtime, request: &RangeRequest, level: Level, deadline: Tick) -> Result<ScanPlan, Refusal> {
+    let layout = node.layout();
+    let homes = |partition| Some((partition, layout.of_part((request.bucket, partition))?.homes.clone()));
+    let homes: BTreeMap<_, _> =
+        request.partitions.iter().copied().map(homes).collect::<Option<_>>().ok_or(Refusal::Malformed)?;
+    let nodes: BTreeSet<NodeId> = homes.values().flatten().collect();
+    Ok(ScanPlan {
+        me: node.me(),
+        level,
+        finishes: false,
+        epoch: request.epoch,
+        homes,
+        down: down(node, nodes.iter().copied()),
+        preferred: node.preferred(nodes),
+        keys_max: request.keys_max,
+        hedge_after: node.tasks().timing.hedge_after.saturating_mul(PATIENCE),
+        deadline,
+        options: node.options(),
+    })
+}
+
+async fn attempt<M>(
+    node: &impl Runtime,
+    request: &RangeRequest,
+    plan: ScanPlan,
+    reserve: &impl Fn(usize) -> Result<M, Failure>,
+) -> Result<ScanPage, Failure> {
+    let (level, deadline) = (if plan.finishes { Level::Linearizable } else { plan.level }, plan.deadline);
+    let mut scan = Scan::new(plan, node.now()).map_err(|invalid| Failure::refused(Reason::InvalidLevel(invalid)))?;
+    let (mut work, mut effects, mut memory) = (FuturesUnordered::new(), Vec::new(), Vec::new());
+    let mut input = ScanInput::Start;
+    loop {
+        scan.step(node.now(), input, &mut effects);
+        for effect in effects.drain(..) {
+            match effect {
+                ScanEffect::Finish(answer) => return answer,
+                ScanEffect::Ask { .. } => memory.push(reserve(PAGE_BYTES)?),
+                ScanEffect::Read(_) | ScanEffect::SetTimer(..) => {}
+            }
+            work.push(carry_out(node, request, (level, deadline), effect));
+        }
+        input = work.next().await.expect("its deadline ends it");
+        if let ScanInput::Held(_, Ok(page)) = &input {
+            // Its last key may be far larger than a page.
+            memory.push(reserve(page.keys.iter().map(HeldKey::bytes).sum::<usize>().saturating_sub(PAGE_BYTES))?);
+        }
+    }
+}
+
+async fn carry_out(
+    node: &impl Runtime,
+    request: &RangeRequest,
+    (level, deadline): (Level, Tick),
+    effect: ScanEffect,
+) -> ScanInput {
+    match effect {
+        ScanEffect::Ask { question, to, partitions } => {
+            let request = RangeRequest { partitions, range: request.range.clone(), ..*request };
+            // Most effects are reads, which need far less memory than this.
+            ScanInput::Held(question, Box::pin(ask(node, to, request, deadline)).await)
+        }
+        ScanEffect::Read(key) => {
+            let what = What::Read { seen: Context::empty() };
+            let read = Request { key: node.locate(request.bucket, &key), level, deadline, what };
+            let mut found = node.coordinate(read).await.map(Found::by);
+            if let (Ok(found), false) = (&mut found, request.with_values) {
+                found.siblings = found.siblings.outline();
+            }
+            ScanInput::Read(key, found)
+        }
+        ScanEffect::SetTimer(timer, at) => {
+            node.sleep_until(at).await;
+            ScanInput::Timer(timer)
+        }
+        ScanEffect::Finish(_) => unreachable!("it ends the page"),
+    }
+}
+
+async fn ask(
+    node: &impl Runtime,
+    to: NodeId,
+    request: RangeRequest,
+    deadline: Tick,
+) -> Result<HeldPage, ReplicaStatus> {
+    if to == node.me() {
+        return held(node, request).await.map_err(ReplicaStatus::Refused);
+    }
+    match node.ask(to, Question::Range(request), deadline.since(node.now())).await {
+        Ok(Answer::Range(page)) => Ok(page),
+        Ok(Answer::Refused(refusal)) => Err(ReplicaStatus::Refused(refusal)),
+        Ok(_) => Err(ReplicaStatus::Refused(Refusal::Malformed)),
+        Err(NoAnswer::TimedOut) => Err(ReplicaStatus::TimedOut),
+        Err(NoAnswer::Overloaded) => Err(ReplicaStatus::Refused(Refusal::Overloaded)),
+        Err(NoAnswer::NobodyThere | NoAnswer::Broken) => Err(ReplicaStatus::Down),
+    }
+}
+
+/// What this node holds of a range.
+///
+/// # Errors
+/// It shows nothing.
+pub async fn held(node: &impl Runtime, mut request: RangeRequest) -> Result<HeldPage, Refusal> {
+    node.serves()?;
+    request.range.check().map_err(|_too_long| Refusal::Malformed)?;
+    let RangeRequest { bucket, epoch, .. } = request;
+    let check = |partition| may_list(&node.partition((bucket, partition)).ok_or(Refusal::UnknownBucket)?, epoch);
+    let asked: Vec<_> = request.partitions.iter().map(|partition| (*partition, check(*partition))).collect();
+    request.partitions = asked.iter().filter(|(_, before)| before.is_ok()).map(|(partition, _)| *partition).collect();
+    let mut page = node.range(request).await?;
+    for (partition, before) in asked {
+        // Its keys may have been dropped while they were read.
+        if let Err(refusal) = before.and_then(|()| check(partition)) {
+            page.refuse(partition, refusal);
+        }
+    }
+    Ok(page)
+}

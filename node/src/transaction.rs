@@ -1,0 +1,4 @@
+//! Transactions: two-phase commit over Paxos registers, and recovery when a coordinator dies.
+
+pub mod commit;
+pub mod recovery;

@@ -1,0 +1,425 @@
+//! Transactions across keys: asking the keys for their votes, and telling them the outcome.
+//!
+//! **Promise.** Transactions and linearizable operations have one order that keeps to real time. Whoever runs these
+//! functions may stop anywhere, and any number may run them for the same transaction: the truth is in the
+//! [votes](quorate_protocol::transaction::votes) alone.
+//!
+//! ```text
+//!   commit:  vote, at all keys --> all yes: answer --> outcome, to all keys --> finished
+//!   settle:  poll, at all keys ----------------------^
+//! ```
+//!
+//! **Rules.**
+//! - *Upon all keys having voted yes, or one knowing of the commit*: it is committed. *Upon one no*: it is aborted.
+//! - *Upon a key that has forgotten it*: it gets no yes there any more. If it was committed, no key is held by it. So
+//!   the others are told to abort. Its client is told only what some key remembers.
+//! - *Upon all keys having the outcome*: say that it is finished. Its votes may go then.
+//! - *A transaction that changes nothing* looks at all keys, and when all have answered, again. If none has changed,
+//!   that is a snapshot. Only after [`LOOKS_MAX`] does it hold them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{join_all, try_join_all};
+use futures::{StreamExt, TryStreamExt, stream};
+use quorate_protocol::api::failure::{Excess, Failure, Outcome, Reason};
+use quorate_protocol::api::message::Aborted;
+use quorate_protocol::api::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
+use quorate_protocol::limits::{TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_protocol::paxos::operation::{Decision, Done};
+use quorate_protocol::paxos::{ChainState, Change, Expect, Function, Token};
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::transaction::log::{LogChange, Tail};
+use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
+use quorate_protocol::{Attempt, Body, Defect, OpId, Options, Siblings};
+use serde::{Deserialize, Serialize};
+
+/// How often a transaction that changes nothing looks at its keys before it holds them.
+pub const LOOKS_MAX: usize = 3;
+
+/// For how long, in milliseconds.
+const LOOKED_MS: u64 = 200;
+
+/// Keys that are asked at a time. Each may have a megabyte to read or to write.
+const KEYS_AT_ONCE: usize = 32;
+
+/// The chains of all keys.
+pub trait Chains {
+    /// How to behave.
+    fn options(&self) -> Options;
+    /// Has a key decide a change, and tries again until the time for this step is up. [`Change::Identity`] is a read.
+    fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> impl Future<Output = Result<Said, Failure>>;
+    /// Whether the key's bucket holds as much as its quota allows, or all users do who may write the key.
+    fn is_full(&self, _: &KeyName) -> bool {
+        false
+    }
+    /// Says that all keys of a transaction have its outcome. It may get lost.
+    fn finished(&self, transaction: &Transaction);
+}
+
+/// What a key has decided.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Said {
+    /// The decision.
+    pub decision: Decision,
+    /// The key's versions, if they were asked for.
+    pub siblings: Option<Siblings>,
+    /// Whether the change may have reached a replica before.
+    pub was_sent: bool,
+}
+
+impl Said {
+    /// What a read has found.
+    #[must_use]
+    pub fn found(state: ChainState) -> Self {
+        let decision = Decision::Applied { token: state.token(), result: None };
+        Self { decision, siblings: Some(state.siblings), was_sent: false }
+    }
+
+    /// What came of a change. `is_get`: it was the vote on a part that asks for the key's values.
+    #[must_use]
+    pub fn decided(Done { decision, state, sent, .. }: Done, is_get: bool) -> Self {
+        let siblings = (is_get && matches!(decision, Decision::Voted { .. })).then_some(state.siblings);
+        Self { decision, siblings, was_sent: sent }
+    }
+
+    fn answer(self) -> Option<KeyAnswer> {
+        let (Decision::Voted { token, result, .. } | Decision::Applied { token, result }) = self.decision else {
+            return None;
+        };
+        Some(KeyAnswer { token, result, siblings: self.siblings })
+    }
+}
+
+/// A client's transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Commit {
+    /// Its name and its keys.
+    pub transaction: Arc<Transaction>,
+    /// What it does to each.
+    pub parts: Vec<Part>,
+    /// Whether an earlier sending may have had an effect.
+    pub attempt: Attempt,
+}
+
+/// What became of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Resolution {
+    /// All of it was applied. A key that has forgotten it since has no answer.
+    Committed(Vec<Option<KeyAnswer>>),
+    /// Nothing of it was, or ever will be.
+    Aborted(Aborted),
+}
+
+/// What a committed transaction has done at one key.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct KeyAnswer {
+    /// The key's version right after it.
+    pub token: Token,
+    /// What its function returned.
+    pub result: Option<Bytes>,
+    /// The versions, if they were asked for. A retry has none. Nor has a writer, if they have just grown too large.
+    pub siblings: Option<Siblings>,
+}
+
+/// What the keys of a transaction have said so far, in their order.
+struct Count(Vec<Option<Result<Said, Failure>>>);
+
+impl Count {
+    /// Asks the keys, until the outcome is known and, if it is a commit, all have answered. It drops the values that
+    /// are more than a transaction may read.
+    async fn of(chains: &impl Chains, id: OpId, keys: &[KeyName], change: impl Fn(usize) -> Change) -> Self {
+        let ask = |(place, key)| {
+            let said = chains.change(key, Some(id), change(place));
+            async move { (place, said.await) }
+        };
+        let asked: Vec<_> = keys.iter().enumerate().map(ask).collect();
+        let mut asked = stream::iter(asked).buffer_unordered(KEYS_AT_ONCE);
+        let mut count = Self(vec![None; keys.len()]);
+        let mut bytes = 0;
+        while let Some((place, mut said)) = asked.next().await {
+            if let Ok(Said { siblings, .. }) = &mut said {
+                bytes += siblings.as_ref().map_or(0, value_bytes);
+                siblings.take_if(|_| bytes > TRANSACTION_READ_BYTES_MAX);
+            }
+            count.0[place] = Some(said);
+            if count.aborted().is_some() {
+                break;
+            }
+        }
+        count
+    }
+
+    fn decisions(&self) -> impl Iterator<Item = (usize, &Decision)> {
+        self.0.iter().enumerate().filter_map(|(place, said)| Some((place, &said.as_ref()?.as_ref().ok()?.decision)))
+    }
+
+    fn has(&self, is_it: impl Fn(&Decision) -> bool) -> bool {
+        self.decisions().any(|(_, decision)| is_it(decision))
+    }
+
+    fn has_values(&self, place: usize) -> bool {
+        matches!(self.0[place], Some(Ok(Said { siblings: Some(_), .. })))
+    }
+
+    /// The transaction, as a key that it holds knows it.
+    fn holder(&self) -> Option<&Arc<Transaction>> {
+        self.decisions().find_map(|(_, it)| if let Decision::Voted { to, .. } = it { Some(to) } else { None })
+    }
+
+    fn is_committed(&self) -> bool {
+        let yes = self.decisions().filter(|(_, decision)| matches!(decision, Decision::Voted { .. })).count();
+        yes == self.0.len() || self.has(is_applied)
+    }
+
+    fn aborted(&self) -> Option<Aborted> {
+        self.decisions().find_map(|(place, decision)| match decision {
+            Decision::Conflict { .. } => Some(Aborted::Conflict(place)),
+            Decision::Inapplicable { why, .. } => Some(Aborted::Inapplicable(place, *why)),
+            Decision::Settled => Some(Aborted::Settled),
+            _ => None,
+        })
+    }
+
+    /// What to tell the keys, if that is known.
+    fn outcome(&self) -> Option<bool> {
+        let is_refused = self.aborted().is_some() || self.has(is_forgotten);
+        (self.is_committed() || is_refused).then(|| self.is_committed())
+    }
+
+    /// Why nothing is known. It was not applied if no key has heard of it, or one refuses it that never has.
+    fn failure(&self) -> Failure {
+        let failures = self.0.iter().flatten().filter_map(|said| match said {
+            Err(failure) => Some(failure.clone()),
+            Ok(Said { decision, was_sent, .. }) => {
+                let outcome = if *was_sent { Outcome::Unknown } else { Outcome::NotApplied };
+                Some(Failure { outcome, ..Failure::refused(decision.refusal()?) })
+            }
+        });
+        let mut failures: Vec<Failure> = failures.collect();
+        let is_unheard = |failure: &Failure| failure.outcome == Outcome::NotApplied;
+        let is_old = |failure: &Failure| matches!(failure.reason, Reason::OpIdTooOld { .. }) && is_unheard(failure);
+        let unheard = failures.iter().filter(|failure| is_unheard(failure)).count();
+        match failures.iter().position(is_old) {
+            Some(place) => failures.swap_remove(place),
+            None if unheard == self.0.len() => failures.swap_remove(0),
+            // Another sending may get the missing votes, and those of this one count for it.
+            None => Failure { outcome: Outcome::Unknown, ..failures.swap_remove(0) },
+        }
+    }
+}
+
+fn value_bytes(siblings: &Siblings) -> usize {
+    siblings.live().filter_map(|(_, version)| version.value()).map(Bytes::len).sum::<usize>()
+        + siblings.collection_bytes()
+}
+
+fn is_applied(decision: &Decision) -> bool {
+    matches!(decision, Decision::Applied { .. })
+}
+
+fn is_forgotten(decision: &Decision) -> bool {
+    matches!(decision, Decision::TooOld { .. } | Decision::Superseded)
+}
+
+/// What is left to do after the answer.
+#[must_use = "the keys stay held until somebody else comes"]
+#[derive(Debug)]
+pub struct Rest(Option<(Arc<Transaction>, Option<bool>)>);
+
+impl Rest {
+    /// No key has heard of the transaction, or all know what became of it.
+    pub const NOTHING: Self = Self(None);
+
+    /// Tells the keys the outcome, or finds it out first.
+    pub async fn finish(self, chains: &impl Chains) {
+        match self.0 {
+            Some((transaction, Some(is_committed))) => tell(chains, &transaction, is_committed).await,
+            Some((transaction, None)) => settle(chains, &transaction).await,
+            None => {}
+        }
+    }
+}
+
+/// Commits a transaction, or finds out what became of it.
+pub async fn commit(chains: &impl Chains, commit: &Commit) -> (Result<Resolution, Failure>, Rest) {
+    let Commit { transaction, parts, attempt } = commit;
+    let (options, only_reads) = (chains.options(), parts.iter().all(|part| part.update.is_none()));
+    // One that has been tried under another name for a while has looked in vain already.
+    let has_looked = parts.len() > 1 && transaction.id.issued_ms.saturating_sub(transaction.since_ms) > LOOKED_MS;
+    if only_reads
+        && !has_looked
+        && let Some(resolution) = snapshot(chains, commit).await.transpose()
+    {
+        return (resolution, Rest::NOTHING);
+    }
+    // Once all keys have voted, it is too late to refuse it for reading too much.
+    let gets = || parts.iter().enumerate().filter(|(_, part)| part.is_get()).map(|(place, _)| place);
+    if !only_reads && !attempt.is_retry() && gets().count() > TRANSACTION_READ_BYTES_MAX / VALUE_BYTES_MAX {
+        let keys: Vec<_> = gets().map(|place| transaction.keys[place].clone()).collect();
+        if let Err(failure) = look(chains, &keys).await {
+            return (Err(Failure { outcome: Outcome::NotApplied, ..failure }), Rest::NOTHING);
+        }
+    }
+    let vote = |place: usize| Change::Vote(Arc::clone(transaction), parts[place].clone());
+    let count = Count::of(chains, transaction.id, &transaction.keys, vote).await;
+    if count.has(|decision| matches!(decision, Decision::Voted { to, .. } if to.keys != transaction.keys)) {
+        return (Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::OtherKeys) }), Rest::NOTHING);
+    }
+    // One that only reads leaves no votes behind.
+    let outcome = if only_reads && count.is_committed() { Some(false) } else { count.outcome() };
+    let resolution = match count.aborted() {
+        Some(aborted) => Ok(Resolution::Aborted(aborted)),
+        // Somebody else has ended it, and what it read is not remembered.
+        None if only_reads && count.has(is_applied) => Ok(Resolution::Aborted(Aborted::Settled)),
+        None if only_reads && count.is_committed() && gets().any(|place| !count.has_values(place)) => {
+            Err(Failure::refused(Reason::Excess(Excess::Read)))
+        }
+        None if count.is_committed() => {
+            Ok(Resolution::Committed(count.0.into_iter().map(|said| said?.ok()?.answer()).collect()))
+        }
+        None if count.has(is_forgotten) && options.has(Defect::ForgottenTakenForAborted) => {
+            Ok(Resolution::Aborted(Aborted::Settled))
+        }
+        None if only_reads => Err(Failure { outcome: Outcome::NotApplied, ..count.failure() }),
+        None => Err(count.failure().of(*attempt)),
+    };
+    let is_unheard = outcome.is_none() && matches!(&resolution, Err(failure) if failure.outcome == Outcome::NotApplied);
+    let is_over = transaction.keys.len() == 1 || (is_unheard && !only_reads);
+    (resolution, Rest((!is_over).then(|| (Arc::clone(transaction), outcome))))
+}
+
+/// Reads the keys of a transaction that changes nothing, without holding them. None if they keep changing.
+async fn snapshot(
+    chains: &impl Chains,
+    Commit { transaction, parts, .. }: &Commit,
+) -> Result<Option<Resolution>, Failure> {
+    // A version that the client names was there before it asked: that is as good as a first look.
+    let named = |part: &Part| if let Some(Expect::Token(token)) = part.expect { Some(token) } else { None };
+    let is_enough = parts.len() == 1 || parts.iter().all(|part| named(part).is_some());
+    let mut before = None;
+    for _ in 0..LOOKS_MAX {
+        let found = look(chains, &transaction.keys).await?;
+        let is_broken = |(part, state): (&Part, &ChainState)| part.expect.as_ref().is_some_and(|it| !state.meets(it));
+        if let Some(place) = parts.iter().zip(&found).position(is_broken) {
+            return Ok(Some(Resolution::Aborted(Aborted::Conflict(place))));
+        }
+        // A chain may begin without a change of the key.
+        let tokens: Vec<_> = found.iter().map(|state| (state.seq > 0).then(|| state.token())).collect();
+        if is_enough || before.as_ref() == Some(&tokens) || chains.options().has(Defect::SnapshotReadOnce) {
+            let answer = |(part, state): (&Part, ChainState)| {
+                Some(KeyAnswer {
+                    token: state.token(),
+                    result: None,
+                    siblings: part.is_get().then_some(state.siblings),
+                })
+            };
+            return Ok(Some(Resolution::Committed(parts.iter().zip(found).map(answer).collect())));
+        }
+        before = Some(tokens);
+    }
+    Ok(None)
+}
+
+/// The versions of some keys, each read by itself.
+async fn look(chains: &impl Chains, keys: &[KeyName]) -> Result<Vec<ChainState>, Failure> {
+    let looks: Vec<_> = keys.iter().map(|key| read(chains, key)).collect();
+    let (mut found, mut bytes) = (stream::iter(looks).buffered(KEYS_AT_ONCE), 0);
+    let mut states = Vec::with_capacity(keys.len());
+    while let Some(state) = found.try_next().await? {
+        bytes += value_bytes(&state.siblings);
+        if bytes > TRANSACTION_READ_BYTES_MAX {
+            return Err(Failure::refused(Reason::Excess(Excess::Read)));
+        }
+        states.push(state);
+    }
+    Ok(states)
+}
+
+/// The version and the values of a key.
+async fn read(chains: &impl Chains, key: &KeyName) -> Result<ChainState, Failure> {
+    let found = chains.change(key, None, Change::Identity).await?.answer();
+    let KeyAnswer { token, siblings, .. } =
+        found.ok_or(Failure::refused(Reason::Refused { refusal: Refusal::Malformed }))?;
+    Ok(ChainState { inc: token.inc, seq: token.seq, siblings: siblings.unwrap_or_default(), ..ChainState::default() })
+}
+
+/// Ends a transaction to which some key has voted yes. If too few replicas answer, it stays as it is.
+pub async fn settle(chains: &impl Chains, transaction: &Transaction) {
+    if chains.options().has(Defect::AbortedByTimeout) {
+        return tell(chains, transaction, false).await;
+    }
+    if let Some(is_committed) = Count::of(chains, transaction.id, &transaction.keys, |_| Change::Poll).await.outcome() {
+        tell(chains, transaction, is_committed).await;
+    }
+}
+
+async fn tell(chains: &impl Chains, transaction: &Transaction, is_committed: bool) {
+    let tell = |key| chains.change(key, Some(transaction.id), Change::Outcome { is_committed });
+    let mut all_know = true;
+    for keys in transaction.keys.chunks(KEYS_AT_ONCE) {
+        all_know &= join_all(keys.iter().map(tell)).await.iter().all(Result::is_ok);
+    }
+    if all_know {
+        chains.finished(transaction);
+    }
+}
+
+/// Says what became of a transaction. If that was open, it is ended.
+///
+/// # Errors
+/// Too few keys have answered.
+pub async fn outcome(chains: &impl Chains, id: OpId, keys: &[KeyName]) -> Result<OutcomeReply, Failure> {
+    let count = Count::of(chains, id, keys, |_| Change::Settle).await;
+    match count.holder() {
+        // Keys that are not those of the transaction say no to anything.
+        Some(holder) if holder.keys != keys => return Err(Failure::refused(Reason::OtherKeys)),
+        Some(holder) => Rest(Some((Arc::clone(holder), count.outcome()))).finish(chains).await,
+        None => {}
+    }
+    Ok(match count.aborted() {
+        Some(Aborted::Conflict(_)) => OutcomeReply::NotApplied(NotAppliedWhy::Conflict),
+        Some(Aborted::Inapplicable(_, why)) => OutcomeReply::NotApplied(NotAppliedWhy::Inapplicable(why)),
+        Some(Aborted::Settled) => OutcomeReply::NotApplied(NotAppliedWhy::Settled),
+        None if count.is_committed() => OutcomeReply::Applied { token: None, result: None },
+        None if count.has(is_forgotten) => OutcomeReply::Unknown(UnknownWhy::Forgotten),
+        None => return Err(Failure { outcome: Outcome::NotApplied, ..count.failure() }),
+    })
+}
+
+/// Copies the full chunks of a [log](quorate_protocol::transaction::log) and deletes some trimmed ones. True if it has copied any.
+///
+/// # Errors
+/// The rest is left to the next one who does this.
+pub async fn tidy_log(chains: &impl Chains, name: &KeyName) -> Result<bool, Failure> {
+    let (state, options) = (read(chains, name).await?, chains.options());
+    // A key with siblings takes no function, so its chunks would be copied again and again.
+    let [value] = &state.values().collect::<Vec<_>>()[..] else { return Ok(false) };
+    let Some(tail) = Tail::of(value) else { return Ok(false) };
+    // A writer can replace the tail before it is cut, and so have its entries stored again and again.
+    let chunks: Vec<_> = if chains.is_full(name) { Vec::new() } else { tail.full_chunks(options).collect() };
+    let (trimmed, len) = tail.trimmed_chunks(options);
+    let copied = chunks.last().map_or(tail.start, Tail::end);
+    let tidied = |copied| {
+        let change = LogChange::Tidied { id: tail.id, copied, deleted: trimmed.end };
+        chains.change(name, None, Change::Modify(Function::Log(change)))
+    };
+    if options.has(Defect::LogCutBeforeCopied) {
+        tidied(copied).await?;
+    }
+    let mut writes: Vec<_> = trimmed.clone().step_by(len).map(|start| (start, Body::Tombstone)).collect();
+    writes.extend(chunks.iter().map(|chunk| (chunk.start, Body::Value(chunk.value()))));
+    if writes.is_empty() {
+        return Ok(false);
+    }
+    let write = |(start, body)| {
+        let key = KeyName { key: tail.chunk_key(&name.key, start), ..name.clone() };
+        async move { chains.change(&key, None, Change::Write(body)).await }
+    };
+    try_join_all(writes.into_iter().map(write)).await?;
+    if options.has(Defect::LogCutByCount) {
+        let now = read(chains, name).await?.values().next().and_then(|value| Tail::of(&value)).unwrap_or_default();
+        return tidied(now.start + (copied - tail.start)).await.map(|_| false);
+    }
+    tidied(copied).await.map(|said| is_applied(&said.decision) && !chunks.is_empty())
+}

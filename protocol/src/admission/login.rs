@@ -1,0 +1,67 @@
+//! Logins: who a caller claims to be, and why a node denies it.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::admission::users::Principal;
+
+/// Longest password or token, in bytes.
+pub const SECRET_BYTES_MAX: usize = 512;
+
+/// Who a caller claims to be. It counts in place of a certificate.
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Login {
+    /// A user, with its password or one of its tokens.
+    Secret {
+        /// The user's name.
+        user: String,
+        /// The password or token.
+        secret: String,
+    },
+    /// A node asks for somebody who has logged in at one of its doors.
+    For(Principal),
+}
+
+impl Login {
+    /// Whether a secret has the form of a token.
+    #[must_use]
+    pub fn is_token(secret: &str) -> bool {
+        let is_random = |digits: &str| digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+        secret.rsplit_once('.').is_some_and(|(_, digits)| is_random(digits))
+    }
+
+    /// By a token, which is its user's name, a dot, and random digits.
+    #[must_use]
+    pub fn token(token: &str) -> Self {
+        let (user, _) = token.rsplit_once('.').unwrap_or_default();
+        Self::Secret { user: user.to_owned(), secret: token.to_owned() }
+    }
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Secret { user, .. } => write!(f, "Login({user:?})"),
+            Self::For(principal) => write!(f, "Login(for {principal})"),
+        }
+    }
+}
+
+/// Why a caller is not let in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Denied {
+    /// It says nothing of itself.
+    NoLogin,
+    /// The name, the password or the token is wrong.
+    Wrong,
+    /// It has guessed too often.
+    Throttled {
+        /// For how long it is blocked.
+        retry_after_ms: u64,
+    },
+    /// Its certificate counts for nothing.
+    Revoked,
+    /// Only a node may ask for somebody else.
+    NotThatNode,
+}

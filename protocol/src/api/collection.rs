@@ -1,0 +1,178 @@
+//! Hashes, sets, sorted sets and lists, as clients see them.
+//!
+//! A client changes a collection by a [`Command`]. It reads one *whole*: as one value, whose media type names the
+//! [`Kind`]. Such a value can be written too. So scans, watches, transactions and backups need not know collections.
+//! How replicas store and merge them is in [`siblings`](crate::version::siblings).
+//!
+//! The value is a row of [netstrings](https://cr.yp.to/proto/netstrings.txt): `4:milk,1:2,` is a hash with one field.
+
+mod command;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub use self::command::{Command, Counter, End, Only};
+use crate::api::media_type::MediaType;
+use crate::version::siblings::Body;
+
+/// What an entry takes of a collection's size beside its own bytes.
+pub const ENTRY_BYTES: usize = 16;
+
+const MEDIA_TYPE: &str = "application/vnd.quorate.";
+
+/// What kind a collection is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Kind {
+    /// Fields with values, in the order of the fields.
+    Hash,
+    /// Members, in their order.
+    Set,
+    /// Members with scores, the lowest first.
+    SortedSet,
+    /// Values, first to last.
+    List,
+}
+
+impl Kind {
+    /// All kinds.
+    pub const ALL: [Self; 4] = [Self::Hash, Self::Set, Self::SortedSet, Self::List];
+
+    /// As Redis calls it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["hash", "set", "zset", "list"][self as usize]
+    }
+
+    /// The kind that a media type names.
+    #[must_use]
+    pub fn of(media_type: Option<&MediaType>) -> Option<Self> {
+        let name = media_type?.as_str().strip_prefix(MEDIA_TYPE)?;
+        Self::ALL.into_iter().find(|kind| kind.name() == name)
+    }
+
+    /// How many words an entry has.
+    #[must_use]
+    pub fn width(self) -> usize {
+        if matches!(self, Self::Hash | Self::SortedSet) { 2 } else { 1 }
+    }
+
+    /// Whether these words are entries of this kind.
+    fn takes(self, words: &[Bytes]) -> bool {
+        let has_scores = || words.chunks(2).all(|entry| score(&entry[1]).is_some());
+        words.len().is_multiple_of(self.width()) && (self != Self::SortedSet || has_scores())
+    }
+}
+
+/// All that a collection holds.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Collection {
+    /// Its kind.
+    pub kind: Kind,
+    /// Its entries, one after the other: a field and its value, a member, a member and its score, or a value.
+    pub words: Vec<Bytes>,
+}
+
+impl Collection {
+    /// Reads the value that [`Collection::value`] has made.
+    #[must_use]
+    pub fn read(kind: Kind, value: &Bytes) -> Option<Self> {
+        let (mut words, mut rest) = (Vec::new(), &value[..]);
+        while !rest.is_empty() {
+            let (length, behind) = rest.split_at(rest.iter().take(10).position(|byte| *byte == b':')?);
+            let length = usize::try_from(crate::paxos::state::number(length).ok()?).ok()?;
+            let (word, behind) = behind[1..].split_at_checked(length)?;
+            words.push(value.slice_ref(word));
+            rest = behind.strip_prefix(b",")?;
+        }
+        kind.takes(&words).then_some(Self { kind, words })
+    }
+
+    /// The collection that a body is, if it is one.
+    #[must_use]
+    pub fn of(body: &Body) -> Option<Self> {
+        Self::read(Kind::of(body.media_type())?, body.value()?)
+    }
+
+    /// As one value.
+    #[must_use]
+    pub fn value(&self) -> Bytes {
+        let mut value = Vec::with_capacity(self.bytes());
+        for word in &self.words {
+            value.extend_from_slice(itoa::Buffer::new().format(word.len()).as_bytes());
+            value.push(b':');
+            value.extend_from_slice(word);
+            value.push(b',');
+        }
+        value.into()
+    }
+
+    /// As it is shown, and written in place of all that a key holds.
+    #[must_use]
+    pub fn body(&self) -> Body {
+        Body::Value(self.value()).typed(MediaType::try_from(format!("{MEDIA_TYPE}{}", self.kind.name())).ok())
+    }
+
+    /// Its entries, each of [`Kind::width`] words.
+    pub fn entries(&self) -> std::slice::Chunks<'_, Bytes> {
+        self.words.chunks(self.kind.width())
+    }
+
+    /// The entry of a field or member.
+    #[must_use]
+    pub fn find(&self, name: &[u8]) -> Option<&[Bytes]> {
+        self.entries().find(|entry| entry[0] == name)
+    }
+
+    /// Its size, as the limit counts it.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let bytes = |entry: &[Bytes]| match (self.kind, entry) {
+            (Kind::SortedSet, [member, text]) => member.len() + score(text).map_or(0, |it| score_text(it).len()),
+            _ => entry.iter().map(Bytes::len).sum(),
+        };
+        self.entries().map(|entry| bytes(entry) + ENTRY_BYTES).sum()
+    }
+}
+
+/// The score that a text is.
+#[must_use]
+pub fn score(text: &[u8]) -> Option<f64> {
+    // Minus zero is zero.
+    std::str::from_utf8(text).ok()?.parse().ok().filter(|score: &f64| !score.is_nan()).map(|score| score + 0.0)
+}
+
+/// The shortest text of a score.
+#[must_use]
+pub fn score_text(score: f64) -> Bytes {
+    let text = format!("{:?}", score + 0.0);
+    Bytes::copy_from_slice(text.strip_suffix(".0").unwrap_or(&text).as_bytes())
+}
+
+/// Which of so many entries lie from `first` to `last`. Those below zero count from the end.
+#[must_use]
+pub fn span(first: i64, last: i64, count: usize) -> std::ops::Range<usize> {
+    let count = count as i64;
+    let from_start = |index: i64| if index < 0 { count + index } else { index };
+    let end = from_start(last).saturating_add(1).clamp(0, count);
+    from_start(first).clamp(0, end) as usize..end as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_collection_is_read_back_whatever_its_bytes() {
+        let words = [&b"3:a,"[..], b"", b"\xff", b","].map(Bytes::from_static).to_vec();
+        let hash = Collection { kind: Kind::Hash, words };
+        assert_eq!(hash.value(), &b"4:3:a,,0:,1:\xff,1:,,"[..]);
+        assert_eq!(Collection::of(&hash.body()), Some(hash));
+    }
+
+    #[test]
+    fn what_is_no_collection_is_not_read() {
+        for text in ["1:a,", "1:a,1:b", "1:a,2:b,", "1:a,-1:,", "01:a,1:1,", "a", ":", "1:a,3:nan,", "1:a,1:b,"] {
+            assert_eq!(Collection::read(Kind::SortedSet, &Bytes::from(text)), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! What became of an operation whose client does not know.
+//!
+//! **Promise.** Asking changes nothing about the operation. Settling it makes *not applied* true for good, unless it
+//! was applied. Of an eventual write that no version bears nobody can say more: it may have been replaced, or may
+//! arrive yet.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::OpId;
+use crate::api::failure::Reason;
+use crate::paxos::dedup::{Lookup, Recorded};
+use crate::paxos::operation::{Decision, Done};
+use crate::paxos::state::Inapplicable;
+use crate::paxos::{ChainState, Confirmed, Token};
+
+const APPLIED_EVENTUALLY: OutcomeReply = OutcomeReply::Applied { token: None, result: None };
+
+/// What became of an operation.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum OutcomeReply {
+    /// It was applied.
+    Applied {
+        /// The key's version right after it, if it was linearizable.
+        token: Option<Token>,
+        /// What its function returned.
+        result: Option<Bytes>,
+    },
+    /// It had no effect and never will.
+    NotApplied(NotAppliedWhy),
+    /// Nobody can say yet, or any more.
+    Unknown(UnknownWhy),
+}
+
+/// Why an operation had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+pub enum NotAppliedWhy {
+    /// It was settled as never to be applied.
+    #[error("it was settled as never to be applied")]
+    Settled,
+    /// Its expectation did not hold.
+    #[error("its expectation did not hold")]
+    Conflict,
+    /// Its function did not apply to what was there.
+    #[error("{0}")]
+    Inapplicable(Inapplicable),
+}
+
+/// Why an operation's outcome is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+pub enum UnknownWhy {
+    /// The key does not contain it. A sending of it may still be under way.
+    #[error(
+        "the key does not contain it, and a sending of it may still be under way; settle it, or retry it under the \
+         same name"
+    )]
+    NotContained,
+    /// A later operation of its lane has been applied: it happened before that, or never will.
+    #[error("a later operation of the same client has been applied: it happened before that one, or never will")]
+    Superseded,
+    /// It is older than what the key remembers.
+    #[error("it is older than what the key remembers of its clients")]
+    Forgotten,
+    /// It is an eventual write, and no live version has its id.
+    #[error(
+        "an eventual write is known by its value only: it was replaced, or has not arrived, and nothing can hold it \
+         back"
+    )]
+    Eventual,
+}
+
+impl OutcomeReply {
+    /// What the key's newest chosen state says about an operation. An eventual write is known by the version that
+    /// bears its name, while that lives.
+    #[must_use]
+    pub fn found(state: &ChainState, op: &OpId, confirmed: &Confirmed) -> Self {
+        match state.once.look(op) {
+            Lookup::Known(Recorded::Applied { token, result }) => Self::Applied { token: Some(token), result },
+            Lookup::Known(Recorded::CasFailed { .. }) => Self::NotApplied(NotAppliedWhy::Conflict),
+            Lookup::Known(Recorded::Inapplicable(why)) => Self::NotApplied(NotAppliedWhy::Inapplicable(why)),
+            Lookup::Known(Recorded::Settled) => Self::NotApplied(NotAppliedWhy::Settled),
+            _ if state.siblings.dot_of(op).is_some() => APPLIED_EVENTUALLY,
+            _ if op.is_eventual() => Self::Unknown(UnknownWhy::Eventual),
+            // Whoever took it for not applied might ask for it again.
+            Lookup::New if confirmed.covers(op) => Self::Unknown(UnknownWhy::Superseded),
+            Lookup::New => Self::Unknown(UnknownWhy::NotContained),
+            Lookup::Superseded => Self::Unknown(UnknownWhy::Superseded),
+            Lookup::TooOld => Self::Unknown(UnknownWhy::Forgotten),
+        }
+    }
+
+    /// Whether a round of consensus may tell more.
+    #[must_use]
+    pub fn can_be_settled(&self) -> bool {
+        matches!(self, Self::Unknown(why) if *why != UnknownWhy::Eventual)
+    }
+
+    /// What the round says that was to settle an operation.
+    ///
+    /// # Errors
+    /// Why it was not settled. That harms nobody, and it can be asked for again.
+    pub fn settled(done: &Done, op: &OpId) -> Result<Self, Reason> {
+        Ok(match &done.decision {
+            Decision::Applied { token, result } => Self::Applied { token: Some(*token), result: result.clone() },
+            Decision::Conflict { .. } => Self::NotApplied(NotAppliedWhy::Conflict),
+            Decision::Voted { .. } => return Err(Reason::OtherKeys),
+            Decision::Inapplicable { why, .. } => Self::NotApplied(NotAppliedWhy::Inapplicable(*why)),
+            // An eventual write that came in with the very round that was to forbid it.
+            _ if done.state.siblings.dot_of(op).is_some() => APPLIED_EVENTUALLY,
+            Decision::Settled => Self::NotApplied(NotAppliedWhy::Settled),
+            Decision::Superseded => Self::Unknown(UnknownWhy::Superseded),
+            Decision::TooOld { .. } => Self::Unknown(UnknownWhy::Forgotten),
+            Decision::TooNew => return Err(Reason::OpIdTooNew),
+            Decision::Crowded => return Err(Reason::Overloaded),
+        })
+    }
+}

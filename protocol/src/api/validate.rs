@@ -1,0 +1,147 @@
+//! Which requests are invalid, whatever the key holds.
+//!
+//! A client asks before it sends, so that its caller need not wait for the refusal. A node asks again, because it
+//! trusts no client. Both give the same reason.
+
+use bytes::Bytes;
+
+use crate::api::collection::{Collection, Command, Kind};
+use crate::api::failure::{Excess, Reason, Sized};
+use crate::ids::OpId;
+use crate::limits::{
+    COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COMMANDS_MAX, KEY_BYTES_MAX, TRANSACTION_KEYS_MAX,
+    TRANSACTION_NAMES_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
+};
+use crate::paxos::Function;
+use crate::paxos::operation::ISSUED_AHEAD_MS_MAX;
+use crate::paxos::state::Inapplicable;
+use crate::quorum::level::Level;
+use crate::replica::Refusal;
+use crate::replica::record::WriteMode;
+use crate::transaction::log;
+use crate::transaction::log::LogChange;
+use crate::transaction::votes::{KeyName, Part, Update};
+use crate::version::siblings::Body;
+
+/// Refuses a key that is empty or too long.
+///
+/// # Errors
+/// It says which.
+pub fn check_key(key: &[u8]) -> Result<(), Reason> {
+    if key.is_empty() {
+        return Err(Reason::InvalidKey { bytes_max: KEY_BYTES_MAX as u32 });
+    }
+    check_length(Sized::Key, key.len())
+}
+
+/// Refuses a key, a prefix or a value of too many bytes.
+///
+/// # Errors
+/// It says how many are allowed.
+pub fn check_length(what: Sized, bytes: usize) -> Result<(), Reason> {
+    let bytes_max = if what == Sized::Value { VALUE_BYTES_MAX } else { KEY_BYTES_MAX };
+    if bytes > bytes_max {
+        return Err(Reason::TooLarge { what, bytes: bytes as u64, bytes_max: bytes_max as u64 });
+    }
+    Ok(())
+}
+
+/// Refuses a time to live that is zero or too long.
+///
+/// # Errors
+/// It says how long one may be.
+pub fn check_ttl(ms: u64) -> Result<u64, Reason> {
+    if (1..=TTL_MS_MAX).contains(&ms) { Ok(ms) } else { Err(Reason::InvalidTtl { ms_max: TTL_MS_MAX }) }
+}
+
+/// Refuses a put or delete that its level or its bucket's write mode does not allow.
+///
+/// # Errors
+/// It brings a context at `linearizable`, or is weaker in a bucket that takes only linearizable writes.
+pub fn check_write(level: Level, is_blind: bool, mode: WriteMode, bucket: &str) -> Result<(), Reason> {
+    match (level, mode) {
+        (Level::Linearizable, _) if !is_blind => Err(Reason::ContextAtLinearizable),
+        (Level::Linearizable, _) | (_, WriteMode::Mixed) => Ok(()),
+        (_, WriteMode::LinOnly) => Err(Reason::LinOnlyBucket { bucket: bucket.to_owned() }),
+    }
+}
+
+/// Refuses a transaction that is beyond a limit.
+///
+/// # Errors
+/// It says which.
+pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason> {
+    let names: usize = keys.iter().map(|name| name.key.len()).sum();
+    let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
+    if !(1..=TRANSACTION_KEYS_MAX).contains(&keys.len()) || names > TRANSACTION_NAMES_BYTES_MAX {
+        return Err(Reason::Excess(Excess::Keys));
+    }
+    if values > VALUE_BYTES_MAX {
+        return Err(Reason::Excess(Excess::Values));
+    }
+    for (place, (name, part)) in keys.iter().zip(parts).enumerate() {
+        check_key(&name.key)?;
+        if keys[..place].contains(name) {
+            return Err(Reason::Excess(Excess::KeyTwice));
+        }
+        match &part.update {
+            Some(Update::Modify(function)) => check_function(&name.key, function)?,
+            Some(Update::Write(body)) => check_body(body)?,
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Refuses the name of a transaction that is far ahead of the clock. A key allows more if its horizon is ahead. But a
+/// transaction would take that horizon to its other keys, and could push it on without the right to write.
+///
+/// # Errors
+/// [`Reason::OpIdTooNew`].
+pub fn check_issued(id: &OpId, now_ms: u64) -> Result<(), Reason> {
+    if id.issued_ms > now_ms.saturating_add(ISSUED_AHEAD_MS_MAX) { Err(Reason::OpIdTooNew) } else { Ok(()) }
+}
+
+/// Refuses a function that no client may ask for.
+///
+/// # Errors
+/// It breaks a limit of logs, or only nodes may ask for it.
+pub fn check_function(key: &[u8], function: &Function) -> Result<(), Reason> {
+    let is_allowed = |entries: &[Bytes]| {
+        (1..=log::PUSH_MAX).contains(&entries.len()) && entries.iter().all(|entry| entry.len() <= log::ENTRY_BYTES_MAX)
+    };
+    match function {
+        Function::Log(_) if key.len() > log::NAME_BYTES_MAX => Err(Reason::Excess(Excess::LogName)),
+        Function::Log(LogChange::Push(entries)) if !is_allowed(entries) => Err(Reason::Excess(Excess::Entries)),
+        Function::Log(LogChange::Tidied { .. }) => Err(Reason::Refused { refusal: Refusal::Malformed }),
+        Function::Edit(commands) => check_commands(commands),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses the commands of one operation.
+///
+/// # Errors
+/// They are beyond a limit, or make no sense.
+pub fn check_commands(commands: &[Command]) -> Result<(), Reason> {
+    if commands.len() > COMMANDS_MAX || commands.iter().map(Command::entries).sum::<usize>() > COMMAND_ENTRIES_MAX {
+        return Err(Reason::Excess(Excess::CommandEntries));
+    }
+    if commands.iter().flat_map(Command::values).map(Bytes::len).sum::<usize>() > COLLECTION_BYTES_MAX {
+        return Err(Reason::Inapplicable { why: Inapplicable::CollectionFull });
+    }
+    if commands.iter().all(Command::is_well_formed) { Ok(()) } else { Err(Reason::NoCollection) }
+}
+
+/// Refuses a value whose media type says that it is a collection.
+///
+/// # Errors
+/// It is none, or too large.
+pub fn check_body(body: &Body) -> Result<(), Reason> {
+    if Kind::of(body.media_type()).is_none() {
+        return Ok(());
+    }
+    check_length(Sized::Value, body.value().map_or(0, Bytes::len))?;
+    let is_too_large = Collection::of(body).ok_or(Reason::NoCollection)?.bytes() > COLLECTION_BYTES_MAX;
+    if is_too_large { Err(Reason::Inapplicable { why: Inapplicable::CollectionFull }) } else { Ok(()) }
+}

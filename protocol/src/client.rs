@@ -1,0 +1,12 @@
+//! The client's side of an operation: whom to ask, how often, and what a retry may do.
+//!
+//! What a retry may do is part of the protocol: a wrong retry applies a write twice or reports a failure for something
+//! that happened. So the decisions are a pure machine, driven by the client and by tests alike.
+//!
+//! - [`retry`]: coordinators, attempts, back-off, the total deadline;
+//! - [`op_ids`]: operation ids;
+//! - [`watch`]: following keys.
+
+pub mod op_ids;
+pub mod retry;
+pub mod watch;

@@ -1,0 +1,334 @@
+//! Operation ids: a client has at most one linearizable operation in flight per lane, and ids grow along a lane.
+//!
+//! **Promise.** No id is given out twice. Along a lane both `seq` and `issued_ms` grow strictly, even when the client's
+//! clock stands still or steps back: a replica that has forgotten old operations tells an ancient retry from a new
+//! operation by `issued_ms`.
+//!
+//! A key is written along the same lane whenever that is free, because a key remembers the last operation of every
+//! lane: the writes of one client, one after the other, take one place in its table, whatever else the client has in
+//! flight.
+//!
+//! A lane that was used while the client's clock was ahead is left alone until its last issue time has come: what is
+//! issued along it must lie later still, and would be refused as issued in the future.
+//!
+//! **Confirmations.** A client tells nodes which operations they need [not remember any more](crate::paxos::confirmed).
+//! - *Upon the end of a linearizable operation, with every sending of it answered*: confirm it to the node that has
+//!   answered, with the next request to that node, or alone after [`CONFIRM_MICROS`].
+//! - *Upon an end with a sending outstanding* (silence, a broken connection, an unknown outcome): a copy of the
+//!   operation may arrive at any time, and only the key's table keeps it from being applied again. The lane is never
+//!   confirmed again, whatever comes later on it. It takes one more operation, whose record keeps the outstanding one
+//!   from being applied after it. Then it is given up.
+//! - *When so many lanes are given up that none is left*: go on under another client id.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_ring::NodeId;
+
+use crate::defect::Defect;
+use crate::ids::{ClientId, OpId};
+use crate::options::Options;
+use crate::paxos::Confirmation;
+use crate::paxos::operation::ISSUED_AHEAD_MS_MAX;
+
+/// Most lanes of one client, and so most linearizable mutations it has in flight. One number less than there are: see
+/// [`OpId::EVENTUAL`].
+pub const LANES_MAX: usize = u16::MAX as usize;
+
+/// Longest time that a confirmation waits for a request that takes it along, in microseconds.
+pub const CONFIRM_MICROS: u64 = 50_000;
+
+/// Most confirmations that wait for one node. A further one is dropped: it would only have saved room.
+pub const CONFIRMATIONS_MAX: usize = 1_024;
+
+/// Lanes that keys are spread over: so many that the few dozen writes a client has in flight seldom want the same one.
+const SPREAD: u16 = 1_024;
+
+/// How many lanes after a busy one are tried before a spare lane is taken.
+const PROBES: u16 = 8;
+
+/// How far a lane's last issue time may be ahead of the clock for it to be used, in milliseconds. The rest of what
+/// coordinators allow is for their own clocks.
+const AHEAD_MS_MAX: u64 = ISSUED_AHEAD_MS_MAX / 2;
+
+/// All lanes of one client.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Lanes {
+    client: ClientId,
+    options: Options,
+    /// Last `(seq, issued_ms)` of every lane ever used.
+    last: BTreeMap<u16, (u64, u64)>,
+    /// Lanes that keys map to and that are in use or given up.
+    busy: BTreeSet<u16>,
+    /// Of the others, those that were used and are free.
+    spare: BTreeSet<u16>,
+    /// The first lane that no key maps to and that was never used.
+    unused: u16,
+    /// Eventual writes so far.
+    eventual: u64,
+    /// Lanes with an outstanding sending.
+    outstanding: BTreeSet<u16>,
+    /// How many lanes are given up.
+    given_up: usize,
+    /// What is to be confirmed to each node that has a timer running: the last operation of each lane.
+    unconfirmed: BTreeMap<NodeId, BTreeMap<u16, u64>>,
+}
+
+/// Every lane has an operation in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the client has {LANES_MAX} linearizable writes in flight, the most it may have")]
+pub struct LanesExhausted;
+
+impl Lanes {
+    /// Lanes of a client whose id was never used before.
+    #[must_use]
+    pub fn new(client: ClientId, options: Options) -> Self {
+        Self {
+            client,
+            options,
+            last: BTreeMap::new(),
+            busy: BTreeSet::new(),
+            spare: BTreeSet::new(),
+            unused: SPREAD,
+            eventual: 0,
+            outstanding: BTreeSet::new(),
+            given_up: 0,
+            unconfirmed: BTreeMap::new(),
+        }
+    }
+
+    /// Names an eventual write. It occupies no lane.
+    pub fn name_eventual(&mut self, now_ms: u64) -> OpId {
+        self.eventual += 1;
+        OpId { client: self.client, lane: OpId::EVENTUAL, seq: self.eventual, issued_ms: now_ms }
+    }
+
+    /// Names the next linearizable operation, on `key`, and occupies its lane until it is released, confirmed or
+    /// abandoned.
+    ///
+    /// # Errors
+    /// [`LanesExhausted`] when every lane is occupied.
+    pub fn issue(&mut self, key: &[u8], now_ms: u64) -> Result<OpId, LanesExhausted> {
+        let [low, high, ..] = *blake3::hash(key).as_bytes();
+        let wanted = u16::from_le_bytes([low, high]) % SPREAD;
+        let mut lane = self.take(wanted, now_ms);
+        if lane.is_none() && self.given_up > 0 {
+            *self = Self::new(ClientId(self.client.0.wrapping_add(1)), self.options);
+            lane = self.take(wanted, now_ms);
+        }
+        let lane = lane.ok_or(LanesExhausted)?;
+        let (seq, issued_ms) = self.last.entry(lane).or_default();
+        *seq += 1;
+        *issued_ms = now_ms.max(*issued_ms + 1);
+        Ok(OpId { client: self.client, lane, seq: *seq, issued_ms: *issued_ms })
+    }
+
+    /// Occupies the wanted lane, or the next that is free and not ahead of the clock.
+    fn take(&mut self, wanted: u16, now_ms: u64) -> Option<u16> {
+        let latest_ms = now_ms.saturating_add(AHEAD_MS_MAX);
+        let goes_on = self.options.has(Defect::TimeNeverStepsBack);
+        let is_ahead =
+            |lane: &u16| self.last.get(lane).is_some_and(|(_, issued_ms)| *issued_ms > latest_ms) && !goes_on;
+        let mut take_near = |count| {
+            let mut near = (wanted..wanted + count).map(|lane| lane % SPREAD);
+            near.find(|lane| !self.busy.contains(lane) && !is_ahead(lane) && self.busy.insert(*lane))
+        };
+        if let Some(lane) = take_near(PROBES) {
+            return Some(lane);
+        }
+        if let Some(lane) = self.spare.iter().copied().find(|lane| !is_ahead(lane)) {
+            self.spare.remove(&lane);
+            return Some(lane);
+        }
+        if usize::from(self.unused) < LANES_MAX {
+            self.unused += 1;
+            return Some(self.unused - 1);
+        }
+        take_near(SPREAD)
+    }
+
+    /// The operation is over for the client, and no key remembers it: it was never sent, or did nothing.
+    pub fn release(&mut self, op: &OpId) {
+        // After so many lanes were given up that the client has another id, nobody waits for this one.
+        if op.client != self.client {
+            return;
+        }
+        if op.lane < SPREAD {
+            self.busy.remove(&op.lane);
+        } else {
+            self.spare.insert(op.lane);
+        }
+    }
+
+    /// A linearizable operation is over, and the end of every sending of it was heard: of the last one from `node`.
+    ///
+    /// Returns true if the caller must start a timer for that node: call [`Lanes::unconfirmed`] after
+    /// [`CONFIRM_MICROS`].
+    #[must_use]
+    pub fn confirm(&mut self, op: &OpId, node: NodeId) -> bool {
+        if op.client != self.client {
+            return false;
+        }
+        if self.outstanding.contains(&op.lane) && !self.options.has(Defect::EarlierSendingForgotten) {
+            self.given_up += 1;
+            return false;
+        }
+        self.release(op);
+        let is_looked_after = self.unconfirmed.contains_key(&node);
+        let lanes = self.unconfirmed.entry(node).or_default();
+        if lanes.len() < CONFIRMATIONS_MAX || lanes.contains_key(&op.lane) {
+            lanes.insert(op.lane, op.seq);
+        }
+        !is_looked_after
+    }
+
+    /// A linearizable operation is over for the client, and some sending of it is outstanding.
+    pub fn abandon(&mut self, op: &OpId) {
+        if op.client == self.client {
+            self.outstanding.insert(op.lane);
+            self.release(op);
+        }
+    }
+
+    /// Nothing more is issued along the lane of this operation, so that its keys go on remembering it.
+    pub fn give_up(&mut self, op: &OpId) {
+        self.given_up += usize::from(op.client == self.client);
+    }
+
+    /// The confirmation to send to `node` with this operation. One is enough: there is a request for each.
+    pub fn taken_along(&mut self, op: &OpId, node: NodeId) -> Option<Confirmation> {
+        let lanes = self.unconfirmed.get_mut(&node).filter(|_| op.client == self.client)?;
+        lanes.pop_first().map(confirmation)
+    }
+
+    /// What is left to confirm to `node`, and under which client id. The node then has no timer.
+    pub fn unconfirmed(&mut self, node: NodeId) -> (ClientId, Vec<Confirmation>) {
+        let lanes = self.unconfirmed.remove(&node).unwrap_or_default();
+        (self.client, lanes.into_iter().map(confirmation).collect())
+    }
+
+    /// The nodes to which something may be left to confirm.
+    pub fn looked_after(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.unconfirmed.keys().copied()
+    }
+}
+
+fn confirmation((lane, seq): (u16, u64)) -> Confirmation {
+    Confirmation { lane, seq }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(1);
+
+    fn lanes() -> Lanes {
+        Lanes::new(ClientId(1), Options::default())
+    }
+
+    fn issue(lanes: &mut Lanes) -> OpId {
+        lanes.issue(b"k", 1).expect("a lane")
+    }
+
+    #[test]
+    fn ids_grow_along_a_lane_when_the_clock_steps_back() {
+        let mut lanes = lanes();
+        let first = lanes.issue(b"k", 1_000).expect("a lane");
+        lanes.release(&first);
+        let second = lanes.issue(b"k", 10).expect("a lane");
+        assert_eq!(second.lane, first.lane);
+        assert!(second.seq > first.seq && second.issued_ms > first.issued_ms);
+    }
+
+    /// A clock was an hour ahead for a moment. What was issued along the same lane for the next hour was refused
+    /// everywhere.
+    #[test]
+    fn a_lane_used_by_a_clock_that_was_ahead_is_left_alone() {
+        let mut lanes = lanes();
+        let ahead = lanes.issue(b"k", 3_600_000).expect("a lane");
+        lanes.release(&ahead);
+        let right = lanes.issue(b"k", 1_000).expect("a lane");
+        assert_eq!((right.lane, right.issued_ms), ((ahead.lane + 1) % SPREAD, 1_000));
+        lanes.release(&right);
+        assert_eq!(lanes.issue(b"k", 3_600_000).expect("a lane").lane, ahead.lane, "its time has come");
+    }
+
+    #[test]
+    fn a_key_keeps_its_lane_whatever_else_is_in_flight() {
+        let mut lanes = lanes();
+        let first = issue(&mut lanes);
+        let same = issue(&mut lanes);
+        let other = lanes.issue(b"other", 1).expect("a lane");
+        assert_eq!((same.lane, same.seq), ((first.lane + 1) % SPREAD, 1), "the next free one");
+        assert!(other.lane != first.lane && other.lane != same.lane);
+        lanes.release(&first);
+        assert_eq!(issue(&mut lanes).lane, first.lane);
+    }
+
+    /// All on one key: first those near to its lane, then those that no key maps to, and in the end all there are.
+    #[test]
+    fn every_lane_is_used_once_and_more_operations_are_refused() {
+        let mut lanes = lanes();
+        let ops: Vec<_> = (0..LANES_MAX).map(|_| issue(&mut lanes)).collect();
+        assert_eq!(ops.iter().map(|op| op.lane).collect::<BTreeSet<_>>().len(), LANES_MAX);
+        assert_eq!(lanes.issue(b"k", 1), Err(LanesExhausted));
+        assert!(lanes.name_eventual(1).is_eventual() && !ops.iter().any(OpId::is_eventual), "those need none");
+        lanes.release(&ops[20]);
+        assert_eq!(lanes.issue(b"k", 1).map(|op| (op.lane, op.seq)), Ok((ops[20].lane, 2)));
+    }
+
+    #[test]
+    fn an_operation_is_confirmed_once_with_the_next_request_or_alone() {
+        let mut lanes = lanes();
+        let first = issue(&mut lanes);
+        assert!(lanes.confirm(&first, NODE), "somebody must look after it");
+        let second = issue(&mut lanes);
+        assert_eq!(lanes.taken_along(&second, NodeId(2)), None, "another node");
+        assert_eq!(lanes.taken_along(&second, NODE), Some(Confirmation { lane: first.lane, seq: 1 }));
+        assert_eq!(lanes.taken_along(&second, NODE), None);
+        assert!(!lanes.confirm(&second, NODE), "somebody does");
+        let third = issue(&mut lanes);
+        assert!(!lanes.confirm(&third, NODE));
+        assert_eq!(
+            lanes.unconfirmed(NODE),
+            (ClientId(1), vec![Confirmation { lane: first.lane, seq: 3 }]),
+            "the last one speaks for all"
+        );
+        assert_eq!(lanes.unconfirmed(NODE).1, []);
+        let fourth = issue(&mut lanes);
+        assert!(lanes.confirm(&fourth, NODE));
+    }
+
+    /// T62: the first operation was sent twice and answered once. If the later one were confirmed, its entry would
+    /// leave the table, and the copy of the first that is still under way would be applied.
+    #[test]
+    fn a_lane_with_an_outstanding_sending_is_never_confirmed_again() {
+        let mut lanes = lanes();
+        let first = issue(&mut lanes);
+        lanes.abandon(&first);
+        let second = issue(&mut lanes);
+        assert_eq!(second.lane, first.lane, "its record keeps the first from being applied after it");
+        assert!(!lanes.confirm(&second, NODE));
+        assert_eq!(lanes.looked_after().count(), 0);
+        let third = issue(&mut lanes);
+        assert_ne!(third.lane, first.lane, "the lane is given up");
+        assert!(lanes.confirm(&third, NODE));
+    }
+
+    #[test]
+    fn a_client_that_has_given_up_all_its_lanes_goes_on_under_another_id() {
+        let mut lanes = lanes();
+        let last = (0..LANES_MAX).map(|_| {
+            let first = issue(&mut lanes);
+            lanes.abandon(&first);
+            let second = issue(&mut lanes);
+            assert!(!lanes.confirm(&second, NODE));
+            second
+        });
+        let last = last.last().expect("many");
+        let fresh = issue(&mut lanes);
+        assert_eq!((last.client, fresh.client, fresh.seq), (ClientId(1), ClientId(2), 1));
+        lanes.release(&last);
+        assert!(lanes.confirm(&fresh, NODE));
+    }
+}

@@ -1,0 +1,167 @@
+//! Bootstrapping: whether a node with an empty data directory founds a cluster, joins one, or is rebuilt.
+//!
+//! **Promise.** It founds no second cluster because it cannot reach the first, and never takes part as a replica that
+//! has forgotten its votes.
+//!
+//! **Rules.** The node asks all other nodes of its configuration for their [`Presence`], again and again.
+//! - *Upon one that is a member*: ask that one for admission. A node that is no member joins. A member is rebuilt
+//!   ([`Rebuild`]). It makes its directory only with the layout that admits it.
+//! - *Upon all of them being empty, or founders that have neither served nor met this node*: found the cluster, if they
+//!   would found the same one.
+//! - *Otherwise*: wait. Silence says nothing.
+//!
+//! **What can still be missed.** If all nodes of a configuration lose their disks at once, they found a new cluster,
+//! although members that the configuration does not list may live.
+
+use std::collections::BTreeMap;
+
+use quorate_ring::{NodeId, RingEpoch};
+use serde::{Deserialize, Serialize};
+
+use crate::membership::layout::{Layout, LayoutChange, MemberChange, Rebuild, Site};
+use crate::{Defect, Options, ProtocolVersion};
+
+/// What a node says of itself to one that has an empty data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Presence {
+    /// How far it has come.
+    pub stage: Stage,
+    /// Of its layout, or of the one that it would found.
+    pub version: ProtocolVersion,
+    /// The same.
+    pub origin: u64,
+    /// The same.
+    pub epoch: RingEpoch,
+}
+
+/// How far a node has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Stage {
+    /// It has no data directory.
+    Empty,
+    /// It has one, which has never served, and it has met no directory of the asker.
+    New,
+    /// It has served, or remembers a directory of the asker.
+    Member,
+}
+
+impl Presence {
+    /// Of a node that answers in version 18, which has no such question.
+    pub const OF_V18: Self =
+        Self { stage: Stage::Member, version: ProtocolVersion::V18, origin: 0, epoch: RingEpoch(0) };
+
+    /// Of a node that has no data directory, and would found the cluster with `first`.
+    #[must_use]
+    pub fn empty(first: &Layout) -> Self {
+        Self { stage: Stage::Empty, version: first.version(), origin: first.origin(), epoch: first.epoch() }
+    }
+
+    /// Of a node that acts by `layout`.
+    #[must_use]
+    pub fn of(layout: &Layout, has_served: bool, has_met_asker: bool) -> Self {
+        Self { stage: if has_served || has_met_asker { Stage::Member } else { Stage::New }, ..Self::empty(layout) }
+    }
+
+    /// Whether it has founded, or would found, the cluster that begins with `first`.
+    fn is_founder_of(&self, first: &Layout) -> bool {
+        let is_same = self.epoch == first.epoch() && self.origin == first.founded_at(self.version).origin();
+        is_same && self.stage != Stage::Member
+    }
+}
+
+/// What a node with an empty data directory does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Make the directory with this layout.
+    Found(Box<Layout>),
+    /// Send [`request`] to any of these members.
+    Ask(Vec<NodeId>),
+    /// Ask all again later.
+    Wait {
+        /// Those that have not answered.
+        silent: Vec<NodeId>,
+        /// Those that would found another cluster: their configuration differs.
+        differing: Vec<NodeId>,
+    },
+}
+
+/// What to do after one round of questions. `first` is the layout that the configuration would found.
+#[must_use]
+pub fn step(first: &Layout, me: NodeId, answers: &BTreeMap<NodeId, Presence>, options: Options) -> Step {
+    let strangers = answers.iter().filter(|(_, presence)| !presence.is_founder_of(first));
+    let (differing, members): (Vec<NodeId>, Vec<NodeId>) =
+        strangers.map(|(node, _)| *node).partition(|node| answers[node].stage == Stage::Empty);
+    if !members.is_empty() {
+        return Step::Ask(members);
+    }
+    let silent: Vec<NodeId> = first.others(me).into_iter().filter(|node| !answers.contains_key(node)).collect();
+    if differing.is_empty() && (silent.is_empty() || options.has(Defect::FoundedUponSilence)) {
+        return Step::Found(Box::new(founded_with(first, answers)));
+    }
+    Step::Wait { silent, differing }
+}
+
+/// The first layout at the newest cluster version that all who have answered can take part in.
+#[must_use]
+pub fn founded_with(first: &Layout, answers: &BTreeMap<NodeId, Presence>) -> Layout {
+    first.founded_at(answers.values().map(|presence| presence.version).fold(first.version(), Ord::min))
+}
+
+/// What a node asks of a member that knows this layout. It may make its directory with the first layout that is chosen
+/// upon this request and [admits](Layout::admits) its `claim`.
+#[must_use]
+pub fn request(known: &Layout, node: NodeId, site: Site, claim: u64) -> LayoutChange {
+    let Site { address, zone, weight, .. } = site;
+    if known.members().contains_key(&node) {
+        LayoutChange::Rebuild(Rebuild { node, address, claim })
+    } else {
+        LayoutChange::Member(MemberChange::Join { node, address, zone, weight })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_ring::{Member, Partitions, RingSpec};
+
+    use super::*;
+
+    const N1: NodeId = NodeId(1);
+    const N2: NodeId = NodeId(2);
+    const N3: NodeId = NodeId(3);
+
+    fn first(nodes: u64) -> Layout {
+        let members = (1..=nodes).map(|node| Member::new(NodeId(node))).collect();
+        let spec = RingSpec::new(RingEpoch(1), Partitions::new(8).expect("a power of two"), members);
+        Layout::found(spec, [], []).expect("a ring").founded_at(ProtocolVersion::NEWEST)
+    }
+
+    fn after(answers: &[(NodeId, Presence)]) -> Step {
+        step(&first(3), N1, &answers.iter().copied().collect(), Options::default())
+    }
+
+    #[test]
+    fn a_cluster_is_founded_only_when_all_others_answer_that_there_is_none() {
+        let (empty, new) = (Presence::empty(&first(3)), Presence::of(&first(3), false, false));
+        assert_eq!(after(&[(N2, empty), (N3, new)]), Step::Found(Box::new(first(3))));
+        assert_eq!(after(&[(N2, empty)]), Step::Wait { silent: vec![N3], differing: vec![] });
+        let other = Presence::empty(&first(4));
+        assert_eq!(after(&[(N2, empty), (N3, other)]), Step::Wait { silent: vec![], differing: vec![N3] });
+    }
+
+    #[test]
+    fn one_node_that_has_served_or_remembers_this_one_prevents_a_founding() {
+        let empty = Presence::empty(&first(3));
+        for member in [Presence::of(&first(3), true, false), Presence::of(&first(3), false, true), Presence::OF_V18] {
+            assert_eq!(after(&[(N2, empty), (N3, member)]), Step::Ask(vec![N3]));
+            assert_eq!(after(&[(N3, member)]), Step::Ask(vec![N3]));
+        }
+    }
+
+    #[test]
+    fn founders_begin_at_a_version_that_all_speak() {
+        let founded = founded_with(&first(3), &BTreeMap::from([(N2, Presence::OF_V18)]));
+        assert_eq!(founded.version(), ProtocolVersion::V18);
+        assert_ne!(founded.origin(), first(3).origin());
+        assert_eq!(founded.founded_at(ProtocolVersion::NEWEST), first(3));
+    }
+}

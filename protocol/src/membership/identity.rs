@@ -1,0 +1,203 @@
+//! When a node may serve after a start: its peers say that they know its data directory.
+//!
+//! **Promise.** Of all data directories ever made or copied under one node's id, at most one serves. A node that forgot
+//! what it has promised or acknowledged would give out dots a second time, and help to choose two states side by side.
+//!
+//! **Rules.**
+//! - *Upon a start*: serve no client and be no replica. Ask every other member ([`crate::membership::incarnation`]).
+//! - *When all others say that they accept and remember this run*: serve.
+//! - *Upon some of them being silent for [`PATIENCE_MICROS`]*: fewer answers are enough, so that a node can start
+//!   while another is down:
+//!   - of a directory that served before: a majority of the members, this node included;
+//!   - of a *new* one: a majority of the others. Any two such majorities share a member, which accepts one new
+//!     directory and refuses another;
+//!   - of one that was *moved*, as every copy made file by file was: all others. Somebody may remember more than the
+//!     rest.
+//! - *Upon other members*: ask them, and stop waiting for those that left or were given up as lost.
+//! - *Upon a refusal by one peer*: serve nothing, also later, unless that same peer takes it back.
+//!
+//! **What can still be missed.** A copy made block by block looks as if it had never moved. If it returns while the
+//! peer that remembers more is down, it is accepted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_ring::NodeId;
+
+use crate::defect::Defect;
+use crate::options::Options;
+use crate::replica::Refusal;
+
+/// How long a node that starts waits for all others to answer, in microseconds.
+pub const PATIENCE_MICROS: u64 = 1_000_000;
+
+/// What a node knows of its own data directory when it starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Directory {
+    /// It has never served.
+    New,
+    /// It served before, and is where it was.
+    Known,
+    /// It served before, and its files are others now: it was moved or copied.
+    Moved,
+}
+
+/// Who has said what of a node's data directory since the node started.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Vouching {
+    others: BTreeSet<NodeId>,
+    directory: Directory,
+    /// Whether each that was heard accepts it.
+    words: BTreeMap<NodeId, bool>,
+    is_patient: bool,
+    /// Enough have accepted it. That stays so.
+    is_accepted: bool,
+    options: Options,
+}
+
+impl Vouching {
+    /// Of a node that has just started; `others` are the other members of its cluster.
+    #[must_use]
+    pub fn new(others: BTreeSet<NodeId>, directory: Directory, options: Options) -> Self {
+        let mut vouching =
+            Self { others, directory, words: BTreeMap::new(), is_patient: true, is_accepted: false, options };
+        vouching.count();
+        vouching
+    }
+
+    /// A member says whether it accepts and durably remembers this run.
+    pub fn heard(&mut self, from: NodeId, accepts: bool) {
+        if self.words.get(&from) != Some(&accepts) && self.others.contains(&from) {
+            self.words.insert(from, accepts);
+            self.count();
+        }
+    }
+
+    /// Whether all of these members that are to be asked have accepted this run. Then none of them takes anything any
+    /// more that an earlier run sent.
+    #[must_use]
+    pub fn is_accepted_by(&self, members: impl IntoIterator<Item = NodeId>) -> bool {
+        let has_accepted = |member| !self.others.contains(&member) || self.words.get(&member) == Some(&true);
+        members.into_iter().all(has_accepted)
+    }
+
+    /// These are the other members from now on. A former member is not waited for; what it refused stays
+    /// refused.
+    pub fn members(&mut self, others: BTreeSet<NodeId>) {
+        self.words.retain(|member, accepts| !*accepts || others.contains(member));
+        self.others = others;
+        self.count();
+    }
+
+    /// [`PATIENCE_MICROS`] have passed since the start.
+    pub fn patience_is_over(&mut self) {
+        self.is_patient = false;
+        self.count();
+    }
+
+    fn count(&mut self) {
+        let accepting = self.words.values().filter(|accepts| **accepts).count();
+        self.is_accepted |= accepting >= self.needed();
+    }
+
+    /// How many of the others must accept the directory at present.
+    #[must_use]
+    pub fn needed(&self) -> usize {
+        let others = self.others.len();
+        if self.options.has(Defect::FirstWordTrusted) {
+            return others.min(1);
+        }
+        match self.directory {
+            Directory::New if !self.is_patient && others > 0 => others / 2 + 1,
+            // A majority of all, less this node.
+            Directory::Known if !self.is_patient => others.div_ceil(2),
+            Directory::New | Directory::Known | Directory::Moved => others,
+        }
+    }
+
+    /// Why the node serves nothing at present, if so.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Refusal> {
+        if self.words.values().any(|accepts| !accepts) {
+            Some(Refusal::Quarantined)
+        } else if self.is_accepted {
+            None
+        } else {
+            Some(Refusal::NotVouched)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn vouching(others: u64, directory: Directory) -> Vouching {
+        Vouching::new((2..2 + others).map(NodeId).collect(), directory, Options::default())
+    }
+
+    /// How many of so many others are needed after the time-out.
+    fn needed(others: u64, directory: Directory) -> usize {
+        let mut vouching = vouching(others, directory);
+        assert_eq!(vouching.needed(), usize::try_from(others).expect("few"), "all, at first");
+        vouching.patience_is_over();
+        vouching.needed()
+    }
+
+    #[test]
+    fn nobody_waits_for_who_is_no_member_but_what_it_refused_stays_refused() {
+        let mut waiting = vouching(2, Directory::Known);
+        waiting.members([NodeId(3)].into());
+        assert_eq!(waiting.refusal(), Some(Refusal::NotVouched), "n3 has not answered");
+        waiting.members([NodeId(4)].into());
+        assert_eq!(waiting.refusal(), Some(Refusal::NotVouched), "n4 is asked in its place");
+        waiting.members(BTreeSet::new());
+        assert_eq!(waiting.refusal(), None);
+        let mut refused = vouching(2, Directory::Known);
+        refused.heard(NodeId(2), false);
+        refused.members(BTreeSet::new());
+        assert_eq!(refused.refusal(), Some(Refusal::Quarantined));
+    }
+
+    #[test]
+    fn any_two_sets_of_peers_that_suffice_for_a_new_directory_share_one() {
+        for others in 1..=9 {
+            let needed = needed(others, Directory::New);
+            assert!(2 * needed > usize::try_from(others).expect("few"), "{others}");
+        }
+    }
+
+    #[test]
+    fn a_known_directory_needs_a_majority_that_its_node_is_part_of() {
+        let needed = |others| needed(others, Directory::Known);
+        assert_eq!([0, 1, 2, 3, 4, 5, 6].map(needed), [0, 1, 1, 2, 2, 3, 3]);
+    }
+
+    #[test]
+    fn a_moved_directory_needs_everybody() {
+        assert_eq!([1, 2, 4].map(|others| needed(others, Directory::Moved)), [1, 2, 4]);
+    }
+
+    #[test]
+    fn a_cluster_of_one_serves_at_once() {
+        for directory in [Directory::New, Directory::Known, Directory::Moved] {
+            assert_eq!(vouching(0, directory).refusal(), None);
+        }
+    }
+
+    #[test]
+    fn all_others_end_the_wait_and_one_that_refuses_ends_the_service() {
+        let mut vouching = vouching(2, Directory::Known);
+        vouching.heard(NodeId(2), true);
+        vouching.heard(NodeId(2), true);
+        vouching.heard(NodeId(9), true);
+        assert_eq!(vouching.refusal(), Some(Refusal::NotVouched), "one counts once, a stranger never");
+        assert!(!vouching.is_accepted_by([2, 3].map(NodeId)));
+        vouching.heard(NodeId(3), true);
+        assert_eq!(vouching.refusal(), None);
+        assert!(vouching.is_accepted_by([2, 3].map(NodeId)));
+        vouching.heard(NodeId(3), false);
+        assert_eq!(vouching.refusal(), Some(Refusal::Quarantined));
+        vouching.heard(NodeId(3), true);
+        assert_eq!(vouching.refusal(), None, "it has taken that back");
+    }
+}

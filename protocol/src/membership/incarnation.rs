@@ -1,0 +1,193 @@
+//! Whether a data directory is the one that a node's peers know, or a copy of it.
+//!
+//! **Promise.** A peer that was told of a synced write of a node refuses every process of that node whose data
+//! directory lacks the write: one that was restored from a copy, made anew after the disk was lost, or copied and
+//! started twice. It never refuses a node that merely crashed.
+//!
+//! **Rules.**
+//! - *Upon each start* a node draws a random number for this *run*, and writes it down with the *position* that it
+//!   finds, synced, before it sends anything. The position says how much the directory holds; it grows with each synced
+//!   write.
+//! - *With each message to a peer* a node states its position as of the last sync. The peer remembers the run and the
+//!   highest position.
+//! - *Upon a hello* the peer says which run it remembers, and the node says where the run *after* that one began
+//!   ([`Since`]). If that is below what the peer was told, the directory lacks something: it is a copy from before, and
+//!   is refused. So is one that knows nothing of the run.
+//! - *Upon a run that a rebuilt directory does not know*: it says that the next one began where its [`Generation`]
+//!   does. That is above every position of earlier directories, and below all of its own.
+//! - *Upon accepting a new run* a peer refuses the runs before it. So of two processes on copies of one directory at
+//!   most one is accepted.
+//!
+//! **Why the position at the start**, and not the present one: a copy grows after its start, too. **Why the run after
+//! the remembered one**, and not the present one: a copy that was refused nowhere, restarted, has grown by then.
+//!
+//! **What can still be missed.** A write that a node told nobody about before it died. A copy that returns while all
+//! who remember are away: [`crate::membership::identity`] says who is waited for.
+
+use serde::{Deserialize, Serialize};
+
+use crate::defect::Defect;
+use crate::membership::generation::Generation;
+use crate::options::Options;
+
+/// The random number of one start of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct RunId(pub u64);
+
+/// How much a data directory holds: grows with each synced write, and never falls, whatever a crash takes away.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Position(pub u64);
+
+/// One start of a node on a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Run {
+    /// Its number.
+    pub id: RunId,
+    /// What the directory held when it began.
+    pub began_at: Position,
+}
+
+/// All starts on one data directory, oldest first. The last one is under way.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Runs(pub Vec<Run>);
+
+/// What became of a run that a peer remembers, by the node's own data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Since {
+    /// The directory knows nothing of it.
+    Unknown,
+    /// It is under way.
+    Same,
+    /// The next one began at this position.
+    NextBeganAt(Position),
+}
+
+impl Runs {
+    /// The run that is under way.
+    ///
+    /// # Panics
+    /// Before the first start.
+    #[must_use]
+    #[inline]
+    pub fn current(&self) -> RunId {
+        self.0.last().expect("a node that runs was started").id
+    }
+
+    /// What became of a run.
+    #[must_use]
+    pub fn since(&self, run: RunId) -> Since {
+        match self.0.iter().rposition(|known| known.id == run) {
+            None => match self.0.first().map(|first| Generation::of_position(first.began_at)) {
+                Some(rebuilt) if rebuilt > Generation::default() => Since::NextBeganAt(rebuilt.position_base()),
+                Some(_) | None => Since::Unknown,
+            },
+            Some(at) => self.0.get(at + 1).map_or(Since::Same, |next| Since::NextBeganAt(next.began_at)),
+        }
+    }
+}
+
+/// What a node remembers of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Sighting {
+    /// The last run that it accepted.
+    pub run: RunId,
+    /// The highest position that it was told in that run.
+    pub position: Position,
+}
+
+/// What a peer was asked about its past, and what it answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Asked {
+    /// The run that was remembered then.
+    pub run: Option<RunId>,
+    /// What became of it.
+    pub since: Since,
+}
+
+/// What a node makes of a peer's hello.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Meeting {
+    /// Its run is the one that was accepted last.
+    Known,
+    /// Its run is accepted. That must be remembered before the peer is told so.
+    New,
+    /// Another run was accepted since it was asked for its past. It must be asked again.
+    Overtaken,
+    /// Its data directory lacks what this node was told it holds.
+    Copied,
+}
+
+impl Meeting {
+    /// A run of a peer has said hello. `known` is what is remembered of the peer now.
+    #[must_use]
+    pub fn with(run: RunId, asked: Asked, known: Option<Sighting>, options: Options) -> Self {
+        match known {
+            // Two connections to one process are made at the same time, one from either side.
+            Some(known) if known.run == run => Self::Known,
+            Some(known) if asked.run != Some(known.run) => Self::Overtaken,
+            Some(known) if !known.accepts(asked.since, options) => Self::Copied,
+            Some(_) | None => Self::New,
+        }
+    }
+}
+
+impl Sighting {
+    /// A run of the peer says what it holds. Only the accepted one is listened to.
+    #[inline]
+    pub fn told(&mut self, said: Self) {
+        if said.run == self.run {
+            self.position = self.position.max(said.position);
+        }
+    }
+
+    /// Whether the peer comes with a directory that holds all that this node was told of.
+    #[must_use]
+    pub fn accepts(&self, since: Since, options: Options) -> bool {
+        match since {
+            Since::Unknown => options.has(Defect::DotReusedAfterDiskLoss),
+            Since::Same => true,
+            Since::NextBeganAt(position) => position >= self.position || options.has(Defect::OldCopyAccepted),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn runs(starts: &[(u64, u64)]) -> Runs {
+        Runs(starts.iter().map(|(id, at)| Run { id: RunId(*id), began_at: Position(*at) }).collect())
+    }
+
+    fn accepts(run: u64, position: u64, runs: &Runs) -> bool {
+        Sighting { run: RunId(run), position: Position(position) }.accepts(runs.since(RunId(run)), Options::default())
+    }
+
+    #[test]
+    fn a_node_that_crashed_is_accepted_however_often_it_starts() {
+        let crashed = runs(&[(11, 0), (12, 40), (13, 60)]);
+        assert!(accepts(11, 40, &crashed), "nothing was written after what the peer was told");
+        assert!(accepts(12, 55, &crashed) && accepts(13, 1_000, &crashed));
+    }
+
+    /// The copy was taken in run 12, at 50; the node went on to 70, and told so.
+    #[test]
+    fn a_copy_is_refused_also_after_it_has_grown_and_started_again() {
+        assert!(!accepts(12, 70, &runs(&[(11, 0), (12, 40), (20, 50)])));
+        assert!(!accepts(12, 70, &runs(&[(11, 0), (12, 40), (20, 50), (21, 900)])), "it has grown since");
+        assert!(
+            accepts(12, 50, &runs(&[(11, 0), (12, 40), (20, 50)])),
+            "a copy that lacks nothing is as good as the original"
+        );
+    }
+
+    #[test]
+    fn another_directory_and_the_older_of_two_copies_are_refused() {
+        assert!(!accepts(12, 0, &runs(&[(90, 0)])));
+        let (one, other) = (runs(&[(11, 0), (20, 40)]), runs(&[(11, 0), (21, 40)]));
+        assert!(accepts(11, 40, &one) && accepts(11, 40, &other), "whichever comes first");
+        assert!(!accepts(20, 41, &other) && !accepts(21, 41, &one), "and then the other no more");
+    }
+}

@@ -1,0 +1,684 @@
+//! What can be changed about a layout at somebody's wish: members, buckets, users and quotas.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_ring::{NodeId, Ring, RingEpoch, Weight, Zone};
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::{Group, Layout, Membership, Placed, Rebuild, RebuildRefusal, Site, UpgradeBlocker, possible};
+use crate::admission::users::{AccessChange, AccessRefusal};
+use crate::api::bucket::{BucketName, BucketProperties, InvalidBucket};
+use crate::{Options, ProtocolVersion};
+
+/// Most buckets of a cluster to which others can be added. All nodes tell each other all of them.
+pub const BUCKETS_MAX: usize = 256;
+
+/// The highest ring epoch that can be asked for. Enough others are left above it.
+const EPOCH_FLOOR_MAX: RingEpoch = RingEpoch(1 << 52);
+
+/// A requested change.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum LayoutChange {
+    /// A member comes or goes.
+    Member(MemberChange),
+    /// There is one more bucket.
+    CreateBucket(BucketProperties),
+    /// A bucket has these properties from now on.
+    SetBucket(BucketProperties),
+    /// Whether moves are paused. Those that have begun continue.
+    Pause(bool),
+    /// The cluster goes on without these members, although most copies of some keys are gone with them.
+    Recover {
+        /// The members that are gone for good.
+        lost: BTreeSet<NodeId>,
+        /// By how much the ring epoch jumps: a random number.
+        jump: u32,
+    },
+    /// The changes of members whose keys still move are taken back, and a pause ends. New members leave. Lost and
+    /// former members stay away, and addresses stay as they are.
+    Abort,
+    /// Users or quotas change.
+    Access(AccessChange),
+    /// Ring epochs go on from this one, so that fencing tokens are above those of a cluster whose data is restored. It
+    /// takes two such changes: the first announces the step, the second makes it.
+    RaiseEpoch(RingEpoch),
+    /// The cluster version rises to this one.
+    Finalize(ProtocolVersion),
+    /// A member begins anew, on an empty data directory.
+    Rebuild(Rebuild),
+}
+
+impl LayoutChange {
+    /// The first protocol version that has it.
+    #[must_use]
+    pub fn since(&self) -> ProtocolVersion {
+        match self {
+            Self::Member(_)
+            | Self::CreateBucket(_)
+            | Self::SetBucket(_)
+            | Self::Pause(_)
+            | Self::Recover { .. }
+            | Self::Abort
+            | Self::Access(_)
+            | Self::RaiseEpoch(_) => ProtocolVersion::V18,
+            Self::Finalize(_) | Self::Rebuild(_) => ProtocolVersion::V19,
+        }
+    }
+}
+
+/// Why the layout stays as it is.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
+pub enum LayoutRefusal {
+    /// Members do not change.
+    #[error(transparent)]
+    Member(#[from] MemberRefusal),
+    /// Buckets do not change.
+    #[error(transparent)]
+    Bucket(#[from] BucketRefusal),
+    /// Users and quotas do not change.
+    #[error(transparent)]
+    Access(#[from] AccessRefusal),
+    /// The cluster version does not rise. Only upon [`LayoutChange::Finalize`].
+    #[error(transparent)]
+    Upgrade(#[from] UpgradeBlocker),
+    /// A member is not rebuilt. Only upon [`LayoutChange::Rebuild`].
+    #[error(transparent)]
+    Rebuild(#[from] RebuildRefusal),
+}
+
+/// What somebody wants of the members.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum MemberChange {
+    /// A new member takes its share of the keys.
+    Join {
+        /// The node.
+        node: NodeId,
+        /// Host and port where others reach it.
+        address: String,
+        /// Its failure domain.
+        zone: Option<Zone>,
+        /// How much it holds beside the others.
+        weight: Weight,
+    },
+    /// A member gives away all that it holds, and is forgotten then.
+    Leave {
+        /// The member.
+        node: NodeId,
+    },
+    /// A member is gone for good, with what it alone held.
+    Lose {
+        /// The member.
+        node: NodeId,
+    },
+    /// A member gives away all that it holds, and remains one.
+    Drain {
+        /// The member.
+        node: NodeId,
+    },
+    /// A member that was to leave or be drained takes its share of the keys.
+    Stay {
+        /// The member.
+        node: NodeId,
+    },
+    /// A member's properties change.
+    Set {
+        /// The member.
+        node: NodeId,
+        /// Host and port where others reach it.
+        address: Option<String>,
+        /// Its failure domain; `Some(None)` if it is to have none.
+        zone: Option<Option<Zone>>,
+        /// How much it holds beside the others.
+        weight: Option<Weight>,
+    },
+}
+
+impl MemberChange {
+    /// Whom it is about.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        match self {
+            Self::Join { node, .. }
+            | Self::Leave { node }
+            | Self::Lose { node }
+            | Self::Drain { node }
+            | Self::Stay { node }
+            | Self::Set { node, .. } => *node,
+        }
+    }
+}
+
+/// Why members do not change.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
+pub enum MemberRefusal {
+    /// There is no such member.
+    #[error("{node} is no member")]
+    NoMember {
+        /// Who was named.
+        node: NodeId,
+    },
+    /// The name is taken.
+    #[error(
+        "{node} is a member already, at {address}: give a new node another id, and start one that has moved without \
+         --join"
+    )]
+    Taken {
+        /// The name.
+        node: NodeId,
+        /// Where its owner is.
+        address: String,
+    },
+    /// Keys could not be kept as often as they must.
+    #[error("{stay} nodes would stay, and a bucket keeps {replicas} copies of each key: add a node first")]
+    TooFew {
+        /// How many nodes would stay.
+        stay: usize,
+        /// The most copies that a bucket keeps.
+        replicas: u8,
+    },
+    /// A lost member cannot come back.
+    #[error("{node} was given up as lost: nobody can take part under this id again, so give the new node another one")]
+    IsLost {
+        /// The member.
+        node: NodeId,
+    },
+    /// So many homes of some keys are lost that the others do not know what was acknowledged.
+    #[error(
+        "with {node} most copies of some keys would be lost: bring it back, or another one that was given up; only for \
+         disks that are gone for good, see `quorate node recover` and its --lost"
+    )]
+    MostAreLost {
+        /// The last one.
+        node: NodeId,
+    },
+    /// Nothing has to be recovered.
+    #[error(
+        "most copies of all keys are left: start the nodes that are down; `quorate node remove NODE --lost` gives up \
+         one whose disk is gone"
+    )]
+    MostAreLeft,
+    /// There is nobody to go on.
+    #[error("no member would be left")]
+    NobodyIsLeft,
+    /// There is nothing to abort.
+    #[error("no change of members is under way")]
+    NoChange,
+    /// An id is used once.
+    #[error("{node} was a member before: nobody can take part under this id again, so give the new node another one")]
+    WasMember {
+        /// The id.
+        node: NodeId,
+    },
+}
+
+/// Why buckets do not change.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
+pub enum BucketRefusal {
+    /// Its properties contradict each other or a limit.
+    #[error(transparent)]
+    Invalid(#[from] InvalidBucket),
+    /// The name is taken.
+    #[error("there is a bucket {bucket} already, with other properties; `quorate bucket set` changes it")]
+    Exists {
+        /// The name.
+        bucket: BucketName,
+    },
+    /// Another name has the same number.
+    #[error("bucket {bucket} would have the same number as bucket {other}: choose another name")]
+    SameNumber {
+        /// The new name.
+        bucket: BucketName,
+        /// The other name.
+        other: BucketName,
+    },
+    /// There is no such bucket.
+    #[error("no bucket is called {bucket}; `quorate bucket create` makes one")]
+    NoBucket {
+        /// The name.
+        bucket: BucketName,
+    },
+    /// What is fixed was to change.
+    #[error(
+        "write_mode of bucket {bucket} is fixed: create another bucket, and copy the keys with `quorate dump` and \
+         `quorate load`"
+    )]
+    IsFixed {
+        /// The bucket.
+        bucket: BucketName,
+    },
+    /// Keys could not be kept as often as they must.
+    #[error("bucket {bucket} would keep {replicas} copies of each key on different nodes, and there are {nodes}")]
+    TooFewNodes {
+        /// The bucket.
+        bucket: BucketName,
+        /// How many copies it would keep.
+        replicas: u8,
+        /// How many nodes are to stay.
+        nodes: usize,
+    },
+    /// There are too many.
+    #[error("there are {BUCKETS_MAX} buckets already, and no more can be added")]
+    TooMany,
+}
+
+impl Layout {
+    /// The layout with this change. The same one if it has the change already.
+    ///
+    /// # Errors
+    /// [`LayoutRefusal`]: it must not be.
+    pub fn changed(&self, change: &LayoutChange) -> Result<Self, LayoutRefusal> {
+        self.changed_by(change, Options::default())
+    }
+
+    /// The same, by a node that may have a planted bug.
+    pub fn changed_by(&self, change: &LayoutChange, options: Options) -> Result<Self, LayoutRefusal> {
+        Ok(match change {
+            LayoutChange::Finalize(version) => self.finalized(*version),
+            LayoutChange::Rebuild(rebuild) => self.with_rebuild(rebuild, options)?,
+            LayoutChange::Member(change) => self.with_members(change)?,
+            LayoutChange::CreateBucket(bucket) => self.with_new_bucket(bucket)?,
+            LayoutChange::SetBucket(bucket) => self.with_changed_bucket(bucket)?,
+            LayoutChange::Pause(pause) => {
+                let set = |next: &mut Self| std::mem::replace(&mut next.is_paused, *pause) != *pause;
+                self.after(set).unwrap_or_else(|| self.clone())
+            }
+            LayoutChange::Recover { lost, jump } => self.recovered(lost, *jump)?,
+            LayoutChange::Abort => self.aborted()?,
+            LayoutChange::Access(change) => self.with_access(change)?,
+            LayoutChange::RaiseEpoch(floor) => {
+                let floor = EPOCH_FLOOR_MAX.min(*floor);
+                let raise = |next: &mut Self| {
+                    next.epoch_floor = next.epoch_floor.max(floor);
+                    self.epoch < floor
+                };
+                self.after(raise).unwrap_or_else(|| self.clone())
+            }
+        })
+    }
+
+    fn with_access(&self, change: &AccessChange) -> Result<Self, LayoutRefusal> {
+        if let AccessChange::SetQuota(bucket, _) = change
+            && self.buckets.get(&bucket.id()).is_none_or(|known| known.name != *bucket)
+        {
+            return Err(BucketRefusal::NoBucket { bucket: bucket.clone() }.into());
+        }
+        let access = Arc::new(self.access.changed(change)?);
+        let set = |next: &mut Self| std::mem::replace(&mut next.access, access) != next.access;
+        Ok(self.after(set).unwrap_or_else(|| self.clone()))
+    }
+
+    fn with_new_bucket(&self, bucket: &BucketProperties) -> Result<Self, BucketRefusal> {
+        bucket.check()?;
+        let name = || bucket.name.clone();
+        match self.buckets.get(&name().id()) {
+            Some(known) if known == bucket => return Ok(self.clone()),
+            Some(known) if known.name == bucket.name => return Err(BucketRefusal::Exists { bucket: name() }),
+            Some(known) => return Err(BucketRefusal::SameNumber { bucket: name(), other: known.name.clone() }),
+            None if self.buckets.len() >= BUCKETS_MAX => return Err(BucketRefusal::TooMany),
+            None => {}
+        }
+        let ring = self.ring_for(bucket)?;
+        let first_ring = self.ring_of_replicas(bucket.replicas);
+        let add = |next: &mut Self| {
+            next.add_groups(&ring);
+            // Nobody has moved groups that hold nothing: some may be with nodes that are gone.
+            for partition in ring.partitions().iter() {
+                let group = Group::keeping(bucket.replicas, partition);
+                if !self.is_used(group)
+                    && let Some(homes) = self.aim(group, first_ring.as_ref().unwrap_or(&ring))
+                {
+                    next.place(group, homes);
+                }
+            }
+            next.buckets.insert(name().id(), BucketProperties { id: name().id(), ..bucket.clone() });
+            true
+        };
+        Ok(self.after(add).expect("it is new"))
+    }
+
+    /// While members change: the ring without those that hold nothing yet, if the others can keep so many copies. A new
+    /// bucket begins on it, since a node that has just joined may be unreachable.
+    fn ring_of_replicas(&self, copies: u8) -> Option<Ring> {
+        self.members_before.as_ref()?;
+        let (mut spec, replicas) = (self.ring(), self.replica_nodes());
+        spec.members.retain(|member| replicas.contains(&member.id));
+        possible(spec).ok().filter(|ring| ring.table(copies).is_some())
+    }
+
+    /// The ring of those who are to stay, if they can keep as many copies as a bucket wants.
+    fn ring_for(&self, bucket: &BucketProperties) -> Result<Ring, BucketRefusal> {
+        let (replicas, spec) = (bucket.replicas, self.ring());
+        let nodes = spec.members.len();
+        let ring = possible(spec).ok().filter(|ring| ring.table(replicas).is_some());
+        ring.ok_or_else(|| BucketRefusal::TooFewNodes { bucket: bucket.name.clone(), replicas, nodes })
+    }
+
+    fn with_changed_bucket(&self, bucket: &BucketProperties) -> Result<Self, BucketRefusal> {
+        let name = || bucket.name.clone();
+        let known = self.buckets.get(&name().id()).filter(|known| known.name == bucket.name);
+        let known = known.ok_or_else(|| BucketRefusal::NoBucket { bucket: name() })?;
+        if known.write_mode != bucket.write_mode {
+            return Err(BucketRefusal::IsFixed { bucket: name() });
+        }
+        bucket.check()?;
+        let ring = if known.replicas == bucket.replicas { None } else { Some(self.ring_for(bucket)?) };
+        let set = |next: &mut Self| {
+            if let Some(ring) = ring {
+                next.add_groups(&ring);
+                next.set_apart(known);
+            }
+            let bucket = BucketProperties { id: known.id, ..bucket.clone() };
+            next.buckets.insert(known.id, bucket.clone()).is_none_or(|before| before != bucket)
+        };
+        Ok(self.after(set).unwrap_or_else(|| self.clone()))
+    }
+
+    fn aborted(&self) -> Result<Self, MemberRefusal> {
+        let before = self.members_before.as_ref().ok_or(MemberRefusal::NoChange)?;
+        let back = |next: &mut Self| {
+            for (node, site) in next.members.iter_mut().filter(|(_, site)| site.membership != Membership::Lost) {
+                match before.get(node) {
+                    Some(before) => *site = Site { address: site.address.clone(), ..before.clone() },
+                    None => site.membership = Membership::Leaves,
+                }
+            }
+            std::mem::take(&mut next.is_paused) || next.members != self.members
+        };
+        let next = self.after(back).unwrap_or_else(|| self.clone());
+        next.check_enough_stay()?;
+        Ok(next.moving_little_since(self))
+    }
+
+    /// The same, with a ring that moves few copies of the bucket that keeps the most.
+    fn moving_little_since(self, before: &Self) -> Self {
+        Self { headroom: self.ring().headroom_after(&before.ring(), self.most_replicas()), ..self }
+    }
+
+    fn most_replicas(&self) -> u8 {
+        self.buckets.values().map(|bucket| bucket.replicas).max().unwrap_or(0)
+    }
+
+    fn check_enough_stay(&self) -> Result<(), MemberRefusal> {
+        let stay = self.members.values().filter(|site| site.membership == Membership::Stays).count();
+        let replicas = self.most_replicas();
+        if stay < usize::from(replicas) { Err(MemberRefusal::TooFew { stay, replicas }) } else { Ok(()) }
+    }
+
+    fn with_members(&self, change: &MemberChange) -> Result<Self, MemberRefusal> {
+        let node = change.node();
+        let known = self.members.get(&node);
+        let becomes = |known: &Site, membership| Site { membership, ..known.clone() };
+        let site = match (change, known) {
+            // Asked again, or started again while it leaves.
+            (MemberChange::Join { address, .. }, Some(known))
+                if known.membership != Membership::Lost && known.address == *address =>
+            {
+                return Ok(self.clone());
+            }
+            (MemberChange::Join { .. }, Some(Site { address, .. })) => {
+                return Err(MemberRefusal::Taken { node, address: address.clone() });
+            }
+            (MemberChange::Join { .. }, None) if self.gone.contains(&node) => {
+                return Err(MemberRefusal::WasMember { node });
+            }
+            (MemberChange::Join { address, zone, weight, .. }, None) => {
+                Site::new(address.clone(), zone.clone(), *weight)
+            }
+            (_, None) => return Err(MemberRefusal::NoMember { node }),
+            (MemberChange::Lose { .. }, Some(known)) => becomes(known, Membership::Lost),
+            (_, Some(known)) if known.membership == Membership::Lost => return Err(MemberRefusal::IsLost { node }),
+            (MemberChange::Leave { .. }, Some(known)) => becomes(known, Membership::Leaves),
+            (MemberChange::Drain { .. }, Some(known)) => becomes(known, Membership::Drained),
+            (MemberChange::Stay { .. }, Some(known)) => becomes(known, Membership::Stays),
+            (MemberChange::Set { address, zone, weight, .. }, Some(known)) => Site {
+                address: address.as_ref().unwrap_or(&known.address).clone(),
+                zone: zone.as_ref().unwrap_or(&known.zone).clone(),
+                weight: weight.unwrap_or(known.weight),
+                membership: known.membership,
+            },
+        };
+        let membership = site.membership;
+        let Some(mut next) = self.after(|next| next.set_member(node, site)) else { return Ok(self.clone()) };
+        next.members_before.get_or_insert_with(|| self.members.clone());
+        if membership != Membership::Stays {
+            next.check_enough_stay()?;
+        }
+        let is_lost = |node| next.members.get(&node).is_none_or(|site| site.membership == Membership::Lost);
+        let most_are_lost = |(group, placed): (Group, &Placed)| {
+            let [old, new] = placed.homes.halves();
+            self.is_used(group)
+                && [old, new].into_iter().any(|half| {
+                    let of_half = placed.homes.iter().enumerate().filter(|(at, _)| half.contains(*at));
+                    let is_gone = |node| is_lost(node) || placed.refilling.contains(&node);
+                    2 * of_half.filter(|(_, node)| is_gone(*node)).count() >= usize::from(half.count())
+                })
+        };
+        if membership == Membership::Lost && next.iter().any(most_are_lost) {
+            return Err(MemberRefusal::MostAreLost { node });
+        }
+        Ok(next.moving_little_since(self))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_ring::{Member, PartitionId, Partitions, RingEpoch, RingSpec};
+
+    use super::*;
+    use crate::membership::layout::Buckets;
+    use crate::membership::rebalance::Moves;
+    use crate::replica::record::WriteMode;
+    use crate::{Level, Options};
+
+    fn bucket(name: &str, replicas: u8) -> BucketProperties {
+        BucketProperties::new(name.parse().expect("a name"), replicas, WriteMode::Mixed)
+    }
+
+    /// A cluster of so many nodes that keeps three copies of each key.
+    fn founded(nodes: u64) -> Layout {
+        let members = (1..=nodes).map(|id| Member::new(NodeId(id))).collect();
+        let spec = RingSpec::new(RingEpoch(1), Partitions::new(4).expect("a power of two"), members);
+        let addresses = (1..=nodes).map(|id| (NodeId(id), format!("host{id}:7400")));
+        Layout::found(spec, addresses, [bucket("default", 3)]).expect("a ring")
+    }
+
+    #[test]
+    fn members_come_and_go_unless_keys_would_be_lost() {
+        let three = founded(3);
+        let weight = Weight::default();
+        let join = |id: u64, address: &str| MemberChange::Join {
+            node: NodeId(id),
+            address: address.to_owned(),
+            zone: None,
+            weight,
+        };
+        let (leave, lose) =
+            (|id| MemberChange::Leave { node: NodeId(id) }, |id| MemberChange::Lose { node: NodeId(id) });
+        assert_eq!(three.with_members(&leave(1)), Err(MemberRefusal::TooFew { stay: 2, replicas: 3 }));
+        assert!(matches!(three.with_members(&join(3, "host4:7400")), Err(MemberRefusal::Taken { .. })));
+        let four = three.with_members(&join(4, "host4:7400")).expect("it is new");
+        assert_eq!(four.with_members(&join(4, "host4:7400")).as_ref(), Ok(&four), "asked again");
+        let left = four.with_members(&leave(1)).expect("three are left");
+        assert_eq!(left.ring().members.len(), 3);
+        assert_eq!(left.with_members(&join(1, "host1:7400")).as_ref(), Ok(&left), "started again");
+        assert_eq!(
+            left.with_members(&MemberChange::Stay { node: NodeId(1) }).map(|stays| stays.ring().members.len()),
+            Ok(4)
+        );
+        let five = four.with_members(&join(5, "host5:7400")).expect("it is new");
+        let lost = five.with_members(&lose(2)).expect("two of three are left of each key");
+        assert_eq!(lost.with_members(&lose(3)), Err(MemberRefusal::MostAreLost { node: NodeId(3) }));
+        assert_eq!(
+            lost.with_members(&MemberChange::Stay { node: NodeId(2) }),
+            Err(MemberRefusal::IsLost { node: NodeId(2) })
+        );
+    }
+
+    #[test]
+    fn an_abort_takes_back_all_changes_but_brings_no_lost_member_back() {
+        let (three, weight) = (founded(3), Weight::default());
+        assert_eq!(three.aborted(), Err(MemberRefusal::NoChange));
+        let join = MemberChange::Join { node: NodeId(4), address: String::new(), zone: None, weight };
+        let four = three.with_members(&join).expect("it is new");
+        let leaving = four.with_members(&MemberChange::Leave { node: NodeId(1) }).expect("three stay");
+        let back = leaving.aborted().expect("three stay");
+        assert_eq!(back.ring().members, three.ring().members);
+        assert_eq!(back.aborted().as_ref(), Ok(&back), "asked again");
+        let lost = four.with_members(&MemberChange::Lose { node: NodeId(1) }).expect("three stay");
+        assert_eq!(lost.aborted(), Err(MemberRefusal::TooFew { stay: 2, replicas: 3 }));
+    }
+
+    #[test]
+    fn what_is_known_of_a_member_can_change_and_it_can_be_drained() {
+        let four = founded(4);
+        let node = NodeId(4);
+        let (zone, weight) = (Zone::new("east").expect("a name"), Weight::new(200).expect("in range"));
+        let set = |address: Option<&str>| MemberChange::Set {
+            node,
+            address: address.map(str::to_owned),
+            zone: Some(Some(zone.clone())),
+            weight: Some(weight),
+        };
+        let heavy = four.with_members(&set(None)).expect("it is a member");
+        assert_eq!(heavy.members()[&node], Site::new("host4:7400".to_owned(), Some(zone.clone()), weight));
+        assert_eq!(heavy.with_members(&set(Some("host4:7400"))).as_ref(), Ok(&heavy), "it is so already");
+        let drained = heavy.with_members(&MemberChange::Drain { node }).expect("three are left");
+        assert!(drained.ring().members.iter().all(|member| member.id != node));
+        assert_eq!(
+            drained.with_members(&MemberChange::Drain { node: NodeId(1) }),
+            Err(MemberRefusal::TooFew { stay: 2, replicas: 3 })
+        );
+        let back = drained.with_members(&MemberChange::Stay { node }).expect("it is a member");
+        assert_eq!(back.members(), heavy.members());
+        let nowhere = MemberChange::Set { node, address: None, zone: Some(None), weight: None };
+        let nowhere = back.with_members(&nowhere).expect("it is a member");
+        assert_eq!(nowhere.members()[&node], Site::new("host4:7400".to_owned(), None, weight));
+    }
+
+    /// A new node under an old id once gave out the dots of purged keys again. Its acknowledged writes were lost.
+    #[test]
+    fn nobody_joins_under_the_id_of_a_former_member() {
+        let (address, weight) = ("new:7400".to_owned(), Weight::default());
+        let join = |id| MemberChange::Join { node: NodeId(id), address: address.clone(), zone: None, weight };
+        for change in [MemberChange::Lose { node: NodeId(4) }, MemberChange::Leave { node: NodeId(4) }] {
+            let mut left = founded(4).with_members(&change).expect("three are left");
+            assert!(left.forget_member(NodeId(4), |_| false));
+            assert_eq!(left.with_members(&join(4)), Err(MemberRefusal::WasMember { node: NodeId(4) }));
+            assert!(left.with_members(&join(5)).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_bucket_is_created_once_and_what_is_fixed_stays() {
+        let layout = founded(3);
+        let orders = bucket("orders", 2);
+        let create = |layout: &Layout, bucket: &BucketProperties| layout.with_new_bucket(bucket);
+        let set = |layout: &Layout, bucket: &BucketProperties| layout.with_changed_bucket(bucket);
+        let created = create(&layout, &orders).expect("it is new");
+        assert_eq!((created.epoch(), &created.buckets()[&orders.id]), (RingEpoch(2), &orders));
+        assert!(created.is_used(Group::keeping(2, PartitionId(0))) && created.origin() == layout.origin());
+        assert_eq!(create(&created, &orders).as_ref(), Ok(&created), "asked again");
+        let name = || orders.name.clone();
+        let weak = BucketProperties { level: Level::One, ..orders.clone() };
+        assert_eq!(create(&created, &weak), Err(BucketRefusal::Exists { bucket: name() }));
+        assert_eq!(set(&created, &weak).expect("it may change").buckets()[&orders.id], weak);
+        assert_eq!(set(&created, &orders).as_ref(), Ok(&created), "nothing changes");
+        assert_eq!(set(&layout, &orders), Err(BucketRefusal::NoBucket { bucket: name() }));
+        let other = BucketProperties { write_mode: WriteMode::LinOnly, ..orders.clone() };
+        assert_eq!(set(&created, &other), Err(BucketRefusal::IsFixed { bucket: name() }));
+        assert_eq!(
+            create(&layout, &bucket("orders", 4)),
+            Err(BucketRefusal::TooFewNodes { bucket: name(), replicas: 4, nodes: 3 })
+        );
+        let impossible = BucketProperties { level: Level::Any, ..orders.clone() };
+        assert!(matches!(create(&layout, &impossible), Err(BucketRefusal::Invalid(_))));
+        assert!(matches!(set(&created, &impossible), Err(BucketRefusal::Invalid(_))));
+    }
+
+    /// Takes all steps of moves until there are none left, as if every comparison ended at once.
+    fn settled(mut layout: Layout) -> Layout {
+        let ring = possible(layout.ring()).expect("a ring");
+        let everybody: Vec<NodeId> = layout.members().keys().copied().collect();
+        loop {
+            let mut moves = Moves::default();
+            for (group, by, from) in layout.iter().flat_map(|(group, _)| {
+                everybody.iter().flat_map(move |by| [1, 2, 3, 4, 5].map(|from| (group, *by, NodeId(from))))
+            }) {
+                moves.taken(&layout, group, layout.epoch(), (by, from), Options::default());
+            }
+            let (aim, is_used) = (|group| layout.aim(group, &ring), |group| layout.is_used(group));
+            let goes =
+                |node: &NodeId| crate::membership::rebalance::without(&layout, *node, || false, Options::default());
+            let next = moves.next(&layout, aim, is_used, |_| true, Options::default());
+            match next.or_else(|| everybody.iter().find_map(goes)) {
+                Some(next) => layout = next,
+                None => return layout,
+            }
+        }
+    }
+
+    /// How many copies a bucket keeps was once fixed for its life.
+    #[test]
+    fn a_bucket_gets_more_copies_or_fewer_and_then_lives_with_others_that_keep_as_many() {
+        let (default, group) = (bucket("default", 3), |replicas| Group::keeping(replicas, PartitionId(1)));
+        let before = founded(5).with_new_bucket(&bucket("orders", 3)).expect("it is new");
+        for replicas in [5, 2, 3] {
+            let orders = bucket("orders", replicas);
+            let changed = before.with_changed_bucket(&orders).expect("there are five nodes");
+            let here = changed.group(&orders, PartitionId(1));
+            assert_eq!(changed.of(here), before.of(group(3)), "it begins where it was");
+            assert_eq!(changed.group(&default, PartitionId(1)), group(3), "others stay what they were");
+            let after = settled(changed);
+            assert_eq!(after.group(&orders, PartitionId(1)), group(replicas));
+            let placed = after.of(group(replicas));
+            assert_eq!((placed.homes.len(), placed.is_settled()), (usize::from(replicas), true));
+            assert!(replicas == 3 || placed.since > before.epoch(), "whoever acts by the layout before is refused");
+        }
+        assert!(matches!(
+            founded(3).with_changed_bucket(&bucket("default", 4)),
+            Err(BucketRefusal::TooFewNodes { .. })
+        ));
+    }
+
+    #[test]
+    fn there_is_an_end_to_the_number_of_buckets() {
+        let add = |layout: Layout, at: usize| layout.with_new_bucket(&bucket(&format!("b{at}"), 3)).expect("room");
+        let full = (1..BUCKETS_MAX).fold(founded(3), add);
+        assert_eq!(full.with_new_bucket(&bucket("more", 3)), Err(BucketRefusal::TooMany));
+    }
+
+    /// Groups that hold nothing are not waited for when a member leaves: those of four copies stay with it.
+    #[test]
+    fn a_bucket_begins_with_members_only_whoever_has_left_before() {
+        let gone = |mut layout: Layout| {
+            let leave = MemberChange::Leave { node: NodeId(4) };
+            layout = layout.with_members(&leave).expect("three are left");
+            layout.members.remove(&NodeId(4));
+            layout
+        };
+        let (address, weight) = ("host5:7400".to_owned(), Weight::default());
+        let join = MemberChange::Join { node: NodeId(5), address, zone: None, weight };
+        let four = gone(founded(4)).with_members(&join).expect("it is new");
+        let wide = bucket("wide", 4);
+        let created = four.with_new_bucket(&wide).expect("there are four nodes");
+        let homes = |layout: &Layout| -> BTreeSet<NodeId> {
+            layout
+                .iter()
+                .filter(|(group, _)| group.buckets == Buckets::Keeping(4))
+                .flat_map(|(_, placed)| placed.homes.clone().iter().collect::<Vec<_>>())
+                .collect()
+        };
+        assert!(homes(&four).contains(&NodeId(4)));
+        assert_eq!(homes(&created), [1, 2, 3, 5].map(NodeId).into());
+    }
+
+    #[test]
+    fn clusters_founded_with_other_buckets_are_not_the_same() {
+        let spec = founded(3).ring();
+        let of = |buckets: Vec<BucketProperties>| Layout::found(spec.clone(), [], buckets).expect("a ring").origin();
+        assert_eq!(of(vec![bucket("a", 3), bucket("b", 3)]), of(vec![bucket("b", 3), bucket("a", 3)]));
+        assert_ne!(of(vec![bucket("a", 3)]), of(vec![BucketProperties { level: Level::One, ..bucket("a", 3) }]));
+    }
+}

@@ -1,0 +1,118 @@
+//! What a node checks when it is asked for a change, beside what [`Layout::changed`] refuses.
+
+use std::fmt;
+
+use quorate_ring::{NodeId, RingEpoch};
+
+use super::{Layout, LayoutChange, MemberChange, Rebuild};
+use crate::BucketName;
+
+/// Why a change is not made now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Objection {
+    /// The caller saw a layout that is not the current one.
+    Outdated,
+    /// This member is to be given up as lost or rebuilt, but it answers.
+    Answers(NodeId),
+}
+
+impl LayoutChange {
+    /// Why to refuse it, if the caller saw the layout of the ring epoch `seen`.
+    pub fn objection(&self, seen: RingEpoch, layout: &Layout, is_up: impl Fn(NodeId) -> bool) -> Option<Objection> {
+        if seen != layout.epoch() {
+            return Some(Objection::Outdated);
+        }
+        match self {
+            Self::Member(MemberChange::Lose { node }) if is_up(*node) => Some(Objection::Answers(*node)),
+            Self::Rebuild(Rebuild { node, .. }) if is_up(*node) => Some(Objection::Answers(*node)),
+            Self::Recover { lost, .. } => lost.iter().copied().find(|node| is_up(*node)).map(Objection::Answers),
+            _ => None,
+        }
+    }
+
+    /// A member that must first answer at an address. A node that joins does not listen yet.
+    #[must_use]
+    pub fn address_to_check(&self) -> Option<(NodeId, &str)> {
+        let Self::Member(MemberChange::Set { node, address, .. }) = self else { return None };
+        Some((*node, address.as_deref()?))
+    }
+
+    /// The bucket whose administrator may ask for it. None if that takes the right over all buckets.
+    #[must_use]
+    pub fn bucket(&self) -> Option<&BucketName> {
+        if let Self::CreateBucket(bucket) | Self::SetBucket(bucket) = self { Some(&bucket.name) } else { None }
+    }
+
+    /// Whether the register must choose it first. Not a recovery: most of those who would have to agree may be gone.
+    #[must_use]
+    pub fn needs_agreement(&self) -> bool {
+        !matches!(self, Self::Recover { .. })
+    }
+}
+
+impl fmt::Display for LayoutChange {
+    /// For the audit log.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Member(MemberChange::Join { node, address, .. }) => write!(f, "let {node} join, at {address}"),
+            Self::Member(MemberChange::Leave { node }) => write!(f, "remove {node}"),
+            Self::Member(MemberChange::Lose { node }) => write!(f, "give up {node} as lost"),
+            Self::Member(MemberChange::Drain { node }) => write!(f, "drain {node}"),
+            Self::Member(MemberChange::Stay { node }) => write!(f, "keep {node}"),
+            Self::Member(MemberChange::Set { node, address, zone, weight }) => {
+                write!(f, "set {node}:")?;
+                address.iter().try_for_each(|address| write!(f, " address {address}"))?;
+                zone.iter()
+                    .try_for_each(|zone| write!(f, " zone {}", zone.as_ref().map_or("none", |it| it.as_str())))?;
+                weight.iter().try_for_each(|weight| write!(f, " weight {}", weight.get()))
+            }
+            Self::CreateBucket(bucket) => write!(f, "create bucket {} {}", bucket.name, bucket.options().join(" ")),
+            Self::SetBucket(bucket) => write!(f, "set bucket {} {}", bucket.name, bucket.options().join(" ")),
+            Self::Pause(pause) => f.write_str(if *pause { "pause moves" } else { "resume moves" }),
+            Self::Recover { lost, .. } => {
+                f.write_str("accept the loss of data, and go on without")?;
+                lost.iter().try_for_each(|node| write!(f, " {node}"))
+            }
+            Self::Abort => f.write_str("abort the changes of members"),
+            Self::Access(change) => change.fmt(f),
+            Self::RaiseEpoch(floor) => write!(f, "raise the ring epoch to {}", floor.0),
+            Self::Finalize(version) => write!(f, "raise the cluster version to {version}"),
+            Self::Rebuild(Rebuild { node, .. }) => write!(f, "rebuild {node} on an empty data directory"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UP: NodeId = NodeId(2);
+    const DOWN: NodeId = NodeId(1);
+
+    fn objection(change: &LayoutChange, seen: u64) -> Option<Objection> {
+        change.objection(RingEpoch(seen), &Layout::of_groups(RingEpoch(5), []), |node| node == UP)
+    }
+
+    #[test]
+    fn only_who_has_seen_the_layout_in_force_changes_it() {
+        let objections = [4, 5, 6].map(|seen| objection(&LayoutChange::Abort, seen));
+        assert_eq!(objections, [Some(Objection::Outdated), None, Some(Objection::Outdated)]);
+    }
+
+    #[test]
+    fn a_member_that_answers_is_not_given_up() {
+        for (node, expected) in [(UP, Some(Objection::Answers(UP))), (DOWN, None)] {
+            let lose = LayoutChange::Member(MemberChange::Lose { node });
+            let recover = LayoutChange::Recover { lost: [DOWN, node].into(), jump: 1 };
+            assert_eq!([objection(&lose, 5), objection(&recover, 5)], [expected; 2]);
+            assert!(lose.needs_agreement() && !recover.needs_agreement());
+        }
+    }
+
+    #[test]
+    fn a_member_must_answer_at_its_new_address() {
+        let set = |address| LayoutChange::Member(MemberChange::Set { node: UP, address, zone: None, weight: None });
+        assert_eq!(set(Some("b:1".to_owned())).address_to_check(), Some((UP, "b:1")));
+        assert_eq!(set(None).address_to_check(), None);
+    }
+}

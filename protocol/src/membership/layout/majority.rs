@@ -1,0 +1,20 @@
+//! Whether every partition keeps its majority without some members.
+
+use quorate_ring::NodeId;
+
+use super::{Group, Layout, Placed};
+use crate::quorum::tally::Needed;
+
+impl Layout {
+    /// The groups in use of which `node` is a replica, and whose other replicas are no majority. Only those count that
+    /// serve and are not refilling. A group that moves needs a majority of its old replicas and of its new ones.
+    pub fn without_majority_if_stopped(&self, node: NodeId, serves: impl Fn(NodeId) -> bool) -> Vec<Group> {
+        let needs_node = |(group, placed): &(Group, &Placed)| {
+            let counts = |home| home != node && serves(home) && !placed.refilling.contains(&home);
+            self.is_used(*group)
+                && placed.homes.contains(node)
+                && !Needed::majority(&placed.homes).is_met(&placed.homes, counts)
+        };
+        self.iter().filter(needs_node).map(|(group, _)| group).collect()
+    }
+}

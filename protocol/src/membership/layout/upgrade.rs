@@ -1,0 +1,81 @@
+//! The cluster version in the layout, and what keeps it from rising. [`quorate_node::reconfiguration::upgrade`] raises it.
+
+use std::collections::BTreeMap;
+
+use quorate_ring::NodeId;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::{Layout, Membership};
+use crate::ProtocolVersion;
+
+/// Why the cluster version does not rise.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, Error)]
+pub enum UpgradeBlocker {
+    /// A member does not answer.
+    #[error("{node} does not answer: start it, or give it up with `quorate node replace {node} --with NEW_NODE`")]
+    Down {
+        /// The member.
+        node: NodeId,
+    },
+    /// A member runs an older binary.
+    #[error("{node} speaks protocol {speaks} at most: restart it with the new binary")]
+    OldBinary {
+        /// The member.
+        node: NodeId,
+        /// The newest version that it speaks.
+        speaks: ProtocolVersion,
+    },
+    /// A member could not write the new format into its data directory.
+    #[error("{node} could not mark its data directory with the new format: see its log, then finalize again")]
+    NotMarked {
+        /// The member.
+        node: NodeId,
+    },
+}
+
+impl Layout {
+    /// The cluster version: no node uses a stored form or a rule of a later one.
+    pub fn version(&self) -> ProtocolVersion {
+        self.version
+    }
+
+    /// The same first layout, of a cluster that is founded at `version`. Its origin differs from that of any other
+    /// version, so founders who disagree on the version refuse each other.
+    #[must_use]
+    pub fn founded_at(&self, version: ProtocolVersion) -> Self {
+        let origin = self.origin.wrapping_sub(self.version.0.into()).wrapping_add(version.0.into());
+        Self { version, origin, ..self.clone() }
+    }
+
+    /// The same for a client that speaks only `version`. No node may act by it.
+    #[must_use]
+    pub fn for_client_of(&self, version: ProtocolVersion) -> Self {
+        let rebuilt = if version < ProtocolVersion::V19 { BTreeMap::new() } else { self.rebuilt.clone() };
+        Self { version: version.min(self.version), rebuilt, ..self.clone() }
+    }
+
+    /// The members that an upgrade waits for: all that were not given up as lost.
+    pub fn members_to_upgrade(&self) -> impl Iterator<Item = NodeId> {
+        self.members.iter().filter(|(_, site)| site.membership != Membership::Lost).map(|(node, _)| *node)
+    }
+
+    /// All that keeps the cluster version from rising to `target`. `speaks` gives the newest version of a member's
+    /// binary, or none if the member does not answer.
+    pub fn upgrade_blockers(
+        &self,
+        target: ProtocolVersion,
+        speaks: impl Fn(NodeId) -> Option<ProtocolVersion>,
+    ) -> Vec<UpgradeBlocker> {
+        let blocker = |node| match speaks(node) {
+            None => Some(UpgradeBlocker::Down { node }),
+            Some(speaks) => (speaks < target).then_some(UpgradeBlocker::OldBinary { node, speaks }),
+        };
+        self.members_to_upgrade().filter_map(blocker).collect()
+    }
+
+    /// The layout at a cluster version. The same one if it has that version or a later one.
+    pub(super) fn finalized(&self, version: ProtocolVersion) -> Self {
+        self.after(|next| std::mem::replace(&mut next.version, version) < version).unwrap_or_else(|| self.clone())
+    }
+}

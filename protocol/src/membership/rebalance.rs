@@ -1,0 +1,480 @@
+//! When a partition that moves may go on to its new homes, and a former home may drop what it holds.
+//!
+//! **Promise.** A move ends only when every majority of the new homes holds, for each key, everything that was
+//! acknowledged by a majority of the old ones, or agreed on. Nobody drops anything that others lack.
+//!
+//! There is no transfer protocol. Whoever is home to a partition compares what it holds with what others hold, as
+//! always, and takes what it lacks. What is new here is the count of who has done so since the homes changed.
+//!
+//! **Rules.**
+//! - *Upon a group that belongs elsewhere*: it begins to move when all added homes and a majority of the new homes can
+//!   be reached. From then on its operations need them. So a home that is being refilled does not count.
+//! - *Upon the end of a comparison that left nothing out, and of the sync of all that it took*: tell everybody. It
+//!   counts from the ring epoch at which both nodes knew of the change when it began.
+//! - A new home is *full* once it has taken everything from a majority of the old homes. If it was one itself, it
+//!   counts among them.
+//! - *Upon a majority of the new homes being full, and all others that can be reached*: the move ends. Waiting for the
+//!   others is not for safety: until then the partition would bear fewer failures than it seems to, and a blind write
+//!   at a home that has nothing yet would replace nothing.
+//! - *Upon too few of the new homes being up*, while enough old ones are: give the move up. That is safe at any time.
+//! - *Upon a majority of the homes having taken everything from a former one, with no move under way*: that one has
+//!   left, and may drop what it holds.
+//! - *Upon a member that leaves holding nothing that others lack, and no hint*: it asks to be forgotten. Nobody else
+//!   can know that. A hint that it keeps after it has heard that it leaves does not count for a write at `any`.
+//! - *Upon a layout that makes a node a home once more*: it drops what it still holds, before it acts by that layout.
+//!   The others may have removed their records of deleted keys meanwhile, and its old values would come back.
+//! - *Upon a home having lost what it held*, because its disk is damaged: all agree that it has, so that nothing is
+//!   acknowledged any more that counts on it. Then it begins with nothing, and takes everything from the others.
+//!
+//! **Why comparing is enough.** A node that answers a comparison has taken over the new layout before, durably, and
+//! from then on refuses whoever acts by the old one. So nothing can be acknowledged by an old majority any more that
+//! the comparison did not see. States that are accepted and undecided count as left out, whatever their ballot: one of
+//! them may have replaced a chosen one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_ring::{NodeId, PreferenceList, RingEpoch};
+
+use crate::defect::Defect;
+use crate::membership::layout::{Buckets, Group, Layout, Membership, Placed};
+use crate::paxos::{Ballot, Past};
+use crate::quorum::tally::Needed;
+use crate::replica::record::{PartitionRecord, Role, WriteMode};
+use crate::{Options, ProtocolVersion};
+
+/// What a node is to a partition.
+#[must_use]
+pub fn role(placed: &Placed, node: NodeId) -> Role {
+    if placed.refilling.contains(&node) {
+        Role::Refilling
+    } else if placed.homes.contains(node) {
+        Role::Home
+    } else if placed.leaving.contains(&node) {
+        Role::Leaving
+    } else {
+        Role::Stranger
+    }
+}
+
+/// What a node's replica knows of a partition under the layout of `epoch`. It takes no part in what it is about to
+/// drop. The process before it may have promised up to `promise_floor`, for any key.
+#[must_use]
+pub fn partition_record(
+    (placed, epoch, version): (&Placed, RingEpoch, ProtocolVersion),
+    (node, promise_floor): (NodeId, Ballot),
+    write_mode: WriteMode,
+    is_dropping: bool,
+) -> PartitionRecord {
+    let role = if is_dropping { Role::Stranger } else { role(placed, node) };
+    PartitionRecord { epoch, since: placed.since.min(epoch), role, write_mode, past: Past::of(promise_floor), version }
+}
+
+/// Whether a node is to take what another one holds of a partition. Nobody takes from a new home while the move
+/// lasts: nearly all of it differs, and an old home has every write that was acknowledged.
+#[must_use]
+pub fn takes(placed: &Placed, by: NodeId, from: NodeId) -> bool {
+    let is_filling = placed.next.is_some() && placed.homes.contains(from) && !placed.homes.old().contains(from);
+    by != from && !is_filling && placed.homes.contains(by) && matches!(role(placed, from), Role::Home | Role::Leaving)
+}
+
+/// Whether a node that learns a newer layout must first drop what it holds of a partition: it comes back, and the
+/// others have removed since what was deleted; or it has lost some of it, and nobody counts on the rest.
+///
+/// No move ends without a home that every majority needs. So a node that finds itself such a home was put there by a
+/// recovery, and its copy is what is left.
+#[must_use]
+pub fn begins_anew(before: &Placed, after: &Placed, node: NodeId) -> bool {
+    let old = after.homes.old();
+    match role(after, node) {
+        Role::Home => !before.homes.contains(node) && Needed::majority(&old).is_met(&old, |home| home != node),
+        Role::Refilling => before.since != after.since,
+        Role::Leaving | Role::Stranger => false,
+    }
+}
+
+/// Whether a node may remove records of deleted keys, and tell others that it has seen them deleted. While keys move,
+/// another node may hold an old value, and nobody asks that one.
+#[must_use]
+pub fn may_purge(placed: &Placed, node: NodeId) -> bool {
+    placed.homes.contains(node) && placed.is_settled()
+}
+
+/// The layout without this node, if it leaves and may go. It must have looked for hints after it knew that it leaves.
+#[must_use]
+pub fn without(layout: &Layout, me: NodeId, has_hints: impl FnOnce() -> bool, options: Options) -> Option<Layout> {
+    let leaves = layout.members().get(&me)?.membership == Membership::Leaves;
+    if !leaves || (has_hints() && !options.has(Defect::LeftWithHints)) {
+        return None;
+    }
+    layout.after(|next| next.forget_member(me, |group| layout.is_used(group)))
+}
+
+/// Whether a move keeps its keys from being served, which the old homes alone could do.
+fn is_stuck(placed: &Placed, to: &PreferenceList, is_up: impl Fn(NodeId) -> bool) -> bool {
+    let has_majority = |homes: &PreferenceList| Needed::majority(homes).is_met(homes, &is_up);
+    !has_majority(to) && has_majority(&placed.homes.old())
+}
+
+/// Most groups of the same buckets that move at a time. Until its move is over, a group's operations need a
+/// majority twice.
+pub const MOVING_MAX: usize = 32;
+
+/// Who has taken everything from whom, of groups that are moving.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Moves(BTreeMap<Group, Taken>);
+
+/// Of one group.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Taken {
+    /// Since its homes changed last.
+    since: RingEpoch,
+    by: BTreeMap<NodeId, BTreeSet<NodeId>>,
+}
+
+impl Moves {
+    /// A node has taken all that another one holds of a group. Both knew the layout of `epoch` when that began.
+    pub fn taken(
+        &mut self,
+        layout: &Layout,
+        group: Group,
+        epoch: RingEpoch,
+        (by, from): (NodeId, NodeId),
+        options: Options,
+    ) {
+        let counts = |since: &RingEpoch| epoch >= *since || options.has(Defect::EarlyComparisonCounts);
+        let Some(since) = layout.get(group).map(|placed| placed.since).filter(counts) else { return };
+        let taken = self.0.entry(group).or_insert_with(|| Taken { since, by: BTreeMap::new() });
+        if taken.since != since {
+            *taken = Taken { since, by: BTreeMap::new() };
+        }
+        taken.by.entry(by).or_default().insert(from);
+    }
+
+    /// The layout after all steps that are due; none if there is nothing to do but wait. `aim` is where a group
+    /// belongs, and `is_used` whether a bucket has keys in it.
+    #[must_use]
+    pub fn next<'a>(
+        &self,
+        layout: &Layout,
+        aim: impl Fn(Group) -> Option<&'a PreferenceList>,
+        is_used: impl Fn(Group) -> bool,
+        is_up: impl Fn(NodeId) -> bool,
+        options: Options,
+    ) -> Option<Layout> {
+        self.next_among(layout, aim, is_used, (is_up, |_| true), options)
+    }
+
+    /// The same, where only the nodes for which `may_take` holds become new homes.
+    #[must_use]
+    pub fn next_among<'a>(
+        &self,
+        layout: &Layout,
+        aim: impl Fn(Group) -> Option<&'a PreferenceList>,
+        is_used: impl Fn(Group) -> bool,
+        (is_up, may_take): (impl Fn(NodeId) -> bool, impl Fn(NodeId) -> bool),
+        options: Options,
+    ) -> Option<Layout> {
+        let is_lost = |node| layout.members().get(&node).is_some_and(|site| site.membership == Membership::Lost);
+        let is_up = |node| is_up(node) && !is_lost(node);
+        layout.after(|next| {
+            let mut moving = BTreeMap::<Buckets, usize>::new();
+            let begun = layout.iter().filter(|(_, placed)| placed.next.is_some());
+            begun.for_each(|(group, _)| *moving.entry(group.buckets).or_default() += 1);
+            let mut has_changed = false;
+            for (group, placed) in layout.iter() {
+                if !is_used(group) {
+                    has_changed |= aim(group).is_some_and(|to| next.place(group, to));
+                    continue;
+                }
+                if let Some(to) = &placed.next {
+                    has_changed |= match is_stuck(placed, to, is_up) {
+                        true => next.abort(group),
+                        false => self.is_over(group, placed, to, is_up, options) && next.finish(group),
+                    };
+                    continue;
+                }
+                for node in &placed.refilling {
+                    has_changed |= self.is_full(group, placed, *node, options) && next.refilled(group, *node);
+                }
+                for node in &placed.leaving {
+                    let has_left = is_lost(*node) || self.has_left(group, placed, *node, options);
+                    has_changed |= has_left && next.left(group, *node);
+                }
+                let moving = moving.entry(group.buckets).or_default();
+                let can_take = |to: &&PreferenceList| {
+                    let mut newcomers = to.iter().filter(|node| !placed.homes.contains(*node));
+                    let can_answer = |node| is_up(node) && !placed.refilling.contains(&node);
+                    newcomers.all(|node| is_up(node) && may_take(node)) && Needed::majority(to).is_met(to, can_answer)
+                };
+                let to = aim(group).filter(can_take);
+                if !layout.is_paused() && *moving < MOVING_MAX && to.is_some_and(|to| next.begin(group, to)) {
+                    *moving += 1;
+                    has_changed = true;
+                }
+            }
+            for bucket in layout.changing() {
+                has_changed |= next.rejoin(bucket, &aim);
+            }
+            for node in layout.members().keys().copied().filter(|node| is_lost(*node)) {
+                has_changed |= next.forget_member(node, &is_used);
+            }
+            next.end_change(&aim) || has_changed
+        })
+    }
+
+    /// Whether a partition that moves waits until a node has taken what another one holds.
+    #[must_use]
+    pub fn wait_for(&self, layout: &Layout, by: NodeId, from: NodeId) -> bool {
+        layout.iter().any(|(group, placed)| {
+            !placed.is_settled() && takes(placed, by, from) && !self.has_taken(layout, group, (by, from))
+        })
+    }
+
+    /// Whether a node has taken all that another one holds of a group, since its homes became what they are.
+    #[must_use]
+    pub fn has_taken(&self, layout: &Layout, group: Group, (by, from): (NodeId, NodeId)) -> bool {
+        let sources = layout.get(group).and_then(|placed| self.sources(group, placed, by, Options::default()));
+        sources.is_some_and(|sources| sources.contains(&from))
+    }
+
+    /// Those from whom a node has taken everything since the homes became what they are.
+    fn sources(&self, group: Group, placed: &Placed, by: NodeId, options: Options) -> Option<&BTreeSet<NodeId>> {
+        let counts_again =
+            options.has(Defect::TakenCountsAgain) || (options.has(Defect::LeftDuringMove) && !placed.has_newcomers());
+        let counts = |taken: &&Taken| taken.since == placed.since || counts_again;
+        self.0.get(&group).filter(counts).and_then(|taken| taken.by.get(&by))
+    }
+
+    /// Whether a home has taken everything that the old ones, or those that are left, have agreed on or acknowledged by
+    /// a majority: there is no majority of them without one that it has taken from.
+    fn is_full(&self, group: Group, placed: &Placed, node: NodeId, options: Options) -> bool {
+        let old = placed.homes.old();
+        let sources = self.sources(group, placed, node, options);
+        let is_source = |from| {
+            let is_itself = from == node && !placed.refilling.contains(&node);
+            is_itself || sources.is_some_and(|sources| sources.contains(&from))
+        };
+        if options.has(Defect::FilledFromOne) {
+            return old.iter().any(is_source);
+        }
+        if options.has(Defect::OldHomeCountsAsFull) && old.contains(node) {
+            return true;
+        }
+        !Needed::majority(&old).is_met(&old, |home| !is_source(home))
+    }
+
+    fn is_over(
+        &self,
+        group: Group,
+        placed: &Placed,
+        next: &PreferenceList,
+        is_up: impl Fn(NodeId) -> bool,
+        options: Options,
+    ) -> bool {
+        let is_full = |node| self.is_full(group, placed, node, options);
+        if options.has(Defect::OneFullHomeEnough) {
+            return next.iter().any(is_full);
+        }
+        Needed::majority(next).is_met(next, is_full) && next.iter().all(|node| is_full(node) || !is_up(node))
+    }
+
+    fn has_left(&self, group: Group, placed: &Placed, leaver: NodeId, options: Options) -> bool {
+        let has_taken =
+            |node| self.sources(group, placed, node, options).is_some_and(|sources| sources.contains(&leaver));
+        let homes = &placed.homes;
+        if options.has(Defect::LeftToOneHome) {
+            return homes.iter().any(has_taken);
+        }
+        Needed::majority(homes).is_met(homes, has_taken) || options.has(Defect::LeftUntaken)
+    }
+}
+
+/// The new targets of a hint whose target is no replica of its key any more. A hint `is_needed` if it may be the only
+/// copy of its write and the key was not purged: all present replicas get it. Any other write has reached a replica,
+/// and so the present ones. The hint stays until all new targets have it.
+#[must_use]
+pub fn heirs(placed: &Placed, target: NodeId, is_needed: bool) -> Option<Vec<NodeId>> {
+    (!placed.homes.contains(target)).then(|| placed.homes.iter().filter(|_| is_needed).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_ring::{PartitionId, Weight};
+
+    use super::*;
+    use crate::membership::layout::Site;
+
+    const MOVED: Group = Group::keeping(3, PartitionId(0));
+
+    fn list(nodes: &[u64]) -> PreferenceList {
+        PreferenceList::new(nodes.iter().copied().map(NodeId).collect::<Vec<_>>()).expect("distinct")
+    }
+
+    fn site(membership: Membership) -> Site {
+        Site { membership, ..Site::new(String::new(), None, Weight::default()) }
+    }
+
+    fn layout(homes: &[u64]) -> Layout {
+        Layout::of_groups(RingEpoch(1), [(MOVED, list(homes))])
+    }
+
+    fn moving(layout: &Layout, to: &[u64]) -> Layout {
+        layout.after(|next| next.begin(MOVED, &list(to))).expect("it rests")
+    }
+
+    fn finished(layout: &Layout) -> Option<Layout> {
+        layout.after(|next| next.finish(MOVED))
+    }
+
+    fn taken(moves: &mut Moves, layout: &Layout, pairs: &[(u64, u64)]) {
+        pairs.iter().for_each(|(by, from)| {
+            moves.taken(layout, MOVED, layout.epoch(), (NodeId(*by), NodeId(*from)), Options::default())
+        });
+    }
+
+    #[test]
+    fn a_move_ends_when_a_majority_of_the_new_homes_has_taken_from_a_majority_of_the_old_ones() {
+        let layout = moving(&layout(&[1, 2, 3]), &[3, 4, 5]);
+        let (mut moves, options) = (Moves::default(), Options::default());
+        let next =
+            |moves: &Moves, down: u64| moves.next(&layout, |_| None, |_| true, |node| node != NodeId(down), options);
+        assert!(moves.wait_for(&layout, NodeId(4), NodeId(1)));
+        taken(&mut moves, &layout, &[(3, 1), (4, 1), (5, 3)]);
+        assert!(!moves.wait_for(&layout, NodeId(4), NodeId(1)) && moves.wait_for(&layout, NodeId(4), NodeId(2)));
+        assert_eq!(next(&moves, 0), None, "n3 alone is full: it has what n1 and itself hold");
+        taken(&mut moves, &layout, &[(4, 2)]);
+        assert_eq!(next(&moves, 0), None, "n5 can be reached and is waited for");
+        assert_eq!(next(&moves, 5), finished(&layout));
+        taken(&mut moves, &layout, &[(5, 1)]);
+        assert_eq!(next(&moves, 0), finished(&layout));
+    }
+
+    /// Two nodes that died while they joined once blocked keys whose three old homes were all up.
+    #[test]
+    fn a_move_is_given_up_while_only_its_old_homes_have_a_majority() {
+        let layout = moving(&layout(&[1, 2, 3]), &[3, 4, 5]);
+        let next = |up: &[u64]| {
+            Moves::default().next(&layout, |_| None, |_| true, |node| up.contains(&node.0), Options::default())
+        };
+        assert_eq!(next(&[1, 2, 3]), layout.after(|next| next.abort(MOVED)));
+        assert_eq!((next(&[1, 3, 4]), next(&[3])), (None, None));
+    }
+
+    /// A cluster founded with four nodes has groups of four replicas, although no bucket does. Its first node to leave
+    /// was once waited for for ever.
+    #[test]
+    fn a_member_may_go_although_an_unused_group_has_no_other_place() {
+        let site = site(Membership::Lost);
+        let layout = layout(&[1, 2, 3]).after(|next| next.set_member(NodeId(3), site)).expect("it is new");
+        let next = |is_used: bool| Moves::default().next(&layout, |_| None, |_| is_used, |_| true, Options::default());
+        assert_eq!(next(true), None);
+        assert!(next(false).expect("it goes").members().is_empty());
+    }
+
+    #[test]
+    fn only_a_member_that_leaves_can_say_that_it_may_go_and_not_while_it_keeps_hints() {
+        let leaves = |node| layout(&[1, 2, 3]).after(|next| next.set_member(NodeId(node), site(Membership::Leaves)));
+        let (layout, options) = (leaves(4).expect("it is new"), Options::default());
+        assert_eq!(Moves::default().next(&layout, |_| None, |_| true, |_| true, options), None);
+        assert_eq!(without(&layout, NodeId(4), || true, options), None);
+        assert!(without(&layout, NodeId(4), || false, options).expect("it goes").is_former_member(NodeId(4)));
+    }
+
+    #[test]
+    fn a_home_that_has_lost_what_it_held_counts_again_once_it_has_taken_from_all_others_of_three() {
+        let rests = layout(&[1, 2, 3]);
+        let lost = rests.after(|next| next.refill(MOVED, NodeId(3))).expect("the others know everything");
+        let placed = lost.of(MOVED);
+        let begins_anew = |node| begins_anew(rests.of(MOVED), placed, NodeId(node));
+        assert!(begins_anew(3) && !begins_anew(2) && !may_purge(placed, NodeId(2)));
+        assert!(takes(placed, NodeId(3), NodeId(1)) && !takes(placed, NodeId(1), NodeId(3)));
+        let mut moves = Moves::default();
+        let next = |moves: &Moves| moves.next(&lost, |_| None, |_| true, |_| true, Options::default());
+        taken(&mut moves, &lost, &[(3, 1), (2, 1), (1, 2)]);
+        assert_eq!(next(&moves), None, "n2 and n3 may have acknowledged something together");
+        taken(&mut moves, &lost, &[(3, 2)]);
+        assert_eq!(next(&moves), lost.after(|next| next.refilled(MOVED, NodeId(3))));
+    }
+
+    /// The register of layouts once moved so. It could then choose no further layout, not even the end of the refill.
+    #[test]
+    fn no_move_begins_while_most_of_its_new_homes_are_being_refilled() {
+        let refill = |next: &mut Layout| next.refill(MOVED, NodeId(2)) && next.refill(MOVED, NodeId(3));
+        let lost = layout(&[1, 2, 3, 4, 5]).after(refill).expect("three are left");
+        let next = |to: &[u64]| {
+            let to = list(to);
+            Moves::default().next(&lost, |_| Some(&to), |_| true, |_| true, Options::default())
+        };
+        assert_eq!(next(&[2, 3, 4]), None);
+        assert_eq!(next(&[3, 4, 5]), Some(moving(&lost, &[3, 4, 5])));
+    }
+
+    #[test]
+    fn a_former_home_is_taken_from_and_its_hints_go_to_the_present_ones() {
+        let layout = finished(&moving(&layout(&[1, 2, 3]), &[2, 3, 4])).expect("it moved");
+        let placed = layout.of(MOVED);
+        let takes = |by, from| takes(placed, NodeId(by), NodeId(from));
+        let moving = moving(&layout, &[2, 3, 5]);
+        assert!(begins_anew(placed, moving.of(MOVED), NodeId(5)) && !begins_anew(placed, moving.of(MOVED), NodeId(2)));
+        assert!(!may_purge(placed, NodeId(2)), "n1 has not left");
+        assert!(takes(2, 4) && takes(4, 1) && !takes(1, 2) && !takes(4, 5) && !takes(4, 4));
+        let heirs = |target, is_needed| heirs(placed, NodeId(target), is_needed);
+        assert_eq!(heirs(1, true), Some([2, 3, 4].map(NodeId).to_vec()));
+        assert_eq!((heirs(1, false), heirs(4, true)), (Some(Vec::new()), None));
+    }
+
+    #[test]
+    fn what_was_taken_before_the_homes_changed_says_nothing() {
+        let rests = layout(&[1, 2, 3]);
+        let (mut moves, options) = (Moves::default(), Options::default());
+        let moving = moving(&rests, &[2, 3, 4]);
+        let all = [(2, 1), (3, 1), (4, 1), (4, 2)];
+        all.iter().for_each(|(by, from)| {
+            moves.taken(&moving, MOVED, rests.epoch(), (NodeId(*by), NodeId(*from)), Options::default());
+        });
+        assert_eq!(moves.next(&moving, |_| None, |_| true, |_| true, options), None);
+        taken(&mut moves, &moving, &all);
+        let after = moves.next(&moving, |_| None, |_| true, |_| true, options).expect("all are full");
+        assert_eq!(moves.next(&after, |_| None, |_| true, |_| true, options), None, "n1 may have got something since");
+        taken(&mut moves, &after, &[(2, 1), (4, 1)]);
+        assert_eq!(
+            moves.next(&after, |_| None, |_| true, |_| true, options),
+            after.after(|next| next.left(MOVED, NodeId(1)))
+        );
+    }
+
+    #[test]
+    fn groups_begin_to_move_to_where_they_belong_some_at_a_time_and_a_lost_member_is_forgotten() {
+        let group = |partition| Group::keeping(3, PartitionId(partition));
+        let mut layout = Layout::of_groups(RingEpoch(1), (0..100).map(|at| (group(at), list(&[1, 2, 3]))));
+        layout.set_member(NodeId(3), site(Membership::Lost));
+        let (aim, moves) = (list(&[1, 2, 4]), Moves::default());
+        let next_with = |layout: &Layout, down: u64| {
+            moves.next(layout, |_| Some(&aim), |_| true, |node| node != NodeId(down), Options::default())
+        };
+        let next = |layout: &Layout| next_with(layout, 0);
+        assert_eq!(next_with(&layout, 4), None, "n4 cannot be reached");
+        let begun = next(&layout).expect("they are to move");
+        assert_eq!(begun.iter().filter(|(_, placed)| placed.next.is_some()).count(), MOVING_MAX);
+        assert_eq!(next(&begun), None, "the others wait");
+        let all = |layout: &Layout, change: fn(&mut Layout, Group) -> bool| {
+            layout.after(|next| (0..100).filter(|at| change(next, group(*at))).count() > 0)
+        };
+        let moved = all(&begun, Layout::finish).and_then(|mut layout| {
+            (0..100).for_each(|at| _ = layout.begin(group(at), &aim));
+            all(&layout, Layout::finish)
+        });
+        let settled = next(&moved.expect("they move")).expect("nobody waits for a lost one");
+        assert!(settled.iter().all(|(_, placed)| placed.is_settled()) && settled.members().is_empty());
+    }
+
+    #[test]
+    fn a_group_that_no_bucket_uses_goes_at_once_also_from_nodes_that_are_lost() {
+        let (before, aim) = (layout(&[1, 2, 3]), list(&[4, 5, 6]));
+        let next =
+            |layout: &Layout| Moves::default().next(layout, |_| Some(&aim), |_| false, |_| false, Options::default());
+        let after = next(&before).expect("it belongs elsewhere");
+        assert!(after.of(MOVED).is_settled() && after.of(MOVED).homes == aim);
+        assert_eq!(next(&after), None);
+    }
+}

@@ -1,0 +1,206 @@
+//! The register by which all nodes agree on one layout after the other.
+//!
+//! **Promise.** No two layouts have the same ring epoch. Each was chosen by nodes that act by the one before it.
+//!
+//! The newest layout is the value of one key, which lives, moves and is compared like any other. No client reaches its
+//! bucket. Whoever wants another layout makes it of the newest one that it knows, then looks at the register at
+//! `linearizable`, and does what [`step`] says. Each node looks now and then although it wants nothing: whoever wrote
+//! the last one may have died before it could tell.
+//!
+//! **Rules.**
+//! - *Upon a newer layout in the register*: learn it, durably, and write nothing. What was wanted may make no sense any
+//!   more.
+//! - *Upon an older one than this node knows*: that one was made without the register ([`Loss`](crate::membership::layout::Loss)).
+//!   Write it, if the register is still what was looked at.
+//! - *Upon the layout that this node knows, or none*: write the next one, if the register is still what was looked at.
+//! - *Upon the answer*: the layout in the state that comes with it was chosen, whoever wrote it. Learn it.
+//! - *Upon no answer*: look again. A member that leaves [backs off](backoff_micros) first.
+//!
+//! A second try can do no harm: a version of the register has one successor.
+
+use quorate_ring::NodeId;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::membership::layout::{Group, Layout, Membership, Site};
+use crate::paxos::state::Expect;
+use crate::paxos::{ChainState, Change};
+use crate::replica::record::WriteMode;
+use crate::{Body, BucketId, BucketProperties, Defect, Options, Tick};
+
+/// The bucket of the register. It takes linearizable writes only.
+pub const BUCKET: BucketId = BucketId(u32::MAX);
+
+/// How the nodes keep it, in [`Group::OF_LAYOUT`].
+#[must_use]
+pub fn bucket() -> BucketProperties {
+    let name = "internal".parse().expect("a name");
+    BucketProperties { id: BUCKET, siblings_max: 1, ..BucketProperties::new(name, 0, WriteMode::LinOnly) }
+}
+
+/// The key of the register. Its name lies in partition 0, however many partitions there are.
+pub const KEY: &[u8] = b"layout-aoex";
+
+/// What to do about the next layout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// There is a newer one than this node knows: learn it.
+    Learn(Layout),
+    /// Change the register so.
+    Write(Change),
+    /// Nothing. If another layout was wanted, this node has heard of a newer one since.
+    Rest,
+}
+
+/// What a node does that knows one layout, has made `next` of it if it wants another one, and has then found the
+/// register to hold this state.
+///
+/// # Errors
+/// The register holds something that this build cannot read.
+pub fn step(
+    known: &Layout,
+    held: &ChainState,
+    next: Option<&Layout>,
+    options: Options,
+) -> Result<Step, postcard::Error> {
+    let next = next.filter(|next| next.epoch() == known.next_epoch());
+    let ignores_it = next.is_some() && options.has(Defect::NewerLayoutIgnored);
+    let next = match layout(held)?.filter(|found| found != known && !ignores_it) {
+        Some(found) if found.epoch() > known.epoch() => return Ok(Step::Learn(found)),
+        // If it is only older because this node has heard of a newer one since, it is not there any more.
+        Some(found) if found.epoch() < known.epoch() => Some(known),
+        Some(_another_of_the_same_epoch) => None,
+        None => next,
+    };
+    let Some(next) = next else { return Ok(Step::Rest) };
+    let mut next = next.clone();
+    if options.has(Defect::UnchosenLayoutUsed) && next != *known {
+        return Ok(Step::Learn(next));
+    }
+    if options.has(Defect::RegisterMovedAtOnce) {
+        next.finish(Group::OF_LAYOUT);
+    }
+    let value = postcard::to_stdvec(&next).expect("a layout can be written").into();
+    Ok(Step::Write(if options.has(Defect::RegisterNotCompared) {
+        Change::Write(Body::Value(value))
+    } else {
+        Change::Cas { expect: Expect::Token(held.token()), body: Body::Value(value) }
+    }))
+}
+
+/// The layout that a state of the register holds; none before the first change.
+///
+/// # Errors
+/// It holds something that this build cannot read.
+pub fn layout(state: &ChainState) -> Result<Option<Layout>, postcard::Error> {
+    state.values().next().map(|value| postcard::from_bytes(&value)).transpose()
+}
+
+/// Each member acts at least once in this many turns, whoever else is up.
+const TURNS: u64 = 16;
+
+/// Whether it is up to this node to want the next layout: to the first member that is up.
+/// That one may be unable to, because its disk is full or it reaches few others. So each member does it now and then,
+/// as its `turn` counts up. Two at a time do no harm, they only compete.
+#[must_use]
+pub fn is_to_propose(known: &Layout, me: NodeId, is_up: impl Fn(NodeId) -> bool, turn: u64) -> bool {
+    let is_there =
+        |(node, site): &(&NodeId, &Site)| site.membership != Membership::Lost && (**node == me || is_up(**node));
+    let first = known.members().iter().find(is_there).map(|(node, _)| *node);
+    first == Some(me) || is_to_look(known, me, turn)
+}
+
+/// Whether this turn is a member's own. Then it looks at the register, also if it wants nothing.
+#[must_use]
+pub fn is_to_look(known: &Layout, me: NodeId, turn: u64) -> bool {
+    turn % TURNS == me.0 % TURNS && known.members().contains_key(&me)
+}
+
+/// How long a node stays away from the register after an attempt that has failed, in microseconds.
+///
+/// Members that leave each propose their last step. On slow disks a round takes longer than a proposer's own backoff,
+/// so they would preempt each other and all other steps. The pause is random, and grows with their number.
+#[must_use]
+pub fn backoff_micros(known: &Layout, me: NodeId, (began, failed): (Tick, Tick)) -> u64 {
+    if !known.is_going(me) {
+        return 0;
+    }
+    let rivals = known.members().values().filter(|site| site.membership == Membership::Leaves).count() as u64 + 1;
+    xxh3_64_with_seed(&failed.0.to_le_bytes(), me.0) % (failed.since(began) * rivals + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_ring::{RingEpoch, Weight};
+
+    use super::*;
+    use crate::BootId;
+    use crate::paxos::Ballot;
+    use crate::paxos::state::Authorship;
+    use crate::version::hlc::Hlc;
+
+    fn after(layout: &Layout, member: u64) -> Layout {
+        let site = Site::new(format!("host{member}:7400"), None, Weight::default());
+        layout.after(|next| next.set_member(NodeId(member), site)).expect("a new member")
+    }
+
+    fn written(held: &ChainState, change: &Change) -> ChainState {
+        let ballot = Ballot { epoch: RingEpoch(1), counter: 1, node: NodeId(1), boot: BootId(1) };
+        held.apply(change, Authorship { ballot, hlc: Hlc(1), op: None }).0
+    }
+
+    #[test]
+    fn of_two_that_want_the_next_layout_one_gets_it_and_the_other_learns_it() {
+        let (first, empty) = (Layout::of_groups(RingEpoch(1), []), ChainState::default());
+        let (one, other) = (after(&first, 1), after(&first, 2));
+        let write = |held, next| match step(&first, held, Some(next), Options::default()) {
+            Ok(Step::Write(change)) => change,
+            step => panic!("it is to be written: {step:?}"),
+        };
+        let held = written(&empty, &write(&empty, &one));
+        assert_eq!(written(&held, &write(&empty, &other)), held, "the register is not what it was");
+        assert_eq!(step(&first, &held, Some(&other), Options::default()), Ok(Step::Learn(one.clone())));
+        assert_eq!(
+            step(&one, &held, Some(&other), Options::default()),
+            Ok(Step::Rest),
+            "it does not follow upon what is known now"
+        );
+        assert_eq!(
+            step(&other, &held, Some(&after(&other, 3)), Options::default()),
+            Ok(Step::Rest),
+            "nobody builds upon what was never chosen"
+        );
+        let next = after(&one, 2);
+        let Ok(Step::Write(change)) = step(&one, &held, Some(&next), Options::default()) else { panic!("it follows") };
+        assert_eq!(layout(&written(&held, &change)), Ok(Some(next)));
+    }
+
+    /// Three members that left and the first one kept preempting each other, and no layout came about for 100 seconds.
+    #[test]
+    fn members_that_leave_back_off_for_different_times_and_others_do_not() {
+        let mut layout = after(&Layout::of_groups(RingEpoch(1), []), 1);
+        for node in 2..=4 {
+            let site = Site::new(format!("host{node}:7400"), None, Weight::default());
+            let site = Site { membership: Membership::Leaves, ..site };
+            layout = layout.after(|next| next.set_member(NodeId(node), site)).expect("a new member");
+        }
+        let pause = |node, took: u64| backoff_micros(&layout, NodeId(node), (Tick(7), Tick(7 + took)));
+        let [first, a, b, c] = [1, 2, 3, 4].map(|node| pause(node, 1_000_000));
+        assert!(first == 0 && a != b && b != c && a.max(b).max(c) <= 4_000_000, "{first} {a} {b} {c}");
+        assert_eq!(pause(2, 0), 0, "what fails at once has met no rival");
+    }
+
+    #[test]
+    fn the_first_member_that_is_up_proposes() {
+        let layout =
+            [1, 2, 3].iter().fold(Layout::of_groups(RingEpoch(1), []), |layout, member| after(&layout, *member));
+        let proposing = |down: &[u64], turn| {
+            let is_up = |node: NodeId| !down.contains(&node.0);
+            [1, 2, 3]
+                .into_iter()
+                .filter(|node| is_up(NodeId(*node)) && is_to_propose(&layout, NodeId(*node), is_up, turn))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!((proposing(&[], 0), proposing(&[1], 0), proposing(&[1, 2], 0)), (vec![1], vec![2], vec![3]));
+        assert_eq!((proposing(&[], 3), proposing(&[], TURNS + 3)), (vec![1, 3], vec![1, 3]), "n1 may be unable to");
+    }
+}

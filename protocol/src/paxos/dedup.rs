@@ -1,0 +1,354 @@
+//! Exactly once: which operations a chain state contains, and what they were answered.
+//!
+//! **Promise.** An operation is applied at most once along a chain, however often and wherever it is sent. The table is
+//! part of the agreed state, so whoever extends that state knows what it contains.
+//!
+//! **Rules** (upon an operation that is about to be applied):
+//! - *its sequence number is the recorded one of its lane*: do not apply it; answer what is recorded, once the state is
+//!   chosen.
+//! - *it is lower*: [`Lookup::Superseded`]. The client has sent a later operation on the lane, and so has given this
+//!   one up.
+//! - *its lane is not in the table, and it was issued no later than something forgotten*: [`Lookup::TooOld`]. It may
+//!   have been applied and forgotten; nobody can say any more.
+//! - otherwise: apply it, and record the result.
+//!
+//! **Forgetting.** Before a proposer adds operations to a table, it makes room in it:
+//! - An operation that its client has [confirmed](super::confirmed) leaves the table without a trace: no copy of it can
+//!   come any more.
+//! - Of the others the oldest go as soon as there are more than [`LANES_KEPT`], but none that is younger than
+//!   [`YOUNG_MS`]. They raise the horizon to the latest issue time ever seen on their lanes. That is safe because
+//!   clients make issue times strictly increasing along a lane: clocks can only cause refusals, never a second
+//!   application. A refused operation that was not applied gets a new id.
+//! - A finished transaction goes in the same way, as soon as there are more than [`TRANSACTIONS_KEPT`].
+//! - If [`LANES_MAX`] are left, further operations are refused as overload.
+//!
+//! A lane's age is the distance between its recorded time and this coordinator's clock, in either direction. So an
+//! entry that a wrong clock dated in the future does not stay young until then.
+//!
+//! Sources: Ongaro, *Consensus: Bridging Theory and Practice* (2014) §6.3; Lee et al., *RIFL* (SOSP'15).
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::confirmed::Confirmed;
+use super::state::{Inapplicable, Token};
+use crate::defect::Defect;
+use crate::ids::{ClientId, OpId};
+use crate::options::Options;
+use crate::version::sorted::SortedMap;
+
+/// Most lanes that a key remembers: as many clients as can change it within [`YOUNG_MS`] without confirming anything.
+pub const LANES_MAX: usize = 1_024;
+
+/// Lanes that a key remembers however old they are. The table travels with every round: it decides how fast the
+/// linearizable path is.
+pub const LANES_KEPT: usize = 16;
+
+/// The same if the oldest is a finished transaction. Nobody confirms those, so they would always fill the table.
+const TRANSACTIONS_KEPT: usize = 4;
+
+/// Age from which a lane is forgotten in any case, in milliseconds: longer than any client retries by itself.
+pub const AGE_MS_MAX: u64 = 10 * 60 * 1000;
+
+/// Age below which a lane is not forgotten, in milliseconds: its client may be about to retry.
+pub const YOUNG_MS: u64 = 10 * 1000;
+
+/// What an operation was answered.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Recorded {
+    /// It changed the state; its version is `token`. A function's result is short, unless it was popped.
+    Applied {
+        /// The state's version right after it.
+        token: Token,
+        /// What the function returned.
+        result: Option<Bytes>,
+    },
+    /// Its expectation did not hold at `token`.
+    CasFailed {
+        /// The state's version that was compared with.
+        token: Token,
+    },
+    /// Its function did not apply to what was there.
+    Inapplicable(Inapplicable),
+    /// It was settled as never to be applied.
+    Settled,
+}
+
+/// The last operation of one lane.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Entry {
+    seq: u64,
+    /// Latest issue time ever seen on the lane.
+    issued_ms: u64,
+    recorded: Recorded,
+    /// Wall clock of the coordinator that recorded it.
+    at_ms: u64,
+}
+
+/// What is to be done with an operation.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Lookup {
+    /// It is not contained: apply it.
+    New,
+    /// It is contained; this is what it was answered.
+    Known(Recorded),
+    /// The lane has a later operation: this sending did nothing.
+    Superseded,
+    /// It is older than what is remembered: this sending did nothing.
+    TooOld,
+}
+
+/// Every lane is too young to be forgotten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{LANES_MAX} clients have changed the key within {} s and have not confirmed it", YOUNG_MS / 1000)]
+pub struct TableFull;
+
+/// How many lanes have left a table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Room {
+    /// Those whose clients had confirmed the operation.
+    pub confirmed: usize,
+    /// Those that were old. The horizon has risen for them.
+    pub forgotten: usize,
+}
+
+type Entries = SortedMap<(ClientId, u16), Entry>;
+
+/// The operations that a chain state contains.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct OnceTable {
+    /// Shared between the copies of a state, of which every round makes several.
+    lanes: Arc<Entries>,
+    /// Latest issue time of anything forgotten.
+    horizon_ms: u64,
+}
+
+impl OnceTable {
+    /// Number of lanes remembered.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.lanes.len()
+    }
+
+    /// True when no operation is contained.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+
+    /// Most bytes that it takes on disk and wire.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        /// A lane with its operation, two times, a token and the length of a result.
+        const LANE_BYTES: usize = 110;
+        LANE_BYTES * (self.lanes.len() + 1) + self.results().map(Bytes::len).sum::<usize>()
+    }
+
+    /// What functions have returned.
+    pub fn results(&self) -> impl Iterator<Item = &Bytes> {
+        self.lanes.values().filter_map(|entry| match &entry.recorded {
+            Recorded::Applied { result, .. } => result.as_ref(),
+            Recorded::CasFailed { .. } | Recorded::Inapplicable(_) | Recorded::Settled => None,
+        })
+    }
+
+    /// What is to be done with an operation.
+    #[must_use]
+    pub fn look(&self, op: &OpId) -> Lookup {
+        match self.lanes.get(&(op.client, op.lane)) {
+            Some(entry) if op.seq == entry.seq => Lookup::Known(entry.recorded.clone()),
+            Some(entry) if op.seq < entry.seq => Lookup::Superseded,
+            Some(_) => Lookup::New,
+            None if op.issued_ms <= self.horizon_ms => Lookup::TooOld,
+            None => Lookup::New,
+        }
+    }
+
+    /// The latest issue time of anything forgotten: an operation issued later is taken for new.
+    #[must_use]
+    pub fn horizon_ms(&self) -> u64 {
+        self.horizon_ms
+    }
+
+    /// The latest issue time of anything remembered or forgotten.
+    #[must_use]
+    pub fn latest_ms(&self) -> u64 {
+        self.lanes.values().map(|entry| entry.issued_ms).fold(self.horizon_ms, u64::max)
+    }
+
+    /// Something issued as late as this may have been forgotten, together with the table that had it.
+    pub(crate) fn may_lack(&mut self, forgotten_ms: u64) {
+        self.horizon_ms = self.horizon_ms.max(forgotten_ms);
+    }
+
+    /// Makes room: leaves out what is confirmed, and forgets what is old.
+    pub fn make_room(&mut self, now_ms: u64, confirmed: &Confirmed, options: Options) -> Room {
+        let (kept, young_ms) = if options.awkward.remember_little { (1, 0) } else { (LANES_KEPT, YOUNG_MS) };
+        let is_finished = |&(client, lane): &(ClientId, u16), entry: &Entry| {
+            confirmed.is_finished(&OpId { client, lane, seq: entry.seq, issued_ms: entry.issued_ms })
+        };
+        let is_confirmed = |lane: &(ClientId, u16), entry: &Entry| {
+            let seq = if options.has(Defect::ConfirmationTakesNewer) { 0 } else { entry.seq };
+            confirmed.has(lane, seq) || (options.has(Defect::TransactionConfirmed) && is_finished(lane, entry))
+        };
+        // A clock that was wrong may have recorded it in the future. It is old then, too.
+        let age = |entry: &Entry| now_ms.abs_diff(entry.at_ms);
+        let mut left: Vec<_> = self.lanes.iter().filter(|(lane, entry)| !is_confirmed(lane, entry)).collect();
+        left.sort_by_key(|(_, entry)| Reverse(age(entry)));
+        let is_old = |(rank, (lane, entry)): &(usize, &(&(ClientId, u16), &Entry))| {
+            let count = left.len() - rank;
+            let is_surplus = || count > kept || (count > TRANSACTIONS_KEPT && is_finished(lane, entry));
+            age(entry) > AGE_MS_MAX || (age(entry) >= young_ms && is_surplus())
+        };
+        let old = left.iter().enumerate().take_while(is_old).count();
+        let room = Room { confirmed: self.lanes.len() - left.len(), forgotten: old };
+        if room == Room::default() {
+            return room;
+        }
+        if !options.has(Defect::ForgottenWithoutHorizon) {
+            self.horizon_ms = left[..old].iter().map(|(_, entry)| entry.issued_ms).fold(self.horizon_ms, u64::max);
+        }
+        self.lanes = Arc::new(left[old..].iter().map(|(lane, entry)| (**lane, (*entry).clone())).collect());
+        room
+    }
+
+    /// Records an operation, which [`OnceTable::look`] must have called new.
+    ///
+    /// # Errors
+    /// [`TableFull`], with nothing recorded.
+    pub fn record(&mut self, op: &OpId, recorded: Recorded, now_ms: u64) -> Result<(), TableFull> {
+        let lane = (op.client, op.lane);
+        let last = self.lanes.get(&lane).map(|entry| entry.issued_ms);
+        if last.is_none() && self.lanes.len() >= LANES_MAX {
+            return Err(TableFull);
+        }
+        let issued_ms = op.issued_ms.max(last.unwrap_or_default());
+        Arc::make_mut(&mut self.lanes).insert(lane, Entry { seq: op.seq, issued_ms, recorded, at_ms: now_ms });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::confirmed::Confirmation;
+
+    fn op(client: u128, seq: u64, issued_ms: u64) -> OpId {
+        OpId { client: ClientId(client), lane: 0, seq, issued_ms }
+    }
+
+    fn applied(seq: u64) -> Recorded {
+        Recorded::Applied { token: Token { seq, ..Token::default() }, result: None }
+    }
+
+    #[test]
+    fn a_retry_is_answered_what_was_recorded_and_an_older_one_is_superseded() {
+        let mut table = OnceTable::default();
+        table.record(&op(1, 5, 100), applied(1), 1_000).expect("room");
+        assert_eq!(table.look(&op(1, 5, 100)), Lookup::Known(applied(1)));
+        assert_eq!(table.look(&op(1, 4, 90)), Lookup::Superseded);
+        assert_eq!(table.look(&op(1, 6, 110)), Lookup::New);
+    }
+
+    fn table(clients: std::ops::Range<u128>, now_ms: u64) -> OnceTable {
+        let mut table = OnceTable::default();
+        for client in clients {
+            table.record(&op(client, 1, 100), applied(1), now_ms).expect("room");
+        }
+        table
+    }
+
+    fn confirmed(client: u128, seq: u64) -> Confirmed {
+        let mut confirmed = Confirmed::default();
+        confirmed.hear(ClientId(client), &[Confirmation { lane: 0, seq }]);
+        confirmed
+    }
+
+    fn make_room(table: &mut OnceTable, now_ms: u64) {
+        table.make_room(now_ms, &Confirmed::default(), Options::default());
+    }
+
+    /// The entry is gone; whether the operation had been applied cannot be told, so it is not applied.
+    #[test]
+    fn a_forgotten_operation_is_too_old_and_never_new() {
+        let mut table = table(1..2, 0);
+        make_room(&mut table, AGE_MS_MAX + 1);
+        assert!(table.is_empty());
+        assert_eq!(table.look(&op(1, 1, 100)), Lookup::TooOld);
+        assert_eq!(table.look(&op(3, 1, 99)), Lookup::TooOld, "clocks cause refusals only");
+        assert_eq!(table.look(&op(3, 1, table.horizon_ms() + 1)), Lookup::New);
+    }
+
+    #[test]
+    fn a_confirmed_operation_leaves_the_table_and_nobody_is_refused_for_it() {
+        let mut table = table(0..2, 1_000);
+        table.make_room(1_000, &confirmed(1, 1), Options::default());
+        assert_eq!((table.len(), table.horizon_ms()), (1, 0));
+        assert_eq!(table.look(&op(0, 1, 100)), Lookup::Known(applied(1)));
+        assert_eq!(table.look(&op(3, 1, 1)), Lookup::New);
+    }
+
+    /// The client has gone on along the lane when its confirmation arrives.
+    #[test]
+    fn a_late_confirmation_does_not_take_a_newer_entry() {
+        let mut table = table(0..1, 1_000);
+        table.record(&op(0, 2, 200), applied(2), 1_000).expect("room");
+        table.make_room(1_000, &confirmed(0, 1), Options::default());
+        assert_eq!(table.look(&op(0, 2, 200)), Lookup::Known(applied(2)));
+    }
+
+    #[test]
+    fn of_many_lanes_the_oldest_are_forgotten_and_no_young_one() {
+        let mut table = table(0..20, 0);
+        for client in 100..110 {
+            table.record(&op(client, 1, 300), applied(1), YOUNG_MS).expect("room");
+        }
+        make_room(&mut table, YOUNG_MS - 1);
+        assert_eq!(table.len(), 30, "all are young");
+        make_room(&mut table, YOUNG_MS);
+        assert_eq!((table.len(), table.horizon_ms()), (LANES_KEPT, 100));
+        assert_eq!(table.look(&op(100, 1, 300)), Lookup::Known(applied(1)));
+        make_room(&mut table, 2 * YOUNG_MS);
+        assert_eq!(table.len(), LANES_KEPT, "so many are kept");
+    }
+
+    #[test]
+    fn finished_transactions_are_forgotten_sooner_and_still_refused() {
+        let (mut table, mut finished) = (table(0..10, 0), Confirmed::default());
+        (0..10).for_each(|client| finished.finish(op(client, 1, 100)));
+        table.make_room(YOUNG_MS - 1, &finished, Options::default());
+        assert_eq!(table.len(), 10, "all are young");
+        table.make_room(YOUNG_MS, &finished, Options::default());
+        assert_eq!((table.len(), table.look(&op(0, 1, 100))), (TRANSACTIONS_KEPT, Lookup::TooOld));
+    }
+
+    /// A node whose clock was a minute ahead for a moment recorded operations that would have been young for a minute.
+    #[test]
+    fn lanes_recorded_in_the_future_are_old() {
+        let mut table = table(0..LANES_MAX as u128, 61_000);
+        make_room(&mut table, 1_000);
+        assert_eq!(table.len(), LANES_KEPT);
+    }
+
+    #[test]
+    fn a_table_full_of_young_lanes_takes_no_further_one() {
+        let mut table = table(0..LANES_MAX as u128, 1_000);
+        make_room(&mut table, 1_500);
+        assert_eq!(table.record(&op(5_000, 1, 200), applied(2), 1_500), Err(TableFull));
+        table.record(&op(0, 2, 200), applied(2), 1_500).expect("its lane is there");
+        assert_eq!(table.len(), LANES_MAX);
+    }
+
+    /// A clock that stepped back between two operations of a lane must not lower what is remembered of it.
+    #[test]
+    fn a_lane_remembers_its_latest_issue_time() {
+        let mut table = OnceTable::default();
+        table.record(&op(1, 1, 500), applied(1), 0).expect("room");
+        table.record(&op(1, 2, 400), applied(2), 1).expect("room");
+        make_room(&mut table, AGE_MS_MAX + 10);
+        assert_eq!(table.look(&op(1, 1, 450)), Lookup::TooOld);
+    }
+}

@@ -1,0 +1,323 @@
+//! One linearizable operation at its proposer: what was asked, and the result.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::confirmed::Confirmed;
+use super::dedup::{Lookup, OnceTable, Recorded};
+use super::state::{Authorship, ChainState, Change, Effect, Inapplicable, Token};
+use crate::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaReport};
+use crate::defect::Defect;
+use crate::ids::{OpId, Tick};
+use crate::options::Options;
+use crate::transaction::votes;
+use crate::transaction::votes::{Transaction, Turn};
+use crate::version::context::Context;
+
+/// How far ahead of a node's clock an operation may have been issued, in milliseconds. A later one would raise the
+/// horizon of the tables that forget it, and have honest operations refused. An issue time right after the horizon is
+/// allowed: it hardly raises it.
+pub const ISSUED_AHEAD_MS_MAX: u64 = 60_000;
+
+/// Which operation of a proposer, as its driver numbers them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Ticket(pub u64);
+
+/// What a client asks of a chain.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Operation {
+    /// What is to happen to the key.
+    pub change: Change,
+    /// The client's name for it; absent for what may be done twice.
+    pub op: Option<OpId>,
+    /// Somebody may have sent it before.
+    pub tainted: bool,
+    /// When to answer at the latest.
+    pub deadline: Tick,
+}
+
+/// What became of an operation.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Decision {
+    /// It changed the state, or had nothing to change.
+    Applied {
+        /// The state's version right after it.
+        token: Token,
+        /// What its function returned.
+        result: Option<Bytes>,
+    },
+    /// The key has voted yes, and is held until the outcome.
+    Voted {
+        /// The state's version after the commit.
+        token: Token,
+        /// What its function returns.
+        result: Option<Bytes>,
+        /// The transaction, as the key knows it.
+        to: Arc<Transaction>,
+    },
+    /// Its expectation did not hold.
+    Conflict {
+        /// The version that was compared with.
+        token: Token,
+        /// The values at that version. Absent when the failure was recorded earlier: the values of now could equal what
+        /// was expected.
+        current: Option<Vec<Bytes>>,
+        /// True if every later attempt is answered the same. An unrecorded failure says nothing about later attempts.
+        recorded: bool,
+    },
+    /// Its function did not apply to what is there.
+    Inapplicable {
+        /// Why.
+        why: Inapplicable,
+        /// As for a conflict.
+        recorded: bool,
+    },
+    /// It was settled as never to be applied.
+    Settled,
+    /// A later operation of its lane is contained: this attempt did nothing.
+    Superseded,
+    /// It is older than what the key remembers: this attempt did nothing.
+    TooOld {
+        /// The latest issue time that the key takes for old, in milliseconds since 1970.
+        horizon_ms: u64,
+    },
+    /// It was issued too far in the future: this attempt did nothing.
+    TooNew,
+    /// Too many clients change the key at once for it to be remembered: this attempt did nothing.
+    Crowded,
+}
+
+/// A good answer: a majority holds the state that it speaks of.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Done {
+    /// What became of the operation.
+    pub decision: Decision,
+    /// The state right after it; of one that was found in the state already, the state it was found in.
+    pub state: ChainState,
+    /// The context for its client. Empty when the state is a later one than the operation's own.
+    pub context: Context,
+    /// A state that contains the operation may have been sent to a replica, by this sending of it or by an earlier one.
+    /// A decision that says only that this attempt did nothing then leaves its effect unknown.
+    pub sent: bool,
+    /// What was reached.
+    pub receipt: Receipt,
+}
+
+/// A bad answer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct NotDone {
+    /// Why.
+    pub reason: Reason,
+    /// What is known of its effect.
+    pub outcome: Outcome,
+    /// Every home replica, in ring order.
+    pub replicas: Vec<ReplicaReport>,
+}
+
+/// One operation's answer.
+pub type Answer = (Ticket, Result<Done, NotDone>);
+
+/// What an operation makes of a state.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Step {
+    pub(super) decision: Decision,
+    pub(super) next: ChainState,
+    pub(super) context: Context,
+    /// A failure that nobody need remember if it is answered from a chosen state, first and alone.
+    pub(super) is_failure: bool,
+    /// The state contained it before.
+    pub(super) is_found: bool,
+}
+
+impl Done {
+    /// What is known of the effect if the decision is that this attempt did nothing.
+    #[must_use]
+    pub fn outcome_of_nothing(&self) -> Outcome {
+        if self.sent { Outcome::Unknown } else { Outcome::NotApplied }
+    }
+
+    /// What the client is told, unless the change was applied or met a conflict.
+    #[must_use]
+    pub fn failure(&self) -> Option<Failure> {
+        let (reason, outcome) = match self.decision {
+            Decision::Applied { .. } | Decision::Conflict { .. } => return None,
+            // Only if it has the name of a transaction.
+            Decision::Voted { .. } => (Reason::Held, Outcome::Unknown),
+            // Of a retry it was recorded, so it speaks for every attempt.
+            Decision::Inapplicable { why, .. } => (Reason::Inapplicable { why }, Outcome::NotApplied),
+            Decision::Settled => (Reason::Settled, Outcome::NotApplied),
+            _ => (self.decision.refusal()?, self.outcome_of_nothing()),
+        };
+        Some(Failure { reason, outcome, replicas: self.receipt.replicas.clone() })
+    }
+}
+
+impl Operation {
+    /// What it makes of a state, alone in a round. None if it waits for a transaction. For models, in which a key is
+    /// one state.
+    #[must_use]
+    pub fn alone(
+        &self,
+        state: &ChainState,
+        author: Authorship,
+        confirmed: &Confirmed,
+        options: Options,
+    ) -> Option<(ChainState, Decision)> {
+        let mut state = state.clone();
+        state.votes.make_room(confirmed);
+        let step = (!self.waits(&state, Turn::default(), options))
+            .then(|| self.evaluate(state, author, confirmed, options))?;
+        Some((step.next, step.decision))
+    }
+
+    /// Whether it has to wait for a transaction.
+    pub(super) fn waits(&self, state: &ChainState, turn: Turn, options: Options) -> bool {
+        votes::waits(state, &self.change, self.op.as_ref(), turn, options)
+    }
+
+    /// Evaluates the operation on a state that has absorbed what there was to absorb, and whose table has room.
+    pub(super) fn evaluate(
+        &self,
+        mut state: ChainState,
+        author: Authorship,
+        confirmed: &Confirmed,
+        options: Options,
+    ) -> Step {
+        let Some(op) = &self.op else { return self.anonymous(state, author) };
+        let nothing =
+            |decision, next| Step { decision, next, context: Context::empty(), is_failure: false, is_found: false };
+        if let Some(decision) = votes::step(&mut state, (&self.change, op), author, options) {
+            return nothing(decision, state);
+        }
+        let lookup = look(&state.once, op, confirmed, options);
+        let is_found = matches!(lookup, Lookup::Known(_));
+        if let Some(decision) = known(&state.once, lookup) {
+            return Step { is_found, ..nothing(decision, state) };
+        }
+        if is_too_new(&state.once, op, author) {
+            return nothing(Decision::TooNew, state);
+        }
+        let author = Authorship { op: Some(*op), ..author };
+        // Only one state has the table, or it would be copied for each operation.
+        let once = std::mem::take(&mut state.once);
+        // An operation that is remembered begins the chain if nothing did, whether or not it changes anything.
+        let change = if options.has(Defect::FenceIgnored) { self.change.without_fence() } else { &self.change };
+        let (mut next, effect) = state.begun(author.ballot).apply(change, author);
+        if options.has(Defect::FenceDeleted) && next.values().next().is_none() {
+            next.fence = None;
+        }
+        let (recorded, decision) = self.decide(&next, effect);
+        next.once = once;
+        if let Err(_full) = next.once.record(op, recorded, author.hlc.ms()) {
+            return nothing(Decision::Crowded, ChainState { once: next.once, ..state });
+        }
+        let is_failure = matches!(decision, Decision::Conflict { .. } | Decision::Inapplicable { .. });
+        Step { decision, context: next.siblings.context().clone(), next, is_failure, is_found: false }
+    }
+
+    /// What an effect is remembered and answered as.
+    fn decide(&self, next: &ChainState, effect: Effect) -> (Recorded, Decision) {
+        let token = next.token();
+        match effect {
+            _ if self.change == Change::Settle => (Recorded::Settled, Decision::Settled),
+            Effect::Applied(result) => {
+                (Recorded::Applied { token, result: result.clone() }, Decision::Applied { token, result })
+            }
+            Effect::CasFailed => {
+                let current = Some(next.values().collect());
+                (Recorded::CasFailed { token }, Decision::Conflict { token, current, recorded: true })
+            }
+            Effect::Inapplicable(why) => (Recorded::Inapplicable(why), Decision::Inapplicable { why, recorded: true }),
+        }
+    }
+
+    fn anonymous(&self, state: ChainState, author: Authorship) -> Step {
+        let (next, effect) = state.apply(&self.change, author);
+        let decision = self.decide(&next, effect).1.unrecorded();
+        Step { decision, context: next.siblings.context().clone(), next, is_failure: false, is_found: false }
+    }
+
+    /// What is known of the operation's effect when it is given up. `sent` says that a state with it was sent to a
+    /// replica.
+    pub(super) fn outcome(&self, sent: bool, options: Options) -> Outcome {
+        let has_effect = self.op.is_some() || matches!(self.change, Change::Cas { .. });
+        let may_have_effect = has_effect && (self.tainted || sent);
+        if may_have_effect && !options.has(Defect::DefiniteFailureAfterAccept) {
+            Outcome::Unknown
+        } else {
+            Outcome::NotApplied
+        }
+    }
+}
+
+fn look(once: &OnceTable, op: &OpId, confirmed: &Confirmed, options: Options) -> Lookup {
+    match once.look(op) {
+        _ if options.has(Defect::RetryAppliedTwice) => Lookup::New,
+        // Its client has said that it would not come any more.
+        Lookup::New if confirmed.covers(op) => Lookup::Superseded,
+        verdict => verdict,
+    }
+}
+
+/// What an operation is answered that is not new to a table.
+pub(crate) fn known(once: &OnceTable, lookup: Lookup) -> Option<Decision> {
+    match lookup {
+        Lookup::Known(recorded) => Some(decision_of(recorded)),
+        Lookup::Superseded => Some(Decision::Superseded),
+        Lookup::TooOld => Some(Decision::TooOld { horizon_ms: once.horizon_ms() }),
+        Lookup::New => None,
+    }
+}
+
+pub(crate) fn is_too_new(once: &OnceTable, op: &OpId, author: Authorship) -> bool {
+    op.issued_ms > author.hlc.ms().max(once.horizon_ms()).saturating_add(ISSUED_AHEAD_MS_MAX)
+}
+
+fn decision_of(recorded: Recorded) -> Decision {
+    match recorded {
+        Recorded::Applied { token, result } => Decision::Applied { token, result },
+        Recorded::CasFailed { token } => Decision::Conflict { token, current: None, recorded: true },
+        Recorded::Inapplicable(why) => Decision::Inapplicable { why, recorded: true },
+        Recorded::Settled => Decision::Settled,
+    }
+}
+
+impl Decision {
+    /// Why this sending did nothing, if that is all that it says.
+    #[must_use]
+    pub fn refusal(&self) -> Option<Reason> {
+        match *self {
+            Self::Superseded => Some(Reason::Superseded),
+            Self::TooOld { horizon_ms } => Some(Reason::OpIdTooOld { horizon_ms }),
+            Self::TooNew => Some(Reason::OpIdTooNew),
+            Self::Crowded => Some(Reason::Overloaded),
+            _ => None,
+        }
+    }
+
+    /// True if the state it was made of contains the operation, so that others may yet find it there.
+    pub(super) fn is_contained(&self) -> bool {
+        self.refusal().is_none()
+    }
+
+    /// The same answer without the claim that it was recorded.
+    #[must_use]
+    pub(super) fn unrecorded(self) -> Self {
+        match self {
+            Self::Conflict { token, current, .. } => Self::Conflict { token, current, recorded: false },
+            Self::Inapplicable { why, .. } => Self::Inapplicable { why, recorded: false },
+            other => other,
+        }
+    }
+
+    /// The same answer about another version.
+    #[must_use]
+    pub(super) fn at(self, token: Token) -> Self {
+        match self {
+            Self::Conflict { current, recorded, .. } => Self::Conflict { token, current, recorded },
+            other => other,
+        }
+    }
+}

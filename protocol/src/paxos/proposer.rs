@@ -1,0 +1,798 @@
+//! One key's proposer on one node: the round by which linearizable operations change the key.
+//!
+//! **Promise.** An operation is answered once. It is answered with a decision only when a majority holds the state that
+//! contains the decision, or when the decision changed nothing and the state it was read from is chosen. It fails as
+//! `NotApplied` only if no state with it has left this node and nobody may have sent it before; otherwise as `Unknown`.
+//!
+//! **Rules.**
+//! - Operations wait in one queue, so that they cannot compete with each other. A round takes those that wait when it
+//!   begins. An operation may arrive later, but before the second phase. The round's promises may then lack a write
+//!   that was acknowledged before the operation was called. In buckets of linearizable writes only, it *joins* the
+//!   round anyway, and its second phase decides: it fails if anything was chosen meanwhile. Elsewhere it waits
+//!   for the next one, because no second phase notices an eventual write.
+//! - *First phase*: draw a ballot above all that was seen and ask every home replica to promise it. *Upon a majority of
+//!   promises*: `S` is the highest state accepted among them, chosen or not. Take in the eventual versions that `S` has
+//!   not seen, then apply the operations one after the other, each unless the state contains it already.
+//! - *If nothing changed, `S` is known to be chosen, and nobody has joined*: answer. A single failed compare-and-set
+//!   that nobody sent before needs no record.
+//! - *Second phase*: ask every home replica to accept the new state. *Upon a majority*: it is chosen; answer, and tell
+//!   the replicas.
+//! - *Upon promises of replicas that have forgotten operations with a record*: raise the horizon of the state that is
+//!   extended, in the first phase.
+//! - *If no answer could carry the new state*: refuse the operations. A put or delete leaves one version and is never
+//!   refused for this.
+//! - *Upon rejections that leave no majority*: wait, longer each time, and begin again at a new ballot. Another
+//!   proposer may still complete the operations; the state of the next round shows whether it did. After some
+//!   defeats, a ballot that has become too low during the wait is replaced at once.
+//! - *Upon an operation's deadline*: fail it. One that was in no second phase leaves the queue, and so is never
+//!   applied.
+//!
+//! **One round trip.** In buckets of linearizable writes only, a second phase also asks for the promise of the
+//! proposer's next ballot; the next operation then needs no first phase. Its replicas check that no eventual version
+//! came in between. Buckets with eventual writes always run the first phase. Otherwise an acknowledged write could
+//! survive a later delete. Only the outcome of a transaction needs none: it looks at no value.
+//!
+//! **Transactions.** An operation may have to wait for one, see [`votes`](crate::transaction::votes). It stays in the queue then.
+//!
+//! **Invariants.** A ballot is used for one state and one sending of it, also when the answer never comes. The
+//! operations of dead proposers are finished by whoever extends their state; nobody has to know.
+//!
+//! Sources: *CASPaxos* §2.2 and §3.1 (one-round-trip optimization); DDIA chapter 9; Jepsen's Aerospike 3.99 analysis.
+
+mod queue;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use quorate_ring::{NodeId, PreferenceList, RingEpoch};
+
+pub use self::queue::Chore;
+use self::queue::Holders;
+use super::acceptor::{Accepted, Rejected};
+use super::backoff::{LEAD, backoff_micros, resend_micros, skips_wait};
+use super::ballot::{Ballot, highest, is_proof};
+use super::confirmed::Confirmed;
+use super::message::{ChainReply, ChainRequest, Promise};
+use super::operation::{Answer, Decision, Done, NotDone, Operation, Step, Ticket};
+use super::state::{Authorship, ChainState};
+use super::timers::Timers;
+use crate::api::failure::{Outcome, Reason, Receipt, ReplicaStatus};
+use crate::defect::Defect;
+use crate::defect::mutations::taken;
+use crate::ids::{OpId, Tick};
+use crate::machine::{Drawn, Effect, Input, Moved, Outbox, Timer};
+use crate::notes::Mark;
+use crate::options::Options;
+use crate::quorum::level::Level;
+use crate::quorum::report::Reports;
+use crate::quorum::tally::{Needed, Nodes, Progress, Tally, told};
+use crate::replica::record::WriteMode;
+use crate::replica::{ReplicaReply, ReplicaRequest};
+use crate::transaction::votes::as_if_committed;
+
+/// Everything that a proposer needs to know of its key and its node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ProposerPlan {
+    /// This node.
+    pub me: NodeId,
+    /// The ring epoch this node acts under.
+    pub epoch: RingEpoch,
+    /// The ring epoch at which the key's home replicas became what they are.
+    pub since: RingEpoch,
+    /// The key's home replicas.
+    pub homes: PreferenceList,
+    /// Which writes the key's bucket takes.
+    pub write_mode: WriteMode,
+    /// What this node itself has accepted, if it is a home replica: need not be sent to it.
+    pub local: Option<Arc<Accepted>>,
+    /// Where the key's proposer before this one, of the same start of the node, has left off.
+    pub prepared: Option<PreparedBallot>,
+    /// About what a message to a home replica and its answer take, in microseconds.
+    pub rtt_micros: u64,
+    /// The shortest wait for an answer before a message is sent again, in microseconds.
+    pub resend_micros: u64,
+    /// How to behave.
+    pub options: Options,
+}
+
+/// What lets a later proposer of the same node begin with one round trip. Used once: whoever takes it forgets it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct PreparedBallot {
+    /// The ballot of the state that was chosen last.
+    pub chosen: Ballot,
+    /// What those who accepted that state have promised with it.
+    pub next: Ballot,
+}
+
+/// An operation that waits.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Waiting {
+    ticket: Ticket,
+    operation: Operation,
+    /// A state with it was sent to some replica.
+    sent: bool,
+    since: Tick,
+    rounds: u16,
+    /// The last round left it waiting for a transaction.
+    is_held_up: bool,
+}
+
+/// Where the round stands.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    /// Nobody waits.
+    Idle,
+    /// A ballot is asked for.
+    Drawing,
+    /// Promises are asked for.
+    Preparing { drawn: Drawn, promises: Promises, tally: Tally },
+    /// A state is to be accepted.
+    Accepting(Box<Accepting>),
+    /// Rejected; waits for the next try.
+    BackingOff,
+    /// All operations wait for a transaction.
+    HeldUp,
+    /// Waits a moment until so many operations are there.
+    Gathering(usize),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Accepting {
+    proposal: Arc<Accepted>,
+    next: Option<Ballot>,
+    /// One-round-trip write: nothing was prepared.
+    sticky: bool,
+    tally: Tally,
+    rejected: BTreeSet<NodeId>,
+    steps: Vec<(Ticket, Step)>,
+}
+
+/// The machine of one key's linearizable changes on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Proposer {
+    plan: ProposerPlan,
+    queue: VecDeque<Waiting>,
+    phase: Phase,
+    /// Highest ballot heard of.
+    seen: Ballot,
+    /// The latest state this node holds whole.
+    known: Option<Arc<Accepted>>,
+    /// The ballot of the latest state that this proposer itself knows to be chosen.
+    decided: Ballot,
+    /// A ballot that a majority promised together with `known`, which they accepted.
+    promised_next: Option<Ballot>,
+    reports: Reports,
+    down: BTreeSet<NodeId>,
+    /// Some replica of this round has promised or accepted something higher.
+    beaten: bool,
+    defeats: u32,
+    resends: u32,
+    timers: Timers,
+    /// Distinct states among the promises of the round.
+    versions: usize,
+    holders: Holders,
+    /// Large rounds in a row during which many others came.
+    crowded: u8,
+}
+
+type Out = Outbox<Answer>;
+
+/// In boxes: a tree has room for eleven entries from the first one on.
+type Promises = BTreeMap<NodeId, Box<Promise>>;
+
+impl Proposer {
+    /// A proposer with an empty queue.
+    #[must_use]
+    pub fn new(plan: ProposerPlan, now: Tick) -> Self {
+        let local = plan.local.as_ref().map_or(Ballot::ZERO, |local| local.ballot);
+        // Somebody else's state may have come since, or other home replicas.
+        let prepared = plan.prepared.filter(|prepared| prepared.chosen == local && prepared.next.epoch >= plan.since);
+        Self {
+            queue: VecDeque::with_capacity(1),
+            phase: Phase::Idle,
+            seen: prepared.map_or(local, |prepared| prepared.next),
+            known: plan.local.clone(),
+            decided: prepared.map_or(Ballot::ZERO, |prepared| prepared.chosen),
+            promised_next: prepared.map(|prepared| prepared.next),
+            reports: Reports::new(plan.homes.clone(), now),
+            down: BTreeSet::new(),
+            beaten: false,
+            defeats: 0,
+            resends: 0,
+            timers: Timers::default(),
+            versions: 0,
+            holders: Holders::default(),
+            crowded: 0,
+            plan,
+        }
+    }
+
+    /// True when nobody waits for anything, and nobody is waited for.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.queue.is_empty() && !matches!(self.phase, Phase::Gathering(_))
+    }
+
+    /// True when the next operation can do with one round trip.
+    #[must_use]
+    pub fn is_sticky(&self) -> bool {
+        self.promised_next.is_some()
+    }
+
+    /// The ballot of a running first phase. A new operation is later than some of its promises.
+    #[must_use]
+    pub fn preparing(&self) -> Option<Ballot> {
+        if let Phase::Preparing { drawn, .. } = &self.phase { Some(drawn.ballot) } else { None }
+    }
+
+    /// The highest ballot heard of: the next ballot must be higher.
+    #[must_use]
+    pub fn seen(&self) -> Ballot {
+        self.seen
+    }
+
+    /// The state that was chosen last, as far as it knows.
+    pub fn chosen(&self) -> Option<&ChainState> {
+        self.known.as_ref().filter(|known| known.ballot == self.decided).map(|known| &known.state)
+    }
+
+    /// What to remember when this proposer has nothing left to do and is dropped.
+    #[must_use]
+    pub fn prepared(&self) -> Option<PreparedBallot> {
+        let next = self.promised_next.filter(|_| self.is_idle())?;
+        self.known.as_ref().map(|known| PreparedBallot { chosen: known.ballot, next })
+    }
+
+    /// The named operations of the state that is to be accepted now, and what became of each: for those who watch how a
+    /// chain grows.
+    pub fn underway(&self) -> impl Iterator<Item = (OpId, &Decision)> {
+        let steps = if let Phase::Accepting(accepting) = &self.phase { accepting.steps.as_slice() } else { &[] };
+        steps.iter().filter_map(|(ticket, step)| {
+            let waiting = self.queue.iter().find(|waiting| waiting.ticket == *ticket)?;
+            Some((waiting.operation.op?, &step.decision))
+        })
+    }
+
+    /// Adds an operation to the queue. `down` are the home replicas known to be unreachable. Its answer comes as an
+    /// [`Effect::Finish`] with its ticket, which must not be in use.
+    pub fn submit(&mut self, now: Tick, ticket: Ticket, operation: Operation, down: BTreeSet<NodeId>, out: &mut Out) {
+        self.down = down;
+        self.timers.deadline_at(operation.deadline, out);
+        self.enqueue(Waiting { ticket, operation, sent: false, since: now, rounds: 0, is_held_up: false });
+        if matches!(self.phase, Phase::Idle | Phase::HeldUp) || self.has_gathered() {
+            self.begin(now, out);
+        }
+    }
+
+    /// Advances the round by one input. `confirmed` is what clients have confirmed to this node.
+    pub fn step(&mut self, now: Tick, input: Input, confirmed: &Confirmed, out: &mut Out) {
+        match input {
+            Input::Drawn(drawn) => self.drawn(now, drawn, confirmed, out),
+            Input::BallotRefused if self.phase == Phase::Drawing => self.give_up_all(&Reason::Overloaded, out),
+            Input::Reply { from, reply: ReplicaReply::Chain(reply) } => match *reply {
+                ChainReply::Promised { ballot, promise } => self.promised(now, (from, ballot, promise), confirmed, out),
+                reply => self.replied(now, from, reply, out),
+            },
+            Input::Reply { reply: ReplicaReply::Refused(refusal), .. }
+                if Moved::is_past(self.plan.since, self.plan.epoch, &refusal) => {}
+            Input::Reply { from, reply: ReplicaReply::Refused(refusal) } => {
+                self.reports.refused(from, refusal, now);
+                self.no(now, from, out);
+            }
+            Input::PeerDown(node) => {
+                self.reports.down(node, now);
+                self.no(now, node, out);
+            }
+            Input::Timer(Timer::Deadline) => self.deadline(now, out),
+            Input::Timer(Timer::Resend) => self.resend(now, out),
+            Input::Timer(Timer::Retry) if self.phase == Phase::BackingOff => self.begin(now, out),
+            Input::Timer(Timer::Hedge) if self.timers.look_fired(now, out) => self.stop_waiting(now, out),
+            _ => {}
+        }
+    }
+
+    /// The key has other home replicas: begins again with those. What became of a round that was under way shows in the
+    /// state that the next one finds.
+    pub fn moved(&mut self, now: Tick, moved: Moved, out: &mut Out) {
+        let Moved { homes, down, epoch, since } = moved;
+        self.plan = ProposerPlan { homes, epoch, since, ..self.plan.clone() };
+        self.down = down;
+        self.promised_next = None;
+        if !matches!(self.phase, Phase::Idle | Phase::BackingOff) {
+            self.begin(now, out);
+        }
+    }
+
+    /// Begins a round for those that wait.
+    fn begin(&mut self, now: Tick, out: &mut Out) {
+        if self.queue.is_empty() {
+            self.phase = Phase::Idle;
+            return;
+        }
+        self.reports = Reports::new(self.plan.homes.clone(), now);
+        self.beaten = false;
+        self.resends = 0;
+        if self.tally(now).progress() == Progress::Lost {
+            out.sometimes(Mark::Unreachable);
+            let alive = told(&self.plan.homes, |node| !self.down.contains(&node));
+            return self.give_up_all(&Reason::Unreachable { needed: self.needed(), alive: small(alive) }, out);
+        }
+        self.phase = Phase::Drawing;
+        out.push(Effect::DrawBallot { seen: self.seen });
+    }
+
+    fn needed(&self) -> u8 {
+        Needed::majority(&self.plan.homes).count()
+    }
+
+    fn tally(&mut self, now: Tick) -> Tally {
+        let mut tally = Tally::new(self.plan.homes.clone(), Needed::majority(&self.plan.homes), self.plan.options);
+        for node in &self.down {
+            tally.no(*node);
+            self.reports.down(*node, now);
+        }
+        tally
+    }
+
+    fn drawn(&mut self, now: Tick, drawn: Drawn, confirmed: &Confirmed, out: &mut Out) {
+        if self.phase != Phase::Drawing {
+            return;
+        }
+        self.queue.iter_mut().for_each(|waiting| waiting.rounds = waiting.rounds.saturating_add(1));
+        let tally = self.tally(now);
+        self.seen = self.seen.max(drawn.next);
+        self.arm_resend(now, out);
+        // The promise is used up before the state leaves, whatever becomes of it.
+        let skips = self.is_lin_only() || self.plan.options.has(Defect::BallotUsedTwice);
+        let promised = self.promised_next.take().filter(|_| skips || self.only_ends_transactions());
+        if let Some((ballot, known)) = promised.zip(self.known.clone()) {
+            let author = Authorship { ballot, hlc: drawn.hlc, op: None };
+            let fresh = known.state.expire(drawn.now_ms, ballot, self.plan.options);
+            let (state, steps) =
+                self.evaluate(self.newest(&known.state, &fresh), (author, drawn.now_ms), confirmed, out);
+            if steps.is_empty() && state == known.state {
+                self.promised_next = Some(ballot);
+                return self.conclude(now, steps, out);
+            }
+            out.sometimes(Mark::StickyRound);
+            let next = self.asks_ahead(&state).then_some(drawn.ballot);
+            let proposal = Arc::new(Accepted { ballot, state });
+            let accepting = Accepting { proposal, next, sticky: true, tally, rejected: BTreeSet::new(), steps };
+            return self.accept(now, accepting, out);
+        }
+        self.phase = Phase::Preparing { drawn, promises: Promises::new(), tally };
+        let request = self.prepare(drawn.ballot);
+        self.send_to_all(&request, out);
+    }
+
+    fn is_lin_only(&self) -> bool {
+        self.plan.write_mode == WriteMode::LinOnly || self.plan.options.has(Defect::StickyInMixedBucket)
+    }
+
+    /// Whether the round after the one that makes this state may do without a first phase.
+    fn asks_ahead(&self, state: &ChainState) -> bool {
+        self.is_lin_only() || (state.votes.is_held() && !self.plan.options.has(Defect::OutcomeReplacesLater))
+    }
+
+    fn prepare(&self, ballot: Ballot) -> ChainRequest {
+        ChainRequest::Prepare { ballot, known: self.known.as_ref().map_or(Ballot::ZERO, |known| known.ballot) }
+    }
+
+    fn send_to_all(&mut self, request: &ChainRequest, out: &mut Out) {
+        let homes: Nodes = self.plan.homes.iter().filter(|node| !self.down.contains(node)).collect();
+        for node in homes {
+            self.reports.asked(node);
+            self.send(node, request.clone(), out);
+        }
+    }
+
+    fn send(&self, to: NodeId, request: ChainRequest, out: &mut Out) {
+        out.push(Effect::Send { to, request: ReplicaRequest::Chain { epoch: self.plan.epoch, request } });
+    }
+
+    fn replied(&mut self, now: Tick, from: NodeId, reply: ChainReply, out: &mut Out) {
+        match reply {
+            ChainReply::Accepted { ballot } => self.accepted(now, from, ballot, out),
+            ChainReply::Dirty { ballot } if self.is_accepting(ballot) => {
+                self.beaten = true;
+                self.refused(from);
+                self.no(now, from, out);
+            }
+            ChainReply::Dirty { ballot } => self.teach(from, ballot, out),
+            ChainReply::Rejected(Rejected { ballot, limit }) => {
+                self.seen = self.seen.max(limit);
+                // A replica that has accepted at this ballot rejects the late copy of its `Prepare`: nobody competes.
+                let is_late = limit <= ballot;
+                if (self.is_accepting(ballot) || self.prepares(ballot)) && !is_late {
+                    self.beaten = true;
+                    self.reports.answered(from, now);
+                    self.refused(from);
+                    self.no(now, from, out);
+                } else {
+                    self.teach(from, ballot, out);
+                }
+            }
+            ChainReply::Promised { .. } | ChainReply::View(_) | ChainReply::Learned => {}
+        }
+    }
+
+    /// A replica does not hold the state that is to be accepted.
+    fn refused(&mut self, node: NodeId) {
+        if let Phase::Accepting(accepting) = &mut self.phase {
+            accepting.rejected.insert(node);
+        }
+    }
+
+    /// A replica rejected a state that was then chosen, so a `Learn` without the state did not help it.
+    fn teach(&self, node: NodeId, ballot: Ballot, out: &mut Out) {
+        // What this node had accepted before the proposer was made need not be chosen.
+        if let Some(known) = self.known.as_ref().filter(|known| known.ballot == ballot && ballot == self.decided) {
+            self.send(node, ChainRequest::Learn { ballot, state: Some(Box::new(known.state.clone())) }, out);
+        }
+    }
+
+    fn prepares(&self, at: Ballot) -> bool {
+        matches!(&self.phase, Phase::Preparing { drawn, .. } if drawn.ballot == at)
+    }
+
+    fn is_accepting(&self, at: Ballot) -> bool {
+        matches!(&self.phase, Phase::Accepting(accepting) if accepting.proposal.ballot == at)
+    }
+
+    fn promised(
+        &mut self,
+        now: Tick,
+        (from, ballot, promise): (NodeId, Ballot, Promise),
+        confirmed: &Confirmed,
+        out: &mut Out,
+    ) {
+        let Phase::Preparing { drawn, promises, tally } = &mut self.phase else { return };
+        if drawn.ballot != ballot {
+            return;
+        }
+        self.reports.answered(from, now);
+        promises.insert(from, Box::new(promise));
+        tally.yes(from);
+        if tally.progress() == Progress::Met {
+            let (drawn, promises) = (*drawn, std::mem::take(promises));
+            self.propose(now, drawn, promises, confirmed, out);
+        }
+    }
+
+    /// A majority promised: makes the next state of what they hold.
+    fn propose(&mut self, now: Tick, drawn: Drawn, mut promises: Promises, confirmed: &Confirmed, out: &mut Out) {
+        let highest = highest(promises.values().map(|promise| promise.accepted), self.plan.options);
+        let holds = |node| promises.get(&node).is_some_and(|promise| promise.accepted == highest);
+        let is_held = is_proof(highest, self.plan.since, self.plan.options)
+            && Needed::majority(&self.plan.homes).is_met(&self.plan.homes, holds);
+        let decided = promises.values().any(|promise| promise.decided == highest);
+        let chosen = highest.is_zero() || decided || is_held;
+        self.versions = promises.values().map(|promise| promise.accepted).collect::<BTreeSet<_>>().len();
+        let eventual: Vec<_> = promises.values_mut().map(|promise| self.eventual_of(promise)).collect();
+        let Some(found) = self.base(&promises, highest) else { return self.back_off(now, out) };
+        // What a replica has forgotten must not be taken for new. Without anything else to change it needs no round.
+        let mut base = found.clone();
+        base.once.may_lack(promises.values().map(|promise| promise.forgotten_ms).max().unwrap_or_default());
+        if !chosen {
+            out.sometimes(Mark::UndecidedAdopted);
+        }
+        let (author, options) = (Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None }, self.plan.options);
+        let absorb = |state: &ChainState| {
+            let absorbed = eventual
+                .iter()
+                .flatten()
+                .fold(state.clone(), |it, seen| it.absorb(&taken(seen, options), drawn.ballot));
+            absorbed.expire(drawn.now_ms, drawn.ballot, options).into_owned()
+        };
+        let late = self.plan.options.has(Defect::AbsorbedAfterChange);
+        let fresh = if late { base.clone() } else { absorb(&base) };
+        let (absorbed, is_behind) = self.newest(&base, &fresh);
+        let has_absorbed = *absorbed != base;
+        if has_absorbed {
+            out.sometimes(if base.siblings.has_expired(drawn.now_ms) { Mark::Expired } else { Mark::Absorbed });
+        }
+        let (mut state, steps) = self.evaluate((absorbed, is_behind), (author, drawn.now_ms), confirmed, out);
+        if late {
+            state = absorb(&state);
+        }
+        if steps.len() > 1 {
+            out.sometimes(Mark::RoundShared);
+        }
+        // An operation that joined after the promises is answered once a majority has accepted.
+        let is_joined = self.queue.iter().any(|waiting| waiting.rounds == 0 && self.takes(waiting))
+            && !self.plan.options.has(Defect::JoinedAnsweredEarly);
+        if chosen && state == base && !is_joined && (base == found || !self.refuses_for_ever(&steps)) {
+            out.sometimes(Mark::RoundSkippedAccept);
+            self.remember(Arc::new(Accepted { ballot: highest, state: found }));
+            return self.conclude(now, steps, out);
+        }
+        if let [(ticket, step)] = steps.as_slice()
+            && step.is_failure
+            && !is_joined
+            && (chosen || self.plan.options.has(Defect::UndecidedLeft))
+            && !has_absorbed
+            && self.queue.iter().any(|waiting| waiting.ticket == *ticket && !waiting.operation.tainted && !waiting.sent)
+        {
+            out.sometimes(Mark::CasFailureUnrecorded);
+            let decision = step.decision.clone().unrecorded().at(base.token());
+            let context = base.siblings.context().clone();
+            let step = Step { decision, next: base, context, is_failure: true, is_found: false };
+            let ticket = *ticket;
+            return self.conclude(now, vec![(ticket, step)], out);
+        }
+        let next = self.asks_ahead(&state).then_some(drawn.next);
+        let proposal = Arc::new(Accepted { ballot: drawn.ballot, state });
+        let tally = self.tally(now);
+        self.accept(now, Accepting { proposal, next, sticky: false, tally, rejected: BTreeSet::new(), steps }, out);
+    }
+
+    /// The eventual view behind a promise; `None` if it holds nothing beyond the accepted state, which is taken in by
+    /// other means: as the state that is extended, or as one that lost and whose eventual versions this replica then
+    /// holds in its own view.
+    fn eventual_of(&self, promise: &mut Promise) -> Option<crate::version::siblings::Siblings> {
+        let same = || {
+            let state = promise.state.as_ref().or(self
+                .known
+                .as_ref()
+                .filter(|known| known.ballot == promise.accepted)
+                .map(|known| &known.state));
+            state.map(|state| state.siblings.clone())
+        };
+        promise.eventual.clone().or_else(same)
+    }
+
+    /// The state to extend; `None` if a replica left out one that this node does not have.
+    fn base(&self, promises: &Promises, highest: Ballot) -> Option<ChainState> {
+        if highest.is_zero() {
+            return Some(ChainState::default());
+        }
+        if self.plan.options.has(Defect::HighestAcceptedIgnored)
+            && let Some(state) = promises.values().find_map(|promise| promise.state.clone())
+        {
+            return Some(state);
+        }
+        let known = self.known.as_ref().filter(|known| known.ballot == highest).map(|known| &known.state);
+        let sent = || {
+            promises.values().filter(|promise| promise.accepted == highest).find_map(|promise| promise.state.as_ref())
+        };
+        known.or_else(sent).cloned()
+    }
+
+    fn accept(&mut self, now: Tick, accepting: Accepting, out: &mut Out) {
+        let bytes = accepting.proposal.state.bytes();
+        // The end of a transaction adds little but a copy of its result, for which a message has room.
+        let is_exempt = self.plan.options.has(Defect::StateSizeIgnored) || self.only_ends_transactions();
+        if bytes > self.plan.options.state_bytes_max && !is_exempt {
+            return self.refuse_too_large(now, bytes, &accepting.steps, out);
+        }
+        // Steps are in the order of the queue.
+        let mut queue = self.queue.iter_mut();
+        for (ticket, step) in &accepting.steps {
+            let waiting = queue.find(|waiting| waiting.ticket == *ticket).expect("it has just been evaluated");
+            waiting.sent |= step.decision.is_contained();
+        }
+        let request = accepting.request();
+        self.phase = Phase::Accepting(Box::new(accepting));
+        self.arm_resend(now, out);
+        self.send_to_all(&request, out);
+    }
+
+    /// No answer could carry the state that the round would leave: its operations fail, and the others begin again. A
+    /// write leaves one version, so there is none among them: they have all left the siblings that were taken in.
+    fn refuse_too_large(&mut self, now: Tick, bytes: usize, steps: &[(Ticket, Step)], out: &mut Out) {
+        out.sometimes(Mark::StateTooLarge);
+        let takes_part = |waiting: &Waiting| {
+            !waiting.ends_transaction()
+                && (waiting.is_held_up || steps.iter().any(|(ticket, _)| *ticket == waiting.ticket))
+        };
+        let (refused, others): (VecDeque<_>, VecDeque<_>) =
+            std::mem::take(&mut self.queue).into_iter().partition(takes_part);
+        self.queue = others;
+        let (reason, reports) =
+            (Reason::state_too_large(bytes, self.plan.options.state_bytes_max), self.reports.clone());
+        refused.into_iter().for_each(|waiting| self.give_up(waiting, &reason, &reports, out));
+        self.begin(now, out);
+    }
+
+    fn accepted(&mut self, now: Tick, from: NodeId, ballot: Ballot, out: &mut Out) {
+        let late = self.plan.options.has(Defect::LateAcceptCounts);
+        let Phase::Accepting(accepting) = &mut self.phase else { return };
+        if accepting.proposal.ballot != ballot && !late {
+            return;
+        }
+        self.reports.answered(from, now);
+        accepting.tally.yes(from);
+        let is_early = self.plan.options.has(Defect::VoteToldEarly) && accepting.proposal.state.votes.is_held();
+        if accepting.tally.progress() != Progress::Met && !is_early {
+            return;
+        }
+        let Phase::Accepting(accepting) = std::mem::replace(&mut self.phase, Phase::Idle) else { return };
+        let Accepting { proposal, next, rejected, steps, sticky, .. } = *accepting;
+        // A yes changes no value, and its outcome follows at once. Replicas are told of that.
+        let is_yes = matches!(&steps[..], [(_, Step { decision: Decision::Voted { .. }, .. })]);
+        let is_news = !(is_yes && sticky && self.known.as_ref().is_some_and(|it| it.state.seq == proposal.state.seq));
+        for node in self.plan.homes.iter().filter(|_| is_news) {
+            if matches!(self.reports.status(node), Some(ReplicaStatus::Down)) {
+                continue;
+            }
+            // A replica that has not answered gets the state before this message.
+            let state = rejected.contains(&node).then(|| Box::new(proposal.state.clone()));
+            self.send(node, ChainRequest::Learn { ballot: proposal.ballot, state }, out);
+        }
+        if steps.iter().any(|(_, step)| step.is_failure) {
+            out.sometimes(Mark::CasFailureRecorded);
+        }
+        self.promised_next = next;
+        self.remember(proposal);
+        self.conclude(now, steps, out);
+    }
+
+    /// Keeps a state that is chosen.
+    fn remember(&mut self, state: Arc<Accepted>) {
+        if !state.ballot.is_zero() {
+            self.decided = self.decided.max(state.ballot);
+            self.known = Some(state);
+        }
+    }
+
+    /// Answers the operations of a round that is over, and goes on with those that came meanwhile.
+    fn conclude(&mut self, now: Tick, steps: Vec<(Ticket, Step)>, out: &mut Out) {
+        self.defeats = 0;
+        let answered = steps.len();
+        self.look_for_chunks(&steps);
+        for (ticket, step) in steps {
+            let Some(at) = self.queue.iter().position(|waiting| waiting.ticket == ticket) else { continue };
+            let waiting = self.queue.remove(at).expect("it was just found");
+            match step.decision {
+                Decision::Superseded => out.sometimes(Mark::OnceSuperseded),
+                _ if step.is_found => out.sometimes(Mark::OnceFound),
+                _ => {}
+            }
+            let (receipt, sent) = (self.receipt(now, &waiting), waiting.sent || waiting.operation.tainted);
+            let Step { decision, next: mut state, context, .. } = step;
+            if self.plan.options.has(Defect::UndecidedUpdateShown) && waiting.operation.op.is_none() {
+                state = as_if_committed(&state);
+            }
+            out.push(Effect::Finish((ticket, Ok(Done { decision, state, context, sent, receipt }))));
+        }
+        self.go_on(now, (answered, self.reports.elapsed(now)), out);
+    }
+
+    fn receipt(&self, now: Tick, waiting: &Waiting) -> Receipt {
+        Receipt {
+            level: Level::Linearizable,
+            coordinator: self.plan.me,
+            epoch: self.plan.epoch,
+            needed: self.needed(),
+            replicas: self.reports.list(),
+            versions: small(self.versions),
+            micros: now.since(waiting.since),
+            hint_only: false,
+            // One that joined a round under way has taken part in it.
+            rounds: waiting.rounds.max(1),
+        }
+    }
+
+    /// A replica will not take part in the present phase.
+    fn no(&mut self, now: Tick, node: NodeId, out: &mut Out) {
+        let tally = match &mut self.phase {
+            Phase::Preparing { tally, .. } => tally,
+            Phase::Accepting(accepting) => &mut accepting.tally,
+            Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::HeldUp | Phase::Gathering(_) => return,
+        };
+        tally.no(node);
+        let (verdict, answered) = (tally.progress(), small(tally.count()));
+        if verdict != Progress::Lost {
+            return;
+        }
+        if self.beaten {
+            self.back_off(now, out);
+        } else {
+            self.give_up_all(&Reason::Unavailable { needed: self.needed(), answered }, out);
+        }
+    }
+
+    fn back_off(&mut self, now: Tick, out: &mut Out) {
+        out.sometimes(Mark::RoundContended);
+        self.defeats += 1;
+        if matches!(self.phase, Phase::Preparing { .. }) && skips_wait(self.defeats) {
+            self.seen.counter = self.seen.counter.saturating_add(LEAD);
+            return self.begin(now, out);
+        }
+        if self.plan.options.has(Defect::BallotUsedTwice)
+            && let Phase::Accepting(accepting) = &self.phase
+        {
+            self.promised_next = Some(accepting.proposal.ballot);
+            self.known.get_or_insert_with(|| Arc::new(Accepted { ballot: Ballot::ZERO, state: ChainState::default() }));
+        }
+        let left = self.queue.iter().map(|waiting| waiting.operation.deadline.since(now)).max().unwrap_or(0);
+        let seed = self.seen.counter ^ (self.plan.me.0 << 32) ^ now.0;
+        let wait = backoff_micros(self.defeats - 1, self.plan.rtt_micros, left, seed);
+        self.phase = Phase::BackingOff;
+        out.push(Effect::SetTimer { timer: Timer::Retry, at: now.after(wait) });
+    }
+
+    /// Sends the present phase's message again to everybody who has not answered it.
+    fn resend(&mut self, now: Tick, out: &mut Out) {
+        if !self.timers.resend_fired(now, out) {
+            return;
+        }
+        let (request, open): (_, Vec<NodeId>) = match &self.phase {
+            Phase::Preparing { drawn, tally, .. } => (self.prepare(drawn.ballot), tally.open().collect()),
+            Phase::Accepting(accepting) => (accepting.request(), accepting.tally.open().collect()),
+            Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::HeldUp | Phase::Gathering(_) => return,
+        };
+        if !open.is_empty() {
+            out.sometimes(Mark::RoundResent);
+        }
+        open.into_iter().for_each(|node| self.send(node, request.clone(), out));
+        self.resends += 1;
+        self.arm_resend(now, out);
+    }
+
+    fn arm_resend(&mut self, now: Tick, out: &mut Out) {
+        let latest = if let Phase::Accepting(it) = &self.phase { Some(&it.proposal) } else { self.known.as_ref() };
+        let bytes = latest.map_or(0, |latest| latest.state.bytes());
+        self.timers.resend_at(now.after(resend_micros(self.resends, self.plan.resend_micros, bytes)), out);
+    }
+
+    /// Fails the operations whose time is over.
+    fn deadline(&mut self, now: Tick, out: &mut Out) {
+        let (over, waiting): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.queue).into_iter().partition(|waiting| waiting.operation.deadline <= now);
+        self.queue = waiting.into();
+        self.timers.deadline_fired(now);
+        if let Some(next) = self.queue.iter().map(|waiting| waiting.operation.deadline).min() {
+            self.timers.deadline_at(next, out);
+        }
+        if over.is_empty() {
+            return;
+        }
+        let answered = match &self.phase {
+            Phase::Preparing { tally, .. } => tally.count(),
+            Phase::Accepting(accepting) => accepting.tally.count(),
+            Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::HeldUp | Phase::Gathering(_) => 0,
+        };
+        let mut reports = self.reports.clone();
+        reports.deadline(now);
+        let reason = Reason::TimedOut { needed: self.needed(), answered: small(answered) };
+        for waiting in over {
+            let reason = if waiting.is_held_up { &Reason::Held } else { &reason };
+            self.give_up(waiting, reason, &reports, out);
+        }
+        if self.queue.is_empty() {
+            self.phase = Phase::Idle;
+        }
+    }
+
+    fn give_up_all(&mut self, reason: &Reason, out: &mut Out) {
+        self.phase = Phase::Idle;
+        let reports = self.reports.clone();
+        for waiting in std::mem::take(&mut self.queue) {
+            self.give_up(waiting, reason, &reports, out);
+        }
+    }
+
+    fn give_up(&self, waiting: Waiting, reason: &Reason, reports: &Reports, out: &mut Out) {
+        let outcome = waiting.operation.outcome(waiting.sent, self.plan.options);
+        // A read has no outcome, but its round may have left a state behind.
+        if outcome == Outcome::Unknown || waiting.sent {
+            out.sometimes(Mark::OutcomeUnknown);
+        }
+        let failure = NotDone { reason: reason.clone(), outcome, replicas: reports.list() };
+        out.push(Effect::Finish((waiting.ticket, Err(failure))));
+    }
+}
+
+impl Accepting {
+    fn request(&self) -> ChainRequest {
+        ChainRequest::Accept { proposal: self.proposal.clone(), next: self.next, clean: self.sticky }
+    }
+}
+
+fn small(count: usize) -> u8 {
+    u8::try_from(count).unwrap_or(u8::MAX)
+}
+
+#[cfg(test)]
+mod tests;

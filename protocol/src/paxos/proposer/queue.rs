@@ -1,0 +1,262 @@
+//! The operations that wait at a proposer: in which order a round takes them, and how they wait for transactions.
+//!
+//! All of this is for progress. Clocks decide when somebody asks, never what is true.
+//!
+//! **Rules.**
+//! - *Upon a round that has answered many callers*: wait a moment for them to ask again. A round costs as much as
+//!   dozens of the operations in it, so one full round is faster than two half ones. But if many others keep coming
+//!   during the rounds, callers do not take turns, and only a few rounds wait.
+//! - What ends a transaction goes first. A request to vote goes before those of younger transactions.
+//! - *Upon a round after which all operations still wait for the key*: run no further one until something else comes,
+//!   or a while has passed: the outcome may have gone to another node.
+//! - *Upon a transaction that has held up operations for long*: have it settled. That is soon if an older one waits for
+//!   it, so two that wait for each other do not do so for long.
+//! - *Upon an old vote of a committed transaction*: have that settled too. Nobody has said that it is finished.
+
+use std::sync::Arc;
+
+use super::{Out, Phase, Proposer, Waiting};
+use crate::defect::Defect;
+use crate::defect::mutations::after_waiting;
+use crate::ids::{OpId, Tick};
+use crate::notes::Mark;
+use crate::paxos::confirmed::Confirmed;
+use crate::paxos::dedup::YOUNG_MS;
+use crate::paxos::operation::{Decision, Operation, Step, Ticket};
+use crate::paxos::state::{Authorship, ChainState, Change, Function};
+use crate::replica::record::WriteMode;
+use crate::transaction::log::Tail;
+use crate::transaction::votes::{Transaction, Turn, Votes};
+
+/// After a round that has answered so many callers, the next one waits for them.
+const GATHER_FROM: usize = 16;
+
+/// How long it waits at most: so many rounds' time, and so many microseconds.
+const GATHER_ROUNDS_MAX: u64 = 2;
+const GATHER_MICROS_MAX: u64 = 10_000;
+
+/// While many come during each round, only the first few of every so many rounds wait.
+const CROWDED_TRIES: u8 = 3;
+const CROWDED_ROUNDS: u8 = 128;
+
+/// For how many rounds' time a transaction may hold up an older one, and anything else.
+const PATIENCE_OF_OLDER: u64 = 3;
+const PATIENCE: u64 = 30;
+
+/// Shortest that it may hold up anything else, and longest that it holds up anything, in microseconds. It may be
+/// waiting in the queue of a key that many want.
+const PATIENCE_MICROS_MIN: u64 = 250_000;
+const PATIENCE_MICROS_MAX: u64 = 500_000;
+
+/// After how many rounds' time a key that is held is looked at again.
+const LOOK_AFTER: u64 = 8;
+
+/// What a proposer has come across, and cannot do itself because it takes other keys.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Chore {
+    /// Poll the keys of a transaction, and tell them the outcome.
+    Settle(Arc<Transaction>),
+    /// Copy or delete chunks of the log whose tail this key is.
+    TidyLog,
+}
+
+/// What a proposer knows of the transactions at its key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Holders {
+    /// The votes after the last round.
+    votes: Votes,
+    /// Since when each of them has held up an operation.
+    met: Vec<(OpId, Tick)>,
+    chores: Vec<Chore>,
+}
+
+impl Waiting {
+    fn transaction(&self) -> Option<&Transaction> {
+        if let Change::Vote(transaction, _) = &self.operation.change { Some(transaction) } else { None }
+    }
+
+    pub(super) fn ends_transaction(&self) -> bool {
+        self.operation.change.ends_transaction()
+    }
+}
+
+impl Proposer {
+    /// What it has come across since this was asked last.
+    pub fn take_chores(&mut self) -> Vec<Chore> {
+        std::mem::take(&mut self.holders.chores)
+    }
+
+    pub(super) fn enqueue(&mut self, new: Waiting) {
+        let place = match new.transaction() {
+            _ if new.ends_transaction() => Some(0),
+            Some(new) => self.queue.iter().position(|other| other.transaction().is_some_and(|it| new.is_older(it))),
+            None => None,
+        };
+        self.queue.insert(place.unwrap_or(self.queue.len()), new);
+    }
+
+    /// Whether all are there that the next round has waited for. The end of a transaction waits for nobody.
+    pub(super) fn has_gathered(&self) -> bool {
+        let is_urgent = || self.queue.front().is_some_and(Waiting::ends_transaction);
+        matches!(self.phase, Phase::Gathering(callers) if self.queue.len() >= callers || is_urgent())
+    }
+
+    /// The time is over for which the next round was put off.
+    pub(super) fn stop_waiting(&mut self, now: Tick, out: &mut Out) {
+        match self.phase {
+            // Only a first phase shows what others have done.
+            Phase::HeldUp => self.promised_next = None,
+            Phase::Gathering(_) => {}
+            _ => return,
+        }
+        self.begin(now, out);
+    }
+
+    /// Whether an operation takes part in the present round: earlier promises may lack writes that it must see.
+    pub(super) fn takes(&self, waiting: &Waiting) -> bool {
+        let joins = self.plan.write_mode == WriteMode::LinOnly || self.plan.options.has(Defect::OldRoundJoined);
+        waiting.rounds > 0 || joins || waiting.ends_transaction()
+    }
+
+    /// Whether no operation of the present round looks at the key's values.
+    pub(super) fn only_ends_transactions(&self) -> bool {
+        self.queue.iter().filter(|waiting| self.takes(waiting)).all(Waiting::ends_transaction)
+    }
+
+    /// The state that operations are applied to, and whether it is behind. `fresh` has taken in what there is.
+    pub(super) fn newest<'a>(&self, found: &'a ChainState, fresh: &'a ChainState) -> (&'a ChainState, bool) {
+        let has_vote = || self.queue.iter().any(|waiting| waiting.transaction().is_some());
+        let is_held = match self.plan.options.defect {
+            Some(Defect::VoteTakesNothingIn) if has_vote() => return (found, false),
+            Some(Defect::OutcomeReplacesLater) if self.only_ends_transactions() => return (fresh, false),
+            Some(Defect::AbsorbedWhileHeld) => false,
+            _ => found.votes.is_held(),
+        };
+        if is_held || self.only_ends_transactions() { (found, found.seq != fresh.seq) } else { (fresh, false) }
+    }
+
+    /// Applies all that take part and need not wait, one after the other, and makes room for them in the table of
+    /// operations. `is_behind`: the state lacks an eventual version, or has a value that has expired at `now_ms`.
+    pub(super) fn evaluate(
+        &mut self,
+        (base, is_behind): (&ChainState, bool),
+        (author, now_ms): (Authorship, u64),
+        confirmed: &Confirmed,
+        out: &mut Out,
+    ) -> (ChainState, Vec<(Ticket, Step)>) {
+        let (mut state, options) = (base.clone(), self.plan.options);
+        let room = state.once.make_room(author.hlc.ms(), confirmed, options);
+        state.votes.make_room(confirmed);
+        let roomy = state.once.clone();
+        let mut steps = Vec::with_capacity(self.queue.len());
+        let is_shared = self.queue.iter().filter(|waiting| self.takes(waiting)).count() > 1;
+        let mut turn = Turn { is_behind, is_queued: false };
+        for place in 0..self.queue.len() {
+            let takes_part = self.takes(&self.queue[place]);
+            let waiting = &mut self.queue[place];
+            waiting.is_held_up = takes_part && waiting.operation.waits(&state, turn, options);
+            turn.is_queued |= waiting.is_held_up;
+            if !takes_part || waiting.is_held_up {
+                continue;
+            }
+            let ends = matches!(waiting.operation.change, Change::End { .. });
+            // A chain that somebody uses goes on. The end and a chain that began in the same round would share their
+            // dots.
+            let idle = (is_shared && ends).then(|| Operation { change: Change::Identity, ..waiting.operation.clone() });
+            let mut step = idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options);
+            state = step.next.clone();
+            turn.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
+            if waiting.operation.change == Change::Identity && base.votes.has_writer() {
+                step.next = after_waiting(base, step.next, options);
+            }
+            // All operations share the round's table, to avoid copies.
+            step.next.once = base.once.clone();
+            steps.push((waiting.ticket, step));
+        }
+        if state.once == roomy && !self.refuses_for_ever(&steps) {
+            // Run no round only to shrink the table.
+            state.once = base.once.clone();
+        } else {
+            for (lanes, mark) in [(room.confirmed, Mark::OnceConfirmed), (room.forgotten, Mark::OnceForgotten)] {
+                if lanes > 0 {
+                    out.sometimes(mark);
+                }
+            }
+        }
+        for (_, step) in &mut steps {
+            step.next.once = state.once.clone();
+        }
+        let is_old = |since_ms: u64| author.hlc.ms().abs_diff(since_ms) > YOUNG_MS;
+        let old = state.votes.iter().filter(|vote| !vote.holds() && is_old(vote.hlc.ms()));
+        self.holders.chores.extend(old.map(|vote| Chore::Settle(Arc::clone(&vote.transaction))));
+        self.holders.votes = state.votes.clone();
+        (state, steps)
+    }
+
+    /// Whether a transaction is told that the key has forgotten it. That counts as a no, so the horizon that says it
+    /// must be chosen. Another proposer may forget other lanes, and would let the transaction vote.
+    pub(super) fn refuses_for_ever(&self, steps: &[(Ticket, Step)]) -> bool {
+        let asks =
+            |waiting: &Waiting| matches!(waiting.operation.change, Change::Vote(..) | Change::Poll | Change::Settle);
+        let mut forgotten = steps.iter().filter(|(_, step)| matches!(step.decision, Decision::TooOld { .. }));
+        forgotten.any(|(ticket, _)| self.queue.iter().any(|waiting| waiting.ticket == *ticket && asks(waiting)))
+    }
+
+    /// Notes that the key is a log with chunks to copy or delete, if these steps of clients have left it so.
+    pub(super) fn look_for_chunks(&mut self, steps: &[(Ticket, Step)]) {
+        let may_push = |waiting: &Waiting| {
+            let Operation { change, op, .. } = &waiting.operation;
+            let changes =
+                matches!(change, Change::Modify(Function::Log(_)) | Change::Vote(..) | Change::Outcome { .. });
+            op.is_some() && changes
+        };
+        let tail = || Tail::of(&steps.last()?.1.next.values().next()?);
+        if self.queue.iter().any(may_push) && tail().is_some_and(|tail| tail.is_untidy(self.plan.options)) {
+            self.holders.chores.push(Chore::TidyLog);
+        }
+    }
+
+    /// After a round that answered so many and took so long: begins the next one, unless that is better put off.
+    pub(super) fn go_on(&mut self, now: Tick, (answered, round_micros): (usize, u64), out: &mut Out) {
+        let is_held_up = |waiting: &Waiting| waiting.is_held_up;
+        let Holders { votes, met, chores } = &mut self.holders;
+        met.retain(|(id, _)| votes.in_the_way().any(|vote| vote.transaction.id == *id));
+        if answered >= GATHER_FROM {
+            self.crowded = if self.queue.len() >= answered / 4 { (self.crowded + 1) % CROWDED_ROUNDS } else { 0 };
+        }
+        if answered >= GATHER_FROM
+            && self.crowded <= CROWDED_TRIES
+            && votes.in_the_way().next().is_none()
+            && !self.queue.iter().any(Waiting::ends_transaction)
+        {
+            self.phase = Phase::Gathering(answered + self.queue.len());
+            return self.timers.look_at(now.after(GATHER_MICROS_MAX.min(GATHER_ROUNDS_MAX * round_micros)), out);
+        }
+        if !self.queue.iter().any(is_held_up) || votes.in_the_way().next().is_none() {
+            return self.begin(now, out);
+        }
+        let round = round_micros.max(self.plan.rtt_micros);
+        let mut look = now.after(PATIENCE_MICROS_MAX.min(LOOK_AFTER * round));
+        for holder in votes.in_the_way().map(|vote| &vote.transaction) {
+            let since = met.iter().find(|(id, _)| *id == holder.id).map(|(_, since)| *since);
+            met.extend(since.is_none().then_some((holder.id, now)));
+            let is_older = |waiting: &Waiting| waiting.transaction().is_some_and(|it| it.is_older(holder));
+            let patience = match self.queue.iter().any(is_older) {
+                true => PATIENCE_OF_OLDER * round,
+                false => PATIENCE_MICROS_MIN.max(PATIENCE * round),
+            };
+            let due = since.unwrap_or(now).after(PATIENCE_MICROS_MAX.min(patience));
+            if due <= now {
+                chores.push(Chore::Settle(Arc::clone(holder)));
+            } else {
+                look = look.min(due);
+            }
+        }
+        if self.queue.iter().all(is_held_up) {
+            self.phase = Phase::HeldUp;
+            self.timers.look_at(look, out);
+        } else {
+            self.begin(now, out);
+        }
+    }
+}

@@ -1,0 +1,449 @@
+//! One coordinated read.
+//!
+//! **Promise.** The answer is the merge of what at least as many distinct home replicas hold as the level needs, with
+//! the context of exactly that merge. At strict levels it is given only once a majority (at `all`: everybody) holds the
+//! merge durably, at the current ring epoch: a later strict read finds at least as much, so such reads never go
+//! backwards. What Paxos has chosen counts as held ([`super::undecided`]).
+//!
+//! **Rules.**
+//! - *Upon start*: if fewer home replicas can be reached than the level needs, refuse at once. Otherwise ask as many as
+//!   the level needs, the preferred ones first. A read at `one` or `rXwY` that was drawn for background repair asks the
+//!   others too, without waiting for them.
+//! - *Upon a refusal or an unreachable replica, and upon the hedge timer*: ask further ones.
+//! - *Upon enough replies* that cover what the session has seen: at levels that are not strict, answer, and send the
+//!   merge to stale replicas. At strict levels, send the merge to stale replicas first, and answer when enough replicas
+//!   hold it.
+//! - *Upon replies that do not cover what the session has seen*: ask further replicas; when none is left, `Behind`.
+//! - *Upon a late reply after the answer*: repair that replica, or the earlier repliers, if they differ.
+//!
+//! **Deviation from Dynamo.** Strict levels repair before they answer (as Cassandra does), which Dynamo does not.
+//!
+//! Sources: Dynamo (SOSP'07) §4.5 and §5; DDIA chapter 9, figure 9-6; Cassandra's blocking read repair.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_ring::{NodeId, RingEpoch};
+
+use super::read_repair::Repair;
+use super::report::Reports;
+use crate::api::failure::{Reason, Receipt, ReplicaReport, ReplicaStatus};
+use crate::defect::Defect;
+use crate::ids::Tick;
+use crate::machine::{Effect, Input, Outbox, Timer};
+use crate::notes::Mark;
+use crate::options::Options;
+use crate::quorum::level::Level;
+use crate::quorum::size::ReadQuorum;
+use crate::quorum::tally::{Nodes, Progress, Tally, told};
+use crate::replica::{ReplicaReply, ReplicaRequest};
+use crate::version::context::Context;
+use crate::version::siblings::Siblings;
+
+/// Everything a coordinator needs to know before it starts a read.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ReadPlan {
+    /// This node.
+    pub me: NodeId,
+    /// The level, for the receipt.
+    pub level: Level,
+    /// The ring epoch this node acts under.
+    pub epoch: RingEpoch,
+    /// The ring epoch at which the key's home replicas became what they are.
+    pub since: RingEpoch,
+    /// Who must answer.
+    pub quorum: ReadQuorum,
+    /// The home replicas in the order in which to ask them.
+    pub preferred: Vec<NodeId>,
+    /// Home replicas known to be unreachable.
+    pub down: BTreeSet<NodeId>,
+    /// What the session has seen of the key; the answer covers it.
+    pub seen: Context,
+    /// Ask the replicas that the level does not need, too, after the answer.
+    pub repair_behind: bool,
+    /// How long to wait for a replica before asking a further one, in microseconds.
+    pub hedge_after_micros: u64,
+    /// The shortest wait before a linearizable read asks a replica again, in microseconds.
+    pub resend_micros: u64,
+    /// The time of day, in milliseconds since 1970: what has expired by then is not shown.
+    pub now_ms: u64,
+    /// When to answer at the latest.
+    pub deadline: Tick,
+    /// How to behave.
+    pub options: Options,
+}
+
+/// A read's good answer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ReadAnswer {
+    /// Everything the repliers held, but for what has expired. Not for replicas: it would remove values that have not
+    /// expired by their clocks.
+    pub siblings: Siblings,
+    /// What was reached.
+    pub receipt: Receipt,
+}
+
+/// A read's bad answer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ReadFailure {
+    /// Why.
+    pub reason: Reason,
+    /// Every home replica, in ring order.
+    pub replicas: Vec<ReplicaReport>,
+}
+
+/// The machine of one coordinated read.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Read {
+    plan: ReadPlan,
+    replies: BTreeMap<NodeId, Siblings>,
+    tally: Tally,
+    /// Set once enough replies are in at a strict level: who holds the merge.
+    holders: Option<Holders>,
+    /// Replicas with an unanswered repair.
+    repairing: BTreeSet<NodeId>,
+    reports: Reports,
+    answered: bool,
+    over: bool,
+}
+
+/// A strict read between its replies and its answer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Holders {
+    merged: Siblings,
+    tally: Tally,
+    versions: usize,
+}
+
+type Out = Outbox<Result<ReadAnswer, ReadFailure>>;
+
+impl Read {
+    /// Prepares a read that starts at `now`.
+    #[must_use]
+    pub fn new(plan: ReadPlan, now: Tick) -> Self {
+        let homes = plan.quorum.homes().clone();
+        Self {
+            replies: BTreeMap::new(),
+            tally: plan.quorum.tally(plan.options),
+            holders: None,
+            repairing: BTreeSet::new(),
+            reports: Reports::new(homes, now),
+            answered: false,
+            over: false,
+            plan,
+        }
+    }
+
+    /// What its session has seen.
+    #[must_use]
+    pub fn seen(&self) -> &Context {
+        &self.plan.seen
+    }
+
+    /// Whether a further reply would enter its answer, and so must not lack a chosen state.
+    #[must_use]
+    pub fn needs_chosen(&self) -> bool {
+        !self.answered && self.holders.is_none()
+    }
+
+    /// True when no input can lead to anything any more.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.over || (self.answered && !self.reports.any_waiting() && self.repairing.is_empty())
+    }
+
+    /// Advances the read by one input.
+    pub fn step(&mut self, now: Tick, input: Input, out: &mut Out) {
+        if self.over {
+            return;
+        }
+        match input {
+            Input::Start => self.start(now, out),
+            Input::Reply { from, reply: ReplicaReply::State { siblings } } => self.state(now, from, siblings, out),
+            Input::Reply { from, reply: ReplicaReply::Stored } => self.stored(now, from, out),
+            Input::Reply { from, reply: ReplicaReply::Refused(refusal) } => {
+                self.reports.refused(from, refusal, now);
+                self.lost(now, from, out);
+            }
+            Input::PeerDown(node) => {
+                self.reports.down(node, now);
+                self.lost(now, node, out);
+            }
+            Input::Timer(Timer::Hedge) => self.hedge(now, out),
+            Input::Timer(Timer::Deadline) => self.deadline(now, out),
+            _ => {}
+        }
+    }
+
+    fn start(&mut self, now: Tick, out: &mut Out) {
+        for node in self.plan.down.clone() {
+            self.reports.down(node, now);
+            self.tally.no(node);
+        }
+        if self.tally.progress() == Progress::Lost {
+            out.sometimes(Mark::Unreachable);
+            let alive = told(self.plan.quorum.homes(), |node| !self.plan.down.contains(&node));
+            let reason = Reason::Unreachable { needed: self.needed(), alive: small(alive) };
+            return self.fail(reason, out);
+        }
+        out.push(Effect::SetTimer { timer: Timer::Deadline, at: self.plan.deadline });
+        let unasked: Nodes = self.unasked().collect();
+        self.ask(self.plan.quorum.fewest(&unasked), out);
+        if self.plan.repair_behind || self.asks_all_at_once() {
+            self.ask(self.plan.preferred.len(), out);
+        }
+        self.arm_hedge(now, out);
+    }
+
+    fn is_strict(&self) -> bool {
+        self.plan.quorum.strict_epoch().is_some()
+    }
+
+    fn asks_all_at_once(&self) -> bool {
+        self.is_strict() && (self.plan.options.awkward.ask_all_at_once || self.plan.options.awkward.repair_all_first)
+    }
+
+    fn repairs_all_first(&self) -> bool {
+        self.is_strict() && self.plan.options.awkward.repair_all_first
+    }
+
+    fn arm_hedge(&mut self, now: Tick, out: &mut Out) {
+        let at = now.after(self.plan.hedge_after_micros);
+        if at < self.plan.deadline && self.has_unasked() {
+            out.push(Effect::SetTimer { timer: Timer::Hedge, at });
+        }
+    }
+
+    fn has_unasked(&self) -> bool {
+        self.unasked().next().is_some()
+    }
+
+    /// Replicas that were not asked, in order of preference.
+    fn unasked(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let is_unasked = |node: &NodeId| self.reports.status(*node) == Some(&ReplicaStatus::NotAsked);
+        self.plan.preferred.iter().copied().filter(is_unasked)
+    }
+
+    fn needed(&self) -> u8 {
+        self.plan.quorum.needed().count()
+    }
+
+    /// Asks up to `count` further replicas, in order of preference.
+    fn ask(&mut self, count: usize, out: &mut Out) {
+        let next: Nodes = self.unasked().take(count).collect();
+        for node in next {
+            self.reports.asked(node);
+            out.push(Effect::Send {
+                to: node,
+                request: ReplicaRequest::Read { strict: self.plan.quorum.strict_epoch() },
+            });
+        }
+    }
+
+    fn state(&mut self, now: Tick, from: NodeId, siblings: Siblings, out: &mut Out) {
+        self.reports.answered(from, now);
+        self.tally.yes(from);
+        self.replies.insert(from, siblings);
+        if self.answered {
+            return self.repair_behind(out);
+        }
+        if self.holders.is_some() { self.offer(now, from, out) } else { self.advance(now, out) }
+    }
+
+    /// A further reply while a strict read is repairing: that replica holds the merge already, or is sent it.
+    ///
+    /// The merge itself stays what it was. Enlarging it would make acknowledgements of the smaller one count for the
+    /// larger.
+    fn offer(&mut self, now: Tick, from: NodeId, out: &mut Out) {
+        let Some(holders) = &mut self.holders else { return };
+        if self.plan.options.has(Defect::RepairEnlargedMidway) {
+            holders.merged.merge(&self.replies[&from]);
+        }
+        if self.replies[&from].clone().merge(&holders.merged) {
+            let merged = holders.merged.clone();
+            out.sometimes(Mark::BlockingRepair);
+            self.reports.stale(from);
+            self.send_repair(from, &merged, out);
+        } else {
+            holders.tally.yes(from);
+            self.conclude(now, out);
+        }
+    }
+
+    /// Looks whether the replies suffice, and goes on to answer or repair.
+    fn advance(&mut self, now: Tick, out: &mut Out) {
+        match self.tally.progress() {
+            Progress::Pending => return,
+            Progress::Lost => {
+                let reason = Reason::Unavailable { needed: self.needed(), answered: small(self.tally.count()) };
+                return self.fail(reason, out);
+            }
+            Progress::Met => {}
+        }
+        let repair = Repair::decide(&self.replies);
+        if !repair.merged.context().includes(&self.plan.seen) && !self.plan.options.has(Defect::SessionNotAwaited) {
+            return self.ask_for_more(out);
+        }
+        if self.is_strict() && !self.plan.options.has(Defect::NoSynchronousRepair) {
+            self.repair_first(now, repair, out);
+        } else {
+            self.succeed(now, repair.merged, repair.versions, out);
+            self.repair_behind(out);
+        }
+    }
+
+    /// The session has seen more than the replies show.
+    fn ask_for_more(&mut self, out: &mut Out) {
+        out.sometimes(Mark::SessionBehind);
+        if self.has_unasked() {
+            self.ask(1, out);
+        } else if !self.reports.any_waiting() {
+            self.fail(Reason::Behind, out);
+        }
+    }
+
+    /// A strict read: bring as many replicas as the level needs to the merge, then answer.
+    fn repair_first(&mut self, now: Tick, repair: Repair, out: &mut Out) {
+        let mut tally = self.plan.quorum.tally(self.plan.options);
+        for node in &repair.fresh {
+            tally.yes(*node);
+        }
+        self.holders = Some(Holders { merged: repair.merged.clone(), tally, versions: repair.versions });
+        for node in repair.stale {
+            out.sometimes(Mark::BlockingRepair);
+            self.reports.stale(node);
+            self.send_repair(node, &repair.merged, out);
+        }
+        self.conclude(now, out);
+    }
+
+    fn send_repair(&mut self, node: NodeId, merged: &Siblings, out: &mut Out) {
+        self.repairing.insert(node);
+        // From now on counted as holding it, so that no further repair sends it again.
+        self.replies.entry(node).or_default().merge(merged);
+        let strict = self.plan.quorum.strict_epoch();
+        let delta =
+            if self.plan.options.has(Defect::ExpiredRevived) { merged.without_expiry() } else { merged.clone() };
+        out.push(Effect::Send { to: node, request: ReplicaRequest::Replicate { strict, delta } });
+    }
+
+    fn conclude(&mut self, now: Tick, out: &mut Out) {
+        let Some(holders) = &self.holders else { return };
+        match holders.tally.progress() {
+            Progress::Pending => {}
+            Progress::Met if self.repairs_all_first() && !self.repairing.is_empty() => {}
+            Progress::Met => self.succeed_with_merge(now, out),
+            Progress::Lost => {
+                let reason = Reason::Unavailable { needed: self.needed(), answered: small(holders.tally.count()) };
+                self.fail(reason, out);
+            }
+        }
+    }
+
+    /// Answers a strict read with what enough replicas hold.
+    fn succeed_with_merge(&mut self, now: Tick, out: &mut Out) {
+        let Some(Holders { merged, versions, .. }) = &self.holders else { return };
+        let (merged, versions) = (merged.clone(), *versions);
+        self.succeed(now, merged, versions, out);
+        self.repair_behind(out);
+    }
+
+    fn stored(&mut self, now: Tick, from: NodeId, out: &mut Out) {
+        if !self.repairing.remove(&from) {
+            return;
+        }
+        self.reports.repaired(from);
+        if let Some(holders) = &mut self.holders {
+            holders.tally.yes(from);
+        }
+        if !self.answered {
+            self.conclude(now, out);
+        }
+    }
+
+    fn lost(&mut self, now: Tick, node: NodeId, out: &mut Out) {
+        self.repairing.remove(&node);
+        self.tally.no(node);
+        if let Some(holders) = &mut self.holders {
+            holders.tally.no(node);
+        }
+        if self.answered {
+            return;
+        }
+        self.ask(1, out);
+        if self.holders.is_some() { self.conclude(now, out) } else { self.advance(now, out) }
+    }
+
+    fn hedge(&mut self, now: Tick, out: &mut Out) {
+        if self.answered {
+            return;
+        }
+        if self.has_unasked() {
+            out.sometimes(Mark::Hedged);
+        }
+        self.ask(1, out);
+        self.arm_hedge(now, out);
+    }
+
+    /// Sends the merge of all replies to each replica that answered with less.
+    fn repair_behind(&mut self, out: &mut Out) {
+        if self.replies.values().is_sorted_by(|one, next| one == next) {
+            return;
+        }
+        let repair = Repair::decide(&self.replies);
+        for node in repair.stale {
+            out.sometimes(Mark::BackgroundRepair);
+            self.reports.stale(node);
+            self.send_repair(node, &repair.merged, out);
+        }
+    }
+
+    fn succeed(&mut self, now: Tick, mut siblings: Siblings, versions: usize, out: &mut Out) {
+        self.answered = true;
+        siblings.expire(self.plan.now_ms);
+        if versions > 1 {
+            for node in Repair::decide(&self.replies).stale {
+                self.reports.stale(node);
+            }
+        }
+        let receipt = Receipt {
+            level: self.plan.level,
+            coordinator: self.plan.me,
+            epoch: self.plan.epoch,
+            needed: self.needed(),
+            replicas: self.reports.list(),
+            versions: small(versions),
+            micros: self.reports.elapsed(now),
+            hint_only: false,
+            rounds: 0,
+        };
+        out.push(Effect::Finish(Ok(ReadAnswer { siblings, receipt })));
+    }
+
+    fn deadline(&mut self, now: Tick, out: &mut Out) {
+        self.reports.deadline(now);
+        let is_held = self.holders.as_ref().is_some_and(|holders| holders.tally.progress() == Progress::Met);
+        if is_held && !self.answered {
+            self.succeed_with_merge(now, out);
+        }
+        if !self.answered {
+            let behind = self.holders.is_none() && self.tally.progress() == Progress::Met;
+            let answered = self.holders.as_ref().map_or(self.tally.count(), |holders| holders.tally.count());
+            let timed_out = Reason::TimedOut { needed: self.needed(), answered: small(answered) };
+            self.fail(if behind { Reason::Behind } else { timed_out }, out);
+        }
+        self.over = true;
+    }
+
+    fn fail(&mut self, reason: Reason, out: &mut Out) {
+        self.answered = true;
+        self.over = true;
+        out.push(Effect::Finish(Err(ReadFailure { reason, replicas: self.reports.list() })));
+    }
+}
+
+fn small(count: usize) -> u8 {
+    u8::try_from(count).unwrap_or(u8::MAX)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,217 @@
+//! Which home replicas must take part, as types that prove what they promise.
+//!
+//! - [`StrictQuorum`]: a majority or all of the home replicas, at one ring epoch. Any two overlap in a home replica.
+//! - [`PlainQuorum`]: a number of home replicas, whatever their epoch. Two need not overlap.
+//! - [`SloppyQuorum`]: one durable copy anywhere, a hint included. It overlaps with nothing.
+//!
+//! Code that rests on overlap takes a `StrictQuorum`; passing one of the others does not compile:
+//!
+//! ```compile_fail
+//! # use quorate_protocol::quorum::size::{SloppyQuorum, StrictQuorum};
+//! fn rests_on_overlap(quorum: StrictQuorum) {}
+//! fn sloppy(quorum: SloppyQuorum) {
+//!     rests_on_overlap(quorum);
+//! }
+//! ```
+//!
+//! Sources: Dynamo (SOSP'07) §4.5 and §4.6; Gifford, *Weighted Voting for Replicated Data* (1979).
+
+use quorate_ring::{NodeId, PreferenceList, RingEpoch};
+
+use crate::defect::Defect;
+use crate::options::Options;
+use crate::quorum::level::{Access, InvalidLevel, Level};
+use crate::quorum::tally::{Needed, Tally};
+
+/// A majority or all of the home replicas, each acting at one ring epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct StrictQuorum {
+    homes: PreferenceList,
+    needed: Needed,
+    epoch: RingEpoch,
+}
+
+impl StrictQuorum {
+    /// More than half of the home replicas.
+    #[must_use]
+    pub fn majority(homes: PreferenceList, epoch: RingEpoch, options: Options) -> Self {
+        let rounds_down = options.has(Defect::MajorityRoundedDown);
+        let needed = if rounds_down { Needed::half(&homes) } else { Needed::majority(&homes) };
+        Self { homes, needed, epoch }
+    }
+
+    /// Every home replica.
+    #[must_use]
+    pub fn all(homes: PreferenceList, epoch: RingEpoch) -> Self {
+        let needed = Needed::all(&homes);
+        Self { homes, needed, epoch }
+    }
+}
+
+/// A number of home replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PlainQuorum {
+    homes: PreferenceList,
+    needed: Needed,
+}
+
+/// One durable copy on any node, kept by a home replica or as a hint for one.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SloppyQuorum {
+    homes: PreferenceList,
+    needed: Needed,
+}
+
+/// Who must answer a read.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ReadQuorum {
+    /// At `quorum`, `all` and `linearizable`.
+    Strict(StrictQuorum),
+    /// At `one` and `rXwY`.
+    Plain(PlainQuorum),
+}
+
+/// Who must store a write.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum WriteQuorum {
+    /// At `quorum`, `all` and `linearizable`.
+    Strict(StrictQuorum),
+    /// At `one` and `rXwY`.
+    Plain(PlainQuorum),
+    /// At `any`.
+    Sloppy(SloppyQuorum),
+}
+
+impl ReadQuorum {
+    /// The quorum of a read at `level`.
+    ///
+    /// # Errors
+    /// [`InvalidLevel`] if the level does not exist for reads or for this many home replicas.
+    pub fn of(level: Level, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
+        let needed = Needed::of(level, Access::Read, &homes)?;
+        Ok(match level {
+            Level::Quorum | Level::Linearizable => Self::Strict(StrictQuorum::majority(homes, epoch, options)),
+            Level::All => Self::Strict(StrictQuorum::all(homes, epoch)),
+            Level::Any | Level::One | Level::Counts { .. } => Self::Plain(PlainQuorum { homes, needed }),
+        })
+    }
+
+    /// Distinct home replicas that must answer.
+    #[must_use]
+    pub fn needed(&self) -> Needed {
+        match self {
+            Self::Strict(quorum) => quorum.needed,
+            Self::Plain(quorum) => quorum.needed,
+        }
+    }
+
+    /// Starts to count them.
+    #[must_use]
+    pub fn tally(&self, options: Options) -> Tally {
+        Tally::new(self.homes().clone(), self.needed(), options)
+    }
+
+    /// How many of these nodes, the first ones, are enough; all if none are.
+    #[must_use]
+    pub fn fewest(&self, preferred: &[NodeId]) -> usize {
+        let is_enough = |count: &usize| self.needed().is_met(self.homes(), |node| preferred[..*count].contains(&node));
+        (1..preferred.len()).find(is_enough).unwrap_or(preferred.len())
+    }
+
+    /// The home replicas, in ring order.
+    #[must_use]
+    pub fn homes(&self) -> &PreferenceList {
+        match self {
+            Self::Strict(quorum) => &quorum.homes,
+            Self::Plain(quorum) => &quorum.homes,
+        }
+    }
+
+    /// The ring epoch that replicas must act at, if the quorum is strict.
+    #[must_use]
+    pub fn strict_epoch(&self) -> Option<RingEpoch> {
+        match self {
+            Self::Strict(quorum) => Some(quorum.epoch),
+            Self::Plain(_) => None,
+        }
+    }
+}
+
+impl WriteQuorum {
+    /// The quorum of a write at `level`.
+    ///
+    /// # Errors
+    /// [`InvalidLevel`] if the level does not exist for this many home replicas.
+    pub fn of(level: Level, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
+        let needed = Needed::of(level, Access::Write, &homes)?;
+        Ok(match level {
+            Level::Quorum | Level::Linearizable => Self::Strict(StrictQuorum::majority(homes, epoch, options)),
+            Level::All => Self::Strict(StrictQuorum::all(homes, epoch)),
+            Level::One | Level::Counts { .. } => Self::Plain(PlainQuorum { homes, needed }),
+            Level::Any => Self::Sloppy(SloppyQuorum { homes, needed }),
+        })
+    }
+
+    /// Distinct copies that must be durable.
+    #[must_use]
+    pub fn needed(&self) -> Needed {
+        match self {
+            Self::Strict(quorum) => quorum.needed,
+            Self::Plain(quorum) => quorum.needed,
+            Self::Sloppy(quorum) => quorum.needed,
+        }
+    }
+
+    /// Starts to count them.
+    #[must_use]
+    pub fn tally(&self, options: Options) -> Tally {
+        Tally::new(self.homes().clone(), self.needed(), options)
+    }
+
+    /// The home replicas, in ring order.
+    #[must_use]
+    pub fn homes(&self) -> &PreferenceList {
+        match self {
+            Self::Strict(quorum) => &quorum.homes,
+            Self::Plain(quorum) => &quorum.homes,
+            Self::Sloppy(quorum) => &quorum.homes,
+        }
+    }
+
+    /// The ring epoch that replicas must act at, if the quorum is strict.
+    #[must_use]
+    pub fn strict_epoch(&self) -> Option<RingEpoch> {
+        match self {
+            Self::Strict(quorum) => Some(quorum.epoch),
+            Self::Plain(_) | Self::Sloppy(_) => None,
+        }
+    }
+
+    /// True only at `any`: a durable hint counts.
+    #[must_use]
+    pub fn counts_hints(&self) -> bool {
+        matches!(self, Self::Sloppy(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_quorums_need_not_overlap_with_the_bug_majority_rounded_down() {
+        for n in 1..=7u8 {
+            let homes = PreferenceList::new((1..=n).map(|node| NodeId(node.into())).collect::<Vec<_>>())
+                .expect("distinct nodes");
+            let needed = |defect| {
+                let options = Options { defect, ..Options::default() };
+                ReadQuorum::of(Level::Quorum, homes.clone(), RingEpoch(1), options)
+                    .expect("a read level")
+                    .needed()
+                    .count()
+            };
+            assert!(2 * needed(None) > n);
+            assert!(n == 1 || 2 * needed(Some(Defect::MajorityRoundedDown)) <= n);
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! Counting replicas toward a quorum, with a three-valued answer.
+//!
+//! A replica counts once, however often it answers, and only if it is one of those entitled to. While a key moves from
+//! one preference list to another, each list is counted for itself.
+//!
+//! Source: etcd's raft quorum package takes the same shape: pending, won or lost.
+
+use quorate_ring::{NodeId, Places, PreferenceList};
+use smallvec::SmallVec;
+
+use crate::defect::Defect;
+use crate::options::Options;
+use crate::quorum::level::{Access, InvalidLevel, Level, majority};
+
+/// Some home replicas of a key, as a rule without an allocation.
+pub(crate) type Nodes = SmallVec<[NodeId; 4]>;
+
+/// How many replicas must take part: of the old and of the new preference list, which are mostly one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Needed([u8; 2]);
+
+impl Needed {
+    /// More than half.
+    #[must_use]
+    pub fn majority(homes: &PreferenceList) -> Self {
+        Self(homes.halves().map(|half| majority(half.count())))
+    }
+
+    /// All.
+    #[must_use]
+    pub fn all(homes: &PreferenceList) -> Self {
+        Self(homes.halves().map(Places::count))
+    }
+
+    /// As many as a level says.
+    ///
+    /// # Errors
+    /// [`InvalidLevel`] if the level does not exist for this access or this many home replicas.
+    pub fn of(level: Level, access: Access, homes: &PreferenceList) -> Result<Self, InvalidLevel> {
+        let [old, new] = homes.halves().map(|half| level.needed(access, half.count()));
+        Ok(Self([old?, new?]))
+    }
+
+    /// The rule that half, rounded down, is a majority: wrong, and planted as a bug.
+    pub(crate) fn half(homes: &PreferenceList) -> Self {
+        Self(homes.halves().map(|half| (half.count() / 2).max(1)))
+    }
+
+    /// Whichever asks for more.
+    #[must_use]
+    pub fn max(self, other: Self) -> Self {
+        Self([self.0[0].max(other.0[0]), self.0[1].max(other.0[1])])
+    }
+
+    /// The number shown to users.
+    #[must_use]
+    pub fn count(self) -> u8 {
+        self.0[0].max(self.0[1])
+    }
+
+    /// Whether those home replicas are enough for which `takes_part` is true.
+    pub fn is_met(self, homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> bool {
+        self.is_met_by(homes, places(homes, takes_part), 0)
+    }
+
+    fn is_met_by(self, homes: &PreferenceList, places: Places, more: usize) -> bool {
+        let met = |(half, needed): (Places, u8)| usize::from(places.and(half).count()) + more >= usize::from(needed);
+        homes.halves().into_iter().zip(self.0).all(met)
+    }
+}
+
+fn places(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> Places {
+    let mut places = Places::default();
+    homes.iter().enumerate().filter(|(_, node)| takes_part(*node)).for_each(|(place, _)| {
+        places.insert(place);
+    });
+    places
+}
+
+/// How many home replicas take part, as shown to users: of the old or of the new preference list, whichever are fewer.
+#[must_use]
+pub fn told(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
+    fewer(homes, places(homes, takes_part))
+}
+
+fn fewer(homes: &PreferenceList, places: Places) -> usize {
+    let [old, new] = homes.halves().map(|half| places.and(half).count());
+    usize::from(old.min(new))
+}
+
+/// Where a count stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Progress {
+    /// Neither reached nor out of reach.
+    Pending,
+    /// Enough replicas said yes.
+    Met,
+    /// Too few replicas are left that could still say yes.
+    Lost,
+}
+
+/// Who said yes and who never will, among a key's home replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Tally {
+    homes: PreferenceList,
+    needed: Needed,
+    yes: Places,
+    no: Places,
+    options: Options,
+    repeated: usize,
+}
+
+impl Tally {
+    /// Starts a count that `needed` of `homes` must meet.
+    #[must_use]
+    pub fn new(homes: PreferenceList, needed: Needed, options: Options) -> Self {
+        Self { homes, needed, yes: Places::default(), no: Places::default(), options, repeated: 0 }
+    }
+
+    /// Counts a yes. A yes overrides an earlier no of the same replica; other nodes do not count.
+    pub fn yes(&mut self, node: NodeId) {
+        if let Some(place) = self.homes.position(node) {
+            self.no.remove(place);
+            let repeats = !self.yes.insert(place);
+            if repeats && self.options.has(Defect::QuorumCountedByMessages) {
+                self.repeated += 1;
+            }
+        }
+    }
+
+    /// Counts a no, unless the replica has said yes.
+    pub fn no(&mut self, node: NodeId) {
+        if let Some(place) = self.homes.position(node).filter(|place| !self.yes.contains(*place)) {
+            self.no.insert(place);
+        }
+    }
+
+    /// True when the replica has said yes.
+    #[must_use]
+    pub fn has(&self, node: NodeId) -> bool {
+        self.homes.position(node).is_some_and(|place| self.yes.contains(place))
+    }
+
+    /// Home replicas that have said neither.
+    pub fn open(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let is_open = |place: usize| !self.yes.contains(place) && !self.no.contains(place);
+        self.homes.iter().enumerate().filter(move |(place, _)| is_open(*place)).map(|(_, node)| node)
+    }
+
+    /// Number of replicas that said yes, as shown to users.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        fewer(&self.homes, self.yes) + self.overcount()
+    }
+
+    /// True when no replica has said yes.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.yes == Places::default()
+    }
+
+    fn overcount(&self) -> usize {
+        let first_twice = self.options.has(Defect::NodeTwiceOnPreferenceList) && self.has(self.homes.first());
+        self.repeated + usize::from(first_twice)
+    }
+
+    /// Where the count stands.
+    #[must_use]
+    pub fn progress(&self) -> Progress {
+        let is_met_by_half = |half: usize| self.yes.and(self.homes.halves()[half]).count() >= self.needed.0[half];
+        if self.needed.is_met_by(&self.homes, self.yes, self.overcount())
+            || (self.options.has(Defect::OldMajorityCounts) && is_met_by_half(0))
+            || (self.options.has(Defect::LeftDuringMove) && self.needed.count() == 1 && !self.is_empty())
+            || (self.options.has(Defect::NewMajorityCounts) && is_met_by_half(1))
+        {
+            Progress::Met
+        } else if !self.needed.is_met(&self.homes, |node| !self.has_refused(node)) {
+            Progress::Lost
+        } else {
+            Progress::Pending
+        }
+    }
+
+    fn has_refused(&self, node: NodeId) -> bool {
+        self.homes.position(node).is_some_and(|place| self.no.contains(place))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// A count that so many of these must meet.
+    fn tally(homes: PreferenceList, needed: u8, options: Options) -> Tally {
+        let level = Level::Counts { r: needed, w: needed };
+        let needed = Needed::of(level, Access::Read, &homes).expect("a possible level");
+        Tally::new(homes, needed, options)
+    }
+
+    fn homes(n: u64) -> PreferenceList {
+        PreferenceList::new((1..=n).map(NodeId).collect::<Vec<_>>()).expect("distinct nodes")
+    }
+
+    #[test]
+    fn a_replica_counts_once_and_a_stranger_never() {
+        let mut tally = tally(homes(3), 2, Options::default());
+        tally.yes(NodeId(1));
+        tally.yes(NodeId(1));
+        tally.yes(NodeId(9));
+        assert_eq!((tally.count(), tally.progress()), (1, Progress::Pending));
+        tally.no(NodeId(1));
+        tally.yes(NodeId(3));
+        assert_eq!(tally.progress(), Progress::Met);
+    }
+
+    #[test]
+    fn one_replica_is_two_votes_with_the_bugs_that_count_it_twice() {
+        let votes = |defect, nodes: &[u64]| {
+            let mut tally = tally(homes(3), 2, Options { defect, ..Options::default() });
+            nodes.iter().for_each(|node| tally.yes(NodeId(*node)));
+            tally.progress()
+        };
+        assert_eq!(votes(None, &[1, 1]), Progress::Pending);
+        assert_eq!(votes(Some(Defect::QuorumCountedByMessages), &[2, 2]), Progress::Met);
+        assert_eq!(votes(Some(Defect::NodeTwiceOnPreferenceList), &[1]), Progress::Met);
+        assert_eq!(votes(Some(Defect::NodeTwiceOnPreferenceList), &[2]), Progress::Pending);
+    }
+
+    /// GU2: while a key moves, a majority of one list alone proves nothing.
+    #[test]
+    fn a_key_that_moves_needs_a_majority_of_both_lists() {
+        let list = |nodes: [u64; 3]| PreferenceList::new(nodes.map(NodeId)).expect("distinct");
+        let homes = list([1, 2, 3]).joined(&list([3, 4, 5]));
+        let verdict = |yes: &[u64], no: &[u64]| {
+            let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), Options::default());
+            yes.iter().for_each(|node| tally.yes(NodeId(*node)));
+            no.iter().for_each(|node| tally.no(NodeId(*node)));
+            tally.progress()
+        };
+        assert_eq!(verdict(&[1, 2], &[]), Progress::Pending);
+        assert_eq!(verdict(&[3, 4, 5], &[]), Progress::Pending);
+        assert_eq!(verdict(&[1, 3, 4], &[]), Progress::Met);
+        assert_eq!(verdict(&[1, 2, 3], &[4, 5]), Progress::Lost);
+        assert_eq!(verdict(&[], &[1, 5]), Progress::Pending);
+    }
+
+    /// Once a client read "2 of 2 needed replicas answered" of an operation that had failed.
+    #[test]
+    fn of_a_key_that_moves_people_are_told_how_many_the_shorter_count_has() {
+        let list = |nodes: [u64; 3]| PreferenceList::new(nodes.map(NodeId)).expect("distinct");
+        let homes = list([1, 2, 3]).joined(&list([3, 4, 5]));
+        let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), Options::default());
+        assert!(tally.is_empty());
+        [1, 2].map(NodeId).into_iter().for_each(|node| tally.yes(node));
+        assert_eq!((tally.count(), tally.is_empty()), (0, false));
+        tally.yes(NodeId(3));
+        assert_eq!((tally.count(), told(&homes, |node| tally.has(node))), (1, 1));
+    }
+
+    proptest! {
+        /// The reference model remembers, for each replica, whether a yes ever came, else whether a no did.
+        #[test]
+        fn verdict_follows_the_last_word_of_each_replica(
+            needed in 1..=5u8,
+            votes in prop::collection::vec((1..=6u64, any::<bool>()), 0..20),
+        ) {
+            let mut tally = tally(homes(5), needed, Options::default());
+            for (node, yes) in &votes {
+                if *yes { tally.yes(NodeId(*node)) } else { tally.no(NodeId(*node)) }
+            }
+            let said_yes = (1..=5).filter(|n| votes.contains(&(*n, true))).count();
+            let said_no = (1..=5).filter(|n| votes.contains(&(*n, false)) && !votes.contains(&(*n, true))).count();
+            let expected = if said_yes >= usize::from(needed) {
+                Progress::Met
+            } else if 5 - said_no < usize::from(needed) {
+                Progress::Lost
+            } else {
+                Progress::Pending
+            };
+            prop_assert_eq!(tally.progress(), expected);
+        }
+    }
+}

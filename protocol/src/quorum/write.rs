@@ -1,0 +1,625 @@
+//! One coordinated write: put or delete.
+//!
+//! **Promise.** The answer is given once. `Ok` means that as many distinct home replicas as the level needs hold the
+//! write durably (at `any`: that one durable copy exists). A failure is `NotApplied` only if the write got no dot and
+//! no earlier attempt may have been applied; everything else is `Unknown`.
+//!
+//! **Rules.**
+//! - *Upon start*: if fewer home replicas can be reached than the level needs, refuse at once; nothing is sent.
+//! - *Upon start of a first attempt*: mint the dot here, then spread.
+//! - *Upon start of a retry*: read from a majority first. If some replica holds the operation, send that merged state
+//!   again, under the dot it already has, and count acknowledgements by the level; a write that one replica holds is
+//!   not yet a write that the level promises. If none holds it, write it with what the first try had seen; a blind one
+//!   as having seen nothing, since what its first coordinator had seen is not known. So a retry can at worst bring a
+//!   replaced write back as a visible sibling; it never overwrites. A blind delete that has seen nothing deletes
+//!   nothing: if the key has a value, it fails.
+//! - *Upon start of a command on a collection*: at a strict level read from a majority first, and apply it to what they
+//!   hold. So it sees all that was acknowledged at such a level: a removal does not miss the add before it.
+//! - *Upon the dot*: send the delta to every home replica that can be reached, at once and in parallel with making it
+//!   durable here; if the dot is lost here, its key epoch is not used again.
+//! - *Upon `Stored`*: count the replica once. *Upon refusal or unreachability*: count it as failed and keep a hint for
+//!   it.
+//! - *Upon a refusal of the dot* (too many siblings, too long a context, no room, too late to begin): fail;
+//!   nothing is sent.
+//! - *Upon the hint timer*: keep a hint for every replica that has not answered; it may still answer.
+//! - *Upon the deadline*: answer what is known, keep the remaining hints, stop.
+//!
+//! **Invariants.** Hints count at `any` only, and only once a majority of the home replicas has one, or the write
+//! itself, and all that were asked for are kept or refused. The context handed out covers what the write had seen and
+//! its own dot, never a concurrent version that its client has not been shown.
+//!
+//! Sources: Dynamo (SOSP'07) §4.5, §4.6.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_ring::{NodeId, RingEpoch};
+
+use super::report::Reports;
+use crate::api::failure::{Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
+use crate::defect::Defect;
+use crate::ids::{Attempt, Tick};
+use crate::limits::CONTEXT_LEN_MAX;
+use crate::machine::{Effect, Input, MintRefusal, Moved, Outbox, Timer};
+use crate::notes::Mark;
+use crate::options::Options;
+use crate::quorum::level::{InvalidLevel, Level};
+use crate::quorum::read_repair::Repair;
+use crate::quorum::size::WriteQuorum;
+use crate::quorum::tally::{Needed, Nodes, Progress, Tally, told};
+use crate::replica::record::Role;
+use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, TooManySiblings};
+use crate::version::context::{Context, Dot};
+use crate::version::siblings::{Body, Siblings};
+
+/// Everything a coordinator needs to know before it starts a write.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct WritePlan {
+    /// This node.
+    pub me: NodeId,
+    /// What this node is to the key.
+    pub role: Role,
+    /// The level, for the receipt.
+    pub level: Level,
+    /// The ring epoch this node acts under.
+    pub epoch: RingEpoch,
+    /// The ring epoch at which the key's home replicas became what they are.
+    pub since: RingEpoch,
+    /// Who must store it.
+    pub quorum: WriteQuorum,
+    /// Home replicas known to be unreachable.
+    pub down: BTreeSet<NodeId>,
+    /// What to write.
+    pub mint: Mint,
+    /// Whether an earlier sending of the same operation may have been applied.
+    pub attempt: Attempt,
+    /// When to answer at the latest.
+    pub deadline: Tick,
+    /// How long to wait for an acknowledgement before a hint is kept, in microseconds.
+    pub hint_after_micros: u64,
+    /// How to behave.
+    pub options: Options,
+}
+
+/// A write's good answer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Written {
+    /// The version that it became; of a retry whose first try was found, the one that this had become.
+    pub dot: Dot,
+    /// What the write had seen, and its own dot.
+    pub context: Context,
+    /// What its command tells.
+    pub result: Option<Bytes>,
+    /// What was reached.
+    pub receipt: Receipt,
+}
+
+/// A write's bad answer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct WriteFailure {
+    /// Why.
+    pub cause: WriteFailureCause,
+    /// What is known of its effect.
+    pub outcome: Outcome,
+    /// Every home replica, in ring order.
+    pub replicas: Vec<ReplicaReport>,
+}
+
+/// Why a write failed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum WriteFailureCause {
+    /// A reason that means the same to the client.
+    Reason(Reason),
+    /// The sibling limit, with the context that the driver seals for the client.
+    TooManySiblings(TooManySiblings),
+}
+
+/// Where the write stands.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    /// Not started.
+    Planned,
+    /// A retry reads from a majority before it writes.
+    Looking { replies: BTreeMap<NodeId, Siblings>, tally: Tally },
+    /// The dot is asked for.
+    Minting,
+    /// Replicas are being sent the delta.
+    Spreading { delta: Siblings, context: Context },
+    /// Refused before anything was spread.
+    Refused,
+}
+
+/// The machine of one coordinated write.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Write {
+    plan: WritePlan,
+    phase: Phase,
+    acks: Tally,
+    hints_kept: BTreeSet<NodeId>,
+    hints_refused: BTreeSet<NodeId>,
+    hints_asked: BTreeSet<NodeId>,
+    /// Replicas that can be reached and are not sent the write unless another one fails.
+    held_back: BTreeSet<NodeId>,
+    reports: Reports,
+    dot: Option<Dot>,
+    result: Option<Bytes>,
+    answered: bool,
+    over: bool,
+}
+
+type Out = Outbox<Result<Written, WriteFailure>>;
+
+impl Write {
+    /// Prepares a write that starts at `now`.
+    #[must_use]
+    pub fn new(plan: WritePlan, now: Tick) -> Self {
+        let homes = plan.quorum.homes().clone();
+        Self {
+            acks: plan.quorum.tally(plan.options),
+            reports: Reports::new(homes, now),
+            phase: Phase::Planned,
+            hints_kept: BTreeSet::new(),
+            hints_refused: BTreeSet::new(),
+            hints_asked: BTreeSet::new(),
+            held_back: BTreeSet::new(),
+            dot: None,
+            result: None,
+            answered: false,
+            over: false,
+            plan,
+        }
+    }
+
+    /// The node that coordinates.
+    #[must_use]
+    pub fn coordinator(&self) -> NodeId {
+        self.plan.me
+    }
+
+    /// The dot under which the write is spread, once it has one.
+    #[must_use]
+    pub fn dot(&self) -> Option<Dot> {
+        self.dot
+    }
+
+    /// True when no input can lead to anything any more.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.over
+            || (self.answered
+                && !self.reports.any_waiting()
+                && self.hints_asked.is_empty()
+                && self.held_back.is_empty())
+    }
+
+    /// Advances the write by one input.
+    pub fn step(&mut self, now: Tick, input: Input, out: &mut Out) {
+        if self.over {
+            return;
+        }
+        match input {
+            Input::Start => self.start(now, out),
+            Input::Minted(minted) => self.minted(now, minted, out),
+            Input::MintRefused(refusal) => self.mint_refused(refusal, out),
+            Input::Reply { from, reply } => self.reply(now, from, reply, out),
+            Input::PeerDown(node) => {
+                self.reports.down(node, now);
+                self.lost(now, node, out);
+            }
+            Input::HintKept(node) => self.hint_kept(now, node, out),
+            Input::HintRefused(node) => self.hint_refused(now, node, out),
+            Input::Timer(Timer::Hint) => self.hint_everybody(out),
+            Input::Timer(Timer::Deadline) => self.deadline(now, out),
+            Input::Timer(Timer::Hedge | Timer::Resend | Timer::Retry) | Input::Drawn(_) | Input::BallotRefused => {}
+        }
+    }
+
+    /// What it sends to replicas, once it has its dot.
+    #[must_use]
+    pub fn delta(&self) -> Option<&Siblings> {
+        if let Phase::Spreading { delta, .. } = &self.phase { Some(delta) } else { None }
+    }
+
+    /// The key has other home replicas, or one of them has lost what it held: goes on with those, and asks also those
+    /// again that have stored the write.
+    ///
+    /// # Errors
+    /// [`InvalidLevel`] if the level does not exist for them; the write goes on as it was.
+    pub fn moved(&mut self, now: Tick, moved: Moved, out: &mut Out) -> Result<(), InvalidLevel> {
+        let Moved { homes, down, epoch, since } = moved;
+        let quorum = WriteQuorum::of(self.plan.level, homes.clone(), epoch, self.plan.options)?;
+        if self.answered {
+            return Ok(());
+        }
+        self.acks = quorum.tally(self.plan.options);
+        self.reports.moved(homes);
+        self.held_back.clear();
+        self.plan = WritePlan { quorum, down, epoch, since, ..self.plan.clone() };
+        match self.phase.clone() {
+            Phase::Looking { .. } => self.look(now, out),
+            Phase::Spreading { delta, context } => self.spread(now, delta, context, out),
+            Phase::Planned | Phase::Minting | Phase::Refused => {}
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, now: Tick, out: &mut Out) {
+        let homes = self.plan.quorum.homes().clone();
+        for node in homes.iter().filter(|node| self.plan.down.contains(node)) {
+            self.reports.down(node, now);
+        }
+        let is_up = |node: NodeId| !self.plan.down.contains(&node);
+        if !self.counts_hints() && !self.plan.quorum.needed().is_met(&homes, is_up) {
+            let alive = small(told(&homes, is_up));
+            out.sometimes(Mark::Unreachable);
+            self.phase = Phase::Refused;
+            let reason = Reason::Unreachable { needed: self.needed(), alive };
+            let outcome = self.untouched();
+            return self.fail(WriteFailureCause::Reason(reason), outcome, out);
+        }
+        out.push(Effect::SetTimer { timer: Timer::Deadline, at: self.plan.deadline });
+        let hint_at = now.after(self.hint_after(now));
+        out.push(Effect::SetTimer { timer: Timer::Hint, at: hint_at });
+        let looks = match self.plan.mint.edit {
+            Some(_) => self.plan.level.is_strict() && !self.plan.options.has(Defect::CommandWithoutLook),
+            None => self.plan.attempt.is_retry(),
+        };
+        if looks { self.look(now, out) } else { self.mint(out) }
+    }
+
+    /// Whether it is a command that reads the key, which must not lack a chosen state. The retry of a put does not ask
+    /// for those: it counts only replicas that show its write at every level.
+    #[must_use]
+    pub fn needs_chosen(&self) -> bool {
+        self.plan.mint.edit.is_some() && matches!(self.phase, Phase::Looking { .. })
+    }
+
+    fn counts_hints(&self) -> bool {
+        self.plan.quorum.counts_hints() || self.plan.options.has(Defect::HintCountsTowardQuorum)
+    }
+
+    /// True when the hints kept so far meet the level together with the replicas that stored the write. One hint is a
+    /// durable copy, but its replica may never return. With hints for a majority, one will be delivered.
+    fn is_met_with_hints(&self) -> bool {
+        let homes = self.plan.quorum.homes();
+        let needed = self.plan.quorum.needed().max(Needed::majority(homes));
+        self.counts_hints() && needed.is_met(homes, |node| self.acks.has(node) || self.hints_kept.contains(&node))
+    }
+
+    fn needed(&self) -> u8 {
+        self.plan.quorum.needed().count()
+    }
+
+    /// How long to wait for acknowledgements before hints are kept. At `any`, the hint must be in time to count.
+    fn hint_after(&self, now: Tick) -> u64 {
+        let left = self.plan.deadline.since(now);
+        let latest = if self.counts_hints() { left / 4 } else { left };
+        self.plan.hint_after_micros.min(latest)
+    }
+
+    /// Reads from every home replica that can be reached: what became of the first try, or what a command is to change.
+    fn look(&mut self, now: Tick, out: &mut Out) {
+        let homes = self.plan.quorum.homes().clone();
+        let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), self.plan.options);
+        for node in homes.iter() {
+            if self.plan.down.contains(&node) {
+                tally.no(node);
+            } else {
+                self.reports.asked(node);
+                out.push(Effect::Send {
+                    to: node,
+                    request: ReplicaRequest::Read { strict: self.plan.quorum.strict_epoch() },
+                });
+            }
+        }
+        self.phase = Phase::Looking { replies: BTreeMap::new(), tally };
+        self.looked(now, out);
+    }
+
+    /// Decides what a retry does, once a majority has answered or cannot any more.
+    fn looked(&mut self, now: Tick, out: &mut Out) {
+        let Phase::Looking { replies, tally } = &self.phase else { return };
+        match tally.progress() {
+            Progress::Pending => {}
+            Progress::Lost => {
+                let answered = small(tally.count());
+                let needed = Needed::majority(self.plan.quorum.homes()).count();
+                self.phase = Phase::Refused;
+                self.fail(WriteFailureCause::Reason(Reason::Unavailable { needed, answered }), self.untouched(), out);
+            }
+            Progress::Met => {
+                let repair = Repair::decide(replies);
+                if let Some(edit) = &mut self.plan.mint.edit {
+                    edit.found = repair.merged;
+                    return self.mint(out);
+                }
+                let found = self.plan.mint.op.and_then(|op| repair.merged.dot_of(&op));
+                match found {
+                    Some(dot) => self.send_again(now, repair, dot, out),
+                    None if self.would_delete_nothing(&repair) => {
+                        self.phase = Phase::Refused;
+                        self.fail(WriteFailureCause::Reason(Reason::NotDeleted), Outcome::Unknown, out);
+                    }
+                    None => self.apply_again(out),
+                }
+            }
+        }
+    }
+
+    /// The first try reached some replica: spread what was found until the level is met.
+    fn send_again(&mut self, now: Tick, repair: Repair, dot: Dot, out: &mut Out) {
+        out.sometimes(Mark::RetryFound);
+        self.dot = Some(dot);
+        let context = match &self.plan.mint.seen {
+            Seen::Context(context) => context.clone().with(dot),
+            Seen::Nothing => Context::empty().with(dot),
+            Seen::Blind => repair.merged.context_of(dot),
+        };
+        for node in &repair.fresh {
+            self.acks.yes(*node);
+            self.reports.answered(*node, now);
+        }
+        if self.plan.options.has(Defect::RetryAnsweredWithoutResend) {
+            self.phase = Phase::Spreading { delta: repair.merged, context: context.clone() };
+            return self.succeed(now, context, false, out);
+        }
+        self.spread(now, repair.merged, context, out);
+    }
+
+    /// Whether the write, applied again, would be a delete beside the values that it was to delete.
+    fn would_delete_nothing(&self, repair: &Repair) -> bool {
+        let Mint { seen, body, .. } = &self.plan.mint;
+        let is_blind_delete = (seen, body) == (&Seen::Blind, &Body::Tombstone);
+        is_blind_delete && !self.plan.options.has(Defect::RetryOverwrites) && !repair.merged.visible().is_empty()
+    }
+
+    /// The first try reached nobody who answered: write it, so that it can overwrite nothing its client has not seen.
+    fn apply_again(&mut self, out: &mut Out) {
+        out.sometimes(Mark::RetryReapplied);
+        if self.plan.mint.seen == Seen::Blind && !self.plan.options.has(Defect::RetryOverwrites) {
+            self.plan.mint.seen = Seen::Nothing;
+        }
+        self.mint(out);
+    }
+
+    fn mint(&mut self, out: &mut Out) {
+        self.phase = Phase::Minting;
+        out.push(Effect::Mint { mint: self.plan.mint.clone(), role: self.plan.role });
+    }
+
+    fn mint_refused(&mut self, refusal: MintRefusal, out: &mut Out) {
+        if self.phase != Phase::Minting {
+            return;
+        }
+        self.phase = Phase::Refused;
+        let cause = match refusal {
+            MintRefusal::TooManySiblings(too_many) => WriteFailureCause::TooManySiblings(too_many),
+            MintRefusal::ContextTooLong => {
+                let len_max = u32::try_from(CONTEXT_LEN_MAX).expect("a few thousand");
+                WriteFailureCause::Reason(Reason::ContextTooLong { len_max })
+            }
+            MintRefusal::TooLarge { bytes } => {
+                WriteFailureCause::Reason(Reason::state_too_large(bytes, self.plan.options.state_bytes_max))
+            }
+            MintRefusal::Inapplicable(why) => WriteFailureCause::Reason(Reason::Inapplicable { why }),
+            MintRefusal::Behind => WriteFailureCause::Reason(Reason::Behind),
+            MintRefusal::Store(Refusal::Overloaded) => WriteFailureCause::Reason(Reason::Overloaded),
+            MintRefusal::Store(refusal) => WriteFailureCause::Reason(Reason::Refused { refusal }),
+        };
+        let outcome = self.untouched();
+        self.fail(cause, outcome, out);
+    }
+
+    fn minted(&mut self, now: Tick, minted: Minted, out: &mut Out) {
+        if self.phase != Phase::Minting {
+            return;
+        }
+        (self.dot, self.result) = (Some(minted.dot), minted.result);
+        if self.plan.role == Role::Home {
+            // Durable here a little later; the driver then reports `Stored` from this node.
+            self.reports.asked(self.plan.me);
+        }
+        self.spread(now, minted.delta, minted.context, out);
+    }
+
+    fn spread(&mut self, now: Tick, delta: Siblings, context: Context, out: &mut Out) {
+        let minted_here = self.phase == Phase::Minting;
+        self.phase = Phase::Spreading { delta, context };
+        let homes = self.plan.quorum.homes().clone();
+        let mut sent: Nodes = minted_here.then_some(self.plan.me).into_iter().collect();
+        for node in homes.iter() {
+            if self.acks.has(node) || (minted_here && node == self.plan.me) {
+                continue;
+            }
+            if self.plan.down.contains(&node) || matches!(self.reports.status(node), Some(ReplicaStatus::Down)) {
+                self.acks.no(node);
+                self.keep_hint(node, out);
+                continue;
+            }
+            let suffices = || self.plan.quorum.needed().is_met(&homes, |to| self.acks.has(to) || sent.contains(&to));
+            if self.plan.options.awkward.spread_minimal && suffices() {
+                self.held_back.insert(node);
+                continue;
+            }
+            sent.push(node);
+            self.send_delta(node, out);
+        }
+        self.advance(now, out);
+    }
+
+    fn send_delta(&mut self, node: NodeId, out: &mut Out) {
+        let Phase::Spreading { delta, .. } = &self.phase else { return };
+        let request = ReplicaRequest::Replicate { strict: self.plan.quorum.strict_epoch(), delta: delta.clone() };
+        self.reports.asked(node);
+        out.push(Effect::Send { to: node, request });
+    }
+
+    fn reply(&mut self, now: Tick, from: NodeId, reply: ReplicaReply, out: &mut Out) {
+        match (reply, &mut self.phase) {
+            (ReplicaReply::State { siblings }, Phase::Looking { replies, tally }) => {
+                replies.insert(from, siblings);
+                tally.yes(from);
+                // It answered what was asked so far; whether it holds the write is another question.
+                self.reports.not_asked(from);
+                self.looked(now, out);
+            }
+            (ReplicaReply::Stored, Phase::Spreading { .. }) => {
+                self.acks.yes(from);
+                self.reports.answered(from, now);
+                self.advance(now, out);
+            }
+            (ReplicaReply::Refused(refusal), _) if Moved::is_past(self.plan.since, self.plan.epoch, &refusal) => {}
+            (ReplicaReply::Refused(refusal), Phase::Looking { .. } | Phase::Spreading { .. }) => {
+                self.reports.refused(from, refusal, now);
+                self.lost(now, from, out);
+            }
+            // A late answer to the first read of a retry.
+            (
+                ReplicaReply::State { .. }
+                | ReplicaReply::Undecided { .. }
+                | ReplicaReply::Stored
+                | ReplicaReply::Refused(_)
+                | ReplicaReply::Chain(_),
+                _,
+            ) => {}
+        }
+    }
+
+    /// A replica will not answer what it was asked.
+    fn lost(&mut self, now: Tick, node: NodeId, out: &mut Out) {
+        match &mut self.phase {
+            Phase::Looking { tally, .. } => {
+                tally.no(node);
+                self.looked(now, out);
+            }
+            Phase::Spreading { .. } => {
+                self.acks.no(node);
+                if !self.acks.has(node) {
+                    self.keep_hint(node, out);
+                }
+                if let Some(next) = self.held_back.pop_first() {
+                    self.send_delta(next, out);
+                }
+                self.advance(now, out);
+            }
+            Phase::Planned | Phase::Minting | Phase::Refused => {}
+        }
+    }
+
+    fn keep_hint(&mut self, node: NodeId, out: &mut Out) {
+        let Phase::Spreading { delta, .. } = &self.phase else { return };
+        let already =
+            self.hints_asked.contains(&node) || self.hints_kept.contains(&node) || self.hints_refused.contains(&node);
+        if already || node == self.plan.me {
+            return;
+        }
+        self.hints_asked.insert(node);
+        let only_copy = self.counts_hints() && (self.plan.role == Role::Stranger || self.acks.is_empty());
+        out.push(Effect::KeepHint { target: node, delta: delta.clone(), only_copy });
+    }
+
+    fn hint_everybody(&mut self, out: &mut Out) {
+        self.held_back.clear();
+        let silent: Vec<NodeId> = self.acks.open().collect();
+        for node in silent {
+            self.keep_hint(node, out);
+        }
+    }
+
+    fn hint_kept(&mut self, now: Tick, node: NodeId, out: &mut Out) {
+        self.hints_asked.remove(&node);
+        self.hints_kept.insert(node);
+        self.reports.hinted(node);
+        out.sometimes(Mark::HintKept);
+        self.advance(now, out);
+    }
+
+    fn hint_refused(&mut self, now: Tick, node: NodeId, out: &mut Out) {
+        self.hints_asked.remove(&node);
+        self.hints_refused.insert(node);
+        out.sometimes(Mark::HintRefused);
+        self.advance(now, out);
+    }
+
+    /// Answers as soon as the level is met or out of reach.
+    fn advance(&mut self, now: Tick, out: &mut Out) {
+        let Phase::Spreading { context, .. } = &self.phase else { return };
+        if self.answered {
+            return;
+        }
+        match self.acks.progress() {
+            Progress::Met => {
+                let context = context.clone();
+                self.succeed(now, context, false, out);
+            }
+            Progress::Pending | Progress::Lost if self.hints_asked.is_empty() && self.is_met_with_hints() => {
+                out.sometimes(Mark::HintCounted);
+                let context = context.clone();
+                self.succeed(now, context, true, out);
+            }
+            // At `any` a hint may still be kept.
+            Progress::Lost if !self.counts_hints() || self.hints_asked.is_empty() => {
+                let reason = Reason::Unavailable { needed: self.needed(), answered: small(self.acks.count()) };
+                self.fail(WriteFailureCause::Reason(reason), self.begun(), out);
+            }
+            Progress::Pending | Progress::Lost => {}
+        }
+    }
+
+    fn deadline(&mut self, now: Tick, out: &mut Out) {
+        self.hint_everybody(out);
+        self.reports.deadline(now);
+        if !self.answered {
+            let outcome = match self.phase {
+                Phase::Spreading { .. } | Phase::Minting => self.begun(),
+                Phase::Planned | Phase::Looking { .. } | Phase::Refused => self.untouched(),
+            };
+            let reason = Reason::TimedOut { needed: self.needed(), answered: small(self.acks.count()) };
+            self.fail(WriteFailureCause::Reason(reason), outcome, out);
+        }
+        self.over = true;
+    }
+
+    /// What is known of a write that some replica may hold, or may come to hold.
+    fn begun(&self) -> Outcome {
+        if self.plan.options.has(Defect::DefiniteFailureAfterSpread) { Outcome::NotApplied } else { Outcome::Unknown }
+    }
+
+    /// What is known of a write that this coordinator has not begun to apply.
+    fn untouched(&self) -> Outcome {
+        if self.plan.attempt.is_retry() { Outcome::Unknown } else { Outcome::NotApplied }
+    }
+
+    fn succeed(&mut self, now: Tick, context: Context, hint_only: bool, out: &mut Out) {
+        self.answered = true;
+        let receipt = Receipt {
+            level: self.plan.level,
+            coordinator: self.plan.me,
+            epoch: self.plan.epoch,
+            needed: self.needed(),
+            replicas: self.reports.list(),
+            versions: 1,
+            micros: self.reports.elapsed(now),
+            hint_only,
+            rounds: 0,
+        };
+        let dot = self.dot.expect("only what has a dot is spread");
+        out.push(Effect::Finish(Ok(Written { dot, context, result: self.result.take(), receipt })));
+    }
+
+    fn fail(&mut self, cause: WriteFailureCause, outcome: Outcome, out: &mut Out) {
+        self.answered = true;
+        self.over = self.phase == Phase::Refused;
+        if outcome == Outcome::Unknown {
+            out.sometimes(Mark::OutcomeUnknown);
+        }
+        out.push(Effect::Finish(Err(WriteFailure { cause, outcome, replicas: self.reports.list() })));
+    }
+}
+
+fn small(count: usize) -> u8 {
+    u8::try_from(count).unwrap_or(u8::MAX)
+}
+
+#[cfg(test)]
+mod tests;

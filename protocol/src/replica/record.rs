@@ -1,0 +1,191 @@
+//! All that one replica durably keeps about one key, as one atomic record.
+//!
+//! **Promise.** A record changes only by the transitions in [`crate::replica`], one at a time per key, and is written
+//! as a whole: a crash leaves the record before a transition or after it, never half of it.
+
+use std::fmt;
+use std::str::FromStr;
+
+use quorate_ring::RingEpoch;
+use serde::{Deserialize, Serialize};
+
+use crate::defect::Defect;
+use crate::ids::KeyEpoch;
+use crate::membership::protocol_version::ProtocolVersion;
+use crate::options::Options;
+use crate::paxos::{Accepted, ChainRecord, ChainState, Past};
+use crate::version::context::{Actor, Context, Dot};
+use crate::version::hlc::AHEAD_MS_MAX;
+use crate::version::siblings::Siblings;
+
+/// The last dot this node gave out for a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct OwnDots {
+    /// The run of dots it belongs to.
+    pub epoch: KeyEpoch,
+    /// The last number given out in that run.
+    pub n: u64,
+}
+
+/// One key on one replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeyRecord {
+    /// Where this node's own dots for the key stand; absent when it never gave one out, or forgot.
+    pub own: Option<OwnDots>,
+    /// The eventual view: what was written and not yet replaced. Holds the versions of chosen chain states, never of
+    /// undecided ones.
+    pub eventual: Siblings,
+    /// This replica's part in the key's linearizable chain.
+    pub chain: ChainRecord,
+}
+
+impl KeyRecord {
+    /// Whether it is the default record, which is the same as none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.own.is_none() && self.eventual.is_empty() && self.chain == ChainRecord::default()
+    }
+
+    /// Whether the key was deleted, so that its record is to go as soon as it can. Its chain may still go on.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.was_used() && !self.eventual.has_value() && !self.outlives_values()
+    }
+
+    /// Whether the key was written, or a linearizable operation was decided that did nothing to it, such as a failed
+    /// compare-and-set: that must be remembered for a while, and then go.
+    fn was_used(&self) -> bool {
+        let has_decided = self.chain.accepted.as_ref().is_some_and(|last| last.ballot == self.chain.decided);
+        !self.eventual.is_empty() || has_decided
+    }
+
+    fn outlives_values(&self) -> bool {
+        self.chain.accepted.as_ref().is_some_and(|accepted| accepted.state.outlives_values())
+    }
+
+    /// Whether somebody has still to come and finish something: a state that may not be chosen, or a transaction.
+    #[must_use]
+    pub fn is_unfinished(&self) -> bool {
+        self.chain.accepted_at() > self.chain.decided || self.has_open_votes()
+    }
+
+    /// Whether the eventual view may lack a linearizable write that was acknowledged: the accepted state has more and
+    /// may be chosen, or a transaction that is to change the key may be committed.
+    #[must_use]
+    pub fn may_hide_write(&self, options: Options) -> bool {
+        let Some(Accepted { ballot, state }) = self.chain.accepted.as_deref() else { return false };
+        let is_ahead = *ballot > self.chain.decided && !self.eventual.known().includes(state.siblings.known());
+        (is_ahead && !options.has(Defect::QuorumMissesChosen))
+            || (state.votes.has_writer() && !options.has(Defect::QuorumMissesCommit))
+    }
+
+    /// Whether the key is held, or is deleted and keeps its record only for votes.
+    #[must_use]
+    pub fn has_open_votes(&self) -> bool {
+        let is_open = |state: &ChainState| {
+            state.votes.is_held() || (!state.votes.is_empty() && !state.siblings.has_value_at(u64::MAX))
+        };
+        self.chain.accepted.as_ref().is_some_and(|accepted| is_open(&accepted.state))
+    }
+
+    /// Whether the key has no value any more by the clock of any node: it was deleted, or all of them have expired.
+    #[must_use]
+    pub fn is_gone(&self, now_ms: u64) -> bool {
+        let has_value = self.eventual.has_value_at(now_ms.saturating_sub(AHEAD_MS_MAX));
+        self.was_used() && !has_value && !self.outlives_values()
+    }
+
+    /// The key's context, if the key is gone and has no chain, or one that is known to have ended. The ballot of that
+    /// end is added as a dot that no write has. So a replica with the same context has promised that ballot too.
+    #[must_use]
+    pub fn deleted(&self, now_ms: u64, options: Options) -> Option<Context> {
+        if !self.is_gone(now_ms) {
+            return None;
+        }
+        let context = self.eventual.known().anywhere();
+        let Some(Accepted { ballot, state }) = self.chain.accepted.as_deref() else { return Some(context) };
+        let has_ended = state.is_initial() || options.has(Defect::PurgedUnended);
+        let is_over = has_ended && *ballot == self.chain.decided && state.siblings == self.eventual;
+        is_over.then(|| context.with(Dot { actor: Actor::Chain(*ballot), n: 1 }))
+    }
+}
+
+/// What this node is to a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Role {
+    /// On the partition's preference list: its copies count.
+    Home,
+    /// On the list, but it has lost what it held: it stores what it is sent, and neither shows nor promises anything
+    /// before it has taken everything from the others.
+    Refilling,
+    /// It was on the list: it shows what it holds to those that are to take it over, and takes nothing.
+    Leaving,
+    /// Not on the list: it may keep hints for those that are, and never counts.
+    Stranger,
+}
+
+impl Role {
+    /// Whether it is on the partition's preference list.
+    #[must_use]
+    pub fn is_listed(self) -> bool {
+        matches!(self, Self::Home | Self::Refilling)
+    }
+}
+
+/// The state that all keys of a partition share on one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct PartitionRecord {
+    /// The ring epoch the replica acts under.
+    pub epoch: RingEpoch,
+    /// The ring epoch at which the partition's home replicas became what they are.
+    pub since: RingEpoch,
+    /// What the replica is to the partition at that epoch.
+    pub role: Role,
+    /// Which writes the key's bucket takes.
+    pub write_mode: WriteMode,
+    /// What the replica may have done in chains without a record of it.
+    pub past: Past,
+    /// The cluster version at that epoch.
+    pub version: ProtocolVersion,
+}
+
+/// Which writes a bucket takes. Fixed for the life of a bucket: eventual writes that were there before could come back
+/// to life under one-round-trip writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WriteMode {
+    /// Eventual and linearizable ones, on the same keys.
+    #[default]
+    Mixed,
+    /// Linearizable ones only; those of a steady writer then take one round trip.
+    LinOnly,
+}
+
+/// The text names no write mode.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not a write mode; write mixed or lin_only")]
+pub struct InvalidWriteMode {
+    /// What was written.
+    pub text: String,
+}
+
+impl FromStr for WriteMode {
+    type Err = InvalidWriteMode;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "mixed" => Ok(Self::Mixed),
+            "lin_only" => Ok(Self::LinOnly),
+            _ => Err(InvalidWriteMode { text: text.to_owned() }),
+        }
+    }
+}
+
+impl fmt::Display for WriteMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Mixed => "mixed",
+            Self::LinOnly => "lin_only",
+        })
+    }
+}

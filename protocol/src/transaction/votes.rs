@@ -1,0 +1,397 @@
+//! A key's part in transactions: it votes, in its own chain.
+//!
+//! **Promise.** A transaction is committed exactly if each of its keys has voted yes. A vote never changes. From its
+//! yes to the outcome the transaction *holds* the key, whose versions then stay as they are.
+//!
+//! **Rules.**
+//! - *Upon a request to vote*: repeat the vote if there is one. If not, wait while others hold the key; several may
+//!   hold it that only read it. Then vote yes if the expectation holds and the update applies. Keep the update aside.
+//! - *Upon a poll*: tell the vote. If there is none, vote no: so anybody can end a transaction, at any time.
+//! - *Upon the outcome*: apply the update or drop it, and hold the key no more. If the key is not held, write nothing.
+//! - A no is kept in the [table of operations](crate::paxos::dedup). When that forgets it, its horizon refuses the transaction
+//!   for ever. So does it after a commit.
+//! - The yes of a committed transaction stays until all its keys have the outcome. Whoever polls this key for another
+//!   one would otherwise find no vote, and abort the other half.
+//! - Every other linearizable operation waits while the key is held. A read does so only for a writer.
+//! - No eventual version enters the chain of a held key, and no value expires. Whatever would have to see that waits.
+//!
+//! Sources: Gray and Lamport, *Consensus on Transaction Commit* (2006); Aguilera et al., *Sinfonia* (SOSP'07) §4.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::bounded::at_most;
+use crate::defect::Defect;
+use crate::ids::{BucketId, OpId};
+use crate::limits::TRANSACTION_KEYS_MAX;
+use crate::options::Options;
+use crate::paxos::confirmed::Confirmed;
+use crate::paxos::dedup::{Lookup, Recorded};
+use crate::paxos::operation::{Decision, is_too_new, known};
+use crate::paxos::state::{Authorship, ChainState, Change, Effect, Expect, Function, Token};
+use crate::version::hlc::Hlc;
+use crate::version::siblings::Body;
+
+/// Votes of one key, and their bytes, beyond which further transactions wait. They travel with each of its rounds.
+const VOTES_MAX: usize = 256;
+const VOTES_BYTES_MAX: usize = 2 << 20;
+
+/// A key of any bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct KeyName {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The key.
+    pub key: Bytes,
+}
+
+/// What each key of a transaction knows of it: enough to finish it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Transaction {
+    /// Its name.
+    pub id: OpId,
+    /// When it was first tried, in milliseconds since 1970. An older one goes first.
+    pub since_ms: u64,
+    /// All its keys.
+    #[serde(deserialize_with = "at_most::<_, _, TRANSACTION_KEYS_MAX>")]
+    pub keys: Vec<KeyName>,
+}
+
+/// A short number that tells one list of keys from another.
+#[must_use]
+pub fn digest(keys: &[KeyName]) -> u32 {
+    let digest = blake3::hash(&postcard::to_stdvec(keys).expect("numbers and bytes can be encoded"));
+    u32::from_be_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes"))
+}
+
+impl Transaction {
+    /// Whether it goes before another one.
+    #[must_use]
+    pub fn is_older(&self, than: &Self) -> bool {
+        (self.since_ms, self.id) < (than.since_ms, than.id)
+    }
+}
+
+/// What a transaction does to one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Part {
+    /// What must hold of the key.
+    pub expect: Option<Expect>,
+    /// How it is changed.
+    pub update: Option<Update>,
+}
+
+/// How a transaction changes a key.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Update {
+    /// Puts a value, or deletes.
+    Write(Body),
+    /// Puts what a function makes of the value.
+    Modify(Function),
+}
+
+impl Part {
+    /// Whether it asks for the key's values, and for nothing else.
+    #[must_use]
+    pub fn is_get(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The values that it brings.
+    pub fn values(&self) -> impl Iterator<Item = &Bytes> {
+        let expected = if let Some(Expect::Value(value)) = &self.expect { Some(value) } else { None };
+        expected.into_iter().chain(self.update.iter().flat_map(Update::values))
+    }
+}
+
+impl Update {
+    /// The values that it brings.
+    pub fn values(&self) -> impl Iterator<Item = &Bytes> {
+        self.body().and_then(Body::value).into_iter().chain(self.function().into_iter().flat_map(Function::values))
+    }
+
+    pub(crate) fn body(&self) -> Option<&Body> {
+        if let Self::Write(body) = self { Some(body) } else { None }
+    }
+
+    pub(crate) fn function(&self) -> Option<&Function> {
+        if let Self::Modify(function) = self { Some(function) } else { None }
+    }
+
+    fn applied(&self, state: &ChainState, author: Authorship) -> (ChainState, Effect) {
+        match self {
+            Self::Write(body) => state.apply(&Change::Write(body.clone()), author),
+            Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author),
+        }
+    }
+}
+
+/// A key's yes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Vote {
+    /// To what.
+    pub transaction: Arc<Transaction>,
+    /// When it was given.
+    pub hlc: Hlc,
+    /// The key's version after the commit.
+    pub token: Token,
+    /// What the function returns.
+    pub result: Option<Bytes>,
+    /// How far the transaction has come here.
+    pub stage: Stage,
+}
+
+/// How far a transaction has come at a key that has voted yes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Stage {
+    /// It holds the key and does not change it.
+    Reads,
+    /// It holds the key, to change it so.
+    Writes(Update),
+    /// It is committed. Its other keys may not know that yet.
+    Committed,
+}
+
+impl Vote {
+    /// Whether its transaction holds the key.
+    #[must_use]
+    pub fn holds(&self) -> bool {
+        self.stage != Stage::Committed
+    }
+
+    fn decision(&self) -> Decision {
+        let (token, result) = (self.token, self.result.clone());
+        match self.stage {
+            Stage::Committed => Decision::Applied { token, result },
+            Stage::Reads | Stage::Writes(_) => Decision::Voted { token, result, to: Arc::clone(&self.transaction) },
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        /// A name, two times, a token and the length of a result.
+        const VOTE_BYTES: usize = 160;
+        let keys = self.transaction.keys.iter().map(|name| name.key.len() + 8);
+        let update = if let Stage::Writes(update) = &self.stage { Some(update) } else { None };
+        let values = update.into_iter().flat_map(Update::values).chain(&self.result);
+        VOTE_BYTES + keys.chain(values.map(|value| value.len() + 8)).sum::<usize>()
+    }
+}
+
+/// The votes that a state keeps, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Votes(#[serde(deserialize_with = "at_most::<_, _, VOTES_MAX>")] Vec<Arc<Vote>>);
+
+impl Votes {
+    /// All of them.
+    pub fn iter(&self) -> impl Iterator<Item = &Vote> {
+        self.0.iter().map(Arc::as_ref)
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether a transaction holds the key.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.iter().any(Vote::holds)
+    }
+
+    /// Whether one does so to change it: it may be committed already, and the key's versions out of date.
+    #[must_use]
+    pub fn has_writer(&self) -> bool {
+        self.iter().any(|vote| matches!(vote.stage, Stage::Writes(_)))
+    }
+
+    /// Those that others may have to wait for.
+    pub(crate) fn in_the_way(&self) -> impl Iterator<Item = &Vote> {
+        let is_full = self.is_full();
+        self.iter().filter(move |vote| is_full || vote.holds())
+    }
+
+    /// Most bytes that they take on disk and wire.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.iter().map(Vote::bytes).sum()
+    }
+
+    /// Leaves out those of transactions whose keys all have the outcome.
+    pub(crate) fn make_room(&mut self, confirmed: &Confirmed) {
+        self.0.retain(|vote| vote.holds() || !confirmed.is_finished(&vote.transaction.id));
+    }
+
+    fn is_full(&self) -> bool {
+        self.0.len() >= VOTES_MAX || self.bytes() >= VOTES_BYTES_MAX
+    }
+
+    fn place_of(&self, id: &OpId) -> Option<usize> {
+        self.iter().position(|vote| vote.transaction.id == *id)
+    }
+}
+
+/// What an operation must know of its round to tell whether it waits.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Turn {
+    /// The state lacks an eventual version, or has a value that has expired, because the key is held or just was.
+    pub is_behind: bool,
+    /// An operation before this one waits. A further reader does not overtake it.
+    pub is_queued: bool,
+}
+
+/// Whether a change has to wait for a transaction.
+pub(crate) fn waits(state: &ChainState, change: &Change, op: Option<&OpId>, turn: Turn, options: Options) -> bool {
+    let votes = &state.votes;
+    if votes.is_empty() && !turn.is_behind {
+        return false;
+    }
+    let is_answered = |op: &OpId| votes.place_of(op).is_some() || state.once.look(op) != Lookup::New;
+    let passes = if votes.has_writer() { Defect::WritePastWriter } else { Defect::WritePastReader };
+    let writer_waits = votes.is_held() && !options.has(passes);
+    match change {
+        Change::Poll | Change::Outcome { .. } | Change::Settle | Change::End { .. } => false,
+        _ if op.is_some_and(is_answered) => false,
+        _ if turn.is_behind => true,
+        Change::Identity if options.has(Defect::UndecidedUpdateShown) => false,
+        Change::Identity => votes.has_writer() && !options.has(Defect::ReadPastWriter),
+        Change::Vote(..) if options.has(Defect::HeldToldAsNo) => false,
+        Change::Vote(..) if votes.is_full() => true,
+        Change::Vote(_, part) if part.update.is_none() => votes.has_writer() || turn.is_queued,
+        Change::Vote(..) if options.has(Defect::ReadKeyNotHeld) => votes.has_writer(),
+        Change::Vote(..) => votes.is_held(),
+        Change::Write(_) | Change::Cas { .. } | Change::Modify(_) | Change::Fenced { .. } => writer_waits,
+    }
+}
+
+/// Takes a step of the transaction `id`. None if the change is no such step.
+pub(crate) fn step(
+    state: &mut ChainState,
+    (change, id): (&Change, &OpId),
+    author: Authorship,
+    options: Options,
+) -> Option<Decision> {
+    let author = Authorship { op: Some(*id), ..author };
+    if let Some(place) = state.votes.place_of(id) {
+        let vote = Arc::clone(&state.votes.0[place]);
+        return Some(match change {
+            Change::Outcome { is_committed } if vote.holds() => {
+                state.votes.0.remove(place);
+                end(state, &vote, *is_committed, author, options)
+            }
+            Change::Poll if vote.holds() && options.has(Defect::YesTakenBack) => {
+                state.votes.0.remove(place);
+                end(state, &vote, false, author, options)
+            }
+            Change::Outcome { .. } if options.has(Defect::OutcomeWrittenTwice) => {
+                let again = vote.result.clone().map(|result| Update::Write(Body::Value(result)));
+                again.inspect(|update| *state = update.applied(state, author).0);
+                vote.decision()
+            }
+            Change::Vote(_, part) if is_judged_again(state, part, options) => conflict(state),
+            _ => vote.decision(),
+        });
+    }
+    if !matches!(change, Change::Vote(..) | Change::Poll | Change::Outcome { .. }) {
+        return None;
+    }
+    Some(match (change, known(&state.once, state.once.look(id))) {
+        (Change::Vote(_, part), Some(_)) if is_judged_again(state, part, options) => conflict(state),
+        (Change::Vote(..) | Change::Poll, Some(decision @ Decision::TooOld { .. })) => {
+            // Its horizon is written, and only a chain that has begun is ended again.
+            *state = state.begun(author.ballot);
+            decision
+        }
+        (_, Some(decision)) => decision,
+        // Whoever polls has found a yes, so the time of the transaction was checked.
+        (Change::Vote(..) | Change::Outcome { .. }, None) if is_too_new(&state.once, id, author) => Decision::TooNew,
+        (Change::Vote(transaction, part), None) => vote(state, transaction, part, author, options),
+        (_, None) if options.has(Defect::NoNotRecorded) => Decision::Settled,
+        (_, None) => {
+            remember(state, Recorded::Settled, author);
+            Decision::Settled
+        }
+    })
+}
+
+/// A state as it will be if those who hold it commit. Only a planted bug wants that.
+pub(crate) fn as_if_committed(state: &ChainState) -> ChainState {
+    state.votes.iter().fold(state.clone(), |state, vote| match &vote.stage {
+        Stage::Writes(update) => update.applied(&state, Authorship { ballot: state.inc, hlc: vote.hlc, op: None }).0,
+        Stage::Reads | Stage::Committed => state,
+    })
+}
+
+fn is_judged_again(state: &ChainState, part: &Part, options: Options) -> bool {
+    options.has(Defect::RepeatedVoteJudged) && part.expect.as_ref().is_some_and(|expect| !state.meets(expect))
+}
+
+fn conflict(state: &ChainState) -> Decision {
+    Decision::Conflict { token: state.token(), current: None, recorded: true }
+}
+
+fn vote(
+    state: &mut ChainState,
+    transaction: &Arc<Transaction>,
+    part: &Part,
+    author: Authorship,
+    options: Options,
+) -> Decision {
+    if options.has(Defect::HeldToldAsNo) && state.votes.is_held() {
+        return conflict(state);
+    }
+    let is_trusted =
+        options.has(Defect::VoteNotCompared) || (options.has(Defect::ReadKeyNotCompared) && part.update.is_none());
+    if part.expect.as_ref().is_some_and(|expect| !state.meets(expect)) && !is_trusted {
+        remember(state, Recorded::CasFailed { token: state.token() }, author);
+        return conflict(state);
+    }
+    *state = state.begun(author.ballot);
+    let (token, result) = match part.update.as_ref().map(|update| update.applied(state, author)) {
+        None => (state.token(), None),
+        Some((next, Effect::Applied(result))) => (next.token(), result),
+        Some((_, Effect::Inapplicable(why))) => {
+            remember(state, Recorded::Inapplicable(why), author);
+            return Decision::Inapplicable { why, recorded: true };
+        }
+        Some((_, Effect::CasFailed)) => unreachable!("an update compares nothing"),
+    };
+    let stage = part.update.clone().map_or(Stage::Reads, Stage::Writes);
+    let vote = Vote { transaction: Arc::clone(transaction), hlc: author.hlc, token, result, stage };
+    if transaction.keys.len() == 1 {
+        return end(state, &vote, true, author, options);
+    }
+    let decision = vote.decision();
+    state.votes.0.push(Arc::new(vote));
+    decision
+}
+
+/// The outcome, at a key that has voted yes and is held no more.
+fn end(state: &mut ChainState, vote: &Vote, is_committed: bool, author: Authorship, options: Options) -> Decision {
+    if !is_committed {
+        remember(state, Recorded::Settled, author);
+        return Decision::Settled;
+    }
+    if let Stage::Writes(update) = &vote.stage {
+        // The key is as it was at the vote, so the same comes of it.
+        *state = update.applied(state, Authorship { hlc: vote.hlc, ..author }).0;
+    }
+    remember(state, Recorded::Applied { token: vote.token, result: vote.result.clone() }, author);
+    let committed = Vote { stage: Stage::Committed, ..vote.clone() };
+    let decision = committed.decision();
+    if vote.transaction.keys.len() > 1 && !options.has(Defect::CommitForgottenEarly) {
+        state.votes.0.push(Arc::new(committed));
+    }
+    decision
+}
+
+/// Sees to it that the transaction never gets another vote here. This cannot fail.
+fn remember(state: &mut ChainState, recorded: Recorded, author: Authorship) {
+    let id = author.op.expect("a transaction has a name");
+    *state = state.begun(author.ballot);
+    if state.once.look(&id) == Lookup::New && state.once.record(&id, recorded, author.hlc.ms()).is_err() {
+        state.once.may_lack(id.issued_ms);
+    }
+}

@@ -1,0 +1,545 @@
+//! The versions of one key that nobody has replaced: a dotted version vector set.
+//!
+//! **Promise.** [`Siblings`] is a join semilattice: [`Siblings::merge`] is idempotent, commutative and associative, so
+//! replicas that have merged the same writes hold the same value in whatever order they came. A version disappears only
+//! because a write that had seen it came after; concurrent versions stay side by side.
+//!
+//! **Rules.**
+//! - *Upon a write with context `c` and new dot `d`*: everything in `c` is replaced, `d` becomes live. As a delta:
+//!   `context = c + d`, `live = {d}`.
+//! - *Upon merging `a` and `b`*: the contexts are united; a dot stays live if it is live in both, or live in one and
+//!   not covered by the other's context.
+//!
+//! **Invariants.** Every live dot is covered by the context. A tombstone is a live version whose body is absent: it
+//! must travel like any other write, or a deleted value would come back from a replica that missed the delete. A value
+//! that has expired needs no tombstone: it stays in the context, and whoever has missed it takes it from there.
+//!
+//! **Deviation from the source.** The literal DVVSet triple `{id, counter, [values]}` assumes that whoever holds `(i,
+//! 5)` also knows `(i, 1..4)`; it can never ship a delta, and a coordinator that forgot its past silently deletes data.
+//! Dots with a causal context and a cloud of exceptions carry the same meaning without that assumption.
+//!
+//! Hashes, sets, sorted sets, lists and counters lie beside the versions, under the same context: `places` says how
+//! they merge, `edit` how they change. A reader is shown each as one more version.
+//!
+//! Two live versions with one operation id are one write, applied twice by a retry. They are *shown* as one
+//! ([`Siblings::visible`]) but stored as two: dropping one inside `merge` would break associativity.
+//!
+//! Sources: Almeida, Baquero, Gonçalves, Preguiça, Fonte, *Scalable and Accurate Causality Tracking for Eventually
+//! Consistent Stores* (DAIS'14); Almeida, Shoker, Baquero, *Delta State Replicated Data Types* (2018).
+
+mod crdt;
+mod edit;
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+
+pub use self::crdt::{Known, Place};
+use self::crdt::{Places, collection};
+pub use self::edit::{Edited, Writer};
+use crate::api::collection::Kind;
+use crate::api::media_type::MediaType;
+use crate::ids::OpId;
+use crate::limits::CONTEXT_LEN_MAX;
+use crate::version::context::{Actor, Context, DOT_BYTES, Dot};
+use crate::version::hlc::Hlc;
+use crate::version::sorted::SortedMap;
+
+/// What a write put there.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Body {
+    /// The value's bytes.
+    Value(Bytes),
+    /// The key was deleted.
+    Tombstone,
+    /// A value that is there for a while only.
+    Expiring {
+        /// The value's bytes.
+        value: Bytes,
+        /// When it expires, in milliseconds since 1970. The same on all replicas.
+        at_ms: u64,
+    },
+    /// A value whose writer said what kind it is.
+    Typed(Box<Typed>),
+}
+
+/// A value with its media type.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Typed {
+    value: Bytes,
+    expires_ms: Option<u64>,
+    media_type: MediaType,
+}
+
+impl Body {
+    /// A value that expires at some time, or never.
+    #[must_use]
+    pub fn until(value: Bytes, at_ms: Option<u64>) -> Self {
+        match at_ms {
+            Some(at_ms) => Self::Expiring { value, at_ms },
+            None => Self::Value(value),
+        }
+    }
+
+    /// The same value with this media type, or with none.
+    #[must_use]
+    pub fn typed(self, media_type: Option<MediaType>) -> Self {
+        let (Some(value), expires_ms) = (self.value().cloned(), self.expires_ms()) else { return self };
+        match media_type {
+            Some(media_type) => Self::Typed(Box::new(Typed { value, expires_ms, media_type })),
+            None => Self::until(value, expires_ms),
+        }
+    }
+
+    /// The same value, expiring at this time, or never.
+    #[must_use]
+    pub fn expiring(&self, at_ms: Option<u64>) -> Self {
+        let body = self.value().map_or(Self::Tombstone, |value| Self::until(value.clone(), at_ms));
+        body.typed(self.media_type().cloned())
+    }
+
+    /// Another value, which keeps the expiry and the media type of this one.
+    #[must_use]
+    pub fn holding(&self, value: Bytes) -> Self {
+        Self::until(value, self.expires_ms()).typed(self.media_type().cloned())
+    }
+
+    /// What kind the value is, if its writer said so.
+    #[must_use]
+    pub fn media_type(&self) -> Option<&MediaType> {
+        if let Self::Typed(typed) = self { Some(&typed.media_type) } else { None }
+    }
+
+    /// The value's bytes, or `None` for a tombstone.
+    #[must_use]
+    pub fn value(&self) -> Option<&Bytes> {
+        match self {
+            Self::Value(value) | Self::Expiring { value, .. } => Some(value),
+            Self::Typed(typed) => Some(&typed.value),
+            Self::Tombstone => None,
+        }
+    }
+
+    /// When the value expires, in milliseconds since 1970, if it does.
+    #[must_use]
+    pub fn expires_ms(&self) -> Option<u64> {
+        match self {
+            Self::Expiring { at_ms, .. } => Some(*at_ms),
+            Self::Typed(typed) => typed.expires_ms,
+            Self::Value(_) | Self::Tombstone => None,
+        }
+    }
+}
+
+/// One write's result: what it put, when, and for which operation.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Version {
+    /// The value, or that there is none.
+    pub body: Body,
+    /// The coordinator's hybrid clock, for display order only.
+    pub hlc: Hlc,
+    /// The client's operation, by which a retry finds its own write.
+    pub op: Option<OpId>,
+}
+
+impl Version {
+    /// The value's bytes, or `None` for a tombstone.
+    #[must_use]
+    pub fn value(&self) -> Option<&Bytes> {
+        self.body.value()
+    }
+
+    fn has_expired(&self, now_ms: u64) -> bool {
+        self.body.expires_ms().is_some_and(|at_ms| at_ms <= now_ms)
+    }
+}
+
+/// The set of concurrent versions of a key, with the context of everything ever merged into it.
+///
+/// Copies share their memory until one of them changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "Content")]
+pub struct Siblings(Arc<Content>);
+
+/// What a sibling set holds, possibly not yet validated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Content {
+    known: Known,
+    live: SortedMap<Dot, Version>,
+    places: Places,
+}
+
+/// A decoded set has a live version that its context does not cover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a live version is not in the context")]
+pub struct NotWellFormed;
+
+impl TryFrom<Content> for Siblings {
+    type Error = NotWellFormed;
+
+    fn try_from(claimed: Content) -> Result<Self, NotWellFormed> {
+        let siblings = Self(Arc::new(claimed));
+        if siblings.is_well_formed() { Ok(siblings) } else { Err(NotWellFormed) }
+    }
+}
+
+impl Siblings {
+    /// The state of a key that was never written.
+    #[must_use]
+    pub fn empty() -> Self {
+        Self::default()
+    }
+
+    /// The delta of one write: it replaces what `context` covers and adds `version` under `dot`, which `context` must
+    /// not cover: a dot that was seen cannot be new.
+    #[must_use]
+    pub fn delta(context: Context, dot: Dot, version: Version) -> Self {
+        let (known, live) = (context.with(dot).into(), SortedMap::of(dot, version));
+        Self(Arc::new(Content { known, live, places: Places::default() }))
+    }
+
+    /// All but the versions. Not to be merged: it says that they were replaced.
+    #[must_use]
+    pub fn without_versions(&self) -> Self {
+        self.with_live([])
+    }
+
+    /// Puts together again what [`Siblings::without_versions`] has taken apart. None if they do not fit.
+    #[must_use]
+    pub fn with_versions(&self, live: impl IntoIterator<Item = (Dot, Version)>) -> Option<Self> {
+        Some(self.with_live(live)).filter(Self::is_well_formed)
+    }
+
+    fn with_live(&self, live: impl IntoIterator<Item = (Dot, Version)>) -> Self {
+        let Content { known, places, .. } = &*self.0;
+        Self(Arc::new(Content { known: known.clone(), live: live.into_iter().collect(), places: places.clone() }))
+    }
+
+    /// All dots ever merged in.
+    #[must_use]
+    pub fn context(&self) -> &Context {
+        &self.0.known.seen
+    }
+
+    /// The same, and what single places know beyond that.
+    #[must_use]
+    pub fn known(&self) -> &Known {
+        &self.0.known
+    }
+
+    /// Whether it has nothing but versions: no entry of a collection, no count, and no trace of either.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.0.places.is_empty() && self.0.known.ahead.is_empty()
+    }
+
+    /// The dots of what it holds beside versions.
+    pub fn item_dots(&self) -> impl Iterator<Item = Dot> {
+        self.0.places.iter().map(|(_, (dot, _), _)| *dot)
+    }
+
+    /// The dots of its values, entries, counts and expiry dates: of all but what tells of a removal.
+    pub fn value_dots(&self) -> impl Iterator<Item = Dot> {
+        let versions = self.live().filter(|(_, version)| version.value().is_some()).map(|(dot, _)| dot);
+        versions.chain(self.0.places.iter().filter_map(|(_, (dot, _), item)| item.hlc().map(|_| *dot)))
+    }
+
+    /// The dots of what it holds at one place.
+    fn dots_at(&self, place: &Place) -> impl Iterator<Item = Dot> {
+        let versions = self.0.live.keys().copied().filter(move |_| *place == Place::Value);
+        versions.chain(self.0.places.0.get(place).into_iter().flat_map(|items| items.keys().map(|(dot, _)| *dot)))
+    }
+
+    /// The times of its versions, and of the newest entry and count.
+    pub fn stamps(&self) -> impl Iterator<Item = Hlc> {
+        self.live().map(|(_, version)| version.hlc).chain(self.0.places.shown().map(|(_, (hlc, _))| hlc).max())
+    }
+
+    /// The size of its collection, with the notes of removed counts.
+    #[must_use]
+    pub fn collection_bytes(&self) -> usize {
+        self.0.places.size(|_| true)
+    }
+
+    /// Live versions by dot, tombstones included.
+    pub fn live(&self) -> impl Iterator<Item = (Dot, &Version)> {
+        self.0.live.iter().map(|(dot, version)| (*dot, version))
+    }
+
+    /// Number of live versions, tombstones included.
+    #[must_use]
+    pub fn live_count(&self) -> usize {
+        self.0.live.len()
+    }
+
+    /// Most bytes that it takes on disk and wire.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        /// A dot, a stamp, an operation id, the length of a value and when it expires.
+        const VERSION_BYTES: usize = DOT_BYTES + 70;
+        let values = self.0.live.values().map(|version| {
+            let media_type = version.body.media_type().map_or(0, |_| MediaType::BYTES_MAX + 2);
+            VERSION_BYTES + version.value().map_or(0, Bytes::len) + media_type
+        });
+        values.sum::<usize>() + self.0.known.bytes() + self.0.places.bytes() + 6
+    }
+
+    /// The same dots and context without any value: what a writer needs to count on, not what a reader is shown.
+    #[must_use]
+    pub fn outline(&self) -> Self {
+        let bare = |version: &Version| Version { body: Body::Tombstone, op: None, ..version.clone() };
+        let live = self.live().map(|(dot, version)| (dot, bare(version))).collect();
+        Self(Arc::new(Content { known: self.0.known.clone(), live, places: Places::default() }))
+    }
+
+    /// The same context without the values under some dots.
+    #[must_use]
+    pub fn without_values_of(&self, left_out: impl Fn(Dot) -> bool) -> Self {
+        let stays = |(dot, version): &(Dot, &Version)| version.value().is_none() || !left_out(*dot);
+        let mut left = self.with_live(self.live().filter(stays).map(|(dot, version)| (dot, version.clone())));
+        Arc::make_mut(&mut left.0).places.retain(|_, (dot, _), item| item.hlc().is_none() || !left_out(*dot));
+        left
+    }
+
+    /// The same with values that never expire. Only a planted bug wants that.
+    pub(crate) fn without_expiry(&self) -> Self {
+        let body = |version: &Version| version.value().cloned().map_or(Body::Tombstone, Body::Value);
+        let live = self.live().map(|(dot, version)| (dot, Version { body: body(version), ..version.clone() }));
+        self.with_live(live)
+    }
+
+    /// The same, as if nothing were known but what is live. Only planted bugs want that.
+    pub(crate) fn without_past(&self) -> Self {
+        let dots = self.0.live.keys().copied().chain(self.item_dots());
+        Self(Arc::new(Content { known: dots.fold(Context::empty(), Context::with).into(), ..Content::clone(&self.0) }))
+    }
+
+    /// Forgets what places know beyond the key. Only a planted bug wants that.
+    pub(crate) fn forget_ahead(&mut self) {
+        let Content { known, live, places } = Arc::make_mut(&mut self.0);
+        known.ahead.retain(|place, _| places.0.contains_key(place) || (*place == Place::Value && !live.is_empty()));
+    }
+
+    /// Whether a value is live that has not expired at this time.
+    #[must_use]
+    pub fn has_value_at(&self, now_ms: u64) -> bool {
+        let has_expired = self.0.expired(now_ms);
+        self.live().any(|(_, version)| version.value().is_some() && !version.has_expired(now_ms))
+            || self.0.places.shown().any(|(place, _)| !has_expired(place))
+    }
+
+    /// Whether a value is live.
+    #[must_use]
+    pub fn has_value(&self) -> bool {
+        self.live().any(|(_, version)| version.value().is_some()) || self.0.places.shown().next().is_some()
+    }
+
+    /// When the first of its values expires, in milliseconds since 1970.
+    #[must_use]
+    pub fn expires_ms(&self) -> Option<u64> {
+        self.live().filter_map(|(_, version)| version.body.expires_ms()).chain(self.0.collection_expires_ms()).min()
+    }
+
+    /// Whether a value has expired at this time.
+    #[must_use]
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms().is_some_and(|at_ms| at_ms <= now_ms)
+    }
+
+    /// Takes out the values that have expired, as if something had replaced them: whoever merges this loses them too,
+    /// and nothing that they had replaced comes back.
+    pub fn expire(&mut self, now_ms: u64) {
+        if self.has_expired(now_ms) {
+            let (has_expired, content) = (self.0.expired(now_ms), Arc::make_mut(&mut self.0));
+            content.places.retain(|place, _, _| !has_expired(place));
+            content.live.retain(|_, version| !version.has_expired(now_ms));
+        }
+    }
+
+    /// True when nothing was ever written.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.context().is_empty()
+    }
+
+    /// Number of live versions that a write with `context` would leave beside itself.
+    #[must_use]
+    pub fn concurrent_with(&self, context: &Context) -> usize {
+        self.0.live.keys().filter(|dot| !context.covers(**dot)).count()
+    }
+
+    /// True when all that is live was made by a chain.
+    #[must_use]
+    pub fn is_of_chain(&self) -> bool {
+        self.0.live.keys().copied().chain(self.item_dots()).all(|dot| matches!(dot.actor, Actor::Chain(_)))
+    }
+
+    /// The lowest live dot that carries operation `op`.
+    #[must_use]
+    pub fn dot_of(&self, op: &OpId) -> Option<Dot> {
+        self.live().find(|(_, version)| version.op.as_ref() == Some(op)).map(|(dot, _)| dot)
+    }
+
+    /// The context for the client of the write with the live dot `dot`: everything but the other live
+    /// versions.
+    ///
+    /// The result is causally closed: a dot whose write had seen one of the removed versions would have replaced it.
+    /// But if that took more than [`CONTEXT_LEN_MAX`] entries, or the key is not plain, it is `dot` alone. A replica
+    /// that missed this write and takes the next one of its client then shows what both have replaced, until it gets
+    /// this one too.
+    #[must_use]
+    pub fn context_of(&self, dot: Dot) -> Context {
+        let mut others = self.0.live.keys().filter(|other| **other != dot);
+        let told = others.try_fold(self.context().clone(), |context, other| {
+            let exceptions = context.highest(other.actor).saturating_sub(other.n);
+            let is_short = exceptions.saturating_add(context.len() as u64) <= CONTEXT_LEN_MAX as u64;
+            is_short.then(|| context.without(*other))
+        });
+        told.filter(|_| self.is_plain()).unwrap_or_else(|| Context::empty().with(dot))
+    }
+
+    /// The values to show, in the order of their clocks: tombstones hidden, one version per operation (its lowest dot).
+    /// Counts are added to the newest. A collection is one value, with the dot and time of its newest entry.
+    #[must_use]
+    pub fn visible(&self) -> SmallVec<[(Dot, Cow<'_, Version>); 1]> {
+        let mut shown: SmallVec<[_; 1]> =
+            self.0.versions().into_iter().map(|(dot, it)| (dot, Cow::Borrowed(it))).collect();
+        let places = &self.0.places;
+        for (kind, mut stamp) in places.newest() {
+            let body = match kind {
+                Some(kind) => collection(kind, places.entries(kind)).body().expiring(self.0.collection_expires_ms()),
+                // It comes first.
+                None => {
+                    let newest = shown.pop().inspect(|(dot, version)| stamp = stamp.max((version.hlc, *dot)));
+                    let body = newest.as_ref().map_or(&Body::Tombstone, |(_, version)| &version.body);
+                    body.holding(places.text(&Place::Value, body.value()).unwrap_or_default())
+                }
+            };
+            shown.push((stamp.1, Cow::Owned(Version { body, hlc: stamp.0, op: None })));
+        }
+        shown.sort_by_key(|(dot, version)| (version.hlc, *dot));
+        shown
+    }
+
+    /// Adds a dot that no version has: seen, and replaced already.
+    pub(crate) fn cover(&mut self, dot: Dot) {
+        Arc::make_mut(&mut self.0).known.insert(dot);
+    }
+
+    /// The same live versions with a context that knows nothing of `actor`, of which none may be live.
+    pub(crate) fn forgetting(&self, actor: Actor) -> Self {
+        let known = Known { seen: self.context().clone().forgetting(actor), ..self.0.known.clone() };
+        Self(Arc::new(Content { known, ..Content::clone(&self.0) }))
+    }
+
+    /// Merges `other` in; returns true when that changed anything.
+    pub fn merge(&mut self, other: &Self) -> bool {
+        if Arc::ptr_eq(&self.0, &other.0) || self.0.contains(&other.0) {
+            return false;
+        }
+        if self.0.is_replaced_by(&other.0) {
+            *self = other.clone();
+        } else {
+            Arc::make_mut(&mut self.0).merge(&other.0);
+        }
+        assert!(self.0.live.keys().all(|dot| self.0.knows(dot)), "a live dot is in the context");
+        true
+    }
+
+    /// The merge of two states.
+    #[must_use]
+    pub fn merged(mut self, other: &Self) -> Self {
+        self.merge(other);
+        self
+    }
+
+    /// Whether every live dot is covered by the context: false only for a state that no honest replica can send.
+    #[must_use]
+    pub fn is_well_formed(&self) -> bool {
+        let Content { known, live, places } = &*self.0;
+        live.keys().all(|dot| dot.n > 0 && self.0.knows(dot))
+            && places.0.values().all(|items| !items.is_empty())
+            && places.iter().all(|(place, (dot, _), _)| dot.n > 0 && known.covers(place, *dot))
+    }
+}
+
+impl Content {
+    /// Whether a version was seen.
+    fn knows(&self, dot: &Dot) -> bool {
+        self.known.covers(&Place::Value, *dot)
+    }
+
+    /// Whether a version was seen and is live no more.
+    fn has_replaced(&self, dot: &Dot) -> bool {
+        self.knows(dot) && self.live.get(dot).is_none()
+    }
+
+    /// Whether it has seen an item of `other` and holds it no more.
+    fn has_removed_of(&self, other: &Self) -> bool {
+        other.places.not_in(&self.places).any(|(place, (dot, _), _)| self.known.covers(place, *dot))
+    }
+
+    /// Whether merging `other` in changes nothing.
+    fn contains(&self, other: &Self) -> bool {
+        self.known.includes(&other.known)
+            && self.live.keys().all(|dot| !other.has_replaced(dot))
+            && !other.has_removed_of(self)
+    }
+
+    /// Whether merging `other` in leaves what `other` holds and nothing else.
+    fn is_replaced_by(&self, other: &Self) -> bool {
+        let is_taken = |(dot, version)| !self.knows(dot) || self.live.get(dot) == Some(version);
+        other.known.includes(&self.known) && other.live.iter().all(is_taken) && !self.has_removed_of(other)
+    }
+
+    fn merge(&mut self, other: &Self) {
+        self.live.retain(|dot, _| !other.has_replaced(dot));
+        for (dot, version) in other.live.iter() {
+            if !self.knows(dot) {
+                self.live.insert(*dot, version.clone());
+            }
+        }
+        self.places.merge(&self.known, (&other.places, &other.known));
+        self.known.merge(&other.known);
+    }
+
+    /// The versions with a value, oldest first, one per operation.
+    fn versions(&self) -> SmallVec<[(Dot, &Version); 1]> {
+        let mut seen = BTreeSet::new();
+        let mut versions: SmallVec<[_; 1]> = (self.live.iter().map(|(dot, version)| (*dot, version)))
+            .filter(|(_, version)| version.value().is_some())
+            .filter(|(_, version)| self.live.len() == 1 || version.op.is_none_or(|op| seen.insert(op)))
+            .collect();
+        versions.sort_by_key(|(dot, version)| (version.hlc, *dot));
+        versions
+    }
+
+    /// What the newest value is, if there is one: a collection of some kind, or plain.
+    fn kind(&self) -> Option<Option<Kind>> {
+        let plain = self.versions().pop().map(|(dot, version)| (None, (version.hlc, dot)));
+        self.places.newest().into_iter().chain(plain).max_by_key(|(_, stamp)| *stamp).map(|(kind, _)| kind)
+    }
+
+    /// A date does not hold if the key was replaced after it was set, and has got entries since.
+    fn collection_expires_ms(&self) -> Option<u64> {
+        self.places.0.get(&Place::Expiry)?;
+        let is_followed = |hlc: &Hlc| self.places.shown().any(|(_, (written, _))| written >= *hlc);
+        self.places
+            .expires_ms(self.live.values().map(|version| version.hlc).filter(is_followed).max().unwrap_or(Hlc(0)))
+    }
+
+    /// Tells the places whose items have expired. Counts do so with the value that they are added to.
+    fn expired(&self, now_ms: u64) -> impl Fn(&Place) -> bool + use<> {
+        let is_counted = self.places.0.contains_key(&Place::Value);
+        let counter = is_counted && self.versions().pop().is_some_and(|(_, newest)| newest.has_expired(now_ms));
+        let collection = self.collection_expires_ms().is_some_and(|at_ms| at_ms <= now_ms);
+        move |place| if *place == Place::Value { counter } else { collection }
+    }
+}
+
+#[cfg(test)]
+mod tests;

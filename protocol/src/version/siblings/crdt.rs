@@ -1,0 +1,347 @@
+//! What a key holds beside plain versions: the entries of a collection, and counts.
+//!
+//! A key is a map of *places*: a field, a member, or the plain value. Each place is a sibling set of its own, and all
+//! share one context. So a removed field needs no tombstone. Siblings at a place are not shown: they merge by rule.
+//!
+//! **Rules.**
+//! - *Upon merging*: an item stays if both have it, or one has it and the other does not know its dot at that place.
+//! - A place may know of more than the key: a delta tells all that its coordinator knew of the places that it touched.
+//!   The place is *ahead* until the key has seen all of that.
+//! - *Shown at a place*: the newest text, by clock, then dot. If that is a number, or there is none, the counts are
+//!   added.
+//! - A node adds to its own count only. Of that, what was removed last since it began does not count.
+//! - Of several expiry dates the latest holds, and *never* is later than all.
+//!
+//! Sources: Almeida, Shoker, Baquero, *Delta State Replicated Data Types* (2018); Baquero, Almeida, Lerche, *The
+//! Problem with Embedded CRDT Counters* (PaPoC'16).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::api::collection::{Collection, ENTRY_BYTES, Kind, score, score_text};
+use crate::paxos::state::number;
+use crate::version::context::{Actor, Context, DOT_BYTES, Dot};
+use crate::version::hlc::Hlc;
+use crate::version::sorted::SortedMap;
+
+/// The longest text of a sum.
+const SUM_BYTES: usize = 24;
+
+/// Where in a key something is.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Place {
+    /// The plain value. Its texts are the key's versions.
+    Value,
+    /// A field of a hash.
+    Field(Bytes),
+    /// A member of a set. Its text is empty.
+    Member(Bytes),
+    /// A member of a sorted set. Its text is the score.
+    Scored(Bytes),
+    /// An entry of a list: its rank, and a number that tells it from those that others gave the same rank.
+    Entry(i64, u64),
+    /// When the collection expires. Its text is that time in milliseconds since 1970, or empty for never.
+    Expiry,
+}
+
+impl Place {
+    /// Of a field or member.
+    ///
+    /// # Panics
+    /// For a list, whose entries have no names.
+    #[must_use]
+    pub fn named(kind: Kind, name: Bytes) -> Self {
+        match kind {
+            Kind::Hash => Self::Field(name),
+            Kind::Set => Self::Member(name),
+            Kind::SortedSet => Self::Scored(name),
+            Kind::List => unreachable!("such a command is refused"),
+        }
+    }
+
+    pub(super) fn kind(&self) -> Option<Kind> {
+        match self {
+            Self::Field(_) => Some(Kind::Hash),
+            Self::Member(_) => Some(Kind::Set),
+            Self::Scored(_) => Some(Kind::SortedSet),
+            Self::Entry(..) => Some(Kind::List),
+            Self::Value | Self::Expiry => None,
+        }
+    }
+
+    fn name(&self) -> Option<&Bytes> {
+        if let Self::Field(name) | Self::Member(name) | Self::Scored(name) = self { Some(name) } else { None }
+    }
+
+    /// Most bytes that it takes on disk and wire, with the length of what follows.
+    fn bytes(&self) -> usize {
+        self.name().map_or(24, |name| name.len() + 7)
+    }
+}
+
+/// Which operations somebody knows of.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Known {
+    /// Those whose whole effect is known.
+    pub(super) seen: Context,
+    /// What places know beyond that. Empty at rest.
+    pub(super) ahead: BTreeMap<Place, Context>,
+}
+
+impl From<Context> for Known {
+    fn from(seen: Context) -> Self {
+        Self { seen, ahead: BTreeMap::new() }
+    }
+}
+
+impl Known {
+    /// Whether the effect of an operation on a place is known.
+    #[must_use]
+    pub fn covers(&self, place: &Place, dot: Dot) -> bool {
+        self.seen.covers(dot) || self.ahead.get(place).is_some_and(|ahead| ahead.covers(dot))
+    }
+
+    /// Whether `other` knows of nothing that is new here.
+    #[must_use]
+    pub fn includes(&self, other: &Self) -> bool {
+        self.seen.includes(&other.seen) && other.ahead.iter().all(|(place, ahead)| self.at(place).includes(ahead))
+    }
+
+    /// All that is known at any place.
+    #[must_use]
+    pub fn anywhere(&self) -> Context {
+        self.ahead.values().fold(self.seen.clone(), Context::merged)
+    }
+
+    /// Most bytes that it takes on disk and wire.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.seen.bytes() + self.ahead.iter().map(|(place, ahead)| place.bytes() + ahead.bytes()).sum::<usize>()
+    }
+
+    pub(super) fn at(&self, place: &Place) -> Context {
+        self.ahead.get(place).into_iter().fold(self.seen.clone(), Context::merged)
+    }
+
+    pub(super) fn insert(&mut self, dot: Dot) {
+        self.seen.insert(dot);
+        self.normalize();
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.seen.merge(&other.seen);
+        for (place, ahead) in other.ahead.iter().filter(|(_, ahead)| !self.seen.includes(ahead)) {
+            self.ahead.entry(place.clone()).or_default().merge(ahead);
+        }
+        self.normalize();
+    }
+
+    /// Leaves in `ahead` only what `seen` lacks, so that equal knowledge is an equal value.
+    pub(super) fn normalize(&mut self) {
+        self.ahead.retain(|_, ahead| {
+            *ahead = ahead.beyond(&self.seen);
+            !ahead.is_empty()
+        });
+    }
+}
+
+/// What an operation has left at a place.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum Item {
+    Put {
+        text: Bytes,
+        hlc: Hlc,
+    },
+    /// What the node of its dot has counted here since its operation `from`.
+    Count {
+        from: u64,
+        total: i64,
+        hlc: Hlc,
+    },
+    /// A node's count was removed, as it stood at that node's operation `n`.
+    Gone {
+        n: u64,
+        total: i64,
+    },
+}
+
+impl Item {
+    /// None of one that is never shown.
+    pub(super) fn hlc(&self) -> Option<Hlc> {
+        if let Self::Put { hlc, .. } | Self::Count { hlc, .. } = self { Some(*hlc) } else { None }
+    }
+
+    fn text_bytes(&self) -> usize {
+        if let Self::Put { text, .. } = self { text.len() } else { SUM_BYTES }
+    }
+}
+
+/// The operation that has left an item, and of a `Gone` whose count it was.
+pub(super) type Slot = (Dot, Option<Actor>);
+
+/// The items at one place.
+pub(super) type Items = SortedMap<Slot, Item>;
+
+/// When something was written, in the order in which that is shown.
+pub(super) type Stamp = (Hlc, Dot);
+
+/// The items at all places that have any.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "Vec<(Place, Items)>")]
+pub(super) struct Places(pub(super) BTreeMap<Place, Items>);
+
+/// They come in order. Building the map at once is much faster than inserting them one by one.
+impl From<Vec<(Place, Items)>> for Places {
+    fn from(places: Vec<(Place, Items)>) -> Self {
+        Self(places.into_iter().collect())
+    }
+}
+
+impl Places {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Place, &Slot, &Item)> {
+        self.0.iter().flat_map(|(place, items)| items.iter().map(move |(slot, item)| (place, slot, item)))
+    }
+
+    /// The items that make up values.
+    pub(super) fn shown(&self) -> impl Iterator<Item = (&Place, Stamp)> {
+        let items = self.iter().filter(|(place, ..)| **place != Place::Expiry);
+        items.filter_map(|(place, (dot, _), item)| Some((place, (item.hlc()?, *dot))))
+    }
+
+    pub(super) fn insert(&mut self, place: &Place, slot: Slot, item: Item) {
+        self.0.entry(place.clone()).or_default().insert(slot, item);
+    }
+
+    pub(super) fn retain(&mut self, stays: impl Fn(&Place, &Slot, &Item) -> bool) {
+        self.0.retain(|place, items| {
+            items.retain(|slot, item| stays(place, slot, item));
+            !items.is_empty()
+        });
+    }
+
+    pub(super) fn retain_at(&mut self, place: &Place, stays: impl Fn(&Slot, &Item) -> bool) {
+        let Some(items) = self.0.get_mut(place) else { return };
+        items.retain(stays);
+        if items.is_empty() {
+            self.0.remove(place);
+        }
+    }
+
+    /// The items that `other` does not hold. It walks through both once.
+    pub(super) fn not_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a Place, &'a Slot, &'a Item)> {
+        let mut theirs = other.iter().map(|(place, slot, _)| (place, slot)).peekable();
+        self.iter().filter(move |(place, slot, _)| {
+            let ours = (*place, *slot);
+            while theirs.next_if(|their| *their < ours).is_some() {}
+            theirs.next_if_eq(&ours).is_none()
+        })
+    }
+
+    pub(super) fn merge(&mut self, known: &Known, (other, known_there): (&Self, &Known)) {
+        let removed = self.not_in(other).filter(|(place, (dot, _), _)| known_there.covers(place, *dot));
+        let removed: Vec<_> = removed.map(|(place, slot, _)| (place.clone(), *slot)).collect();
+        for (place, removed) in removed {
+            self.retain_at(&place, |slot, _| *slot != removed);
+        }
+        for (place, slot, item) in other.iter().filter(|(place, (dot, _), _)| !known.covers(place, *dot)) {
+            self.insert(place, *slot, item.clone());
+        }
+    }
+
+    /// Most bytes that they take on disk and wire.
+    pub(super) fn bytes(&self) -> usize {
+        let bytes = |(place, (_, owner), item): (&Place, &Slot, &Item)| {
+            place.bytes() + DOT_BYTES * (1 + usize::from(owner.is_some())) + 15 + item.text_bytes()
+        };
+        self.iter().map(bytes).sum()
+    }
+
+    /// Of some items, as the limit of a collection counts.
+    pub(super) fn size(&self, counts: fn(&Item) -> bool) -> usize {
+        let items = self.iter().filter(|(place, _, item)| **place != Place::Expiry && counts(item));
+        items.map(|(place, _, item)| place.name().map_or(0, Bytes::len) + item.text_bytes() + ENTRY_BYTES).sum()
+    }
+
+    /// When the collection expires, by the dates that were set since some time.
+    pub(super) fn expires_ms(&self, since: Hlc) -> Option<u64> {
+        let date = |item: &Item| match item {
+            Item::Put { text, .. } => std::str::from_utf8(text).ok()?.parse::<u64>().ok(),
+            _ => None,
+        };
+        let dates = self.0.get(&Place::Expiry)?.values().filter(|item| item.hlc() >= Some(since));
+        dates.map(date).reduce(|one, other| Some(one?.max(other?)))?
+    }
+
+    /// The newest item of the counter, and that of each kind of collection.
+    pub(super) fn newest(&self) -> Vec<(Option<Kind>, Stamp)> {
+        let mut newest: Vec<(Option<Kind>, Stamp)> = Vec::new();
+        for (place, stamp) in self.shown() {
+            match newest.last_mut() {
+                Some((kind, latest)) if *kind == place.kind() => *latest = stamp.max(*latest),
+                _ => newest.push((place.kind(), stamp)),
+            }
+        }
+        newest
+    }
+
+    /// What is shown at a place. That of the plain value needs its newest version.
+    pub(super) fn text(&self, place: &Place, version: Option<&Bytes>) -> Option<Bytes> {
+        self.0.get(place).map_or(version.cloned(), |items| text(place, items, version))
+    }
+
+    /// The entries of a collection, in their order.
+    pub(super) fn entries(&self, kind: Kind) -> Vec<(&Place, Bytes)> {
+        let places = self.0.iter().filter(|(place, _)| place.kind() == Some(kind));
+        let mut entries: Vec<_> =
+            places.filter_map(|(place, items)| Some((place, text(place, items, None)?))).collect();
+        if kind == Kind::SortedSet {
+            // Bits in the order of `f64::total_cmp`. Equal scores stay in the order of their members.
+            let bits = |text: &Bytes| score(text).unwrap_or_default().to_bits().cast_signed();
+            entries.sort_by_cached_key(|(_, text)| bits(text) ^ ((bits(text) >> 63) & i64::MAX));
+        }
+        entries
+    }
+}
+
+/// Entries as clients are shown them.
+pub(super) fn collection(kind: Kind, entries: Vec<(&Place, Bytes)>) -> Collection {
+    let words =
+        entries.into_iter().flat_map(|(place, text)| [place.name().cloned(), (kind != Kind::Set).then_some(text)]);
+    Collection { kind, words: words.flatten().collect() }
+}
+
+fn text(place: &Place, items: &Items, version: Option<&Bytes>) -> Option<Bytes> {
+    let (mut newest, mut counted) = (None, None);
+    for ((dot, _), item) in items.iter() {
+        match item {
+            Item::Put { text, hlc } => newest = newest.max(Some((hlc, dot, text))),
+            Item::Count { from, total, .. } => {
+                *counted.get_or_insert(0) += i128::from(*total) - i128::from(removed(items, dot.actor, *from));
+            }
+            Item::Gone { .. } => {}
+        }
+    }
+    let text = newest.map(|(.., text)| text).or(version);
+    let Some(counted) = counted else { return text.cloned() };
+    let base = text.map_or(&b"0"[..], |text| text);
+    let sum = match place {
+        Place::Scored(_) => score(base).map(|base| score_text(base + counted as f64)),
+        _ => number(base).ok().map(|base| (i128::from(base) + counted).to_string().into()),
+    };
+    sum.or(text.cloned())
+}
+
+/// How much was removed of the count that a node has begun at its operation `from`.
+fn removed(items: &Items, owner: Actor, from: u64) -> i64 {
+    let removals = items.iter().filter_map(|((_, of), item)| match item {
+        Item::Gone { n, total } if *of == Some(owner) && *n >= from => Some((*n, *total)),
+        _ => None,
+    });
+    removals.max().map_or(0, |(_, total)| total)
+}

@@ -1,0 +1,483 @@
+//! What an operation does to the [places](super::crdt) of a key, and what it tells the other replicas.
+//!
+//! **Promise.** An operation replaces at each place what its coordinator had there, and nothing else. So concurrent
+//! ones are all kept, and an add wins over a removal that had not seen it. Counts are exact, also while they are reset.
+//!
+//! **Rules.**
+//! - Every operation takes one dot: also a removal, and also an add of a member that is there.
+//! - Its *delta* has that dot, and of each place that it touched all items and all that was known there.
+//! - A put or delete of the key touches all places. Its delta is the whole state afterwards.
+//! - *Upon removing another node's count*: leave how far it was removed. That node may be adding to it right now.
+//! - Only that node drops such a note, once it has no count there. After a crash it is another node in this sense.
+//! - A chain never counts. It puts the sum.
+//! - What has expired is removed first. Only a chain does so with entries and counts: a node may have missed a later
+//!   date. A collection without entries has no expiry.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::crdt::{Item, Items, Known, Place, Places, Slot, collection};
+use super::{Body, Content, Siblings, Version};
+use crate::api::collection::{Collection, Command, Counter, End, Kind, Only, score, score_text, span};
+use crate::defect::Defect;
+use crate::ids::OpId;
+use crate::limits::{COLLECTION_BYTES_MAX, COMMAND_ENTRIES_MAX, COUNT_MAX};
+use crate::options::Options;
+use crate::paxos::state::{Inapplicable, number};
+use crate::version::context::{Actor, Context, Dot};
+use crate::version::hlc::Hlc;
+use crate::version::sorted::SortedMap;
+
+/// A replica that has missed an operation keeps what later deltas know of their places, until it has caught up. So that
+/// this stays small, every so many deltas are the whole state, and all that know more than so many bytes.
+const WHOLE_EVERY: u64 = 64;
+const AHEAD_BYTES_MAX: usize = 4_096;
+
+/// One operation on a key.
+#[derive(Clone, Copy, Debug)]
+pub struct Writer {
+    /// Its dot.
+    pub dot: Dot,
+    /// Its time.
+    pub hlc: Hlc,
+    /// The client's name for it.
+    pub op: Option<OpId>,
+    /// It may have been applied before, at that time. So it replaces nothing newer.
+    pub is_retry: bool,
+    /// How to behave.
+    pub options: Options,
+}
+
+impl Writer {
+    /// A first try.
+    #[must_use]
+    pub fn new(dot: Dot, hlc: Hlc, op: Option<OpId>) -> Self {
+        Self { dot, hlc, op, is_retry: false, options: Options::default() }
+    }
+
+    fn is_chain(&self) -> bool {
+        matches!(self.dot.actor, Actor::Chain(_))
+    }
+}
+
+/// What commands have made of a key.
+#[derive(Clone, Debug)]
+pub struct Edited {
+    /// The key afterwards.
+    pub after: Siblings,
+    /// What the last command tells.
+    pub result: Bytes,
+    /// The places that they have changed; none if it may be all.
+    touched: Option<BTreeSet<Place>>,
+}
+
+impl Edited {
+    /// Whether they have done anything.
+    #[must_use]
+    pub fn has_changed(&self) -> bool {
+        self.touched.as_ref().is_none_or(|touched| !touched.is_empty())
+    }
+
+    /// What the other replicas merge.
+    pub(crate) fn delta(&self, before: &Siblings, Writer { dot, options, .. }: Writer) -> Siblings {
+        let touched = self.touched.as_ref().filter(|touched| touched.len() <= COMMAND_ENTRIES_MAX);
+        let Some(touched) = touched.filter(|_| !dot.n.is_multiple_of(WHOLE_EVERY)) else { return self.after.clone() };
+        let (after, mut delta) = (&*self.after.0, Content::default());
+        if options.has(Defect::DeltaCoversAllPlaces) {
+            delta.known.seen = after.known.seen.clone();
+        } else if after.known.seen.covers(dot) {
+            delta.known.seen.insert(dot);
+        }
+        for place in touched {
+            let known = match options.defect {
+                Some(Defect::DeltaCoversReplacedOnly) => before.dots_at(place).fold(Context::empty(), Context::with),
+                Some(Defect::DeltaHasOneContext) => {
+                    touched.iter().fold(Context::empty(), |all, place| all.merged(&after.known.at(place)))
+                }
+                _ => after.known.at(place),
+            };
+            delta.known.ahead.insert(place.clone(), known);
+            delta.places.0.extend(after.places.0.get(place).map(|items| (place.clone(), items.clone())));
+        }
+        if touched.contains(&Place::Value) {
+            delta.live = after.live.clone();
+        }
+        delta.known.normalize();
+        if delta.known.bytes() > AHEAD_BYTES_MAX { self.after.clone() } else { Siblings(Arc::new(delta)) }
+    }
+}
+
+impl Siblings {
+    /// Applies commands, all or none, as of `now_ms`.
+    ///
+    /// # Errors
+    /// One does not apply to what is there, or the collection would be too large.
+    pub fn edited(&self, commands: &[Command], writer: Writer, now_ms: u64) -> Result<Edited, Inapplicable> {
+        let mut editor = Editor::new(Content::clone(&self.0), writer);
+        let has_expired = self.has_expired(now_ms);
+        if has_expired {
+            let is_over = self.0.expired(now_ms);
+            let may_remove = writer.is_chain() || commands == [Command::Delete];
+            if !may_remove && self.0.places.shown().any(|(place, _)| is_over(place)) {
+                return Err(Inapplicable::Expired);
+            }
+            editor.expire(now_ms);
+        }
+        editor.drop_own_gone();
+        let result = commands.iter().try_fold(Bytes::new(), |_, command| editor.run(command))?;
+        let size = |content: &Content| content.places.size(|item| item.hlc().is_some());
+        let after = size(&editor.content);
+        if after > COLLECTION_BYTES_MAX && after > size(&self.0) {
+            return Err(Inapplicable::CollectionFull);
+        }
+        let only_removes = matches!(commands, [Command::Remove { .. }]);
+        if !(only_removes && writer.options.has(Defect::RemovalWithoutDot)) {
+            editor.content.known.insert(writer.dot);
+        }
+        // A trim also speaks of entries that were removed before, whose places nobody knows any more.
+        let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && !writer.is_chain());
+        Ok(Edited { after: Self(Arc::new(editor.content)), result, touched: (!touches_all).then_some(editor.touched) })
+    }
+
+    /// The key after a put or delete that has seen all of this. That is its delta too.
+    #[must_use]
+    pub fn replaced(&self, body: &Body, writer: Writer) -> Self {
+        replaced(self.0.known.clone(), self.0.places.clone(), body, writer)
+    }
+
+    /// The delta of a put or delete that has seen so much.
+    ///
+    /// # Errors
+    /// It has seen a count that has grown since. Nobody knows any more how much of that it is to replace.
+    pub(crate) fn replacing(&self, seen: Context, body: &Body, writer: Writer) -> Result<Self, Inapplicable> {
+        let mut places = Places::default();
+        for (place, slot @ (dot, _), item) in self.0.places.iter() {
+            match item {
+                Item::Put { .. } => {}
+                _ if seen.covers(*dot) => places.insert(place, *slot, item.clone()),
+                Item::Count { from, .. } if seen.covers(Dot { n: *from, ..*dot }) => return Err(Inapplicable::Counted),
+                _ => {}
+            }
+        }
+        Ok(replaced(seen.into(), places, body, writer))
+    }
+
+    /// Removes what has expired, as the operation with this dot.
+    pub(crate) fn expire_as(&mut self, now_ms: u64, dot: Dot) {
+        let mut editor = Editor::new(Content::clone(&self.0), Writer::new(dot, Hlc(0), None));
+        editor.expire(now_ms);
+        self.0 = Arc::new(editor.content);
+    }
+}
+
+fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblings {
+    let Writer { dot, hlc, op, options, .. } = writer;
+    let mut editor = Editor::new(Content { known, live: SortedMap::default(), places }, writer);
+    editor.erase_all(|_| true);
+    editor.drop_own_gone();
+    if options.has(Defect::DeleteDropsGone) {
+        editor.content.places = Places::default();
+    }
+    if options.has(Defect::DeleteDropsAhead) {
+        editor.content.known.ahead.clear();
+    }
+    // A collection leaves a tombstone beside its entries: a retry finds its first try by that.
+    let whole = Collection::of(body).inspect(|whole| editor.fill(whole, body.expires_ms()));
+    let body = if whole.is_some() { Body::Tombstone } else { body.clone() };
+    editor.content.live = SortedMap::of(dot, Version { body, hlc, op });
+    editor.content.known.insert(dot);
+    Siblings(Arc::new(editor.content))
+}
+
+type EditResult = Result<Bytes, Inapplicable>;
+
+fn told(number: impl ToString) -> Bytes {
+    number.to_string().into()
+}
+
+struct Editor {
+    content: Content,
+    writer: Writer,
+    touched: BTreeSet<Place>,
+}
+
+impl Editor {
+    fn new(content: Content, writer: Writer) -> Self {
+        Self { content, writer, touched: BTreeSet::new() }
+    }
+
+    fn has(&self, defect: Defect) -> bool {
+        self.writer.options.has(defect)
+    }
+
+    fn run(&mut self, command: &Command) -> EditResult {
+        let found = self.content.kind();
+        let is_expected = |kind: Option<Kind>| match command {
+            Command::Expire(_) => kind.is_some() || self.writer.is_chain(),
+            Command::Delete => true,
+            _ => kind == command.kind(),
+        };
+        if !found.is_none_or(is_expected) {
+            return Err(Inapplicable::WrongType);
+        }
+        self.drop_lone_expiry();
+        let result = match command {
+            Command::Put { kind, words, only, counts_changed } => self.put_all(*kind, words, *only, *counts_changed),
+            Command::Remove { kind, names } => {
+                told(names.iter().filter(|name| self.remove(&Place::named(*kind, (*name).clone()))).count())
+            }
+            Command::Add(counter, by) => self.add(counter, *by)?,
+            Command::AddScore { member, by, only } => self.add_score(member, score(by).unwrap_or_default(), *only)?,
+            Command::Push(end, values) => self.push(*end, values),
+            Command::Pop { kind, end, count, seed } => self.pop(*kind, *end, *count, *seed),
+            Command::Trim(first, last) => {
+                let mut places = self.list();
+                places.drain(span(*first, *last, places.len()));
+                places.iter().for_each(|place| self.erase(place));
+                Bytes::new()
+            }
+            Command::Set(index, value) => {
+                let places = Some(self.list()).filter(|list| !list.is_empty()).ok_or(Inapplicable::NoSuchKey)?;
+                let place = places[span(*index, *index, places.len())].first().ok_or(Inapplicable::NoSuchIndex)?;
+                self.put(place, value.clone());
+                Bytes::new()
+            }
+            Command::Expire(at_ms) => {
+                match (found, self.text(&Place::Value)) {
+                    (Some(None), Some(value)) => self.put_value(&self.newest().holding(value).expiring(*at_ms)),
+                    (Some(_), _) => self.put(&Place::Expiry, at_ms.map(told).unwrap_or_default()),
+                    (None, _) => {}
+                }
+                told(u8::from(found.is_some()))
+            }
+            Command::Delete | Command::Take => {
+                let taken = Collection { kind: Kind::List, words: Vec::from_iter(self.text(&Place::Value)) };
+                if found.is_some() {
+                    self.erase_all(|_| true);
+                    self.put_value(&Body::Tombstone);
+                }
+                if *command == Command::Take { taken.value() } else { told(u8::from(found.is_some())) }
+            }
+        };
+        self.drop_lone_expiry();
+        Ok(result)
+    }
+
+    fn text(&self, place: &Place) -> Option<Bytes> {
+        self.content.places.text(place, (*place == Place::Value).then(|| self.newest().value()).flatten())
+    }
+
+    fn list(&self) -> Vec<Place> {
+        self.content.places.0.keys().filter(|place| place.kind() == Some(Kind::List)).cloned().collect()
+    }
+
+    /// Puts a whole collection into a key that has no entries.
+    fn fill(&mut self, whole: &Collection, expires_ms: Option<u64>) {
+        match whole.kind {
+            Kind::List => self.push(End::Back, &whole.words),
+            kind => self.put_all(kind, &whole.words, Only::default(), false),
+        };
+        expires_ms.inspect(|at_ms| self.put(&Place::Expiry, told(at_ms)));
+        self.drop_lone_expiry();
+    }
+
+    fn put_all(&mut self, kind: Kind, words: &[Bytes], only: Only, counts_changed: bool) -> Bytes {
+        let mut count = 0;
+        for entry in words.chunks(kind.width()) {
+            let (place, text) = (Place::named(kind, entry[0].clone()), entry.get(1).cloned().unwrap_or_default());
+            let text = if kind == Kind::SortedSet { score_text(score(&text).unwrap_or_default()) } else { text };
+            let old = self.text(&place);
+            let is_skipped = self.has(Defect::PresentMemberSkipped) && old.as_ref() == Some(&text);
+            if only.allows(old.as_ref(), &text) && !is_skipped {
+                count += usize::from(old.is_none_or(|old| counts_changed && old != text));
+                self.put(&place, text);
+            }
+        }
+        told(count)
+    }
+
+    fn add(&mut self, counter: &Counter, by: i64) -> EditResult {
+        let is_chain = self.writer.is_chain();
+        let place = match counter {
+            Counter::Value => Place::Value,
+            Counter::Field(field) => Place::Field(field.clone()),
+            Counter::Score(member) if is_chain => return self.add_score(member, by as f64, Only::default()),
+            Counter::Score(member) => Place::Scored(member.clone()),
+        };
+        if !matches!(counter, Counter::Score(_)) {
+            let old = self.text(&place).map_or(Ok(0), |text| number(&text))?;
+            let sum = told(old.checked_add(by).ok_or(Inapplicable::Overflow)?);
+            if is_chain {
+                match place {
+                    Place::Value => self.put_value(&self.newest().holding(sum.clone())),
+                    _ => self.put(&place, sum.clone()),
+                }
+                return Ok(sum);
+            }
+        }
+        self.count(&place, by)?;
+        Ok(self.text(&place).unwrap_or_default())
+    }
+
+    /// The newest plain version.
+    fn newest(&self) -> &Body {
+        self.content.versions().pop().map_or(&Body::Tombstone, |(_, version)| &version.body)
+    }
+
+    /// Puts a version in place of all others, and of their counts.
+    fn put_value(&mut self, body: &Body) {
+        let Writer { dot, hlc, op, .. } = self.writer;
+        self.erase(&Place::Value);
+        self.content.live = SortedMap::of(dot, Version { body: body.clone(), hlc, op });
+    }
+
+    fn add_score(&mut self, member: &Bytes, by: f64, only: Only) -> EditResult {
+        let place = Place::Scored(member.clone());
+        let old = self.text(&place);
+        if only.if_present.is_some_and(|is_present| is_present != old.is_some()) {
+            return Ok(Bytes::new());
+        }
+        let sum = old.as_deref().and_then(score).unwrap_or_default() + by;
+        let text = Some(sum).filter(|sum| !sum.is_nan()).map(score_text).ok_or(Inapplicable::NoScore)?;
+        if !only.allows(old.as_ref(), &text) {
+            return Ok(Bytes::new());
+        }
+        self.put(&place, text.clone());
+        Ok(text)
+    }
+
+    fn push(&mut self, end: End, values: &[Bytes]) -> Bytes {
+        let places = self.list();
+        let (last, step) = if end == End::Front { (places.first(), -1) } else { (places.last(), 1) };
+        let mut rank = if let Some(Place::Entry(rank, _)) = last { *rank } else { 0 };
+        // The same for every try of an operation.
+        let name = postcard::to_stdvec(&self.writer.op.ok_or(self.writer.dot)).expect("numbers can be encoded");
+        let id = u64::from_le_bytes(*blake3::hash(&name).as_bytes().first_chunk().expect("a digest has 32 bytes"));
+        for value in values {
+            rank = rank.saturating_add(step);
+            self.put(&Place::Entry(rank, id), value.clone());
+        }
+        told(places.len() + values.len())
+    }
+
+    fn pop(&mut self, kind: Kind, end: End, count: u64, mut seed: u64) -> Bytes {
+        let mut entries = self.content.places.entries(kind);
+        let count = entries.len().min(usize::try_from(count).unwrap_or(usize::MAX));
+        if end == End::Back {
+            entries.reverse();
+        }
+        for taken in (0..count).filter(|_| kind == Kind::Set) {
+            // The generator of Knuth's MMIX.
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let drawn = taken + (seed >> 33) as usize % (entries.len() - taken);
+            entries.swap(taken, drawn);
+        }
+        entries.truncate(count);
+        let places: Vec<Place> = entries.iter().map(|(place, _)| (*place).clone()).collect();
+        let taken = collection(kind, entries).value();
+        places.iter().for_each(|place| self.erase(place));
+        taken
+    }
+
+    /// Whether there was something to remove.
+    fn remove(&mut self, place: &Place) -> bool {
+        let is_there = self.text(place).is_some();
+        // Other replicas may not have heard of the removal that came before. A chain tells them all in any case.
+        if is_there || !self.writer.is_chain() {
+            self.erase(place);
+        }
+        is_there
+    }
+
+    fn put(&mut self, place: &Place, text: Bytes) {
+        self.erase(place);
+        self.content.places.insert(place, (self.writer.dot, None), Item::Put { text, hlc: self.writer.hlc });
+    }
+
+    /// Removes what is at a place.
+    fn erase(&mut self, place: &Place) {
+        self.touched.insert(place.clone());
+        let Writer { dot, hlc, is_retry, options, .. } = self.writer;
+        let spares_newer = is_retry && !options.has(Defect::RetryReplacesField);
+        let goes = |item: &Item| item.hlc().is_some_and(|written| written < hlc || !spares_newer);
+        let places = &mut self.content.places;
+        let items = places.0.get(place).into_iter().flat_map(Items::iter).filter(|(_, item)| goes(item));
+        let counts = items.filter_map(|((last, _), item)| match *item {
+            Item::Count { from, total, .. } if options.has(Defect::GreatestGoneWins) => Some((last.actor, from, total)),
+            Item::Count { total, .. } => Some((last.actor, last.n, total)),
+            _ => None,
+        });
+        let counts: Vec<_> = counts.collect();
+        let is_outdated = |(_, of): &Slot| counts.iter().any(|(owner, ..)| Some(*owner) == *of);
+        places.retain_at(place, |slot, item| !goes(item) && !is_outdated(slot));
+        for (owner, n, total) in counts {
+            if owner != dot.actor && !options.has(Defect::GoneNotLeft) {
+                places.insert(place, (dot, Some(owner)), Item::Gone { n, total });
+            }
+        }
+    }
+
+    fn erase_all(&mut self, goes: impl Fn(&Place) -> bool) {
+        let places: Vec<Place> = self.content.places.0.keys().filter(|place| goes(place)).cloned().collect();
+        places.iter().for_each(|place| self.erase(place));
+    }
+
+    /// Adds to this node's own count.
+    fn count(&mut self, place: &Place, by: i64) -> Result<(), Inapplicable> {
+        let Writer { dot, hlc, .. } = self.writer;
+        let is_own = |actor| actor == dot.actor || (self.has(Defect::CountGoesOnAfterCrash) && self.is_my_node(actor));
+        let own =
+            self.content.places.0.get(place).into_iter().flat_map(Items::iter).find_map(|(slot, item)| match *item {
+                Item::Count { from, total, .. } if is_own(slot.0.actor) => Some((Some(*slot), from, total)),
+                _ => None,
+            });
+        let (last, from, total) = own.unwrap_or((None, dot.n, 0));
+        let from = if self.has(Defect::GoneCountsAgainstNewCount) { 1 } else { from };
+        let total = total.checked_add(by).filter(|total| total.unsigned_abs() <= COUNT_MAX);
+        let count = Item::Count { from, total: total.ok_or(Inapplicable::Overflow)?, hlc };
+        self.touched.insert(place.clone());
+        self.content.places.retain_at(place, |slot, _| Some(*slot) != last);
+        self.content.places.insert(place, (dot, None), count);
+        Ok(())
+    }
+
+    fn is_my_node(&self, actor: Actor) -> bool {
+        matches!((actor, self.writer.dot.actor), (Actor::Node { node, .. }, Actor::Node { node: me, .. }) if node == me)
+    }
+
+    /// Drops the notes about this node's counts where it has none any more. Only it knows that none is under way.
+    fn drop_own_gone(&mut self) {
+        let is_own = |owner: Actor| match self.writer.options.defect {
+            Some(Defect::GoneDroppedByAnybody) => true,
+            Some(Defect::GoneDroppedAfterCrash) => self.is_my_node(owner),
+            _ => owner == self.writer.dot.actor,
+        };
+        let places = &self.content.places;
+        let counts = |place, owner| {
+            places.0[place].iter().any(|((dot, _), item)| dot.actor == owner && matches!(item, Item::Count { .. }))
+        };
+        let is_spent = |(place, (_, of), _): &(_, &Slot, _)| of.is_some_and(|of| is_own(of) && !counts(*place, of));
+        let spent: Vec<_> = places.iter().filter(is_spent).map(|(place, slot, _)| (place.clone(), *slot)).collect();
+        for (place, spent) in spent {
+            self.content.places.retain_at(&place, |slot, _| *slot != spent);
+            self.touched.insert(place);
+        }
+    }
+
+    fn drop_lone_expiry(&mut self) {
+        let places = &self.content.places;
+        if places.0.contains_key(&Place::Expiry) && places.shown().all(|(place, _)| place.kind().is_none()) {
+            self.erase(&Place::Expiry);
+        }
+    }
+
+    fn expire(&mut self, now_ms: u64) {
+        self.erase_all(self.content.expired(now_ms));
+        self.content.live.retain(|_, version| !version.has_expired(now_ms));
+    }
+}
+
+#[cfg(test)]
+mod tests;

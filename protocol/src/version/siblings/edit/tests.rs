@@ -1,0 +1,295 @@
+//! The scenarios of the design, and the laws of merging. The simulator judges what is shown in random runs.
+
+use proptest::prelude::*;
+use quorate_ring::NodeId;
+
+use super::*;
+use crate::ids::KeyEpoch;
+use crate::paxos::state::{Authorship, Change, Effect, Function};
+use crate::paxos::{Ballot, ChainState};
+
+/// Three replicas of one key that hear nothing of each other unless they are told.
+#[derive(Default)]
+struct Cluster {
+    held: [Siblings; 3],
+    dots: [u64; 3],
+    now_ms: u64,
+}
+
+fn words(text: &str) -> Vec<Bytes> {
+    text.split(' ').map(|word| Bytes::from(word.to_owned())).collect()
+}
+
+fn put(kind: Kind, text: &str) -> Command {
+    Command::put(kind, words(text))
+}
+
+fn remove(kind: Kind, text: &str) -> Command {
+    Command::Remove { kind, names: words(text) }
+}
+
+fn incr(by: i64) -> Command {
+    Command::Add(Counter::Value, by)
+}
+
+/// Each value, oldest first.
+fn shown(held: &Siblings) -> Vec<String> {
+    let text = |body: &Body| Collection::of(body).map_or_else(|| Vec::from_iter(body.value().cloned()), |it| it.words);
+    let texts = held.visible().into_iter().map(|(_, version)| text(&version.body).join(&b' '));
+    texts.map(|text| String::from_utf8(text).expect("it is text")).collect()
+}
+
+impl Cluster {
+    fn writer(&mut self, node: usize) -> Writer {
+        (self.dots[node], self.now_ms) = (self.dots[node] + 1, self.now_ms + 1);
+        let actor = Actor::Node { node: NodeId(node as u64), epoch: KeyEpoch(1) };
+        Writer::new(Dot { actor, n: self.dots[node] }, Hlc::at_ms(self.now_ms), None)
+    }
+
+    /// Returns the delta.
+    fn run_as(&mut self, node: usize, command: Command, writer: Writer) -> Result<Siblings, Inapplicable> {
+        let edited = self.held[node].edited(&[command], writer, self.now_ms)?;
+        let delta = edited.delta(&self.held[node], writer);
+        assert_eq!(self.held[node].clone().merged(&delta), edited.after, "a delta does what its command did");
+        self.held[node] = edited.after;
+        Ok(delta)
+    }
+
+    fn run(&mut self, node: usize, command: Command) -> Siblings {
+        let writer = self.writer(node);
+        self.run_as(node, command, writer).expect("it applies")
+    }
+
+    fn write(&mut self, node: usize, body: &Body) -> Siblings {
+        let writer = self.writer(node);
+        self.held[node] = self.held[node].replaced(body, writer);
+        self.held[node].clone()
+    }
+
+    fn heal(&mut self) -> Vec<String> {
+        let all = self.held.iter().fold(Siblings::empty(), Siblings::merged);
+        self.held = [all.clone(), all.clone(), all];
+        shown(&self.held[0])
+    }
+
+    fn after(commands: impl IntoIterator<Item = (usize, Command)>) -> Self {
+        let mut cluster = Self::default();
+        commands.into_iter().for_each(|(node, command)| drop(cluster.run(node, command)));
+        cluster.heal();
+        cluster
+    }
+}
+
+#[test]
+fn an_add_wins_over_a_removal_that_had_not_seen_it() {
+    let mut cluster = Cluster::after([(0, put(Kind::Set, "x y"))]);
+    cluster.run(1, put(Kind::Set, "x"));
+    cluster.run(0, remove(Kind::Set, "x y"));
+    assert_eq!(cluster.heal(), ["x"]);
+}
+
+#[test]
+fn counts_of_both_sides_are_added_up() {
+    let mut cluster = Cluster::after([(0, incr(10))]);
+    cluster.run(0, incr(-3));
+    cluster.run(1, incr(6));
+    assert_eq!(cluster.heal(), ["13"]);
+}
+
+#[test]
+fn a_counter_that_is_deleted_while_it_counts_keeps_what_the_delete_had_not_seen() {
+    for deleted_on_both in [false, true] {
+        let mut cluster = Cluster::after([(0, incr(50)), (1, incr(30))]);
+        cluster.write(1, &Body::Tombstone);
+        deleted_on_both.then(|| cluster.write(0, &Body::Tombstone));
+        cluster.run(0, incr(1));
+        assert_eq!(cluster.heal(), ["1"]);
+    }
+}
+
+#[test]
+fn a_count_is_added_to_a_text_that_had_not_seen_it() {
+    let add = |by| Command::Add(Counter::Field("f".into()), by);
+    let mut cluster = Cluster::after([(1, add(7))]);
+    cluster.run(0, put(Kind::Hash, "f 100"));
+    cluster.run(1, add(1));
+    assert_eq!(cluster.heal(), ["f 101"]);
+    let mut cluster = Cluster::after([(0, put(Kind::SortedSet, "x 4"))]);
+    cluster.run(0, remove(Kind::SortedSet, "x"));
+    cluster.run(1, Command::add_score("x".into(), 2.0));
+    assert_eq!(cluster.heal(), ["x 2"]);
+}
+
+#[test]
+fn of_two_types_the_newer_is_shown_and_a_delete_removes_both() {
+    let mut cluster = Cluster::default();
+    cluster.write(0, &Body::Value("v".into()));
+    cluster.run(1, put(Kind::Hash, "f a"));
+    assert_eq!(cluster.heal(), ["v", "f a"]);
+    let writer = cluster.writer(2);
+    assert_eq!(cluster.run_as(2, incr(1), writer), Err(Inapplicable::WrongType));
+    cluster.write(0, &Body::Tombstone);
+    assert!(cluster.heal().is_empty() && cluster.held[2].is_plain());
+}
+
+#[test]
+fn a_removal_that_arrives_first_keeps_the_adds_out_and_leaves_nothing() {
+    let mut cluster = Cluster::default();
+    let adds = [cluster.run(0, put(Kind::Set, "x")), cluster.run(1, put(Kind::Set, "x"))];
+    cluster.held[0].merge(&adds[1]);
+    let mut third = cluster.run(0, remove(Kind::Set, "x"));
+    for add in &adds {
+        assert!(!third.is_plain());
+        third.merge(add);
+        assert!(!third.has_value());
+    }
+    assert!(third.is_plain());
+}
+
+#[test]
+fn a_linearizable_sum_and_a_count_beside_it_are_both_kept() {
+    let add = |by| Command::Add(Counter::Field("f".into()), by);
+    let mut cluster = Cluster::after([(0, add(5))]);
+    let ballot = Ballot { counter: 1, ..Ballot::ZERO };
+    let author = Authorship { ballot, hlc: Hlc::at_ms(9), op: None };
+    let state = ChainState::default().absorb(&cluster.held[0], ballot);
+    let (state, effect) = state.apply(&Change::Modify(Function::Edit(vec![add(1)])), author);
+    assert_eq!(effect, Effect::Applied(Some("6".into())));
+    cluster.run(0, add(2));
+    assert!(state.lacks(&cluster.held[0]));
+    cluster.held[1].merge(&state.siblings);
+    assert_eq!(cluster.heal(), ["f 8"]);
+}
+
+#[test]
+fn a_retry_replaces_what_is_older_than_its_first_try_and_nothing_newer() {
+    let mut cluster = Cluster::after([(0, put(Kind::Hash, "f old g old"))]);
+    let retry = Writer { is_retry: true, ..cluster.writer(2) };
+    cluster.run(1, put(Kind::Hash, "f b"));
+    cluster.heal();
+    cluster.run_as(2, put(Kind::Hash, "f a g a"), retry).expect("it applies");
+    assert_eq!(cluster.heal(), ["f b g a"]);
+}
+
+#[test]
+fn pushes_of_both_sides_are_kept() {
+    let mut cluster = Cluster::after([(0, Command::Push(End::Back, words("x")))]);
+    cluster.run(0, Command::Push(End::Front, words("a")));
+    cluster.run(1, Command::Push(End::Front, words("b")));
+    let list = cluster.heal();
+    assert!(list == ["a b x"] || list == ["b a x"], "{list:?}");
+}
+
+#[test]
+fn the_later_expiry_holds_and_a_change_after_it_begins_anew() {
+    let mut cluster = Cluster::after([(0, put(Kind::Set, "x"))]);
+    cluster.run(0, Command::Expire(Some(200)));
+    cluster.run(1, Command::Expire(Some(100)));
+    cluster.heal();
+    let held = &cluster.held[0];
+    assert!(held.has_value_at(199) && !held.has_value_at(200));
+    cluster.run(2, Command::Expire(None));
+    assert_eq!(cluster.held[2].expires_ms(), None);
+    cluster.now_ms = 200;
+    let writer = cluster.writer(0);
+    assert_eq!(cluster.run_as(0, put(Kind::Set, "y"), writer), Err(Inapplicable::Expired), "it has missed the last");
+    let chain = Writer { dot: Dot { actor: Actor::Chain(Ballot::ZERO), n: 1 }, ..writer };
+    let delta = cluster.run_as(0, put(Kind::Set, "y"), chain).expect("a chain may");
+    assert_eq!((shown(&cluster.held[1].clone().merged(&delta)), delta.expires_ms()), (vec!["y".to_owned()], None));
+}
+
+#[test]
+fn the_expiry_of_a_deleted_collection_spares_the_next_one() {
+    let mut cluster = Cluster::after([(0, put(Kind::Set, "old"))]);
+    cluster.run(2, Command::Expire(Some(100)));
+    cluster.run(0, Command::Delete);
+    cluster.run(0, put(Kind::Set, "new"));
+    assert_eq!((cluster.heal(), cluster.held[2].expires_ms()), (vec!["new".to_owned()], None));
+    cluster.run(0, Command::Expire(Some(50)));
+    assert_eq!(cluster.held[0].expires_ms(), Some(50));
+}
+
+#[test]
+fn a_replica_that_has_missed_an_operation_does_not_pile_up_what_places_know() {
+    let mut cluster = Cluster::after([(0, put(Kind::Set, "x"))]);
+    cluster.run(0, put(Kind::Set, "missed"));
+    for n in 0..1_000 {
+        let delta = cluster.run(0, remove(Kind::Set, &n.to_string().repeat(if n % 7 == 0 { 5_000 } else { 1 })));
+        cluster.held[1].merge(&delta);
+        assert!(cluster.held[1].bytes() < 8_192);
+    }
+}
+
+#[test]
+fn counts_expire_with_the_value_that_they_are_added_to() {
+    let mut cluster = Cluster::default();
+    cluster.write(0, &Body::until("5".into(), Some(100)));
+    cluster.heal();
+    cluster.run(1, incr(2));
+    assert_eq!(cluster.heal(), ["7"]);
+    cluster.now_ms = 100;
+    assert!(!cluster.held[0].has_value_at(100));
+    let writer = cluster.writer(0);
+    assert_eq!(cluster.run_as(0, incr(1), writer), Err(Inapplicable::Expired));
+    let chain = Writer { dot: Dot { actor: Actor::Chain(Ballot::ZERO), n: 1 }, ..writer };
+    cluster.run_as(0, incr(1), chain).expect("a chain may");
+    assert_eq!(cluster.heal(), ["1"]);
+}
+
+#[test]
+fn a_put_with_a_context_replaces_the_counts_that_it_has_seen_whole() {
+    let mut cluster = Cluster::after([(0, incr(5))]);
+    let (seen, writer, body) = (cluster.held[1].context().clone(), cluster.writer(1), Body::Value("100".into()));
+    cluster.run(0, incr(1));
+    assert_eq!(cluster.held[0].replacing(seen.clone(), &body, writer), Err(Inapplicable::Counted));
+    cluster.held[1] = cluster.held[1].replacing(seen, &body, writer).expect("it has seen all that is here");
+    assert_eq!(cluster.heal(), ["101"]);
+}
+
+#[test]
+fn a_full_set_takes_no_more_and_the_delta_of_an_add_stays_small() {
+    let members = (0..COLLECTION_BYTES_MAX / 36).map(|n| Bytes::from(format!("{n:020}")));
+    let mut cluster = Cluster::default();
+    cluster.write(0, &Collection { kind: Kind::Set, words: members.collect() }.body());
+    let (full, writer) = (cluster.held[0].clone(), cluster.writer(0));
+    assert!(postcard::to_stdvec(&full).expect("encodes").len() <= full.bytes());
+    assert_eq!(cluster.run_as(0, put(Kind::Set, "more"), writer), Err(Inapplicable::CollectionFull));
+    cluster.run(0, remove(Kind::Set, "00000000000000000007"));
+    let delta = cluster.run(0, put(Kind::Set, "more"));
+    assert!(postcard::to_stdvec(&delta).expect("encodes").len() < 90);
+}
+
+proptest! {
+    /// Deltas arrive in any order, twice, or not at all.
+    #[test]
+    fn the_order_of_deltas_does_not_matter(
+        steps in prop::collection::vec((0..3_usize, 0..7_u8, 0..3_usize, any::<prop::sample::Index>()), 1..40),
+    ) {
+        let (mut cluster, mut deltas) = (Cluster::default(), vec![Siblings::empty()]);
+        for (node, what, field, earlier) in steps {
+            let field = ["a", "b", "c"][field];
+            let delta = match what {
+                0 => cluster.run(node, put(Kind::Hash, &format!("{field} 7 b 9"))),
+                1 => cluster.run(node, remove(Kind::Hash, field)),
+                2 => cluster.run(node, Command::Add(Counter::Field(field.into()), 3)),
+                3 => cluster.write(node, &Body::Tombstone),
+                _ => {
+                    cluster.held[node].merge(earlier.get(&deltas));
+                    continue;
+                }
+            };
+            let bytes = postcard::to_stdvec(&delta).expect("encodes");
+            prop_assert!(bytes.len() <= delta.bytes());
+            prop_assert_eq!(postcard::from_bytes(&bytes), Ok(delta.clone()));
+            deltas.push(delta);
+        }
+        for from in [0, deltas.len() / 2] {
+            let forward = deltas[from..].iter().fold(Siblings::empty(), Siblings::merged);
+            let twice = deltas[from..].iter().rev().chain(&deltas[from..]);
+            prop_assert_eq!(&twice.fold(Siblings::empty(), Siblings::merged), &forward);
+        }
+        cluster.heal();
+        prop_assert_eq!(&deltas.iter().fold(Siblings::empty(), Siblings::merged), &cluster.held[0]);
+        prop_assert!(cluster.held[0].known().ahead.is_empty());
+    }
+}

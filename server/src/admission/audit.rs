@@ -1,0 +1,90 @@
+//! The audit log: who has asked this node to change the cluster, in `audit.jsonl` of its data directory.
+//!
+//! **Promise.** An act is on the disk before it is begun, and its outcome follows in a second line. If the disk does
+//! not take a line, the act goes on all the same: it may be what frees the disk. Each line also goes to the node's log.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use quorate_node::reconfiguration::layout::Stage;
+use quorate_protocol::admission::users::Principal;
+use quorate_rpc::kv::Act;
+
+use crate::node::Node;
+
+const FILE: &str = "audit.jsonl";
+
+/// A file that has reached this size becomes `audit.jsonl.1`, in place of the one before.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// How much of its end is shown to who asks.
+const SHOWN_BYTES_MAX: u64 = 1 << 20;
+
+/// Where the log is. A node with a disk in memory has none.
+#[derive(Debug, Default)]
+pub(crate) struct Audit(Mutex<Option<PathBuf>>);
+
+/// Who asks.
+#[derive(Debug)]
+pub(crate) struct Asker {
+    pub(crate) principal: Principal,
+    /// None at a door.
+    pub(crate) from: Option<SocketAddr>,
+}
+
+impl Audit {
+    pub(crate) fn in_directory(directory: &Path) -> Self {
+        Self(Mutex::new(Some(directory.join(FILE))))
+    }
+
+    fn append(&self, act: &Act) -> io::Result<()> {
+        let Some(path) = &*self.0.lock() else { return Ok(()) };
+        if fs::metadata(path).is_ok_and(|file| file.len() >= FILE_BYTES_MAX) {
+            fs::rename(path, path.with_extension("jsonl.1"))?;
+        }
+        let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
+        file.write_all((serde_json::to_string(act)? + "\n").as_bytes())?;
+        file.sync_data()
+    }
+
+    /// The newest lines. Blocks.
+    pub(crate) fn newest(&self) -> io::Result<Vec<Act>> {
+        let Some(path) = self.0.lock().clone().filter(|path| path.exists()) else { return Ok(Vec::new()) };
+        let (mut file, mut end) = (File::open(path)?, Vec::new());
+        file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(SHOWN_BYTES_MAX)))?;
+        file.read_to_end(&mut end)?;
+        Ok(end.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).collect())
+    }
+}
+
+impl Node {
+    /// What writes the lines of one act of an administrator.
+    pub(crate) fn auditor(&self, asker: &Asker, what: String) -> impl Fn(Stage) -> BoxFuture<'static, ()> + use<> {
+        let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.clock.now_ms())).to_string();
+        let from = asker.from.map_or_else(|| "a door".to_owned(), |from| from.to_string());
+        let (node, act) =
+            (self.shared(), Act { at, who: asker.principal.to_string(), from, what, outcome: String::new() });
+        move |stage| {
+            let outcome = match stage {
+                Stage::Begun => "begun",
+                Stage::Done => "done",
+                Stage::Unknown => "unknown",
+            };
+            Box::pin(write(Arc::clone(&node), Act { outcome: outcome.to_owned(), ..act.clone() }))
+        }
+    }
+}
+
+async fn write(node: Arc<Node>, act: Act) {
+    tracing::info!(target: "audit", who = act.who, from = act.from, what = act.what, outcome = act.outcome, "audit");
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || node.audit.append(&act)).await {
+        tracing::warn!(%error, "the audit log could not be written");
+    }
+}

@@ -1,0 +1,117 @@
+//! File descriptors: how many the process may have, and who gets them.
+//!
+//! **Promise.** The store and the connections together never need more descriptors than there are. A store that finds
+//! none for its next log file cannot go on, so its share is taken first, and clients get what is left. A node that
+//! would have none for clients does not start.
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use quorate_node::admission::connections::others_max;
+
+use crate::admission::connections::LEAVING_MAX;
+
+/// Table files that the store keeps open, where there are descriptors enough.
+const TABLES_MAX: usize = 512;
+
+/// The minimum of each for a node to start.
+const TABLES_MIN: usize = 32;
+const CLIENTS_MIN: usize = 16;
+
+/// For all else: logs, directories, the runtime, listeners, connections that this node makes, files that a scrub tries.
+const OTHER: usize = 128;
+
+/// Who gets how many.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Shares {
+    /// Table files that the store may keep open.
+    pub(crate) tables: usize,
+    /// Clients that may be connected at a time.
+    pub(crate) clients: usize,
+}
+
+/// The process may open too few files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the process may have {limit} open files, and a node of this cluster needs {needed} or more (ulimit -Hn, or \
+     LimitNOFILE= of systemd)"
+)]
+pub struct TooFewFiles {
+    limit: usize,
+    needed: usize,
+}
+
+impl Shares {
+    /// Raises the process's limit as far as needed, and divides up what there is.
+    ///
+    /// # Errors
+    /// [`TooFewFiles`]
+    pub(crate) fn claim(clients_max: usize, members: usize) -> Result<Self, TooFewFiles> {
+        let needed = TABLES_MAX + clients_max + rest(members);
+        let limit = raise(needed);
+        let shares = Self::of(limit, clients_max, members)?;
+        if shares.clients < clients_max {
+            tracing::warn!(
+                clients = shares.clients,
+                "fewer clients than node.connections_max can be connected: the process may have {limit} open files and \
+                 needs {needed} (ulimit -Hn, or LimitNOFILE= of systemd)"
+            );
+        }
+        Ok(shares)
+    }
+
+    fn of(limit: usize, clients_max: usize, members: usize) -> Result<Self, TooFewFiles> {
+        let needed = TABLES_MIN + CLIENTS_MIN.min(clients_max) + rest(members);
+        let spare = limit.checked_sub(needed).ok_or(TooFewFiles { limit, needed })?;
+        let tables = TABLES_MAX.min(limit / 4).min(TABLES_MIN + spare);
+        Ok(Self { tables, clients: clients_max.min(limit - tables - rest(members)) })
+    }
+}
+
+fn rest(members: usize) -> usize {
+    others_max(members) + LEAVING_MAX + OTHER
+}
+
+/// Lets the process open so many files, if the system allows it; says how many it may open now.
+fn raise(needed: usize) -> usize {
+    let needed = u64::try_from(needed).unwrap_or(u64::MAX);
+    let limit = match getrlimit(Resource::RLIMIT_NOFILE) {
+        Ok((soft, hard)) if soft < needed => {
+            let raised = needed.min(hard);
+            setrlimit(Resource::RLIMIT_NOFILE, raised, hard).map_or(soft, |()| raised)
+        }
+        Ok((soft, _)) => soft,
+        // A system that tells no limit is taken to have the usual one.
+        Err(_) => 1024,
+    };
+    usize::try_from(limit).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_get_what_the_store_and_other_nodes_leave() {
+        assert_eq!(Shares::of(1 << 20, 1_000, 3), Ok(Shares { tables: TABLES_MAX, clients: 1_000 }));
+        for limit in [1_024, 4_096] {
+            let Shares { tables, clients } = Shares::of(limit, 1_000_000, 3).expect("enough");
+            assert!(tables >= 256 && clients >= 400, "{limit}: {tables} and {clients}");
+            assert_eq!(tables + clients + rest(3), limit);
+        }
+    }
+
+    /// A node once started with 160, and any stranger who connected a few times made its store fail.
+    #[test]
+    fn with_too_few_a_node_does_not_start() {
+        let needed = TABLES_MIN + CLIENTS_MIN + rest(3);
+        assert_eq!(Shares::of(needed - 1, 1_000, 3), Err(TooFewFiles { limit: needed - 1, needed }));
+        assert_eq!(Shares::of(needed, 1_000, 3), Ok(Shares { tables: TABLES_MIN, clients: CLIENTS_MIN }));
+    }
+
+    #[test]
+    fn the_limit_is_raised_as_far_as_it_may_be() {
+        let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("Linux tells");
+        let all = usize::try_from(hard).unwrap_or(usize::MAX).min(1 << 16);
+        assert!(raise(all) >= all);
+        assert!(raise(1) >= all, "it is never lowered");
+    }
+}

@@ -1,0 +1,7 @@
+//! Membership: how a process enters a cluster, proves its identity, and exchanges layouts.
+
+pub(crate) mod bootstrap;
+pub(crate) mod handshake;
+pub(crate) mod identity;
+pub(crate) mod join;
+pub(crate) mod layout;

@@ -1,0 +1,216 @@
+//! Bootstrapping a node whose data directory is empty. [`quorate_protocol::membership::bootstrap`] decides; this driver asks the other
+//! nodes, and answers those that are empty too.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use quorate_config::Config;
+use quorate_protocol::admission::users::Principal;
+use quorate_protocol::membership::bootstrap;
+use quorate_protocol::membership::bootstrap::{Presence, Step};
+use quorate_protocol::membership::layout::{Layout, Site};
+use quorate_protocol::{Options, ProtocolVersion};
+use quorate_ring::NodeId;
+use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, HelloReply, answer, discover, receive_hello};
+use quorate_rpc::kv::NotChanged;
+use quorate_rpc::net::{Listener, Network, Stream};
+use quorate_rpc::tls::{Accepted, Tls};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::membership::join;
+use crate::membership::join::JoinError;
+use crate::net::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, is_for_this_node};
+
+/// Pause between two rounds of questions.
+const ASK_EVERY: Duration = Duration::from_millis(250);
+
+/// How long `--init` waits for founders that are started at about the same time, and how often it asks them.
+const FOUNDERS_WITHIN: Duration = Duration::from_millis(200);
+const ASK_FOUNDERS_EVERY: Duration = Duration::from_millis(10);
+
+/// How often the log repeats why the node waits.
+const LOG_EVERY: Duration = Duration::from_secs(30);
+
+/// What an operator can do if the members cannot admit a node.
+const NEEDS_MAJORITY: &str = "most members must be up with their data: start every node that has its disk; only for \
+    disks that are gone for good, see `quorate node recover` and its --lost";
+
+/// Callers that are greeted at a time. Further ones wait.
+const CALLERS_MAX: usize = 64;
+
+/// A node without a data directory.
+pub(crate) struct Bootstrap<'a> {
+    pub(crate) config: &'a Config,
+    /// The layout that its configuration would found.
+    pub(crate) first: &'a Layout,
+    pub(crate) network: &'a dyn Network,
+    pub(crate) listener: &'a dyn Listener,
+    pub(crate) tls: Option<&'a Tls>,
+    pub(crate) options: Options,
+}
+
+impl Bootstrap<'_> {
+    /// For `--init`: the first layout, at a cluster version that the founders who answer can take part in.
+    pub(crate) async fn found(&self) -> Layout {
+        let ask = async {
+            let until = Instant::now() + FOUNDERS_WITHIN;
+            let mut answers = BTreeMap::new();
+            loop {
+                answers.append(&mut self.ask_all().await.0);
+                if answers.len() + 1 == self.first.members().len() || Instant::now() >= until {
+                    return bootstrap::founded_with(self.first, &answers);
+                }
+                sleep(ASK_FOUNDERS_EVERY).await;
+            }
+        };
+        self.answering(ask).await
+    }
+
+    /// For `--auto`: waits until the node may make its data directory, and returns the layout to begin with. With a
+    /// `seed` it never founds a cluster. `waiting` is told why it waits.
+    ///
+    /// # Errors
+    /// The cluster refuses the node for good.
+    pub(crate) async fn run(&self, seed: Option<&str>, waiting: &watch::Sender<String>) -> Result<Layout, JoinError> {
+        let ask = async {
+            let (claim, mut logged) = (rand::random(), Instant::now());
+            loop {
+                let why = match self.round(seed, claim).await? {
+                    Ok(layout) => return Ok(layout),
+                    Err(why) => why,
+                };
+                if waiting.send_replace(why.clone()) != why || logged.elapsed() >= LOG_EVERY {
+                    logged = Instant::now();
+                    tracing::info!(node = %self.config.node.id, why, "the data directory is empty: waiting");
+                }
+                sleep(ASK_EVERY).await;
+            }
+        };
+        self.answering(ask).await
+    }
+
+    /// The layout to begin with, or in words why there is none yet.
+    async fn round(&self, seed: Option<&str>, claim: u64) -> Result<Result<Layout, String>, JoinError> {
+        let me = self.config.node.id;
+        let (answers, troubles) = self.ask_all().await;
+        let mut members: Vec<&str> = match bootstrap::step(self.first, me, &answers, self.options) {
+            Step::Ask(members) => members.iter().map(|node| self.first.members()[node].address.as_str()).collect(),
+            Step::Found(_) | Step::Wait { .. } if seed.is_some() => Vec::new(),
+            Step::Found(first) => {
+                tracing::info!(node = %me, "no other node has a cluster: founding one");
+                return Ok(Ok(*first));
+            }
+            Step::Wait { silent, differing } => {
+                return Ok(Err(why_not_founded(self.first, &silent, &differing, &troubles)));
+            }
+        };
+        members.extend(seed);
+        let (site, mut why) = (&self.first.members()[&me], String::new());
+        let request = |known: &Layout| bootstrap::request(known, me, Site::clone(site), claim);
+        for member in members {
+            match join::ask(self.network, self.config, member, request).await {
+                Ok(layout) if layout.admits(me, claim) => {
+                    let is_rebuilt = layout.generation(me) != Default::default();
+                    let how = if is_rebuilt { "rebuilding this node from the others" } else { "joining the cluster" };
+                    tracing::info!(node = %me, member, "{how}");
+                    return Ok(Ok(Arc::unwrap_or_clone(layout)));
+                }
+                Ok(_) => why = format!("another process was admitted as {me}"),
+                Err(error) if error.is_final() => return Err(error),
+                Err(error @ JoinError::Refused(NotChanged::Disagreed { .. })) => {
+                    why = format!("{}; {NEEDS_MAJORITY}", error.in_full());
+                }
+                Err(error) => why = error.in_full(),
+            }
+        }
+        Ok(Err(why))
+    }
+
+    /// What the other nodes of the configuration answer, and why some do not.
+    async fn ask_all(&self) -> (BTreeMap<NodeId, Presence>, BTreeMap<NodeId, HelloError>) {
+        let within = self.config.peer.connect_timeout;
+        let others = self.first.members().iter().filter(|(node, _)| **node != self.config.node.id);
+        let asked = others.map(|(node, site)| async move {
+            let late = |_| HelloError::Io(std::io::ErrorKind::TimedOut.into());
+            (*node, timeout(within, self.ask(*node, &site.address)).await.map_err(late).flatten())
+        });
+        let (mut answers, mut troubles) = (BTreeMap::new(), BTreeMap::new());
+        for (node, answer) in join_all(asked).await {
+            match answer {
+                Ok(presence) => _ = answers.insert(node, presence),
+                Err(trouble) => _ = troubles.insert(node, trouble),
+            }
+        }
+        (answers, troubles)
+    }
+
+    async fn ask(&self, to: NodeId, address: &str) -> Result<Presence, HelloError> {
+        let from = Some(Caller { node: self.config.node.id, to, remembers: None });
+        let hello = Hello { from, ..Hello::of_client(Some(self.config.cluster.id.as_str()), Class::Discovery) };
+        match discover(&mut self.network.connect(address).await?, &hello).await {
+            Err(HelloError::OtherVersion { theirs }) if theirs == ProtocolVersion::V18.0 => Ok(Presence::OF_V18),
+            answer => answer,
+        }
+    }
+
+    /// Answers other empty nodes while `work` runs. All other callers are hung up on, as if nobody listened.
+    async fn answering<T>(&self, work: impl Future<Output = T>) -> T {
+        let answer_all = async {
+            let callers = stream::repeat(()).then(|()| self.listener.accept());
+            let greet = |accepted| async move {
+                match accepted {
+                    Ok((stream, _)) => drop(timeout(HELLO_TIMEOUT, self.greet(stream)).await),
+                    Err(_no_descriptor) => sleep(ACCEPT_PAUSE).await,
+                }
+            };
+            callers.for_each_concurrent(CALLERS_MAX, greet).await;
+            std::future::pending::<Infallible>().await
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = answer_all => match never {},
+        }
+    }
+
+    async fn greet(&self, stream: Stream) -> Result<(), HelloError> {
+        let (mut stream, shown) = match self.tls {
+            Some(tls) => match tls.accept(stream).await? {
+                Accepted::Encrypted(stream, shown) => (stream, shown),
+                Accepted::Plain(_) => return Ok(()),
+            },
+            None => (stream, Principal::Anybody),
+        };
+        let (hello, version) = receive_hello(&mut stream).await?;
+        let (Class::Discovery, Some(from)) = (hello.class, hello.from) else { return Ok(()) };
+        let reply = match is_for_this_node(self.config, &hello) {
+            Ok(()) if ![Principal::Anybody, Principal::Node(from.node)].contains(&shown) => {
+                HelloReply::Refused(HelloRefusal::Login(quorate_rpc::login::LoginRefusal::NotThatNode))
+            }
+            Ok(()) => HelloReply::Presence(Presence::empty(self.first)),
+            Err(refusal) => HelloReply::Refused(refusal),
+        };
+        answer(&mut stream, version, &reply).await
+    }
+}
+
+fn why_not_founded(
+    first: &Layout,
+    silent: &[NodeId],
+    differing: &[NodeId],
+    troubles: &BTreeMap<NodeId, HelloError>,
+) -> String {
+    let silent = silent.iter().map(|node| match troubles.get(node) {
+        Some(HelloError::Io(error)) if quorate_rpc::net::UnknownHost::is_cause_of(error) => format!("{node}: {error}"),
+        Some(HelloError::Io(_)) | None => format!("{node} does not answer at {}", first.members()[node].address),
+        Some(trouble) => format!("{node}: {trouble}"),
+    });
+    let differing = differing.iter().map(|node| format!("{node} has other [cluster] or [[bucket]] sections"));
+    let reasons: Vec<String> = silent.chain(differing).collect();
+    format!("a cluster is founded only when all its nodes answer and agree; {}", reasons.join("; "))
+}

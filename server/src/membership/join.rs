@@ -1,0 +1,139 @@
+//! Joining a cluster that runs: a new node asks any member to be let in, and begins with the layout that it is told.
+//!
+//! It asks with every start with `--join`. An existing member is told the newest layout. A member that has lost its
+//! data directory asks in the same way to be rebuilt, see [`crate::membership::bootstrap`].
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_config::Config;
+use quorate_protocol::membership::layout::{Layout, LayoutChange, LayoutRefusal, MemberChange, RebuildRefusal};
+use quorate_ring::NodeId;
+use quorate_rpc::hello::{Class, DialError, Hello, HelloError, HelloRefusal, Welcomed, connect};
+use quorate_rpc::kv::{KeyValueClient, LayoutRequest, NotChanged};
+use quorate_rpc::net::Network;
+use quorate_rpc::proof::PeerKey;
+use quorate_rpc::tarpc::client::{self, RpcError};
+use quorate_rpc::transport::framed;
+use tokio::time::sleep;
+
+use crate::net::links::context;
+
+/// How long a member may take to greet, and how long all that keep the layout may take to agree.
+const GREET_WITHIN: Duration = Duration::from_secs(5);
+const AGREE_WITHIN: Duration = Duration::from_secs(20);
+
+/// How often to ask again when keys were given other homes meanwhile, and how long to wait before.
+const TRIES: u32 = 20;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A node could not join.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// Nobody answers at the address.
+    #[error("no member answers at {address}")]
+    Unreachable {
+        /// Where it was tried.
+        address: String,
+        /// What became of it.
+        source: HelloError,
+    },
+    /// The member broke off.
+    #[error("the member at {address} did not answer in time; whether this node was let in is not known: ask again")]
+    Broken {
+        /// Where it is.
+        address: String,
+        /// What became of it.
+        source: RpcError,
+    },
+    /// Whoever answered may be no member.
+    #[error("whoever answers at {address} does not know this node's cluster.secret")]
+    Unproven {
+        /// Where it is.
+        address: String,
+    },
+    /// The members did not let it in.
+    #[error("the cluster does not let this node in")]
+    Refused(#[from] NotChanged),
+    /// The node was rebuilt before, so its name belongs to a data directory of that generation.
+    #[error("{node} is a member and was rebuilt before: start it with --auto, not with --init")]
+    Rebuilt {
+        /// This node.
+        node: NodeId,
+    },
+}
+
+impl JoinError {
+    /// Whether asking again is of no use until somebody changes this node's configuration.
+    pub(crate) fn is_final(&self) -> bool {
+        match self {
+            Self::Refused(NotChanged::Refused(LayoutRefusal::Rebuild(refusal))) => {
+                !matches!(refusal, RebuildRefusal::NoMajority { .. } | RebuildRefusal::NotFinalized { .. })
+            }
+            Self::Refused(NotChanged::Refused(_) | NotChanged::NotProven) | Self::Rebuilt { .. } => true,
+            Self::Unreachable { source, .. } => {
+                matches!(source, HelloError::Refused(HelloRefusal::OtherCluster { .. }))
+            }
+            Self::Refused(_) | Self::Broken { .. } | Self::Unproven { .. } => false,
+        }
+    }
+
+    /// The message with its cause.
+    pub(crate) fn in_full(&self) -> String {
+        self.source().map_or_else(|| self.to_string(), |cause| format!("{self}: {cause}"))
+    }
+}
+
+/// The change by which the node of this configuration becomes a member.
+///
+/// # Panics
+/// If the configuration does not name its own node, as every checked one does.
+#[must_use]
+pub fn joining(config: &Config) -> LayoutChange {
+    let me = config.cluster.node(config.node.id).expect("a configuration names its own node");
+    let (address, zone) = (me.address.to_string(), me.zone.clone());
+    LayoutChange::Member(MemberChange::Join { node: me.id, address, zone, weight: me.weight })
+}
+
+/// Asks the member at `address` for the change that `request` makes of its layout. Returns the layout to begin with.
+///
+/// # Errors
+/// [`JoinError`].
+pub(crate) async fn ask(
+    network: &dyn Network,
+    config: &Config,
+    address: &str,
+    request: impl Fn(&Layout) -> LayoutChange,
+) -> Result<Arc<Layout>, JoinError> {
+    let cluster = config.cluster.id.to_string();
+    let hello = Hello::of_client(Some(&cluster), Class::Operator);
+    let unreachable = |source| JoinError::Unreachable { address: address.to_owned(), source };
+    let Welcomed { stream, version, .. } = match connect(network, address, &hello, GREET_WITHIN).await {
+        Ok(welcomed) => welcomed,
+        Err(DialError::Hello(error)) => return Err(unreachable(error)),
+        Err(DialError::Connect(error)) => return Err(unreachable(error.into())),
+        Err(DialError::TimedOut) => return Err(unreachable(std::io::Error::from(std::io::ErrorKind::TimedOut).into())),
+    };
+    let member = KeyValueClient::new(client::Config::default(), framed(stream)).spawn();
+    let broken = |source| JoinError::Broken { address: address.to_owned(), source };
+    let key = config.cluster.secret.as_ref().map(|secret| PeerKey::new(&cluster, secret.expose()));
+    let mut left = TRIES;
+    loop {
+        let known = member.layout(context(GREET_WITHIN)).await.map_err(broken)?.ok_or(NotChanged::NotProven)?;
+        let change = request(&known);
+        if change.since() > version {
+            // The member's binary does not know the change. Its layout refuses it, and says why.
+            return Err(known.changed(&change).err().map_or(NotChanged::Changed, NotChanged::from).into());
+        }
+        let request = LayoutRequest::new(change, known.epoch(), key.as_ref());
+        match member.change_layout(context(AGREE_WITHIN), request).await.map_err(broken)? {
+            Ok(reply) => {
+                return reply.proven(key.as_ref()).ok_or_else(|| JoinError::Unproven { address: address.to_owned() });
+            }
+            Err(NotChanged::Changed | NotChanged::Disagreed { .. }) if left > 0 => left -= 1,
+            Err(refusal) => return Err(refusal.into()),
+        }
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,119 @@
+//! Layouts on the wire: what peers say of theirs, and what operators ask for. How one follows the other is in
+//! [`quorate_node::reconfiguration::layout`].
+
+use std::sync::Arc;
+
+use quorate_config::Origin;
+use quorate_node::reconfiguration::layout;
+use quorate_node::service::guard::needs_secret;
+use quorate_node::service::peer;
+use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange};
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::{BucketProperties, ProtocolVersion};
+use quorate_ring::{NodeId, RingEpoch};
+use quorate_rpc::hello::{Class, Hello, connect};
+use quorate_rpc::kv::{LayoutRequest, NotChanged};
+
+use crate::admission::audit::Asker;
+use crate::node::Node;
+use crate::wire::Header;
+
+/// What this node says of itself to another one, which knows no later layout than that of `known`.
+pub(crate) fn header(node: &Node, known: RingEpoch) -> Header {
+    let layout = node.placement.layout_after(known);
+    Header { position: node.store.position(), epoch: node.placement.acts_by(), layout }
+}
+
+/// Tells the operator what a newer layout means to this node.
+pub(crate) fn log_change(me: NodeId, before: &Layout, layout: &Layout, dropping: &[StoredPart]) {
+    tracing::debug!(epoch = %layout.epoch(), "keys live by another layout now");
+    if before.members() != layout.members() {
+        let members = layout.members().iter().map(|(member, site)| format!("{member} at {}", site.address));
+        tracing::info!(members = members.collect::<Vec<_>>().join(", "), "members have changed");
+        if !layout.members().contains_key(&me) {
+            tracing::warn!("this node is no member any more, and holds nothing that others lack: stop it");
+        }
+    }
+    if before.version() != layout.version() {
+        tracing::info!(version = %layout.version(), "the upgrade is finalised: the cluster version has risen");
+    }
+    if let partitions @ 1.. = dropping.len() {
+        tracing::warn!(partitions, "begins anew with what a damaged file held, and takes it from others");
+    }
+}
+
+/// Hears what a peer says of the layout, see [`peer::hear`].
+pub(crate) async fn hear(node: &Node, peer: NodeId, header: &Header) -> Result<(), Refusal> {
+    if let Some(peer) = node.peers.peer(peer) {
+        peer.acts_by(header.epoch);
+    }
+    let Some(layout) = &header.layout else { return Ok(()) };
+    // Boxed: it is rare, and would enlarge every call.
+    Box::pin(peer::hear(node, peer, layout)).await
+}
+
+/// Somebody wants a member to come or go, or a bucket to be made or changed. Keys begin to move by themselves. Returns
+/// when all members that are up know it.
+pub(crate) async fn change(
+    node: &Node,
+    (asker, version): (&Asker, ProtocolVersion),
+    request: LayoutRequest,
+) -> Result<Arc<Layout>, NotChanged> {
+    if needs_secret(&asker.principal) && !request.is_proven(node.peer_key.as_ref()) {
+        return Err(NotChanged::NotProven);
+    }
+    // A node that joins asks for itself. The change follows this layout or none, see `LayoutRequest::epoch`.
+    let needed = node.placement.layout().version();
+    if version < needed && matches!(request.change, LayoutChange::Member(MemberChange::Join { .. })) {
+        let why = format!("the cluster is at version {needed}, and this node speaks {version}: give it a newer binary");
+        return Err(NotChanged::Disagreed { why });
+    }
+    let audit = node.auditor(asker, request.change.to_string());
+    layout::change(node, (&request.change, request.epoch), |member, at| is_at(node, member, at), audit).await?;
+    Ok(node.placement.layout())
+}
+
+/// Whether a member answers at an address.
+async fn is_at(node: &Node, member: NodeId, address: String) -> bool {
+    let hello = Hello::of_client(Some(node.config.cluster.id.as_str()), Class::Client);
+    let dialled = connect(&*node.network, &address, &hello, node.config.peer.connect_timeout).await;
+    dialled.is_ok_and(|welcomed| welcomed.welcome.node == member)
+}
+
+/// Logs where the configuration file differs from the cluster, which no longer follows it.
+pub(crate) fn compare_file(node: &Node) {
+    let layout = node.placement.layout();
+    let (configured, fixed) = (node.config.cluster.partitions, layout.ring().partitions);
+    let is_written = node.config.origin("cluster.partitions").is_some_and(|origin| *origin != Origin::Default);
+    if is_written && configured != fixed {
+        tracing::warn!(%configured, %fixed, "the number of partitions was fixed when the cluster was founded");
+    }
+    for bucket in node.config.declared_buckets() {
+        let known = layout.buckets().get(&bucket.id);
+        if known == Some(bucket) {
+            continue;
+        }
+        let (verb, change) = match known {
+            None => ("create", LayoutChange::CreateBucket(bucket.clone())),
+            Some(_) => ("set", LayoutChange::SetBucket(bucket.clone())),
+        };
+        let advice = match layout.changed(&change) {
+            Ok(_) => format!("quorate bucket {verb} {}{}", bucket.name, options(bucket, known)),
+            Err(refusal) => refusal.to_string(),
+        };
+        tracing::warn!(
+            bucket = %bucket.name,
+            advice,
+            "the cluster has this bucket otherwise than the configuration file, or not at all; the file counts only \
+             when a cluster is founded"
+        );
+    }
+}
+
+/// The options of `quorate bucket` that make a bucket of `known`, or of none.
+fn options(bucket: &BucketProperties, known: Option<&BucketProperties>) -> String {
+    let known = known.map(BucketProperties::options);
+    let is_new = |option: &String| known.as_ref().is_none_or(|known| !known.contains(option));
+    bucket.options().into_iter().filter(is_new).map(|option| format!(" {option}")).collect()
+}

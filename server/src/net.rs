@@ -1,0 +1,19 @@
+//! The services of `quorate_rpc`, as this node provides them.
+
+pub(crate) mod accept;
+mod admin;
+mod calls;
+pub(crate) mod counted;
+pub(crate) mod faults;
+mod guard;
+pub(crate) mod http;
+mod kv;
+pub(crate) mod links;
+mod peer;
+mod unsent;
+
+pub(crate) use admin::AdminService;
+pub(crate) use calls::serve_calls;
+pub(crate) use kv::KvService;
+pub(crate) use peer::PeerService;
+pub(crate) use unsent::Unsent;

@@ -1,0 +1,75 @@
+//! Messages to other nodes, counted where they leave this one.
+//!
+//! **Promise.** Every frame that this node sends to another one after their greeting counts once, whatever it is about:
+//! requests that share a frame are one message. One that a fault loses counts too: it was sent. Costs one addition to
+//! an atomic number.
+
+use prometheus_client::metrics::counter::Counter;
+use quorate_node::message::{Answer, Question};
+use quorate_rpc::tarpc::{ClientMessage, Response};
+
+use crate::metrics::{MessageKind, Metrics};
+use crate::net::Unsent;
+use crate::wire::{PeerRequest, PeerResponse};
+
+/// A message that knows what it is.
+pub(crate) trait Message {
+    fn kind(&self) -> MessageKind;
+}
+
+impl Message for ClientMessage<PeerRequest> {
+    fn kind(&self) -> MessageKind {
+        match self {
+            Self::Request(request) => match request.message {
+                PeerRequest::Replica { .. }
+                | PeerRequest::Forward { .. }
+                | PeerRequest::Ask { question: Question::Replica(_) | Question::Range(_), .. } => MessageKind::Request,
+                PeerRequest::Ping { .. } | PeerRequest::Ask { .. } => MessageKind::Heartbeat,
+            },
+            // tarpc knows one other kind, and may add more.
+            _ => MessageKind::Cancel,
+        }
+    }
+}
+
+impl Message for Response<Unsent<PeerResponse>> {
+    fn kind(&self) -> MessageKind {
+        match self.message.as_ref().map(Unsent::answer) {
+            Ok(PeerResponse::Replica(_) | PeerResponse::Forward(_))
+            | Ok(PeerResponse::Ask((Answer::Replica(_) | Answer::Range(_), _)))
+            | Err(_) => MessageKind::Reply,
+            Ok(PeerResponse::Ping(_) | PeerResponse::Ask(_)) => MessageKind::Heartbeat,
+        }
+    }
+}
+
+/// How many messages of each kind have left.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sent {
+    pub(crate) requests: Counter,
+    replies: Counter,
+    cancels: Counter,
+    heartbeats: Counter,
+}
+
+impl Sent {
+    /// Counts for all connections of a node.
+    pub(crate) fn new(metrics: &Metrics) -> Self {
+        Self {
+            requests: metrics.peer_messages(MessageKind::Request),
+            replies: metrics.peer_messages(MessageKind::Reply),
+            cancels: metrics.peer_messages(MessageKind::Cancel),
+            heartbeats: metrics.peer_messages(MessageKind::Heartbeat),
+        }
+    }
+
+    /// A message leaves.
+    pub(crate) fn count(&self, message: &impl Message) {
+        match message.kind() {
+            MessageKind::Request => self.requests.inc(),
+            MessageKind::Reply => self.replies.inc(),
+            MessageKind::Cancel => self.cancels.inc(),
+            MessageKind::Heartbeat => self.heartbeats.inc(),
+        };
+    }
+}

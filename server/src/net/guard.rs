@@ -1,0 +1,107 @@
+//! Passes each call of a client through the node's [`guard`]. The calls of the doors come here too.
+
+use quorate_node::service::guard::{self, Guard, Leaving, Need, NodeCall};
+use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::membership::layout::Layout;
+use quorate_rpc::kv::{KeyValueRequest as Call, KeyValueResponse as Said};
+use quorate_rpc::tarpc::ServerError;
+
+use super::KvService;
+use super::unsent::Weighed;
+
+type Answer = Result<Said, ServerError>;
+
+fn need(request: &Call) -> Need<'_> {
+    match request {
+        Call::Read { request } => Need::read(request.bucket, &request.key),
+        Call::Scan { request } => Need::read(request.bucket, &request.range.prefix),
+        Call::Copy { bucket, key } => Need::read(*bucket, key),
+        Call::News { request } => Need::follow(&request.followed),
+        Call::Write { request } => Need::write(request),
+        Call::Change { request } => Need::change(request),
+        Call::Outcome { request } => Need::outcome(request),
+        Call::Commit { request } => Need::commit(request),
+        Call::Settle { request } => Need::settle(request),
+        Call::Confirm { request } => Need::Client(request.client),
+        Call::Compare {} | Call::Scrub {} => Need::Node(NodeCall::Heal),
+        Call::Usage {} | Call::Audit {} => Need::Node(NodeCall::Users),
+        // These three check more themselves.
+        Call::WriteMany { .. } | Call::Layout {} | Call::ChangeLayout { .. } => Need::Node(NodeCall::Connect),
+        Call::Topology {} | Call::Tick {} | Call::Doors {} | Call::Versions {} => Need::Node(NodeCall::Status),
+        Call::Status {} | Call::Metrics {} | Call::Partitions {} | Call::Time {} => Need::Node(NodeCall::Status),
+    }
+}
+
+impl KvService {
+    /// Whether there is nothing to check.
+    pub(super) fn is_free(&self) -> bool {
+        guard::is_free(&self.asker.principal, &self.node.placement.map().layout)
+    }
+
+    /// Serves a call if its caller may ask for it, and when it is its turn.
+    pub(super) async fn guarded(&self, request: Call) -> Answer {
+        let node = &*self.node;
+        let guard = || Guard { node, principal: &self.asker.principal, now_s: node.now_s() };
+        let payers = match guard().admit(need(&request)).await {
+            Ok(payers) => payers,
+            Err(reason) => return refusal(&request, self.refused(reason).await),
+        };
+        let followed = if let Call::News { request } = &request { Some(request.followed.clone()) } else { None };
+        let answer = self.serve_call(request).await?;
+        let leaving = match (&followed, &answer) {
+            (Some(followed), _) => Leaving::News(followed),
+            (_, Said::Scan(Ok(page))) => Leaving::Read(answer.bytes(), page.keys.len()),
+            (_, Said::Read(Ok(_)) | Said::Copy(Ok(_))) => Leaving::Read(answer.bytes(), 0),
+            _ => Leaving::Other(answer.bytes()),
+        };
+        let Err(reason) = guard().release(&payers, leaving).await else { return Ok(answer) };
+        let refusal = withheld(answer);
+        Ok(refusal(Failure::refused(self.refused(reason).await)))
+    }
+
+    /// Whether the caller may make a call by this layout.
+    pub(crate) fn may(&self, layout: &Layout, call: NodeCall<'_>) -> Result<(), Reason> {
+        call.check(&self.asker.principal, layout, self.node.now_s())
+    }
+
+    /// Counts a refusal, and holds it back if it is for a quota.
+    pub(crate) async fn refused(&self, mut reason: Reason) -> Reason {
+        self.node.metrics.access.refused(&reason);
+        if let Reason::OverQuota { retry_after_ms, .. } = &mut reason {
+            guard::hold_back(&*self.node, retry_after_ms, rand::random_range).await;
+        } else if let Some(untold) = self.node.refusals.turn() {
+            tracing::warn!(who = %self.asker.principal, %reason, untold, "request denied");
+        }
+        reason
+    }
+}
+
+/// Drops the answer to a read. Returns what makes its refusal.
+fn withheld(answer: Said) -> fn(Failure) -> Said {
+    match answer {
+        Said::Scan(_page) => |failure| Said::Scan(Err(failure)),
+        Said::Copy(_) => |failure| Said::Copy(Err(failure)),
+        Said::News(_) => |failure| Said::News(Err(failure)),
+        _ => |failure| Said::Read(Err(failure)),
+    }
+}
+
+/// The answer to a call that is not begun.
+fn refusal(request: &Call, reason: Reason) -> Answer {
+    let failure = Failure::refused(reason);
+    Ok(match request {
+        Call::Read { .. } => Said::Read(Err(failure)),
+        Call::Write { request } => Said::Write(Err(failure.of(request.attempt))),
+        Call::WriteMany { .. } => Said::WriteMany(Err(failure)),
+        Call::Change { request } => Said::Change(Err(failure.of(request.attempt))),
+        Call::Outcome { .. } => Said::Outcome(Err(failure)),
+        Call::Commit { request } => Said::Commit(Err(failure.of(request.attempt))),
+        Call::Settle { .. } => Said::Settle(Err(failure)),
+        Call::Scan { .. } => Said::Scan(Err(failure)),
+        Call::News { .. } => Said::News(Err(failure)),
+        Call::Copy { .. } => Said::Copy(Err(failure)),
+        Call::Usage {} => Said::Usage(Err(failure)),
+        Call::Audit {} => Said::Audit(Err(failure)),
+        _ => return Err(quorate_rpc::kv::refusal(&failure.reason)),
+    })
+}

@@ -1,0 +1,145 @@
+//! Metrics and health over HTTP, for scrapers and orchestrators.
+//!
+//! - `/metrics`: `OpenMetrics` text, for Prometheus;
+//! - `/healthz`: the process runs;
+//! - `/readyz`: the node takes requests: its peers know it by its data directory and
+//!   [use it](quorate_node::membership::readiness), its store takes writes and it is not stopping.
+//!
+//! A connection stays open until others need its place: see [`crate::admission::connections`].
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Fuse};
+use quorate_node::admission::connections::Guest;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+use crate::admission::connections::Permit;
+use crate::net::accept::ACCEPT_PAUSE;
+use crate::node::Node;
+
+/// The media type of the metrics. Under `text/plain`, scrapers would miss the type and the help of every counter.
+pub const METRICS_MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Serves until the node stops.
+pub(crate) async fn run(node: Arc<Node>, listener: TcpListener) {
+    let stopping = node.stopping.clone();
+    let listener = Scrapers { node: Arc::clone(&node), listener };
+    let routes = Router::new()
+        .route("/metrics", get(metrics))
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/readyz", get(ready))
+        .with_state(node);
+    let serving = axum::serve(listener, routes).with_graceful_shutdown(async move { stopping.cancelled().await });
+    if let Err(error) = serving.await {
+        tracing::error!(%error, "metrics are no longer served");
+    }
+}
+
+/// Serves the two probes on a copy of `listener` while the node has no data directory. `/readyz` says what it is
+/// `waiting` for. Ends when the sender is dropped.
+pub(crate) fn run_while_waiting(listener: &TcpListener, waiting: watch::Receiver<String>) -> io::Result<()> {
+    let listener = TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?;
+    let mut ended = waiting.clone();
+    let not_ready = move || {
+        let why = format!("the data directory is empty: {}\n", *waiting.borrow());
+        async move { (StatusCode::SERVICE_UNAVAILABLE, why) }
+    };
+    let routes = Router::new().route("/healthz", get(|| async { "ok\n" })).route("/readyz", get(not_ready));
+    let has_ended = async move { drop(ended.wait_for(|_| false).await) };
+    tokio::spawn(axum::serve(listener, routes).with_graceful_shutdown(has_ended).into_future());
+    Ok(())
+}
+
+async fn metrics(State(node): State<Arc<Node>>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], node.inspect(true, Node::render_metrics).await)
+}
+
+async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, String) {
+    match node.why_not_ready() {
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        None => (StatusCode::OK, "ready\n".to_owned()),
+    }
+}
+
+/// Accepts connections that have a place.
+struct Scrapers {
+    node: Arc<Node>,
+    listener: TcpListener,
+}
+
+impl axum::serve::Listener for Scrapers {
+    type Io = Scraper;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Scraper, SocketAddr) {
+        loop {
+            match self.listener.accept().await {
+                Ok((stream, caller)) => {
+                    let place = self.node.connections.enter(Guest::Scraper, caller).await;
+                    let visit = Arc::clone(place.visit());
+                    let told_to_leave = async move { visit.told_to_leave().await }.boxed().fuse();
+                    return (Scraper { stream, told_to_leave, _place: place }, caller);
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "connection for metrics could not be accepted");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+}
+
+/// A connection that breaks when others need its place.
+struct Scraper {
+    stream: TcpStream,
+    told_to_leave: Fuse<BoxFuture<'static, ()>>,
+    _place: Permit,
+}
+
+impl Scraper {
+    /// The stream, unless the place is needed.
+    fn stream(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
+        match self.told_to_leave.poll_unpin(cx) {
+            Poll::Ready(()) => Err(io::ErrorKind::ConnectionAborted.into()),
+            Poll::Pending => Ok(Pin::new(&mut self.stream)),
+        }
+    }
+}
+
+impl AsyncRead for Scraper {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.stream(cx)?.poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Scraper {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.stream(cx)?.poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.stream(cx)?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,252 @@
+//! Making the connection to a peer, and making it again.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use backon::{BackoffBuilder, ExponentialBuilder};
+use futures::FutureExt;
+use parking_lot::Mutex;
+use quorate_node::coordinator::NoAnswer;
+use quorate_node::message::{Answer, Question};
+use quorate_protocol::membership::handshake::Unwelcome;
+use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::remote_clock::FarClock;
+use quorate_protocol::{ProtocolVersion, Tick};
+use quorate_ring::NodeId;
+use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, Host, NotWelcome, introduce_node, negotiate};
+use quorate_rpc::kv::PeerTrouble;
+use quorate_rpc::net::{Stream, UnknownHost};
+use quorate_rpc::tarpc::client::{self, RpcError};
+use quorate_rpc::transport::framed_under;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::heartbeat::Signs;
+use super::{Connection, Peer, Queued, pump};
+use crate::membership::{handshake, layout};
+use crate::net::counted::Sent;
+use crate::net::faults::Faulty;
+use crate::node::Node;
+use crate::wire::{IN_FLIGHT_MAX, PeerClient};
+
+/// Calls that wait to be written to one connection, beside the [`IN_FLIGHT_MAX`] under way. Beyond, callers wait, and
+/// their deadlines decide.
+const WAITING_MAX: usize = 4_096;
+
+/// How often to ask a peer that could not remember this process.
+const GREET_EVERY: Duration = Duration::from_secs(2);
+
+/// Keeps a peer connected until the node stops.
+pub(super) async fn keep(node: Arc<Node>, peer: Arc<Peer>, mut queue: mpsc::Receiver<Queued>) {
+    loop {
+        let connection = tokio::select! {
+            connection = dial_until_welcome(&node, &peer) => Arc::new(connection),
+            () = turn_away(&mut queue) => return,
+            () = peer.ended.cancelled() => return,
+        };
+        peer.connection.store(Some(Arc::clone(&connection)));
+        let trouble = tokio::select! {
+            trouble = pump::run(&node, &peer, &connection, &mut queue) => trouble,
+            never = greet_until_remembered(&node, &peer) => match never {},
+            () = handshake::replaced(&node, peer.node, connection.run) => PeerTrouble::Broken,
+            () = peer.ended.cancelled() => {
+                peer.connection.store(None);
+                let trouble = if node.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember };
+                return peer.went_down(trouble, node.clock.tick());
+            }
+        };
+        peer.connection.store(None);
+        peer.went_down(trouble, node.clock.tick());
+    }
+}
+
+/// A peer says in its hello only whether it remembers this process. While its disk is full it cannot.
+async fn greet_until_remembered(node: &Node, peer: &Peer) -> Infallible {
+    while !node.vouching.is_accepted_by([peer.node]) {
+        tokio::time::sleep(GREET_EVERY).await;
+        drop(dial(node, peer.node, &peer.address, Class::Bulk).await);
+    }
+    std::future::pending().await
+}
+
+/// Answers with `PeerDown` whatever is still queued, or is put there yet by somebody who saw the peer up a moment ago.
+async fn turn_away(queue: &mut mpsc::Receiver<Queued>) {
+    while let Some(outgoing) = queue.recv().await {
+        outgoing.reply.down();
+    }
+}
+
+async fn dial_until_welcome(node: &Node, peer: &Peer) -> Connection {
+    let config = &node.config.peer;
+    let builder = ExponentialBuilder::default()
+        .with_min_delay(config.reconnect_min)
+        .with_max_delay(config.reconnect_max)
+        .without_max_times()
+        .with_jitter();
+    let mut waits = builder.build();
+    loop {
+        match dial(node, peer.node, &peer.address, Class::Peer).await {
+            Ok(connection) => return connection,
+            Err(trouble) => {
+                if peer.trouble().as_ref() != Some(&trouble) {
+                    match &trouble {
+                        PeerTrouble::Refused(_) | PeerTrouble::Tls(_) => {
+                            tracing::error!(peer = %peer.node, reason = %trouble, "peer refused")
+                        }
+                        PeerTrouble::UnknownHost => {
+                            tracing::error!(peer = %peer.node, address = peer.address, "peer's address has a name that \
+                                is not known")
+                        }
+                        _ => {}
+                    }
+                }
+                peer.went_down(trouble, node.clock.tick());
+            }
+        }
+        // A peer that starts dials this node. It is not ready before this node has dialled back.
+        let (wait, mut met) = (waits.next().unwrap_or(config.reconnect_max), peer.meetings());
+        tokio::time::sleep(config.reconnect_min).await;
+        let _either = timeout(wait.saturating_sub(config.reconnect_min), met.changed()).await;
+    }
+}
+
+/// Opens a connection of the given class to another node.
+///
+/// # Errors
+/// Why there is none.
+pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -> Result<Connection, PeerTrouble> {
+    if node.faults.is_cut(to) {
+        return Err(PeerTrouble::Unreachable);
+    }
+    let remembers = node.store.peer_run(to);
+    let hello = Hello {
+        cluster: Some(node.config.cluster.id.to_string()),
+        class,
+        from: Some(Caller { node: node.me(), to, remembers }),
+        topology: node.placement.origin(),
+        login: None,
+    };
+    let greeted = greet(node, address, &hello).await.map_err(|error| trouble(node, to, error));
+    let ((stream, Host { standing, tick, remembers: is_remembered }), version) = greeted?;
+    let heard = node.clock.tick();
+    handshake::accept(node, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
+    // Before this node may serve: its readiness waits for every peer that has answered.
+    node.peers.peer(to).inspect(|peer| peer.contact.lock().greeted());
+    if is_remembered {
+        node.vouching.accepted_by(to);
+    }
+    Ok(connection(node, to, (standing.run, version), stream, FarClock::new(Tick(tick), heard)))
+}
+
+/// Why a peer is down that has not welcomed this node. Some refusals put this node in quarantine.
+fn trouble(node: &Node, peer: NodeId, error: NotWelcome) -> PeerTrouble {
+    match error {
+        NotWelcome::Refused(refusal) => {
+            if Unwelcome::QUARANTINING.map(|why| HelloRefusal::of(node.me(), why)).contains(&refusal) {
+                node.vouching.refused_by(peer, &refusal);
+            }
+            PeerTrouble::Refused(refusal)
+        }
+        NotWelcome::Trouble(HelloError::Refused(refusal)) => PeerTrouble::Refused(refusal),
+        NotWelcome::Trouble(HelloError::OtherVersion { theirs }) => {
+            PeerTrouble::Refused(HelloRefusal::Version { theirs })
+        }
+        NotWelcome::Trouble(HelloError::Io(error)) if UnknownHost::is_cause_of(&error) => PeerTrouble::UnknownHost,
+        NotWelcome::Trouble(HelloError::Tls(trouble)) => PeerTrouble::Tls(trouble),
+        NotWelcome::Trouble(_) => PeerTrouble::Unreachable,
+    }
+}
+
+/// Makes calls to another node over a greeted stream.
+pub(super) fn connection(
+    node: &Node,
+    to: NodeId,
+    (run, version): (RunId, ProtocolVersion),
+    stream: Stream,
+    clock: FarClock,
+) -> Connection {
+    let signs = Signs::new();
+    let transport = framed_under(stream, Arc::clone(&signs));
+    let transport = Faulty::new(transport, node.faults.link(to), Sent::new(&node.metrics));
+    let mut config = client::Config::default();
+    config.max_in_flight_requests = IN_FLIGHT_MAX;
+    config.pending_request_buffer = WAITING_MAX;
+    let channel = client::new(config, transport).spawn();
+    Connection {
+        calls: PeerClient::from(channel.clone()),
+        run,
+        version,
+        channel,
+        clock: Mutex::new(clock),
+        signs,
+        bulk: None.into(),
+    }
+}
+
+/// Greets a peer in the newest version that both speak, unless that is below the cluster version.
+async fn greet(node: &Node, address: &str, hello: &Hello) -> Result<((Stream, Host), ProtocolVersion), NotWelcome> {
+    let dial = |version| async move {
+        let mut stream = node.network.connect(address).await.map_err(HelloError::from)?;
+        let standing = |remembered| handshake::standing(node, remembered);
+        let host = introduce_node(&mut stream, hello, &handshake::speaker(node, version), standing).await?;
+        Ok((stream, host))
+    };
+    let late = |_| Err(HelloError::Io(std::io::ErrorKind::TimedOut.into()).into());
+    let dial =
+        |version| timeout(node.config.peer.connect_timeout, dial(version)).map(move |it| it.unwrap_or_else(late));
+    let trouble: fn(&NotWelcome) -> Option<&HelloError> =
+        |error| if let NotWelcome::Trouble(trouble) = error { Some(trouble) } else { None };
+    negotiate(node.placement.layout().version(), dial, trouble).await
+}
+
+/// The deadline of a call, as tarpc carries it.
+pub(crate) fn context(left: Duration) -> quorate_rpc::tarpc::context::Context {
+    let mut context = quorate_rpc::tarpc::context::current();
+    context.deadline = std::time::Instant::now() + left;
+    context
+}
+
+/// Asks a peer for a task of this node. What is large and can wait travels over a connection of its own, so that
+/// requests do not queue up behind it.
+pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Duration) -> Result<Answer, NoAnswer> {
+    let peer = node.peers.peer(to).ok_or(NoAnswer::NobodyThere)?;
+    let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
+    let is_short = matches!(question, Question::Ping | Question::Taken(_) | Question::Store(_) | Question::Usage(_));
+    let is_of_clients = matches!(question, Question::Range(_) | Question::Propose(_) | Question::Finished(_));
+    let is_of_members = matches!(question, Question::MarkDirectory(_) | Question::Stopping(_) | Question::Reached);
+    let is_bulk = !is_short && !is_of_clients && !is_of_members;
+    let connection = if is_bulk { bulk(node, &peer, &main).await? } else { Arc::clone(&main) };
+    if question.since() > connection.version {
+        // Since the task has looked, the peer was restarted with an older binary.
+        return Err(NoAnswer::NobodyThere);
+    }
+    let answered = peer.answer(connection.calls.ask(context(within), question, peer.header(node))).await;
+    if is_bulk && answered.is_err() {
+        main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));
+    }
+    let (answer, header) = answered?;
+    node.store.peer_told(to, connection.run, header.position);
+    let _answers_count = layout::hear(node, to, &header).await;
+    Ok(answer)
+}
+
+/// The second connection to a peer. It is made once, however many tasks want it.
+async fn bulk(node: &Node, peer: &Peer, main: &Connection) -> Result<Arc<Connection>, NoAnswer> {
+    let mut bulk = main.bulk.lock().await;
+    if bulk.is_none() {
+        *bulk = dial(node, peer.node, &peer.address, Class::Bulk).await.ok().map(Arc::new);
+    }
+    bulk.clone().ok_or(NoAnswer::NobodyThere)
+}
+
+/// What it means to the node that a call has failed.
+pub(super) fn no_answer(error: RpcError) -> NoAnswer {
+    tracing::debug!(%error, "a call to a peer got no answer");
+    match error {
+        // For the number of calls, before it was looked at.
+        RpcError::Server(_) | RpcError::Send(_) => NoAnswer::Overloaded,
+        RpcError::DeadlineExceeded => NoAnswer::TimedOut,
+        RpcError::Shutdown | RpcError::Channel(_) => NoAnswer::Broken,
+    }
+}

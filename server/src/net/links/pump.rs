@@ -1,0 +1,398 @@
+//! Moving requests from a peer's queue onto its connection, several in one message, and answers back.
+//!
+//! A message costs both sides more than what is in it. So before one goes its task yields to the scheduler, which as a
+//! rule runs what else is ready, and does so up to [`TURNS_MAX`] times, as long as each turn brings more requests. On
+//! an idle node nothing else is ready, and a request goes at once; the busier the node, the longer a turn, and the more
+//! requests share a message. Answers and heartbeats that come meanwhile end a turn early and are handled after it.
+//! While turns bring nothing, they are mostly left out: the rounds of a busy key must not wait until the answers of the
+//! last round are written.
+//!
+//! A notification, which nobody waits for, goes with the next message for the peer, or after [`TOLD_WITHIN`] alone.
+//! Requests whose answers wait for the disk go in other messages than those whose answers do not.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quorate_protocol::Tick;
+use quorate_protocol::membership::incarnation::Position;
+use quorate_protocol::replica::{Refusal, ReplicaReply};
+use quorate_rpc::delay::{Exchange, Ways};
+use quorate_rpc::kv::PeerTrouble;
+use quorate_rpc::tarpc::client::RpcError;
+use tokio::sync::mpsc;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
+
+use super::connection::context;
+use super::heartbeat::{Beat, Heartbeat, beat};
+use super::{Connection, Peer, Queued, ReplyTo};
+use crate::membership::layout;
+use crate::node::Node;
+use crate::wire::{CALLS_MAX, Calls, PeerChannel, PeerRequest, PeerResponse, Pong, ReplicaCall};
+
+/// How much longer a message may take than the operations in it: their own deadlines come first, and say that a silent
+/// peer timed out rather than that it is down.
+const MESSAGE_SLACK: Duration = Duration::from_millis(200);
+
+/// Most bytes of keys and values in one message; a single request may be larger. Far below the frame limit, so that no
+/// message is refused for its length, and small enough that reads behind it do not wait long.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
+/// Most messages under way to one peer. Beyond, requests wait in the queue, whose end says `Overloaded`.
+const MESSAGES_MAX: usize = 256;
+
+/// Most yields before a message is sent.
+const TURNS_MAX: usize = 3;
+
+/// After so many messages in a row for which yielding brought nothing, only one in [`TRY_AGAIN_EVERY`] waits.
+const IN_VAIN_MAX: u64 = 8;
+const TRY_AGAIN_EVERY: u64 = 16;
+
+/// Longest delay of a notification that a state was chosen, which eventual reads then
+/// show.
+const TOLD_WITHIN: Duration = Duration::from_millis(2);
+
+/// What became of one message.
+enum Sent {
+    /// It was answered, by a replica whose data directory holds this much.
+    Answered(Position),
+    /// It ran out of time, or could not be sent, alone.
+    Settled,
+    /// The connection is gone.
+    Broken,
+}
+
+/// Serves a connection until it breaks; returns why. Requests in flight then are answered with `PeerDown`.
+pub(super) async fn run(
+    node: &Arc<Node>,
+    peer: &Peer,
+    connection: &Connection,
+    queue: &mut mpsc::Receiver<Queued>,
+) -> PeerTrouble {
+    let config = &node.config.peer;
+    let mut heartbeat =
+        Heartbeat::new(config.heartbeat_interval, config.heartbeat_timeout, Arc::clone(&connection.signs));
+    let mut pings = FuturesUnordered::new();
+    let mut ways = Ways::new(Instant::now());
+    let mut messages = FuturesUnordered::new();
+    let mut waiting = Vec::with_capacity(config.batch_max);
+    let (mut told, mut turns) = (Notifications::default(), Turns::default());
+    let mut layouts = node.layout_changed.subscribe();
+    let begin = |batch: Batch| {
+        node.metrics.messages.inc();
+        node.metrics.replica_requests.inc_by(batch.calls.len() as u64);
+        send(node, peer, &connection.channel, batch)
+    };
+    loop {
+        let has_room = messages.len() < MESSAGES_MAX;
+        tokio::select! {
+            received = queue.recv_many(&mut waiting, config.batch_max), if has_room => {
+                if received == 0 {
+                    return PeerTrouble::Broken;
+                }
+                turns.gather(queue, &mut waiting, config.batch_max).await;
+                if !peer.is_up() {
+                    // Sent by somebody who saw it up a moment ago. Dropped, they are answered with `PeerDown`.
+                    waiting.clear();
+                }
+                told.set_aside(&mut waiting, config.batch_max);
+                messages.extend(batches(&mut waiting, node.clock.tick()).into_iter().map(begin));
+            }
+            () = sleep_until(told.due), if has_room && !told.requests.is_empty() => {
+                messages.extend(batches(&mut told.requests, node.clock.tick()).into_iter().map(begin));
+            }
+            Some(sent) = messages.next() => match sent {
+                Sent::Answered(position) => {
+                    heartbeat.heard();
+                    node.store.peer_told(peer.node, connection.run, position);
+                }
+                Sent::Settled => {}
+                Sent::Broken => return PeerTrouble::Broken,
+            },
+            had_sign = heartbeat.due() => {
+                let (now, compare_now) = (node.clock.tick(), &node.tasks.compare_now);
+                let contact = peer.change(Some(PeerTrouble::Silent), |it| it.beat(now, had_sign, compare_now));
+                if contact.is_silent() {
+                    messages.clear();
+                }
+                if contact.needs_new_connection() {
+                    return PeerTrouble::Silent;
+                }
+                if pings.is_empty() {
+                    pings.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
+                }
+            }
+            Ok(()) = layouts.changed() => {
+                // Whoever hears of it late turns away nobody meanwhile, and is turned away by others.
+                pings.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
+            }
+            Some(outcome) = pings.next() => match outcome {
+                Beat::Heard(pong, exchange) => {
+                    heartbeat.heard();
+                    node.metrics.peer_delays(peer.node, ways.measure(&exchange));
+                    hear_beat(node, peer, connection, &pong, &exchange).await;
+                }
+                Beat::Missed => {}
+                Beat::Broken => return PeerTrouble::Broken,
+            },
+        }
+    }
+}
+
+/// A peer has answered a heartbeat.
+async fn hear_beat(node: &Arc<Node>, peer: &Peer, connection: &Connection, pong: &Pong, exchange: &Exchange) {
+    peer.rtt_micros.store(exchange.round_trip_micros(), Ordering::Relaxed);
+    node.store.peer_told(peer.node, connection.run, pong.header.position);
+    let _answers_count = layout::hear(node, peer.node, &pong.header).await;
+    connection.clock.lock().hear(Tick(pong.tick), node.clock.tick());
+    if let Some(ahead_ms) = node.clock.hear(peer.node, pong.wall_ms, exchange.round_trip_micros()) {
+        tracing::warn!(
+            ahead_ms,
+            "the clock of this machine disagrees with those of most nodes, whose time is used: set it"
+        );
+    }
+    peer.answered(connection.run, &node.tasks);
+}
+
+#[derive(Default)]
+struct Turns {
+    /// Messages since a turn has brought a request.
+    in_vain: u64,
+}
+
+impl Turns {
+    /// Yields, and collects the requests that arrive meanwhile.
+    async fn gather<T>(&mut self, queue: &mut mpsc::Receiver<T>, waiting: &mut Vec<T>, count_max: usize) {
+        self.in_vain += 1;
+        if self.in_vain > IN_VAIN_MAX && !self.in_vain.is_multiple_of(TRY_AGAIN_EVERY) {
+            return;
+        }
+        for _ in 0..TURNS_MAX {
+            let before = waiting.len();
+            if before >= count_max {
+                return;
+            }
+            yield_now().await;
+            while waiting.len() < count_max
+                && let Ok(more) = queue.try_recv()
+            {
+                waiting.push(more);
+            }
+            if waiting.len() == before {
+                return;
+            }
+            self.in_vain = 0;
+        }
+    }
+}
+
+/// Notifications waiting for a message.
+struct Notifications {
+    requests: Vec<Queued>,
+    /// When the first of them must go.
+    due: Instant,
+}
+
+impl Default for Notifications {
+    fn default() -> Self {
+        Self { requests: Vec::new(), due: Instant::now() }
+    }
+}
+
+impl Notifications {
+    /// Takes notifications out of `waiting`. Puts them back if it holds another kind of request, or if there are
+    /// `count_max` of them.
+    fn set_aside(&mut self, waiting: &mut Vec<Queued>, count_max: usize) {
+        let has_company = waiting.iter().any(|outgoing| outgoing.reply.is_awaited());
+        if has_company || waiting.len() + self.requests.len() >= count_max {
+            // Ahead of the others: a read that comes after a write finds it chosen.
+            waiting.splice(..0, self.requests.drain(..));
+        } else if !waiting.is_empty() {
+            if self.requests.is_empty() {
+                self.due = Instant::now() + TOLD_WITHIN;
+            }
+            self.requests.append(waiting);
+        }
+    }
+}
+
+/// The requests of one message.
+#[derive(Default)]
+struct Batch {
+    calls: Vec<ReplicaCall>,
+    replies: Vec<ReplyTo>,
+    bytes: usize,
+}
+
+/// Splits what waits into messages of requests whose answers wait for the disk and messages of others, none above
+/// [`MESSAGE_BYTES_MAX`] unless it holds one request.
+fn batches(waiting: &mut Vec<Queued>, now: Tick) -> Vec<Batch> {
+    let (mut batches, mut quick_and_slow) = (Vec::new(), [Batch::default(), Batch::default()]);
+    let count = waiting.len();
+    for (place, Queued { mut call, deadline, reply }) in waiting.drain(..).enumerate() {
+        let (batch, more) = (&mut quick_and_slow[usize::from(call.request.is_slow())], call.bytes());
+        if !batch.calls.is_empty() && (batch.bytes + more > MESSAGE_BYTES_MAX || batch.calls.len() == CALLS_MAX) {
+            batches.push(std::mem::take(batch));
+        }
+        call.micros_left = deadline.since(now);
+        batch.calls.reserve_exact(count - place);
+        batch.replies.reserve_exact(count - place);
+        batch.calls.push(call);
+        batch.replies.push(reply);
+        batch.bytes += more;
+    }
+    batches.extend(quick_and_slow.into_iter().filter(|batch| !batch.calls.is_empty()));
+    batches.sort_by_key(|batch| batch.calls[0].request.is_slow());
+    batches
+}
+
+async fn send(node: &Arc<Node>, peer: &Peer, channel: &PeerChannel, Batch { calls, replies, .. }: Batch) -> Sent {
+    let within = Duration::from_micros(calls.iter().map(|call| call.micros_left).max().unwrap_or(0)) + MESSAGE_SLACK;
+    match channel.call(context(within), PeerRequest::Replica { calls: Calls(calls), header: peer.header(node) }).await {
+        Ok(PeerResponse::Replica(answers)) => {
+            // Before the answers: they may be refusals of what was asked by an earlier layout.
+            let _answers_count = layout::hear(node, peer.node, &answers.header).await;
+            for (reply, answer) in replies.into_iter().zip(answers.replies) {
+                reply.answer(answer);
+            }
+            Sent::Answered(answers.header.position)
+        }
+        // No answer to what was asked.
+        Ok(_) => Sent::Broken,
+        // Their operations are over: nobody waits for these answers any more.
+        Err(RpcError::DeadlineExceeded) => Sent::Settled,
+        // The peer has too many calls of this connection: this message's trouble, not the connection's.
+        Err(RpcError::Server(_)) => {
+            replies.into_iter().for_each(ReplyTo::overloaded);
+            Sent::Settled
+        }
+        // Too long for a frame.
+        Err(RpcError::Send(_)) => {
+            for reply in replies {
+                reply.answer(ReplicaReply::Refused(Refusal::TooLarge));
+            }
+            Sent::Settled
+        }
+        Err(RpcError::Shutdown | RpcError::Channel(_)) => Sent::Broken,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::limits::VALUE_BYTES_MAX;
+    use quorate_protocol::membership::incarnation::RunId;
+    use quorate_protocol::membership::remote_clock::FarClock;
+    use quorate_protocol::replica::ReplicaRequest;
+    use quorate_protocol::version::hlc::Hlc;
+    use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, Siblings, Version};
+    use tokio::io::{AsyncReadExt, duplex};
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::net::links::connection::connection;
+    use crate::tests::{N1, N2, TestCluster};
+
+    /// A write of one of the largest values.
+    fn large(node: &Node) -> Queued {
+        let dot = Dot { actor: Actor::Node { node: N1, epoch: KeyEpoch(1) }, n: 1 };
+        let version = Version { body: Body::Value(vec![0; VALUE_BYTES_MAX].into()), hlc: Hlc(1), op: None };
+        let request =
+            ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
+        let call = ReplicaCall { bucket: BucketId(0), key: "k".into(), micros_left: 0, request };
+        Queued { call, deadline: node.clock.tick().after(60_000_000), reply: ReplyTo::new(N2, None) }
+    }
+
+    /// A read once overtook the news that the write before it was chosen.
+    #[tokio::test]
+    async fn what_was_set_aside_goes_first() {
+        let n1 = TestCluster::of(1, &[]).await.start(N1);
+        let (mut told, mut waiting) = (Notifications::default(), Vec::new());
+        for deadline in [Tick(1), Tick(2)] {
+            waiting.push(Queued { deadline, ..large(&n1.node) });
+            told.set_aside(&mut waiting, 2);
+        }
+        assert!(waiting.iter().map(|outgoing| outgoing.deadline).eq([Tick(1), Tick(2)]));
+    }
+
+    /// Large values once kept a healthy peer busy for longer than the time-out. Its answer to the heartbeat was still
+    /// to come, behind them, and it was declared down.
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_that_reads_large_messages_slowly_is_up_and_one_that_stops_is_down_in_time() {
+        const PIECE_BYTES: usize = 64 << 10;
+        let mut cluster = TestCluster::of(2, &[]).await;
+        let n1 = cluster.start(N1);
+        let node = &n1.node;
+        let peer = node.peers.peer(N2).expect("a member");
+        peer.answered(RunId(1), &node.tasks);
+        let (near, mut far) = duplex(PIECE_BYTES);
+        let connection = connection(
+            node,
+            N2,
+            (RunId(1), quorate_protocol::ProtocolVersion::NEWEST),
+            Box::new(near),
+            FarClock::new(Tick(0), node.clock.tick()),
+        );
+        let (sender, mut queue) = mpsc::channel(8);
+        (0..8).for_each(|_| sender.try_send(large(node)).unwrap_or_else(|_| panic!("room")));
+        let slow_reader = async {
+            let mut piece = vec![0; PIECE_BYTES];
+            for _ in 0..50 {
+                far.read_exact(&mut piece).await.expect("there is more");
+                assert!(peer.is_up());
+                // waits for: its next turn, less than a heartbeat later
+                sleep(node.config.peer.heartbeat_interval * 4 / 5).await;
+            }
+            let stopped = Instant::now();
+            peer.watch().wait_for(|up| !up).await.expect("the node runs");
+            stopped.elapsed()
+        };
+        let noticed_after = tokio::select! {
+            after = slow_reader => after,
+            trouble = run(node, &peer, &connection, &mut queue) => panic!("{trouble}"),
+        };
+        let config = &node.config.peer;
+        assert!(noticed_after <= config.heartbeat_timeout + config.heartbeat_interval, "{noticed_after:?}");
+    }
+
+    #[tokio::test]
+    async fn a_message_waits_for_company_a_few_turns_and_takes_no_more_than_fits() {
+        let (sender, mut queue) = mpsc::channel(64);
+        let (mut waiting, mut turns) = (vec![0], Turns::default());
+        turns.gather(&mut queue, &mut waiting, 64).await;
+        assert_eq!(waiting, [0], "nobody else is ready");
+
+        let producer = sender.clone();
+        tokio::spawn(async move {
+            for n in 1..=10 {
+                producer.try_send(n).expect("room");
+                yield_now().await;
+            }
+        });
+        turns.gather(&mut queue, &mut waiting, 64).await;
+        assert_eq!(waiting.len(), 1 + TURNS_MAX, "one a turn");
+
+        while queue.recv().await != Some(10) {}
+        (1..=3).for_each(|n| sender.try_send(n).expect("room"));
+        let mut waiting = vec![0];
+        turns.gather(&mut queue, &mut waiting, 2).await;
+        assert_eq!((waiting, queue.len()), (vec![0, 1], 2));
+    }
+
+    #[tokio::test]
+    async fn messages_stop_waiting_while_nobody_comes_and_wait_again_once_somebody_does() {
+        let ((sender, mut queue), mut turns) = (mpsc::channel(1), Turns::default());
+        for _ in 0..IN_VAIN_MAX {
+            turns.gather(&mut queue, &mut vec![()], 64).await;
+        }
+        let mut shared = Vec::new();
+        for _ in IN_VAIN_MAX..TRY_AGAIN_EVERY + 2 {
+            let (_one_may_wait_already, mut waiting) = (sender.try_send(()), vec![()]);
+            turns.gather(&mut queue, &mut waiting, 64).await;
+            shared.push(waiting.len() > 1);
+        }
+        assert_eq!(shared, [false, false, false, false, false, false, false, true, true, true]);
+    }
+}

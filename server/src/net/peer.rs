@@ -1,0 +1,88 @@
+//! What other nodes may ask.
+//!
+//! Mutations go on when the caller gives up: only the wait for their sync is aborted, never the store's commit.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::FutureExt;
+use quorate_node::message::{Answer, Question};
+use quorate_node::service;
+use quorate_node::service::peer;
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::replica::{Refusal, ReplicaReply};
+use quorate_ring::NodeId;
+use quorate_rpc::kv::{WriteReply, WriteRequest};
+use quorate_rpc::tarpc::Request;
+use quorate_rpc::tarpc::context::Context;
+use quorate_rpc::tarpc::server::Serve;
+
+use super::calls::Work;
+use crate::membership::layout;
+use crate::node::Node;
+use crate::wire::{Calls, Header, Peer, PeerRequest, PeerResponse, Pong, Replies};
+
+/// One other node's connection.
+#[derive(Clone)]
+pub(crate) struct PeerService {
+    pub(crate) node: Arc<Node>,
+    /// The other node, and which process of it.
+    pub(crate) from: NodeId,
+    pub(crate) run: RunId,
+    /// A node of any version sends its next heartbeat once it has taken in the answer to the last one. So a second
+    /// heartbeat on a connection shows that it takes this node for up.
+    pub(crate) has_answered_ping: Arc<AtomicBool>,
+}
+
+impl PeerService {
+    /// Begins a call. The frequent one goes straight to its handler, as in
+    /// [`KvService::begin`](super::KvService::begin).
+    pub(crate) fn begin(&self, Request { context, message, .. }: Request<PeerRequest>) -> Work<'_, PeerResponse> {
+        match message {
+            PeerRequest::Replica { calls, header } => {
+                self.clone().replica(context, calls, header).map(|answer| Ok(PeerResponse::Replica(answer))).boxed()
+            }
+            message => self.clone().serve().serve(context, message).boxed(),
+        }
+    }
+
+    /// Hears what the other node says of itself, and may refuse what it asks.
+    async fn hear(&self, header: &Header) -> Result<(), Refusal> {
+        self.node.store.peer_told(self.from, self.run, header.position);
+        layout::hear(&self.node, self.from, header).await
+    }
+}
+
+impl Peer for PeerService {
+    async fn replica(self, _: Context, Calls(calls): Calls, header: Header) -> Replies {
+        let replies = match self.hear(&header).await {
+            Ok(()) => peer::replica(&*self.node, &calls, false).await,
+            Err(refusal) => vec![ReplicaReply::Refused(refusal); calls.len()],
+        };
+        Replies { replies, header: layout::header(&self.node, header.epoch) }
+    }
+
+    async fn forward(self, _: Context, request: WriteRequest) -> Result<WriteReply, Failure> {
+        Box::pin(service::forwarded(&*self.node, request)).await
+    }
+
+    async fn ping(self, _: Context, header: Header) -> Pong {
+        let _it_asks_nothing = self.hear(&header).await;
+        let node = &self.node;
+        if self.has_answered_ping.swap(true, Ordering::Relaxed)
+            && let Some(peer) = node.peers.peer(self.from)
+        {
+            peer.contact.lock().uses_this_node(self.run);
+        }
+        Pong { wall_ms: node.clock.wall_ms(), tick: node.clock.tick().0, header: layout::header(node, header.epoch) }
+    }
+
+    async fn ask(self, _: Context, question: Question, header: Header) -> (Answer, Header) {
+        let answer = match self.hear(&header).await {
+            Ok(()) => Box::pin(peer::answer(&*self.node, self.from, question)).await,
+            Err(refusal) => Answer::Refused(refusal),
+        };
+        (answer, layout::header(&self.node, header.epoch))
+    }
+}

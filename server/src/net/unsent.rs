@@ -1,0 +1,232 @@
+//! Answers that have not been written to their connection yet, bounded in bytes.
+//!
+//! **Promise.** However many requests a caller sends and however slowly it reads, the node holds at most
+//! [`UNSENT_BYTES_MAX`](crate::admission::connections::UNSENT_BYTES_MAX) of large answers for its connection. Beyond it, an answer
+//! is replaced by `Overloaded`, which is small. What all connections hold together is bounded by
+//! [`crate::admission::connections`].
+//!
+//! **How.** An answer takes room when it is made, and carries it with it until it is written to the transport's buffer,
+//! which takes room of its own, or dropped on the way, because its caller gave up or left. A request takes some room
+//! from its beginning, however small it and its answer are: a thousand connections may have a thousand each.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_node::admission::memory::SMALL_BYTES;
+use quorate_protocol::SealedContext;
+use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::replica::{Refusal, ReplicaReply};
+use quorate_rpc::admin::AdminResponse;
+use quorate_rpc::kv::{ChangeReply, Changed, CommitReply, KeyValueResponse, ScannedKey, WriteReply};
+use serde::{Serialize, Serializer};
+
+use crate::admission::connections::{Unread, Visit};
+use crate::wire::PeerResponse;
+
+/// An answer that knows how large it is.
+pub(crate) trait Weighed {
+    /// Roughly how many bytes of it another answer could do without.
+    fn bytes(&self) -> usize;
+    /// Replaces what is large by a refusal, as far as the node allows that.
+    fn refuse(&mut self);
+}
+
+/// The bytes of what a client is told to have seen.
+fn told(context: &SealedContext, session: Option<&SealedContext>) -> usize {
+    context.as_bytes().len() + session.map_or(0, |session| session.as_bytes().len())
+}
+
+/// The bytes of the contexts in the answer to a write.
+fn written(answer: &Result<WriteReply, Failure>) -> usize {
+    match answer {
+        Ok(reply) => told(&reply.context, reply.session.as_ref()) + reply.result.as_ref().map_or(0, Bytes::len),
+        Err(Failure { reason: Reason::TooManySiblings { context, .. }, .. }) => told(context, None),
+        Err(_) => 0,
+    }
+}
+
+impl Weighed for AdminResponse {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn refuse(&mut self) {}
+}
+
+impl Weighed for KeyValueResponse {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Partitions(partitions) => size_of_val(&partitions[..]),
+            Self::Read(Ok(reply)) => {
+                told(&reply.context, None) + reply.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>()
+            }
+            Self::Write(answer) => written(answer),
+            Self::WriteMany(Ok(answers)) => answers.iter().map(|answer| SMALL_BYTES + written(answer)).sum(),
+            Self::Change(Ok(reply)) => {
+                let found = match &reply.changed {
+                    Changed::Conflict { current: Some(values), .. } => values.iter().map(Bytes::len).sum(),
+                    Changed::Applied { result: Some(result) } => result.len(),
+                    Changed::Conflict { current: None, .. } | Changed::Applied { .. } => 0,
+                };
+                found + told(&reply.context, reply.session.as_ref())
+            }
+            Self::Scan(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
+            Self::Commit(Ok(reply)) => reply.bytes(),
+            Self::Metrics(text) => text.len(),
+            Self::News(Ok(news)) => news.keys.iter().map(Bytes::len).sum(),
+            Self::Copy(Ok(siblings)) => siblings.iter().map(|sibling| sibling.value.len()).sum(),
+            Self::Audit(Ok(acts)) => acts.iter().map(|act| SMALL_BYTES + act.what.len()).sum(),
+            Self::Read(Err(_))
+            | Self::Audit(Err(_))
+            | Self::Usage(_)
+            | Self::Copy(Err(_))
+            | Self::Doors(_)
+            | Self::Versions(_)
+            | Self::News(Err(_))
+            | Self::Scan(Err(_))
+            | Self::WriteMany(Err(_))
+            | Self::Change(Err(_))
+            | Self::Commit(Err(_))
+            | Self::Settle(_)
+            | Self::Outcome(_)
+            | Self::Topology(_)
+            | Self::Status(_)
+            | Self::Tick(_)
+            | Self::Confirm(())
+            | Self::Layout(_)
+            | Self::ChangeLayout(_)
+            | Self::Compare(())
+            | Self::Time(_)
+            | Self::Scrub(()) => 0,
+        }
+    }
+
+    fn refuse(&mut self) {
+        match self {
+            Self::Read(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Scan(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Metrics(text) => text.clear(),
+            Self::Partitions(partitions) => partitions.clear(),
+            Self::News(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Write(answer) => WriteReply::shed(answer),
+            Self::Change(answer) => ChangeReply::shed(answer),
+            Self::Commit(answer) => CommitReply::shed(answer),
+            Self::Copy(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Audit(answer) => *answer = Err(Failure::refused(Reason::Overloaded)),
+            Self::Usage(_)
+            | Self::Doors(_)
+            | Self::Versions(_)
+            | Self::WriteMany(_)
+            | Self::Settle(_)
+            | Self::Outcome(_)
+            | Self::Topology(_)
+            | Self::Status(_)
+            | Self::Tick(_)
+            | Self::Confirm(())
+            | Self::Layout(_)
+            | Self::ChangeLayout(_)
+            | Self::Compare(())
+            | Self::Time(_)
+            | Self::Scrub(()) => {}
+        }
+    }
+}
+
+impl Weighed for PeerResponse {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Replica(answer) => answer.replies.iter().map(ReplicaReply::bytes).sum(),
+            Self::Ask((answer, _)) => answer.bytes(),
+            Self::Forward(_) | Self::Ping(_) => 0,
+        }
+    }
+
+    fn refuse(&mut self) {
+        match self {
+            Self::Replica(answer) => {
+                for state in answer.replies.iter_mut().filter(|reply| reply.bytes() > 0) {
+                    *state = ReplicaReply::Refused(Refusal::Overloaded);
+                }
+            }
+            Self::Ask((answer, _)) => answer.shed(),
+            Self::Forward(_) | Self::Ping(_) => {}
+        }
+    }
+}
+
+/// An answer on its way, with the room that it takes. On the wire it is the answer.
+pub(crate) struct Unsent<A> {
+    answer: A,
+    _room: [Option<Unread>; 2],
+}
+
+impl<A: Weighed> Unsent<A> {
+    /// Takes room for an answer beside that of its request, or makes it a refusal.
+    pub(super) fn new(mut answer: A, visit: &Arc<Visit>, request: Unread) -> Self {
+        let bytes = answer.bytes();
+        let room = (bytes > SMALL_BYTES).then(|| {
+            visit.take(bytes).unwrap_or_else(|| {
+                answer.refuse();
+                visit.hold(answer.bytes())
+            })
+        });
+        Self { answer, _room: [Some(request), room] }
+    }
+
+    /// What is answered.
+    pub(crate) fn answer(&self) -> &A {
+        &self.answer
+    }
+}
+
+impl<A: Serialize> Serialize for Unsent<A> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.answer.serialize(serializer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_node::admission::connections::Guest;
+    use quorate_protocol::membership::incarnation::Position;
+    use quorate_protocol::version::hlc::Hlc;
+    use quorate_protocol::{Actor, Body, Context as Seen, Dot, KeyEpoch, Siblings, Version};
+    use quorate_ring::{NodeId, RingEpoch};
+
+    use super::*;
+    use crate::admission::connections::{Connections, UNSENT_BYTES_MAX};
+    use crate::metrics::{Metrics, times};
+    use crate::wire::{Header, Replies};
+
+    fn state(bytes: usize) -> ReplicaReply {
+        let dot = Dot { actor: Actor::Node { node: NodeId(1), epoch: KeyEpoch(1) }, n: 1 };
+        let version = Version { body: Body::Value(Bytes::from(vec![0; bytes])), hlc: Hlc(1), op: None };
+        ReplicaReply::State { siblings: Siblings::delta(Seen::empty(), dot, version) }
+    }
+
+    fn replies(replies: Vec<ReplicaReply>) -> PeerResponse {
+        PeerResponse::Replica(Replies {
+            replies,
+            header: Header { position: Position(1), epoch: RingEpoch(1), layout: None },
+        })
+    }
+
+    #[tokio::test]
+    async fn answers_beyond_the_limit_become_refusals_until_one_was_written() {
+        let metrics = Arc::new(Metrics::new(std::iter::empty(), times::histogram()));
+        let connections = Connections::new(1, 1, usize::MAX, Arc::clone(&metrics));
+        let place = connections.enter(Guest::Newcomer, ([127, 0, 0, 1], 7400).into()).await;
+        let visit = place.visit();
+        let answer = || replies(vec![ReplicaReply::Stored, state(UNSENT_BYTES_MAX / 3)]);
+        let refused = replies(vec![ReplicaReply::Stored, ReplicaReply::Refused(Refusal::Overloaded)]);
+        let mut waiting: Vec<_> = (0..4).map(|_| Unsent::new(answer(), visit, visit.hold(0))).collect();
+        let is_refused = |unsent: &Unsent<PeerResponse>| format!("{:?}", unsent.answer) == format!("{refused:?}");
+        assert_eq!(waiting.iter().map(is_refused).collect::<Vec<_>>(), [false, false, true, true]);
+        assert!((1..=UNSENT_BYTES_MAX).contains(&connections.bytes()));
+        waiting.remove(0);
+        assert!(!is_refused(&Unsent::new(answer(), visit, visit.hold(0))), "what was written makes room");
+        drop(waiting);
+        assert_eq!(connections.bytes(), 0);
+        assert_eq!(metrics.answers_refused.get(), 2);
+    }
+}

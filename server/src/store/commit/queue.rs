@@ -1,0 +1,434 @@
+//! The bounded queue of writes on their way to the disk, and what their callers wait for.
+//!
+//! **Promise.** A [`Commit`] that resolves well means that the write it speaks of, and every write queued before it, is
+//! synced. In which order writes are taken, and what a full disk means to them, is decided in [`quorate_node::replica::write_queue`].
+//!
+//! **Rules.**
+//! - *Upon a write beyond a limit*: refused at once, without effect.
+//! - *Upon what a node must not forget of a peer, while the disk is full*: it is queued all the same, and told to be
+//!   not durable.
+//! - *Upon closing*: nothing is taken any more; what is queued is still written, unless the disk is full.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_anti_entropy::tombstones::PartId;
+use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::metadata::Reserved;
+use quorate_node::replica::write_queue::{Full, Subject};
+use quorate_protocol::replica::key::StorageKey;
+use quorate_ring::NodeId;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::coop::consume_budget;
+
+use crate::store::error::StoreError;
+use crate::store::options::StoreOptions;
+use crate::store::repair::{rewrite, tombstones};
+use crate::store::{StoredPart, engine};
+
+/// Memory that a queued write takes beside its key and value, roughly.
+const OVERHEAD_BYTES: usize = 128;
+
+/// What a caller waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Durability {
+    /// The commit resolves once the state is synced.
+    Synced,
+    /// The commit is ready as soon as the write is queued: a crash may lose it. It is synced all the same, with its
+    /// batch, and reads show it only then. For buckets that gave up `fsync_before_ack`, and never for strict levels.
+    Buffered,
+}
+
+/// The moment from which a write is durable: await it, or [`wait`](Commit::wait) for it on a thread of one's own.
+///
+/// Dropping it changes nothing about the write.
+///
+/// # Errors
+/// [`StoreError::DiskFull`] if the write waits for room, [`StoreError::Closed`] if the store went away before. In both
+/// cases nothing shows the write yet, and it may be found later: its outcome is unknown.
+#[derive(Debug)]
+#[must_use = "the write is not durable before its commit has resolved"]
+pub struct Commit(Waiting);
+
+#[derive(Debug)]
+enum Waiting {
+    Durable,
+    For(oneshot::Receiver<Synced>),
+}
+
+/// Somebody who wants to be told, once, whether a write is durable.
+pub type Listener = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+
+/// What became of the writes up to one that somebody waits for.
+type Synced = Result<(), Full>;
+
+impl Commit {
+    pub(crate) fn durable() -> Self {
+        Self(Waiting::Durable)
+    }
+
+    /// True when there is nothing to wait for.
+    #[must_use]
+    pub fn is_durable(&self) -> bool {
+        matches!(self.0, Waiting::Durable)
+    }
+
+    /// Blocks the thread until the write is durable.
+    ///
+    /// # Errors
+    /// As when awaited.
+    ///
+    /// # Panics
+    /// On a thread that runs async tasks.
+    pub fn wait(self) -> Result<(), StoreError> {
+        match self.0 {
+            Waiting::Durable => Ok(()),
+            Waiting::For(verdict) => judge(verdict.blocking_recv()),
+        }
+    }
+}
+
+impl Future for Commit {
+    type Output = Result<(), StoreError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        match &mut self.0 {
+            Waiting::Durable => Poll::Ready(Ok(())),
+            Waiting::For(verdict) => Pin::new(verdict).poll(cx).map(judge),
+        }
+    }
+}
+
+fn judge(received: Result<Synced, oneshot::error::RecvError>) -> Result<(), StoreError> {
+    match received {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(Full)) => Err(StoreError::DiskFull),
+        Err(_) => Err(StoreError::Closed),
+    }
+}
+
+/// What is queued or being synced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pending {
+    /// Number of writes.
+    pub writes: usize,
+    /// Bytes of their keys and values, with a small allowance for each.
+    pub bytes: usize,
+}
+
+/// One change of the database.
+#[derive(Clone, Debug)]
+pub(crate) enum Change {
+    /// A key's record is replaced, or removed.
+    Record { key: StorageKey, value: Option<Vec<u8>> },
+    /// A hint is kept.
+    Hint { target: NodeId, seq: u64, value: Bytes },
+    /// A hint is no longer needed.
+    HintGone { target: NodeId, seq: u64 },
+    /// The node record is replaced; once durable, what it reserves may be used.
+    Node { value: Bytes, reserved: Reserved },
+    /// What is remembered of a peer is replaced.
+    Peer { node: NodeId, value: Bytes },
+    /// A newer layout is known.
+    Layout { value: Bytes },
+    /// Which deleted keys have no record any more, a part of them; without a part, what was done in their chains.
+    Purged { part: Option<PartId>, value: Bytes },
+    /// All records of these parts are removed. `since` are the damaged table files that were known before.
+    Anew { parts: Vec<StoredPart>, since: Vec<String> },
+    /// Some records are written once more, as they are.
+    Rewrite(Arc<rewrite::Page>),
+    /// Damaged table files are taken out of the database. If they are of hints, some up to `last_hint` may go with
+    /// them.
+    FilesGone { files: Vec<String>, last_hint: Option<u64> },
+    /// The database is opened anew after this batch, and compacts unless a file is damaged.
+    Reopen,
+}
+
+impl Change {
+    pub(crate) fn subject(&self) -> Subject {
+        if matches!(self, Self::Peer { .. }) { Subject::Peer } else { Subject::Own }
+    }
+
+    /// What it says of the node itself, and under which key of the table `meta`.
+    pub(crate) fn own(&self) -> Option<(Vec<u8>, &Bytes)> {
+        match self {
+            Self::Node { value, .. } => Some((engine::NODE_KEY.to_vec(), value)),
+            Self::Peer { node, value } => Some((engine::peer_key(*node).to_vec(), value)),
+            Self::Layout { value } => Some((engine::LAYOUT_KEY.to_vec(), value)),
+            Self::Purged { part, value } => Some((
+                part.map_or_else(|| engine::PURGED_PREFIX.to_vec(), |part| tombstones::part_key(part).to_vec()),
+                value,
+            )),
+            Self::Record { .. }
+            | Self::Hint { .. }
+            | Self::HintGone { .. }
+            | Self::Anew { .. }
+            | Self::Rewrite(_)
+            | Self::Reopen
+            | Self::FilesGone { .. } => None,
+        }
+    }
+
+    fn size_bytes(&self) -> usize {
+        let payload = match self {
+            Self::Record { key, value } => key.as_bytes().len() + value.as_ref().map_or(0, Vec::len),
+            Self::Hint { value, .. }
+            | Self::Node { value, .. }
+            | Self::Peer { value, .. }
+            | Self::Layout { value }
+            | Self::Purged { value, .. } => value.len(),
+            Self::Anew { parts, .. } => size_of_val(parts.as_slice()),
+            Self::HintGone { .. } | Self::Rewrite(_) | Self::Reopen | Self::FilesGone { .. } => 0,
+        };
+        payload + OVERHEAD_BYTES
+    }
+}
+
+/// A change on its way.
+pub(crate) struct Write {
+    pub(crate) change: Change,
+    /// When it was queued.
+    pub(crate) entered: Instant,
+}
+
+/// What one log write, and one sync, takes to the disk.
+#[derive(Default)]
+pub(crate) struct Batch {
+    pub(crate) writes: Vec<(WriteSeq, Write)>,
+    pub(crate) size_bytes: usize,
+    /// How many waited when it was taken.
+    pub(crate) waiters: usize,
+}
+
+/// Who wants to know what becomes of a write.
+pub(crate) enum Waiter {
+    Awaits(oneshot::Sender<Synced>),
+    Listens(Listener, Handle),
+}
+
+/// Tells them. Listeners have a lot to do then, so one task does it for all of them.
+pub(crate) fn tell(waiters: Vec<Waiter>, verdict: Synced) {
+    let (mut listeners, mut runtime) = (Vec::new(), None);
+    for waiter in waiters {
+        match waiter {
+            // Whoever dropped its commit does not want to know.
+            Waiter::Awaits(sender) => drop(sender.send(verdict)),
+            Waiter::Listens(listener, handle) => {
+                listeners.push(listener);
+                runtime = Some(handle);
+            }
+        }
+    }
+    if let Some(runtime) = runtime {
+        runtime.spawn(async move {
+            for listener in listeners {
+                consume_budget().await;
+                listener(judge(Ok(verdict)));
+            }
+        });
+    }
+}
+
+pub(crate) struct Queue {
+    state: Mutex<State>,
+    work: Condvar,
+    /// True whenever writes are refused, soon after; `push` looks at the state itself.
+    refusing: AtomicBool,
+    pending_writes_max: usize,
+    pending_bytes_max: usize,
+    batch_writes_max: usize,
+    batch_bytes_max: usize,
+}
+
+struct State {
+    queue: quorate_node::replica::write_queue::Queue<Write, Waiter>,
+    is_closed: bool,
+    pending: Pending,
+    /// The committing thread sleeps.
+    idle: bool,
+}
+
+impl State {
+    fn admit(&self, subject: Subject) -> Result<(), StoreError> {
+        match (self.queue.takes(subject), self.is_closed) {
+            (false, _) => Err(StoreError::DiskFull),
+            (true, true) => Err(StoreError::Closed),
+            (true, false) => Ok(()),
+        }
+    }
+
+    fn wait_for(&mut self, seq: WriteSeq) -> Commit {
+        let (sender, receiver) = oneshot::channel();
+        let mut sender = Some(sender);
+        let mut take = || sender.take().expect("asked once");
+        match self.queue.wait(seq, || Waiter::Awaits(take())) {
+            Ok(true) => return Commit::durable(),
+            Ok(false) => {}
+            // Its receiver is here.
+            Err(full) => drop(take().send(Err(full))),
+        }
+        Commit(Waiting::For(receiver))
+    }
+}
+
+impl Queue {
+    pub(crate) fn new(options: &StoreOptions) -> Self {
+        let queue = quorate_node::replica::write_queue::Queue::new(options.rules);
+        Self {
+            state: Mutex::new(State { queue, is_closed: false, pending: Pending::default(), idle: false }),
+            work: Condvar::new(),
+            refusing: AtomicBool::new(false),
+            pending_writes_max: options.pending_writes_max,
+            pending_bytes_max: options.pending_bytes_max,
+            batch_writes_max: options.batch_writes_max,
+            batch_bytes_max: options.batch_bytes_max,
+        }
+    }
+
+    /// Queues a change.
+    ///
+    /// # Errors
+    /// `Overloaded`, `DiskFull` or `Closed`, without effect.
+    pub(crate) fn push(&self, change: Change, durability: Durability) -> Result<(WriteSeq, Commit), StoreError> {
+        let (size_bytes, entered) = (change.size_bytes(), Instant::now());
+        let mut state = self.state.lock();
+        state.admit(change.subject())?;
+        if state.pending.writes >= self.pending_writes_max || state.pending.bytes >= self.pending_bytes_max {
+            return Err(StoreError::Overloaded { pending: state.pending.writes });
+        }
+        state.pending.writes += 1;
+        state.pending.bytes += size_bytes;
+        let seq = state.queue.push(Write { change, entered });
+        let commit = match durability {
+            Durability::Synced => state.wait_for(seq),
+            Durability::Buffered => Commit::durable(),
+        };
+        let idle = std::mem::take(&mut state.idle);
+        drop(state);
+        if idle {
+            self.work.notify_one();
+        }
+        Ok((seq, commit))
+    }
+
+    /// The last write that was queued.
+    pub(crate) fn last(&self) -> WriteSeq {
+        self.state.lock().queue.last()
+    }
+
+    /// When the write `seq` is durable.
+    pub(crate) fn after(&self, seq: WriteSeq) -> Commit {
+        self.state.lock().wait_for(seq)
+    }
+
+    /// Has somebody told when the write `seq` is durable. True if it is already.
+    pub(crate) fn listen(&self, seq: WriteSeq, listener: impl FnOnce() -> Listener) -> Result<bool, StoreError> {
+        let waiter = || Waiter::Listens(listener(), Handle::current());
+        self.state.lock().queue.wait(seq, waiter).map_err(|Full| StoreError::DiskFull)
+    }
+
+    /// Whether writes are taken. Without a lock while they are.
+    ///
+    /// # Errors
+    /// `DiskFull` or `Closed` if not.
+    pub(crate) fn admit(&self) -> Result<(), StoreError> {
+        if self.refusing.load(Ordering::Relaxed) { self.state.lock().admit(Subject::Own) } else { Ok(()) }
+    }
+
+    pub(crate) fn pending(&self) -> Pending {
+        self.state.lock().pending
+    }
+
+    /// Whether a process that stops now leaves nothing unwritten.
+    pub(crate) fn is_written(&self) -> bool {
+        self.state.lock().queue.is_written()
+    }
+
+    /// Takes no more writes; those queued are still taken by [`Queue::take_batch`].
+    pub(crate) fn close(&self) {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        self.refusing.store(true, Ordering::Relaxed);
+        drop(state);
+        self.work.notify_one();
+    }
+
+    /// Waits for work, then until `gather_until` unless a whole batch is there, and takes all that is queued, up to a
+    /// batch's limits; `None` once closed and empty.
+    pub(crate) fn take_batch(&self, gather_until: Instant) -> Option<Batch> {
+        let mut state = self.state.lock();
+        while state.queue.is_empty() {
+            if state.is_closed {
+                return None;
+            }
+            state.idle = true;
+            self.work.wait(&mut state);
+        }
+        let is_whole = state.queue.len() >= self.batch_writes_max || state.pending.bytes >= self.batch_bytes_max;
+        let gather = gather_until.saturating_duration_since(Instant::now());
+        if !is_whole && !gather.is_zero() {
+            MutexGuard::unlocked(&mut state, || thread::sleep(gather));
+        }
+        Some(self.take(&mut state))
+    }
+
+    /// Takes all that is queued, up to a batch's limits, without waiting; `None` if nothing is.
+    pub(crate) fn take_queued(&self) -> Option<Batch> {
+        let mut state = self.state.lock();
+        (!state.queue.is_empty()).then(|| self.take(&mut state))
+    }
+
+    fn take(&self, state: &mut State) -> Batch {
+        let (mut size_bytes, mut count) = (0, 0);
+        for (_, write) in state.queue.writes().take(self.batch_writes_max) {
+            size_bytes += write.change.size_bytes();
+            count += 1;
+            if size_bytes >= self.batch_bytes_max {
+                break;
+            }
+        }
+        Batch { size_bytes, waiters: state.queue.waiters(), writes: state.queue.take(count).collect() }
+    }
+
+    /// Records that `batch` is synced. Returns whoever waited for it.
+    pub(crate) fn synced(&self, batch: &Batch) -> Vec<Waiter> {
+        let mut state = self.state.lock();
+        state.pending.writes -= batch.writes.len();
+        state.pending.bytes -= batch.size_bytes;
+        batch.writes.last().map_or_else(Vec::new, |(last, _)| state.queue.synced(*last))
+    }
+
+    /// Puts `batch` back in front of everything queued behind it and takes no more writes. Tells whoever waits that
+    /// none of it is durable.
+    pub(crate) fn hold_back(&self, batch: Batch) {
+        let mut state = self.state.lock();
+        let (waiters, verdict) = state.queue.hold_back(batch.writes.into_iter());
+        self.refusing.store(true, Ordering::Relaxed);
+        drop(state);
+        tell(waiters, verdict);
+    }
+
+    /// Waits for a while, or until the queue is closed: then false.
+    pub(crate) fn rest(&self, pause: Duration) -> bool {
+        let mut state = self.state.lock();
+        if !state.is_closed {
+            self.work.wait_for(&mut state, pause);
+        }
+        !state.is_closed
+    }
+
+    /// There is room: what was held back is taken next, and more is queued behind it.
+    pub(crate) fn resume(&self) {
+        let mut state = self.state.lock();
+        state.queue.resume();
+        self.refusing.store(state.is_closed, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,245 @@
+//! The disk reserve: space that values may not take, so that deletes, purging and compactions always have some.
+//!
+//! A delete is a write, and its space comes back only when a compaction has written new table files.
+//!
+//! **Rules.**
+//! - *Upon no room beside the reserve*: a change that adds to a key's values is refused, without effect, and so is a
+//!   hint with a value. All else is written. [`quorate_node::replica::reserve`] decides.
+//! - *Upon room*, a little more than none so that the state does not flap: all is written again.
+//! - *Upon a disk that may soon be full*: a third of the reserve is held in a *ballast* file, where no other program
+//!   can take it. It is released when the store needs the space, also to start.
+//! - *Upon writes that eat into the reserve*: they are slowed down, so that compactions keep up. A linearizable delete
+//!   writes the old value once more.
+//!
+//! Files that compactions are writing count as room: the reserve is there for them. [`super::upkeep`] measures, and
+//! compacts. What happens if the disk is full all the same is in [`crate::store::commit`].
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf, absolute};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use std::{io, thread};
+
+use nix::fcntl::posix_fallocate;
+use nix::sys::statvfs::statvfs;
+use parking_lot::Mutex;
+use quorate_node::replica::reserve::{refuses_change, refuses_hint};
+use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::{KeyRecord, Siblings};
+
+use crate::store::engine::database::Database;
+use crate::store::{Store, StoreError, StoreOptions};
+
+/// The ballast's name in the data directory.
+pub(crate) const BALLAST: &str = "db.reserve";
+
+/// A reserve in which compactions of RocksDB's usual sizes fit.
+const AMPLE_BYTES: u64 = 6 << 30;
+/// Memtables, or table files, that fit into a reserve at least.
+pub(crate) const FILES_MIN: u64 = 24;
+/// With less room than this and another reserve, the ballast is held.
+const NEAR_BYTES: u64 = 1 << 30;
+/// Bytes a second that may eat into the reserve, and the longest pause for one batch.
+const PACE_BYTES_MAX: u64 = 16 << 20;
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// A store's disk, as it was last measured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Space {
+    /// The size of the file system.
+    pub(crate) size_bytes: u64,
+    /// What values may not take.
+    pub(crate) reserve_bytes: u64,
+    /// What they may still take.
+    pub(crate) room_bytes: u64,
+    /// What is missing of the reserve.
+    lacking_bytes: u64,
+}
+
+impl StoreOptions {
+    /// The same with a reserve that suits the disk of `directory`, and with buffers that fit into that.
+    pub(crate) fn with_reserve(&self, directory: &Path) -> Self {
+        let disk = absolute(directory).ok().and_then(|path| path.ancestors().find_map(|path| disk(path).ok()));
+        let Some((size, _)) = disk.filter(|(size, _)| *size > 0) else { return self.clone() };
+        let reserve = (size / 16).min(AMPLE_BYTES).max(FILES_MIN * self.memtable_bytes as u64).min(size / 10 * 3);
+        let share = |parts: u64| usize::try_from(reserve / parts).unwrap_or(usize::MAX);
+        Self {
+            reserve_bytes_max: Some(reserve),
+            memtable_bytes: self.memtable_bytes.min(share(FILES_MIN)),
+            pending_bytes_max: self.pending_bytes_max.min(share(6)),
+            ..self.clone()
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Reserve {
+    /// The database and the largest reserve. None if the store keeps no reserve.
+    kept: Option<(PathBuf, u64)>,
+    /// The reserve of an empty store. It grows with the data: no compaction writes more than there is.
+    bytes_min: u64,
+    space: Mutex<Space>,
+    is_reached: AtomicBool,
+    /// About how many bytes a compaction would give back.
+    garbage_bytes: AtomicU64,
+    unmeasured_bytes: AtomicU64,
+}
+
+impl Reserve {
+    pub(crate) fn new(database: Option<PathBuf>, options: &StoreOptions) -> Self {
+        let bytes_min = 9 * options.memtable_bytes as u64;
+        Self { kept: database.zip(options.reserve_bytes_max), bytes_min, ..Self::default() }
+    }
+
+    fn is_reached(&self) -> bool {
+        self.is_reached.load(Ordering::Relaxed)
+    }
+
+    /// Whether a key's record may change so. Notes what that frees.
+    pub(crate) fn admit(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), StoreError> {
+        let is_reached = self.is_reached();
+        if is_reached && refuses_change(key, before, after) {
+            return Err(StoreError::DiskFull);
+        }
+        let freed = before.eventual.bytes().saturating_sub(after.eventual.bytes());
+        if freed > 0 || is_reached {
+            self.note_garbage(freed.max(1) as u64);
+        }
+        Ok(())
+    }
+
+    /// Whether a hint with this write may be kept.
+    pub(crate) fn admit_hint(&self, delta: &Siblings) -> Result<(), StoreError> {
+        if self.is_reached() && refuses_hint(delta) { Err(StoreError::DiskFull) } else { Ok(()) }
+    }
+
+    pub(crate) fn note_garbage(&self, bytes: u64) {
+        self.garbage_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether a compaction of everything is worth its cost. If so, the caller is to do it.
+    pub(crate) fn take_garbage(&self) -> bool {
+        let Space { reserve_bytes, room_bytes, .. } = *self.space.lock();
+        let least = if self.is_reached() { 1 } else { reserve_bytes / 8 };
+        let is_due = room_bytes < 2 * reserve_bytes && self.garbage_bytes.load(Ordering::Relaxed) >= least;
+        if is_due {
+            self.garbage_bytes.store(0, Ordering::Relaxed);
+            self.make_free(reserve_bytes / 3);
+        }
+        is_due
+    }
+
+    /// The committing thread is about to write so much. May let it wait.
+    pub(crate) fn before_write(&self, database: &Database, bytes: u64) {
+        if self.unmeasured_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= self.bytes_min / 16 {
+            self.measure(database);
+        }
+        if self.is_reached() {
+            let Space { reserve_bytes, lacking_bytes, .. } = *self.space.lock();
+            self.make_free(reserve_bytes / 8);
+            if lacking_bytes > reserve_bytes / 8 {
+                let pace = (reserve_bytes / 8).clamp(1, PACE_BYTES_MAX);
+                thread::sleep(Duration::from_micros(bytes * 1_000_000 / pace).min(PAUSE_MAX));
+            }
+        }
+    }
+
+    /// Releases the ballast unless so much is free.
+    pub(crate) fn make_free(&self, bytes: u64) {
+        if let Some((database, _)) = &self.kept {
+            release(database, bytes);
+        }
+    }
+
+    /// Looks at the disk, and decides whether values are taken.
+    pub(crate) fn measure(&self, database: &Database) {
+        self.unmeasured_bytes.store(0, Ordering::Relaxed);
+        if let Err(error) = self.try_measure(database) {
+            tracing::debug!(%error, "free disk space could not be measured or held");
+        }
+    }
+
+    fn try_measure(&self, database: &Database) -> io::Result<()> {
+        let Some((path, bytes_max)) = &self.kept else { return Ok(()) };
+        let mut space = self.space.lock();
+        let Ok(data) = database.open().map(|engine| engine.data_bytes()) else { return Ok(()) };
+        let (reserve, was_reached) = ((self.bytes_min + data / 2 * 3).min(*bytes_max), self.is_reached());
+        let needed = if was_reached { reserve + reserve / 10 } else { reserve };
+        let ((size_bytes, mut free), ballast, mut passing) = (disk(path)?, ballast_bytes(path), 0);
+        if free + ballast < needed {
+            passing = allocated_bytes(path)?.saturating_sub(data).min(reserve / 3 * 2);
+            // Files came and went meanwhile. In doubt the state stays.
+            let (_, later) = disk(path)?;
+            free = if was_reached { free.min(later) } else { free.max(later) };
+        }
+        let usable = free + ballast + passing;
+        let (room_bytes, lacking_bytes) = (usable.saturating_sub(needed), reserve.saturating_sub(usable));
+        *space = Space { size_bytes, reserve_bytes: reserve, room_bytes, lacking_bytes };
+        self.is_reached.store(room_bytes == 0, Ordering::Relaxed);
+        if room_bytes == 0 && !was_reached {
+            tracing::warn!(reserve, "the disk is full but for the reserve: delete keys, or add space or nodes");
+            // There may be old values. The ballast is not spent on this guess: another program may be filling the disk.
+            self.note_garbage(u64::from(ballast == 0 || free > reserve / 3));
+        } else if room_bytes > 0 && was_reached {
+            tracing::info!("the disk has room beside the reserve again, the store takes values");
+        }
+        let near = reserve + NEAR_BYTES;
+        if room_bytes > 2 * near && ballast > 0 {
+            fs::remove_file(ballast_path(path))?;
+        } else if (1..near).contains(&room_bytes) && ballast < reserve / 3 && free + ballast >= reserve {
+            let file = File::options().create(true).write(true).truncate(false).open(ballast_path(path))?;
+            posix_fallocate(file, 0, (reserve / 3).next_multiple_of(1 << 18).cast_signed())?;
+        }
+        Ok(())
+    }
+}
+
+impl Store {
+    /// Whether all writes are taken, and not only those that add no value.
+    pub(crate) fn takes_values(&self) -> bool {
+        self.is_writable() && !self.shared.reserve.is_reached()
+    }
+
+    /// The disk as it was last measured; all 0 without a reserve.
+    pub(crate) fn space(&self) -> Space {
+        *self.shared.reserve.space.lock()
+    }
+}
+
+/// Releases the ballast if a start may need its space.
+pub(crate) fn before_start(database: &Path) {
+    release(database, ballast_bytes(database));
+}
+
+fn release(database: &Path, needed_bytes: u64) {
+    if disk(database).is_ok_and(|(_, free)| free < needed_bytes) && fs::remove_file(ballast_path(database)).is_ok() {
+        tracing::warn!(file = BALLAST, "the disk is full: the store uses the space that it has held for this");
+    }
+}
+
+/// The size of a file system, and what is free.
+fn disk(path: &Path) -> io::Result<(u64, u64)> {
+    let disk = statvfs(path)?;
+    Ok([disk.blocks(), disk.blocks_available()].map(|blocks| blocks.saturating_mul(disk.fragment_size())).into())
+}
+
+fn ballast_path(database: &Path) -> PathBuf {
+    database.with_file_name(BALLAST)
+}
+
+fn ballast_bytes(database: &Path) -> u64 {
+    taken_bytes(&ballast_path(database))
+}
+
+/// What a file takes of the disk; 0 if it is gone.
+fn taken_bytes(file: &Path) -> u64 {
+    fs::metadata(file).map_or(0, |file| file.blocks() * 512)
+}
+
+/// What table files and logs take, whether they are in use or not.
+fn allocated_bytes(database: &Path) -> io::Result<u64> {
+    let paths = fs::read_dir(database)?.flatten().map(|entry| entry.path());
+    let files = paths.filter(|path| path.extension().is_some_and(|kind| kind == "sst" || kind == "log"));
+    Ok(files.map(|file| taken_bytes(&file)).sum())
+}

@@ -1,0 +1,315 @@
+//! Whose data a directory holds: the small text file `identity`.
+//!
+//! **Promise.** The file is there whole or not at all: it is written under another name, synced, renamed, and its
+//! directory synced. A checksum finds later damage, so that a damaged file is never taken for another node's.
+//!
+//! The *nonce* is drawn once per directory from the system's randomness. It ties the database to the file beside it.
+//!
+//! The *place* says which directory the database is in, by a file there that nobody changes: its inode and its birth.
+//! A copy has others. Whether a backup was written over the files is for [`super::witness`] to say. Where that cannot,
+//! any change of the file counts as a restore, even one of its owner.
+
+use std::fmt;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use quorate_protocol::ProtocolVersion;
+use quorate_ring::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::witness::Verdict;
+
+/// The newest format.
+pub const FORMAT: u32 = 13;
+
+/// The formats that are opened as they are, each with the cluster version whose stored forms it may hold.
+const FORMATS: [(u32, ProtocolVersion); 2] = [(12, ProtocolVersion::V18), (FORMAT, ProtocolVersion::V19)];
+
+/// The format of a data directory that is marked with a version. None if this binary does not know the version.
+#[must_use]
+pub fn format_of(version: ProtocolVersion) -> Option<u32> {
+    FORMATS.iter().find(|(_, known)| *known == version).map(|(format, _)| *format)
+}
+
+/// The file's name in the data directory.
+pub(crate) const FILE: &str = "identity";
+/// Its name while it is being written.
+pub(crate) const FILE_UNFINISHED: &str = "identity.new";
+/// The empty file in the database by which its place is known.
+const PLACE: &str = "place";
+
+/// A data directory's random name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Nonce(pub u128);
+
+impl fmt::Display for Nonce {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+/// Which file the database's `place` is, as its file system tells files apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FileId {
+    inode: u64,
+    /// Nanoseconds since 1970; none where the file system does not know.
+    born: Option<u64>,
+    /// When it was last written, renamed or given to somebody else: seconds since 1970, and nanoseconds.
+    changed: (i64, i64),
+}
+
+impl FileId {
+    fn of(file: &Metadata) -> Self {
+        let born = file.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+        let born = born.and_then(|born| u64::try_from(born.as_nanos()).ok());
+        Self { inode: file.ino(), born, changed: (file.ctime(), file.ctime_nsec()) }
+    }
+}
+
+/// Whose directory it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Identity {
+    /// No binary below this version opens it.
+    pub(crate) version: ProtocolVersion,
+    pub(crate) cluster: String,
+    pub(crate) node: NodeId,
+    pub(crate) nonce: Nonce,
+    /// Where it was when the node last knew that no other directory is its own.
+    pub(crate) place: Option<FileId>,
+}
+
+/// An identity file that cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    /// It cannot be read.
+    #[error("it cannot be read")]
+    Unreadable {
+        /// What the system says.
+        #[source]
+        source: io::Error,
+    },
+    /// It is no identity file.
+    #[error("it is not what this software writes")]
+    Malformed {
+        /// What the parser says.
+        #[source]
+        source: serde_json::Error,
+    },
+    /// Its checksum does not fit.
+    #[error("its checksum does not fit its content")]
+    BadChecksum,
+    /// Another version of the software wrote it.
+    #[error("it has format {found}, this version reads formats up to {FORMAT}")]
+    UnsupportedFormat {
+        /// Its format.
+        found: u32,
+    },
+}
+
+/// The part of the file that every format shares.
+#[derive(Deserialize)]
+struct Header {
+    format: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Content {
+    format: u32,
+    cluster: String,
+    node: u64,
+    nonce: String,
+    place: Option<FileId>,
+    crc32c: u32,
+}
+
+impl Content {
+    /// There is one text for each content, checksum included.
+    fn read(text: &[u8]) -> Result<Self, IdentityError> {
+        let mut content: Self = serde_json::from_slice(text).map_err(|source| IdentityError::Malformed { source })?;
+        if content.text().as_bytes() == text { Ok(content) } else { Err(IdentityError::BadChecksum) }
+    }
+
+    /// The text, with a checksum over the content that has none.
+    fn text(&mut self) -> String {
+        self.crc32c = 0;
+        self.crc32c = crc32c::crc32c(&serde_json::to_vec(self).expect("the content is plain text and numbers"));
+        serde_json::to_string_pretty(self).expect("the content is plain text and numbers") + "\n"
+    }
+}
+
+impl Identity {
+    /// Reads the identity of `directory`; `None` if it has none.
+    pub(crate) fn read(directory: &Path) -> Result<Option<Self>, IdentityError> {
+        match fs::read(directory.join(FILE)) {
+            Ok(text) => Self::parse(&text).map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(source) => Err(IdentityError::Unreadable { source }),
+        }
+    }
+
+    /// Makes this the identity of `directory`, durably, and its place that of the `database`.
+    pub(crate) fn write_here(&mut self, directory: &Path, database: &Path) -> io::Result<()> {
+        let place = File::options().create(true).append(true).open(database.join(PLACE))?;
+        sync_directory(database)?;
+        self.place = Some(FileId::of(&place.metadata()?));
+        self.write(directory)
+    }
+
+    /// Makes this the identity of `directory`, durably. If the database was moved, it still says so.
+    pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
+        replace_file(&directory.join(FILE), self.text().as_bytes())
+    }
+
+    /// Whether the database was copied or restored since its place was written. If so, every later start finds the
+    /// same, until [`Identity::write_here`].
+    pub(crate) fn check_place(&mut self, directory: &Path, database: &Path, witness: Verdict) -> io::Result<bool> {
+        // A place that was never written down cannot have changed.
+        let Some(place) = self.place else { return Ok(false) };
+        let here = match fs::metadata(database.join(PLACE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
+            file => FileId::of(&file?),
+        };
+        let is_moved = match witness {
+            Verdict::Same => (place.inode, place.born) != (here.inode, here.born),
+            Verdict::Copied => true,
+            Verdict::Unknown => place != here,
+        };
+        if is_moved {
+            // The next witness will know nothing of it.
+            fs::remove_file(database.join(PLACE))?;
+            sync_directory(database)?;
+        } else if place != here {
+            // For a start without a witness, such as that of an earlier release.
+            self.place = Some(here);
+            self.write(directory)?;
+        }
+        Ok(is_moved)
+    }
+
+    fn parse(text: &[u8]) -> Result<Self, IdentityError> {
+        let Header { format } = serde_json::from_slice(text).map_err(|source| IdentityError::Malformed { source })?;
+        let known = FORMATS.into_iter().find(|(known, _)| *known == format);
+        let (_, version) = known.ok_or(IdentityError::UnsupportedFormat { found: format })?;
+        let Content { cluster, node, nonce, place, .. } = Content::read(text)?;
+        let nonce = Nonce(u128::from_str_radix(&nonce, 16).unwrap_or_default());
+        Ok(Self { version, cluster, node: NodeId(node), nonce, place })
+    }
+
+    fn text(&self) -> String {
+        let Self { version, cluster, node, nonce, place } = self.clone();
+        let format = format_of(version).expect("a directory is marked only with a version that this binary speaks");
+        Content { format, cluster, node: node.0, nonce: nonce.to_string(), place, crc32c: 0 }.text()
+    }
+}
+
+/// Writes a file anew, durably; after a crash it is there as it was before, or as it is now.
+pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut unfinished = path.as_os_str().to_owned();
+    unfinished.push(".new");
+    let mut file = File::create(&unfinished)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(unfinished, path)?;
+    sync_directory(path.parent().expect("a file lies in a directory"))
+}
+
+/// Makes the names in a directory durable.
+pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample() -> Identity {
+        let place = Some(FileId { inode: 7, born: Some(9), changed: (10, 11) });
+        Identity {
+            version: ProtocolVersion::V18,
+            cluster: "reef".to_owned(),
+            node: NodeId(3),
+            nonce: Nonce(0xfeed),
+            place,
+        }
+    }
+
+    /// The file is on disks. Whoever changes it raises the format.
+    #[test]
+    fn the_text_of_format_12_is_frozen() {
+        insta::assert_snapshot!(sample().text(), @r#"
+        {
+          "format": 12,
+          "cluster": "reef",
+          "node": 3,
+          "nonce": "0000000000000000000000000000feed",
+          "place": {
+            "inode": 7,
+            "born": 9,
+            "changed": [
+              10,
+              11
+            ]
+          },
+          "crc32c": 2853270371
+        }
+        "#);
+        assert_eq!(Identity::parse(sample().text().as_bytes()).expect("it was just written"), sample());
+    }
+
+    #[test]
+    fn every_changed_byte_is_refused() {
+        let text = sample().text().into_bytes();
+        for position in 0..text.len() - 1 {
+            let mut changed = text.clone();
+            changed[position] ^= 1;
+            assert!(Identity::parse(&changed).is_err(), "byte {position}");
+        }
+    }
+
+    #[test]
+    fn a_later_format_is_named_whatever_else_it_holds() {
+        let error = Identity::parse(br#"{"format": 99, "planets": []}"#).expect_err("the format is unknown");
+        assert!(matches!(error, IdentityError::UnsupportedFormat { found: 99 }));
+    }
+
+    #[test]
+    fn an_identity_is_read_back_and_its_absence_is_no_error() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        assert!(Identity::read(directory.path()).expect("an empty directory").is_none());
+        sample().write(directory.path()).expect("the directory is writable");
+        assert_eq!(Identity::read(directory.path()).expect("it was just written"), Some(sample()));
+        assert!(!directory.path().join(FILE_UNFINISHED).exists());
+    }
+
+    /// A backup that was copied over the identity file, and in place of the database, was once taken for the directory
+    /// itself.
+    #[test]
+    fn a_database_that_was_copied_or_restored_is_known_by_its_place() {
+        let (data, other) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+        let (data, database, backup) = (data.path(), data.path().join("db"), other.path());
+        fs::create_dir(&database).expect("a new directory");
+        let mut identity = sample();
+        let is_moved =
+            |identity: &mut Identity, database: &Path| identity.check_place(data, database, Verdict::Unknown);
+        identity.write_here(data, &database).expect("written");
+        assert!(!is_moved(&mut identity, &database).expect("it is there"));
+        fs::copy(database.join(PLACE), backup.join(PLACE)).expect("copied");
+        assert!(is_moved(&mut identity, backup).expect("it is there"), "a copy");
+        fs::write(database.join(PLACE), []).expect("copied back over the file");
+        assert!(is_moved(&mut identity, &database).expect("it is there"), "restored");
+        identity.write(data).expect("written");
+        assert!(is_moved(&mut identity, &database).expect("it is there"), "it was written again and says so still");
+        identity.write_here(data, &database).expect("written");
+        assert!(!is_moved(&mut identity, &database).expect("it is there"));
+        fs::remove_file(database.join(PLACE)).expect("removed");
+        assert!(
+            is_moved(&mut identity, &database).expect("no file is no error"),
+            "a database of before it had a place"
+        );
+    }
+}

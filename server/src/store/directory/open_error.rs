@@ -1,0 +1,228 @@
+//! Why a data directory was not opened: each message says which directory, what is wrong, and what to do.
+//!
+//! Whatever the reason, no data was changed and nothing was served.
+
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use quorate_ring::NodeId;
+
+use super::identity::IdentityError;
+use crate::store::format1::ConversionError;
+
+/// What to do without a node whose data is lost.
+const LEAVE_OUT: &str = "leave this node stopped. If it has the only copy of some keys, keep this directory, and \
+    restore a backup into a new cluster. If the others have its data, they serve on without it; lost are only its \
+    hints, and writes at `any` or `one` that had reached no other node; to have all replicas again, move this data \
+    directory away and start the node with --auto, or let a new node take its place with `quorate node replace`";
+
+/// A data directory was not opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// There is no node in it, and making one was not asked for.
+    #[error(
+        "{} holds no data of a node; if it stored data before, check its disk and path; if this node is new, or its \
+         data is lost, start it with --auto: it then founds, joins, or is rebuilt from the others, and a cluster of \
+         one node begins empty; --init makes a new node without asking them",
+        directory.display()
+    )]
+    NoNode {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// A new node was asked for where one is.
+    #[error(
+        "{} already holds the data of {node} of cluster {cluster:?}; start it without --init, or choose an empty \
+         directory for a new node",
+        directory.display()
+    )]
+    AlreadyInitialised {
+        /// The directory.
+        directory: PathBuf,
+        /// Whose cluster it is.
+        cluster: String,
+        /// Whose data it is.
+        node: NodeId,
+    },
+    /// An earlier start with `--init` did not finish; nothing was ever served from the directory.
+    #[error(
+        "{} was not completely initialised; start the node with --auto, or with --init again if it has never served",
+        directory.display()
+    )]
+    InitInterrupted {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// It holds something else.
+    #[error(
+        "{} holds {entry:?} and no data of a node; choose an empty directory, or the one in which the node's data is",
+        directory.display()
+    )]
+    Foreign {
+        /// The directory.
+        directory: PathBuf,
+        /// The name of something in it.
+        entry: String,
+    },
+    /// It belongs to another cluster.
+    #[error(
+        "{} belongs to cluster {here:?} and this node to {expected:?}; correct cluster.id or the data directory",
+        directory.display()
+    )]
+    OtherCluster {
+        /// The directory.
+        directory: PathBuf,
+        /// The directory's cluster.
+        here: String,
+        /// The configured cluster.
+        expected: String,
+    },
+    /// It belongs to another node.
+    #[error("{} belongs to {here} and this node is {expected}; correct the node's id or its data \
+        directory", directory.display())]
+    OtherNode {
+        /// The directory.
+        directory: PathBuf,
+        /// The directory's node.
+        here: NodeId,
+        /// The configured node.
+        expected: NodeId,
+    },
+    /// The identity file is unusable.
+    #[error(
+        "the identity file in {} cannot be trusted; check that this user may read it, or restore that file from this \
+         very directory's past if you can, otherwise {LEAVE_OUT}",
+        directory.display()
+    )]
+    IdentityDamaged {
+        /// The directory.
+        directory: PathBuf,
+        /// What is wrong with the file.
+        #[source]
+        source: IdentityError,
+    },
+    /// Another version has made the directory.
+    #[error("{} was written in format {found} by another version; start that version", directory.display())]
+    UnsupportedFormat {
+        /// The directory.
+        directory: PathBuf,
+        /// Its format.
+        found: u32,
+    },
+    /// It has format 1, and was not converted.
+    #[error(transparent)]
+    Conversion(#[from] ConversionError),
+    /// A database without an identity beside it.
+    #[error(
+        "{} holds a database but no identity file, so nobody can say whose it is; restore the file, or {LEAVE_OUT}",
+        directory.display()
+    )]
+    IdentityMissing {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// An identity without a database beside it.
+    #[error(
+        "{} belongs to a node but its database is gone; {LEAVE_OUT}",
+        directory.display()
+    )]
+    DatabaseMissing {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The database was made in another directory.
+    #[error(
+        "{} holds the database of another data directory; restore its own, or {LEAVE_OUT}",
+        directory.display()
+    )]
+    ForeignDatabase {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// Another process has it open.
+    #[error("{} is in use by {}; stop it, or choose another data directory", directory.display(), Holder(*process))]
+    Locked {
+        /// The directory.
+        directory: PathBuf,
+        /// The other process, where known.
+        process: Option<u32>,
+    },
+    /// The database is damaged, or a file of it is missing.
+    #[error(
+        "the database in {} is damaged; starting without what is lost would break promises given to other nodes; \
+         {LEAVE_OUT}",
+        directory.display()
+    )]
+    DatabaseDamaged {
+        /// The directory.
+        directory: PathBuf,
+        /// RocksDB's own words.
+        #[source]
+        source: rocksdb::Error,
+    },
+    /// The system does not let RocksDB work.
+    #[error(
+        "the database in {} cannot be opened; nothing says that it is damaged: check permissions, limits on open files \
+         and the disk, and start again",
+        directory.display()
+    )]
+    DatabaseUnusable {
+        /// The directory.
+        directory: PathBuf,
+        /// RocksDB's own words.
+        #[source]
+        source: rocksdb::Error,
+    },
+    /// A log is damaged, and not in the way in which a crash leaves it.
+    #[error(
+        "the log {} is damaged at byte {offset}; starting without what is lost would break promises given to other \
+         nodes; {LEAVE_OUT}",
+        file.display()
+    )]
+    LogDamaged {
+        /// The log.
+        file: PathBuf,
+        /// Where the first unreadable record begins.
+        offset: u64,
+    },
+    /// An entry of the database decodes to nothing this version knows.
+    #[error(
+        "the {entry} in the database of {} cannot be read; start the version that wrote it, or {LEAVE_OUT}",
+        directory.display()
+    )]
+    EntryDamaged {
+        /// The directory.
+        directory: PathBuf,
+        /// Which entry.
+        entry: &'static str,
+    },
+    /// There is no space to open it.
+    #[error("the disk of {} is full; free some space and start again; delete nothing in db", directory.display())]
+    DiskFull {
+        /// The directory.
+        directory: PathBuf,
+    },
+    /// The system refused something.
+    #[error("cannot {action} {}; check that it exists and that this user may write there", path.display())]
+    Io {
+        /// What was tried.
+        action: &'static str,
+        /// On what.
+        path: PathBuf,
+        /// What the system says.
+        #[source]
+        source: io::Error,
+    },
+}
+
+/// Whoever holds a lock.
+struct Holder(Option<u32>);
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(process) => write!(f, "process {process}"),
+            None => f.write_str("another process"),
+        }
+    }
+}

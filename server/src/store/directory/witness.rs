@@ -1,0 +1,109 @@
+//! Rollback detection: an empty directory in the database, whose name says how far the database has come.
+//!
+//! ```text
+//! witness-BOOT-POSITION-INODE-BIRTH
+//! ```
+//!
+//! **Promise.** A backup that is written over the files of a database is noticed, although they keep their inodes. A
+//! change of owners, modes, labels or times is not taken for that. The times of a file cannot tell these two apart.
+//!
+//! The store renames the witness as it writes. A restore brings an earlier name back, as a new directory: its inode and
+//! birth are not those in its name. A restore that leaves the witness out leaves one that is ahead of the database.
+//!
+//! It is a directory so that no copy can be a hard link to it. It is never synced: an earlier name is true as well.
+//!
+//! **Deliberately missing.** A restore that undoes only the last [`RENAME_EVERY`] of writes before a crash.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::{fs, io};
+
+use quorate_protocol::BootId;
+use quorate_protocol::membership::incarnation::Position;
+
+const PREFIX: &str = "witness-";
+
+/// The least time between two names, so that a busy store does not pay for one with each sync.
+const RENAME_EVERY: Duration = Duration::from_millis(100);
+
+/// What the witness says of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// It is as the last process left it.
+    Same,
+    /// It was copied or restored.
+    Copied,
+    /// The last process kept no witness, or the file system does not know when a file was made.
+    Unknown,
+}
+
+/// Judges a database that was last started as `boot`, and is `at` this position.
+pub(crate) fn judge(database: &Path, boot: BootId, at: Position) -> io::Result<Verdict> {
+    let mut verdict = Verdict::Unknown;
+    for name in names(database)? {
+        let (inode, born) = id(&database.join(&name))?;
+        let numbers: Vec<u64> = name.split('-').filter_map(|number| number.parse().ok()).collect();
+        let &[its_boot, position, its_inode, its_birth] = numbers.as_slice() else { continue };
+        if (its_inode, its_birth) != (inode, born) || (its_boot, position) > (boot.0.into(), at.0) {
+            return Ok(Verdict::Copied);
+        }
+        // An inode alone proves nothing: its number is used again.
+        if its_boot == u64::from(boot.0) && born != 0 {
+            verdict = Verdict::Same;
+        }
+    }
+    Ok(verdict)
+}
+
+/// The witness of a running store.
+pub(crate) struct Witness {
+    path: PathBuf,
+    boot: BootId,
+    id: (u64, u64),
+    due: Instant,
+}
+
+impl Witness {
+    /// Makes the witness of this start, in place of all others.
+    pub(crate) fn begin(database: &Path, boot: BootId, at: Position) -> io::Result<Self> {
+        names(database)?.iter().try_for_each(|name| fs::remove_dir_all(database.join(name)))?;
+        let path = database.join(PREFIX);
+        fs::create_dir(&path)?;
+        let mut witness = Self { id: id(&path)?, path, boot, due: Instant::now() };
+        witness.advance(at);
+        Ok(witness)
+    }
+
+    /// Notes that the database is durable up to `at`, unless something was noted a moment ago.
+    pub(crate) fn follow(&mut self, at: Position) {
+        let now = Instant::now();
+        if now >= self.due {
+            self.due = now + RENAME_EVERY;
+            self.advance(at);
+        }
+    }
+
+    /// Notes that the database is durable up to `at`.
+    pub(crate) fn advance(&mut self, at: Position) {
+        let next = self.path.with_file_name(format!("{PREFIX}{}-{}-{}-{}", self.boot.0, at.0, self.id.0, self.id.1));
+        match fs::rename(&self.path, &next) {
+            Ok(()) => self.path = next,
+            // One that stays behind would speak for a rollback.
+            Err(_) => drop(fs::remove_dir(&self.path)),
+        }
+    }
+}
+
+fn names(database: &Path) -> io::Result<Vec<String>> {
+    let entries = fs::read_dir(database)?.collect::<io::Result<Vec<_>>>()?;
+    let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
+    Ok(names.filter(|name| name.starts_with(PREFIX)).collect())
+}
+
+/// The inode, and the birth in nanoseconds since 1970 or 0.
+fn id(path: &Path) -> io::Result<(u64, u64)> {
+    let file = fs::metadata(path)?;
+    let born = file.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+    Ok((file.ino(), born.and_then(|born| born.as_nanos().try_into().ok()).unwrap_or(0)))
+}

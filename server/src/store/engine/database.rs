@@ -1,0 +1,419 @@
+//! The open database, and opening it anew while the store runs.
+//!
+//! Once a write has found the disk full, or work in the background has met a damaged table file, RocksDB takes no more
+//! writes until it is opened again. That need not be a restart of the node: reads are refused for a moment, as by an
+//! overloaded node, and then go on.
+//!
+//! *While the disk is full* the database is open for reading only. Otherwise RocksDB would go on by itself as soon as
+//! it saw room: it begins another log behind the one that ends in half a batch, and notes a length for that which it
+//! never had. No start accepts such logs.
+//!
+//! **Promise.** Opened anew, the database holds every synced write, and nothing else but, perhaps, the batch that
+//! failed: the committing thread, which alone opens it, writes that batch again before any other.
+//!
+//! **Damaged table files.**
+//! - *Upon a read that meets one*: an error that names the file. What cannot be read is never taken for absent, so
+//!   nothing is written over it and nothing promised in its place. Keys that lie elsewhere are served.
+//! - *Upon a compaction that meets one*: the database is opened anew without compactions, until the file is gone or the
+//!   next start. They would fail again and again. Reads then have to look into more and more files.
+//! - *Upon damage whose error names no file*: the same, and the file is searched for ([`super::tables`]).
+//! - *Upon the first meeting with each file*: the log says which keys may be concerned.
+//! - *Once all that it may hold has begun anew*: the file goes, see [`crate::store::repair::damage`].
+//! - *Upon one that cannot even be opened*: it goes at once, see [`crate::store::repair::lost`].
+//!
+//! **Deliberately missing.** Fetching from other replicas what the file held: that is for whoever uses the store.
+//!
+//! Sources: RocksDB, *Background Error Handling*; TiKV's recovery of damaged tables, which drops them where other
+//! replicas are whole.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use arc_swap::{ArcSwapOption, Guard};
+use bytes::Bytes;
+use nix::sys::statvfs::statvfs;
+use parking_lot::Mutex;
+use quorate_protocol::KeyRecord;
+use quorate_protocol::membership::incarnation::Position;
+
+use super::{Engine, Own, manifest, tables, wal};
+use crate::store::error::StoreError;
+use crate::store::options::StoreOptions;
+use crate::store::records::encoding;
+use crate::store::repair::damage::Damages;
+use crate::store::repair::hints::Hints;
+use crate::store::repair::lost;
+use crate::store::{StoredPart, engine};
+
+/// What must be free beyond what the log takes, which becomes table files when the database is opened: less would be
+/// full again at once.
+const ROOM_BYTES: usize = 1 << 20;
+
+/// How often to look whether the last reader of a database that is to be closed has left.
+const LOOK_EVERY: Duration = Duration::from_micros(50);
+
+/// The database, or none while it is opened anew.
+pub(crate) struct Database {
+    engine: ArcSwapOption<Engine>,
+    /// `None` in memory, where nothing fails.
+    path: Option<PathBuf>,
+    options: StoreOptions,
+    compacts: AtomicBool,
+    /// Damage was met, and its file has still to be searched for.
+    suspects: AtomicBool,
+    /// Errors in the background that the open database does not count.
+    earlier_errors: AtomicU64,
+    /// What the node knows of itself, as it was last written: a table file that holds it may be damaged.
+    own: Mutex<Own>,
+    pub(crate) damages: Damages,
+}
+
+/// The open database. It is not closed before this is dropped, so drop it soon.
+pub(crate) struct Open(Guard<Option<Arc<Engine>>>);
+
+impl Deref for Open {
+    type Target = Engine;
+
+    fn deref(&self) -> &Engine {
+        self.0.as_deref().expect("it was open when it was asked for")
+    }
+}
+
+/// The database was not opened anew.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotOpened {
+    #[error(transparent)]
+    Engine(#[from] rocksdb::Error),
+    #[error("the logs cannot be checked")]
+    Io(#[from] io::Error),
+    #[error("the log {} is damaged at byte {}", .0.file.display(), .0.offset)]
+    Damaged(wal::DamagedLog),
+}
+
+impl NotOpened {
+    pub(crate) fn is_disk_full(&self) -> bool {
+        match self {
+            Self::Engine(error) => engine::is_disk_full(error),
+            Self::Io(error) => {
+                matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            }
+            Self::Damaged(_) => false,
+        }
+    }
+}
+
+impl Database {
+    pub(crate) fn new(engine: Engine, path: Option<PathBuf>, options: &StoreOptions) -> Result<Self, NotOpened> {
+        let damages = Damages::default();
+        damages.note_lost(path.as_deref().map(lost::read).transpose()?.unwrap_or_default());
+        path.as_deref().map_or(Ok(()), tables::remove_scratch)?;
+        let (own, compacts) = (Mutex::new(engine.own()?), AtomicBool::new(false));
+        let engine = ArcSwapOption::from_pointee(engine);
+        let (suspects, earlier_errors) = Default::default();
+        Ok(Self { engine, path, options: options.clone(), compacts, suspects, earlier_errors, own, damages })
+    }
+
+    /// Keeps what the node knows of itself beside the database, which is about to be closed for good.
+    pub(crate) fn keep_own(&self) -> Result<(), StoreError> {
+        let Some(path) = &self.path else { return Ok(()) };
+        let engine = self.open()?;
+        if let Err(error) =
+            engine.own().map_err(NotOpened::from).and_then(|own| Ok(lost::keep_own(path, engine.position(), &own)?))
+        {
+            tracing::warn!(%error, "what this node knows of itself is in its database only");
+        }
+        Ok(())
+    }
+
+    /// The node has written this of itself.
+    pub(crate) fn note_own<'a>(&self, written: impl Iterator<Item = (Vec<u8>, &'a Bytes)>) {
+        let mut written = written.peekable();
+        if written.peek().is_some() {
+            self.own.lock().extend(written.map(|(key, value)| (key, value.clone())));
+        }
+    }
+
+    /// Lets the database compact table files when it sees fit, also when it was opened anew.
+    pub(crate) fn begin_compactions(&self) {
+        self.compacts.store(true, Ordering::Relaxed);
+        if let Some(Err(error)) = self.engine.load().as_ref().map(|engine| engine.begin_compactions()) {
+            tracing::warn!(%error, "table files are not compacted until the database is opened again");
+        }
+    }
+
+    pub(crate) fn compacts(&self) -> bool {
+        self.compacts.load(Ordering::Relaxed)
+    }
+
+    /// Asks for a search for damaged table files.
+    pub(crate) fn suspect(&self) {
+        self.suspects.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether damage was met since the last call whose error named no file.
+    pub(crate) fn take_suspicion(&self) -> bool {
+        self.suspects.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_errors(&self, count: u64) {
+        self.earlier_errors.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// RocksDB's measures; none while the database is opened anew.
+    pub(crate) fn properties(&self) -> Vec<(&'static str, u64)> {
+        self.open().map(|engine| engine.properties(self.earlier_errors.load(Ordering::Relaxed))).unwrap_or_default()
+    }
+
+    /// The open database.
+    ///
+    /// # Errors
+    /// `Reopening` for a moment after a failure.
+    pub(crate) fn open(&self) -> Result<Open, StoreError> {
+        let engine = self.engine.load();
+        if engine.is_some() { Ok(Open(engine)) } else { Err(StoreError::Reopening) }
+    }
+
+    /// Has whatever is read from now on come from the disk.
+    pub(crate) fn forget_blocks(&self) {
+        if let Some(Err(error)) = self.path.as_deref().map(tables::drop_cached_pages) {
+            tracing::warn!(%error, "some files stay in the page cache, where damage on the disk does not show");
+        }
+        if let Some(engine) = &*self.engine.load() {
+            engine.forget_blocks(&self.options);
+        }
+    }
+
+    /// The open database, to read records of this part.
+    ///
+    /// # Errors
+    /// `Reopening` for a moment after a failure; `LostTable` if something of the part may be missing.
+    pub(crate) fn open_part(&self, part: StoredPart) -> Result<Open, StoreError> {
+        let engine = self.open()?;
+        // Checked second: lost files are noted before a new engine is used.
+        match self.damages.lost(part) {
+            Some(file) => Err(StoreError::LostTable { file }),
+            None => Ok(engine),
+        }
+    }
+
+    /// The record that is stored under `key` as these bytes. If they are none, that is noted as damage.
+    pub(crate) fn decode(&self, key: &[u8], bytes: &[u8]) -> Result<KeyRecord, StoreError> {
+        Ok(encoding::decode(bytes).inspect_err(|error| self.damages.note_record(key, error))?)
+    }
+
+    /// What a failed read from `engine` means. A damaged table file is noted.
+    pub(crate) fn failed(&self, engine: &Engine, source: rocksdb::Error) -> StoreError {
+        match engine::damaged_table(&source) {
+            Some(file) => {
+                self.note_damage(engine, &file, &source);
+                StoreError::DamagedTable { file, source }
+            }
+            None if engine::is_corruption(&source) => {
+                self.suspect();
+                StoreError::DamagedTable { file: "that holds it".to_owned(), source }
+            }
+            None => source.into(),
+        }
+    }
+
+    fn note_damage(&self, engine: &Engine, file: &str, error: &rocksdb::Error) {
+        if self.damages.knows(file) {
+            return;
+        }
+        match engine.files().unwrap_or_default().into_iter().find(|found| engine::file_name(found) == file) {
+            Some(found) => self.damages.note(found, error),
+            // A compaction could read what it held, or has not begun to use it.
+            None => tracing::warn!(file, %error, "a table file is damaged that is not in use any more"),
+        }
+    }
+
+    /// Reads what only a start reads, and tries to open every table file.
+    /// Notes what is damaged. Not for threads that run async tasks.
+    ///
+    /// # Errors
+    /// It could not be tried. Nothing is known to be damaged.
+    pub(crate) fn rehearse_start(&self) -> Result<(), NotOpened> {
+        let engine = self.open().map_err(io::Error::other)?;
+        for read in [engine.own().map(drop), Hints::load(&engine).map(drop)] {
+            if let Err(error) = read {
+                self.failed(&engine, error);
+            }
+        }
+        // So that the next start needs no old log. If it fails, the next write does, and says so.
+        drop(engine.flush());
+        drop(engine);
+        self.search_damage()
+    }
+
+    /// Notes the table files that cannot be opened. Not for threads that run async tasks.
+    pub(crate) fn search_damage(&self) -> Result<(), NotOpened> {
+        let Some(path) = &self.path else { return Ok(()) };
+        let found = tables::unopenable(path, &self.options)?;
+        for file in self.open().map_err(io::Error::other)?.files()? {
+            if let Some((_, error)) = found.iter().find(|(name, _)| name == engine::file_name(&file)) {
+                self.damages.note(file, error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens the database anew if `error`, which made it refuse a write, comes from a table file. It then compacts no
+    /// more. False if something else is the matter.
+    pub(crate) fn go_on_without_compactions(&self, error: &rocksdb::Error) -> Result<bool, NotOpened> {
+        let file = engine::failed_table(error);
+        if self.path.is_none() || (file.is_none() && !engine::is_corruption(error)) {
+            return Ok(false);
+        }
+        if let Ok(engine) = self.open() {
+            self.failed(&engine, error.clone());
+        }
+        self.compacts.store(false, Ordering::Relaxed);
+        tracing::error!(file, %error, "table files are not compacted after this error: reads will get slower");
+        self.open_anew()?;
+        Ok(true)
+    }
+
+    /// Opens the database anew, once nobody reads from it any more.
+    ///
+    /// # Errors
+    /// [`NotOpened`]: then there is none, and it may be tried again.
+    pub(crate) fn open_anew(&self) -> Result<(), NotOpened> {
+        let (path, _) = self.closed(|_| ());
+        self.go_on_with(open(path, &self.options)?)
+    }
+
+    /// Takes damaged table files out of the database, which it opens anew. It compacts again if that were all.
+    ///
+    /// # Errors
+    /// [`NotOpened`]: then there is none, and it may be tried again.
+    pub(crate) fn remove(&self, files: &[String]) -> Result<(), NotOpened> {
+        let (path, last) = self.closed(|engine| (engine.files(), engine.position()));
+        let (mut gone, at) = match last {
+            Some((live, at)) => (live?, at),
+            None => (Vec::new(), Position::default()),
+        };
+        gone.retain(|file| files.iter().any(|name| name == engine::file_name(file)));
+        let is_own = gone.iter().any(engine::is_own);
+        if is_own {
+            lost::keep_own(path, at, &self.own.lock())?;
+        }
+        // What is added to the manifest must follow upon a whole change.
+        check_logs(path)?;
+        let engine = manifest::open_without(path, &gone, || open(path, &self.options))?;
+        if is_own {
+            engine.write_own(&self.own.lock())?;
+        }
+        let live = engine.files()?;
+        self.damages.retain(files, |name| live.iter().any(|file| engine::file_name(file) == name));
+        lost::forget(path, files, &self.damages.all_lost())?;
+        if self.damages.is_empty() {
+            self.compacts.store(true, Ordering::Relaxed);
+        }
+        self.go_on_with(engine)
+    }
+
+    fn go_on_with(&self, engine: Engine) -> Result<(), NotOpened> {
+        self.damages.note_lost(lost::read(self.path.as_deref().expect("a database in memory does not fail"))?);
+        if self.compacts.load(Ordering::Relaxed) {
+            engine.begin_compactions()?;
+        }
+        self.engine.store(Some(Arc::new(engine)));
+        Ok(())
+    }
+
+    /// Lets the database do nothing but read until it is opened anew. If it cannot even do that, there is none until
+    /// then.
+    pub(crate) fn only_read(&self) {
+        let (path, _) = self.closed(|_| ());
+        match sync_logs(path).map_err(NotOpened::from).and_then(|()| Ok(Engine::open_to_read(path, &self.options)?)) {
+            Ok(engine) => self.engine.store(Some(Arc::new(engine))),
+            Err(error) => tracing::error!(%error, "nothing can be read until the disk has room"),
+        }
+    }
+
+    /// Closes the database, once nobody reads from it any more. Returns where it is, and what a last look at it showed,
+    /// if it was open.
+    fn closed<T>(&self, look: impl FnOnce(&Engine) -> T) -> (&Path, Option<T>) {
+        let last = self.engine.swap(None).map(|mut engine| {
+            // First: somebody may be waiting for a long compaction.
+            engine.quiesce();
+            loop {
+                match Arc::try_unwrap(engine) {
+                    Ok(engine) => {
+                        self.count_errors(engine.background_errors());
+                        break look(&engine);
+                    }
+                    Err(in_use) => engine = in_use,
+                }
+                thread::sleep(LOOK_EVERY);
+            }
+        });
+        (self.path.as_ref().expect("a database in memory does not fail"), last)
+    }
+
+    /// Whether there is room to open the database anew and to go on for a while.
+    pub(crate) fn has_room(&self) -> bool {
+        self.path.as_ref().is_some_and(|path| has_room(path).unwrap_or(false))
+    }
+}
+
+/// Opens the database in `path`, once it is sure that its logs are whole but for what a crash leaves unfinished. Table
+/// files that cannot be opened are taken out, see [`lost`].
+pub(crate) fn open(path: &Path, options: &StoreOptions) -> Result<Engine, NotOpened> {
+    check_logs(path)?;
+    loop {
+        // Whoever opens it reads what the node knows of itself.
+        let error = match Engine::open(path, options).and_then(|engine| engine.own().map(|_readable| engine)) {
+            Ok(engine) => {
+                lost::restore_own(path, &engine)?;
+                return Ok(engine);
+            }
+            Err(error) => error,
+        };
+        let is_out =
+            tables::blamed(path, &error, options).map(|file| lost::take_out(path, &file, options)).transpose()?;
+        if is_out != Some(true) {
+            return Err(error.into());
+        }
+    }
+}
+
+/// Cuts off what a crash has left unfinished in the logs and the manifest.
+pub(crate) fn check_logs(database: &Path) -> Result<(), NotOpened> {
+    wal::cut_unfinished(database)?.map_or(Ok(()), |damage| Err(NotOpened::Damaged(damage)))
+}
+
+fn logs(database: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(database)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    Ok(paths.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect())
+}
+
+/// The end of the log may be whole and not on the disk yet. Whoever opens it anew shows it.
+fn sync_logs(database: &Path) -> io::Result<()> {
+    logs(database)?.iter().try_for_each(|log| File::open(log)?.sync_all())
+}
+
+fn has_room(database: &Path) -> io::Result<bool> {
+    let mut needed = ROOM_BYTES as u64;
+    for log in logs(database)? {
+        needed += fs::metadata(log)?.len();
+    }
+    let disk = statvfs(database)?;
+    if disk.blocks_available().saturating_mul(disk.fragment_size()) < needed {
+        return Ok(false);
+    }
+    // A quota does not show otherwise.
+    let probe = database.with_extension("room");
+    let written = File::create(&probe).and_then(|mut file| {
+        file.write_all(&vec![1; ROOM_BYTES])?;
+        file.sync_all()
+    });
+    fs::remove_file(&probe)?;
+    Ok(written.is_ok())
+}

@@ -1,0 +1,221 @@
+//! The node record on the disk: [`quorate_node::replica::metadata`] with the directory's nonce.
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::metadata::{Blocks, Ledger, Reserved};
+use quorate_protocol::membership::generation::Generation;
+use quorate_protocol::membership::incarnation::{Position, Run, RunId, Runs};
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::{BootId, KeyEpoch};
+use quorate_ring::RingEpoch;
+use rocksdb::WriteBatch;
+use serde::{Deserialize, Serialize};
+
+use super::incarnations;
+use crate::store::commit::queue::{Change, Commit, Durability, Queue};
+use crate::store::directory::identity::Nonce;
+use crate::store::engine::{Engine, LAYOUT_KEY, NODE_KEY};
+use crate::store::error::StoreError;
+
+/// At ten thousand new keys a second, a block of epochs lasts six seconds. At ten thousand ballots a second, one of
+/// promises lasts for minutes.
+const BLOCKS: Blocks = Blocks { epochs: 65_536, promises: 1 << 20 };
+
+/// The layout that is written.
+const FORMAT: u8 = 3;
+
+/// The layout before: without `promise_ceiling`, of nodes that wrote every promise.
+const FORMAT_WITHOUT_CEILING: u8 = 2;
+
+/// The layout before that: also without `vouched`, of directories whose nodes served from their first start on.
+const FORMAT_WITHOUT_VOUCHED: u8 = 1;
+
+/// [`Ballot::ZERO`] in postcard.
+const NO_CEILING: [u8; 4] = [0; 4];
+
+/// The node record as it is stored, behind the number of its format, in postcard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeRecord {
+    /// The directory's nonce: ties the database to the identity file beside it.
+    pub(crate) nonce: Nonce,
+    pub(crate) own: quorate_node::replica::metadata::NodeRecord,
+}
+
+impl NodeRecord {
+    /// The record of a directory that was never started.
+    pub(crate) fn new(nonce: Nonce) -> Self {
+        Self { nonce, own: quorate_node::replica::metadata::NodeRecord::default() }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        match bytes.split_first()? {
+            (&FORMAT, record) => postcard::from_bytes(record).ok(),
+            (&FORMAT_WITHOUT_CEILING, record) => postcard::from_bytes(&[record, &NO_CEILING].concat()).ok(),
+            (&FORMAT_WITHOUT_VOUCHED, record) => {
+                postcard::from_bytes(&[record, &[u8::from(true)], &NO_CEILING].concat()).ok()
+            }
+            _ => None,
+        }
+    }
+
+    fn encode(&self) -> Bytes {
+        postcard::to_extend(self, vec![FORMAT]).expect("a node record has no sequences").into()
+    }
+
+    /// The stored node record; `None` if it is absent or does not decode.
+    pub(crate) fn load(engine: &Engine) -> Result<Option<Self>, rocksdb::Error> {
+        Ok(engine.node_record()?.and_then(|bytes| Self::decode(&bytes)))
+    }
+
+    /// Writes the record and returns once it is synced.
+    pub(crate) fn store(&self, engine: &Engine) -> Result<(), rocksdb::Error> {
+        self.store_with(None, engine)
+    }
+
+    /// The same, in one batch with a layout.
+    pub(crate) fn store_with(&self, layout: Option<&Layout>, engine: &Engine) -> Result<(), rocksdb::Error> {
+        let mut changes = WriteBatch::default();
+        changes.put_cf(engine.meta(), NODE_KEY, self.encode());
+        if let Some(layout) = layout {
+            changes.put_cf(engine.meta(), LAYOUT_KEY, postcard::to_stdvec(layout).expect("a layout can be written"));
+        }
+        engine.write(changes)
+    }
+}
+
+/// The running node's record: where numbers are drawn from.
+pub(crate) struct NodeLedger {
+    nonce: Nonce,
+    state: Mutex<State>,
+}
+
+struct State {
+    ledger: Ledger,
+    last_write: WriteSeq,
+    stopped: bool,
+}
+
+/// What a node tells its peers that it holds, if its database is at `written`: more than any earlier generation did.
+pub(crate) fn position(boot: BootId, written: Position) -> Position {
+    Position(Generation::of_boot(boot).position_base().0 + written.0)
+}
+
+/// Takes a record to the disk.
+fn push(
+    nonce: Nonce,
+    own: &quorate_node::replica::metadata::NodeRecord,
+    last_write: &mut WriteSeq,
+    queue: &Queue,
+) -> Result<Commit, StoreError> {
+    let change = Change::Node { value: NodeRecord { nonce, own: own.clone() }.encode(), reserved: own.reserved() };
+    let (seq, commit) = queue.push(change, Durability::Synced)?;
+    *last_write = seq;
+    Ok(commit)
+}
+
+impl NodeLedger {
+    /// Counts this start in `last`, the record the previous process left, and in `runs`, and returns once that is
+    /// synced.
+    pub(crate) fn start(
+        last: &NodeRecord,
+        runs: &mut Runs,
+        engine: &Engine,
+    ) -> Result<(Self, quorate_node::replica::metadata::NodeRecord), rocksdb::Error> {
+        let ledger = Ledger::start(&last.own, BLOCKS);
+        let record = ledger.record().clone();
+        let mut changes = WriteBatch::default();
+        let run = Run { id: RunId(rand::random()), began_at: position(record.boot, engine.position()) };
+        incarnations::begin(runs, record.boot, run, engine, &mut changes);
+        changes.put_cf(engine.meta(), NODE_KEY, NodeRecord { nonce: last.nonce, own: record.clone() }.encode());
+        engine.write(changes)?;
+        let state = State { ledger, last_write: WriteSeq::default(), stopped: false };
+        Ok((Self { nonce: last.nonce, state: Mutex::new(state) }, record))
+    }
+
+    /// A key epoch that this node has never used. Never blocks.
+    pub(crate) fn next_epoch(&self, queue: &Queue) -> Result<KeyEpoch, StoreError> {
+        let State { ledger, last_write, stopped } = &mut *self.state.lock();
+        if *stopped {
+            return Err(StoreError::Closed);
+        }
+        let epoch = ledger.key_epoch(|record| push(self.nonce, record, last_write, queue).map(drop))?;
+        epoch.ok_or_else(|| StoreError::Overloaded { pending: queue.pending().writes })
+    }
+
+    /// What a node record reserves is durably this process's own.
+    pub(crate) fn reserved(&self, reserved: Reserved) {
+        self.state.lock().ledger.reserved(reserved);
+    }
+
+    /// Up to which ballot promises may be given from memory, now that one of `promised` is to be. Never blocks.
+    pub(crate) fn promise_ceiling(&self, promised: Ballot, queue: &Queue) -> Ballot {
+        let State { ledger, last_write, .. } = &mut *self.state.lock();
+        ledger.promise_ceiling(promised, |record| push(self.nonce, record, last_write, queue).map(drop))
+    }
+
+    /// The node is about to take part at a ring epoch.
+    pub(crate) fn expect_promises(&self, epoch: RingEpoch, queue: &Queue) {
+        let State { ledger, last_write, .. } = &mut *self.state.lock();
+        ledger.expect_promises(epoch, |record| push(self.nonce, record, last_write, queue).map(drop));
+    }
+
+    /// Notes that the node's peers vouch for its directory, unless that is noted already.
+    pub(crate) fn mark_vouched(&self, queue: &Queue) -> Result<Commit, StoreError> {
+        let State { ledger, last_write, .. } = &mut *self.state.lock();
+        let commit = ledger.vouch(|record| push(self.nonce, record, last_write, queue))?;
+        Ok(commit.unwrap_or_else(|| queue.after(*last_write)))
+    }
+
+    /// Gives out no more epochs and returns the record of a clean stop. `all_written` says that memory holds nothing of
+    /// any key that is not written.
+    pub(crate) fn stop(&self, all_written: bool) -> NodeRecord {
+        let mut state = self.state.lock();
+        state.stopped = true;
+        NodeRecord { nonce: self.nonce, own: state.ledger.stopped(all_written) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// That of node 2 in its fifth boot, which has promised up to 300.
+    fn sample() -> NodeRecord {
+        let frozen = [1, 0, 1, 0x81, 0x80, 0x04, 0xac, 0x02, 0, 1, 0xac, 0x02, 2, 5];
+        NodeRecord { nonce: Nonce(0x0102), own: postcard::from_bytes(&frozen).expect("a record") }
+    }
+
+    /// The bytes are on disks. Whoever changes them adds a format and keeps reading this one.
+    #[test]
+    fn the_bytes_of_format_3_are_frozen() {
+        let frozen = [3, 0x82, 0x02, 1, 0, 1, 0x81, 0x80, 0x04, 0xac, 0x02, 0, 1, 0xac, 0x02, 2, 5];
+        let own = sample().own;
+        assert_eq!(
+            (own.boot.0, own.clean_shutdown, own.epoch_floor, own.epochs_reserved),
+            (1, false, KeyEpoch(1), KeyEpoch(65_537))
+        );
+        assert_eq!((own.vouched, own.promise_ceiling.counter, own.promise_ceiling.node.0), (false, 300, 2));
+        assert_eq!(sample().encode(), frozen.as_slice());
+        assert_eq!(NodeRecord::decode(&frozen), Some(sample()));
+        assert_eq!(NodeRecord::decode(&[4, 0x82, 0x02, 1, 0, 1, 1, 0, 0]), None, "another format");
+        assert_eq!(NodeRecord::decode(&frozen[..frozen.len() - 1]), None, "cut short");
+    }
+
+    #[test]
+    fn records_of_older_formats_have_no_ceiling() {
+        let own = quorate_node::replica::metadata::NodeRecord { promise_ceiling: Ballot::ZERO, ..sample().own };
+        let unvouched = NodeRecord { own: own.clone(), ..sample() };
+        let frozen = [2, 0x82, 0x02, 1, 0, 1, 0x81, 0x80, 0x04, 0xac, 0x02, 0];
+        assert_eq!(NodeRecord::decode(&frozen), Some(unvouched.clone()));
+        assert_eq!(NodeRecord::decode(&frozen[..frozen.len() - 1]), None, "cut short");
+        let frozen = [1, 0x82, 0x02, 1, 0, 1, 0x81, 0x80, 0x04, 0xac, 0x02];
+        assert_eq!(
+            NodeRecord::decode(&frozen),
+            Some(NodeRecord { own: quorate_node::replica::metadata::NodeRecord { vouched: true, ..own }, ..sample() }),
+            "it has served"
+        );
+        assert_eq!(NodeRecord::decode(&frozen[..frozen.len() - 1]), None, "cut short");
+    }
+}

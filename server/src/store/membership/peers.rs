@@ -1,0 +1,112 @@
+//! What this node remembers of its peers, so that none can reuse its id after its disk was lost or rolled back.
+//!
+//! **Promise.** A run of a peer that was accepted is remembered, synced, before the peer is told so. The position that
+//! it states is remembered at once in memory, and with the next batch after a second at most on the disk.
+//!
+//! Who is accepted is decided by [`quorate_protocol::membership::handshake`]. A refused peer can return only as another node.
+//!
+//! Source: the design rests on every acceptor keeping its promises; *Paxos Made Live* (PODC'07) §5.1 tells what a
+//! replica with a corrupted disk may do instead.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use quorate_node::replica::host::WriteSeq;
+use quorate_protocol::Options;
+use quorate_protocol::membership::handshake;
+use quorate_protocol::membership::handshake::Unwelcome;
+use quorate_protocol::membership::incarnation::{Asked, Meeting, Position, RunId, Sighting};
+use quorate_protocol::replica::key::after_prefix;
+use quorate_ring::NodeId;
+
+use crate::store::commit::queue::{Change, Commit, Durability, Queue};
+use crate::store::engine::{Engine, PEER_PREFIX};
+use crate::store::error::StoreError;
+
+/// A peer could not be accepted.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum PeerError {
+    /// The node does not listen to it.
+    #[error("the peer is refused: {0:?}")]
+    Unwelcome(Unwelcome),
+    /// It could not be remembered; nothing was changed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// One remembered peer.
+struct Peer {
+    sighting: Sighting,
+    /// As it was queued last.
+    written: Sighting,
+    /// The write that accepted its run.
+    accepted_by: WriteSeq,
+}
+
+/// All remembered peers.
+#[derive(Default)]
+pub(crate) struct Peers(Mutex<BTreeMap<NodeId, Peer>>);
+
+impl Peers {
+    /// Reads what is remembered; `None` if an entry does not decode.
+    pub(crate) fn load(engine: &Engine) -> Result<Option<Self>, rocksdb::Error> {
+        let mut peers = BTreeMap::new();
+        let mut walk = engine.entries_between(engine.meta(), PEER_PREFIX, after_prefix(PEER_PREFIX));
+        while let Some((key, value)) = walk.item() {
+            let node = key[PEER_PREFIX.len()..].try_into().map(|bytes| NodeId(u64::from_be_bytes(bytes)));
+            let (Ok(node), Ok(sighting)) = (node, postcard::from_bytes(value)) else {
+                return Ok(None);
+            };
+            peers.insert(node, Peer { sighting, written: sighting, accepted_by: WriteSeq::default() });
+            walk.next();
+        }
+        walk.status()?;
+        Ok(Some(Self(Mutex::new(peers))))
+    }
+
+    /// The last run of a peer that was accepted.
+    pub(crate) fn run(&self, node: NodeId) -> Option<RunId> {
+        self.0.lock().get(&node).map(|peer| peer.sighting.run)
+    }
+
+    /// Accepts or refuses a run of a peer, which was asked what became of the run `asked`; accepted, it is remembered
+    /// from the moment the commit resolves.
+    pub(crate) fn meet(
+        &self,
+        node: NodeId,
+        now: Sighting,
+        asked: Asked,
+        options: Options,
+        queue: &Queue,
+    ) -> Result<Commit, PeerError> {
+        let mut peers = self.0.lock();
+        let known = peers.get(&node).map(|known| known.sighting);
+        let others = || peers.len() - usize::from(known.is_some());
+        if !handshake::meet(Meeting::with(now.run, asked, known, options), others).map_err(PeerError::Unwelcome)? {
+            return Ok(queue.after(peers[&node].accepted_by));
+        }
+        let (accepted_by, commit) = queue.push(change(node, now), Durability::Synced)?;
+        peers.insert(node, Peer { sighting: now, written: now, accepted_by });
+        Ok(commit)
+    }
+
+    /// A run of a peer says what it holds.
+    pub(crate) fn told(&self, node: NodeId, run: RunId, position: Position) {
+        if let Some(peer) = self.0.lock().get_mut(&node) {
+            peer.sighting.told(Sighting { run, position });
+        }
+    }
+
+    /// Queues what peers have said since this was called last.
+    pub(crate) fn write_back(&self, queue: &Queue) -> Result<(), StoreError> {
+        for (node, peer) in self.0.lock().iter_mut().filter(|(_, peer)| peer.written != peer.sighting) {
+            let _commit = queue.push(change(*node, peer.sighting), Durability::Buffered)?;
+            peer.written = peer.sighting;
+        }
+        Ok(())
+    }
+}
+
+fn change(node: NodeId, sighting: Sighting) -> Change {
+    Change::Peer { node, value: postcard::to_stdvec(&sighting).expect("a sighting has no sequences").into() }
+}

@@ -1,0 +1,117 @@
+//! Walking over the keys of many partitions in one order.
+//!
+//! **Promise.** As for one partition ([`super::scan`]): durable state only, every key that was there all the time,
+//! once.
+//!
+//! Each partition has its own keys in order, so there is one walk for each, and the next key is the least of those at
+//! which they stand.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_node::service::scan::page::{HeldKey, HeldPage};
+use quorate_protocol::BucketId;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::{PREFIX_BYTES, prefix};
+use quorate_ring::PartitionId;
+use rocksdb::DBRawIterator;
+
+use crate::store::engine::database::Database;
+use crate::store::error::StoreError;
+use crate::wire::RangeRequest;
+
+/// Most partitions that are walked over at a time: a walk holds on to a block of each table file that it is in.
+const WALKS_MAX: usize = 256;
+
+/// A walk that stands at a larger record lets go of its blocks, and begins anew when its turn has come.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// The walks that wait for their turn.
+#[derive(Default)]
+struct Walks<'a> {
+    by_key: BTreeMap<(Bytes, PartitionId), Option<DBRawIterator<'a>>>,
+    failed: Vec<(PartitionId, rocksdb::Error)>,
+}
+
+impl<'a> Walks<'a> {
+    fn add(&mut self, partition: PartitionId, walk: DBRawIterator<'a>) {
+        let Some((key, value)) = walk.item() else {
+            return self.failed.extend(walk.status().err().map(|error| (partition, error)));
+        };
+        let (key, is_kept) = (Bytes::copy_from_slice(&key[PREFIX_BYTES..]), value.len() <= KEPT_BYTES_MAX);
+        self.by_key.insert((key, partition), is_kept.then_some(walk));
+    }
+}
+
+/// The first keys of a range in these partitions. One that is damaged is refused.
+pub(crate) fn range(
+    database: &Database,
+    partitions: &[PartitionId],
+    request: &RangeRequest,
+    now_ms: u64,
+) -> Result<HeldPage, StoreError> {
+    let mut page = HeldPage::default();
+    for some in partitions.chunks(WALKS_MAX) {
+        let more = first_of(database, some, (request, now_ms), page.until.as_ref())?;
+        page = page.joined(more, request.keys_max);
+    }
+    Ok(page)
+}
+
+/// The same of few partitions, up to a key.
+fn first_of(
+    database: &Database,
+    partitions: &[PartitionId],
+    (request, now_ms): (&RangeRequest, u64),
+    until: Option<&Bytes>,
+) -> Result<HeldPage, StoreError> {
+    let engine = database.open()?;
+    let (mut page, mut walks) = (HeldPage::default(), Walks::default());
+    let (first, end) = request.range.bounds();
+    let begin = |partition, from: &[u8]| {
+        engine.records_sharing_blocks(&at(partition, request.bucket, from), upper(partition, request.bucket, &end))
+    };
+    for partition in partitions.iter().copied() {
+        if database.open_part((request.bucket, partition)).is_err() {
+            page.refused.push((partition, Refusal::Damaged));
+            continue;
+        }
+        walks.add(partition, begin(partition, &first));
+    }
+    let (mut bytes, mut goes_on) = (0, true);
+    while goes_on && let Some(((key, partition), walk)) = walks.by_key.pop_first() {
+        if until.is_some_and(|until| key > *until) {
+            break;
+        }
+        let mut walk = walk.unwrap_or_else(|| begin(partition, &key));
+        // One that begins anew may find that its record is gone.
+        if let Some((stored, value)) = walk.item().filter(|(stored, _)| stored[PREFIX_BYTES..] == key) {
+            let held = HeldKey::new(partition, key, database.decode(stored, value)?, request.with_values, now_ms);
+            goes_on = page.push(held, &mut bytes, request.keys_max);
+            walk.next();
+        }
+        walks.add(partition, walk);
+    }
+    if !goes_on && !walks.by_key.is_empty() {
+        page.cut();
+    }
+    for (partition, error) in walks.failed {
+        let error = database.failed(&engine, error);
+        tracing::warn!(%partition, %error, "a partition could not be read for a scan");
+        page.refuse(partition, error.refusal());
+    }
+    Ok(page)
+}
+
+/// Where a key lies, or would.
+fn at(partition: PartitionId, bucket: BucketId, key: &[u8]) -> Vec<u8> {
+    [&prefix(partition, bucket)[..], key].concat()
+}
+
+/// Up to where the keys lie that are below `end`, if there is one.
+fn upper(partition: PartitionId, bucket: BucketId, end: &Option<Vec<u8>>) -> Option<Vec<u8>> {
+    match end {
+        Some(end) => Some(at(partition, bucket, end)),
+        None => quorate_protocol::replica::key::after_prefix(&prefix(partition, bucket)),
+    }
+}

@@ -1,0 +1,52 @@
+//! The records of the store's keys, spread over locks: whoever changes a key holds its stripe.
+
+use parking_lot::{Mutex, MutexGuard};
+use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::records::{Records, Rest};
+use quorate_protocol::Options;
+use quorate_protocol::replica::key::StorageKey;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Locks among which keys are spread. Enough that two of a few hundred concurrent writers seldom share one.
+const STRIPES: usize = 256;
+const _: () = assert!(STRIPES.is_power_of_two());
+
+pub(crate) struct Stripes {
+    stripes: Box<[Mutex<Records>]>,
+    /// Nobody outside knows which keys share a stripe.
+    seed: u64,
+}
+
+impl Stripes {
+    pub(crate) const COUNT: usize = STRIPES;
+
+    pub(crate) fn new() -> Self {
+        Self { stripes: (0..STRIPES).map(|_| Mutex::default()).collect(), seed: rand::random() }
+    }
+
+    /// Waits until no one else changes a key of this stripe.
+    pub(crate) fn lock(&self, key: &StorageKey) -> MutexGuard<'_, Records> {
+        let hash = xxh3_64_with_seed(key.as_bytes(), self.seed);
+        self.stripes[usize::try_from(hash & (STRIPES as u64 - 1)).expect("below the number of stripes")].lock()
+    }
+
+    /// Waits until no one changes any key.
+    pub(crate) fn lock_all(&self) -> Vec<MutexGuard<'_, Records>> {
+        self.stripes.iter().map(Mutex::lock).collect()
+    }
+
+    /// The write `seq` of `key` is durable. Returns whether readers may find something new.
+    pub(crate) fn synced(&self, key: &StorageKey, seq: WriteSeq, options: Options) -> bool {
+        self.lock(key).synced(key, seq, options)
+    }
+
+    /// Keys of one stripe, at most `count_max`, that memory has held something of for long enough. Counts the sweep.
+    pub(crate) fn sweep(&self, stripe: usize, rest: Rest, count_max: usize) -> Vec<StorageKey> {
+        self.stripes[stripe].lock().sweep(rest, count_max)
+    }
+
+    /// Leaves nothing more to memory. Returns the keys of which it holds something.
+    pub(crate) fn close(&self) -> Vec<StorageKey> {
+        self.stripes.iter().flat_map(|stripe| stripe.lock().close()).collect()
+    }
+}

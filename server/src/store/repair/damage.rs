@@ -1,0 +1,287 @@
+//! Damaged table files of records, and how a store gets rid of them.
+//!
+//! A part is one bucket in one partition. Of the parts that such a file may concern, those that can be read are written
+//! anew ([`super::rewrite`]). The others begin anew, with nothing: whoever uses the store fetches them from other
+//! replicas.
+//!
+//! **Rules.**
+//! - *Upon a part that begins anew*: one mark that hides all that was written to it before ([`Store::begin_anew`]).
+//!   Nothing is read. Memory forgets the part.
+//! - *Upon a damaged file all of whose parts were written or begun anew since it was found*: it is taken out of the
+//!   database unread ([`Store::remove_damaged`]), and compactions begin again if no other file is damaged.
+//! - *Upon a crash between the two*: the file is still there and is found again, and all is done once more.
+//! - *Upon a record that cannot be decoded*: the same as for a file that holds only this key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{Mutex, MutexGuard};
+use quorate_node::replica::records::Records;
+use quorate_protocol::BucketId;
+use quorate_protocol::replica::key::{after_prefix, prefix, shown};
+use quorate_ring::PartitionId;
+use rocksdb::LiveFile;
+
+use super::lost::LostFile;
+use crate::store::commit::queue::{Change, Commit, Durability};
+use crate::store::records::encoding::RecordError;
+use crate::store::{Shared, Store, StoreError, StoredPart, engine};
+
+/// With so much damage known, no further record is noted. It is found again when the rest has healed.
+const RECORDS_NOTED_MAX: usize = 64;
+
+/// The damaged table files that were found since the start.
+#[derive(Default)]
+pub(crate) struct Damages {
+    files: Mutex<BTreeMap<String, Damage>>,
+    /// Whether one of them holds records. Asked for often.
+    of_records: AtomicBool,
+    /// Whether one of them is no longer in the database. Asked for often.
+    has_lost: AtomicBool,
+}
+
+/// What a damaged file held.
+struct Damage {
+    is_of_records: bool,
+    /// It holds what the node knows of itself.
+    is_own: bool,
+    /// It could not be opened and is no longer in the database.
+    is_lost: bool,
+    /// The first and the last key, if they are known.
+    keys: Option<(Vec<u8>, Vec<u8>)>,
+    /// Parts that have begun anew or were rewritten since it was found.
+    anew: BTreeSet<StoredPart>,
+}
+
+impl Damage {
+    fn concerns(&self, part: StoredPart) -> bool {
+        let prefix = prefix(part.1, part.0);
+        let may_hold = self.keys.as_ref().is_none_or(|(first, last)| {
+            last.as_slice() >= &prefix[..] && after_prefix(&prefix).is_none_or(|after| *first < after)
+        });
+        self.is_of_records && may_hold && !self.anew.contains(&part)
+    }
+}
+
+impl Damages {
+    pub(crate) fn knows(&self, file: &str) -> bool {
+        self.files.lock().contains_key(file)
+    }
+
+    /// Notes a damaged file.
+    pub(crate) fn note(&self, found: LiveFile, error: &rocksdb::Error) {
+        let (file, is_of_records) = (engine::file_name(&found).to_owned(), engine::is_of_records(&found));
+        let keys = found.start_key.clone().zip(found.end_key.clone());
+        let concerned = match &keys {
+            _ if !is_of_records => "none".to_owned(),
+            Some((first, last)) => format!("{} to {}", shown(first), shown(last)),
+            None => "unknown".to_owned(),
+        };
+        let mut files = self.files.lock();
+        if files.contains_key(&file) {
+            return;
+        }
+        let damage =
+            Damage { is_of_records, is_own: engine::is_own(&found), is_lost: false, keys, anew: BTreeSet::new() };
+        files.insert(file.clone(), damage);
+        self.of_records.fetch_or(is_of_records, Ordering::Relaxed);
+        tracing::error!(
+            file,
+            keys = concerned,
+            %error,
+            "a table file is damaged: some of these keys cannot be read or written on this node and are left to the \
+             other replicas; check the disk"
+        );
+    }
+
+    /// Notes bytes that are no record, although their block is whole. They count as a file with this one key.
+    pub(crate) fn note_record(&self, key: &[u8], error: &RecordError) {
+        let name = format!("record {}", shown(key));
+        let mut files = self.files.lock();
+        if files.len() < RECORDS_NOTED_MAX && !files.contains_key(&name) {
+            tracing::error!(key = shown(key), %error, "a record is damaged: this key is left to the other replicas");
+            let keys = Some((key.to_vec(), key.to_vec()));
+            files.insert(
+                name,
+                Damage { is_of_records: true, is_own: false, is_lost: false, keys, anew: BTreeSet::new() },
+            );
+            self.count(&files);
+        }
+    }
+
+    /// Notes files that could not be opened.
+    pub(crate) fn note_lost(&self, lost: Vec<LostFile>) {
+        let mut files = self.files.lock();
+        for LostFile { name, keys } in lost {
+            let damage = Damage { is_of_records: true, is_own: false, is_lost: true, keys, anew: BTreeSet::new() };
+            // Perhaps some of it could be read until now.
+            files.entry(name).or_insert(damage).is_lost = true;
+        }
+        self.count(&files);
+    }
+
+    /// The lost file that may have held something of a part that has not begun anew since.
+    pub(crate) fn lost(&self, part: StoredPart) -> Option<String> {
+        let is_lost = |damage: &Damage| damage.is_lost && damage.concerns(part);
+        let found = || self.files.lock().iter().find(|(_, damage)| is_lost(damage)).map(|(name, _)| name.clone());
+        if self.has_lost.load(Ordering::Relaxed) { found() } else { None }
+    }
+
+    /// All lost files.
+    pub(crate) fn all_lost(&self) -> Vec<LostFile> {
+        let files = self.files.lock();
+        let lost = files.iter().filter(|(_, damage)| damage.is_lost);
+        lost.map(|(name, damage)| LostFile { name: name.clone(), keys: damage.keys.clone() }).collect()
+    }
+
+    fn count(&self, files: &BTreeMap<String, Damage>) {
+        self.of_records.store(files.values().any(|damage| damage.is_of_records), Ordering::Relaxed);
+        self.has_lost.store(files.values().any(|damage| damage.is_lost), Ordering::Relaxed);
+    }
+
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.files.lock().keys().cloned().collect()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.files.lock().is_empty()
+    }
+
+    /// These parts have begun anew or were rewritten, with a mark that is newer than these files.
+    pub(crate) fn not_needed_for(&self, parts: &[StoredPart], since: &[String]) {
+        let mut files = self.files.lock();
+        for file in since {
+            files.get_mut(file).into_iter().for_each(|damage| damage.anew.extend(parts));
+        }
+    }
+
+    /// Forgets the files that are no longer there, and of the lost ones these.
+    pub(crate) fn retain(&self, gone: &[String], is_there: impl Fn(&str) -> bool) {
+        let mut files = self.files.lock();
+        files.retain(|file, damage| if damage.is_lost { !gone.contains(file) } else { is_there(file) });
+        self.count(&files);
+    }
+}
+
+impl Shared {
+    /// Parts have begun anew on the disk. `since` are the damaged files that were known before.
+    pub(crate) fn begun_anew(&self, parts: &[StoredPart], since: &[String]) {
+        // Whoever looked at a key meanwhile has found what there was.
+        self.forget(parts, &mut self.stripes.lock_all());
+        self.database.damages.not_needed_for(parts, since);
+    }
+
+    /// Forgets all that memory holds of parts, and that anything was in them.
+    fn forget(&self, parts: &[StoredPart], stripes: &mut [MutexGuard<'_, Records>]) {
+        for records in stripes {
+            parts.iter().for_each(|(bucket, partition)| records.forget(*bucket, *partition));
+        }
+        let mut trees = self.trees.lock();
+        parts.iter().for_each(|(bucket, partition)| trees.empty(*bucket, *partition));
+    }
+}
+
+impl Store {
+    /// Names of the table files that were found damaged since the start, of records or of something else.
+    #[must_use]
+    pub fn damaged_files(&self) -> Vec<String> {
+        self.shared.database.damages.names()
+    }
+
+    /// Whether a table file of records was found damaged since the start and is still there.
+    #[must_use]
+    pub fn has_damage(&self) -> bool {
+        self.shared.database.damages.of_records.load(Ordering::Relaxed)
+    }
+
+    /// Whether a damaged table file may hold something of a bucket in a partition, which has not begun anew since the
+    /// file was found.
+    #[must_use]
+    pub fn is_damaged(&self, bucket: BucketId, partition: PartitionId) -> bool {
+        let concerns = |damage: &Damage| damage.concerns((bucket, partition));
+        self.has_damage() && self.shared.database.damages.files.lock().values().any(concerns)
+    }
+
+    /// Removes all records of these parts, without reading them. They are absent once the commit has resolved.
+    ///
+    /// From this call until then nobody else may read, write or count anything in these parts; writes that are on their
+    /// way need not be waited for. All other keys are read and written as always. What the node has promised and given
+    /// out for the keys is forgotten with them: they are to be treated like those of a node that is new to them.
+    ///
+    /// Walks over such a part may still fail until [`Store::remove_damaged`], where a damaged block holds the end of it
+    /// and the beginning of the next one.
+    ///
+    /// # Errors
+    /// `Overloaded`, `DiskFull`, `Closed`: nothing was changed. If the commit says `DiskFull`, they are removed as soon
+    /// as there is room.
+    pub fn begin_anew(&self, parts: &[StoredPart]) -> Result<Commit, StoreError> {
+        let change = Change::Anew { parts: parts.to_vec(), since: self.damaged_files() };
+        let queued = {
+            let mut stripes = self.shared.stripes.lock_all();
+            let queued = self.shared.queue.push(change, Durability::Synced);
+            if queued.is_ok() {
+                self.shared.forget(parts, &mut stripes);
+            }
+            queued
+        };
+        self.queued(queued.map(|(_, commit)| commit))
+    }
+
+    /// Takes those damaged table files of records out of the database that hold nothing more of `parts`, see
+    /// [`Store::is_damaged`]. `parts` are all that the store may hold records of: what the files hold of any other is
+    /// lost, and older records of it may be back.
+    ///
+    /// Once the commit has resolved, [`Store::has_damage`] tells whether any are left. For a moment before, reads are
+    /// refused with `Reopening`.
+    ///
+    /// # Errors
+    /// `Overloaded`, `DiskFull`, `Closed`: they are still there.
+    pub fn remove_damaged(&self, parts: &[StoredPart]) -> Result<Commit, StoreError> {
+        let may_go = |damage: &Damage| damage.is_of_records && !parts.iter().any(|part| damage.concerns(*part));
+        let files: Vec<String> = {
+            let files = self.shared.database.damages.files.lock();
+            files.iter().filter(|(_, damage)| may_go(damage)).map(|(file, _)| file.clone()).collect()
+        };
+        self.remove_files(files)
+    }
+
+    /// Looks for damage that would show at the next start only. Damaged files of what the node knows of itself are gone
+    /// once the commit has resolved, and all that they held is in others. Those of hints are gone with their hints:
+    /// their targets get the writes by comparing. Not for threads that run async tasks.
+    ///
+    /// # Errors
+    /// `Overloaded`, `DiskFull`, `Closed`: a damaged file is still there. `Unchecked`: there may be more.
+    pub fn prepare_next_start(&self) -> Result<Commit, StoreError> {
+        let checked = self.shared.database.rehearse_start();
+        let replaced = self.replace_files_without_records();
+        if let Err(error) = checked {
+            tracing::warn!(?error, "it could not be tried whether all table files would open at the next start");
+            self.shared.database.count_errors(1);
+            return Err(StoreError::Unchecked);
+        }
+        replaced
+    }
+
+    fn replace_files_without_records(&self) -> Result<Commit, StoreError> {
+        let (own, of_hints): (Vec<_>, Vec<_>) = {
+            let files = self.shared.database.damages.files.lock();
+            let others = files.iter().filter(|(_, damage)| !damage.is_of_records);
+            others.map(|(file, damage)| (file.clone(), damage.is_own)).partition(|(_, is_own)| *is_own)
+        };
+        let names = |files: Vec<(String, bool)>| files.into_iter().map(|(file, _)| file).collect::<Vec<_>>();
+        let own = self.remove_files(names(own))?;
+        if of_hints.is_empty() {
+            return Ok(own);
+        }
+        // It resolves after the other one.
+        self.queued(self.shared.hints.remove(names(of_hints), &self.shared.queue))
+    }
+
+    fn remove_files(&self, files: Vec<String>) -> Result<Commit, StoreError> {
+        if files.is_empty() {
+            return Ok(Commit::durable());
+        }
+        let queued = self.shared.queue.push(Change::FilesGone { files, last_hint: None }, Durability::Synced);
+        self.queued(queued.map(|(_, commit)| commit))
+    }
+}

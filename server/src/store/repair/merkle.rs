@@ -1,0 +1,77 @@
+//! Hash trees of what the store holds, see [`quorate_anti_entropy::merkle`].
+//!
+//! They are in memory only, and follow every write. What was there when the store was opened is counted partition by
+//! partition, once somebody asks for it.
+
+use std::collections::BTreeMap;
+
+use quorate_anti_entropy::merkle::{KeyCounts, leaf, print};
+use quorate_protocol::replica::key::{PREFIX_BYTES, StorageKey, after_prefix, prefix};
+use quorate_protocol::{BucketId, KeyRecord};
+use quorate_ring::PartitionId;
+
+use crate::store::Store;
+use crate::store::error::StoreError;
+
+/// What a tree knows of a record.
+#[derive(Clone, Copy)]
+struct Counted {
+    print: u64,
+    counts: KeyCounts,
+}
+
+impl Counted {
+    fn of(key: &[u8], record: &KeyRecord) -> Self {
+        Self { print: print(key, record), counts: KeyCounts::of(key, record) }
+    }
+}
+
+impl Store {
+    /// Counts what there is of a bucket in a partition. Reads all of it: not for threads that run async tasks.
+    ///
+    /// # Errors
+    /// `Engine` if RocksDB cannot read, `DamagedRecord` if something there is no record.
+    pub fn count_tree(&self, bucket: BucketId, partition: PartitionId) -> Result<(), StoreError> {
+        let prefix = prefix(partition, bucket);
+        let database = self.shared.database.open_part((bucket, partition)).inspect_err(|error| {
+            if matches!(error, StoreError::LostTable { .. }) {
+                // What was counted before may not be there any more.
+                self.shared.trees.lock().begin(bucket, partition);
+            }
+        })?;
+        let (mut walk, mut ahead) = {
+            // At one moment: what is durable, what is on its way, and a tree that will follow every later change.
+            let stripes = self.shared.stripes.lock_all();
+            self.shared.trees.lock().begin(bucket, partition);
+            let on_their_way = stripes.iter().flat_map(|records| records.on_their_way(bucket, partition));
+            let ahead: BTreeMap<StorageKey, Counted> =
+                on_their_way.map(|(key, record)| (key.clone(), Counted::of(key.key(), record))).collect();
+            (database.records_between(&prefix, after_prefix(&prefix)), ahead)
+        };
+        let (mut leaves, mut counts) = (BTreeMap::<u16, u64>::new(), KeyCounts::default());
+        let mut add = |key: &[u8], counted: Counted| {
+            let sum = leaves.entry(leaf(key)).or_default();
+            *sum = sum.wrapping_add(counted.print);
+            counts = counts.and(counted.counts);
+        };
+        while let Some((stored, value)) = walk.item() {
+            self.shared.written.add(stored);
+            let key = &stored[PREFIX_BYTES..];
+            match ahead.remove(&StorageKey::new(partition, bucket, key)) {
+                Some(counted) => add(key, counted),
+                None => add(key, Counted::of(key, &self.shared.database.decode(stored, value)?)),
+            }
+            walk.next();
+        }
+        walk.status().map_err(|error| self.shared.database.failed(&database, error))?;
+        ahead.into_iter().for_each(|(key, counted)| add(key.key(), counted));
+        self.shared.trees.lock().counted((bucket, partition), leaves.into_iter(), counts);
+        Ok(())
+    }
+
+    /// Has whatever is counted or read from now on come from the disk, not from memory. Not for threads that run
+    /// async tasks.
+    pub fn forget_blocks(&self) {
+        self.shared.database.forget_blocks();
+    }
+}

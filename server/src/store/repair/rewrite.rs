@@ -1,0 +1,73 @@
+//! Writing anew what can still be read of a damaged table file, so that the file can go.
+//!
+//! **Promise.** A rewrite changes nothing that a read shows. Once it has come to the end of a part, no file that was
+//! there before is needed for that part.
+//!
+//! A page is read by the committing thread, and goes first into the next batch: a mark that hides all older entries of
+//! its range, then its records. So no other write can come between reading and writing.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_protocol::replica::key::{after_prefix, prefix};
+use rocksdb::WriteBatch;
+
+use crate::store::commit::queue::{Change, Durability};
+use crate::store::engine::database::Database;
+use crate::store::{Store, StoreError, StoredPart};
+
+/// Bytes after which a page ends. Other writes wait while it is read.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// One page of a part, on its way through the queue.
+#[derive(Debug)]
+pub(crate) struct Page {
+    part: StoredPart,
+    from: Vec<u8>,
+    /// Once it is written: where the next one begins, if there is one. Or why it could not be read.
+    next: Mutex<Result<Option<Vec<u8>>, StoreError>>,
+}
+
+impl Page {
+    /// Adds the page to a batch that is still without other changes. Adds nothing if it cannot be read.
+    pub(crate) fn add_to(&self, changes: &mut WriteBatch, database: &Database) {
+        *self.next.lock() = self.read(changes, database);
+    }
+
+    fn read(&self, changes: &mut WriteBatch, database: &Database) -> Result<Option<Vec<u8>>, StoreError> {
+        let engine = database.open_part(self.part)?;
+        let end = after_prefix(&prefix(self.part.1, self.part.0)).expect("a prefix has room for more partitions");
+        let (mut walk, mut records, mut bytes) = (engine.records_between(&self.from, Some(end.clone())), Vec::new(), 0);
+        while let Some((key, value)) = walk.item().filter(|_| bytes < PAGE_BYTES) {
+            database.decode(key, value)?;
+            bytes += key.len() + value.len();
+            records.push((key.to_vec(), value.to_vec()));
+            walk.next();
+        }
+        walk.status().map_err(|error| database.failed(&engine, error))?;
+        let next = walk.key().map(<[u8]>::to_vec);
+        changes.delete_range(&self.from, next.as_ref().unwrap_or(&end));
+        records.into_iter().for_each(|(key, value)| changes.put(key, value));
+        Ok(next)
+    }
+}
+
+impl Store {
+    /// Writes all records of a part anew. Afterwards the damaged files that were known before do not concern it any
+    /// more. Waits for the disk: not for threads that run async tasks.
+    ///
+    /// # Errors
+    /// Something of it cannot be read, or the store takes no writes. It holds what it held.
+    pub fn rewrite(&self, part: StoredPart) -> Result<(), StoreError> {
+        let (since, mut next) = (self.damaged_files(), Some(prefix(part.1, part.0).to_vec()));
+        while let Some(from) = next {
+            let page = Arc::new(Page { part, from, next: Mutex::new(Err(StoreError::Closed)) });
+            let (_, written) =
+                self.queued(self.shared.queue.push(Change::Rewrite(Arc::clone(&page)), Durability::Synced))?;
+            written.wait()?;
+            next = page.next.lock().clone()?;
+        }
+        self.shared.database.damages.not_needed_for(&[part], &since);
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! What nodes ask of each other.
+
+use std::sync::Arc;
+
+use quorate_node::message::{Answer, Question};
+pub use quorate_node::message::{CALLS_MAX, Calls, RangeRequest, ReplicaCall};
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::membership::incarnation::Position;
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::replica::ReplicaReply;
+use quorate_ring::RingEpoch;
+use quorate_rpc::kv::{WriteReply, WriteRequest};
+use serde::{Deserialize, Serialize};
+
+/// Calls under way on one connection between nodes, counted until their answers are written. The caller lets further
+/// ones wait, the listener refuses them.
+pub const IN_FLIGHT_MAX: usize = 4_096;
+
+/// What a [`PeerClient`] calls through. A call takes half the memory of the client's, two kilobytes less, which is
+/// copied several times.
+pub type PeerChannel = tarpc::client::Channel<PeerRequest, PeerResponse>;
+
+/// What a node says of itself with messages to another one.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Header {
+    /// What its data directory holds, as of its last sync.
+    pub position: Position,
+    /// The ring epoch that it acts under.
+    pub epoch: RingEpoch,
+    /// The layout of that epoch, if the other one may have an older one. It learns that first.
+    pub layout: Option<Arc<Layout>>,
+}
+
+/// A node's answer to a heartbeat.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Pong {
+    /// Milliseconds since 1970 by its machine's clock.
+    pub wall_ms: u64,
+    /// Its monotonic clock, in microseconds.
+    pub tick: u64,
+    /// What it says of itself.
+    pub header: Header,
+}
+
+/// What a replica answers to the requests of one message, in their order.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Replies {
+    /// The answers.
+    pub replies: Vec<ReplicaReply>,
+    /// What the replica says of itself. Its position covers all that the answers promise to be durable.
+    pub header: Header,
+}
+
+/// Calls between nodes. Those that the protocol relies on carry the sender's `Header`.
+#[tarpc::service]
+pub trait Peer {
+    /// Applies requests to this node's records.
+    async fn replica(calls: Calls, header: Header) -> Replies;
+    /// Coordinates a client's write that reached a node which is no home replica.
+    async fn forward(request: WriteRequest) -> Result<WriteReply, Failure>;
+    /// Shows that both nodes live.
+    async fn ping(header: Header) -> Pong;
+    /// Answers what another node's task asks.
+    async fn ask(question: Question, header: Header) -> (Answer, Header);
+}

@@ -1,0 +1,504 @@
+//! The bytes of every kind of message, frozen.
+//!
+//! A difference here is a change of the wire. `golden/wire.txt` is of version 18, which is released: it never changes.
+//! What version 19 adds is in `golden/wire-19.txt`; `QUORATE_WRITE_GOLDEN=1` writes that file anew.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_anti_entropy::{Leaves, Listed, Part};
+use quorate_node::env::Page;
+use quorate_node::message::{Answer, KeysRequest, PurgedKeys, Question, Taken};
+use quorate_node::service::scan::page::{HeldKey, HeldPage};
+use quorate_protocol::admission::users::{AccessChange, User};
+use quorate_protocol::api::collection::{Command, Counter, Kind};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
+use quorate_protocol::api::range::{Followed, Range};
+use quorate_protocol::client::watch;
+use quorate_protocol::client::watch::News;
+use quorate_protocol::membership::bootstrap::Presence;
+use quorate_protocol::membership::incarnation::{Position, RunId, Since};
+use quorate_protocol::membership::layout::{
+    Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, Rebuild, Site, UpgradeBlocker,
+};
+use quorate_protocol::membership::protocol_version::Versions;
+use quorate_protocol::paxos::acceptor::Rejected;
+use quorate_protocol::paxos::dedup::Recorded;
+use quorate_protocol::paxos::message::{Promise, View};
+use quorate_protocol::paxos::state::{Authorship, Inapplicable};
+use quorate_protocol::paxos::{
+    Accepted, Ballot, ChainReply, ChainRequest, ChainState, Change, Confirmation, Expect, Function, Past, Token,
+};
+use quorate_protocol::replica::record::WriteMode;
+use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
+use quorate_protocol::transaction::votes;
+use quorate_protocol::transaction::votes::{KeyName, Update};
+use quorate_protocol::version::hlc::Hlc;
+use quorate_protocol::version::siblings::Writer;
+use quorate_protocol::{
+    Actor, Attempt, Body, BootId, BucketId, BucketProperties, ClientId, Context, Dot, KeyEpoch, KeyRecord, Level, OpId,
+    ProtocolVersion, SealedContext, Siblings, Version,
+};
+use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch, Weight};
+use quorate_rpc::admin::{Faults, LinkFault};
+use quorate_rpc::hello::{
+    self, Caller, Challenge, Class, Hello, HelloRefusal, HelloReply, Host, NodeWelcome, Standing, Welcome,
+};
+use quorate_rpc::kv::{
+    Aborted, ChangeReply, ChangeRequest, Changed, CommitReply, CommitRequest, ConfirmRequest, Edit, Expiry, KeyPart,
+    KeyReply, KeyValueRequest, KeyValueResponse, LayoutRequest, NewsRequest, NotAppliedWhy, NotChanged, OutcomeReply,
+    OutcomeRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, SettleRequest, Sibling,
+    UnknownWhy, WriteContext, WriteReply, WriteRequest,
+};
+use quorate_rpc::proof::{PeerKey, Side};
+use quorate_server::wire::{Calls, Header, PeerRequest, PeerResponse, Pong, RangeRequest, ReplicaCall, Replies};
+use serde::Serialize;
+
+fn key() -> Bytes {
+    Bytes::from_static(b"cart:7")
+}
+
+fn sealed() -> SealedContext {
+    SealedContext::from_bytes(Bytes::from_static(b"\x01sealed"))
+}
+
+fn dot() -> Dot {
+    Dot { actor: Actor::Node { node: NodeId(2), epoch: KeyEpoch(300) }, n: 7 }
+}
+
+fn op() -> OpId {
+    OpId { client: ClientId(0xfeed), lane: 3, seq: 9, issued_ms: 1_700_000_000_000 }
+}
+
+fn header() -> Header {
+    Header { position: Position(6), epoch: RingEpoch(1), layout: None }
+}
+
+fn layout() -> Layout {
+    let list = |nodes: &[u64]| PreferenceList::new(nodes.iter().copied().map(NodeId).collect::<Vec<_>>());
+    let group = Group::keeping(3, PartitionId(0));
+    let layout = Layout::of_groups(RingEpoch(1), [(group, list(&[1, 2, 3]).expect("distinct"))]);
+    let site = Site { membership: Membership::Leaves, ..Site::new("a:7400".to_owned(), None, Weight::default()) };
+    let to = list(&[2, 3, 4]).expect("distinct");
+    layout.after(|next| next.set_member(NodeId(1), site) && next.begin(group, &to)).expect("it changes")
+}
+
+fn bucket() -> BucketProperties {
+    BucketProperties::new("carts".parse().expect("a name"), 3, WriteMode::LinOnly)
+}
+
+fn delta() -> Siblings {
+    Siblings::delta(
+        Context::empty(),
+        dot(),
+        Version { body: Body::Value(Bytes::from_static(b"milk")), hlc: Hlc(77), op: Some(op()) },
+    )
+}
+
+fn receipt() -> Receipt {
+    Receipt {
+        level: Level::Quorum,
+        coordinator: NodeId(1),
+        epoch: RingEpoch(1),
+        needed: 2,
+        replicas: vec![ReplicaReport {
+            status: ReplicaStatus::Answered,
+            micros: 40,
+            stale: true,
+            ..ReplicaReport::not_asked(NodeId(1))
+        }],
+        versions: 2,
+        micros: 55,
+        hint_only: false,
+        rounds: 1,
+    }
+}
+
+fn write_request() -> WriteRequest {
+    WriteRequest {
+        bucket: BucketId(0),
+        key: key(),
+        body: Body::Tombstone,
+        ttl_ms: None,
+        fence: Some(token()),
+        context: WriteContext::Seen(sealed()),
+        level: Some(Level::Counts { r: 2, w: 1 }),
+        op: op(),
+        attempt: Attempt(1),
+        session: None,
+        micros_left: 2_000_000,
+        begin_by: Some(300),
+        confirmed: None,
+        edit: None,
+    }
+}
+
+/// A command, and a hash with a field, the note of a removed count, a count and a date.
+fn collections(lines: &mut String) {
+    let count = Command::Add(Counter::Field(key()), 7);
+    let edit = Some(Box::new(Edit { command: count.clone(), age_ms: 3 }));
+    line(lines, "command", &PeerRequest::Forward { request: WriteRequest { edit, ..write_request() } });
+    let commands = [count.clone(), Command::put(Kind::Hash, vec![key(), "1".into()]), count, Command::Expire(Some(9))];
+    let hash = (1..).zip(commands).fold(Siblings::empty(), |hash, (node, command)| {
+        let dot = Dot { actor: Actor::Node { node: NodeId(node), epoch: KeyEpoch(1) }, n: 1 };
+        hash.edited(&[command], Writer::new(dot, Hlc(node), None), 0).expect("it applies").after
+    });
+    line(lines, "hash", &ReplicaReply::State { siblings: hash });
+}
+
+fn failure() -> Failure {
+    let down =
+        ReplicaReport { status: ReplicaStatus::Refused(Refusal::DiskFull), ..ReplicaReport::not_asked(NodeId(3)) };
+    Failure { reason: Reason::Unavailable { needed: 2, answered: 1 }, outcome: Outcome::Unknown, replicas: vec![down] }
+}
+
+fn ballot() -> Ballot {
+    Ballot { epoch: RingEpoch(1), counter: 300, node: NodeId(2), boot: BootId(3) }
+}
+
+fn token() -> Token {
+    Token { inc: ballot(), seq: 7 }
+}
+
+/// A state with a value, and with the operation that put it.
+fn proposal() -> Accepted {
+    let author = Authorship { ballot: ballot(), hlc: Hlc(77), op: Some(op()) };
+    let (state, _) = ChainState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"milk"))), author);
+    let recorded = Recorded::Applied { token: state.token(), result: None };
+    Accepted { ballot: ballot(), state: state.record(&op(), recorded, author).expect("room for one") }
+}
+
+fn change(change: Change) -> KeyValueRequest {
+    let (attempt, session) = (Attempt(1), Some(sealed()));
+    let confirmed = Some(Confirmation { lane: 2, seq: 8 });
+    let request = ChangeRequest {
+        bucket: BucketId(0),
+        key: key(),
+        change,
+        ttl_ms: None,
+        fence: None,
+        op: op(),
+        attempt,
+        session,
+        micros_left: 5,
+        confirmed,
+    };
+    KeyValueRequest::Change { request }
+}
+
+fn changed(changed: Changed) -> KeyValueResponse {
+    let (context, session) = (sealed(), Some(sealed()));
+    KeyValueResponse::Change(Ok(ChangeReply { changed, token: token(), context, session, receipt: receipt() }))
+}
+
+fn consensus_of_clients(lines: &mut String) {
+    let expect = [Expect::Token(token()), Expect::Absent, Expect::Value(Bytes::from_static(b"milk"))];
+    for (name, expect) in ["cas token", "cas absent", "cas value"].into_iter().zip(expect) {
+        line(lines, name, &change(Change::Cas { expect, body: Body::Value(Bytes::from_static(b"oats")) }));
+    }
+    let functions = [Function::Increment(-3), Function::Append(Bytes::from_static(b"!")), Function::SetIfGreater(9)];
+    for (name, function) in ["increment", "append", "set if greater"].into_iter().zip(functions) {
+        line(lines, name, &change(Change::Modify(function)));
+    }
+    line(lines, "applied", &changed(Changed::Applied { result: Some(Bytes::from_static(b"4")) }));
+    let current = Some(vec![Bytes::from_static(b"oats")]);
+    line(lines, "conflict", &changed(Changed::Conflict { current, recorded: false }));
+    let failure = Failure { reason: Reason::Inapplicable { why: Inapplicable::NotANumber }, ..failure() };
+    line(lines, "inapplicable", &KeyValueResponse::Change(Err(failure)));
+    let outcome = OutcomeRequest { bucket: BucketId(0), key: key(), op: op(), settle: true, micros_left: 5 };
+    line(lines, "outcome", &KeyValueRequest::Outcome { request: outcome });
+    let replies = [
+        OutcomeReply::Applied { token: Some(token()), result: None },
+        OutcomeReply::NotApplied(NotAppliedWhy::Settled),
+        OutcomeReply::Unknown(UnknownWhy::NotContained),
+        OutcomeReply::Unknown(UnknownWhy::Eventual),
+    ];
+    for reply in replies {
+        line(lines, "outcome reply", &KeyValueResponse::Outcome(Ok(reply)));
+    }
+}
+
+fn transactions(lines: &mut String) {
+    let name = KeyName { bucket: BucketId(0), key: key() };
+    let part =
+        votes::Part { expect: Some(Expect::Token(token())), update: Some(Update::Modify(Function::Increment(1))) };
+    let parts = vec![KeyPart { key: name.clone(), part, ttl_ms: Some(9) }];
+    let request =
+        CommitRequest { id: op(), attempt: Attempt(1), since_ms: 7, parts, until_written: true, micros_left: 5 };
+    line(lines, "commit", &KeyValueRequest::Commit { request });
+    let reply = KeyReply { token: token(), result: Some(Bytes::from_static(b"4")), siblings: None };
+    line(lines, "committed", &KeyValueResponse::Commit(Ok(CommitReply::Committed(vec![Some(reply), None]))));
+    line(lines, "aborted", &KeyValueResponse::Commit(Ok(CommitReply::Aborted(Aborted::Conflict(1)))));
+    let request = SettleRequest { id: op(), keys: vec![name], micros_left: 5 };
+    line(lines, "settle", &KeyValueRequest::Settle { request });
+}
+
+fn asked(question: Question) -> PeerRequest {
+    PeerRequest::Ask { question, header: header() }
+}
+
+fn told(answer: Answer) -> PeerResponse {
+    PeerResponse::Ask((answer, header()))
+}
+
+fn replica(replies: Vec<ReplicaReply>) -> PeerResponse {
+    PeerResponse::Replica(Replies { replies, header: header() })
+}
+
+fn consensus_of_nodes(lines: &mut String) {
+    let call = |request| {
+        let request = ReplicaRequest::Chain { epoch: RingEpoch(1), request };
+        let call = ReplicaCall { bucket: BucketId(0), key: key(), micros_left: 5, request };
+        PeerRequest::Replica { calls: Calls(vec![call]), header: header() }
+    };
+    line(lines, "chain read", &call(ChainRequest::Read { full: true }));
+    line(lines, "prepare", &call(ChainRequest::Prepare { ballot: ballot(), known: Ballot::ZERO }));
+    line(
+        lines,
+        "accept",
+        &call(ChainRequest::Accept { proposal: proposal().into(), next: Some(ballot()), clean: true }),
+    );
+    line(lines, "learn", &call(ChainRequest::Learn { ballot: ballot(), state: None }));
+    let view = View {
+        accepted: ballot(),
+        decided: Ballot::ZERO,
+        known: Context::empty().with(dot()).into(),
+        state: Some(proposal().state),
+    };
+    let promise =
+        Promise { accepted: ballot(), decided: ballot(), state: None, eventual: Some(delta()), forgotten_ms: 7 };
+    let replies = [
+        ("view", ChainReply::View(view)),
+        ("promised", ChainReply::Promised { ballot: ballot(), promise }),
+        ("rejected", ChainReply::Rejected(Rejected { ballot: ballot(), limit: ballot() })),
+        ("accepted", ChainReply::Accepted { ballot: ballot() }),
+        ("dirty", ChainReply::Dirty { ballot: ballot() }),
+        ("learned", ChainReply::Learned),
+    ];
+    for (name, reply) in replies {
+        line(lines, name, &replica(vec![ReplicaReply::Chain(Box::new(reply))]));
+    }
+}
+
+fn introductions(lines: &mut String) {
+    let from = Caller { node: NodeId(2), to: NodeId(1), remembers: Some(RunId(300)) };
+    let hello =
+        Hello { cluster: Some("shop".to_owned()), class: Class::Peer, from: Some(from), topology: 99, login: None };
+    let proof = Some(PeerKey::new("shop", "secret").prove(Side::Caller, &hello));
+    line(lines, "hello", &hello);
+    line(lines, "challenge", &HelloReply::Challenge(Challenge { once: [7; 16], remembers: None }));
+    let standing = Standing { run: RunId(301), since: Since::NextBeganAt(Position(302)), position: Position(303) };
+    line(lines, "response", &hello::Response { once: [8; 16], standing, proof });
+    line(lines, "verdict", &NodeWelcome { answer: Ok(Host { standing, tick: 300, remembers: true }), proof });
+    line(
+        lines,
+        "refusing verdict",
+        &NodeWelcome { answer: Err(HelloRefusal::Copied { node: NodeId(2) }), proof: None },
+    );
+    line(
+        lines,
+        "welcome",
+        &HelloReply::Welcome(Welcome { cluster: "shop".to_owned(), node: NodeId(1), tick: 300, user: None }),
+    );
+    line(lines, "refused", &HelloReply::Refused(HelloRefusal::NotRemembered));
+    let login = Some(quorate_rpc::login::Login::Secret { user: "kim".to_owned(), secret: "a password".to_owned() });
+    line(lines, "hello of a user", &Hello { login, ..Hello::of_client(None, Class::Client) });
+    let grants = vec!["write:carts/kim:".parse().expect("a grant")];
+    let user = User { grants, password: Some("$argon2id$".to_owned()), ..User::default() };
+    line(lines, "user set", &LayoutChange::Access(AccessChange::SetUser("kim".parse().expect("a name"), user)));
+}
+
+fn client_messages(lines: &mut String) {
+    let read = ReadRequest { bucket: BucketId(7), key: key(), level: None, seen: Some(sealed()), micros_left: 5 };
+    line(lines, "read", &KeyValueRequest::Read { request: read });
+    let expiry = Some(Expiry { at_ms: 1_700_000_030_000, left_ms: 30_000 });
+    let sibling = Sibling {
+        value: Bytes::from_static(b"milk"),
+        dot: dot(),
+        hlc: Hlc(77),
+        op: Some(op()),
+        expiry,
+        media_type: "text/plain".to_owned().try_into().ok(),
+    };
+    let (siblings, token) = (vec![sibling.clone()], Some(token()));
+    let reply = ReadReply { siblings, context: sealed(), token, unseen: 2, receipt: receipt() };
+    line(lines, "read reply", &KeyValueResponse::Read(Ok(reply)));
+    line(lines, "write", &KeyValueRequest::Write { request: write_request() });
+    let reply = WriteReply {
+        dot: Some(dot()),
+        context: sealed(),
+        session: Some(sealed()),
+        token: None,
+        receipt: receipt(),
+        result: None,
+    };
+    line(lines, "write reply", &KeyValueResponse::Write(Ok(reply)));
+    line(lines, "write failure", &KeyValueResponse::Write(Err(failure())));
+    let range = Range { prefix: key(), after: None };
+    let scan = ScanRequest {
+        finishes: false,
+        bucket: BucketId(0),
+        range,
+        partition: Some(PartitionId(9)),
+        with_values: true,
+        keys_max: 300,
+        level: None,
+        micros_left: 5,
+    };
+    line(lines, "scan", &KeyValueRequest::Scan { request: scan });
+    let value = ScannedValue { siblings: vec![sibling], context: Some(sealed()), token: None };
+    let keys = vec![ScannedKey { key: key(), found: Ok(value) }];
+    let page = ScanReply { keys, next: Some(key()), receipt: receipt() };
+    line(lines, "scan reply", &KeyValueResponse::Scan(Ok(page)));
+    let since = Some(watch::Position { run: 300, changes: 9 });
+    let followed = Followed { bucket: BucketId(0), name: key(), is_key: false };
+    line(lines, "news", &KeyValueRequest::News { request: NewsRequest { followed, since, micros_left: 5 } });
+    let news = News { position: watch::Position { run: 300, changes: 10 }, keys: vec![key()], is_all: true };
+    line(lines, "news reply", &KeyValueResponse::News(Ok(news)));
+    line(lines, "topology", &KeyValueRequest::Topology {});
+    line(lines, "status", &KeyValueRequest::Status {});
+    line(lines, "compare", &KeyValueRequest::Compare {});
+    line(lines, "partitions", &KeyValueRequest::Partitions {});
+    line(lines, "layout", &KeyValueRequest::Layout {});
+    let key = PeerKey::new("shop", "a secret of the cluster");
+    let changes = [
+        ("member change", LayoutChange::Member(MemberChange::Leave { node: NodeId(2) })),
+        ("abort", LayoutChange::Abort),
+        ("bucket created", LayoutChange::CreateBucket(bucket())),
+        ("bucket set", LayoutChange::SetBucket(bucket())),
+    ];
+    for (name, change) in changes {
+        let request = LayoutRequest::new(change, RingEpoch(300), Some(&key));
+        line(lines, name, &KeyValueRequest::ChangeLayout { request });
+    }
+    line(lines, "layout not changed", &KeyValueResponse::ChangeLayout(Err(NotChanged::Answers { node: NodeId(2) })));
+    line(lines, "metrics", &KeyValueRequest::Metrics {});
+    line(lines, "tick", &KeyValueRequest::Tick {});
+    line(lines, "tick reply", &KeyValueResponse::Tick(300));
+    let confirmed = vec![Confirmation { lane: 2, seq: 8 }, Confirmation { lane: 300, seq: 1 }];
+    line(lines, "confirm", &KeyValueRequest::Confirm { request: ConfirmRequest { client: op().client, confirmed } });
+    line(lines, "confirm reply", &KeyValueResponse::Confirm(()));
+}
+
+fn peer_messages(lines: &mut String) {
+    let call = |request| ReplicaCall { bucket: BucketId(0), key: key(), micros_left: 5, request };
+    let read = call(ReplicaRequest::Read { strict: Some(RingEpoch(1)) });
+    let replicate = call(ReplicaRequest::Replicate { strict: None, delta: delta() });
+    line(lines, "replica", &PeerRequest::Replica { calls: Calls(vec![read, replicate]), header: header() });
+    let refused = [Refusal::OtherEpoch { here: RingEpoch(4) }, Refusal::NotVouched].map(ReplicaReply::Refused);
+    let replies =
+        [ReplicaReply::State { siblings: delta() }, ReplicaReply::Stored].into_iter().chain(refused).collect();
+    line(lines, "replica reply", &replica(replies));
+    line(lines, "forward", &PeerRequest::Forward { request: write_request() });
+    collections(lines);
+    let range = RangeRequest {
+        epoch: RingEpoch(300),
+        bucket: BucketId(0),
+        partitions: vec![PartitionId(9), PartitionId(300)],
+        range: Range { prefix: Bytes::new(), after: Some(key()) },
+        with_values: false,
+        keys_max: 300,
+    };
+    line(lines, "range", &asked(Question::Range(range)));
+    let held = HeldKey::new(PartitionId(9), key(), KeyRecord { eventual: delta(), ..KeyRecord::default() }, true, 0);
+    let refused = vec![(PartitionId(300), Refusal::NotVouched)];
+    let page = HeldPage { keys: vec![held], until: Some(key()), refused };
+    line(lines, "range reply", &told(Answer::Range(page)));
+    let part = Part::Partition { bucket: BucketId(7), partition: PartitionId(9), depth: 3, index: 300 };
+    line(lines, "sums", &asked(Question::Sums(vec![Part::Bucket(BucketId(7)), part])));
+    line(lines, "sums reply", &told(Answer::Sums(vec![Some(300), None])));
+    let leaves = Leaves { bucket: BucketId(7), partition: PartitionId(9), leaves: vec![300] };
+    line(lines, "leaves", &asked(Question::Keys(KeysRequest { leaves, after: Some(key()), with_versions: true })));
+    let keys = vec![(Listed { key: key(), print: 300, has_chain: true, bytes: 9 }, Some(Siblings::empty()))];
+    line(lines, "leaves reply", &told(Answer::Keys(Page { entries: keys, more: false })));
+    let deleted = vec![(key(), delta().context().clone())];
+    line(lines, "retire", &asked(Question::Retire(BucketId(7), deleted)));
+    line(lines, "retire reply", &told(Answer::Retire(vec![Retired::No, Retired::Here, Retired::Everywhere])));
+    line(lines, "retire reply, open run", &told(Answer::Retire(vec![Retired::EverywhereBut(vec![dot().actor])])));
+    line(lines, "ping", &PeerRequest::Ping { header: Header { layout: Some(Arc::new(layout())), ..header() } });
+    line(lines, "pong", &PeerResponse::Ping(Pong { wall_ms: 77, tick: 300, header: header() }));
+    let groups = vec![Group::keeping(3, PartitionId(9))];
+    line(lines, "taken", &asked(Question::Taken(Taken { from: NodeId(2), groups, epoch: RingEpoch(300) })));
+    line(lines, "ready", &asked(Question::Store(Arc::new(layout()))));
+    line(lines, "purged", &asked(Question::Purged));
+    let purged = PurgedKeys { past: Past::default(), parts: vec![(NodeId(2), BootId(3), 300, key())] };
+    line(lines, "purged reply", &told(Answer::Purged(purged)));
+}
+
+fn line(lines: &mut String, name: &str, message: &impl Serialize) {
+    let bytes = postcard::to_stdvec(message).expect("a message always encodes");
+    let hex: String = bytes.iter().fold(String::new(), |hex, byte| hex + &format!("{byte:02x}"));
+    writeln!(lines, "{name}: {hex}").expect("writing to a string");
+}
+
+#[test]
+fn the_bytes_of_every_message_are_frozen() {
+    let mut lines = String::new();
+    introductions(&mut lines);
+    client_messages(&mut lines);
+    peer_messages(&mut lines);
+    consensus_of_clients(&mut lines);
+    transactions(&mut lines);
+    consensus_of_nodes(&mut lines);
+    let faults = Faults { links: [(NodeId(2), LinkFault { cut: true, delay_micros: 5 })].into(), skew_ms: -3 };
+    line(&mut lines, "faults", &faults);
+    compare(&lines, include_str!("golden/wire.txt"));
+}
+
+#[test]
+fn the_bytes_of_version_19_are_frozen() {
+    let (lines, version) = (&mut String::new(), ProtocolVersion::V19);
+    let finalized = layout().changed(&LayoutChange::Finalize(version)).expect("it may be");
+    let rebuild = LayoutChange::Rebuild(Rebuild { node: NodeId(1), address: "a:7400".to_owned(), claim: 300 });
+    let rebuilt = finalized.changed(&rebuild).expect("it holds no keys");
+    line(lines, "layout", &rebuilt);
+    line(lines, "layout for a client of 18", &rebuilt.for_client_of(ProtocolVersion::V18));
+    line(lines, "finalize", &LayoutChange::Finalize(version));
+    line(lines, "rebuild", &rebuild);
+    line(lines, "not finalized", &LayoutRefusal::from(UpgradeBlocker::Down { node: NodeId(2) }));
+    line(lines, "not rebuilt", &layout().changed(&rebuild).expect_err("it is of version 18"));
+    line(lines, "discovery", &Hello::of_client(Some("shop"), Class::Discovery));
+    line(lines, "presence", &HelloReply::Presence(Presence::of(&finalized, true, false)));
+    line(lines, "time", &KeyValueRequest::Time {});
+    let bounds = quorate_rpc::kv::TimeBounds { earliest_ms: 7, latest_ms: 300 };
+    line(lines, "time reply", &KeyValueResponse::Time(Some(bounds)));
+    line(lines, "versions", &KeyValueRequest::Versions {});
+    let versions = Versions { binary: version, directory: ProtocolVersion::V18 };
+    line(lines, "versions reply", &KeyValueResponse::Versions(versions));
+    line(lines, "mark directory", &asked(Question::MarkDirectory(version)));
+    line(lines, "stopping", &asked(Question::Stopping(RunId(300))));
+    line(lines, "undecided", &ReplicaReply::Undecided { siblings: delta() });
+    line(lines, "reached", &asked(Question::Reached));
+    line(lines, "reached reply", &Answer::Reached(vec![NodeId(2), NodeId(300)]));
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
+    if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
+        std::fs::write(path, &lines).expect("the golden file can be written");
+    }
+    compare(lines, &std::fs::read_to_string(path).expect("the golden file is there"));
+    for layout in [layout(), finalized, rebuilt] {
+        let bytes = postcard::to_stdvec(&layout).expect("it encodes");
+        assert_eq!(quorate_rpc::codec::decode::<Layout>(&bytes).expect("it decodes"), layout);
+    }
+}
+
+fn compare(lines: &str, golden: &str) {
+    for (now, frozen) in lines.lines().zip(golden.lines()) {
+        assert_eq!(now, frozen);
+    }
+    assert_eq!(lines.lines().count(), golden.lines().count(), "messages without frozen bytes");
+}
+
+/// A member once took the layout of whoever answered at the address behind `--join`.
+#[test]
+fn a_layout_counts_only_with_the_proof_of_a_member() {
+    use quorate_protocol::membership::layout::Layout;
+    use quorate_rpc::kv::LayoutReply;
+
+    let (ours, theirs) = (PeerKey::new("shop", "the secret"), PeerKey::new("shop", "a guess"));
+    let told = |key| LayoutReply::new(Layout::default().into(), key);
+    assert!(told(Some(&ours)).proven(Some(&ours)).is_some() && told(None).proven(None).is_some());
+    assert!(told(Some(&theirs)).proven(Some(&ours)).is_none() && told(None).proven(Some(&ours)).is_none());
+    let other = Layout::default().after(|_| true).expect("another one").into();
+    assert!(LayoutReply { layout: other, ..told(Some(&ours)) }.proven(Some(&ours)).is_none());
+}
