@@ -15,5 +15,5 @@ pub mod tombstones;
 
 pub use handoff::{Found, Handoff, HandoffEffect, HandoffInput, HandoffOptions, Removed};
 pub use hint::{Hint, HintLimits, HintLoad};
-pub use merkle::{Difference, Part, Trees};
+pub use merkle::{Difference, MerkleTrees, Part};
 pub use sync::{Ask, Leaves, Listed, Pull};

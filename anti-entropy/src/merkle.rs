@@ -103,7 +103,7 @@ pub fn leaf(key: &[u8]) -> u16 {
 /// A key's record as a number, 0 if it holds nothing that others should have too.
 #[must_use]
 pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
-    let accepted = record.chain.accepted.as_ref();
+    let accepted = record.paxos.accepted.as_ref();
     let (versions, missed) = match accepted {
         Some(accepted) if accepted.state.siblings != record.eventual => {
             let versions = record.eventual.clone().merged(&accepted.state.siblings);
@@ -119,7 +119,7 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     let stays = |(dot, version): (Dot, &Version)| version.body.expires_ms().is_none().then_some(dot);
     let live: SmallVec<[Dot; 4]> = versions.live().filter_map(stays).collect();
     let items = versions.item_dots().fold(0, |sum: u64, dot| sum.wrapping_add(dot.n));
-    let printed = (key, record.chain.accepted_at(), versions.known(), &live[..], items);
+    let printed = (key, record.paxos.accepted_at(), versions.known(), &live[..], items);
     let mut room = [0; TYPICAL_BYTES];
     let print = match postcard::to_slice(&printed, &mut room) {
         Ok(bytes) => xxh3_64(bytes),
@@ -173,19 +173,19 @@ impl KeyCounts {
             return Self::default();
         }
         // That the accepted state was chosen may be known in memory only.
-        let accepted = record.chain.accepted.as_ref().filter(|accepted| accepted.ballot > record.chain.decided);
+        let accepted = record.paxos.accepted.as_ref().filter(|accepted| accepted.ballot > record.paxos.decided);
         let versions = accepted.map_or(&record.eventual, |accepted| &accepted.state.siblings);
         let values = versions.live().filter_map(|(_, version)| Some(version.value()?.len()));
         let collection = Some(versions.collection_bytes()).filter(|bytes| *bytes > 0);
         let bytes = values.chain(collection).reduce(usize::saturating_add);
-        let results = record.chain.accepted.iter().flat_map(|accepted| accepted.state.once.results());
+        let results = record.paxos.accepted.iter().flat_map(|accepted| accepted.state.once.results());
         let popped: usize = results.map(|result| result.len()).filter(|bytes| *bytes > SHORT_RESULT_BYTES).sum();
         Self {
             live: u64::from(versions.has_value()),
             live_bytes: (bytes.map_or(0, |bytes| key.len() + bytes) + popped) as u64,
             deleted: u64::from(record.is_deleted()),
             expiring: u64::from(record.eventual.expires_ms().is_some()),
-            undecided: u64::from(record.chain.accepted_at() > record.chain.decided),
+            undecided: u64::from(record.paxos.accepted_at() > record.paxos.decided),
         }
     }
 
@@ -226,7 +226,7 @@ impl Difference {
 
 /// What a replica holds, by bucket and partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trees(BTreeMap<BucketId, Vec<Tree>>);
+pub struct MerkleTrees(BTreeMap<BucketId, Vec<Tree>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Tree {
@@ -301,7 +301,7 @@ impl PartialEq for LeafSums {
     }
 }
 
-impl Trees {
+impl MerkleTrees {
     /// A key's record changed.
     pub fn change(&mut self, place: (BucketId, PartitionId), difference: Difference) {
         let Difference { leaf, prints: [less, more], counts: [before, after] } = difference;
@@ -310,7 +310,7 @@ impl Trees {
         tree.change(leaf, less, more);
     }
 
-    /// From now on a partition's tree holds changes only, until [`Trees::counted`].
+    /// From now on a partition's tree holds changes only, until [`MerkleTrees::counted`].
     pub fn begin(&mut self, bucket: BucketId, partition: PartitionId) {
         *self.tree((bucket, partition)) = Tree::default();
     }
@@ -320,7 +320,7 @@ impl Trees {
         *self.tree((bucket, partition)) = Tree { is_counted: true, ..Tree::default() };
     }
 
-    /// These are the prints of all keys, by leaf, and their counts, as of [`Trees::begin`].
+    /// These are the prints of all keys, by leaf, and their counts, as of [`MerkleTrees::begin`].
     pub fn counted(
         &mut self,
         (bucket, partition): (BucketId, PartitionId),
@@ -390,7 +390,7 @@ impl Trees {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_protocol::paxos::{Accepted, Ballot, ChainState};
+    use quorate_protocol::paxos::{Accepted, Ballot, PaxosState};
     use quorate_protocol::version::hlc::Hlc;
     use quorate_protocol::{Actor, Body, BootId, Context, Dot, KeyEpoch, Siblings, Version};
     use quorate_ring::{NodeId, RingEpoch};
@@ -409,8 +409,8 @@ mod tests {
         Difference::between(key, before, after, Options::default()).expect("the records differ")
     }
 
-    fn trees(records: &[(&[u8], u64)]) -> Trees {
-        let mut trees = Trees::default();
+    fn trees(records: &[(&[u8], u64)]) -> MerkleTrees {
+        let mut trees = MerkleTrees::default();
         trees.begin(PLACE.0, PLACE.1);
         let counts = records.iter().map(|(key, n)| KeyCounts::of(key, &record(*n)));
         let counts = counts.fold(KeyCounts::default(), |all, one| all.each(one, u64::wrapping_add));
@@ -422,15 +422,15 @@ mod tests {
     #[test]
     fn who_has_missed_a_write_that_its_accepted_state_has_seen_differs_until_it_learns_that_this_was_chosen() {
         let ballot = Ballot { epoch: RingEpoch(1), counter: 1, node: NodeId(1), boot: BootId(1) };
-        let state = ChainState::default().absorb(&record(1).eventual, ballot);
+        let state = PaxosState::default().absorb(&record(1).eventual, ballot);
         let chosen = Accepted { ballot, state };
         let accepts = |mut record: KeyRecord| {
-            record.chain.accepted = Some(chosen.clone().into());
+            record.paxos.accepted = Some(chosen.clone().into());
             record
         };
         let (has_it, mut missed_it) = (accepts(record(1)), accepts(KeyRecord::default()));
         assert_ne!(print(b"a", &missed_it), print(b"a", &has_it));
-        missed_it.chain.learn(&chosen, &mut missed_it.eventual).expect("one state");
+        missed_it.paxos.learn(&chosen, &mut missed_it.eventual).expect("one state");
         assert_eq!(print(b"a", &missed_it), print(b"a", &has_it));
     }
 
@@ -446,7 +446,7 @@ mod tests {
 
     #[test]
     fn what_was_counted_before_everything_went_is_not_there() {
-        let mut counting = Trees::default();
+        let mut counting = MerkleTrees::default();
         counting.begin(PLACE.0, PLACE.1);
         counting.empty(PLACE.0, PLACE.1);
         counting.change(PLACE, difference(b"c", &KeyRecord::default(), &record(7)));
@@ -460,7 +460,7 @@ mod tests {
 
     #[test]
     fn changes_before_the_count_are_not_lost() {
-        let mut counting = Trees::default();
+        let mut counting = MerkleTrees::default();
         counting.begin(PLACE.0, PLACE.1);
         counting.change(PLACE, difference(b"a", &record(1), &record(2)));
         assert_eq!(counting.sum(Part::whole(PLACE.0, PLACE.1), &[]), None, "nobody may compare with it yet");

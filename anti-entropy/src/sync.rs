@@ -19,13 +19,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_protocol::paxos::{Ballot, ChainReply, ChainRequest};
+use quorate_protocol::paxos::{Ballot, PaxosReply, PaxosRequest};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Defect, KeyRecord, Options};
 use quorate_ring::{PartitionId, RingEpoch};
 use serde::{Deserialize, Serialize};
 
-use crate::merkle::{Part, Trees, print};
+use crate::merkle::{MerkleTrees, Part, print};
 
 /// What to ask the other replica for next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,7 +117,7 @@ impl Pull {
     }
 
     /// The next question, after an answer to the last.
-    pub fn compare(&mut self, theirs: &[Option<u64>], ours: &Trees) -> Ask {
+    pub fn compare(&mut self, theirs: &[Option<u64>], ours: &MerkleTrees) -> Ask {
         let mut differing = Vec::new();
         let theirs = theirs.iter().copied().chain(std::iter::repeat(None));
         for (part, theirs) in std::mem::take(&mut self.asked).into_iter().zip(theirs) {
@@ -167,7 +167,7 @@ impl Listed {
     /// A key as this replica has it.
     #[must_use]
     pub fn new(key: &[u8], record: &KeyRecord) -> Self {
-        let accepted = record.chain.accepted.as_ref();
+        let accepted = record.paxos.accepted.as_ref();
         let bytes = record.eventual.bytes().max(accepted.map_or(0, |accepted| accepted.state.bytes()));
         Self {
             key: Bytes::copy_from_slice(key),
@@ -181,7 +181,7 @@ impl Listed {
     #[must_use]
     pub fn request(&self, epoch: RingEpoch) -> ReplicaRequest {
         if self.has_chain {
-            ReplicaRequest::Chain { epoch, request: ChainRequest::Read { full: true } }
+            ReplicaRequest::Paxos { epoch, request: PaxosRequest::Read { full: true } }
         } else {
             ReplicaRequest::Read { strict: None }
         }
@@ -212,16 +212,16 @@ pub fn taking(reply: ReplicaReply, ours: Ballot, epoch: RingEpoch, options: Opti
         ReplicaReply::State { siblings } => {
             return Taking::Apply(ReplicaRequest::Replicate { strict: None, delta: siblings });
         }
-        ReplicaReply::Chain(reply) => reply,
+        ReplicaReply::Paxos(reply) => reply,
         ReplicaReply::Stored | ReplicaReply::Refused(_) | ReplicaReply::Undecided { .. } => return Taking::LeftOut,
     };
-    let ChainReply::View(view) = *reply else { return Taking::LeftOut };
+    let PaxosReply::View(view) = *reply else { return Taking::LeftOut };
     let is_chosen = view.accepted == view.decided || options.has(Defect::UndecidedCopied);
     let is_ignored = options.has(Defect::UndecidedNotTaken)
         || (options.has(Defect::NewUndecidedNotTaken) && view.accepted.epoch >= epoch);
     if is_chosen && !view.accepted.is_zero() && view.state.is_some() {
-        let request = ChainRequest::Learn { ballot: view.accepted, state: view.state.map(Box::new) };
-        Taking::Apply(ReplicaRequest::Chain { epoch, request })
+        let request = PaxosRequest::Learn { ballot: view.accepted, state: view.state.map(Box::new) };
+        Taking::Apply(ReplicaRequest::Paxos { epoch, request })
     } else if view.accepted <= ours || is_ignored {
         Taking::Nothing
     } else {
@@ -239,8 +239,8 @@ mod tests {
     const BUCKET: BucketId = BucketId(1);
 
     /// Trees of partitions, whose keys have these prints.
-    fn trees(partitions: &[PartitionId], keys: &BTreeMap<(PartitionId, u32), u64>) -> Trees {
-        let mut trees = Trees::default();
+    fn trees(partitions: &[PartitionId], keys: &BTreeMap<(PartitionId, u32), u64>) -> MerkleTrees {
+        let mut trees = MerkleTrees::default();
         for partition in partitions {
             trees.begin(BUCKET, *partition);
             let prints = keys.iter().filter(|((of, _), _)| of == partition);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     /// Lets one replica pull from another: the leaves it finds, and how many sums were sent.
-    fn found(ours: &Trees, theirs: &Trees, partitions: &[PartitionId]) -> (Vec<(PartitionId, u16)>, usize) {
+    fn found(ours: &MerkleTrees, theirs: &MerkleTrees, partitions: &[PartitionId]) -> (Vec<(PartitionId, u16)>, usize) {
         let mut pull = Pull::new(vec![(BUCKET, partitions.to_vec())]);
         let (mut found, mut sent, mut ask) = (Vec::new(), 0, pull.start());
         loop {

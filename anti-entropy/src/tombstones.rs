@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::limits::CONTEXT_LEN_MAX;
 use quorate_protocol::paxos::dedup::AGE_MS_MAX;
-use quorate_protocol::paxos::{Ballot, ChainState, Past};
+use quorate_protocol::paxos::{Ballot, Past, PaxosState};
 pub use quorate_protocol::replica::Retired;
 use quorate_protocol::{Actor, BootId, Context, Defect, Dot, KeyRecord, Options, Siblings};
 use quorate_ring::{NodeId, PreferenceList};
@@ -174,7 +174,7 @@ impl Purged {
 
     /// Whether a state is one of a chain that was purged, and not its end.
     #[must_use]
-    pub fn has_state(&self, state: &ChainState) -> bool {
+    pub fn has_state(&self, state: &PaxosState) -> bool {
         self.has(Actor::Chain(state.inc)) || self.has_value_of(&state.siblings)
     }
 
@@ -268,7 +268,7 @@ fn parse_part(mut bytes: &[u8]) -> Option<BTreeMap<Span, RoaringBitmap>> {
 /// there is no chain to end.
 #[must_use]
 pub fn to_end(record: &KeyRecord, now_ms: u64, options: Options) -> Option<u64> {
-    let accepted = record.chain.accepted.as_ref().filter(|accepted| accepted.ballot == record.chain.decided)?;
+    let accepted = record.paxos.accepted.as_ref().filter(|accepted| accepted.ballot == record.paxos.decided)?;
     // Nobody who repeats an operation is to be refused because it was forgotten.
     let before_ms = if options.awkward.remember_little { u64::MAX } else { now_ms.saturating_sub(AGE_MS_MAX) };
     let goes_on = record.is_gone(now_ms) && record.deleted(now_ms, options).is_none();
@@ -446,14 +446,14 @@ mod tests {
         let ballot = |counter| Ballot { counter, node: NodeId(1), boot: BootId(1), ..Ballot::ZERO };
         let author = |counter| Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
         let op = OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 1_000 };
-        let record = |state: &ChainState| {
+        let record = |state: &PaxosState| {
             let mut record = KeyRecord::default();
             let chosen = Accepted { ballot: ballot(9), state: state.clone() };
-            record.chain.learn(&chosen, &mut record.eventual).expect("one state");
+            record.paxos.learn(&chosen, &mut record.eventual).expect("one state");
             record
         };
         let options = Options::default();
-        let put = ChainState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"v"))), author(1)).0;
+        let put = PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"v"))), author(1)).0;
         let put = put.record(&op, Recorded::Settled, author(1)).expect("there is room");
         let (later, deleted) = (1_001 + AGE_MS_MAX, put.apply(&Change::Write(Body::Tombstone), author(2)).0);
         assert_eq!(to_end(&record(&put), later, options), None, "it has a value");
@@ -465,7 +465,7 @@ mod tests {
         let mut purged = Purged::default();
         purged.add([&Purge::whole(ended.deleted(later, options).expect("nothing else is left"))]);
         assert!(purged.has_state(&put) && purged.has_state(&deleted));
-        let new = ChainState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"w"))), author(10)).0;
+        let new = PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"w"))), author(10)).0;
         assert!(!purged.has_state(&new));
     }
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
-use quorate_protocol::client::op_ids::{CONFIRM_MICROS, Lanes, LanesExhausted};
+use quorate_protocol::client::op_ids::{CONFIRM_MICROS, LanesExhausted, RequestSlots};
 use quorate_protocol::client::retry::AttemptOptions;
 use quorate_protocol::membership::layout::{Layout, LayoutRefusal, UpgradeBlocker};
 use quorate_protocol::membership::protocol_version::Versions;
@@ -87,9 +87,9 @@ pub(crate) struct Inner {
     refreshed_at: AtomicU64,
     refreshing: tokio::sync::Mutex<()>,
     client: ClientId,
-    pub(crate) lanes: Mutex<Lanes>,
+    pub(crate) lanes: Mutex<RequestSlots>,
     /// Those of transactions, under another id: nothing is ever confirmed along them.
-    pub(crate) transaction_lanes: Mutex<Lanes>,
+    pub(crate) transaction_lanes: Mutex<RequestSlots>,
     /// Whose turn it is to update a key at `linearizable`: a session that sees nothing.
     pub(crate) updates: Session,
     /// Room for keys and prefixes that are followed.
@@ -129,8 +129,8 @@ impl Client {
             refreshed_at: AtomicU64::new(0),
             refreshing: tokio::sync::Mutex::new(()),
             client,
-            lanes: Mutex::new(Lanes::new(client, options.options)),
-            transaction_lanes: Mutex::new(Lanes::new(of_transactions, options.options)),
+            lanes: Mutex::new(RequestSlots::new(client, options.options)),
+            transaction_lanes: Mutex::new(RequestSlots::new(of_transactions, options.options)),
             updates: Session::new(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         };

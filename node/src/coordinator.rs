@@ -36,10 +36,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
 use quorate_protocol::machine::{Effect, Input, Moved, Outbox, Timer};
-use quorate_protocol::paxos::operation::{Answer, Decision, Done, NotDone, Operation as Wish, Ticket};
+use quorate_protocol::paxos::operation::{Answer, Decision, Done, Operation as Wish, Ticket};
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, ProposerPlan};
-use quorate_protocol::paxos::read::{ChainRead, Found};
-use quorate_protocol::quorum::read::{Read, ReadAnswer, ReadFailure};
+use quorate_protocol::paxos::read::{Found, LinearizableRead};
+use quorate_protocol::quorum::read::{Read, ReadAnswer};
 use quorate_protocol::quorum::size::WriteQuorum;
 use quorate_protocol::quorum::undecided::UndecidedReplies;
 use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Written};
@@ -82,9 +82,9 @@ pub struct Coordinator<K, C, W> {
 /// One for each kind of machine. They are empty between two steps, so all operations share them.
 #[derive(Debug, Default)]
 struct Outboxes {
-    read: Outbox<Result<ReadAnswer, ReadFailure>>,
+    read: Outbox<Result<ReadAnswer, Failure>>,
     write: Outbox<Result<Written, WriteFailure>>,
-    look: Outbox<Result<Found, ReadFailure>>,
+    look: Outbox<Result<Found, Failure>>,
     propose: Outbox<Answer>,
 }
 
@@ -119,7 +119,7 @@ struct Operation<K, C, W> {
 enum Machine<C> {
     Read(Box<Read>, Option<C>),
     Write(Box<Write>, Option<C>),
-    Look(Box<ChainRead>, Option<Look<C>>),
+    Look(Box<LinearizableRead>, Option<Look<C>>),
     Propose(Box<Proposer>, BTreeMap<Ticket, Asker<C>>, Spread),
 }
 
@@ -207,7 +207,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         let machine = match (plan, what) {
             (Plan::Look(plan), What::Read { seen }) => {
                 let look = Look { reader: Reader::Caller(caller), seen, began: now, rounds: 0 };
-                Machine::Look(Box::new(ChainRead::new(plan, now)), Some(look))
+                Machine::Look(Box::new(LinearizableRead::new(plan, now)), Some(look))
             }
             (Plan::Read(plan), _) => Machine::Read(Box::new(Read::new(plan, now)), Some(caller)),
             (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Some(caller)),
@@ -266,7 +266,9 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         driver.ends(task);
         let machine = match (machine, plan) {
             (Machine::Read(_, caller), Ok(Plan::Read(plan))) => Machine::Read(Box::new(Read::new(plan, now)), caller),
-            (Machine::Look(_, look), Ok(Plan::Look(plan))) => Machine::Look(Box::new(ChainRead::new(plan, now)), look),
+            (Machine::Look(_, look), Ok(Plan::Look(plan))) => {
+                Machine::Look(Box::new(LinearizableRead::new(plan, now)), look)
+            }
             (Machine::Read(_, caller), Err(failure)) => return reply(driver, caller, Err(failure)),
             (Machine::Look(_, Some(look)), Err(failure)) => {
                 return look.reader.tell(driver, &mut self.resolved, Err(failure));
@@ -361,7 +363,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                 while let Some(effect) = next(driver, &mut self.out.read) {
                     if let Some(answer) = ask(driver, task, ready, None, effect) {
                         driver.answers(task);
-                        let answer = answer.map_err(|failure| undecided.explain(read_failed(failure)));
+                        let answer = answer.map_err(|failure| undecided.explain(failure));
                         reply(driver, caller.take(), answer.map(Good::Read));
                     }
                 }
@@ -388,7 +390,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                             driver.answers(task);
                             looking.reader.tell(driver, &mut self.resolved, Ok(Good::State { state, receipt }));
                         }
-                        (Some(Err(why)), Some(it)) => it.reader.tell(driver, &mut self.resolved, Err(read_failed(why))),
+                        (Some(Err(why)), Some(it)) => it.reader.tell(driver, &mut self.resolved, Err(why)),
                     }
                 }
             }
@@ -417,7 +419,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                     // Nobody waits to hear what becomes of it.
                     effects::keep_hint(driver, task, target, delta, false);
                 }
-                proposer.take_chores().into_iter().for_each(|chore| driver.add_chore(&task.key, chore));
+                proposer.take_recovery_jobs().into_iter().for_each(|chore| driver.add_chore(&task.key, chore));
                 driver.rests(task, proposer);
             }
         }
@@ -477,7 +479,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     /// Refuses a wish that no proposer has room for.
     fn overloaded(&mut self, driver: &mut impl Driver<K, C>, asker: Asker<C>, wish: &Wish) {
         let outcome = if wish.tainted && wish.op.is_some() { Outcome::Unknown } else { Outcome::NotApplied };
-        self.decided(driver, asker, Err(NotDone { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
+        self.decided(driver, asker, Err(Failure { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
     }
 
     /// Tells whoever waited for a proposer. A read that the state does not satisfy is returned, for another round.
@@ -485,9 +487,8 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         &mut self,
         driver: &mut impl Driver<K, C>,
         asker: Asker<C>,
-        answer: Result<Done, NotDone>,
+        answer: Result<Done, Failure>,
     ) -> Option<Look<C>> {
-        let answer = answer.map_err(|NotDone { reason, outcome, replicas }| Failure { reason, outcome, replicas });
         match asker {
             Asker::Change(caller) => driver.answer(caller, answer.map(|done| Good::Decided(Box::new(done)))),
             Asker::Look(look) => match answer {
@@ -725,10 +726,6 @@ fn reply<K, C, D: Driver<K, C>>(driver: &mut D, caller: Option<C>, answer: Resul
     if let Some(caller) = caller {
         driver.answer(caller, answer);
     }
-}
-
-fn read_failed(ReadFailure { reason, replicas }: ReadFailure) -> Failure {
-    Failure { reason, outcome: Outcome::NotApplied, replicas }
 }
 
 fn write_failed<K, C, D: Driver<K, C>>(

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged};
-use quorate_anti_entropy::{Found, Hint, Removed, Trees};
+use quorate_anti_entropy::{Found, Hint, MerkleTrees, Removed};
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::{Group, Layout};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::notes::Mark;
@@ -76,7 +76,7 @@ pub trait Runtime {
     /// See [`Contact::compared`](crate::membership::failure_detector::Contact::compared).
     fn compared(&self, peer: NodeId, began: Tick);
     /// See [`Contact::stopping`](crate::membership::failure_detector::Contact::stopping).
-    fn stopping(&self, peer: NodeId, run: RunId);
+    fn stopping(&self, peer: NodeId, run: IncarnationId);
     /// The newest protocol version that both this node and another one speak, if that one is up.
     fn version_with(&self, node: NodeId) -> Option<ProtocolVersion>;
     /// The versions of this node's binary and data directory.
@@ -156,7 +156,7 @@ pub trait Storage {
         work: impl FnOnce(&mut Records, &mut Self::Host<'_>) -> Result<T, Self::Error>,
     ) -> Result<T, Refusal>;
     /// Looks at the hash trees. Writes wait meanwhile.
-    fn with_trees<T>(&self, look: impl FnOnce(&Trees) -> T) -> T;
+    fn with_trees<T>(&self, look: impl FnOnce(&MerkleTrees) -> T) -> T;
     /// Looks at what is remembered of purged keys.
     fn with_purged<T>(&self, look: impl FnOnce(&Purged) -> T) -> T;
     /// Changes it, and writes the parts that `change` returns.

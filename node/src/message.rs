@@ -10,7 +10,7 @@ use quorate_protocol::admission::quota::Usage;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::range::Range;
 use quorate_protocol::bounded::at_most;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::{BUCKETS_MAX, Group, Layout};
 use quorate_protocol::paxos::{Change, Past};
 use quorate_protocol::replica::key::StoredPart;
@@ -68,7 +68,7 @@ pub enum Question {
     /// Mark your data directory, so that no binary below this version opens it.
     MarkDirectory(ProtocolVersion),
     /// This process of mine is about to stop: send it no new requests.
-    Stopping(RunId),
+    Stopping(IncarnationId),
     /// Which members do you reach at their addresses?
     Reached,
 }
@@ -247,7 +247,7 @@ pub struct PurgedKeys {
 mod tests {
     use postcard::from_bytes as decode;
     use quorate_protocol::api::failure::Outcome;
-    use quorate_protocol::paxos::ChainState;
+    use quorate_protocol::paxos::PaxosState;
 
     use super::*;
 
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_vote_that_finds_no_memory_does_not_pass_for_refused() {
-        let mut answer = Answer::Proposed(Box::new(Ok(Said::found(ChainState::default()))));
+        let mut answer = Answer::Proposed(Box::new(Ok(Said::found(PaxosState::default()))));
         answer.shed();
         let Answer::Proposed(said) = answer else { panic!("{answer:?} says that nothing was done") };
         assert_eq!(said.expect_err("it is small now").outcome, Outcome::Unknown);

@@ -23,7 +23,7 @@ use quorate_anti_entropy::tombstones::Purged;
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::paxos::{Ballot, ChainReply, ChainRequest, ChainState, Past};
+use quorate_protocol::paxos::{Ballot, Past, PaxosReply, PaxosRequest, PaxosState};
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{
@@ -202,18 +202,18 @@ impl Records {
                 self.act(host, key, left.as_ref().unwrap_or(request), terms, Keeping::OnDisk, notes)
             }
             // It was chosen before the key was deleted.
-            ReplicaRequest::Chain { request: ChainRequest::Learn { ballot, state: Some(state) }, .. }
+            ReplicaRequest::Paxos { request: PaxosRequest::Learn { ballot, state: Some(state) }, .. }
                 if !takes_all && self.is_left_behind(host, key, *ballot, state) =>
             {
-                Ok(Served::now(ReplicaReply::Chain(Box::new(ChainReply::Learned))))
+                Ok(Served::now(ReplicaReply::Paxos(Box::new(PaxosReply::Learned))))
             }
             // Its proposer does not know that the key was purged. Whoever is still there begins again.
-            ReplicaRequest::Chain { request: ChainRequest::Accept { proposal, .. }, .. }
+            ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. }
                 if !takes_all && host.purged().has_state(&proposal.state) =>
             {
-                Ok(Served::now(ReplicaReply::Chain(Box::new(ChainReply::Dirty { ballot: proposal.ballot }))))
+                Ok(Served::now(ReplicaReply::Paxos(Box::new(PaxosReply::Dirty { ballot: proposal.ballot }))))
             }
-            ReplicaRequest::Chain { request: chain, .. } => self.take_part(host, key, (request, chain), terms, notes),
+            ReplicaRequest::Paxos { request: chain, .. } => self.take_part(host, key, (request, chain), terms, notes),
         };
         let mut served = match served {
             Ok(served) => served,
@@ -226,7 +226,7 @@ impl Records {
     }
 
     /// Whether a state that was chosen at `ballot` is one that a purged key has left behind.
-    fn is_left_behind<H: Host>(&mut self, host: &mut H, key: &StorageKey, ballot: Ballot, state: &ChainState) -> bool {
+    fn is_left_behind<H: Host>(&mut self, host: &mut H, key: &StorageKey, ballot: Ballot, state: &PaxosState) -> bool {
         let is_end = host.purged().has(Actor::Chain(ballot));
         let was_written_anew = |record: KeyRecord| !record.eventual.is_empty();
         host.purged().has_state(state) || (is_end && !self.latest(host, key).is_ok_and(was_written_anew))
@@ -261,13 +261,13 @@ impl Records {
         &mut self,
         host: &mut H,
         key: &StorageKey,
-        (request, chain): (&ReplicaRequest, &ChainRequest),
+        (request, chain): (&ReplicaRequest, &PaxosRequest),
         terms: &Terms,
         notes: &mut Notes,
     ) -> Result<Served, H::Error> {
         let is_home = terms.partition.role.is_listed();
         match chain {
-            ChainRequest::Read { .. } => {
+            PaxosRequest::Read { .. } => {
                 let mut record = if terms.options.has(Defect::UnsyncedStateShown) {
                     self.latest(host, key)?
                 } else {
@@ -277,11 +277,11 @@ impl Records {
                 };
                 Ok(Served::now(apply(&mut record, &terms.partition, request, terms.options, notes)))
             }
-            ChainRequest::Prepare { .. } | ChainRequest::Accept { .. } | ChainRequest::Learn { .. } => {
-                if let (ChainRequest::Learn { ballot, state: None }, true) = (chain, is_home)
+            PaxosRequest::Prepare { .. } | PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. } => {
+                if let (PaxosRequest::Learn { ballot, state: None }, true) = (chain, is_home)
                     && let Some(has_open_votes) = self.learn(host, key, *ballot)?
                 {
-                    let reply = ReplicaReply::Chain(Box::new(ChainReply::Learned));
+                    let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Learned));
                     return Ok(Served { left: Some(Left::after(chain, has_open_votes)), ..Served::now(reply) });
                 }
                 let served = self.act(host, key, request, terms, Keeping::InMemoryIfSafe, notes)?;
@@ -305,7 +305,7 @@ impl Records {
             (reply, record.is_unfinished())
         };
         let ((reply, is_unfinished), after) = self.change(host, key, keeping, terms.options, transition)?;
-        let chain = if let ReplicaRequest::Chain { request, .. } = request { Some(request) } else { None };
+        let chain = if let ReplicaRequest::Paxos { request, .. } = request { Some(request) } else { None };
         Ok(Served { reply, after, left: chain.map(|chain| Left::after(chain, is_unfinished)) })
     }
 
@@ -397,11 +397,11 @@ impl Records {
 pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
     match request {
         ReplicaRequest::Replicate { delta, .. } => Some(delta),
-        ReplicaRequest::Chain { request: ChainRequest::Accept { proposal, .. }, .. } => Some(&proposal.state.siblings),
-        ReplicaRequest::Chain { request: ChainRequest::Learn { state, .. }, .. } => {
+        ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. } => Some(&proposal.state.siblings),
+        ReplicaRequest::Paxos { request: PaxosRequest::Learn { state, .. }, .. } => {
             state.as_ref().map(|state| &state.siblings)
         }
-        ReplicaRequest::Read { .. } | ReplicaRequest::Chain { .. } => None,
+        ReplicaRequest::Read { .. } | ReplicaRequest::Paxos { .. } => None,
     }
 }
 
@@ -418,10 +418,10 @@ fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Terms) -> bool 
             let is_strict = matches!(request, ReplicaRequest::Replicate { strict: Some(_), .. });
             return stored_waits(is_strict || terms.is_hint, terms.syncs_weak, terms.options);
         }
-        ReplicaReply::Chain(reply) => match **reply {
-            ChainReply::Accepted { .. } => true,
-            ChainReply::Promised { .. } => !terms.options.has(Defect::PromiseNotSynced),
-            ChainReply::View(_) | ChainReply::Rejected(_) | ChainReply::Dirty { .. } | ChainReply::Learned => false,
+        ReplicaReply::Paxos(reply) => match **reply {
+            PaxosReply::Accepted { .. } => true,
+            PaxosReply::Promised { .. } => !terms.options.has(Defect::PromiseNotSynced),
+            PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => false,
         },
         ReplicaReply::Refused(_) => false,
     };

@@ -29,7 +29,7 @@ use futures::future::{Either, select};
 use futures::task::AtomicWaker;
 use quorate_anti_entropy::HandoffOptions;
 use quorate_protocol::admission::quota::Meters;
-use quorate_protocol::membership::rebalance::Moves;
+use quorate_protocol::membership::rebalance::Rebalancer;
 use quorate_protocol::membership::register;
 use quorate_protocol::paxos::{Confirmation, Confirmed};
 use quorate_protocol::replica::Refusal;
@@ -95,7 +95,7 @@ pub struct Tasks {
     pub transactions: recovery::Transactions,
     /// Of the search for damaged files.
     pub scrub: scrub::Scrub,
-    moves: Mutex<Moves>,
+    moves: Mutex<Rebalancer>,
     undecided: Mutex<Undecided>,
     usage: Mutex<quota::Counts>,
     /// The ring epoch of the last layout that was stored. While this is locked, no other layout is put in force.
@@ -190,7 +190,7 @@ impl Tasks {
         self.stored_epoch.lock().await
     }
 
-    pub(crate) fn moves(&self) -> MutexGuard<'_, Moves> {
+    pub(crate) fn moves(&self) -> MutexGuard<'_, Rebalancer> {
         self.moves.lock().expect("nobody panics while it counts")
     }
 }

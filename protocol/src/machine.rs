@@ -180,7 +180,7 @@ impl fmt::Display for Input {
                 ReplicaReply::Undecided { siblings } => write!(f, "<- {from} Undecided {}", siblings.context()),
                 ReplicaReply::State { siblings } => write!(f, "<- {from} State {}", siblings.context()),
                 ReplicaReply::Stored => write!(f, "<- {from} Stored"),
-                ReplicaReply::Chain(reply) => write!(f, "<- {from} {reply}"),
+                ReplicaReply::Paxos(reply) => write!(f, "<- {from} {reply}"),
                 ReplicaReply::Refused(refusal) => write!(f, "<- {from} {refusal}"),
             },
             Self::PeerDown(node) => write!(f, "{node} down"),

@@ -31,8 +31,8 @@ mod tests;
 mod timers;
 pub mod volatile;
 
-pub use acceptor::{Accepted, ChainRecord, Past};
+pub use acceptor::{Accepted, Past, PaxosRecord};
 pub use ballot::{Ballot, Ballots};
 pub use confirmed::{Confirmation, Confirmed};
-pub use message::{ChainReply, ChainRequest};
-pub use state::{ChainState, Change, Expect, Function, Token};
+pub use message::{PaxosReply, PaxosRequest};
+pub use state::{Change, Expect, Function, PaxosState, Token};

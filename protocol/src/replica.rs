@@ -46,7 +46,7 @@ use crate::notes::{Mark, Notes};
 use crate::options::Options;
 use crate::paxos;
 use crate::paxos::acceptor::BallotUsedTwice;
-use crate::paxos::message::{ChainReply, ChainRequest};
+use crate::paxos::message::{PaxosReply, PaxosRequest};
 use crate::replica::record::{KeyRecord, OwnDots, PartitionRecord, Role, WriteMode};
 use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::Hlc;
@@ -68,11 +68,11 @@ pub enum ReplicaRequest {
         delta: Siblings,
     },
     /// Take part in the key's linearizable chain.
-    Chain {
+    Paxos {
         /// Act only at this ring epoch. A `Learn` speaks of what is chosen already, and is taken at any.
         epoch: RingEpoch,
         /// What to do.
-        request: ChainRequest,
+        request: PaxosRequest,
     },
 }
 
@@ -83,7 +83,7 @@ impl ReplicaRequest {
         match self {
             Self::Read { .. } => false,
             Self::Replicate { .. } => true,
-            Self::Chain { request, .. } => request.is_mutation(),
+            Self::Paxos { request, .. } => request.is_mutation(),
         }
     }
 
@@ -93,7 +93,7 @@ impl ReplicaRequest {
         match self {
             Self::Read { .. } => false,
             Self::Replicate { .. } => true,
-            Self::Chain { request, .. } => matches!(request, ChainRequest::Accept { .. }),
+            Self::Paxos { request, .. } => matches!(request, PaxosRequest::Accept { .. }),
         }
     }
 
@@ -103,7 +103,7 @@ impl ReplicaRequest {
         match self {
             Self::Read { .. } => 0,
             Self::Replicate { delta, .. } => delta.bytes(),
-            Self::Chain { request, .. } => request.bytes(),
+            Self::Paxos { request, .. } => request.bytes(),
         }
     }
 
@@ -111,7 +111,7 @@ impl ReplicaRequest {
     fn speaks_of_the_past(&self) -> bool {
         match self {
             Self::Read { .. } => true,
-            Self::Chain { request, .. } => matches!(request, ChainRequest::Read { .. } | ChainRequest::Prepare { .. }),
+            Self::Paxos { request, .. } => matches!(request, PaxosRequest::Read { .. } | PaxosRequest::Prepare { .. }),
             Self::Replicate { .. } => false,
         }
     }
@@ -119,8 +119,8 @@ impl ReplicaRequest {
     fn strict(&self) -> Option<RingEpoch> {
         match self {
             Self::Read { strict } | Self::Replicate { strict, .. } => *strict,
-            Self::Chain { request: ChainRequest::Learn { .. }, .. } => None,
-            Self::Chain { epoch, .. } => Some(*epoch),
+            Self::Paxos { request: PaxosRequest::Learn { .. }, .. } => None,
+            Self::Paxos { epoch, .. } => Some(*epoch),
         }
     }
 }
@@ -130,7 +130,7 @@ impl fmt::Display for ReplicaRequest {
         match self {
             Self::Read { .. } => f.write_str("Read"),
             Self::Replicate { delta, .. } => write!(f, "Replicate {}", delta.context()),
-            Self::Chain { request, .. } => write!(f, "{request}"),
+            Self::Paxos { request, .. } => write!(f, "{request}"),
         }
     }
 }
@@ -146,7 +146,7 @@ pub enum ReplicaReply {
     /// To `Replicate`: the delta is merged.
     Stored,
     /// To `Chain`.
-    Chain(Box<ChainReply>),
+    Paxos(Box<PaxosReply>),
     /// Nothing was done.
     Refused(Refusal),
     /// To a strict `Read`, from cluster version 19 on: the sibling set, which may lack a linearizable write.
@@ -227,7 +227,7 @@ impl ReplicaReply {
     pub fn bytes(&self) -> usize {
         match self {
             Self::State { siblings } | Self::Undecided { siblings } => siblings.bytes(),
-            Self::Chain(reply) => reply.bytes(),
+            Self::Paxos(reply) => reply.bytes(),
             Self::Stored | Self::Refused(_) => 0,
         }
     }
@@ -264,9 +264,9 @@ pub fn apply(
             }
             ReplicaReply::Stored
         }
-        ReplicaRequest::Chain { request, .. } => {
+        ReplicaRequest::Paxos { request, .. } => {
             match paxos::replica::apply(record, partition.past, request, options, notes) {
-                Ok(reply) => ReplicaReply::Chain(Box::new(reply)),
+                Ok(reply) => ReplicaReply::Paxos(Box::new(reply)),
                 Err(BallotUsedTwice { .. }) => ReplicaReply::Refused(Refusal::BallotUsedTwice),
             }
         }

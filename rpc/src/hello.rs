@@ -30,7 +30,7 @@ use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::membership::bootstrap::Presence;
 use quorate_protocol::membership::handshake::Unwelcome;
-use quorate_protocol::membership::incarnation::{Position, RunId, Since};
+use quorate_protocol::membership::incarnation::{IncarnationId, Position, Since};
 use quorate_ring::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -79,7 +79,7 @@ pub struct Caller {
     /// Whom it means to reach. Whoever else answers is refused, and cannot reuse these messages elsewhere.
     pub to: NodeId,
     /// The last run of the other node that it accepted.
-    pub remembers: Option<RunId>,
+    pub remembers: Option<IncarnationId>,
 }
 
 /// The caller's introduction.
@@ -126,7 +126,7 @@ pub struct Welcome {
     pub cluster: String,
     /// The node.
     pub node: NodeId,
-    /// What its monotonic clock shows, in microseconds: for [`FarClock`](quorate_protocol::membership::remote_clock::FarClock).
+    /// What its monotonic clock shows, in microseconds: for [`RemoteClock`](quorate_protocol::membership::remote_clock::RemoteClock).
     pub tick: u64,
     /// The user who has logged in.
     pub user: Option<UserName>,
@@ -141,14 +141,14 @@ pub struct Challenge {
     /// Drawn for this connection.
     pub once: Once,
     /// The last run of the caller that it accepted.
-    pub remembers: Option<RunId>,
+    pub remembers: Option<IncarnationId>,
 }
 
 /// Which process of a node this is, and what became of the run that the other side remembers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Standing {
     /// The run that is under way.
-    pub run: RunId,
+    pub run: IncarnationId,
     /// What the node's data directory says of the remembered one; anything if none is.
     pub since: Since,
     /// What the directory holds, as of its last sync.
@@ -428,7 +428,7 @@ pub async fn introduce_node<S>(
     stream: &mut S,
     hello: &Hello,
     speaker: &Speaker<'_>,
-    standing: impl FnOnce(Option<RunId>) -> Standing,
+    standing: impl FnOnce(Option<IncarnationId>) -> Standing,
 ) -> Result<Host, NotWelcome>
 where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
@@ -452,7 +452,7 @@ pub async fn challenge_node<S>(
     stream: &mut S,
     hello: &Hello,
     speaker: &Speaker<'_>,
-    remembers: Option<RunId>,
+    remembers: Option<IncarnationId>,
 ) -> Result<Said, HelloError>
 where
     S: AsyncReadExt + AsyncWriteExt + Unpin,
@@ -586,14 +586,14 @@ mod tests {
     const NEWEST: ProtocolVersion = ProtocolVersion::NEWEST;
 
     fn hello() -> Hello {
-        let from = Caller { node: NodeId(2), to: NodeId(1), remembers: Some(RunId(8)) };
+        let from = Caller { node: NodeId(2), to: NodeId(1), remembers: Some(IncarnationId(8)) };
         Hello { cluster: Some("demo".to_owned()), class: Class::Peer, from: Some(from), topology: 99, login: None }
     }
 
     const CALLER: Standing =
-        Standing { run: RunId(7), since: Since::NextBeganAt(Position(70)), position: Position(80) };
+        Standing { run: IncarnationId(7), since: Since::NextBeganAt(Position(70)), position: Position(80) };
     const HOST: Host = Host {
-        standing: Standing { run: RunId(8), since: Since::Same, position: Position(90) },
+        standing: Standing { run: IncarnationId(8), since: Since::Same, position: Position(90) },
         tick: 12,
         remembers: true,
     };
@@ -626,14 +626,14 @@ mod tests {
         let listening = async move {
             let (hello, version) = receive_hello(&mut listener).await?;
             let speaker = Speaker { key: theirs.as_ref(), once: [1; 16], version };
-            let said = challenge_node(&mut listener, &hello, &speaker, Some(RunId(6))).await?;
+            let said = challenge_node(&mut listener, &hello, &speaker, Some(IncarnationId(6))).await?;
             answer_node(&mut listener, &hello, &speaker, &said, answer).await?;
             Ok(said.standing)
         };
         // A side that fails closes the connection.
         let calling = async move {
             let standing = |remembered| {
-                assert_eq!(remembered, Some(RunId(6)));
+                assert_eq!(remembered, Some(IncarnationId(6)));
                 CALLER
             };
             introduce_node(

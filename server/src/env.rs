@@ -22,7 +22,7 @@ use quorate_node::service::{self, Share};
 use quorate_node::task::{Tasks, Timing};
 use quorate_node::transaction::recovery;
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::replica::key::{Key, StorageKey, StoredPart};
@@ -181,7 +181,7 @@ impl Runtime for Node {
         self.peers.peer(peer).inspect(|peer| peer.contact.lock().compared(began));
     }
 
-    fn stopping(&self, peer: NodeId, run: RunId) {
+    fn stopping(&self, peer: NodeId, run: IncarnationId) {
         self.peers.peer(peer).inspect(|peer| peer.stopping(run));
     }
 

@@ -25,7 +25,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use quorate_anti_entropy::Trees;
+use quorate_anti_entropy::MerkleTrees;
 use quorate_node::env::Storage;
 use quorate_node::service::{Ending, Op};
 use quorate_protocol::Level;
@@ -446,7 +446,7 @@ impl Metrics {
         self.ring_epoch.set(epoch);
         self.watches.set(i64::try_from(store.followers()).unwrap_or(i64::MAX));
         self.lin_undecided.set(i64::try_from(undecided).unwrap_or(i64::MAX));
-        self.keys_deleted.set(i64::try_from(store.with_trees(Trees::all_deleted)).unwrap_or(i64::MAX));
+        self.keys_deleted.set(i64::try_from(store.with_trees(MerkleTrees::all_deleted)).unwrap_or(i64::MAX));
         let mut hints = store.hint_loads();
         self.peer_up.clear();
         for (node, up) in peers {

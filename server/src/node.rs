@@ -8,7 +8,7 @@ use quorate_node::admission::auth::Logins;
 use quorate_node::admission::memory::Budget;
 use quorate_node::membership::readiness::Readiness;
 use quorate_node::task::Tasks;
-use quorate_protocol::membership::incarnation::Runs;
+use quorate_protocol::membership::incarnation::Incarnations;
 use quorate_protocol::paxos::Ballots;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::version::sealed::ContextSeal;
@@ -27,7 +27,7 @@ use crate::admission::audit::Audit;
 use crate::admission::connections::Connections;
 use crate::clock::Clock;
 use crate::coordinator::Shards;
-use crate::membership::identity::Vouching;
+use crate::membership::identity::IdentityCheck;
 use crate::metrics::Metrics;
 use crate::metrics::progress::Healing;
 use crate::net::faults::FaultTable;
@@ -48,7 +48,7 @@ pub(crate) struct Node {
     /// How often it was started.
     pub(crate) boot: BootId,
     /// All starts on its data directory, this one last.
-    pub(crate) runs: Runs,
+    pub(crate) runs: Incarnations,
     /// No run of dots older than this is continued.
     pub(crate) epoch_floor: KeyEpoch,
     pub(crate) placement: Placement,
@@ -87,7 +87,7 @@ pub(crate) struct Node {
     /// For requests under way.
     pub(crate) memory: Budget,
     /// Whether its peers accept its data directory. Until then it neither answers nor counts.
-    pub(crate) vouching: Vouching,
+    pub(crate) vouching: IdentityCheck,
     /// Operations that this node coordinates.
     pub(crate) shards: Shards,
     /// What its proposers draw.

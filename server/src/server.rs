@@ -42,7 +42,7 @@ use crate::admission::login::open_tls;
 use crate::clock::Clock;
 use crate::coordinator::Shards;
 use crate::membership::bootstrap::Bootstrap;
-use crate::membership::identity::Vouching;
+use crate::membership::identity::IdentityCheck;
 use crate::membership::join::JoinError;
 use crate::membership::{identity, join, layout::compare_file};
 use crate::metrics::progress::Healing;
@@ -308,7 +308,7 @@ pub(crate) fn open(
     begin_with(&placement, opened.layout, &store)?;
     store.expect_promises(placement.epoch());
     let layout = placement.layout();
-    let vouching = Vouching::new(layout.others(config.node.id), opened.standing, protocol);
+    let vouching = IdentityCheck::new(layout.others(config.node.id), opened.standing, protocol);
     let request_memory = bytes(config.node.request_memory);
     let memory = Budget::new(request_memory);
     let stopping = CancellationToken::new();

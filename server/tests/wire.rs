@@ -18,7 +18,7 @@ use quorate_protocol::api::range::{Followed, Range};
 use quorate_protocol::client::watch;
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::bootstrap::Presence;
-use quorate_protocol::membership::incarnation::{Position, RunId, Since};
+use quorate_protocol::membership::incarnation::{IncarnationId, Position, Since};
 use quorate_protocol::membership::layout::{
     Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Membership, Rebuild, Site, UpgradeBlocker,
 };
@@ -28,7 +28,7 @@ use quorate_protocol::paxos::dedup::Recorded;
 use quorate_protocol::paxos::message::{Promise, View};
 use quorate_protocol::paxos::state::{Authorship, Inapplicable};
 use quorate_protocol::paxos::{
-    Accepted, Ballot, ChainReply, ChainRequest, ChainState, Change, Confirmation, Expect, Function, Past, Token,
+    Accepted, Ballot, Change, Confirmation, Expect, Function, Past, PaxosReply, PaxosRequest, PaxosState, Token,
 };
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, Retired};
@@ -164,7 +164,7 @@ fn token() -> Token {
 /// A state with a value, and with the operation that put it.
 fn proposal() -> Accepted {
     let author = Authorship { ballot: ballot(), hlc: Hlc(77), op: Some(op()) };
-    let (state, _) = ChainState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"milk"))), author);
+    let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"milk"))), author);
     let recorded = Recorded::Applied { token: state.token(), result: None };
     Accepted { ballot: ballot(), state: state.record(&op(), recorded, author).expect("room for one") }
 }
@@ -248,18 +248,18 @@ fn replica(replies: Vec<ReplicaReply>) -> PeerResponse {
 
 fn consensus_of_nodes(lines: &mut String) {
     let call = |request| {
-        let request = ReplicaRequest::Chain { epoch: RingEpoch(1), request };
+        let request = ReplicaRequest::Paxos { epoch: RingEpoch(1), request };
         let call = ReplicaCall { bucket: BucketId(0), key: key(), micros_left: 5, request };
         PeerRequest::Replica { calls: Calls(vec![call]), header: header() }
     };
-    line(lines, "chain read", &call(ChainRequest::Read { full: true }));
-    line(lines, "prepare", &call(ChainRequest::Prepare { ballot: ballot(), known: Ballot::ZERO }));
+    line(lines, "chain read", &call(PaxosRequest::Read { full: true }));
+    line(lines, "prepare", &call(PaxosRequest::Prepare { ballot: ballot(), known: Ballot::ZERO }));
     line(
         lines,
         "accept",
-        &call(ChainRequest::Accept { proposal: proposal().into(), next: Some(ballot()), clean: true }),
+        &call(PaxosRequest::Accept { proposal: proposal().into(), next: Some(ballot()), clean: true }),
     );
-    line(lines, "learn", &call(ChainRequest::Learn { ballot: ballot(), state: None }));
+    line(lines, "learn", &call(PaxosRequest::Learn { ballot: ballot(), state: None }));
     let view = View {
         accepted: ballot(),
         decided: Ballot::ZERO,
@@ -269,26 +269,27 @@ fn consensus_of_nodes(lines: &mut String) {
     let promise =
         Promise { accepted: ballot(), decided: ballot(), state: None, eventual: Some(delta()), forgotten_ms: 7 };
     let replies = [
-        ("view", ChainReply::View(view)),
-        ("promised", ChainReply::Promised { ballot: ballot(), promise }),
-        ("rejected", ChainReply::Rejected(Rejected { ballot: ballot(), limit: ballot() })),
-        ("accepted", ChainReply::Accepted { ballot: ballot() }),
-        ("dirty", ChainReply::Dirty { ballot: ballot() }),
-        ("learned", ChainReply::Learned),
+        ("view", PaxosReply::View(view)),
+        ("promised", PaxosReply::Promised { ballot: ballot(), promise }),
+        ("rejected", PaxosReply::Rejected(Rejected { ballot: ballot(), limit: ballot() })),
+        ("accepted", PaxosReply::Accepted { ballot: ballot() }),
+        ("dirty", PaxosReply::Dirty { ballot: ballot() }),
+        ("learned", PaxosReply::Learned),
     ];
     for (name, reply) in replies {
-        line(lines, name, &replica(vec![ReplicaReply::Chain(Box::new(reply))]));
+        line(lines, name, &replica(vec![ReplicaReply::Paxos(Box::new(reply))]));
     }
 }
 
 fn introductions(lines: &mut String) {
-    let from = Caller { node: NodeId(2), to: NodeId(1), remembers: Some(RunId(300)) };
+    let from = Caller { node: NodeId(2), to: NodeId(1), remembers: Some(IncarnationId(300)) };
     let hello =
         Hello { cluster: Some("shop".to_owned()), class: Class::Peer, from: Some(from), topology: 99, login: None };
     let proof = Some(PeerKey::new("shop", "secret").prove(Side::Caller, &hello));
     line(lines, "hello", &hello);
     line(lines, "challenge", &HelloReply::Challenge(Challenge { once: [7; 16], remembers: None }));
-    let standing = Standing { run: RunId(301), since: Since::NextBeganAt(Position(302)), position: Position(303) };
+    let standing =
+        Standing { run: IncarnationId(301), since: Since::NextBeganAt(Position(302)), position: Position(303) };
     line(lines, "response", &hello::Response { once: [8; 16], standing, proof });
     line(lines, "verdict", &NodeWelcome { answer: Ok(Host { standing, tick: 300, remembers: true }), proof });
     line(
@@ -467,7 +468,7 @@ fn the_bytes_of_version_19_are_frozen() {
     let versions = Versions { binary: version, directory: ProtocolVersion::V18 };
     line(lines, "versions reply", &KeyValueResponse::Versions(versions));
     line(lines, "mark directory", &asked(Question::MarkDirectory(version)));
-    line(lines, "stopping", &asked(Question::Stopping(RunId(300))));
+    line(lines, "stopping", &asked(Question::Stopping(IncarnationId(300))));
     line(lines, "undecided", &ReplicaReply::Undecided { siblings: delta() });
     line(lines, "reached", &asked(Question::Reached));
     line(lines, "reached reply", &Answer::Reached(vec![NodeId(2), NodeId(300)]));

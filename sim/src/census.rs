@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_protocol::paxos::{Accepted, Ballot, ChainRecord, ChainState, Token};
+use quorate_protocol::paxos::{Accepted, Ballot, PaxosRecord, PaxosState, Token};
 use quorate_protocol::{Actor, Dot, OpId, Version};
 use quorate_ring::{NodeId, RingEpoch};
 
@@ -41,7 +41,7 @@ pub(crate) enum Sight {
     /// Versions of the chain appeared in this node's eventual view.
     Shown(Vec<(Dot, Version)>),
     /// A process starts and finds this.
-    Found(Box<ChainRecord>),
+    Found(Box<PaxosRecord>),
     /// Two states came to this node with one ballot.
     BallotTwice,
     /// Its proposer has answered an operation that joined a round, from the promises of that round.
@@ -75,7 +75,7 @@ pub(crate) struct ChainPosition {
 }
 
 impl ChainPosition {
-    pub(crate) fn of(record: &ChainRecord) -> Self {
+    pub(crate) fn of(record: &PaxosRecord) -> Self {
         Self { promised: record.promised, accepted: record.accepted_at(), decided: record.decided }
     }
 
@@ -87,7 +87,7 @@ impl ChainPosition {
 /// One proposal.
 #[derive(Debug)]
 struct Proposal {
-    state: ChainState,
+    state: PaxosState,
     growth: Growth,
     votes: BTreeSet<NodeId>,
     is_chosen: bool,
@@ -127,7 +127,7 @@ impl Census {
         key: Key,
         is_majority: &IsMajority<'_>,
         sight: Sight,
-    ) -> Option<ChainState> {
+    ) -> Option<PaxosState> {
         let chain = self.chains.entry(key).or_default();
         let broken = match sight {
             Sight::Proposed(proposal, growth) => chain.proposed(proposal, growth),
@@ -178,7 +178,7 @@ impl Census {
         }
     }
 
-    fn voted(&mut self, node: NodeId, key: Key, is_majority: &IsMajority<'_>, ballot: Ballot) -> Option<ChainState> {
+    fn voted(&mut self, node: NodeId, key: Key, is_majority: &IsMajority<'_>, ballot: Ballot) -> Option<PaxosState> {
         let chain = self.chains.entry(key).or_default();
         chain.say(node, ballot);
         let proposal = chain.proposals.get_mut(&ballot)?;
@@ -199,8 +199,8 @@ impl Census {
         node: NodeId,
         key: Key,
         is_majority: &IsMajority<'_>,
-        record: &ChainRecord,
-    ) -> Option<ChainState> {
+        record: &PaxosRecord,
+    ) -> Option<PaxosState> {
         let chain = self.chains.entry(key).or_default();
         let said = chain.said.get(&node).copied().unwrap_or_default();
         let forgot = said > record.promised;
@@ -217,7 +217,7 @@ impl Census {
     }
 
     /// The state at the end of the round that has applied such an operation.
-    pub(crate) fn state_with(&self, key: Key, op: &OpId) -> Option<&ChainState> {
+    pub(crate) fn state_with(&self, key: Key, op: &OpId) -> Option<&PaxosState> {
         let chain = self.chains.get(&key)?;
         Some(&chain.proposals[chain.added_at.get(op)?].state)
     }
@@ -296,7 +296,7 @@ impl Chain {
         broken
     }
 
-    fn chosen(&mut self, ballot: Ballot, state: &ChainState) -> Option<Wrong> {
+    fn chosen(&mut self, ballot: Ballot, state: &PaxosState) -> Option<Wrong> {
         let is_chosen = |(_, proposal): &(&Ballot, &Proposal)| proposal.is_chosen;
         let before = self.proposals.range(..ballot).rfind(is_chosen);
         let after = self.proposals.range(ballot..).filter(|(other, _)| **other > ballot).find(is_chosen);
@@ -321,7 +321,7 @@ impl Chain {
 }
 
 /// Whether two chosen states are not one chain. One that has ended needs not be remembered, and the end has no version.
-fn diverge(lower: Ballot, earlier: &ChainState, higher: Ballot, later: &ChainState) -> Option<Wrong> {
+fn diverge(lower: Ballot, earlier: &PaxosState, higher: Ballot, later: &PaxosState) -> Option<Wrong> {
     let grows = earlier.is_initial()
         || ((later.is_initial() || earlier.token() <= later.token())
             && later.siblings.context().includes(earlier.siblings.context()));
@@ -352,7 +352,7 @@ mod tests {
     }
 
     /// A round that increments `base` once for each operation.
-    fn round(counter: u64, base: (u64, &ChainState), ops: &[OpId]) -> (Accepted, Growth) {
+    fn round(counter: u64, base: (u64, &PaxosState), ops: &[OpId]) -> (Accepted, Growth) {
         let mut growth = Growth { base: if base.0 == 0 { Ballot::ZERO } else { ballot(base.0) }, added: Vec::new() };
         let mut state = base.1.clone();
         for op in ops {
@@ -388,7 +388,7 @@ mod tests {
     #[test]
     fn operations_that_no_table_names_any_more_are_found_in_the_rounds_of_the_chain() {
         let mut census = Census::default();
-        let (nothing, others) = (ChainState::default(), OpId { client: ClientId(2), ..op(1) });
+        let (nothing, others) = (PaxosState::default(), OpId { client: ClientId(2), ..op(1) });
         propose(&mut census, round(1, (0, &nothing), &[op(2), op(1)]), &[3]);
         let adopted = round(2, (0, &nothing), &[op(1), op(2)]);
         let state = adopted.0.state.clone();
@@ -408,7 +408,7 @@ mod tests {
     #[test]
     fn an_operation_that_makes_two_versions_is_found() {
         let mut census = Census::default();
-        let first = round(1, (0, &ChainState::default()), &[op(1), op(2)]);
+        let first = round(1, (0, &PaxosState::default()), &[op(1), op(2)]);
         let state = first.0.state.clone();
         propose(&mut census, first, &[1, 2]);
         propose(&mut census, round(2, (1, &state), &[op(1)]), &[1, 2]);

@@ -12,7 +12,7 @@ use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::message::{
     ChangeReply, Changed, OutcomeReply, OutcomeRequest, ReadReply, WriteContext, WriteReply, WriteRequest,
 };
-use quorate_protocol::client::op_ids::{CONFIRM_MICROS, Lanes};
+use quorate_protocol::client::op_ids::{CONFIRM_MICROS, RequestSlots};
 use quorate_protocol::client::retry::{
     Alone, AttemptOptions, Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Nature, Sending, Trouble,
 };
@@ -110,7 +110,7 @@ enum Batched {
 pub(crate) struct Client {
     id: u8,
     pub(crate) skew_ms: i64,
-    lanes: Lanes,
+    lanes: RequestSlots,
     random: Random,
     /// The context seen per key, if this client keeps a session.
     session: Option<BTreeMap<Key, SealedContext>>,
@@ -137,7 +137,7 @@ impl Client {
         Self {
             id,
             skew_ms: 0,
-            lanes: Lanes::new(ClientId(u128::from(id)), options.core),
+            lanes: RequestSlots::new(ClientId(u128::from(id)), options.core),
             random,
             session: keeps_session.then(BTreeMap::new),
             read: BTreeMap::new(),

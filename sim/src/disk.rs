@@ -17,11 +17,11 @@ use std::sync::Arc;
 
 use quorate_anti_entropy::merkle::{KeyCounts, leaf, print};
 use quorate_anti_entropy::tombstones::Purged;
-use quorate_anti_entropy::{Hint, HintLoad, Trees};
+use quorate_anti_entropy::{Hint, HintLoad, MerkleTrees};
 use quorate_node::replica::host::WriteSeq;
 use quorate_node::replica::write_queue::{Full, Queue, Subject};
 use quorate_protocol::membership::generation::Generation;
-use quorate_protocol::membership::incarnation::{Position, Runs, Sighting};
+use quorate_protocol::membership::incarnation::{Incarnations, Position, Sighting};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::{KeyRecord, Options, ProtocolVersion};
 use quorate_ring::NodeId;
@@ -35,7 +35,7 @@ use crate::random::Random;
 pub(crate) struct NodeRecord {
     pub(crate) own: quorate_node::replica::metadata::NodeRecord,
     /// All starts on this disk.
-    pub(crate) runs: Rc<Runs>,
+    pub(crate) runs: Rc<Incarnations>,
     /// It was put back from a copy, and has not been accepted since.
     pub(crate) is_copy: bool,
     /// No binary below this version opens it.
@@ -93,7 +93,7 @@ impl Image {
     }
 
     /// Counts the record of a key into a hash tree of its own.
-    pub(crate) fn count(&self, key: Key, trees: &mut Trees) {
+    pub(crate) fn count(&self, key: Key, trees: &mut MerkleTrees) {
         let (record, key) = (self.records.get(&key).cloned().unwrap_or_default(), key.stored());
         trees.begin(key.bucket(), key.partition());
         trees.counted(

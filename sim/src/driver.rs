@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use futures::channel::oneshot;
-use quorate_anti_entropy::Trees;
+use quorate_anti_entropy::MerkleTrees;
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::membership::clock::{Clock, Moment};
 use quorate_node::membership::readiness::Readiness;
@@ -45,12 +45,12 @@ use quorate_node::service::peer;
 use quorate_node::transaction::recovery;
 use quorate_protocol::machine::{Input, Timer};
 use quorate_protocol::membership::handshake::{Unwelcome, is_current, welcome};
-use quorate_protocol::membership::identity::{Directory, PATIENCE_MICROS, Vouching};
-use quorate_protocol::membership::incarnation::{Run, RunId, Runs, Sighting};
+use quorate_protocol::membership::identity::{Directory, IdentityCheck, PATIENCE_MICROS};
+use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Run, Sighting};
 use quorate_protocol::membership::layout::{Layout, LayoutChange, Placed};
 use quorate_protocol::membership::rebalance;
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::paxos::message::ChainReply;
+use quorate_protocol::paxos::message::PaxosReply;
 use quorate_protocol::paxos::{Ballot, Ballots};
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::replica::record::PartitionRecord;
@@ -234,7 +234,7 @@ struct Process {
     /// Up to this ballot the process before may have promised, for any key.
     promise_floor: Ballot,
     peers: ByNode<Peer>,
-    trees: Trees,
+    trees: MerkleTrees,
     executor: Option<Executor>,
     asked: Vec<Asked>,
     /// Counts the questions of its tasks.
@@ -246,7 +246,7 @@ struct Process {
     /// Who follows keys.
     watched: Watched<Listener>,
     /// What peers say of its data directory; nothing while no process runs.
-    vouching: Option<Vouching>,
+    vouching: Option<IdentityCheck>,
 }
 
 impl Node {
@@ -254,13 +254,13 @@ impl Node {
     pub(crate) fn new(
         id: NodeId,
         clock: Monotonic,
-        first: RunId,
+        first: IncarnationId,
         known: ByNode<Sighting>,
         layout: Arc<Layout>,
         (compares, options): (bool, quorate_protocol::Options),
     ) -> Self {
         let (generation, version) = (layout.generation(id), layout.version());
-        let runs = Rc::new(Runs(vec![Run { id: first, began_at: generation.position_base() }]));
+        let runs = Rc::new(Incarnations(vec![Run { id: first, began_at: generation.position_base() }]));
         let own = quorate_node::replica::metadata::NodeRecord::of_generation(generation, options);
         let record = NodeRecord { own, runs, is_copy: false, version, known, layout: Arc::clone(&layout) };
         Self {
@@ -293,14 +293,14 @@ impl Node {
 
     /// Why it serves nobody at present, if so.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.process.vouching.as_ref().and_then(Vouching::refusal)
+        self.process.vouching.as_ref().and_then(IdentityCheck::refusal)
     }
 
     /// Spares a node that has lost nothing the wait for the word of its peers. Stories tell of other things.
     pub(crate) fn trust(&mut self) {
         if !self.has_lost {
             self.process.vouching =
-                Some(Vouching::new(BTreeSet::new(), Directory::Known, quorate_protocol::Options::default()));
+                Some(IdentityCheck::new(BTreeSet::new(), Directory::Known, quorate_protocol::Options::default()));
         }
     }
 
@@ -318,9 +318,9 @@ impl Node {
         let mut ledger = Ledger::start(&last.own, BLOCKS);
         ledger.expect_promises(last.layout.epoch(), |_| Ok::<_, Infallible>(()));
         ledger.reserved(ledger.record().reserved());
-        let mut runs = Runs::clone(&last.runs);
+        let mut runs = Incarnations::clone(&last.runs);
         // No two processes of a node start at one time, also not on copies of a disk.
-        runs.0.push(Run { id: RunId(env.now.0 + 1), began_at: self.disk.position() });
+        runs.0.push(Run { id: IncarnationId(env.now.0 + 1), began_at: self.disk.position() });
         let record = NodeRecord { own: ledger.record().clone(), runs: Rc::new(runs), ..last.clone() };
         self.disk.write_synced(Change::Node(record));
         let peers = (1..=env.options.nodes).map(|number| NodeId(u64::from(number))).filter(|node| *node != self.id);
@@ -404,19 +404,19 @@ impl Node {
 
     /// Whether its hash trees have followed all that it has written.
     pub(crate) fn has_true_trees(&self, options: &Options) -> bool {
-        let mut counted = Trees::default();
+        let mut counted = MerkleTrees::default();
         Key::all(options).for_each(|key| self.disk.current().count(key, &mut counted));
         counted == self.process.trees
     }
 
     /// What peers have to say before a process serves, which has found `last`.
-    fn vouching(&self, env: &mut Env<'_>, last: &NodeRecord) -> Vouching {
+    fn vouching(&self, env: &mut Env<'_>, last: &NodeRecord) -> IdentityCheck {
         env.actions.push(Action::Alarm(env.now.after(PATIENCE_MICROS), Alarm::Patience));
         // The founders of a cluster have met before a run begins.
         let has_met = last.known.keys().next().is_some();
         let is_first = last.own.boot.0 == 0 && !self.has_lost && last.layout.epoch() == EPOCH && has_met;
         let others = if is_first { BTreeSet::new() } else { self.others(&last.layout, env.options) };
-        Vouching::new(others, last.own.directory(last.is_copy), env.options.core)
+        IdentityCheck::new(others, last.own.directory(last.is_copy), env.options.core)
     }
 
     /// The other members. Without a ring all nodes of the run count as members.
@@ -599,7 +599,7 @@ impl Node {
             Alarm::Task(waker) => waker.wake(),
             Alarm::Question => self.give_up(NoAnswer::TimedOut, |asked| asked.until <= env.now),
             Alarm::Heartbeat => self.heartbeat(env),
-            Alarm::Patience => self.change_vouching(env, Vouching::patience_is_over),
+            Alarm::Patience => self.change_vouching(env, IdentityCheck::patience_is_over),
             Alarm::Synced(seq) if self.disk.is_full && self.disk.takes_writes() => {
                 env.actions.push(Action::Mark(Mark::WritesHeldBack));
                 let (told, settled) = self.disk.hold_back(seq);
@@ -630,11 +630,11 @@ impl Node {
 
 /// Notes what a replica says of a chain when it says it.
 fn say(env: &mut Env<'_>, key: Key, reply: &ReplicaReply) {
-    let ReplicaReply::Chain(reply) = reply else { return };
+    let ReplicaReply::Paxos(reply) = reply else { return };
     let sight = match &**reply {
-        ChainReply::Accepted { ballot } => Sight::Voted(*ballot),
-        ChainReply::Promised { ballot, .. } => Sight::Promised(*ballot),
-        ChainReply::View(_) | ChainReply::Rejected(_) | ChainReply::Dirty { .. } | ChainReply::Learned => return,
+        PaxosReply::Accepted { ballot } => Sight::Voted(*ballot),
+        PaxosReply::Promised { ballot, .. } => Sight::Promised(*ballot),
+        PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => return,
     };
     env.actions.push(Action::Chain(key, sight));
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_anti_entropy::Part;
 use quorate_node::message::{Answer, Calls, Question};
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::membership::incarnation::{Position, RunId, Runs};
+use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Position};
 use quorate_protocol::membership::layout::{Group, Layout, Placed};
 use quorate_protocol::membership::register;
 use quorate_protocol::paxos::Confirmation;
@@ -130,7 +130,7 @@ impl fmt::Display for Key {
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
     pub(crate) boot: BootId,
-    pub(crate) run: RunId,
+    pub(crate) run: IncarnationId,
 }
 
 /// What a node says of itself and its data directory with every message to another one. A real one says it once for
@@ -138,10 +138,10 @@ pub(crate) struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sender {
     pub(crate) identity: Identity,
-    pub(crate) runs: Rc<Runs>,
+    pub(crate) runs: Rc<Incarnations>,
     pub(crate) position: Position,
     /// The run of the receiver that it has accepted.
-    pub(crate) remembers: Option<RunId>,
+    pub(crate) remembers: Option<IncarnationId>,
     /// Where keys live, as far as it has heard. A real node says it only to those that have an older one.
     pub(crate) layout: Arc<Layout>,
     /// The newest version that it speaks.
@@ -318,7 +318,7 @@ fn show_reply(reply: &ReplicaReply) -> String {
         ReplicaReply::Undecided { siblings } => format!("Undecided {}", siblings.context()),
         ReplicaReply::State { siblings } => format!("State {}", siblings.context()),
         ReplicaReply::Stored => "Stored".to_owned(),
-        ReplicaReply::Chain(reply) => reply.to_string(),
+        ReplicaReply::Paxos(reply) => reply.to_string(),
         ReplicaReply::Refused(refusal) => refusal.to_string(),
     }
 }

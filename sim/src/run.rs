@@ -446,7 +446,7 @@ pub(crate) fn decided(world: &World) -> Vec<Violation> {
     for key in Key::all(&world.options).filter(|key| world.options.is_linearizable(*key)) {
         let homes = alive(world, key);
         let majority = world.placed(key).homes.len() / 2 + 1;
-        let chain = |home: &NodeId| Some(world.nodes[home].view(key).chain);
+        let chain = |home: &NodeId| Some(world.nodes[home].view(key).paxos);
         let places: Vec<(Ballot, Ballot)> =
             homes.iter().filter_map(chain).map(|chain| (chain.accepted_at(), chain.decided)).collect();
         let newest = places.iter().map(|(accepted, _)| *accepted).max().unwrap_or_default();
@@ -494,7 +494,7 @@ fn record_finals(world: &mut World) {
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::paxos::{Accepted, ChainRecord, ChainState};
+    use quorate_protocol::paxos::{Accepted, PaxosRecord, PaxosState};
     use quorate_ring::RingEpoch;
 
     use super::*;
@@ -513,13 +513,13 @@ mod tests {
         let homes = alive(&world, Key(0));
         assert_eq!(homes.len(), places.len(), "seed 1 has three replicas");
         for (home, (accepted, decided)) in homes.into_iter().zip(places).filter(|(_, (accepted, _))| *accepted > 0) {
-            let state = ChainState { inc: ballot(1), seq: *accepted, ..ChainState::default() };
-            let chain = ChainRecord {
+            let state = PaxosState { inc: ballot(1), seq: *accepted, ..PaxosState::default() };
+            let chain = PaxosRecord {
                 promised: ballot(*accepted),
                 accepted: Some(Accepted { ballot: ballot(*accepted), state }.into()),
                 decided: if *decided > 0 { ballot(*decided) } else { Ballot::ZERO },
             };
-            let record = KeyRecord { chain, ..KeyRecord::default() };
+            let record = KeyRecord { paxos: chain, ..KeyRecord::default() };
             world
                 .nodes
                 .value_mut(&home)

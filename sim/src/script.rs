@@ -331,7 +331,7 @@ impl Play {
         let nodes = &self.world.nodes;
         let held = |home: &NodeId| {
             let record = Some(nodes[home].view(KEY)).filter(|record| *record != quorate_protocol::KeyRecord::default());
-            let chain = record.as_ref().map(|record| standing(&record.chain)).unwrap_or_default();
+            let chain = record.as_ref().map(|record| standing(&record.paxos)).unwrap_or_default();
             format!(
                 "{home} {}{chain}{}",
                 contents(record.as_ref().map(|record| &record.eventual)),

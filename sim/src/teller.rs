@@ -16,7 +16,7 @@ use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::message::{CommitRequest, KeyPart, SettleRequest, WriteRequest};
-use quorate_protocol::client::op_ids::Lanes;
+use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::paxos::{Change, Token};
 use quorate_protocol::transaction::votes::{KeyName, Part};
 use quorate_protocol::{Attempt, ClientId, Level, OpId, Siblings, Tick};
@@ -62,7 +62,7 @@ pub(crate) struct Desk {
     pub(crate) random: Random,
     /// The only node to ask.
     pub(crate) via: Option<NodeId>,
-    lanes: Lanes,
+    lanes: RequestSlots,
     /// Keys take earlier names for old.
     after_ms: u64,
     values: u64,
@@ -82,7 +82,7 @@ type Ending = Result<Reply, Outcome>;
 
 impl Teller {
     pub(crate) fn new(number: u8, options: &Rc<Options>, books: &Rc<RefCell<Books>>) -> Self {
-        let lanes = Lanes::new(ClientId(1_000 + u128::from(number)), options.core);
+        let lanes = RequestSlots::new(ClientId(1_000 + u128::from(number)), options.core);
         let random = options.random_of("teller", number.into());
         let desk = Desk { now: Tick(0), wish: None, heard: None, random, via: None, lanes, after_ms: 0, values: 0 };
         Self { number, options: Rc::clone(options), desk: Rc::new(RefCell::new(desk)), books: Rc::clone(books) }

@@ -24,10 +24,10 @@ use std::sync::Arc;
 use quorate_anti_entropy::tombstones::Purge;
 use quorate_protocol::api::bucket::BucketName;
 use quorate_protocol::client::retry::{Sending, Trouble};
-use quorate_protocol::membership::incarnation::{Position, RunId, Sighting};
+use quorate_protocol::membership::incarnation::{IncarnationId, Position, Sighting};
 use quorate_protocol::membership::layout::{Group, Layout, Membership, Site};
 use quorate_protocol::membership::register;
-use quorate_protocol::membership::remote_clock::FarClock;
+use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::quorum::tally::Needed;
@@ -134,7 +134,7 @@ pub(crate) struct World {
     /// Calls of clients that are out, by node: a broken connection ends them.
     calls: BTreeMap<NodeId, BTreeSet<(u8, Call)>>,
     /// What is known of the clocks of nodes at the other ends of connections.
-    far_clocks: BTreeMap<(Address, NodeId), FarClock>,
+    far_clocks: BTreeMap<(Address, NodeId), RemoteClock>,
     clock_random: Random,
     node_random: ByNode<Random>,
     /// What faults do to each node.
@@ -562,7 +562,7 @@ impl World {
         let clock = known.filter(|clock| !clock.is_too_old_for(at, now)).unwrap_or_else(|| {
             let way = self.clock_random.below(self.options.network.delay_micros_max);
             let shown = self.clock_of(Address::Node(to), Tick(self.now.0.saturating_sub(way)));
-            FarClock::new(shown, now)
+            RemoteClock::new(shown, now)
         });
         self.far_clocks.insert((from, to), clock);
         clock.at_least(at)
@@ -633,8 +633,8 @@ impl World {
     }
 }
 
-fn first_run(node: NodeId) -> RunId {
-    RunId(node.0.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+fn first_run(node: NodeId) -> IncarnationId {
+    IncarnationId(node.0.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
 /// What the nodes of a run know of a member.

@@ -20,7 +20,7 @@ use std::{fmt, io};
 
 use arc_swap::ArcSwapOption;
 use quorate_protocol::api::failure::Micros;
-use quorate_protocol::membership::remote_clock::FarClock;
+use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{self, DialError, Hello, HelloError, HelloRefusal, Welcome, Welcomed};
@@ -125,7 +125,7 @@ pub(crate) struct Channel {
     open: Arc<AtomicBool>,
     here: Clock,
     /// The node's clock.
-    there: parking_lot::Mutex<FarClock>,
+    there: parking_lot::Mutex<RemoteClock>,
     /// Held while it is asked.
     comparing: Mutex<()>,
     /// A write came too late, perhaps because little was known of the clock: the way that the welcome took is
@@ -177,7 +177,7 @@ impl Channel {
             version: ProtocolVersion::NEWEST,
             open: Arc::new(AtomicBool::new(true)),
             here,
-            there: parking_lot::Mutex::new(FarClock::new(Tick(tick), here.now())),
+            there: parking_lot::Mutex::new(RemoteClock::new(Tick(tick), here.now())),
             comparing: Mutex::default(),
             came_late: AtomicBool::new(false),
         }

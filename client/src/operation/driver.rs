@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
-use quorate_protocol::client::op_ids::Lanes;
+use quorate_protocol::client::op_ids::RequestSlots;
 use quorate_protocol::client::retry::{
     Attempts, ClientEffect, ClientInput, ClientTimer, GaveUp, Leftover, Nature, Sending, Trouble,
 };
@@ -71,7 +71,7 @@ pub(crate) trait Request: Clone + Send + Sync {
     }
 
     /// The request, with what it takes along to this node.
-    fn taking_along(self, _: &Mutex<Lanes>, _: NodeId) -> Self {
+    fn taking_along(self, _: &Mutex<RequestSlots>, _: NodeId) -> Self {
         self
     }
 
@@ -147,7 +147,7 @@ impl Request for WriteRequest {
         Some(&reply.receipt)
     }
 
-    fn taking_along(self, lanes: &Mutex<Lanes>, node: NodeId) -> Self {
+    fn taking_along(self, lanes: &Mutex<RequestSlots>, node: NodeId) -> Self {
         let confirmed = lanes.lock().taken_along(&self.op, node);
         Self { confirmed, ..self }
     }
@@ -183,7 +183,7 @@ impl Request for ChangeRequest {
         Some(&reply.receipt)
     }
 
-    fn taking_along(self, lanes: &Mutex<Lanes>, node: NodeId) -> Self {
+    fn taking_along(self, lanes: &Mutex<RequestSlots>, node: NodeId) -> Self {
         let confirmed = lanes.lock().taken_along(&self.op, node);
         Self { confirmed, ..self }
     }

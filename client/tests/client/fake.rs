@@ -14,7 +14,7 @@ use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::paxos::dedup::{Lookup, Recorded};
 use quorate_protocol::paxos::state::{Authorship, Effect};
-use quorate_protocol::paxos::{Ballot, ChainState, Change, Token};
+use quorate_protocol::paxos::{Ballot, Change, PaxosState, Token};
 use quorate_protocol::replica::record::WriteMode;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::sealed::{ContextSeal, InvalidContext};
@@ -531,7 +531,7 @@ impl KeyValue for Server {
 struct Store {
     seal: ContextSeal,
     records: BTreeMap<(BucketId, Bytes), Siblings>,
-    chains: BTreeMap<(BucketId, Bytes), ChainState>,
+    chains: BTreeMap<(BucketId, Bytes), PaxosState>,
     dots: u64,
 }
 

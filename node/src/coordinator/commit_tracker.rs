@@ -9,7 +9,7 @@
 
 use quorate_protocol::Siblings;
 use quorate_protocol::machine::{Input, Timer};
-use quorate_protocol::paxos::{Ballot, ChainReply, ChainRequest};
+use quorate_protocol::paxos::{Ballot, PaxosReply, PaxosRequest};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_ring::NodeId;
 
@@ -45,9 +45,9 @@ impl Spread {
 
     /// Something leaves for a replica.
     pub(crate) fn asks(&mut self, to: NodeId, request: &ReplicaRequest) {
-        let ReplicaRequest::Chain { request, .. } = request else { return };
+        let ReplicaRequest::Paxos { request, .. } = request else { return };
         match request {
-            ChainRequest::Accept { proposal, .. } => {
+            PaxosRequest::Accept { proposal, .. } => {
                 if proposal.ballot != self.latest {
                     (self.latest, self.is_chosen) = (proposal.ballot, false);
                     self.versions = Some(proposal.state.siblings.clone());
@@ -56,7 +56,7 @@ impl Spread {
                 }
                 self.awaits(to, Awaited::Accepted);
             }
-            ChainRequest::Learn { ballot, state } if *ballot == self.latest => {
+            PaxosRequest::Learn { ballot, state } if *ballot == self.latest => {
                 self.is_chosen = true;
                 if state.is_some() {
                     self.awaits(to, Awaited::Learned);
@@ -78,11 +78,11 @@ impl Spread {
     /// Something comes back.
     pub(crate) fn hears(&mut self, input: &Input) {
         match input {
-            Input::Reply { from, reply: ReplicaReply::Chain(reply) } => match &**reply {
-                ChainReply::Accepted { ballot } if *ballot == self.latest => {
+            Input::Reply { from, reply: ReplicaReply::Paxos(reply) } => match &**reply {
+                PaxosReply::Accepted { ballot } if *ballot == self.latest => {
                     self.lacking.retain(|(other, _)| other != from);
                 }
-                ChainReply::Learned => self.lacking.retain(|lacking| *lacking != (*from, Awaited::Learned)),
+                PaxosReply::Learned => self.lacking.retain(|lacking| *lacking != (*from, Awaited::Learned)),
                 _ => {}
             },
             Input::Reply { from, reply: ReplicaReply::Refused(_) } | Input::PeerDown(from) => {
@@ -111,7 +111,7 @@ impl Spread {
 #[cfg(test)]
 mod tests {
     use quorate_protocol::BootId;
-    use quorate_protocol::paxos::{Accepted, ChainState};
+    use quorate_protocol::paxos::{Accepted, PaxosState};
     use quorate_protocol::replica::Refusal;
     use quorate_ring::RingEpoch;
 
@@ -124,17 +124,17 @@ mod tests {
         Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) }
     }
 
-    fn chain(request: ChainRequest) -> ReplicaRequest {
-        ReplicaRequest::Chain { epoch: RingEpoch(1), request }
+    fn chain(request: PaxosRequest) -> ReplicaRequest {
+        ReplicaRequest::Paxos { epoch: RingEpoch(1), request }
     }
 
     fn accept(counter: u64) -> ReplicaRequest {
-        let proposal = Accepted { ballot: ballot(counter), state: ChainState::default() };
-        chain(ChainRequest::Accept { proposal: proposal.into(), next: None, clean: false })
+        let proposal = Accepted { ballot: ballot(counter), state: PaxosState::default() };
+        chain(PaxosRequest::Accept { proposal: proposal.into(), next: None, clean: false })
     }
 
     fn accepted(from: NodeId, counter: u64) -> Input {
-        let reply = ReplicaReply::Chain(Box::new(ChainReply::Accepted { ballot: ballot(counter) }));
+        let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Accepted { ballot: ballot(counter) }));
         Input::Reply { from, reply }
     }
 
@@ -144,8 +144,8 @@ mod tests {
         [N2, N3].into_iter().for_each(|node| spread.asks(node, &accept(1)));
         spread.hears(&accepted(N2, 1));
         assert!(spread.is_done(), "nothing is owed for a state that is not chosen");
-        spread.asks(N2, &chain(ChainRequest::Learn { ballot: ballot(1), state: None }));
-        let learned = Input::Reply { from: N3, reply: ReplicaReply::Chain(Box::new(ChainReply::Learned)) };
+        spread.asks(N2, &chain(PaxosRequest::Learn { ballot: ballot(1), state: None }));
+        let learned = Input::Reply { from: N3, reply: ReplicaReply::Paxos(Box::new(PaxosReply::Learned)) };
         spread.hears(&learned);
         assert!(!spread.is_done() && spread.take_hint().is_none(), "N3 may accept yet; news without the state is none");
         spread
@@ -175,7 +175,7 @@ mod tests {
         spread.asks(N2, &accept(2));
         spread.hears(&accepted(N3, 1));
         spread.hears(&accepted(N2, 2));
-        spread.asks(N2, &chain(ChainRequest::Learn { ballot: ballot(2), state: None }));
+        spread.asks(N2, &chain(PaxosRequest::Learn { ballot: ballot(2), state: None }));
         assert_eq!(spread.take_hint().map(|(target, _)| target), Some(N3));
         assert!(spread.is_done());
     }

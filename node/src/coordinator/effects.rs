@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use quorate_anti_entropy::Hint;
 use quorate_protocol::machine::{Drawn, Effect, Input};
 use quorate_protocol::paxos::proposer::Proposer;
-use quorate_protocol::paxos::{Ballot, ChainRequest};
+use quorate_protocol::paxos::{Ballot, PaxosRequest};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Defect, Siblings};
@@ -111,7 +111,7 @@ fn own_reply<K, C, D: Driver<K, C>>(
 
 fn send<K, C, D: Driver<K, C>>(driver: &mut D, task: &mut Task<K, D::Watch>, to: NodeId, request: ReplicaRequest) {
     // The answer to this says nothing that its sender does not know.
-    let is_news = matches!(request, ReplicaRequest::Chain { request: ChainRequest::Learn { state: None, .. }, .. });
+    let is_news = matches!(request, ReplicaRequest::Paxos { request: PaxosRequest::Learn { state: None, .. }, .. });
     let deadline = match task.kind {
         Kind::Propose => task.deadline.max(driver.now().after(PROPOSER_MICROS_MIN)),
         Kind::Read | Kind::Write | Kind::Look => task.deadline,

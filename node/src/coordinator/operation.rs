@@ -9,8 +9,8 @@ use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
-use quorate_protocol::paxos::operation::{Done, NotDone, Ticket};
-use quorate_protocol::paxos::proposer::{Chore, PreparedBallot, Proposer};
+use quorate_protocol::paxos::operation::{Done, Ticket};
+use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, RecoveryJob};
 use quorate_protocol::paxos::{Accepted, Ballots, Confirmed};
 use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
@@ -200,7 +200,7 @@ pub trait Driver<K, C> {
     /// Gives a write back to its caller: `home` is to coordinate it. The level needs so many replicas.
     fn forward(&mut self, caller: C, home: NodeId, needed: u8);
     /// Hands a chore of a key's proposer to [`Transactions::add`](crate::transaction::recovery::Transactions::add).
-    fn add_chore(&mut self, key: &K, chore: Chore);
+    fn add_chore(&mut self, key: &K, chore: RecoveryJob);
     /// Answers a caller.
     fn answer(&mut self, caller: C, answer: Result<Good, Failure>);
 
@@ -217,7 +217,7 @@ pub trait Driver<K, C> {
     /// A proposer was given an operation.
     fn takes(&mut self, _: &mut Task<K, Self::Watch>, _: &Proposer, _: Ticket) {}
     /// A proposer has answered an operation.
-    fn decides(&mut self, _: &mut Task<K, Self::Watch>, _: Ticket, _: &Result<Done, NotDone>) {}
+    fn decides(&mut self, _: &mut Task<K, Self::Watch>, _: Ticket, _: &Result<Done, Failure>) {}
     /// A proposer has done what there was to do for now.
     fn rests(&mut self, _: &mut Task<K, Self::Watch>, _: &Proposer) {}
     /// An operation is about to answer its caller.

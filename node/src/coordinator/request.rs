@@ -6,7 +6,7 @@ use quorate_protocol::api::failure::{Reason, Receipt, Sized};
 use quorate_protocol::api::validate::{
     check_body, check_commands, check_function, check_length, check_ttl, check_write,
 };
-use quorate_protocol::paxos::ChainState;
+use quorate_protocol::paxos::PaxosState;
 use quorate_protocol::paxos::operation::Done;
 use quorate_protocol::paxos::state::{Function, Token};
 use quorate_protocol::quorum::read::ReadAnswer;
@@ -277,7 +277,7 @@ pub enum Good {
     /// To a read at linearizable: the newest chosen state.
     State {
         /// The state.
-        state: ChainState,
+        state: PaxosState,
         /// What was reached.
         receipt: Receipt,
     },
@@ -303,7 +303,7 @@ impl Good {
     /// # Panics
     /// If the request was at a weaker level.
     #[must_use]
-    pub fn into_state(self) -> ChainState {
+    pub fn into_state(self) -> PaxosState {
         match self {
             Self::State { state, .. } => state,
             Self::Decided(done) => done.state,

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::paxos::operation::Done;
 use quorate_protocol::paxos::proposer::Proposer;
-use quorate_protocol::paxos::read::ChainRead;
+use quorate_protocol::paxos::read::LinearizableRead;
 use quorate_protocol::{Context, Level, Siblings, Tick};
 
 use super::plan::{Plan, plan};
@@ -62,7 +62,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         };
         let began = driver.now();
         let look = Look { reader: Reader::Operation(task.number), seen: Context::empty(), began, rounds: 0 };
-        let machine = Machine::Look(Box::new(ChainRead::new(plan, began)), Some(look));
+        let machine = Machine::Look(Box::new(LinearizableRead::new(plan, began)), Some(look));
         self.start(driver, request.key, (task.place.clone(), Level::Linearizable, deadline, None), machine);
     }
 

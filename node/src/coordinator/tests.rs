@@ -9,7 +9,7 @@ use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Hint, HintLimits, HintLoad};
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::paxos::acceptor::Rejected;
-use quorate_protocol::paxos::message::{ChainReply, ChainRequest};
+use quorate_protocol::paxos::message::{PaxosReply, PaxosRequest};
 use quorate_protocol::paxos::{Accepted, Ballot, Ballots, Change, Confirmed, Past};
 use quorate_protocol::replica::record::{PartitionRecord, Role, WriteMode};
 use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
@@ -91,7 +91,7 @@ impl Driver<u8, ()> for Stub {
     fn is_up(&self, _: NodeId) -> bool {
         true
     }
-    fn add_chore(&mut self, _: &u8, _: quorate_protocol::paxos::proposer::Chore) {}
+    fn add_chore(&mut self, _: &u8, _: quorate_protocol::paxos::proposer::RecoveryJob) {}
     fn is_going(&self) -> bool {
         false
     }
@@ -133,7 +133,7 @@ impl Driver<u8, ()> for Stub {
     }
     fn send(&mut self, task: &mut Task<u8, ()>, outgoing: Outgoing) {
         assert_eq!(task.key, KEY, "it knows no other key");
-        if let ReplicaRequest::Chain { request: ChainRequest::Prepare { ballot, .. }, .. } = outgoing.request {
+        if let ReplicaRequest::Paxos { request: PaxosRequest::Prepare { ballot, .. }, .. } = outgoing.request {
             self.prepared.push(ballot);
         }
     }
@@ -161,7 +161,7 @@ fn a_proposer_under_way_draws_its_ballots_of_the_newest_ring_epoch() {
     assert_eq!(driver.prepared, [ballot; 3], "it goes on as it is");
     let limit = Ballot { epoch: RingEpoch(2), counter: 5, node: NodeId(1), boot: BootId(1) };
     for from in [1, 2].map(NodeId) {
-        let reply = ReplicaReply::Chain(Box::new(ChainReply::Rejected(Rejected { ballot, limit })));
+        let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Rejected(Rejected { ballot, limit })));
         coordinator.hear(&mut driver, number, Input::Reply { from, reply });
     }
     coordinator.hear(&mut driver, number, Input::Timer(Timer::Retry));

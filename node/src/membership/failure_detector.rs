@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use quorate_protocol::Tick;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::quorum::level::majority;
 use quorate_ring::{NodeId, PreferenceList};
 
@@ -34,13 +34,13 @@ pub struct Contact {
     every_micros: u64,
     timeout_micros: u64,
     /// The process of the peer that answers, if one does.
-    answering: Option<RunId>,
+    answering: Option<IncarnationId>,
     /// The last process of the peer that said that it stops.
-    stopping: Option<RunId>,
+    stopping: Option<IncarnationId>,
     /// It has shown that it lives, since it was last down.
     is_alive: bool,
     /// The process of the peer that has shown that it takes this node for up, since the peer was last down.
-    used_by: Option<RunId>,
+    used_by: Option<IncarnationId>,
     /// Heartbeats since the last sign of life.
     silent_beats: u64,
     /// When the last heartbeat was due.
@@ -75,7 +75,7 @@ impl Contact {
     }
 
     /// A process of the peer has answered a heartbeat.
-    pub fn answered(&mut self, run: RunId, compare_now: &Signal) {
+    pub fn answered(&mut self, run: IncarnationId, compare_now: &Signal) {
         self.is_alive = true;
         if self.answering.replace(run).is_none() {
             compare_now.raise();
@@ -83,12 +83,12 @@ impl Contact {
     }
 
     /// A process of the peer takes this node for up: it has had an answer to a heartbeat of its own.
-    pub fn uses_this_node(&mut self, run: RunId) {
+    pub fn uses_this_node(&mut self, run: IncarnationId) {
         (self.is_alive, self.used_by) = (true, Some(run));
     }
 
     /// A process of the peer is about to stop.
-    pub fn stopping(&mut self, run: RunId) {
+    pub fn stopping(&mut self, run: IncarnationId) {
         self.stopping = Some(run);
     }
 
@@ -228,7 +228,7 @@ mod tests {
     fn a_peer_is_up_from_its_answer_until_it_has_been_silent_for_the_time_out() {
         let (mut contact, compare) = (Contact::new(50, 100), Signal::default());
         assert!(!contact.is_up());
-        contact.answered(RunId(1), &compare);
+        contact.answered(IncarnationId(1), &compare);
         assert!(contact.is_up() && compare.raised().now_or_never().is_some());
         let silent = (1..=8).map(|beat| {
             contact.beat(Tick(beat * 50), false, &compare);

@@ -56,7 +56,7 @@ impl Readiness {
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::membership::incarnation::RunId;
+    use quorate_protocol::membership::incarnation::IncarnationId;
 
     use super::*;
     use crate::task::Signal;
@@ -71,11 +71,11 @@ mod tests {
         let down = Contact::new(1, 3);
         let (mut greeted, mut up) = (down, down);
         greeted.greeted();
-        up.answered(RunId(1), &Signal::default());
+        up.answered(IncarnationId(1), &Signal::default());
         let mut mutual = up;
-        mutual.uses_this_node(RunId(1));
+        mutual.uses_this_node(IncarnationId(1));
         let mut restarted = mutual;
-        restarted.answered(RunId(2), &Signal::default());
+        restarted.answered(IncarnationId(2), &Signal::default());
 
         let readiness = &mut Readiness::default();
         assert_eq!(check(readiness, [mutual, greeted]), Err(NotReady::NotUsedBy(NodeId(3))));

@@ -8,7 +8,7 @@
 //!   by the one before. Then let operations under way go on by it.
 //! - *Upon a part that cannot be read*: have it agreed on that this node begins anew with it.
 //! - *Meanwhile*: whoever is first of the members that are up takes the steps that are due
-//!   ([`Moves::next`](quorate_protocol::membership::rebalance::Moves::next)), by the [`register`]. The last step of a member that leaves is its own.
+//!   ([`Rebalancer::next`](quorate_protocol::membership::rebalance::Rebalancer::next)), by the [`register`]. The last step of a member that leaves is its own.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ use quorate_protocol::membership::layout::{
 use quorate_protocol::membership::rebalance::{begins_anew, role, without};
 use quorate_protocol::membership::register;
 use quorate_protocol::membership::register::Step;
-use quorate_protocol::paxos::ChainState;
+use quorate_protocol::paxos::PaxosState;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
@@ -170,7 +170,7 @@ pub async fn agree(node: &impl Runtime, next: Option<&Layout>) -> Result<bool, A
     Ok(has_proposed)
 }
 
-async fn chosen(node: &impl Runtime, request: Request<StorageKey>) -> Result<ChainState, AgreeError> {
+async fn chosen(node: &impl Runtime, request: Request<StorageKey>) -> Result<PaxosState, AgreeError> {
     node.coordinate(request).await.map(Good::into_state).map_err(|failure| AgreeError::Failed(failure.reason))
 }
 

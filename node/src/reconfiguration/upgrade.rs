@@ -10,7 +10,7 @@
 //! A node marks its directory also before it stores a layout of a later version: it may have been given up as lost.
 
 use futures::future::join_all;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::{Layout, UpgradeBlocker};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::{Defect, ProtocolVersion};
@@ -21,7 +21,7 @@ use crate::message::Question;
 use crate::task::{ask, tell_all};
 
 /// Tells the peers that this process is about to stop, and waits until they send it no new requests.
-pub async fn announce_stop(node: &impl Runtime, run: RunId) {
+pub async fn announce_stop(node: &impl Runtime, run: IncarnationId) {
     tell_all(node, Question::Stopping(run)).await;
 }
 

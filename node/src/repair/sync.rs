@@ -352,7 +352,7 @@ impl<N: Runtime> Taker<'_, N> {
         asked: PartitionRecord,
     ) -> Result<(), Refusal> {
         let (node, key) = (self.node, StorageKey::new(partition, bucket, &listed.key));
-        let accepted = if listed.has_chain { latest(node, &key)?.chain.accepted_at() } else { Ballot::ZERO };
+        let accepted = if listed.has_chain { latest(node, &key)?.paxos.accepted_at() } else { Ballot::ZERO };
         let _layout_stays = node.pin_layout();
         let fetched = Fetched { reply, accepted, asked, now: node.partition(part).ok_or(Refusal::Stranger)? };
         let Some(request) = self.comparison.take(&key, fetched) else { return Ok(()) };
@@ -417,7 +417,7 @@ pub(crate) async fn versions(node: &impl Runtime, bucket: BucketId, key: &[u8], 
     let siblings = match served.reply {
         ReplicaReply::State { siblings } | ReplicaReply::Undecided { siblings } => siblings,
         ReplicaReply::Refused(refusal) => return Err(refusal),
-        ReplicaReply::Stored | ReplicaReply::Chain(_) => unreachable!("a read is answered with a state"),
+        ReplicaReply::Stored | ReplicaReply::Paxos(_) => unreachable!("a read is answered with a state"),
     };
     if let Some(written) = served.after {
         node.storage().durable(written).await?;

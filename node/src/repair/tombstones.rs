@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged, Purging, Retired, ends_chains, to_end};
-use quorate_anti_entropy::{Part, Trees};
+use quorate_anti_entropy::{MerkleTrees, Part};
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::membership::rebalance::may_purge;
@@ -71,7 +71,7 @@ impl Purger {
                 }
             }
         }
-        let is_last = || node.storage().with_trees(Trees::all_deleted) == 0;
+        let is_last = || node.storage().with_trees(MerkleTrees::all_deleted) == 0;
         if self.removed >= RECLAIM_AFTER || (self.removed >= RECLAIM_LAST && is_last()) {
             self.removed = 0;
             node.reclaim().await;

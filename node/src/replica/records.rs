@@ -104,7 +104,7 @@ impl Records {
                 return Ok((result, on_its_way));
             }
             if keeping == Keeping::InMemoryIfSafe && may_hold {
-                let promised = record.chain.promised;
+                let promised = record.paxos.promised;
                 let ceiling =
                     if options.has(Defect::PromiseNotSynced) { promised } else { host.promise_ceiling(promised) };
                 if let Some(volatile) = Volatile::between(stored, &record, ceiling) {
@@ -188,7 +188,7 @@ impl Records {
     /// # Errors
     /// It cannot be read.
     pub fn past<H: Host>(&mut self, host: &mut H, key: &StorageKey, options: Options) -> Result<Past, H::Error> {
-        Ok(self.latest(host, key)?.chain.past(options))
+        Ok(self.latest(host, key)?.paxos.past(options))
     }
 
     /// Removes the record of a key that all home replicas have seen deleted, and whose runs of dots and past are noted
@@ -206,7 +206,7 @@ impl Records {
         let remove = |record: &mut KeyRecord, host: &mut H| {
             let noted = host.purged().past();
             let may_go = record.deleted(now_ms, options).as_ref() == Some(deleted)
-                && noted.and(record.chain.past(options)) == noted;
+                && noted.and(record.paxos.past(options)) == noted;
             if may_go {
                 *record = KeyRecord::default();
             }
@@ -229,7 +229,7 @@ impl Records {
         let left = {
             let purged = host.purged();
             let is_end =
-                record.chain.accepted.as_ref().is_some_and(|last| purged.has_all(last.state.siblings.context()));
+                record.paxos.accepted.as_ref().is_some_and(|last| purged.has_all(last.state.siblings.context()));
             purged.left_of(&record.eventual).filter(|_| !is_end && !options.has(Defect::PurgedValueTaken))
         };
         let Some(left) = left else { return Ok(()) };
@@ -265,13 +265,13 @@ impl Records {
     /// # Errors
     /// It cannot be read.
     pub fn accepted<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<Option<Arc<Accepted>>, H::Error> {
-        self.slots.update(key, |slot| Ok(slot.load(host)?.chain.accepted.clone()))
+        self.slots.update(key, |slot| Ok(slot.load(host)?.paxos.accepted.clone()))
     }
 
     /// About how many bytes a key's values have.
     pub(crate) fn bytes<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<usize, H::Error> {
         self.slots.update(key, |slot| {
-            let KeyRecord { eventual, chain, .. } = slot.load(host)?;
+            let KeyRecord { eventual, paxos: chain, .. } = slot.load(host)?;
             Ok(eventual.bytes().max(chain.accepted.as_ref().map_or(0, |last| last.state.siblings.bytes())))
         })
     }
@@ -297,7 +297,7 @@ impl Records {
     pub fn synced(&mut self, key: &StorageKey, seq: WriteSeq, options: Options) -> bool {
         let is_shown = self.slots.update(key, |slot| {
             let learnt = slot.volatile().decided;
-            let is_shown = |record: &KeyRecord| record.chain.accepted_at() <= record.chain.decided.max(learnt);
+            let is_shown = |record: &KeyRecord| record.paxos.accepted_at() <= record.paxos.decided.max(learnt);
             slot.on_its_way.take_if(|last| *last == seq).is_some() && slot.written.as_ref().is_some_and(is_shown)
         });
         is_shown && !options.has(Defect::ChangeToldEarly)

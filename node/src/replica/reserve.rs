@@ -19,7 +19,7 @@ pub fn refuses_hint(delta: &Siblings) -> bool {
 
 /// Whether a record holds more values than before, or than it was bound to by what it had accepted.
 fn adds_values(before: &KeyRecord, after: &KeyRecord) -> bool {
-    let accepted = before.chain.accepted.as_ref().map(|accepted| &accepted.state);
+    let accepted = before.paxos.accepted.as_ref().map(|accepted| &accepted.state);
     // A transaction that holds the key must be able to end.
     if accepted.is_some_and(|state| state.votes.has_writer()) {
         return false;
@@ -29,7 +29,7 @@ fn adds_values(before: &KeyRecord, after: &KeyRecord) -> bool {
 }
 
 fn record_bytes(record: &KeyRecord) -> usize {
-    let accepted = record.chain.accepted.as_ref().map_or(0, |accepted| {
+    let accepted = record.paxos.accepted.as_ref().map_or(0, |accepted| {
         let voted = accepted.state.votes.iter().map(|vote| match &vote.stage {
             Stage::Writes(update) => update.values().map(|value| value.len() + 1).sum(),
             Stage::Reads | Stage::Committed => 0,

@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_protocol::paxos::ChainRequest;
+use quorate_protocol::paxos::PaxosRequest;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::{BucketId, Tick};
 use quorate_ring::{NodeId, PartitionId, PreferenceList};
@@ -53,10 +53,10 @@ pub enum Left {
 
 impl Left {
     /// News of a state that was chosen does not mean that somebody is at work: comparing brings it again and again.
-    pub(crate) fn after(request: &ChainRequest, is_unfinished: bool) -> Self {
+    pub(crate) fn after(request: &PaxosRequest, is_unfinished: bool) -> Self {
         match request {
             _ if !is_unfinished => Self::Nothing,
-            ChainRequest::Learn { .. } => Self::Waiting,
+            PaxosRequest::Learn { .. } => Self::Waiting,
             _ => Self::AtWork,
         }
     }

@@ -27,7 +27,7 @@ use quorate_protocol::api::message::Aborted;
 use quorate_protocol::api::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 use quorate_protocol::limits::{TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::paxos::operation::{Decision, Done};
-use quorate_protocol::paxos::{ChainState, Change, Expect, Function, Token};
+use quorate_protocol::paxos::{Change, Expect, Function, PaxosState, Token};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::transaction::log::{LogChange, Tail};
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
@@ -71,7 +71,7 @@ pub struct Said {
 impl Said {
     /// What a read has found.
     #[must_use]
-    pub fn found(state: ChainState) -> Self {
+    pub fn found(state: PaxosState) -> Self {
         let decision = Decision::Applied { token: state.token(), result: None };
         Self { decision, siblings: Some(state.siblings), was_sent: false }
     }
@@ -300,14 +300,14 @@ async fn snapshot(
     let mut before = None;
     for _ in 0..LOOKS_MAX {
         let found = look(chains, &transaction.keys).await?;
-        let is_broken = |(part, state): (&Part, &ChainState)| part.expect.as_ref().is_some_and(|it| !state.meets(it));
+        let is_broken = |(part, state): (&Part, &PaxosState)| part.expect.as_ref().is_some_and(|it| !state.meets(it));
         if let Some(place) = parts.iter().zip(&found).position(is_broken) {
             return Ok(Some(Resolution::Aborted(Aborted::Conflict(place))));
         }
         // A chain may begin without a change of the key.
         let tokens: Vec<_> = found.iter().map(|state| (state.seq > 0).then(|| state.token())).collect();
         if is_enough || before.as_ref() == Some(&tokens) || chains.options().has(Defect::SnapshotReadOnce) {
-            let answer = |(part, state): (&Part, ChainState)| {
+            let answer = |(part, state): (&Part, PaxosState)| {
                 Some(KeyAnswer {
                     token: state.token(),
                     result: None,
@@ -322,7 +322,7 @@ async fn snapshot(
 }
 
 /// The versions of some keys, each read by itself.
-async fn look(chains: &impl Chains, keys: &[KeyName]) -> Result<Vec<ChainState>, Failure> {
+async fn look(chains: &impl Chains, keys: &[KeyName]) -> Result<Vec<PaxosState>, Failure> {
     let looks: Vec<_> = keys.iter().map(|key| read(chains, key)).collect();
     let (mut found, mut bytes) = (stream::iter(looks).buffered(KEYS_AT_ONCE), 0);
     let mut states = Vec::with_capacity(keys.len());
@@ -337,11 +337,11 @@ async fn look(chains: &impl Chains, keys: &[KeyName]) -> Result<Vec<ChainState>,
 }
 
 /// The version and the values of a key.
-async fn read(chains: &impl Chains, key: &KeyName) -> Result<ChainState, Failure> {
+async fn read(chains: &impl Chains, key: &KeyName) -> Result<PaxosState, Failure> {
     let found = chains.change(key, None, Change::Identity).await?.answer();
     let KeyAnswer { token, siblings, .. } =
         found.ok_or(Failure::refused(Reason::Refused { refusal: Refusal::Malformed }))?;
-    Ok(ChainState { inc: token.inc, seq: token.seq, siblings: siblings.unwrap_or_default(), ..ChainState::default() })
+    Ok(PaxosState { inc: token.inc, seq: token.seq, siblings: siblings.unwrap_or_default(), ..PaxosState::default() })
 }
 
 /// Ends a transaction to which some key has voted yes. If too few replicas answer, it stays as it is.

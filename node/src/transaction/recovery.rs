@@ -16,7 +16,7 @@ use quorate_protocol::admission::users::{Grant, User};
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::validate::{check_issued, check_transaction};
 use quorate_protocol::paxos::Change;
-use quorate_protocol::paxos::proposer::Chore;
+use quorate_protocol::paxos::proposer::RecoveryJob;
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
@@ -68,23 +68,23 @@ enum Subject {
 
 #[derive(Debug, Default)]
 struct Chores {
-    waiting: VecDeque<(Subject, Chore)>,
+    waiting: VecDeque<(Subject, RecoveryJob)>,
     /// Those that wait or are being done.
     open: BTreeSet<Subject>,
 }
 
 impl Chores {
-    fn take(&mut self, count_max: usize) -> Vec<(Subject, Chore)> {
+    fn take(&mut self, count_max: usize) -> Vec<(Subject, RecoveryJob)> {
         self.waiting.drain(..count_max.min(self.waiting.len())).collect()
     }
 }
 
 impl Transactions {
     /// The proposer of a key has come across something.
-    pub fn add(&self, key: &StorageKey, chore: Chore) {
+    pub fn add(&self, key: &StorageKey, chore: RecoveryJob) {
         let subject = match &chore {
-            Chore::Settle(transaction) => Subject::Transaction(transaction.id),
-            Chore::TidyLog => Subject::Log(KeyName { bucket: key.bucket(), key: key.key().to_vec().into() }),
+            RecoveryJob::Settle(transaction) => Subject::Transaction(transaction.id),
+            RecoveryJob::TidyLog => Subject::Log(KeyName { bucket: key.bucket(), key: key.key().to_vec().into() }),
         };
         let mut chores = self.chores();
         if chores.waiting.len() < CHORES_MAX && chores.open.insert(subject.clone()) {
@@ -131,11 +131,11 @@ pub async fn run(node: &impl Runtime) {
     join(work, tell).await;
 }
 
-async fn do_chore(node: &impl Runtime, subject: Subject, chore: Chore) {
+async fn do_chore(node: &impl Runtime, subject: Subject, chore: RecoveryJob) {
     match (&subject, chore) {
-        (_, Chore::Settle(transaction)) => settle(node, &transaction).await,
+        (_, RecoveryJob::Settle(transaction)) => settle(node, &transaction).await,
         (Subject::Log(name), _) => while commit::tidy_log(&Cluster::own(node), name).await == Ok(true) {},
-        (Subject::Transaction(_), Chore::TidyLog) => unreachable!("a log has a key"),
+        (Subject::Transaction(_), RecoveryJob::TidyLog) => unreachable!("a log has a key"),
     }
     node.tasks().transactions.chores().open.remove(&subject);
 }

@@ -1,12 +1,13 @@
 //! What a node does for its clients: carries the effects of its machines out, and tells clients what they came to.
 
+use quorate_protocol::api::failure::Failure;
 use quorate_protocol::ids::{Attempt, KeyEpoch, Tick};
 use quorate_protocol::machine::{Drawn, Effect, Input, Outbox, Timer};
 use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::paxos::operation::{Answer as Sent, Decision, Done, NotDone, Operation};
+use quorate_protocol::paxos::operation::{Answer as Sent, Decision, Done, Operation};
 use quorate_protocol::paxos::proposer::{Proposer, ProposerPlan};
-use quorate_protocol::paxos::read::{ChainRead, Found};
-use quorate_protocol::paxos::{ChainRequest, ChainState, Confirmed};
+use quorate_protocol::paxos::read::{Found, LinearizableRead};
+use quorate_protocol::paxos::{Confirmed, PaxosRequest, PaxosState};
 use quorate_protocol::quorum::level::Level;
 use quorate_protocol::quorum::read::{Read, ReadAnswer, ReadPlan};
 use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
@@ -108,7 +109,7 @@ impl Move<'_> {
         self.world.operations[at].machine = if what == Do::EventualGet {
             Machine::Read(Shared::new(Read::new(plan(Level::Quorum), Tick(0))))
         } else {
-            Machine::ChainRead(Shared::new(ChainRead::new(plan(Level::Linearizable), Tick(0))))
+            Machine::LinearizableRead(Shared::new(LinearizableRead::new(plan(Level::Linearizable), Tick(0))))
         };
         self.step_operation(at, Input::Start);
     }
@@ -189,7 +190,7 @@ impl Move<'_> {
             since: self.world.placed(me).since,
             homes: self.world.placed(me).homes.clone(),
             write_mode: self.scenario.write_mode,
-            local: self.world.records[me].chain.accepted.clone(),
+            local: self.world.records[me].paxos.accepted.clone(),
             prepared: None,
             rtt_micros: 1_000,
             resend_micros: 20_000,
@@ -220,7 +221,7 @@ impl Move<'_> {
     fn loss_matters(&self, message: &Envelope, reply: ReplicaReply) -> bool {
         let counts = match &reply {
             ReplicaReply::Stored => true,
-            ReplicaReply::Chain(reply) => matches!(**reply, quorate_protocol::paxos::ChainReply::Accepted { .. }),
+            ReplicaReply::Paxos(reply) => matches!(**reply, quorate_protocol::paxos::PaxosReply::Accepted { .. }),
             ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } | ReplicaReply::Refused(_) => false,
         };
         if !counts {
@@ -300,21 +301,21 @@ impl Move<'_> {
     }
 
     fn send(&mut self, from: Origin, to: quorate_ring::NodeId, request: quorate_protocol::replica::ReplicaRequest) {
-        if let quorate_protocol::replica::ReplicaRequest::Chain { request, .. } = &request {
+        if let quorate_protocol::replica::ReplicaRequest::Paxos { request, .. } = &request {
             match request {
-                ChainRequest::Accept { proposal, .. } => {
+                PaxosRequest::Accept { proposal, .. } => {
                     let verdict = self.world.ledger.proposed(proposal.ballot, &proposal.state);
                     self.world.judge(self.scenario, verdict);
                 }
-                ChainRequest::Learn { .. } if !self.scenario.learns => return,
-                ChainRequest::Learn { .. } | ChainRequest::Read { .. } | ChainRequest::Prepare { .. } => {}
+                PaxosRequest::Learn { .. } if !self.scenario.learns => return,
+                PaxosRequest::Learn { .. } | PaxosRequest::Read { .. } | PaxosRequest::Prepare { .. } => {}
             }
         }
         self.world.send(from, to, request);
     }
 
     /// Upon a proposer's answer to one sending of an operation, `again` being the later one.
-    fn proposed(&mut self, at: usize, again: bool, answer: Result<Done, NotDone>) {
+    fn proposed(&mut self, at: usize, again: bool, answer: Result<Done, Failure>) {
         let running = &self.world.operations[at];
         if running.stage == Stage::Over {
             return;
@@ -329,7 +330,7 @@ impl Move<'_> {
                 }
                 return self.decided(at, is_latest, &done);
             }
-            Err(NotDone { outcome, .. }) => outcome,
+            Err(Failure { outcome, .. }) => outcome,
         };
         match outcome {
             Outcome::NotApplied if is_latest => self.world.answered(self.scenario, at, Answer::Never),
@@ -373,11 +374,11 @@ impl Move<'_> {
     /// Steps the machine of a read, or of an eventual operation.
     fn step_operation(&mut self, at: usize, input: Input) {
         match self.world.operations[at].machine.clone() {
-            Machine::ChainRead(read) => {
+            Machine::LinearizableRead(read) => {
                 let mut read = (*read).clone();
                 let mut out = Outbox::default();
                 read.step(Tick(0), input, &mut out);
-                self.world.operations[at].machine = Machine::ChainRead(Shared::new(read));
+                self.world.operations[at].machine = Machine::LinearizableRead(Shared::new(read));
                 let found = self.carry_out_operation(at, out);
                 self.found(at, found);
             }
@@ -394,9 +395,9 @@ impl Move<'_> {
         }
         if self.world.operations[at].undecided.begins_read() {
             let client = self.world.history[at].expect("it has begun").client;
-            let resolving = ChainRead::new(self.read_plan(client.into(), Level::Linearizable), Tick(0));
+            let resolving = LinearizableRead::new(self.read_plan(client.into(), Level::Linearizable), Tick(0));
             let Running { machine, suspended, .. } = &mut self.world.operations[at];
-            (*machine, *suspended) = (Machine::ChainRead(Shared::new(resolving)), Some(Shared::new(read)));
+            (*machine, *suspended) = (Machine::LinearizableRead(Shared::new(resolving)), Some(Shared::new(read)));
             return self.step_operation(at, Input::Start);
         }
         self.world.operations[at].machine = Machine::Read(Shared::new(read));
@@ -410,7 +411,7 @@ impl Move<'_> {
     }
 
     /// Lets an eventual read go on with the chosen state, unless it has begun again meanwhile.
-    fn resolved(&mut self, at: usize, state: &ChainState) {
+    fn resolved(&mut self, at: usize, state: &PaxosState) {
         let running = &mut self.world.operations[at];
         let Some(read) = running.suspended.take() else { return };
         (running.machine, running.must_wait) = (Machine::Read(read), false);
@@ -419,7 +420,7 @@ impl Move<'_> {
         }
     }
 
-    fn found(&mut self, at: usize, found: Option<Result<Found, quorate_protocol::quorum::read::ReadFailure>>) {
+    fn found(&mut self, at: usize, found: Option<Result<Found, quorate_protocol::api::failure::Failure>>) {
         match found {
             None => {}
             Some(Ok(Found::State { state, .. })) => {
@@ -517,7 +518,7 @@ impl Move<'_> {
     }
 }
 
-fn values_of(state: &ChainState) -> Values {
+fn values_of(state: &PaxosState) -> Values {
     set(state.values().collect::<Vec<_>>().iter())
 }
 

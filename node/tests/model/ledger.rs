@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_protocol::KeyRecord;
 use quorate_protocol::ids::OpId;
 use quorate_protocol::paxos::dedup::Lookup;
-use quorate_protocol::paxos::{Ballot, ChainState};
+use quorate_protocol::paxos::{Ballot, PaxosState};
 use quorate_protocol::quorum::tally::Needed;
 use quorate_protocol::version::context::Actor;
 use quorate_protocol::version::siblings::Siblings;
@@ -55,7 +55,7 @@ pub(crate) struct Watched {
 pub(crate) struct Ledger {
     /// The key's home replicas, by ring epoch from the first one on: they choose what is proposed at it.
     homes: Shared<Vec<PreferenceList>>,
-    proposals: BTreeMap<Ballot, (Shared<ChainState>, u8)>,
+    proposals: BTreeMap<Ballot, (Shared<PaxosState>, u8)>,
 }
 
 impl Ledger {
@@ -76,7 +76,7 @@ impl Ledger {
     }
 
     /// Upon a proposal that leaves its proposer, or a reader's repeating it.
-    pub(crate) fn proposed(&mut self, ballot: Ballot, state: &ChainState) -> Result<(), Rule> {
+    pub(crate) fn proposed(&mut self, ballot: Ballot, state: &PaxosState) -> Result<(), Rule> {
         match self.proposals.get(&ballot) {
             Some((known, _)) if **known != *state => Err(Rule::OneStatePerBallot),
             Some(_) => Ok(()),
@@ -107,7 +107,7 @@ impl Ledger {
     }
 
     /// Whether the higher one of two states is of the same chain, or of one that began after an end.
-    fn goes_on(&self, (at, lower): (Ballot, &ChainState), (upto, higher): (Ballot, &ChainState)) -> Result<(), Rule> {
+    fn goes_on(&self, (at, lower): (Ballot, &PaxosState), (upto, higher): (Ballot, &PaxosState)) -> Result<(), Rule> {
         let has_ended = || self.proposals.range(at..upto).any(|(_, (state, _))| state.is_initial());
         let goes_on = if higher.is_initial() {
             !higher.siblings.has_value()
@@ -119,7 +119,7 @@ impl Ledger {
         if goes_on { Ok(()) } else { Err(Rule::ChosenExtendsChosen) }
     }
 
-    fn chosen(&self) -> impl Iterator<Item = (Ballot, &Shared<ChainState>)> {
+    fn chosen(&self) -> impl Iterator<Item = (Ballot, &Shared<PaxosState>)> {
         self.proposals
             .iter()
             .filter(|(ballot, (_, holders))| self.is_chosen(**ballot, *holders))
@@ -128,18 +128,18 @@ impl Ledger {
 
     /// Upon an answer that rests on a state. One that shared its round rests on a step on the way to the state that was
     /// chosen.
-    pub(crate) fn answered(&self, state: &ChainState, may_share: bool, watched: &Watched) -> Result<(), Rule> {
-        let is_step = |chosen: &ChainState| {
+    pub(crate) fn answered(&self, state: &PaxosState, may_share: bool, watched: &Watched) -> Result<(), Rule> {
+        let is_step = |chosen: &PaxosState| {
             state.inc == chosen.inc && state.seq <= chosen.seq && extends(state, chosen, watched).is_ok()
         };
         // A proposer adds to what was chosen from when on replicas have forgotten operations.
-        let is_same = |chosen: &ChainState| {
+        let is_same = |chosen: &PaxosState| {
             (state.token(), &state.siblings) == (chosen.token(), &chosen.siblings)
                 && remembers(chosen, state, watched)
                 && state.once.len() == chosen.once.len()
         };
-        let rests_on = |chosen: &ChainState| is_same(chosen) || (may_share && is_step(chosen));
-        let is_chosen = is_same(&ChainState::default()) || self.chosen().any(|(_, chosen)| rests_on(chosen));
+        let rests_on = |chosen: &PaxosState| is_same(chosen) || (may_share && is_step(chosen));
+        let is_chosen = is_same(&PaxosState::default()) || self.chosen().any(|(_, chosen)| rests_on(chosen));
         if is_chosen { Ok(()) } else { Err(Rule::AnsweredIsChosen) }
     }
 
@@ -154,14 +154,14 @@ impl Ledger {
 
 /// Upon a change of a replica's record.
 pub(crate) fn promise_rises(before: &KeyRecord, after: &KeyRecord) -> Result<(), Rule> {
-    let (before, after) = (&before.chain, &after.chain);
+    let (before, after) = (&before.paxos, &after.paxos);
     let rises = before.promised <= after.promised
         && before.accepted_at() <= after.accepted_at()
         && before.decided <= after.decided;
     if rises && after.accepted_at() <= after.promised { Ok(()) } else { Err(Rule::PromisesRise) }
 }
 
-fn extends(lower: &ChainState, higher: &ChainState, watched: &Watched) -> Result<(), Rule> {
+fn extends(lower: &PaxosState, higher: &PaxosState, watched: &Watched) -> Result<(), Rule> {
     let (seen, later) = (lower.siblings.context(), higher.siblings.context());
     let revived =
         higher.siblings.live().any(|(dot, _)| seen.covers(dot) && !lower.siblings.live().any(|(held, _)| held == dot));
@@ -174,7 +174,7 @@ fn extends(lower: &ChainState, higher: &ChainState, watched: &Watched) -> Result
 }
 
 /// Whether no operation that the lower one of two states contains is new to the higher one.
-fn remembers(lower: &ChainState, higher: &ChainState, watched: &Watched) -> bool {
+fn remembers(lower: &PaxosState, higher: &PaxosState, watched: &Watched) -> bool {
     let is_of_other_chain = lower.inc != higher.inc;
     watched.ops.iter().all(|op| {
         let later = higher.once.look(op);
@@ -187,7 +187,7 @@ fn remembers(lower: &ChainState, higher: &ChainState, watched: &Watched) -> bool
     })
 }
 
-fn applies_once(lower: &ChainState, higher: &ChainState) -> Result<(), Rule> {
+fn applies_once(lower: &PaxosState, higher: &PaxosState) -> Result<(), Rule> {
     let twice = lower.siblings.live().any(|(dot, version)| {
         version.op.is_some() && higher.siblings.live().any(|(other, again)| other != dot && again.op == version.op)
     });

@@ -1,6 +1,6 @@
 //! Other home replicas for the key: the model's driver of `quorate_protocol::membership::layout` and `quorate_protocol::membership::rebalance`.
 //!
-//! **Agreeing.** Layouts follow one another as if by themselves. Each is made by `Moves::next`, which knows all that
+//! **Agreeing.** Layouts follow one another as if by themselves. Each is made by `Rebalancer::next`, which knows all that
 //! anybody has taken. A home that is not full yet may as well be down, so nobody waits for it.
 //!
 //! **Taking.** A replica takes what another one holds of the key at once, by the layout that was agreed on last. Both
@@ -13,7 +13,7 @@ use quorate_node::repair::sync::scope::offered;
 use quorate_protocol::ids::Tick;
 use quorate_protocol::machine::{Moved, Outbox};
 use quorate_protocol::membership::layout::{Group, Layout, Placed};
-use quorate_protocol::membership::rebalance::{Moves, begins_anew, role, takes};
+use quorate_protocol::membership::rebalance::{Rebalancer, begins_anew, role, takes};
 use quorate_protocol::quorum::route::{Route, route};
 use quorate_protocol::quorum::size::WriteQuorum;
 use quorate_protocol::replica::record::Role;
@@ -41,7 +41,7 @@ pub(crate) fn first_layout(scenario: &Scenario) -> Layout {
 pub(crate) fn strict_epoch(request: &ReplicaRequest) -> Option<RingEpoch> {
     match request {
         ReplicaRequest::Read { strict } | ReplicaRequest::Replicate { strict, .. } => *strict,
-        ReplicaRequest::Chain { epoch, .. } => Some(*epoch),
+        ReplicaRequest::Paxos { epoch, .. } => Some(*epoch),
     }
 }
 
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Who has taken what after one more has.
-    fn moves_after(&self, scenario: &Scenario, taken: (NodeId, NodeId)) -> Moves {
+    fn moves_after(&self, scenario: &Scenario, taken: (NodeId, NodeId)) -> Rebalancer {
         let mut moves = (*self.moves).clone();
         moves.taken(self.newest(), GROUP, self.newest().epoch(), taken, scenario.options());
         moves
@@ -170,7 +170,7 @@ impl Move<'_> {
         for index in mine {
             match self.world.operations[index].machine.clone() {
                 Machine::None if self.world.operations[index].suspended.is_none() => {}
-                Machine::None | Machine::ChainRead(_) | Machine::Read(_) => {
+                Machine::None | Machine::LinearizableRead(_) | Machine::Read(_) => {
                     self.world.operations[index].must_wait = false;
                     self.begin_read(index);
                 }
@@ -208,7 +208,7 @@ impl Move<'_> {
     fn take_answer(&mut self, by: usize, from: usize, request: &ReplicaRequest, epoch: RingEpoch) -> bool {
         let mut notes = quorate_protocol::notes::Notes::default();
         let (reply, _) = self.world.served(self.scenario, from, request, &mut notes);
-        let request = match taking(reply, self.world.records[by].chain.accepted_at(), epoch, self.scenario.options()) {
+        let request = match taking(reply, self.world.records[by].paxos.accepted_at(), epoch, self.scenario.options()) {
             Taking::Apply(request) => request,
             Taking::Nothing => return true,
             Taking::LeftOut => return false,

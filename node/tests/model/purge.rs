@@ -88,7 +88,7 @@ impl World {
         let gone = self.gone[at].with(deleted, past);
         let (Ok(_), record) =
             act(&before, &gone, fresh, |records, disk, key| records.purge(disk, key, (deleted, 0), options));
-        let is_kept = before.chain.promised <= record.chain.promised.max(gone.past().promised);
+        let is_kept = before.paxos.promised <= record.paxos.promised.max(gone.past().promised);
         self.gone[at] = Shared::new(gone);
         self.records[at] = Shared::new(record);
         self.stored[at] = self.records[at].clone();

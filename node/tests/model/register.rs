@@ -5,7 +5,7 @@
 
 use quorate_protocol::membership::layout::{Layout, Site};
 use quorate_protocol::membership::register::{Step, step};
-use quorate_protocol::paxos::{ChainState, Change};
+use quorate_protocol::paxos::{Change, PaxosState};
 use quorate_ring::Weight;
 
 use crate::coordinator::Move;
@@ -45,7 +45,7 @@ impl Move<'_> {
     }
 
     /// A node has found the register to hold this state, or has written it.
-    pub(crate) fn looked(&mut self, at: usize, held: &ChainState) {
+    pub(crate) fn looked(&mut self, at: usize, held: &PaxosState) {
         let me = usize::from(self.world.history[at].expect("it has begun").client);
         let wish = self.world.operations[at].wish.clone();
         let next = if let Wish::Next(Some(next)) = &wish { Some(&**next) } else { None };

@@ -1,7 +1,7 @@
 //! What is explored: who does what, and what may go wrong.
 
 use quorate_protocol::ids::{BucketId, ClientId, OpId};
-use quorate_protocol::paxos::ChainRequest;
+use quorate_protocol::paxos::PaxosRequest;
 use quorate_protocol::paxos::state::{Change, Expect, Function};
 use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::replica::record::WriteMode;
@@ -134,7 +134,7 @@ impl Scenario {
 
     /// Whether a request can only have a replica promise something, and no promise is given where nobody hears of it.
     pub(crate) fn is_mere_promise(&self, request: &ReplicaRequest) -> bool {
-        let is_prepare = matches!(request, ReplicaRequest::Chain { request: ChainRequest::Prepare { .. }, .. });
+        let is_prepare = matches!(request, ReplicaRequest::Paxos { request: PaxosRequest::Prepare { .. }, .. });
         is_prepare && !self.moves_to.is_empty()
     }
 

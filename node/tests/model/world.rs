@@ -23,14 +23,14 @@ use quorate_node::replica::Terms;
 use quorate_protocol::ids::{BootId, Tick};
 use quorate_protocol::machine::{Input, Outbox};
 use quorate_protocol::membership::layout::Layout;
-use quorate_protocol::membership::rebalance::{Moves, role};
+use quorate_protocol::membership::rebalance::{Rebalancer, role};
 use quorate_protocol::notes::Notes;
 use quorate_protocol::paxos::dedup::AGE_MS_MAX;
 use quorate_protocol::paxos::operation::Ticket;
 use quorate_protocol::paxos::proposer::Proposer;
-use quorate_protocol::paxos::read::ChainRead;
+use quorate_protocol::paxos::read::LinearizableRead;
 use quorate_protocol::paxos::volatile::Volatile;
-use quorate_protocol::paxos::{Ballot, Ballots, ChainRequest, ChainState, Confirmed, Past};
+use quorate_protocol::paxos::{Ballot, Ballots, Confirmed, Past, PaxosRequest, PaxosState};
 use quorate_protocol::quorum::read::Read;
 use quorate_protocol::quorum::undecided::UndecidedReplies;
 use quorate_protocol::quorum::write::Write;
@@ -72,7 +72,7 @@ pub(crate) struct World {
     /// Which of them each node acts by.
     pub(crate) acts_by: [usize; NODES],
     /// Who has taken everything from whom. Nodes that have heard less only wait longer.
-    pub(crate) moves: Shared<Moves>,
+    pub(crate) moves: Shared<Rebalancer>,
     pub(crate) nodes: [Node; NODES],
     pub(crate) operations: Vec<Running>,
     /// In the order of their ranks.
@@ -125,7 +125,7 @@ pub(crate) enum Stage {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Machine {
     None,
-    ChainRead(Shared<ChainRead>),
+    LinearizableRead(Shared<LinearizableRead>),
     Read(Shared<Read>),
     Write(Shared<Write>),
 }
@@ -201,7 +201,7 @@ impl World {
             gone: std::array::from_fn(|_| Shared::new(Gone::default())),
             purging: Vec::new(),
             acts_by: [0; NODES],
-            moves: Shared::new(Moves::default()),
+            moves: Shared::new(Rebalancer::default()),
             nodes: std::array::from_fn(|at| Node::new(at, BootId(1))),
             operations: vec![idle; count],
             network: Vec::new(),
@@ -315,7 +315,8 @@ impl World {
         match message.from {
             Origin::Operation(at) => {
                 let Running { machine, suspended, .. } = &self.operations[at];
-                let begins_again = matches!(machine, Machine::ChainRead(_) | Machine::Read(_)) || suspended.is_some();
+                let begins_again =
+                    matches!(machine, Machine::LinearizableRead(_) | Machine::Read(_)) || suspended.is_some();
                 let me = self.placed(Self::sender(scenario, message.from));
                 let is_past = begins_again && strict_epoch(&message.request).is_some_and(|epoch| epoch < me.since);
                 (*machine != Machine::None || suspended.is_some()) && learnt(&message.request).is_none() && !is_past
@@ -366,9 +367,9 @@ impl World {
 
     /// Takes to the disk what a request has changed there, unless memory is enough.
     fn keep(&mut self, at: usize, request: &ReplicaRequest) {
-        let is_of_chain = matches!(request, ReplicaRequest::Chain { .. });
+        let is_of_chain = matches!(request, ReplicaRequest::Paxos { .. });
         // The ceiling is what was promised at the time of the crash: the least that is safe.
-        let ceiling = self.records[at].chain.promised;
+        let ceiling = self.records[at].paxos.promised;
         if !is_of_chain || Volatile::between(&self.stored[at], &self.records[at], ceiling).is_none() {
             self.stored[at] = self.records[at].clone();
         }
@@ -390,7 +391,7 @@ impl World {
             Origin::Proposer(at) => self.nodes[at].proposer.as_ref().map_or(0, Shared::rank),
             Origin::Operation(at) => match &self.operations[at].machine {
                 Machine::None => 0,
-                Machine::ChainRead(machine) => machine.rank(),
+                Machine::LinearizableRead(machine) => machine.rank(),
                 Machine::Read(machine) => machine.rank(),
                 Machine::Write(machine) => machine.rank(),
             },
@@ -414,7 +415,7 @@ impl World {
             }
             Origin::Operation(at) => match &self.operations[at].machine {
                 Machine::None => true,
-                Machine::ChainRead(machine) => stays(&**machine, |m, out| m.step(Tick(0), input, out)),
+                Machine::LinearizableRead(machine) => stays(&**machine, |m, out| m.step(Tick(0), input, out)),
                 Machine::Read(_) if matches!(input, Input::Reply { reply: ReplicaReply::Undecided { .. }, .. }) => {
                     false
                 }
@@ -431,7 +432,7 @@ impl World {
             self.judge(scenario, promise_rises(&before, &record));
         }
         if let Some(accepted) =
-            record.chain.accepted.as_ref().filter(|accepted| before.chain.accepted_at() != accepted.ballot)
+            record.paxos.accepted.as_ref().filter(|accepted| before.paxos.accepted_at() != accepted.ballot)
         {
             let watched = self.watched(scenario);
             let verdict = self.ledger.accepted(accepted.ballot, at, &watched);
@@ -451,7 +452,7 @@ impl World {
         let mut record = (*self.records[at]).clone();
         match crash {
             Crash::Restart | Crash::RestartUnknown => {
-                self.floors[at] = record.chain.promised;
+                self.floors[at] = record.paxos.promised;
                 record = (*self.stored[at]).clone();
                 self.nodes[at] = Node::new(at, BootId(2));
             }
@@ -460,7 +461,7 @@ impl World {
                 self.nodes[at] = Node::new(at, BootId(2));
             }
             Crash::RestartUnderOldBoot => self.nodes[at] = Node::new(at, BootId(1)),
-            Crash::PromiseLost => record.chain.promised = record.chain.accepted_at(),
+            Crash::PromiseLost => record.paxos.promised = record.paxos.accepted_at(),
             Crash::RecordLost => record = KeyRecord::default(),
         }
         self.records[at] = Shared::new(record);
@@ -519,25 +520,25 @@ impl World {
         let record = &self.records[message.to];
         let floor = self.floors[message.to].max(self.gone[message.to].past().promised);
         match &message.request {
-            ReplicaRequest::Read { .. } | ReplicaRequest::Chain { request: ChainRequest::Read { .. }, .. } => true,
+            ReplicaRequest::Read { .. } | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. } => true,
             ReplicaRequest::Replicate { delta, .. } => !record.eventual.clone().merge(delta),
-            ReplicaRequest::Chain { request: ChainRequest::Prepare { ballot, .. }, .. } => {
-                *ballot <= record.chain.promised.max(floor)
+            ReplicaRequest::Paxos { request: PaxosRequest::Prepare { ballot, .. }, .. } => {
+                *ballot <= record.paxos.promised.max(floor)
             }
-            ReplicaRequest::Chain { request: ChainRequest::Accept { proposal, next, .. }, .. } => {
+            ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, next, .. }, .. } => {
                 let next = next.unwrap_or_default();
-                let is_rejected = proposal.ballot < record.chain.promised || proposal.ballot <= floor;
-                (record.chain.accepted_at() != proposal.ballot && is_rejected && next <= record.chain.promised)
-                    || (record.chain.accepted_at() == proposal.ballot && next <= record.chain.promised)
+                let is_rejected = proposal.ballot < record.paxos.promised || proposal.ballot <= floor;
+                (record.paxos.accepted_at() != proposal.ballot && is_rejected && next <= record.paxos.promised)
+                    || (record.paxos.accepted_at() == proposal.ballot && next <= record.paxos.promised)
             }
-            ReplicaRequest::Chain { request: ChainRequest::Learn { ballot, state }, .. } => {
-                *ballot <= record.chain.decided || (state.is_none() && *ballot < record.chain.accepted_at())
+            ReplicaRequest::Paxos { request: PaxosRequest::Learn { ballot, state }, .. } => {
+                *ballot <= record.paxos.decided || (state.is_none() && *ballot < record.paxos.accepted_at())
             }
         }
     }
 
     /// Holds the state that an answer rests on against what its client may expect.
-    pub(crate) fn rests_on(&mut self, scenario: &Scenario, at: usize, state: &ChainState) {
+    pub(crate) fn rests_on(&mut self, scenario: &Scenario, at: usize, state: &PaxosState) {
         let verdict = self.ledger.answered(state, scenario.retries, &self.watched(scenario));
         let sees_all = self.sees_acknowledged(at, &state.siblings);
         self.judge(scenario, sees_all.and(verdict));
@@ -627,7 +628,7 @@ pub(crate) fn ticket(at: usize, sending: u8) -> Ticket {
 /// The ballot of what a proposer says was chosen.
 pub(crate) fn learnt(request: &ReplicaRequest) -> Option<Ballot> {
     match request {
-        ReplicaRequest::Chain { request: ChainRequest::Learn { ballot, .. }, .. } => Some(*ballot),
+        ReplicaRequest::Paxos { request: PaxosRequest::Learn { ballot, .. }, .. } => Some(*ballot),
         _ => None,
     }
 }
@@ -635,8 +636,8 @@ pub(crate) fn learnt(request: &ReplicaRequest) -> Option<Ballot> {
 /// The ballot that a phase of a round is about.
 pub(crate) fn ballot_of(request: &ReplicaRequest) -> Option<Ballot> {
     match request {
-        ReplicaRequest::Chain { request: ChainRequest::Prepare { ballot, .. }, .. } => Some(*ballot),
-        ReplicaRequest::Chain { request: ChainRequest::Accept { proposal, .. }, .. } => Some(proposal.ballot),
+        ReplicaRequest::Paxos { request: PaxosRequest::Prepare { ballot, .. }, .. } => Some(*ballot),
+        ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. } => Some(proposal.ballot),
         _ => None,
     }
 }

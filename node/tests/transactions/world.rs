@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_node::transaction::commit::Said;
 use quorate_protocol::paxos::operation::{Decision, Operation};
 use quorate_protocol::paxos::state::Authorship;
-use quorate_protocol::paxos::{Ballot, ChainState, Change, Confirmed, Function};
+use quorate_protocol::paxos::{Ballot, Change, Confirmed, Function, PaxosState};
 use quorate_protocol::transaction::log::LogChange;
 use quorate_protocol::transaction::votes::KeyName;
 use quorate_protocol::version::hlc::Hlc;
@@ -53,7 +53,7 @@ struct Task {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct World {
-    keys: BTreeMap<KeyName, Arc<ChainState>>,
+    keys: BTreeMap<KeyName, Arc<PaxosState>>,
     tasks: Vec<Arc<Task>>,
     finished: BTreeSet<OpId>,
     forgotten: u8,
@@ -167,7 +167,7 @@ impl Scenario {
             )
         };
         // A key that is held may not have the outcome yet.
-        let is_seen = |(key, state): (&KeyName, &Arc<ChainState>)| {
+        let is_seen = |(key, state): (&KeyName, &Arc<PaxosState>)| {
             state.votes.is_held() || number_of(&state.siblings) == numbers[usize::from(key.key[0])]
         };
         if left.is_empty() {

@@ -140,7 +140,7 @@ pub struct WriteRequest {
     /// Of a first attempt to write blindly: the last tick of the receiving node's clock at which it may look at what
     /// the write replaces. Later it must refuse, because its client may have sent the write again and others may have
     /// replaced it since. Without it, whoever sends must not send again. Senders translate it by a
-    /// [`FarClock`](crate::membership::remote_clock::FarClock).
+    /// [`RemoteClock`](crate::membership::remote_clock::RemoteClock).
     pub begin_by: Option<u64>,
     /// What is to happen instead of a put or delete: `body`, `ttl_ms` and `context` say nothing then.
     pub edit: Option<Box<Edit>>,

@@ -12,7 +12,7 @@ use crate::api::failure::Reason;
 use crate::paxos::dedup::{Lookup, Recorded};
 use crate::paxos::operation::{Decision, Done};
 use crate::paxos::state::Inapplicable;
-use crate::paxos::{ChainState, Confirmed, Token};
+use crate::paxos::{Confirmed, PaxosState, Token};
 
 const APPLIED_EVENTUALLY: OutcomeReply = OutcomeReply::Applied { token: None, result: None };
 
@@ -73,7 +73,7 @@ impl OutcomeReply {
     /// What the key's newest chosen state says about an operation. An eventual write is known by the version that
     /// bears its name, while that lives.
     #[must_use]
-    pub fn found(state: &ChainState, op: &OpId, confirmed: &Confirmed) -> Self {
+    pub fn found(state: &PaxosState, op: &OpId, confirmed: &Confirmed) -> Self {
         match state.once.look(op) {
             Lookup::Known(Recorded::Applied { token, result }) => Self::Applied { token: Some(token), result },
             Lookup::Known(Recorded::CasFailed { .. }) => Self::NotApplied(NotAppliedWhy::Conflict),

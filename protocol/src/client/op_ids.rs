@@ -52,7 +52,7 @@ const AHEAD_MS_MAX: u64 = ISSUED_AHEAD_MS_MAX / 2;
 
 /// All lanes of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Lanes {
+pub struct RequestSlots {
     client: ClientId,
     options: Options,
     /// Last `(seq, issued_ms)` of every lane ever used.
@@ -78,7 +78,7 @@ pub struct Lanes {
 #[error("the client has {LANES_MAX} linearizable writes in flight, the most it may have")]
 pub struct LanesExhausted;
 
-impl Lanes {
+impl RequestSlots {
     /// Lanes of a client whose id was never used before.
     #[must_use]
     pub fn new(client: ClientId, options: Options) -> Self {
@@ -161,7 +161,7 @@ impl Lanes {
 
     /// A linearizable operation is over, and the end of every sending of it was heard: of the last one from `node`.
     ///
-    /// Returns true if the caller must start a timer for that node: call [`Lanes::unconfirmed`] after
+    /// Returns true if the caller must start a timer for that node: call [`RequestSlots::unconfirmed`] after
     /// [`CONFIRM_MICROS`].
     #[must_use]
     pub fn confirm(&mut self, op: &OpId, node: NodeId) -> bool {
@@ -222,11 +222,11 @@ mod tests {
 
     const NODE: NodeId = NodeId(1);
 
-    fn lanes() -> Lanes {
-        Lanes::new(ClientId(1), Options::default())
+    fn lanes() -> RequestSlots {
+        RequestSlots::new(ClientId(1), Options::default())
     }
 
-    fn issue(lanes: &mut Lanes) -> OpId {
+    fn issue(lanes: &mut RequestSlots) -> OpId {
         lanes.issue(b"k", 1).expect("a lane")
     }
 

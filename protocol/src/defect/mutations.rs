@@ -4,7 +4,7 @@ use quorate_ring::NodeId;
 
 use crate::ids::KeyEpoch;
 use crate::options::Options;
-use crate::paxos::ChainState;
+use crate::paxos::PaxosState;
 use crate::replica::record::{KeyRecord, OwnDots};
 use crate::version::context::{Actor, Context, Dot};
 use crate::version::siblings::{Siblings, Writer};
@@ -45,7 +45,7 @@ pub(crate) fn drop_lone_tombstone(siblings: &mut Siblings) {
 
 /// What a read shows that has found a key `held`, and now sees `ended`: that, but for
 /// [`super::Defect::ReadNotRepeated`] and [`super::Defect::ContextLacksCommit`].
-pub(crate) fn after_waiting(held: &ChainState, ended: ChainState, options: Options) -> ChainState {
+pub(crate) fn after_waiting(held: &PaxosState, ended: PaxosState, options: Options) -> PaxosState {
     if options.has(super::Defect::ReadNotRepeated) {
         return held.clone();
     }
@@ -53,7 +53,7 @@ pub(crate) fn after_waiting(held: &ChainState, ended: ChainState, options: Optio
     let newest = ended.siblings.live().last().filter(|_| is_planted).map(|(_, version)| version.clone());
     let Some(version) = newest else { return ended };
     let writer = Writer::new(Dot { actor: Actor::Chain(held.inc), n: held.seq }, version.hlc, version.op);
-    ChainState { siblings: held.siblings.replaced(&version.body, writer), ..ended }
+    PaxosState { siblings: held.siblings.replaced(&version.body, writer), ..ended }
 }
 
 /// What a chain takes in of an eventual view: all, but for [`super::Defect::AbsorbedWithoutContext`].

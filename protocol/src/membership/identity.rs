@@ -43,7 +43,7 @@ pub enum Directory {
 
 /// Who has said what of a node's data directory since the node started.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Vouching {
+pub struct IdentityCheck {
     others: BTreeSet<NodeId>,
     directory: Directory,
     /// Whether each that was heard accepts it.
@@ -54,7 +54,7 @@ pub struct Vouching {
     options: Options,
 }
 
-impl Vouching {
+impl IdentityCheck {
     /// Of a node that has just started; `others` are the other members of its cluster.
     #[must_use]
     pub fn new(others: BTreeSet<NodeId>, directory: Directory, options: Options) -> Self {
@@ -131,8 +131,8 @@ impl Vouching {
 mod tests {
     use super::*;
 
-    fn vouching(others: u64, directory: Directory) -> Vouching {
-        Vouching::new((2..2 + others).map(NodeId).collect(), directory, Options::default())
+    fn vouching(others: u64, directory: Directory) -> IdentityCheck {
+        IdentityCheck::new((2..2 + others).map(NodeId).collect(), directory, Options::default())
     }
 
     /// How many of so many others are needed after the time-out.

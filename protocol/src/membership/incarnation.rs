@@ -33,7 +33,7 @@ use crate::options::Options;
 /// The random number of one start of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct RunId(pub u64);
+pub struct IncarnationId(pub u64);
 
 /// How much a data directory holds: grows with each synced write, and never falls, whatever a crash takes away.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -44,14 +44,14 @@ pub struct Position(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Run {
     /// Its number.
-    pub id: RunId,
+    pub id: IncarnationId,
     /// What the directory held when it began.
     pub began_at: Position,
 }
 
 /// All starts on one data directory, oldest first. The last one is under way.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Runs(pub Vec<Run>);
+pub struct Incarnations(pub Vec<Run>);
 
 /// What became of a run that a peer remembers, by the node's own data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -64,20 +64,20 @@ pub enum Since {
     NextBeganAt(Position),
 }
 
-impl Runs {
+impl Incarnations {
     /// The run that is under way.
     ///
     /// # Panics
     /// Before the first start.
     #[must_use]
     #[inline]
-    pub fn current(&self) -> RunId {
+    pub fn current(&self) -> IncarnationId {
         self.0.last().expect("a node that runs was started").id
     }
 
     /// What became of a run.
     #[must_use]
-    pub fn since(&self, run: RunId) -> Since {
+    pub fn since(&self, run: IncarnationId) -> Since {
         match self.0.iter().rposition(|known| known.id == run) {
             None => match self.0.first().map(|first| Generation::of_position(first.began_at)) {
                 Some(rebuilt) if rebuilt > Generation::default() => Since::NextBeganAt(rebuilt.position_base()),
@@ -92,7 +92,7 @@ impl Runs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sighting {
     /// The last run that it accepted.
-    pub run: RunId,
+    pub run: IncarnationId,
     /// The highest position that it was told in that run.
     pub position: Position,
 }
@@ -101,7 +101,7 @@ pub struct Sighting {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
     /// The run that was remembered then.
-    pub run: Option<RunId>,
+    pub run: Option<IncarnationId>,
     /// What became of it.
     pub since: Since,
 }
@@ -122,7 +122,7 @@ pub enum Meeting {
 impl Meeting {
     /// A run of a peer has said hello. `known` is what is remembered of the peer now.
     #[must_use]
-    pub fn with(run: RunId, asked: Asked, known: Option<Sighting>, options: Options) -> Self {
+    pub fn with(run: IncarnationId, asked: Asked, known: Option<Sighting>, options: Options) -> Self {
         match known {
             // Two connections to one process are made at the same time, one from either side.
             Some(known) if known.run == run => Self::Known,
@@ -157,12 +157,13 @@ impl Sighting {
 mod tests {
     use super::*;
 
-    fn runs(starts: &[(u64, u64)]) -> Runs {
-        Runs(starts.iter().map(|(id, at)| Run { id: RunId(*id), began_at: Position(*at) }).collect())
+    fn runs(starts: &[(u64, u64)]) -> Incarnations {
+        Incarnations(starts.iter().map(|(id, at)| Run { id: IncarnationId(*id), began_at: Position(*at) }).collect())
     }
 
-    fn accepts(run: u64, position: u64, runs: &Runs) -> bool {
-        Sighting { run: RunId(run), position: Position(position) }.accepts(runs.since(RunId(run)), Options::default())
+    fn accepts(run: u64, position: u64, runs: &Incarnations) -> bool {
+        Sighting { run: IncarnationId(run), position: Position(position) }
+            .accepts(runs.since(IncarnationId(run)), Options::default())
     }
 
     #[test]

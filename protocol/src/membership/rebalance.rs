@@ -121,7 +121,7 @@ pub const MOVING_MAX: usize = 32;
 
 /// Who has taken everything from whom, of groups that are moving.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Moves(BTreeMap<Group, Taken>);
+pub struct Rebalancer(BTreeMap<Group, Taken>);
 
 /// Of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -131,7 +131,7 @@ struct Taken {
     by: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
-impl Moves {
+impl Rebalancer {
     /// A node has taken all that another one holds of a group. Both knew the layout of `epoch` when that began.
     pub fn taken(
         &mut self,
@@ -326,7 +326,7 @@ mod tests {
         layout.after(|next| next.finish(MOVED))
     }
 
-    fn taken(moves: &mut Moves, layout: &Layout, pairs: &[(u64, u64)]) {
+    fn taken(moves: &mut Rebalancer, layout: &Layout, pairs: &[(u64, u64)]) {
         pairs.iter().for_each(|(by, from)| {
             moves.taken(layout, MOVED, layout.epoch(), (NodeId(*by), NodeId(*from)), Options::default())
         });
@@ -335,9 +335,10 @@ mod tests {
     #[test]
     fn a_move_ends_when_a_majority_of_the_new_homes_has_taken_from_a_majority_of_the_old_ones() {
         let layout = moving(&layout(&[1, 2, 3]), &[3, 4, 5]);
-        let (mut moves, options) = (Moves::default(), Options::default());
-        let next =
-            |moves: &Moves, down: u64| moves.next(&layout, |_| None, |_| true, |node| node != NodeId(down), options);
+        let (mut moves, options) = (Rebalancer::default(), Options::default());
+        let next = |moves: &Rebalancer, down: u64| {
+            moves.next(&layout, |_| None, |_| true, |node| node != NodeId(down), options)
+        };
         assert!(moves.wait_for(&layout, NodeId(4), NodeId(1)));
         taken(&mut moves, &layout, &[(3, 1), (4, 1), (5, 3)]);
         assert!(!moves.wait_for(&layout, NodeId(4), NodeId(1)) && moves.wait_for(&layout, NodeId(4), NodeId(2)));
@@ -354,7 +355,7 @@ mod tests {
     fn a_move_is_given_up_while_only_its_old_homes_have_a_majority() {
         let layout = moving(&layout(&[1, 2, 3]), &[3, 4, 5]);
         let next = |up: &[u64]| {
-            Moves::default().next(&layout, |_| None, |_| true, |node| up.contains(&node.0), Options::default())
+            Rebalancer::default().next(&layout, |_| None, |_| true, |node| up.contains(&node.0), Options::default())
         };
         assert_eq!(next(&[1, 2, 3]), layout.after(|next| next.abort(MOVED)));
         assert_eq!((next(&[1, 3, 4]), next(&[3])), (None, None));
@@ -366,7 +367,8 @@ mod tests {
     fn a_member_may_go_although_an_unused_group_has_no_other_place() {
         let site = site(Membership::Lost);
         let layout = layout(&[1, 2, 3]).after(|next| next.set_member(NodeId(3), site)).expect("it is new");
-        let next = |is_used: bool| Moves::default().next(&layout, |_| None, |_| is_used, |_| true, Options::default());
+        let next =
+            |is_used: bool| Rebalancer::default().next(&layout, |_| None, |_| is_used, |_| true, Options::default());
         assert_eq!(next(true), None);
         assert!(next(false).expect("it goes").members().is_empty());
     }
@@ -375,7 +377,7 @@ mod tests {
     fn only_a_member_that_leaves_can_say_that_it_may_go_and_not_while_it_keeps_hints() {
         let leaves = |node| layout(&[1, 2, 3]).after(|next| next.set_member(NodeId(node), site(Membership::Leaves)));
         let (layout, options) = (leaves(4).expect("it is new"), Options::default());
-        assert_eq!(Moves::default().next(&layout, |_| None, |_| true, |_| true, options), None);
+        assert_eq!(Rebalancer::default().next(&layout, |_| None, |_| true, |_| true, options), None);
         assert_eq!(without(&layout, NodeId(4), || true, options), None);
         assert!(without(&layout, NodeId(4), || false, options).expect("it goes").is_former_member(NodeId(4)));
     }
@@ -388,8 +390,8 @@ mod tests {
         let begins_anew = |node| begins_anew(rests.of(MOVED), placed, NodeId(node));
         assert!(begins_anew(3) && !begins_anew(2) && !may_purge(placed, NodeId(2)));
         assert!(takes(placed, NodeId(3), NodeId(1)) && !takes(placed, NodeId(1), NodeId(3)));
-        let mut moves = Moves::default();
-        let next = |moves: &Moves| moves.next(&lost, |_| None, |_| true, |_| true, Options::default());
+        let mut moves = Rebalancer::default();
+        let next = |moves: &Rebalancer| moves.next(&lost, |_| None, |_| true, |_| true, Options::default());
         taken(&mut moves, &lost, &[(3, 1), (2, 1), (1, 2)]);
         assert_eq!(next(&moves), None, "n2 and n3 may have acknowledged something together");
         taken(&mut moves, &lost, &[(3, 2)]);
@@ -403,7 +405,7 @@ mod tests {
         let lost = layout(&[1, 2, 3, 4, 5]).after(refill).expect("three are left");
         let next = |to: &[u64]| {
             let to = list(to);
-            Moves::default().next(&lost, |_| Some(&to), |_| true, |_| true, Options::default())
+            Rebalancer::default().next(&lost, |_| Some(&to), |_| true, |_| true, Options::default())
         };
         assert_eq!(next(&[2, 3, 4]), None);
         assert_eq!(next(&[3, 4, 5]), Some(moving(&lost, &[3, 4, 5])));
@@ -426,7 +428,7 @@ mod tests {
     #[test]
     fn what_was_taken_before_the_homes_changed_says_nothing() {
         let rests = layout(&[1, 2, 3]);
-        let (mut moves, options) = (Moves::default(), Options::default());
+        let (mut moves, options) = (Rebalancer::default(), Options::default());
         let moving = moving(&rests, &[2, 3, 4]);
         let all = [(2, 1), (3, 1), (4, 1), (4, 2)];
         all.iter().for_each(|(by, from)| {
@@ -448,7 +450,7 @@ mod tests {
         let group = |partition| Group::keeping(3, PartitionId(partition));
         let mut layout = Layout::of_groups(RingEpoch(1), (0..100).map(|at| (group(at), list(&[1, 2, 3]))));
         layout.set_member(NodeId(3), site(Membership::Lost));
-        let (aim, moves) = (list(&[1, 2, 4]), Moves::default());
+        let (aim, moves) = (list(&[1, 2, 4]), Rebalancer::default());
         let next_with = |layout: &Layout, down: u64| {
             moves.next(layout, |_| Some(&aim), |_| true, |node| node != NodeId(down), Options::default())
         };
@@ -471,8 +473,9 @@ mod tests {
     #[test]
     fn a_group_that_no_bucket_uses_goes_at_once_also_from_nodes_that_are_lost() {
         let (before, aim) = (layout(&[1, 2, 3]), list(&[4, 5, 6]));
-        let next =
-            |layout: &Layout| Moves::default().next(layout, |_| Some(&aim), |_| false, |_| false, Options::default());
+        let next = |layout: &Layout| {
+            Rebalancer::default().next(layout, |_| Some(&aim), |_| false, |_| false, Options::default())
+        };
         let after = next(&before).expect("it belongs elsewhere");
         assert!(after.of(MOVED).is_settled() && after.of(MOVED).homes == aim);
         assert_eq!(next(&after), None);

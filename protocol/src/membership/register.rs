@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::membership::layout::{Group, Layout, Membership, Site};
 use crate::paxos::state::Expect;
-use crate::paxos::{ChainState, Change};
+use crate::paxos::{Change, PaxosState};
 use crate::replica::record::WriteMode;
 use crate::{Body, BucketId, BucketProperties, Defect, Options, Tick};
 
@@ -58,7 +58,7 @@ pub enum Step {
 /// The register holds something that this build cannot read.
 pub fn step(
     known: &Layout,
-    held: &ChainState,
+    held: &PaxosState,
     next: Option<&Layout>,
     options: Options,
 ) -> Result<Step, postcard::Error> {
@@ -91,7 +91,7 @@ pub fn step(
 ///
 /// # Errors
 /// It holds something that this build cannot read.
-pub fn layout(state: &ChainState) -> Result<Option<Layout>, postcard::Error> {
+pub fn layout(state: &PaxosState) -> Result<Option<Layout>, postcard::Error> {
     state.values().next().map(|value| postcard::from_bytes(&value)).transpose()
 }
 
@@ -143,14 +143,14 @@ mod tests {
         layout.after(|next| next.set_member(NodeId(member), site)).expect("a new member")
     }
 
-    fn written(held: &ChainState, change: &Change) -> ChainState {
+    fn written(held: &PaxosState, change: &Change) -> PaxosState {
         let ballot = Ballot { epoch: RingEpoch(1), counter: 1, node: NodeId(1), boot: BootId(1) };
         held.apply(change, Authorship { ballot, hlc: Hlc(1), op: None }).0
     }
 
     #[test]
     fn of_two_that_want_the_next_layout_one_gets_it_and_the_other_learns_it() {
-        let (first, empty) = (Layout::of_groups(RingEpoch(1), []), ChainState::default());
+        let (first, empty) = (Layout::of_groups(RingEpoch(1), []), PaxosState::default());
         let (one, other) = (after(&first, 1), after(&first, 2));
         let write = |held, next| match step(&first, held, Some(next), Options::default()) {
             Ok(Step::Write(change)) => change,

@@ -1,6 +1,6 @@
 //! Another process's monotonic clock, as far as it can be known from here.
 //!
-//! **Promise.** [`FarClock::at_least`] is never above what the other clock shows at that moment. A time limit
+//! **Promise.** [`RemoteClock::at_least`] is never above what the other clock shows at that moment. A time limit
 //! translated by it may fall due early, never late.
 //!
 //! **How.** A process says what its clock shows; whoever hears it notes what its own clock shows then. The message took
@@ -25,14 +25,14 @@ const AGE_FACTOR: u64 = 10;
 
 /// What is known of another process's clock. It holds for that process only, so for one connection to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FarClock {
+pub struct RemoteClock {
     /// What it showed,
     shown: Tick,
     /// at some moment before the clock here showed this.
     heard: Tick,
 }
 
-impl FarClock {
+impl RemoteClock {
     /// A clock that showed `shown` at some moment before `heard`.
     #[must_use]
     pub fn new(shown: Tick, heard: Tick) -> Self {
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn the_bound_goes_on_a_little_slower_than_the_clock_here() {
         let heard = Tick(70);
-        let far = FarClock::new(Tick(5 * SECOND), heard);
+        let far = RemoteClock::new(Tick(5 * SECOND), heard);
         assert_eq!(far.at_least(heard), Tick(5_000_000));
         assert_eq!(far.at_least(heard.after(SECOND)), Tick(5_990_000));
         assert_eq!(far.at_least(heard.after(1)), Tick(5_000_000), "rounded down");
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn a_moment_before_it_was_heard_is_bounded_from_below_too() {
-        let far = FarClock::new(Tick(5 * SECOND), Tick(10 * SECOND));
+        let far = RemoteClock::new(Tick(5 * SECOND), Tick(10 * SECOND));
         assert_eq!(far.at_least(Tick(9 * SECOND)), Tick(3_990_000));
         assert_eq!(far.at_least(Tick(SECOND)), Tick(0));
     }
@@ -94,7 +94,7 @@ mod tests {
         for permille in [991_u64, 1_000, 1_009] {
             let shows = |after: u64| Tick(1_000 + after * permille / 1_000);
             for way in [0, 70, 900_000] {
-                let mut far = FarClock::new(shows(0), Tick(way));
+                let mut far = RemoteClock::new(shows(0), Tick(way));
                 for after in (1_000_000_u64..30_000_000).step_by(777_777) {
                     assert!(far.at_least(Tick(after)) <= shows(after), "{permille} {way} {after}");
                     far.hear(shows(after - way), Tick(after));
@@ -106,10 +106,10 @@ mod tests {
 
     #[test]
     fn a_slower_exchange_does_not_make_a_good_bound_worse() {
-        let mut far = FarClock::new(Tick(5 * SECOND), Tick(0));
+        let mut far = RemoteClock::new(Tick(5 * SECOND), Tick(0));
         let later = Tick(SECOND);
         far.hear(Tick(5_500_000), later);
-        assert_eq!(far, FarClock::new(Tick(5 * SECOND), Tick(0)), "it came half a second late");
+        assert_eq!(far, RemoteClock::new(Tick(5 * SECOND), Tick(0)), "it came half a second late");
         far.hear(Tick(5_999_000), later);
         assert_eq!(far.at_least(later), Tick(5_999_000));
         let soon = |now: Tick| far.is_too_old_for(now.after(SECOND / 10), now);

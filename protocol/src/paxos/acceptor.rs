@@ -30,7 +30,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ballot::Ballot;
-use super::state::ChainState;
+use super::state::PaxosState;
 use crate::defect::Defect;
 use crate::options::Options;
 use crate::version::siblings::Siblings;
@@ -41,12 +41,12 @@ pub struct Accepted {
     /// The ballot.
     pub ballot: Ballot,
     /// The state.
-    pub state: ChainState,
+    pub state: PaxosState,
 }
 
 /// What one replica keeps about one key's chain, as a part of the key's atomic record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ChainRecord {
+pub struct PaxosRecord {
     /// Takes part in nothing below it.
     pub promised: Ballot,
     /// What it accepted last. Behind a pointer, so that records are small to copy.
@@ -97,7 +97,7 @@ pub struct BallotUsedTwice {
     pub ballot: Ballot,
 }
 
-impl ChainRecord {
+impl PaxosRecord {
     /// The ballot of what was accepted last, zero if nothing was.
     #[must_use]
     pub fn accepted_at(&self) -> Ballot {
@@ -130,7 +130,7 @@ impl ChainRecord {
     }
 
     /// Upon `Accept`: the state, and the promise of `next`, are in the record when this returns `Ok(Ok(()))`. `floor`
-    /// as for [`ChainRecord::prepare`].
+    /// as for [`PaxosRecord::prepare`].
     ///
     /// # Errors
     /// Outer: [`BallotUsedTwice`]; inner: [`Rejected`]. The record is unchanged.
@@ -196,13 +196,13 @@ mod tests {
     fn proposal(counter: u64, value: &'static str) -> Arc<Accepted> {
         let author = Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
         let (state, _) =
-            ChainState::default().apply(&Change::Write(Body::Value(Bytes::from_static(value.as_bytes()))), author);
+            PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(value.as_bytes()))), author);
         Arc::new(Accepted { ballot: ballot(counter), state })
     }
 
     #[test]
     fn a_promise_excludes_everything_below_it() {
-        let mut record = ChainRecord::default();
+        let mut record = PaxosRecord::default();
         assert_eq!(record.prepare(ballot(5), Ballot::ZERO), Ok(()));
         assert_eq!(record.prepare(ballot(4), Ballot::ZERO), Err(Rejected { ballot: ballot(4), limit: ballot(5) }));
         assert_eq!(
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_repeated_prepare_gets_its_promise_again_until_something_is_accepted_at_it() {
-        let mut record = ChainRecord::default();
+        let mut record = PaxosRecord::default();
         assert_eq!(
             (record.prepare(ballot(5), Ballot::ZERO), record.prepare(ballot(5), Ballot::ZERO)),
             (Ok(()), Ok(()))
@@ -226,7 +226,7 @@ mod tests {
     /// T10: without the comparison, a lower proposal could undo a higher one that was accepted without a promise here.
     #[test]
     fn accepting_is_promising() {
-        let mut record = ChainRecord::default();
+        let mut record = PaxosRecord::default();
         record
             .accept(&proposal(7, "a"), None, Ballot::ZERO, Options::default())
             .expect("one state")
@@ -237,7 +237,7 @@ mod tests {
     /// T11: that it was accepted is a fact, whatever was promised after.
     #[test]
     fn what_was_accepted_is_acknowledged_again_under_a_higher_promise() {
-        let mut record = ChainRecord::default();
+        let mut record = PaxosRecord::default();
         record
             .accept(&proposal(7, "a"), None, Ballot::ZERO, Options::default())
             .expect("one state")
@@ -246,7 +246,7 @@ mod tests {
         let before = record.clone();
         assert_eq!(record.accept(&proposal(7, "a"), None, Ballot::ZERO, Options::default()), Ok(Ok(())));
         assert_eq!(record, before);
-        let mut other = ChainRecord::default();
+        let mut other = PaxosRecord::default();
         other.prepare(ballot(9), Ballot::ZERO).expect("higher");
         assert!(other.accept(&proposal(7, "a"), None, Ballot::ZERO, Options::default()).expect("one state").is_err());
     }
@@ -255,7 +255,7 @@ mod tests {
     /// names.
     #[test]
     fn the_next_ballot_is_promised_even_if_the_state_was_there_already() {
-        let mut record = ChainRecord::default();
+        let mut record = PaxosRecord::default();
         record
             .accept(&proposal(7, "a"), None, Ballot::ZERO, Options::default())
             .expect("one state")
@@ -272,7 +272,7 @@ mod tests {
     /// took away.
     #[test]
     fn nothing_up_to_the_floor_is_promised_or_accepted_but_what_was_accepted_before() {
-        let mut record = ChainRecord::default();
+        let mut record = PaxosRecord::default();
         record
             .accept(&proposal(7, "a"), Some(ballot(8)), Ballot::ZERO, Options::default())
             .expect("one state")
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn two_states_at_one_ballot_are_an_alarm_and_change_nothing() {
-        let mut record = ChainRecord::default();
+        let mut record = PaxosRecord::default();
         record
             .accept(&proposal(7, "a"), None, Ballot::ZERO, Options::default())
             .expect("one state")
@@ -308,7 +308,7 @@ mod tests {
     /// T35: a state that may still lose is never shown to eventual reads.
     #[test]
     fn only_a_chosen_state_becomes_visible() {
-        let (mut record, mut eventual) = (ChainRecord::default(), Siblings::empty());
+        let (mut record, mut eventual) = (PaxosRecord::default(), Siblings::empty());
         record
             .accept(&proposal(3, "loser"), None, Ballot::ZERO, Options::default())
             .expect("one state")

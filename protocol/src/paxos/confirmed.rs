@@ -5,7 +5,7 @@
 //!
 //! **Rules.**
 //! - *A client confirms an operation of a lane* when it has heard the end of everything that it ever sent along that
-//!   lane ([`Lanes`](crate::client::op_ids::Lanes) knows).
+//!   lane ([`RequestSlots`](crate::client::op_ids::RequestSlots) knows).
 //! - *A node that hears it* notes it, in memory. *A proposer that makes a next state* leaves out what is noted. It runs
 //!   no round for that.
 //! - Nobody confirms a transaction: others may ask its keys at any time. Instead nodes tell each other when it is

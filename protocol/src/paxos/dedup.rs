@@ -119,14 +119,14 @@ type Entries = SortedMap<(ClientId, u16), Entry>;
 
 /// The operations that a chain state contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct OnceTable {
+pub struct DedupTable {
     /// Shared between the copies of a state, of which every round makes several.
     lanes: Arc<Entries>,
     /// Latest issue time of anything forgotten.
     horizon_ms: u64,
 }
 
-impl OnceTable {
+impl DedupTable {
     /// Number of lanes remembered.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -215,7 +215,7 @@ impl OnceTable {
         room
     }
 
-    /// Records an operation, which [`OnceTable::look`] must have called new.
+    /// Records an operation, which [`DedupTable::look`] must have called new.
     ///
     /// # Errors
     /// [`TableFull`], with nothing recorded.
@@ -246,15 +246,15 @@ mod tests {
 
     #[test]
     fn a_retry_is_answered_what_was_recorded_and_an_older_one_is_superseded() {
-        let mut table = OnceTable::default();
+        let mut table = DedupTable::default();
         table.record(&op(1, 5, 100), applied(1), 1_000).expect("room");
         assert_eq!(table.look(&op(1, 5, 100)), Lookup::Known(applied(1)));
         assert_eq!(table.look(&op(1, 4, 90)), Lookup::Superseded);
         assert_eq!(table.look(&op(1, 6, 110)), Lookup::New);
     }
 
-    fn table(clients: std::ops::Range<u128>, now_ms: u64) -> OnceTable {
-        let mut table = OnceTable::default();
+    fn table(clients: std::ops::Range<u128>, now_ms: u64) -> DedupTable {
+        let mut table = DedupTable::default();
         for client in clients {
             table.record(&op(client, 1, 100), applied(1), now_ms).expect("room");
         }
@@ -267,7 +267,7 @@ mod tests {
         confirmed
     }
 
-    fn make_room(table: &mut OnceTable, now_ms: u64) {
+    fn make_room(table: &mut DedupTable, now_ms: u64) {
         table.make_room(now_ms, &Confirmed::default(), Options::default());
     }
 
@@ -345,7 +345,7 @@ mod tests {
     /// A clock that stepped back between two operations of a lane must not lower what is remembered of it.
     #[test]
     fn a_lane_remembers_its_latest_issue_time() {
-        let mut table = OnceTable::default();
+        let mut table = DedupTable::default();
         table.record(&op(1, 1, 500), applied(1), 0).expect("room");
         table.record(&op(1, 2, 400), applied(2), 1).expect("room");
         make_room(&mut table, AGE_MS_MAX + 10);

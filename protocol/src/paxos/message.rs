@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use super::acceptor::{Accepted, Rejected};
 use super::ballot::Ballot;
-use super::state::ChainState;
+use super::state::PaxosState;
 use crate::version::siblings::{Known, Siblings};
 
 /// What a coordinator asks of a home replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum ChainRequest {
+pub enum PaxosRequest {
     /// Say what was accepted. Changes nothing.
     Read {
         /// Send the state, too.
@@ -42,13 +42,13 @@ pub enum ChainRequest {
         /// The ballot.
         ballot: Ballot,
         /// The state, for replicas that may not have accepted it.
-        state: Option<Box<ChainState>>,
+        state: Option<Box<PaxosState>>,
     },
 }
 
 /// What a home replica answers. All that it says is durable there.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum ChainReply {
+pub enum PaxosReply {
     /// To `Read`.
     View(View),
     /// To `Prepare`.
@@ -85,7 +85,7 @@ pub struct View {
     /// The writes that its eventual view knows of.
     pub known: Known,
     /// What it accepted last, if that was asked for.
-    pub state: Option<ChainState>,
+    pub state: Option<PaxosState>,
 }
 
 /// What one replica holds, as far as a proposer needs to know.
@@ -96,7 +96,7 @@ pub struct Promise {
     /// The highest ballot it knows to be chosen.
     pub decided: Ballot,
     /// What it accepted last; absent if nothing, or if the proposer has it.
-    pub state: Option<ChainState>,
+    pub state: Option<PaxosState>,
     /// Its eventual view; absent if it holds nothing but what the accepted state holds.
     pub eventual: Option<Siblings>,
     /// It may have had operations of the key that were issued as late as this, in milliseconds since 1970, and have
@@ -104,7 +104,7 @@ pub struct Promise {
     pub forgotten_ms: u64,
 }
 
-impl ChainRequest {
+impl PaxosRequest {
     /// True for requests that change a record.
     #[must_use]
     pub fn is_mutation(&self) -> bool {
@@ -117,16 +117,16 @@ impl ChainRequest {
         match self {
             Self::Read { .. } | Self::Prepare { .. } => 0,
             Self::Accept { proposal, .. } => proposal.state.bytes(),
-            Self::Learn { state, .. } => state.as_deref().map_or(0, ChainState::bytes),
+            Self::Learn { state, .. } => state.as_deref().map_or(0, PaxosState::bytes),
         }
     }
 }
 
-impl ChainReply {
+impl PaxosReply {
     /// Roughly how many bytes it takes on the wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let state = |state: &Option<ChainState>| state.as_ref().map_or(0, ChainState::bytes);
+        let state = |state: &Option<PaxosState>| state.as_ref().map_or(0, PaxosState::bytes);
         match self {
             Self::View(view) => state(&view.state) + view.known.bytes(),
             Self::Promised { promise, .. } => {
@@ -137,7 +137,7 @@ impl ChainReply {
     }
 }
 
-impl fmt::Display for ChainRequest {
+impl fmt::Display for PaxosRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Read { full } => write!(f, "ChainRead{}", if *full { " full" } else { "" }),
@@ -151,7 +151,7 @@ impl fmt::Display for ChainRequest {
     }
 }
 
-impl fmt::Display for ChainReply {
+impl fmt::Display for PaxosReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::View(view) => write!(f, "View accepted {} decided {}", view.accepted, view.decided),

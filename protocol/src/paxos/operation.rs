@@ -6,9 +6,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::confirmed::Confirmed;
-use super::dedup::{Lookup, OnceTable, Recorded};
-use super::state::{Authorship, ChainState, Change, Effect, Inapplicable, Token};
-use crate::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaReport};
+use super::dedup::{DedupTable, Lookup, Recorded};
+use super::state::{Authorship, Change, Effect, Inapplicable, PaxosState, Token};
+use crate::api::failure::{Failure, Outcome, Reason, Receipt};
 use crate::defect::Defect;
 use crate::ids::{OpId, Tick};
 use crate::options::Options;
@@ -95,7 +95,7 @@ pub struct Done {
     /// What became of the operation.
     pub decision: Decision,
     /// The state right after it; of one that was found in the state already, the state it was found in.
-    pub state: ChainState,
+    pub state: PaxosState,
     /// The context for its client. Empty when the state is a later one than the operation's own.
     pub context: Context,
     /// A state that contains the operation may have been sent to a replica, by this sending of it or by an earlier one.
@@ -105,25 +105,14 @@ pub struct Done {
     pub receipt: Receipt,
 }
 
-/// A bad answer.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct NotDone {
-    /// Why.
-    pub reason: Reason,
-    /// What is known of its effect.
-    pub outcome: Outcome,
-    /// Every home replica, in ring order.
-    pub replicas: Vec<ReplicaReport>,
-}
-
 /// One operation's answer.
-pub type Answer = (Ticket, Result<Done, NotDone>);
+pub type Answer = (Ticket, Result<Done, Failure>);
 
 /// What an operation makes of a state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Step {
     pub(super) decision: Decision,
-    pub(super) next: ChainState,
+    pub(super) next: PaxosState,
     pub(super) context: Context,
     /// A failure that nobody need remember if it is answered from a chosen state, first and alone.
     pub(super) is_failure: bool,
@@ -160,11 +149,11 @@ impl Operation {
     #[must_use]
     pub fn alone(
         &self,
-        state: &ChainState,
+        state: &PaxosState,
         author: Authorship,
         confirmed: &Confirmed,
         options: Options,
-    ) -> Option<(ChainState, Decision)> {
+    ) -> Option<(PaxosState, Decision)> {
         let mut state = state.clone();
         state.votes.make_room(confirmed);
         let step = (!self.waits(&state, Turn::default(), options))
@@ -173,14 +162,14 @@ impl Operation {
     }
 
     /// Whether it has to wait for a transaction.
-    pub(super) fn waits(&self, state: &ChainState, turn: Turn, options: Options) -> bool {
+    pub(super) fn waits(&self, state: &PaxosState, turn: Turn, options: Options) -> bool {
         votes::waits(state, &self.change, self.op.as_ref(), turn, options)
     }
 
     /// Evaluates the operation on a state that has absorbed what there was to absorb, and whose table has room.
     pub(super) fn evaluate(
         &self,
-        mut state: ChainState,
+        mut state: PaxosState,
         author: Authorship,
         confirmed: &Confirmed,
         options: Options,
@@ -211,14 +200,14 @@ impl Operation {
         let (recorded, decision) = self.decide(&next, effect);
         next.once = once;
         if let Err(_full) = next.once.record(op, recorded, author.hlc.ms()) {
-            return nothing(Decision::Crowded, ChainState { once: next.once, ..state });
+            return nothing(Decision::Crowded, PaxosState { once: next.once, ..state });
         }
         let is_failure = matches!(decision, Decision::Conflict { .. } | Decision::Inapplicable { .. });
         Step { decision, context: next.siblings.context().clone(), next, is_failure, is_found: false }
     }
 
     /// What an effect is remembered and answered as.
-    fn decide(&self, next: &ChainState, effect: Effect) -> (Recorded, Decision) {
+    fn decide(&self, next: &PaxosState, effect: Effect) -> (Recorded, Decision) {
         let token = next.token();
         match effect {
             _ if self.change == Change::Settle => (Recorded::Settled, Decision::Settled),
@@ -233,7 +222,7 @@ impl Operation {
         }
     }
 
-    fn anonymous(&self, state: ChainState, author: Authorship) -> Step {
+    fn anonymous(&self, state: PaxosState, author: Authorship) -> Step {
         let (next, effect) = state.apply(&self.change, author);
         let decision = self.decide(&next, effect).1.unrecorded();
         Step { decision, context: next.siblings.context().clone(), next, is_failure: false, is_found: false }
@@ -252,7 +241,7 @@ impl Operation {
     }
 }
 
-fn look(once: &OnceTable, op: &OpId, confirmed: &Confirmed, options: Options) -> Lookup {
+fn look(once: &DedupTable, op: &OpId, confirmed: &Confirmed, options: Options) -> Lookup {
     match once.look(op) {
         _ if options.has(Defect::RetryAppliedTwice) => Lookup::New,
         // Its client has said that it would not come any more.
@@ -262,7 +251,7 @@ fn look(once: &OnceTable, op: &OpId, confirmed: &Confirmed, options: Options) ->
 }
 
 /// What an operation is answered that is not new to a table.
-pub(crate) fn known(once: &OnceTable, lookup: Lookup) -> Option<Decision> {
+pub(crate) fn known(once: &DedupTable, lookup: Lookup) -> Option<Decision> {
     match lookup {
         Lookup::Known(recorded) => Some(decision_of(recorded)),
         Lookup::Superseded => Some(Decision::Superseded),
@@ -271,7 +260,7 @@ pub(crate) fn known(once: &OnceTable, lookup: Lookup) -> Option<Decision> {
     }
 }
 
-pub(crate) fn is_too_new(once: &OnceTable, op: &OpId, author: Authorship) -> bool {
+pub(crate) fn is_too_new(once: &DedupTable, op: &OpId, author: Authorship) -> bool {
     op.issued_ms > author.hlc.ms().max(once.horizon_ms()).saturating_add(ISSUED_AHEAD_MS_MAX)
 }
 

@@ -46,17 +46,17 @@ use std::sync::Arc;
 
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
-pub use self::queue::Chore;
 use self::queue::Holders;
+pub use self::queue::RecoveryJob;
 use super::acceptor::{Accepted, Rejected};
 use super::backoff::{LEAD, backoff_micros, resend_micros, skips_wait};
 use super::ballot::{Ballot, highest, is_proof};
 use super::confirmed::Confirmed;
-use super::message::{ChainReply, ChainRequest, Promise};
-use super::operation::{Answer, Decision, Done, NotDone, Operation, Step, Ticket};
-use super::state::{Authorship, ChainState};
+use super::message::{PaxosReply, PaxosRequest, Promise};
+use super::operation::{Answer, Decision, Done, Operation, Step, Ticket};
+use super::state::{Authorship, PaxosState};
 use super::timers::Timers;
-use crate::api::failure::{Outcome, Reason, Receipt, ReplicaStatus};
+use crate::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaStatus};
 use crate::defect::Defect;
 use crate::defect::mutations::taken;
 use crate::ids::{OpId, Tick};
@@ -232,7 +232,7 @@ impl Proposer {
     }
 
     /// The state that was chosen last, as far as it knows.
-    pub fn chosen(&self) -> Option<&ChainState> {
+    pub fn chosen(&self) -> Option<&PaxosState> {
         self.known.as_ref().filter(|known| known.ballot == self.decided).map(|known| &known.state)
     }
 
@@ -269,8 +269,8 @@ impl Proposer {
         match input {
             Input::Drawn(drawn) => self.drawn(now, drawn, confirmed, out),
             Input::BallotRefused if self.phase == Phase::Drawing => self.give_up_all(&Reason::Overloaded, out),
-            Input::Reply { from, reply: ReplicaReply::Chain(reply) } => match *reply {
-                ChainReply::Promised { ballot, promise } => self.promised(now, (from, ballot, promise), confirmed, out),
+            Input::Reply { from, reply: ReplicaReply::Paxos(reply) } => match *reply {
+                PaxosReply::Promised { ballot, promise } => self.promised(now, (from, ballot, promise), confirmed, out),
                 reply => self.replied(now, from, reply, out),
             },
             Input::Reply { reply: ReplicaReply::Refused(refusal), .. }
@@ -370,15 +370,15 @@ impl Proposer {
     }
 
     /// Whether the round after the one that makes this state may do without a first phase.
-    fn asks_ahead(&self, state: &ChainState) -> bool {
+    fn asks_ahead(&self, state: &PaxosState) -> bool {
         self.is_lin_only() || (state.votes.is_held() && !self.plan.options.has(Defect::OutcomeReplacesLater))
     }
 
-    fn prepare(&self, ballot: Ballot) -> ChainRequest {
-        ChainRequest::Prepare { ballot, known: self.known.as_ref().map_or(Ballot::ZERO, |known| known.ballot) }
+    fn prepare(&self, ballot: Ballot) -> PaxosRequest {
+        PaxosRequest::Prepare { ballot, known: self.known.as_ref().map_or(Ballot::ZERO, |known| known.ballot) }
     }
 
-    fn send_to_all(&mut self, request: &ChainRequest, out: &mut Out) {
+    fn send_to_all(&mut self, request: &PaxosRequest, out: &mut Out) {
         let homes: Nodes = self.plan.homes.iter().filter(|node| !self.down.contains(node)).collect();
         for node in homes {
             self.reports.asked(node);
@@ -386,20 +386,20 @@ impl Proposer {
         }
     }
 
-    fn send(&self, to: NodeId, request: ChainRequest, out: &mut Out) {
-        out.push(Effect::Send { to, request: ReplicaRequest::Chain { epoch: self.plan.epoch, request } });
+    fn send(&self, to: NodeId, request: PaxosRequest, out: &mut Out) {
+        out.push(Effect::Send { to, request: ReplicaRequest::Paxos { epoch: self.plan.epoch, request } });
     }
 
-    fn replied(&mut self, now: Tick, from: NodeId, reply: ChainReply, out: &mut Out) {
+    fn replied(&mut self, now: Tick, from: NodeId, reply: PaxosReply, out: &mut Out) {
         match reply {
-            ChainReply::Accepted { ballot } => self.accepted(now, from, ballot, out),
-            ChainReply::Dirty { ballot } if self.is_accepting(ballot) => {
+            PaxosReply::Accepted { ballot } => self.accepted(now, from, ballot, out),
+            PaxosReply::Dirty { ballot } if self.is_accepting(ballot) => {
                 self.beaten = true;
                 self.refused(from);
                 self.no(now, from, out);
             }
-            ChainReply::Dirty { ballot } => self.teach(from, ballot, out),
-            ChainReply::Rejected(Rejected { ballot, limit }) => {
+            PaxosReply::Dirty { ballot } => self.teach(from, ballot, out),
+            PaxosReply::Rejected(Rejected { ballot, limit }) => {
                 self.seen = self.seen.max(limit);
                 // A replica that has accepted at this ballot rejects the late copy of its `Prepare`: nobody competes.
                 let is_late = limit <= ballot;
@@ -412,7 +412,7 @@ impl Proposer {
                     self.teach(from, ballot, out);
                 }
             }
-            ChainReply::Promised { .. } | ChainReply::View(_) | ChainReply::Learned => {}
+            PaxosReply::Promised { .. } | PaxosReply::View(_) | PaxosReply::Learned => {}
         }
     }
 
@@ -427,7 +427,7 @@ impl Proposer {
     fn teach(&self, node: NodeId, ballot: Ballot, out: &mut Out) {
         // What this node had accepted before the proposer was made need not be chosen.
         if let Some(known) = self.known.as_ref().filter(|known| known.ballot == ballot && ballot == self.decided) {
-            self.send(node, ChainRequest::Learn { ballot, state: Some(Box::new(known.state.clone())) }, out);
+            self.send(node, PaxosRequest::Learn { ballot, state: Some(Box::new(known.state.clone())) }, out);
         }
     }
 
@@ -477,7 +477,7 @@ impl Proposer {
             out.sometimes(Mark::UndecidedAdopted);
         }
         let (author, options) = (Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None }, self.plan.options);
-        let absorb = |state: &ChainState| {
+        let absorb = |state: &PaxosState| {
             let absorbed = eventual
                 .iter()
                 .flatten()
@@ -542,9 +542,9 @@ impl Proposer {
     }
 
     /// The state to extend; `None` if a replica left out one that this node does not have.
-    fn base(&self, promises: &Promises, highest: Ballot) -> Option<ChainState> {
+    fn base(&self, promises: &Promises, highest: Ballot) -> Option<PaxosState> {
         if highest.is_zero() {
-            return Some(ChainState::default());
+            return Some(PaxosState::default());
         }
         if self.plan.options.has(Defect::HighestAcceptedIgnored)
             && let Some(state) = promises.values().find_map(|promise| promise.state.clone())
@@ -617,7 +617,7 @@ impl Proposer {
             }
             // A replica that has not answered gets the state before this message.
             let state = rejected.contains(&node).then(|| Box::new(proposal.state.clone()));
-            self.send(node, ChainRequest::Learn { ballot: proposal.ballot, state }, out);
+            self.send(node, PaxosRequest::Learn { ballot: proposal.ballot, state }, out);
         }
         if steps.iter().any(|(_, step)| step.is_failure) {
             out.sometimes(Mark::CasFailureRecorded);
@@ -703,7 +703,7 @@ impl Proposer {
             && let Phase::Accepting(accepting) = &self.phase
         {
             self.promised_next = Some(accepting.proposal.ballot);
-            self.known.get_or_insert_with(|| Arc::new(Accepted { ballot: Ballot::ZERO, state: ChainState::default() }));
+            self.known.get_or_insert_with(|| Arc::new(Accepted { ballot: Ballot::ZERO, state: PaxosState::default() }));
         }
         let left = self.queue.iter().map(|waiting| waiting.operation.deadline.since(now)).max().unwrap_or(0);
         let seed = self.seen.counter ^ (self.plan.me.0 << 32) ^ now.0;
@@ -779,14 +779,14 @@ impl Proposer {
         if outcome == Outcome::Unknown || waiting.sent {
             out.sometimes(Mark::OutcomeUnknown);
         }
-        let failure = NotDone { reason: reason.clone(), outcome, replicas: reports.list() };
+        let failure = Failure { reason: reason.clone(), outcome, replicas: reports.list() };
         out.push(Effect::Finish((waiting.ticket, Err(failure))));
     }
 }
 
 impl Accepting {
-    fn request(&self) -> ChainRequest {
-        ChainRequest::Accept { proposal: self.proposal.clone(), next: self.next, clean: self.sticky }
+    fn request(&self) -> PaxosRequest {
+        PaxosRequest::Accept { proposal: self.proposal.clone(), next: self.next, clean: self.sticky }
     }
 }
 

@@ -35,14 +35,14 @@ use quorate_ring::NodeId;
 use super::acceptor::Accepted;
 use super::backoff::{backoff_micros, resend_micros};
 use super::ballot::{Ballot, highest, is_proof};
-use super::message::{ChainReply, ChainRequest, View};
-use super::state::ChainState;
-use crate::api::failure::{Reason, Receipt, ReplicaStatus};
+use super::message::{PaxosReply, PaxosRequest, View};
+use super::state::PaxosState;
+use crate::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaStatus};
 use crate::defect::Defect;
 use crate::ids::Tick;
 use crate::machine::{Effect, Input, Outbox, Timer};
 use crate::notes::Mark;
-use crate::quorum::read::{ReadFailure, ReadPlan};
+use crate::quorum::read::ReadPlan;
 use crate::quorum::report::Reports;
 use crate::quorum::tally::{Progress, Tally, told};
 use crate::replica::{ReplicaReply, ReplicaRequest};
@@ -56,7 +56,7 @@ pub enum Found {
     /// The key's state: chosen, and the newest.
     State {
         /// The state.
-        state: ChainState,
+        state: PaxosState,
         /// What was reached.
         receipt: Receipt,
     },
@@ -66,7 +66,7 @@ pub enum Found {
 
 /// The machine of one linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ChainRead {
+pub struct LinearizableRead {
     plan: ReadPlan,
     views: BTreeMap<NodeId, View>,
     /// Replicas whose answer counts.
@@ -92,9 +92,9 @@ struct Repair {
     over: bool,
 }
 
-type Out = Outbox<Result<Found, ReadFailure>>;
+type Out = Outbox<Result<Found, Failure>>;
 
-impl ChainRead {
+impl LinearizableRead {
     /// Prepares a read that starts at `now`.
     #[must_use]
     pub fn new(plan: ReadPlan, now: Tick) -> Self {
@@ -126,7 +126,7 @@ impl ChainRead {
         }
         match input {
             Input::Start => self.start(now, out),
-            Input::Reply { from, reply: ReplicaReply::Chain(reply) } => self.replied(now, from, *reply, out),
+            Input::Reply { from, reply: ReplicaReply::Paxos(reply) } => self.replied(now, from, *reply, out),
             Input::Reply { from, reply: ReplicaReply::Refused(refusal) } => {
                 self.reports.refused(from, refusal, now);
                 self.lost(now, from, out);
@@ -143,13 +143,13 @@ impl ChainRead {
         }
     }
 
-    fn replied(&mut self, now: Tick, from: NodeId, reply: ChainReply, out: &mut Out) {
+    fn replied(&mut self, now: Tick, from: NodeId, reply: PaxosReply, out: &mut Out) {
         match reply {
-            ChainReply::View(view) => self.viewed(now, from, view, out),
-            ChainReply::Accepted { ballot } => self.accepted(now, from, ballot, out),
-            ChainReply::Rejected(rejected) => self.rejected(now, from, rejected.ballot, out),
-            ChainReply::Dirty { ballot } => self.rejected(now, from, ballot, out),
-            ChainReply::Promised { .. } | ChainReply::Learned => {}
+            PaxosReply::View(view) => self.viewed(now, from, view, out),
+            PaxosReply::Accepted { ballot } => self.accepted(now, from, ballot, out),
+            PaxosReply::Rejected(rejected) => self.rejected(now, from, rejected.ballot, out),
+            PaxosReply::Dirty { ballot } => self.rejected(now, from, ballot, out),
+            PaxosReply::Promised { .. } | PaxosReply::Learned => {}
         }
     }
 
@@ -199,11 +199,11 @@ impl ChainRead {
         if full {
             self.asked_full.insert(node);
         }
-        self.send(node, ChainRequest::Read { full }, out);
+        self.send(node, PaxosRequest::Read { full }, out);
     }
 
-    fn send(&self, to: NodeId, request: ChainRequest, out: &mut Out) {
-        out.push(Effect::Send { to, request: ReplicaRequest::Chain { epoch: self.plan.epoch, request } });
+    fn send(&self, to: NodeId, request: PaxosRequest, out: &mut Out) {
+        out.push(Effect::Send { to, request: ReplicaRequest::Paxos { epoch: self.plan.epoch, request } });
     }
 
     fn set_timer(&self, timer: Timer, at: Tick, out: &mut Out) {
@@ -227,7 +227,7 @@ impl ChainRead {
         if self.has_unasked() {
             self.set_timer(Timer::Hedge, now.after(self.plan.hedge_after_micros), out);
         } else {
-            let bytes = self.views.values().filter_map(|view| view.state.as_ref()).map(ChainState::bytes).max();
+            let bytes = self.views.values().filter_map(|view| view.state.as_ref()).map(PaxosState::bytes).max();
             let wait = resend_micros(self.resends, self.plan.resend_micros, bytes.unwrap_or(0));
             self.set_timer(Timer::Resend, now.after(wait), out);
         }
@@ -313,13 +313,13 @@ impl ChainRead {
     }
 
     /// The newest state that a replica has spoken of, if it has come.
-    fn newest(&self) -> Option<ChainState> {
+    fn newest(&self) -> Option<PaxosState> {
         self.state_of(self.views.values().map(|view| view.accepted).max()?)
     }
 
-    fn state_of(&self, ballot: Ballot) -> Option<ChainState> {
+    fn state_of(&self, ballot: Ballot) -> Option<PaxosState> {
         if ballot.is_zero() {
-            return Some(ChainState::default());
+            return Some(PaxosState::default());
         }
         self.views
             .values()
@@ -336,7 +336,7 @@ impl ChainRead {
             && let Some(holder) = holders.first()
         {
             self.asked_full.insert(*holder);
-            self.send(*holder, ChainRequest::Read { full: true }, out);
+            self.send(*holder, PaxosRequest::Read { full: true }, out);
         }
     }
 
@@ -365,8 +365,8 @@ impl ChainRead {
         self.conclude(now, out);
     }
 
-    fn accept_message(&self, repair: &Repair) -> ChainRequest {
-        ChainRequest::Accept { proposal: repair.chosen.clone().into(), next: None, clean: false }
+    fn accept_message(&self, repair: &Repair) -> PaxosRequest {
+        PaxosRequest::Accept { proposal: repair.chosen.clone().into(), next: None, clean: false }
     }
 
     fn accepted(&mut self, now: Tick, from: NodeId, ballot: Ballot, out: &mut Out) {
@@ -489,7 +489,7 @@ impl ChainRead {
             let knows = view.is_some_and(|view| view.decided >= chosen.ballot);
             if !knows && (holds || view.is_some()) {
                 let state = (!holds).then(|| chosen.state.clone());
-                self.send(node, ChainRequest::Learn { ballot: chosen.ballot, state: state.map(Box::new) }, out);
+                self.send(node, PaxosRequest::Learn { ballot: chosen.ballot, state: state.map(Box::new) }, out);
             }
         }
     }
@@ -511,7 +511,7 @@ impl ChainRead {
 
     fn fail(&mut self, reason: Reason, out: &mut Out) {
         self.over = true;
-        out.push(Effect::Finish(Err(ReadFailure { reason, replicas: self.reports.list() })));
+        out.push(Effect::Finish(Err(Failure { reason, outcome: Outcome::NotApplied, replicas: self.reports.list() })));
     }
 }
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use super::acceptor::{Accepted, BallotUsedTwice, Past};
 use super::ballot::Ballot;
-use super::message::{ChainReply, ChainRequest, Promise, View};
-use super::state::ChainState;
+use super::message::{PaxosReply, PaxosRequest, Promise, View};
+use super::state::PaxosState;
 use crate::defect::Defect;
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
@@ -27,23 +27,23 @@ use crate::version::siblings::Known;
 pub fn apply(
     record: &mut KeyRecord,
     past: Past,
-    request: &ChainRequest,
+    request: &PaxosRequest,
     options: Options,
     notes: &mut Notes,
-) -> Result<ChainReply, BallotUsedTwice> {
+) -> Result<PaxosReply, BallotUsedTwice> {
     match request {
-        ChainRequest::Read { full } => Ok(ChainReply::View(view(record, *full, options))),
-        ChainRequest::Prepare { ballot, known } => Ok(match record.chain.prepare(*ballot, past.promised) {
-            Ok(()) => ChainReply::Promised { ballot: *ballot, promise: promise(record, *known, past) },
+        PaxosRequest::Read { full } => Ok(PaxosReply::View(view(record, *full, options))),
+        PaxosRequest::Prepare { ballot, known } => Ok(match record.paxos.prepare(*ballot, past.promised) {
+            Ok(()) => PaxosReply::Promised { ballot: *ballot, promise: promise(record, *known, past) },
             Err(rejected) => {
                 notes.sometimes(Mark::PrepareRejected);
-                ChainReply::Rejected(rejected)
+                PaxosReply::Rejected(rejected)
             }
         }),
-        ChainRequest::Accept { proposal, next, clean } => {
+        PaxosRequest::Accept { proposal, next, clean } => {
             accept(record, past.promised, proposal, (*next, *clean), options, notes)
         }
-        ChainRequest::Learn { ballot, state } => learn(record, *ballot, state.as_deref()),
+        PaxosRequest::Learn { ballot, state } => learn(record, *ballot, state.as_deref()),
     }
 }
 
@@ -54,32 +54,32 @@ fn accept(
     (next, clean): (Option<Ballot>, bool),
     options: Options,
     notes: &mut Notes,
-) -> Result<ChainReply, BallotUsedTwice> {
-    let is_new = record.chain.accepted_at() != proposal.ballot;
-    let is_in_time = is_new && proposal.ballot >= record.chain.promised && proposal.ballot > floor;
+) -> Result<PaxosReply, BallotUsedTwice> {
+    let is_new = record.paxos.accepted_at() != proposal.ballot;
+    let is_in_time = is_new && proposal.ballot >= record.paxos.promised && proposal.ballot > floor;
     let is_over = || proposal.state.is_over(&record.eventual);
     if is_in_time && (is_over() || (clean && proposal.state.lacks(&record.eventual))) {
         notes.sometimes(Mark::AcceptDirty);
-        return Ok(ChainReply::Dirty { ballot: proposal.ballot });
+        return Ok(PaxosReply::Dirty { ballot: proposal.ballot });
     }
-    Ok(match record.chain.accept(proposal, next, floor, options)? {
+    Ok(match record.paxos.accept(proposal, next, floor, options)? {
         Ok(()) => {
             if options.has(Defect::UndecidedShown) {
                 record.eventual.merge(&proposal.state.siblings);
             }
-            ChainReply::Accepted { ballot: proposal.ballot }
+            PaxosReply::Accepted { ballot: proposal.ballot }
         }
         Err(rejected) => {
             notes.sometimes(Mark::AcceptRejected);
-            ChainReply::Rejected(rejected)
+            PaxosReply::Rejected(rejected)
         }
     })
 }
 
-fn learn(record: &mut KeyRecord, ballot: Ballot, state: Option<&ChainState>) -> Result<ChainReply, BallotUsedTwice> {
+fn learn(record: &mut KeyRecord, ballot: Ballot, state: Option<&PaxosState>) -> Result<PaxosReply, BallotUsedTwice> {
     let held = || {
         record
-            .chain
+            .paxos
             .accepted
             .as_ref()
             .filter(|accepted| accepted.ballot == ballot)
@@ -87,13 +87,13 @@ fn learn(record: &mut KeyRecord, ballot: Ballot, state: Option<&ChainState>) -> 
     };
     // Without the state, and with something else accepted meanwhile, there is nothing to learn from.
     if let Some(state) = state.cloned().or_else(held) {
-        record.chain.learn(&Accepted { ballot, state }, &mut record.eventual)?;
+        record.paxos.learn(&Accepted { ballot, state }, &mut record.eventual)?;
     }
-    Ok(ChainReply::Learned)
+    Ok(PaxosReply::Learned)
 }
 
 fn view(record: &KeyRecord, full: bool, options: Options) -> View {
-    let accepted = record.chain.accepted.as_ref();
+    let accepted = record.paxos.accepted.as_ref();
     let known = match options.defect {
         Some(Defect::CleanJudgedByReplier) if accepted.is_some_and(|it| !it.state.lacks(&record.eventual)) => {
             Known::default()
@@ -102,22 +102,22 @@ fn view(record: &KeyRecord, full: bool, options: Options) -> View {
         _ => record.eventual.known().clone(),
     };
     View {
-        accepted: record.chain.accepted_at(),
-        decided: record.chain.decided,
+        accepted: record.paxos.accepted_at(),
+        decided: record.paxos.decided,
         known,
         state: accepted.filter(|_| full).map(|accepted| accepted.state.clone()),
     }
 }
 
 fn promise(record: &KeyRecord, known: Ballot, past: Past) -> Promise {
-    let accepted = record.chain.accepted.as_ref();
+    let accepted = record.paxos.accepted.as_ref();
     let is_same = match accepted {
         Some(accepted) => record.eventual == accepted.state.siblings,
         None => record.eventual.is_empty(),
     };
     Promise {
-        accepted: record.chain.accepted_at(),
-        decided: record.chain.decided,
+        accepted: record.paxos.accepted_at(),
+        decided: record.paxos.decided,
         state: accepted.filter(|accepted| accepted.ballot != known).map(|accepted| accepted.state.clone()),
         eventual: (!is_same).then(|| record.eventual.clone()),
         forgotten_ms: past.forgotten_ms,

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ballot::Ballot;
-use super::dedup::{OnceTable, Recorded};
+use super::dedup::{DedupTable, Recorded};
 use crate::api::collection::{Command, Kind};
 use crate::bounded::at_most;
 use crate::defect::Defect;
@@ -223,7 +223,7 @@ pub enum Inapplicable {
 
 /// One state of a key's chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ChainState {
+pub struct PaxosState {
     /// The ballot at which this chain began; zero before its first state.
     pub inc: Ballot,
     /// Changes since then.
@@ -231,7 +231,7 @@ pub struct ChainState {
     /// The versions; at most one of them was made by this chain.
     pub siblings: Siblings,
     /// The operations it contains.
-    pub once: OnceTable,
+    pub once: DedupTable,
     /// The greatest fencing token with which the key was changed.
     pub fence: Option<Token>,
     /// Its votes on transactions.
@@ -249,7 +249,7 @@ pub struct Authorship {
     pub op: Option<OpId>,
 }
 
-impl ChainState {
+impl PaxosState {
     /// The version of this state.
     #[must_use]
     pub fn token(&self) -> Token {
@@ -532,7 +532,7 @@ mod tests {
         Bytes::from_static(text.as_bytes())
     }
 
-    fn applied(state: &ChainState, change: &Change, counter: u64) -> ChainState {
+    fn applied(state: &PaxosState, change: &Change, counter: u64) -> PaxosState {
         let (next, effect) = state.apply(change, author(counter));
         assert!(matches!(effect, Effect::Applied(_)), "{effect:?}");
         next
@@ -544,7 +544,7 @@ mod tests {
         Siblings::delta(Context::empty(), dot, version)
     }
 
-    fn shown(state: &ChainState) -> Vec<&'static [u8]> {
+    fn shown(state: &PaxosState) -> Vec<&'static [u8]> {
         state.values().map(|value| &*value.to_vec().leak()).collect()
     }
 
@@ -552,7 +552,7 @@ mod tests {
     #[test]
     fn what_a_function_returns_is_short_however_long_its_value_is() {
         let long = Bytes::from(format!("{}5", "0".repeat(10_000)));
-        let state = applied(&ChainState::default(), &Change::Write(Body::Value(long)), 1);
+        let state = applied(&PaxosState::default(), &Change::Write(Body::Value(long)), 1);
         for function in [Function::SetIfGreater(1), Function::Increment(1)] {
             let (_, effect) = state.apply(&Change::Modify(function), author(2));
             assert_eq!(effect, Effect::Inapplicable(Inapplicable::NotANumber));
@@ -564,8 +564,8 @@ mod tests {
     #[test]
     fn a_function_keeps_the_media_type_and_a_put_replaces_it() {
         let typed = |text, at_ms| Body::until(bytes(text), at_ms).typed("text/plain".to_owned().try_into().ok());
-        let body = |state: &ChainState| state.siblings.visible()[0].1.body.clone();
-        let mut state = applied(&ChainState::default(), &Change::Write(typed("1", None)), 1);
+        let body = |state: &PaxosState| state.siblings.visible()[0].1.body.clone();
+        let mut state = applied(&PaxosState::default(), &Change::Write(typed("1", None)), 1);
         for function in [Function::Expire(Some(9)), Function::Increment(1), Function::Append(bytes("0"))] {
             state = applied(&state, &Change::Modify(function), 2);
         }
@@ -580,8 +580,8 @@ mod tests {
             Ballot { epoch: RingEpoch(u64::MAX), counter: u64::MAX, node: NodeId(u64::MAX), boot: BootId(u32::MAX) };
         let op = |client| OpId { client: ClientId(client), lane: u16::MAX, seq: u64::MAX, issued_ms: u64::MAX };
         let author = Authorship { ballot, hlc: Hlc(u64::MAX), op: Some(op(u128::MAX)) };
-        let mut state = ChainState { inc: ballot, seq: DOT_MAX - 1, ..ChainState::default() };
-        let is_true = |state: &ChainState| {
+        let mut state = PaxosState { inc: ballot, seq: DOT_MAX - 1, ..PaxosState::default() };
+        let is_true = |state: &PaxosState| {
             let encoded = postcard::to_stdvec(state).expect("encodes").len();
             assert!(encoded <= state.bytes(), "{encoded} bytes, said to be {}", state.bytes());
             assert!(state.bytes() < 2 * encoded + 200, "{encoded} bytes, said to be {}", state.bytes());
@@ -613,7 +613,7 @@ mod tests {
     #[test]
     fn what_has_expired_leaves_the_state_before_the_next_operation() {
         let options = Options::default();
-        let put = applied(&ChainState::default(), &expiring("a", 5), 1);
+        let put = applied(&PaxosState::default(), &expiring("a", 5), 1);
         assert!(matches!(put.expire(4, author(4).ballot, options), Cow::Borrowed(_)), "it has a millisecond left");
         let expired = put.expire(5, author(5).ballot, options).into_owned();
         assert!(shown(&expired).is_empty() && expired.token() > put.token());
@@ -630,7 +630,7 @@ mod tests {
         let fence = |counter| Token { inc: author(counter).ballot, seq: 1 };
         let fenced = |counter, change| Change::Fenced { fence: fence(counter), change: Box::new(change) };
         let put = |value| Change::Write(Body::Value(bytes(value)));
-        let second = applied(&applied(&ChainState::default(), &put("a"), 1), &fenced(7, put("b")), 2);
+        let second = applied(&applied(&PaxosState::default(), &put("a"), 1), &fenced(7, put("b")), 2);
         assert_eq!((shown(&second), second.fence), (vec![&b"b"[..]], Some(fence(7))));
         let lost = Effect::Inapplicable(Inapplicable::LockLost);
         assert_eq!(second.apply(&fenced(6, put("late")), author(3)), (second.clone(), lost.clone()));
@@ -647,23 +647,23 @@ mod tests {
 
     #[test]
     fn functions_keep_the_time_at_which_a_value_expires_but_for_the_one_that_changes_it() {
-        let expires = |state: &ChainState| state.siblings.expires_ms();
-        let modify = |state: &ChainState, function, counter| applied(state, &Change::Modify(function), counter);
-        let counter = modify(&applied(&ChainState::default(), &expiring("1", 50), 1), Function::Increment(1), 2);
+        let expires = |state: &PaxosState| state.siblings.expires_ms();
+        let modify = |state: &PaxosState, function, counter| applied(state, &Change::Modify(function), counter);
+        let counter = modify(&applied(&PaxosState::default(), &expiring("1", 50), 1), Function::Increment(1), 2);
         assert_eq!((shown(&counter), expires(&counter)), (vec![&b"2"[..]], Some(50)));
         let later = modify(&counter, Function::Expire(Some(90)), 3);
         assert_eq!((shown(&later), expires(&later)), (vec![&b"2"[..]], Some(90)));
         let stays = modify(&later, Function::Expire(None), 4);
         assert_eq!((shown(&stays), expires(&stays)), (vec![&b"2"[..]], None));
         assert_eq!(modify(&stays, Function::Expire(None), 5), stays, "nothing to change");
-        let said = |state: &ChainState| state.apply(&Change::Modify(Function::Expire(Some(9))), author(6)).1;
+        let said = |state: &PaxosState| state.apply(&Change::Modify(Function::Expire(Some(9))), author(6)).1;
         assert_eq!(said(&stays), Effect::Applied(Some(bytes("1"))));
-        assert_eq!(said(&ChainState::default()), Effect::Applied(None), "there is no value");
+        assert_eq!(said(&PaxosState::default()), Effect::Applied(None), "there is no value");
     }
 
     #[test]
     fn the_first_change_begins_an_incarnation_and_tokens_grow_through_a_delete() {
-        let first = applied(&ChainState::default(), &Change::Write(Body::Value(bytes("a"))), 3);
+        let first = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 3);
         assert_eq!(first.token(), Token { inc: author(3).ballot, seq: 1 });
         let deleted = applied(&first, &Change::Write(Body::Tombstone), 4);
         let again = applied(&deleted, &Change::Cas { expect: Expect::Absent, body: Body::Value(bytes("b")) }, 5);
@@ -673,7 +673,7 @@ mod tests {
 
     #[test]
     fn compare_and_set_by_token_by_value_and_by_absence() {
-        let state = applied(&ChainState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
+        let state = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
         let cas = |expect| state.apply(&Change::Cas { expect, body: Body::Value(bytes("b")) }, author(2)).1;
         assert_eq!(cas(Expect::Token(state.token())), Effect::Applied(None));
         assert_eq!(cas(Expect::Token(Token::default())), Effect::CasFailed);
@@ -689,7 +689,7 @@ mod tests {
     fn a_chain_is_over_for_whoever_has_seen_its_end() {
         let end = Change::End { before_ms: 1 };
         let deleted = applied(
-            &applied(&ChainState::default(), &Change::Write(Body::Value(bytes("a"))), 1),
+            &applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1),
             &Change::Write(Body::Tombstone),
             2,
         );
@@ -699,15 +699,15 @@ mod tests {
         assert!(deleted.is_over(&ended.siblings) && deleted.is_over(&anew.siblings));
         assert!(!ended.is_over(&ended.siblings) && !anew.is_over(&ended.siblings) && !anew.is_over(&anew.siblings));
         assert_eq!(
-            (applied(&ended, &end, 5), applied(&ChainState::default(), &end, 5)),
-            (ended, ChainState::default())
+            (applied(&ended, &end, 5), applied(&PaxosState::default(), &end, 5)),
+            (ended, PaxosState::default())
         );
     }
 
     /// T36: an eventual write beside a chain version makes siblings; the old token fails, the new one resolves them.
     #[test]
     fn absorbed_versions_change_the_token_and_are_replaced_by_what_comes_after() {
-        let first = applied(&ChainState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
+        let first = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
         assert!(first.lacks(&eventual(1, "e")));
         let both = first.absorb(&eventual(1, "e"), author(2).ballot);
         assert_eq!(shown(&both).len(), 2);
@@ -737,7 +737,7 @@ mod tests {
             )
         };
         let state =
-            ChainState::default().absorb(&sent_through(1), author(1).ballot).absorb(&sent_through(2), author(1).ballot);
+            PaxosState::default().absorb(&sent_through(1), author(1).ballot).absorb(&sent_through(2), author(1).ballot);
         assert_eq!((state.siblings.live_count(), shown(&state)), (2, vec![&b"7"[..]]));
         let cas = Change::Cas { expect: Expect::Value(bytes("7")), body: Body::Value(bytes("8")) };
         for change in [cas, Change::Modify(Function::Increment(1))] {
@@ -749,7 +749,7 @@ mod tests {
     /// However often eventual versions come in between, a context has one entry for the chain.
     #[test]
     fn the_dots_of_a_chain_are_contiguous() {
-        let first = applied(&ChainState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
+        let first = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
         let both = first.absorb(&eventual(1, "e"), author(2).ballot);
         let last = applied(&both, &Change::Write(Body::Value(bytes("b"))), 3);
         assert_eq!((last.seq, last.siblings.context().len()), (3, 2), "{}", last.siblings.context());
@@ -757,15 +757,15 @@ mod tests {
 
     #[test]
     fn absorbing_nothing_new_changes_nothing() {
-        let state = applied(&ChainState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
+        let state = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
         assert_eq!(state.absorb(&Siblings::empty(), author(2).ballot), state);
         assert_eq!(state.apply(&Change::Identity, author(2)).0, state);
     }
 
     #[test]
     fn functions_compute_or_say_why_not() {
-        let modify = |state: &ChainState, function| state.apply(&Change::Modify(function), author(9));
-        let (one, effect) = modify(&ChainState::default(), Function::Increment(1));
+        let modify = |state: &PaxosState, function| state.apply(&Change::Modify(function), author(9));
+        let (one, effect) = modify(&PaxosState::default(), Function::Increment(1));
         assert_eq!((shown(&one), effect), (vec![&b"1"[..]], Effect::Applied(Some(bytes("1")))));
         assert_eq!(shown(&modify(&one, Function::Increment(-3)).0), vec![&b"-2"[..]]);
         assert_eq!(modify(&one, Function::Increment(i64::MAX)).1, Effect::Inapplicable(Inapplicable::NotANumber));

@@ -8,17 +8,18 @@ use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use super::acceptor::Past;
 use super::ballot::{Ballot, Ballots};
 use super::confirmed::Confirmed;
-use super::message::ChainRequest;
-use super::operation::{Answer, Done, NotDone, Operation, Ticket};
+use super::message::PaxosRequest;
+use super::operation::{Answer, Done, Operation, Ticket};
 use super::proposer::{Proposer, ProposerPlan};
-use super::read::{ChainRead, Found};
-use super::state::{ChainState, Change};
+use super::read::{Found, LinearizableRead};
+use super::state::{Change, PaxosState};
+use crate::api::failure::Failure;
 use crate::ids::{BootId, ClientId, KeyEpoch, OpId, Tick};
 use crate::machine::{Drawn, Effect, Input, Outbox, Timer};
 use crate::notes::{Mark, Notes};
 use crate::options::Options;
 use crate::quorum::level::Level;
-use crate::quorum::read::{ReadFailure, ReadPlan};
+use crate::quorum::read::ReadPlan;
 use crate::quorum::size::ReadQuorum;
 use crate::replica::record::{KeyRecord, PartitionRecord, Role, WriteMode};
 use crate::replica::{ReplicaReply, ReplicaRequest, apply};
@@ -39,7 +40,7 @@ pub(super) struct Cluster {
     pub(super) confirmed: Confirmed,
     pub(super) marks: Vec<Mark>,
     /// Every request that reached a replica.
-    pub(super) sent: Vec<(NodeId, ChainRequest)>,
+    pub(super) sent: Vec<(NodeId, PaxosRequest)>,
     ballots: BTreeMap<NodeId, Ballots>,
     hlc: u64,
 }
@@ -80,7 +81,7 @@ impl Cluster {
         if self.down.contains(&to) {
             return Input::PeerDown(to);
         }
-        if let ReplicaRequest::Chain { request, .. } = request {
+        if let ReplicaRequest::Paxos { request, .. } = request {
             self.sent.push((to, request.clone()));
         }
         let partition = PartitionRecord {
@@ -103,7 +104,7 @@ impl Cluster {
     }
 
     pub(super) fn plan(&self, me: u64) -> ProposerPlan {
-        let local = self.records.get(&NodeId(me)).and_then(|record| record.chain.accepted.clone());
+        let local = self.records.get(&NodeId(me)).and_then(|record| record.paxos.accepted.clone());
         ProposerPlan {
             me: NodeId(me),
             epoch: EPOCH,
@@ -119,12 +120,12 @@ impl Cluster {
     }
 
     /// Runs one operation at a fresh proposer to its answer.
-    pub(super) fn run(&mut self, me: u64, operation: Operation) -> Result<Done, NotDone> {
+    pub(super) fn run(&mut self, me: u64, operation: Operation) -> Result<Done, Failure> {
         let mut proposer = self.proposer(me);
         self.run_at(&mut proposer, me, operation)
     }
 
-    pub(super) fn run_at(&mut self, proposer: &mut Proposer, me: u64, operation: Operation) -> Result<Done, NotDone> {
+    pub(super) fn run_at(&mut self, proposer: &mut Proposer, me: u64, operation: Operation) -> Result<Done, Failure> {
         let mut answers = self.run_all(proposer, me, vec![operation]);
         answers.remove(&Ticket(0)).expect("answered")
     }
@@ -135,7 +136,7 @@ impl Cluster {
         proposer: &mut Proposer,
         me: u64,
         operations: Vec<Operation>,
-    ) -> BTreeMap<Ticket, Result<Done, NotDone>> {
+    ) -> BTreeMap<Ticket, Result<Done, Failure>> {
         let count = operations.len();
         let mut out: Outbox<Answer> = Outbox::default();
         for (ticket, operation) in operations.into_iter().enumerate() {
@@ -172,7 +173,7 @@ impl Cluster {
         Input::Timer(timer)
     }
 
-    pub(super) fn reader(&self, me: u64, options: Options) -> ChainRead {
+    pub(super) fn reader(&self, me: u64, options: Options) -> LinearizableRead {
         let homes = self.homes();
         let (after, before): (Vec<_>, Vec<_>) = homes.iter().partition(|node| node.0 >= me);
         let plan = ReadPlan {
@@ -191,11 +192,11 @@ impl Cluster {
             deadline: DEADLINE,
             options,
         };
-        ChainRead::new(plan, Tick(0))
+        LinearizableRead::new(plan, Tick(0))
     }
 
     /// Reads with `me` and the nodes after it as the majority that is asked.
-    pub(super) fn read(&mut self, me: u64) -> Result<Found, ReadFailure> {
+    pub(super) fn read(&mut self, me: u64) -> Result<Found, Failure> {
         let mut reader = self.reader(me, self.options);
         let mut out = Outbox::default();
         reader.step(Tick(0), Input::Start, &mut out);
@@ -244,7 +245,7 @@ impl Cluster {
     }
 }
 
-pub(super) fn shown(state: &ChainState) -> Vec<String> {
+pub(super) fn shown(state: &PaxosState) -> Vec<String> {
     state.values().map(|value| String::from_utf8_lossy(&value).into_owned()).collect()
 }
 

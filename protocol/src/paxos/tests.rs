@@ -12,7 +12,7 @@ use super::backoff::mix;
 use super::confirmed::Confirmed;
 use super::operation::{Answer, Decision, Operation, Ticket};
 use super::proposer::Proposer;
-use super::read::{ChainRead, Found};
+use super::read::{Found, LinearizableRead};
 use super::state::{Change, Function, Token};
 use super::testing::{Cluster, op};
 use crate::api::failure::Outcome;
@@ -76,7 +76,7 @@ struct World {
     random: Dice,
     cluster: Cluster,
     proposers: BTreeMap<u64, Proposer>,
-    readers: Vec<(ChainRead, usize)>,
+    readers: Vec<(LinearizableRead, usize)>,
     events: Vec<Event>,
     tickets: BTreeMap<(u64, Ticket), Pending>,
     next_ticket: u64,
@@ -230,7 +230,12 @@ impl World {
         self.cluster.marks.extend(out.marks());
     }
 
-    fn answered(&mut self, me: u64, ticket: Ticket, answer: Result<super::operation::Done, super::operation::NotDone>) {
+    fn answered(
+        &mut self,
+        me: u64,
+        ticket: Ticket,
+        answer: Result<super::operation::Done, crate::api::failure::Failure>,
+    ) {
         let Some(pending) = self.tickets.remove(&(me, ticket)) else { return };
         match answer {
             Ok(done) => match done.decision {
@@ -260,7 +265,7 @@ impl World {
         }
     }
 
-    fn take(&mut self, index: usize, out: &mut Outbox<Result<Found, crate::quorum::read::ReadFailure>>) {
+    fn take(&mut self, index: usize, out: &mut Outbox<Result<Found, crate::api::failure::Failure>>) {
         let of = Machine::Reader(index);
         for effect in out.drain() {
             match effect {

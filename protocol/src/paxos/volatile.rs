@@ -41,11 +41,11 @@ pub struct Volatile {
 impl Volatile {
     /// Applies what is in memory to the record from disk.
     pub fn apply(self, record: &mut KeyRecord) {
-        record.chain.promised = record.chain.promised.max(self.promised);
+        record.paxos.promised = record.paxos.promised.max(self.promised);
         if self.shows_more_than(record)
-            && let Some(Accepted { ballot, state }) = record.chain.accepted.as_deref()
+            && let Some(Accepted { ballot, state }) = record.paxos.accepted.as_deref()
         {
-            record.chain.decided = *ballot;
+            record.paxos.decided = *ballot;
             record.eventual.merge(&state.siblings);
         }
     }
@@ -53,28 +53,28 @@ impl Volatile {
     /// Whether it shows eventual reads something of the key that the record on disk does not.
     #[must_use]
     pub fn shows_more_than(self, record: &KeyRecord) -> bool {
-        record.chain.accepted_at() == self.decided && record.chain.decided < self.decided
+        record.paxos.accepted_at() == self.decided && record.paxos.decided < self.decided
     }
 
     /// What memory must hold for the record on disk to stand for `after`; `None` if `after` must be written.
     #[must_use]
     pub fn between(stored: &KeyRecord, after: &KeyRecord, ceiling: Ballot) -> Option<Self> {
-        let volatile = Self { promised: after.chain.promised, decided: after.chain.decided };
-        let is_covered = volatile.promised <= ceiling.max(stored.chain.promised);
+        let volatile = Self { promised: after.paxos.promised, decided: after.paxos.decided };
+        let is_covered = volatile.promised <= ceiling.max(stored.paxos.promised);
         let stands_for = || {
             let mut stored = stored.clone();
             volatile.apply(&mut stored);
             stored == *after
         };
-        (is_covered && stored.chain.accepted_at() == after.chain.accepted_at() && stands_for()).then_some(volatile)
+        (is_covered && stored.paxos.accepted_at() == after.paxos.accepted_at() && stands_for()).then_some(volatile)
     }
 
     /// The new state in memory after a `Learn` of `ballot` without a state. Nothing is added if the record on disk
     /// already has this decision. `None` if that record last accepted another ballot, and must be examined.
     #[must_use]
     pub fn learnt(self, stored: &KeyRecord, ballot: Ballot) -> Option<Self> {
-        let decided = if stored.chain.decided < ballot { self.decided.max(ballot) } else { self.decided };
-        (!ballot.is_zero() && stored.chain.accepted_at() == ballot).then_some(Self { decided, ..self })
+        let decided = if stored.paxos.decided < ballot { self.decided.max(ballot) } else { self.decided };
+        (!ballot.is_zero() && stored.paxos.accepted_at() == ballot).then_some(Self { decided, ..self })
     }
 }
 
@@ -143,8 +143,8 @@ mod tests {
     use super::*;
     use crate::notes::Notes;
     use crate::options::Options;
-    use crate::paxos::state::{Authorship, ChainState, Change};
-    use crate::paxos::{ChainReply, ChainRequest, Past, replica};
+    use crate::paxos::state::{Authorship, Change, PaxosState};
+    use crate::paxos::{Past, PaxosReply, PaxosRequest, replica};
     use crate::version::hlc::Hlc;
     use crate::version::siblings::Body;
 
@@ -154,11 +154,11 @@ mod tests {
 
     fn accepted(counter: u64) -> KeyRecord {
         let author = Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
-        let (state, _) = ChainState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"a"))), author);
+        let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value(Bytes::from_static(b"a"))), author);
         let mut record = KeyRecord::default();
         let proposal = Accepted { ballot: ballot(counter), state };
         record
-            .chain
+            .paxos
             .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
             .expect("one state")
             .expect("nothing promised");
@@ -172,8 +172,8 @@ mod tests {
 
     fn learnt(record: &KeyRecord) -> KeyRecord {
         let mut record = record.clone();
-        let chosen = record.chain.accepted.clone().expect("accepted");
-        record.chain.learn(&chosen, &mut record.eventual).expect("one state");
+        let chosen = record.paxos.accepted.clone().expect("accepted");
+        record.paxos.learn(&chosen, &mut record.eventual).expect("one state");
         record
     }
 
@@ -181,7 +181,7 @@ mod tests {
     fn promises_and_what_is_known_to_be_chosen_need_not_be_written() {
         let stored = accepted(3);
         let mut after = learnt(&stored);
-        after.chain.prepare(ballot(7), Ballot::ZERO).expect("higher");
+        after.paxos.prepare(ballot(7), Ballot::ZERO).expect("higher");
         let volatile = Volatile::between(&stored, &after, ballot(7)).expect("covered by the ceiling");
         assert_eq!(volatile, Volatile { promised: ballot(7), decided: ballot(3) });
         let mut again = stored;
@@ -195,7 +195,7 @@ mod tests {
     fn what_is_accepted_written_or_promised_above_the_ceiling_must_be() {
         let stored = accepted(3);
         let mut promised = stored.clone();
-        promised.chain.prepare(ballot(7), Ballot::ZERO).expect("higher");
+        promised.paxos.prepare(ballot(7), Ballot::ZERO).expect("higher");
         assert_eq!(Volatile::between(&stored, &promised, ballot(6)), None);
         assert_eq!(Volatile::between(&stored, &accepted(4), ballot(9)), None);
         let mut written = stored.clone();
@@ -216,16 +216,16 @@ mod tests {
             for held in [(0, 0), (0, 3), (7, 0), (7, 3)].map(|(promised, decided)| held(promised, decided)) {
                 let mut long = stored.clone();
                 held.apply(&mut long);
-                let learn = ChainRequest::Learn { ballot: told, state: None };
+                let learn = PaxosRequest::Learn { ballot: told, state: None };
                 let reply =
                     replica::apply(&mut long, Past::default(), &learn, Options::default(), &mut Notes::default());
-                assert_eq!(reply, Ok(ChainReply::Learned));
+                assert_eq!(reply, Ok(PaxosReply::Learned));
                 let learnt = held.learnt(&stored, told).expect("accepted last");
                 let mut short = stored.clone();
                 learnt.apply(&mut short);
                 assert_eq!(short, long);
                 assert!(Volatile::between(&stored, &long, ceiling).is_some(), "the long way writes nothing either");
-                assert!(stored.chain.decided < told || learnt == held, "what is on disk need not be held");
+                assert!(stored.paxos.decided < told || learnt == held, "what is on disk need not be held");
             }
         }
         for (stored, told) in

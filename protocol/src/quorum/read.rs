@@ -26,7 +26,7 @@ use quorate_ring::{NodeId, RingEpoch};
 
 use super::read_repair::Repair;
 use super::report::Reports;
-use crate::api::failure::{Reason, Receipt, ReplicaReport, ReplicaStatus};
+use crate::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaStatus};
 use crate::defect::Defect;
 use crate::ids::Tick;
 use crate::machine::{Effect, Input, Outbox, Timer};
@@ -82,15 +82,6 @@ pub struct ReadAnswer {
     pub receipt: Receipt,
 }
 
-/// A read's bad answer.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ReadFailure {
-    /// Why.
-    pub reason: Reason,
-    /// Every home replica, in ring order.
-    pub replicas: Vec<ReplicaReport>,
-}
-
 /// The machine of one coordinated read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Read {
@@ -114,7 +105,7 @@ struct Holders {
     versions: usize,
 }
 
-type Out = Outbox<Result<ReadAnswer, ReadFailure>>;
+type Out = Outbox<Result<ReadAnswer, Failure>>;
 
 impl Read {
     /// Prepares a read that starts at `now`.
@@ -437,7 +428,7 @@ impl Read {
     fn fail(&mut self, reason: Reason, out: &mut Out) {
         self.answered = true;
         self.over = true;
-        out.push(Effect::Finish(Err(ReadFailure { reason, replicas: self.reports.list() })));
+        out.push(Effect::Finish(Err(Failure { reason, outcome: Outcome::NotApplied, replicas: self.reports.list() })));
     }
 }
 

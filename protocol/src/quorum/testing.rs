@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
-use super::read::{Read, ReadAnswer, ReadFailure, ReadPlan};
+use super::read::{Read, ReadAnswer, ReadPlan};
 use super::write::{Write, WriteFailure, WritePlan, Written};
+use crate::api::failure::Failure;
 use crate::ids::{Attempt, ClientId, KeyEpoch, OpId, Tick};
 use crate::machine::{Effect, Input, Outbox, Timer};
 use crate::notes::{Mark, Notes};
@@ -134,7 +135,7 @@ impl Replicas {
     }
 
     /// Runs a read likewise, with the hedge timer before the deadline.
-    pub(crate) fn read(&mut self, plan: ReadPlan) -> Result<ReadAnswer, ReadFailure> {
+    pub(crate) fn read(&mut self, plan: ReadPlan) -> Result<ReadAnswer, Failure> {
         let me = plan.me;
         let mut machine = Read::new(plan, Tick(0));
         let mut out = Outbox::default();

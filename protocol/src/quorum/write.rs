@@ -479,7 +479,7 @@ impl Write {
                 | ReplicaReply::Undecided { .. }
                 | ReplicaReply::Stored
                 | ReplicaReply::Refused(_)
-                | ReplicaReply::Chain(_),
+                | ReplicaReply::Paxos(_),
                 _,
             ) => {}
         }

@@ -13,7 +13,7 @@ use crate::defect::Defect;
 use crate::ids::KeyEpoch;
 use crate::membership::protocol_version::ProtocolVersion;
 use crate::options::Options;
-use crate::paxos::{Accepted, ChainRecord, ChainState, Past};
+use crate::paxos::{Accepted, Past, PaxosRecord, PaxosState};
 use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::AHEAD_MS_MAX;
 use crate::version::siblings::Siblings;
@@ -36,14 +36,14 @@ pub struct KeyRecord {
     /// undecided ones.
     pub eventual: Siblings,
     /// This replica's part in the key's linearizable chain.
-    pub chain: ChainRecord,
+    pub paxos: PaxosRecord,
 }
 
 impl KeyRecord {
     /// Whether it is the default record, which is the same as none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.own.is_none() && self.eventual.is_empty() && self.chain == ChainRecord::default()
+        self.own.is_none() && self.eventual.is_empty() && self.paxos == PaxosRecord::default()
     }
 
     /// Whether the key was deleted, so that its record is to go as soon as it can. Its chain may still go on.
@@ -55,26 +55,26 @@ impl KeyRecord {
     /// Whether the key was written, or a linearizable operation was decided that did nothing to it, such as a failed
     /// compare-and-set: that must be remembered for a while, and then go.
     fn was_used(&self) -> bool {
-        let has_decided = self.chain.accepted.as_ref().is_some_and(|last| last.ballot == self.chain.decided);
+        let has_decided = self.paxos.accepted.as_ref().is_some_and(|last| last.ballot == self.paxos.decided);
         !self.eventual.is_empty() || has_decided
     }
 
     fn outlives_values(&self) -> bool {
-        self.chain.accepted.as_ref().is_some_and(|accepted| accepted.state.outlives_values())
+        self.paxos.accepted.as_ref().is_some_and(|accepted| accepted.state.outlives_values())
     }
 
     /// Whether somebody has still to come and finish something: a state that may not be chosen, or a transaction.
     #[must_use]
     pub fn is_unfinished(&self) -> bool {
-        self.chain.accepted_at() > self.chain.decided || self.has_open_votes()
+        self.paxos.accepted_at() > self.paxos.decided || self.has_open_votes()
     }
 
     /// Whether the eventual view may lack a linearizable write that was acknowledged: the accepted state has more and
     /// may be chosen, or a transaction that is to change the key may be committed.
     #[must_use]
     pub fn may_hide_write(&self, options: Options) -> bool {
-        let Some(Accepted { ballot, state }) = self.chain.accepted.as_deref() else { return false };
-        let is_ahead = *ballot > self.chain.decided && !self.eventual.known().includes(state.siblings.known());
+        let Some(Accepted { ballot, state }) = self.paxos.accepted.as_deref() else { return false };
+        let is_ahead = *ballot > self.paxos.decided && !self.eventual.known().includes(state.siblings.known());
         (is_ahead && !options.has(Defect::QuorumMissesChosen))
             || (state.votes.has_writer() && !options.has(Defect::QuorumMissesCommit))
     }
@@ -82,10 +82,10 @@ impl KeyRecord {
     /// Whether the key is held, or is deleted and keeps its record only for votes.
     #[must_use]
     pub fn has_open_votes(&self) -> bool {
-        let is_open = |state: &ChainState| {
+        let is_open = |state: &PaxosState| {
             state.votes.is_held() || (!state.votes.is_empty() && !state.siblings.has_value_at(u64::MAX))
         };
-        self.chain.accepted.as_ref().is_some_and(|accepted| is_open(&accepted.state))
+        self.paxos.accepted.as_ref().is_some_and(|accepted| is_open(&accepted.state))
     }
 
     /// Whether the key has no value any more by the clock of any node: it was deleted, or all of them have expired.
@@ -103,9 +103,9 @@ impl KeyRecord {
             return None;
         }
         let context = self.eventual.known().anywhere();
-        let Some(Accepted { ballot, state }) = self.chain.accepted.as_deref() else { return Some(context) };
+        let Some(Accepted { ballot, state }) = self.paxos.accepted.as_deref() else { return Some(context) };
         let has_ended = state.is_initial() || options.has(Defect::PurgedUnended);
-        let is_over = has_ended && *ballot == self.chain.decided && state.siblings == self.eventual;
+        let is_over = has_ended && *ballot == self.paxos.decided && state.siblings == self.eventual;
         is_over.then(|| context.with(Dot { actor: Actor::Chain(*ballot), n: 1 }))
     }
 }

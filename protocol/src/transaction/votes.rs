@@ -30,7 +30,7 @@ use crate::options::Options;
 use crate::paxos::confirmed::Confirmed;
 use crate::paxos::dedup::{Lookup, Recorded};
 use crate::paxos::operation::{Decision, is_too_new, known};
-use crate::paxos::state::{Authorship, ChainState, Change, Effect, Expect, Function, Token};
+use crate::paxos::state::{Authorship, Change, Effect, Expect, Function, PaxosState, Token};
 use crate::version::hlc::Hlc;
 use crate::version::siblings::Body;
 
@@ -120,7 +120,7 @@ impl Update {
         if let Self::Modify(function) = self { Some(function) } else { None }
     }
 
-    fn applied(&self, state: &ChainState, author: Authorship) -> (ChainState, Effect) {
+    fn applied(&self, state: &PaxosState, author: Authorship) -> (PaxosState, Effect) {
         match self {
             Self::Write(body) => state.apply(&Change::Write(body.clone()), author),
             Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author),
@@ -243,7 +243,7 @@ pub struct Turn {
 }
 
 /// Whether a change has to wait for a transaction.
-pub(crate) fn waits(state: &ChainState, change: &Change, op: Option<&OpId>, turn: Turn, options: Options) -> bool {
+pub(crate) fn waits(state: &PaxosState, change: &Change, op: Option<&OpId>, turn: Turn, options: Options) -> bool {
     let votes = &state.votes;
     if votes.is_empty() && !turn.is_behind {
         return false;
@@ -268,7 +268,7 @@ pub(crate) fn waits(state: &ChainState, change: &Change, op: Option<&OpId>, turn
 
 /// Takes a step of the transaction `id`. None if the change is no such step.
 pub(crate) fn step(
-    state: &mut ChainState,
+    state: &mut PaxosState,
     (change, id): (&Change, &OpId),
     author: Authorship,
     options: Options,
@@ -317,23 +317,23 @@ pub(crate) fn step(
 }
 
 /// A state as it will be if those who hold it commit. Only a planted bug wants that.
-pub(crate) fn as_if_committed(state: &ChainState) -> ChainState {
+pub(crate) fn as_if_committed(state: &PaxosState) -> PaxosState {
     state.votes.iter().fold(state.clone(), |state, vote| match &vote.stage {
         Stage::Writes(update) => update.applied(&state, Authorship { ballot: state.inc, hlc: vote.hlc, op: None }).0,
         Stage::Reads | Stage::Committed => state,
     })
 }
 
-fn is_judged_again(state: &ChainState, part: &Part, options: Options) -> bool {
+fn is_judged_again(state: &PaxosState, part: &Part, options: Options) -> bool {
     options.has(Defect::RepeatedVoteJudged) && part.expect.as_ref().is_some_and(|expect| !state.meets(expect))
 }
 
-fn conflict(state: &ChainState) -> Decision {
+fn conflict(state: &PaxosState) -> Decision {
     Decision::Conflict { token: state.token(), current: None, recorded: true }
 }
 
 fn vote(
-    state: &mut ChainState,
+    state: &mut PaxosState,
     transaction: &Arc<Transaction>,
     part: &Part,
     author: Authorship,
@@ -369,7 +369,7 @@ fn vote(
 }
 
 /// The outcome, at a key that has voted yes and is held no more.
-fn end(state: &mut ChainState, vote: &Vote, is_committed: bool, author: Authorship, options: Options) -> Decision {
+fn end(state: &mut PaxosState, vote: &Vote, is_committed: bool, author: Authorship, options: Options) -> Decision {
     if !is_committed {
         remember(state, Recorded::Settled, author);
         return Decision::Settled;
@@ -388,7 +388,7 @@ fn end(state: &mut ChainState, vote: &Vote, is_committed: bool, author: Authorsh
 }
 
 /// Sees to it that the transaction never gets another vote here. This cannot fail.
-fn remember(state: &mut ChainState, recorded: Recorded, author: Authorship) {
+fn remember(state: &mut PaxosState, recorded: Recorded, author: Authorship) {
     let id = author.op.expect("a transaction has a name");
     *state = state.begun(author.ballot);
     if state.once.look(&id) == Lookup::New && state.once.record(&id, recorded, author.hlc.ms()).is_err() {

@@ -16,8 +16,8 @@ use quorate_node::service::Forward;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
-use quorate_protocol::paxos::operation::{Done, NotDone, Ticket};
-use quorate_protocol::paxos::proposer::{Chore, PreparedBallot, Proposer};
+use quorate_protocol::paxos::operation::{Done, Ticket};
+use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, RecoveryJob};
 use quorate_protocol::paxos::{Accepted, Ballots, Confirmed};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
@@ -156,7 +156,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         self.node.is_up(node)
     }
 
-    fn add_chore(&mut self, key: &Key, chore: Chore) {
+    fn add_chore(&mut self, key: &Key, chore: RecoveryJob) {
         self.node.tasks.transactions.add(key.stored(), chore);
     }
 
@@ -300,7 +300,7 @@ impl Driver<Key, Caller> for ShardDriver<'_> {
         task.watch.behind = Some(self.node.background.token());
     }
 
-    fn decides(&mut self, task: &mut Task<Key, Watch>, _: Ticket, answer: &Result<Done, NotDone>) {
+    fn decides(&mut self, task: &mut Task<Key, Watch>, _: Ticket, answer: &Result<Done, Failure>) {
         if let Ok(done) = answer {
             self.answer_room = task.held.for_answer();
             self.node.metrics.lin_rounds.observe(f64::from(done.receipt.rounds));

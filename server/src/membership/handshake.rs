@@ -2,7 +2,7 @@
 
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::handshake;
-use quorate_protocol::membership::incarnation::{Asked, RunId, Sighting, Since};
+use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Sighting, Since};
 use quorate_protocol::replica::Refusal;
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{HelloRefusal, Once, Speaker, Standing};
@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::store::PeerError;
 
 /// What this node says of itself to a peer that remembers one of its runs.
-pub(crate) fn standing(node: &Node, remembered: Option<RunId>) -> Standing {
+pub(crate) fn standing(node: &Node, remembered: Option<IncarnationId>) -> Standing {
     let since = remembered.map_or(Since::Same, |run| node.runs.since(run));
     Standing { run: node.runs.current(), since, position: node.store.position() }
 }
@@ -30,7 +30,7 @@ pub(crate) fn speaker(node: &Node, version: ProtocolVersion) -> Speaker<'_> {
 pub(crate) async fn accept(
     node: &Node,
     peer: NodeId,
-    remembered: Option<RunId>,
+    remembered: Option<IncarnationId>,
     standing: Standing,
 ) -> Result<bool, HelloRefusal> {
     handshake::is_current(&node.placement.layout(), peer, standing.position)
@@ -52,7 +52,7 @@ pub(crate) async fn accept(
 
 /// Resolves when a newer run of a peer was accepted than this one, of which a connection speaks. Of two processes on
 /// copies of one data directory at most one is heard.
-pub(crate) async fn replaced(node: &Node, peer: NodeId, run: RunId) {
+pub(crate) async fn replaced(node: &Node, peer: NodeId, run: IncarnationId) {
     let Some(mut met) = node.peers.peer(peer).map(|peer| peer.meetings()) else { return };
     while node.store.peer_run(peer).is_none_or(|accepted| accepted == run) {
         if met.changed().await.is_err() {

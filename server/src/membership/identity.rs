@@ -22,16 +22,16 @@ use crate::node::Node;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What this node's peers say of its data directory.
-pub(crate) struct Vouching {
-    words: watch::Sender<identity::Vouching>,
+pub(crate) struct IdentityCheck {
+    words: watch::Sender<identity::IdentityCheck>,
     /// Nothing speaks against serving. Asked for every request, so it has no lock.
     serves: AtomicBool,
     directory: Directory,
 }
 
-impl Vouching {
+impl IdentityCheck {
     pub(crate) fn new(others: BTreeSet<NodeId>, directory: Directory, options: Options) -> Self {
-        let words = identity::Vouching::new(others, directory, options);
+        let words = identity::IdentityCheck::new(others, directory, options);
         Self { serves: AtomicBool::new(words.refusal().is_none()), words: watch::Sender::new(words), directory }
     }
 
@@ -69,7 +69,7 @@ impl Vouching {
         self.change(|words| words.members(others));
     }
 
-    fn change(&self, change: impl FnOnce(&mut identity::Vouching)) {
+    fn change(&self, change: impl FnOnce(&mut identity::IdentityCheck)) {
         self.words.send_modify(|words| {
             change(words);
             self.serves.store(words.refusal().is_none(), Ordering::Release);
@@ -84,9 +84,9 @@ pub(crate) fn start(node: &Arc<Node>, directory: Directory) {
 
 async fn wait(node: &Arc<Node>, directory: Directory) {
     let mut words = node.vouching.words.subscribe();
-    let is_accepted = |words: &identity::Vouching| words.refusal().is_none();
+    let is_accepted = |words: &identity::IdentityCheck| words.refusal().is_none();
     if tokio::time::timeout(Duration::from_micros(PATIENCE_MICROS), words.wait_for(is_accepted)).await.is_err() {
-        node.vouching.change(identity::Vouching::patience_is_over);
+        node.vouching.change(identity::IdentityCheck::patience_is_over);
         if node.vouching.refusal().is_some() {
             let peers_needed = node.vouching.words.borrow().needed();
             tracing::info!(node = %node.me(), ?directory, peers_needed, "waiting for peers to accept the data \
@@ -115,7 +115,7 @@ async fn note(node: &Arc<Node>, directory: Directory) -> Result<(), Box<dyn std:
 }
 
 #[cfg(test)]
-impl Vouching {
+impl IdentityCheck {
     /// As if all peers had accepted the node.
     pub(crate) fn done(&self) {
         self.change(|words| (1..10).for_each(|node| words.heard(NodeId(node), true)));

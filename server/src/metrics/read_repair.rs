@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::Level;
-use quorate_protocol::paxos::{ChainReply, ChainRequest};
+use quorate_protocol::paxos::{PaxosReply, PaxosRequest};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_ring::NodeId;
 
@@ -30,7 +30,7 @@ impl Repairs {
 
     /// The read sends a request.
     pub(crate) fn sent(&mut self, level: Level, to: NodeId, request: &ReplicaRequest, metrics: &Metrics) {
-        let (ReplicaRequest::Replicate { .. } | ReplicaRequest::Chain { request: ChainRequest::Accept { .. }, .. }) =
+        let (ReplicaRequest::Replicate { .. } | ReplicaRequest::Paxos { request: PaxosRequest::Accept { .. }, .. }) =
             request
         else {
             return;
@@ -45,7 +45,7 @@ impl Repairs {
     pub(crate) fn replied(&mut self, level: Level, from: NodeId, reply: &ReplicaReply, metrics: &Metrics) {
         let has_it = match reply {
             ReplicaReply::Stored => true,
-            ReplicaReply::Chain(reply) => matches!(**reply, ChainReply::Accepted { .. }),
+            ReplicaReply::Paxos(reply) => matches!(**reply, PaxosReply::Accepted { .. }),
             ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } | ReplicaReply::Refused(_) => false,
         };
         if has_it && let Some(kind) = self.under_way.remove(&from) {

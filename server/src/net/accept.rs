@@ -16,7 +16,7 @@ use quorate_node::service::guard::NodeCall;
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::{Credential, Principal};
 use quorate_protocol::membership::bootstrap::Presence;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 use quorate_rpc::admin::Admin;
@@ -131,7 +131,7 @@ enum Served {
     },
     Node {
         node: NodeId,
-        run: RunId,
+        run: IncarnationId,
         version: ProtocolVersion,
     },
 }
@@ -245,7 +245,7 @@ async fn greet_node(
     from: NodeId,
     stream: &mut Connection,
     place: &mut Permit,
-) -> Result<RunId, HelloError> {
+) -> Result<IncarnationId, HelloError> {
     let speaker = handshake::speaker(node, version);
     let asked = node.store.peer_run(from);
     let said = challenge_node(stream, hello, &speaker, asked).await?;

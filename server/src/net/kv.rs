@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
-use quorate_anti_entropy::Trees;
+use quorate_anti_entropy::MerkleTrees;
 use quorate_node::admission::quota;
 use quorate_node::env::{Runtime, Storage};
 use quorate_node::reconfiguration::layout::Stage;
@@ -249,7 +249,7 @@ fn status(node: &Node) -> Status {
         faults_enabled: node.faults_enabled,
         partitions: node.placement.load(),
         records: records.map_or(0, |(_, count)| count),
-        records_deleted: node.store.with_trees(Trees::all_deleted),
+        records_deleted: node.store.with_trees(MerkleTrees::all_deleted),
         disk_bytes: node.store.disk_bytes().unwrap_or(0),
         requests_in_flight: u64::try_from(node.metrics.in_flight.inner().load(Ordering::Relaxed)).unwrap_or(0),
         peers: progress::peers(node),

@@ -30,9 +30,9 @@ use quorate_node::membership::failure_detector;
 use quorate_node::membership::failure_detector::Contact;
 use quorate_node::repair::hints;
 use quorate_node::task::Tasks;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::Site;
-use quorate_protocol::membership::remote_clock::FarClock;
+use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use quorate_rpc::kv::PeerTrouble;
@@ -59,10 +59,10 @@ pub(crate) struct Connection {
     /// The same, for calls that are made for every request.
     channel: PeerChannel,
     /// Which process it is.
-    pub(crate) run: RunId,
+    pub(crate) run: IncarnationId,
     /// It carries no message of a later version.
     pub(crate) version: ProtocolVersion,
-    clock: Mutex<FarClock>,
+    clock: Mutex<RemoteClock>,
     signs: Arc<Signs>,
     /// A second one for hints and comparisons, once there were any.
     bulk: tokio::sync::Mutex<Option<Arc<Connection>>>,
@@ -173,12 +173,12 @@ impl Peer {
     }
 
     /// A process of it has answered a heartbeat.
-    pub(crate) fn answered(&self, run: RunId, tasks: &Tasks) {
+    pub(crate) fn answered(&self, run: IncarnationId, tasks: &Tasks) {
         self.change(None, |contact| contact.answered(run, &tasks.compare_now));
     }
 
     /// A process of it is about to stop.
-    pub(crate) fn stopping(&self, run: RunId) {
+    pub(crate) fn stopping(&self, run: IncarnationId) {
         self.change(Some(PeerTrouble::Broken), |contact| contact.stopping(run));
     }
 

@@ -10,7 +10,7 @@ use quorate_node::message::{Answer, Question};
 use quorate_node::service;
 use quorate_node::service::peer;
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 use quorate_rpc::kv::{WriteReply, WriteRequest};
@@ -29,7 +29,7 @@ pub(crate) struct PeerService {
     pub(crate) node: Arc<Node>,
     /// The other node, and which process of it.
     pub(crate) from: NodeId,
-    pub(crate) run: RunId,
+    pub(crate) run: IncarnationId,
     /// A node of any version sends its next heartbeat once it has taken in the answer to the last one. So a second
     /// heartbeat on a connection shows that it takes this node for up.
     pub(crate) has_answered_ping: Arc<AtomicBool>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::tombstones::{PartId, Purged};
-use quorate_anti_entropy::{Found, Hint, Trees};
+use quorate_anti_entropy::{Found, Hint, MerkleTrees};
 use quorate_node::env::Storage;
 use quorate_node::replica::host::WriteSeq;
 use quorate_node::replica::records::Records;
@@ -30,7 +30,7 @@ impl Storage for Store {
         Ok(self.queued(self.with(key, work))?)
     }
 
-    fn with_trees<T>(&self, look: impl FnOnce(&Trees) -> T) -> T {
+    fn with_trees<T>(&self, look: impl FnOnce(&MerkleTrees) -> T) -> T {
         look(&self.shared.trees.lock())
     }
 

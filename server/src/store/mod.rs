@@ -77,7 +77,7 @@ pub use options::StoreOptions;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::histogram::Histogram;
 use quorate_anti_entropy::tombstones::Purged;
-use quorate_anti_entropy::{Difference, HintLoad, Trees};
+use quorate_anti_entropy::{Difference, HintLoad, MerkleTrees};
 pub use quorate_node::env::{Page, PageLimit, Walk};
 use quorate_node::replica::host::{Host, WriteSeq};
 use quorate_node::replica::records::{Keeping, Records, Rest};
@@ -85,7 +85,7 @@ use quorate_node::replica::{Minter, Served, Terms};
 use quorate_node::service::scan::page::HeldPage;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::membership::identity::Directory;
-use quorate_protocol::membership::incarnation::{Asked, Position, RunId, Runs, Sighting};
+use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Incarnations, Position, Sighting};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::paxos::{Accepted, Ballot};
@@ -118,7 +118,7 @@ pub struct Opened {
     /// No run of dots of a lower key epoch may be continued.
     pub epoch_floor: KeyEpoch,
     /// All starts on this directory, this one last.
-    pub runs: Runs,
+    pub runs: Incarnations,
     /// Whether it has served before, and is where it was.
     pub standing: Directory,
     /// The newest layout that it had learnt.
@@ -170,7 +170,7 @@ pub struct Shared {
     node: metadata::NodeLedger,
     peers: peers::Peers,
     hints: hints::Hints,
-    trees: Mutex<Trees>,
+    trees: Mutex<MerkleTrees>,
     written: bloom::Written,
     /// The record of a key that has none. A clone of it needs no allocation.
     absent: KeyRecord,
@@ -551,7 +551,7 @@ impl Store {
 
     /// The last run of a peer that was accepted.
     #[must_use]
-    pub fn peer_run(&self, node: NodeId) -> Option<RunId> {
+    pub fn peer_run(&self, node: NodeId) -> Option<IncarnationId> {
         self.shared.peers.run(node)
     }
 
@@ -572,7 +572,7 @@ impl Store {
     }
 
     /// Notes what a run of a peer says that it holds; on the disk with the next [`Store::write_peers`].
-    pub fn peer_told(&self, node: NodeId, run: RunId, position: Position) {
+    pub fn peer_told(&self, node: NodeId, run: IncarnationId, position: Position) {
         self.shared.peers.told(node, run, position);
     }
 

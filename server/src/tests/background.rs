@@ -11,7 +11,7 @@ async fn among_the_silent() -> TestNode {
     let n1 = cluster.start(N1);
     for peer in [N2, N3] {
         let peer = n1.node.peers.peer(peer).expect("a member");
-        peer.answered(quorate_protocol::membership::incarnation::RunId(1), &n1.node.tasks);
+        peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.node.tasks);
         peer.contact.lock().compared(n1.node.clock.tick());
     }
     n1
@@ -47,6 +47,6 @@ async fn a_sign_of_life_that_changes_nothing_wakes_nobody() {
     let peer = n1.node.peers.peer(N2).expect("a member");
     let mut watch = peer.watch();
     assert!(*watch.borrow_and_update());
-    peer.answered(quorate_protocol::membership::incarnation::RunId(1), &n1.node.tasks);
+    peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.node.tasks);
     assert!(!watch.has_changed().expect("it is there"));
 }

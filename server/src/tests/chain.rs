@@ -7,7 +7,7 @@ use quorate_node::repair::paxos;
 use quorate_node::service;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::paxos::state::{Authorship, Expect, Function};
-use quorate_protocol::paxos::{Accepted, Ballot, ChainRequest, ChainState, Change};
+use quorate_protocol::paxos::{Accepted, Ballot, Change, PaxosRequest, PaxosState};
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::version::hlc::Hlc;
@@ -263,14 +263,14 @@ async fn the_outcome_of_an_operation_can_be_asked_for_and_settled() {
 pub(super) async fn left_behind(nodes: &[&TestNode], key: &'static str, value: &'static str) -> Accepted {
     let ballot = Ballot { epoch: RingEpoch(1), counter: 1_000, node: N3, boot: BootId(9) };
     let author = Authorship { ballot, hlc: Hlc(1), op: None };
-    let (state, _) = ChainState::default().apply(&Change::Write(Body::Value(bytes(value))), author);
+    let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value(bytes(value))), author);
     let proposal = Accepted { ballot, state };
     for node in nodes {
-        let request = ChainRequest::Accept { proposal: proposal.clone().into(), next: None, clean: false };
-        let request = ReplicaRequest::Chain { epoch: node.node.placement.epoch(), request };
+        let request = PaxosRequest::Accept { proposal: proposal.clone().into(), next: None, clean: false };
+        let request = ReplicaRequest::Paxos { epoch: node.node.placement.epoch(), request };
         let call = ReplicaCall { bucket: BucketId(0), key: key.into(), micros_left: 0, request };
         let reply = super::serve_one(&node.node, &call, false).await;
-        assert!(matches!(reply, ReplicaReply::Chain(_)), "{reply:?}");
+        assert!(matches!(reply, ReplicaReply::Paxos(_)), "{reply:?}");
     }
     proposal
 }
@@ -285,7 +285,7 @@ async fn a_coordinator_that_dies_after_accept_leaves_nothing_undecided_for_long(
     paxos::finish_due(&*n1.node, n1.node.clock.tick().after(10_000_000)).await;
     assert_eq!((n1.node.tasks.undecided().len(), n1.node.metrics.lin_finished.get()), (0, 1));
     super::eventually("both replicas know that it is chosen", || {
-        [&n1, &n2].iter().all(|node| record(&node.node, "k").is_some_and(|record| record.chain.decided == left.ballot))
+        [&n1, &n2].iter().all(|node| record(&node.node, "k").is_some_and(|record| record.paxos.decided == left.ballot))
     })
     .await;
     let shown = service::read(&*n2.node, read("k", Level::One)).await.expect("n2 answers");
@@ -306,7 +306,7 @@ async fn undecided_keys_are_found_again_by_walking() {
             n1.node.clock.tick(),
         );
     }
-    let decide = |record: &mut quorate_protocol::KeyRecord| record.chain.decided = left.ballot;
+    let decide = |record: &mut quorate_protocol::KeyRecord| record.paxos.decided = left.ballot;
     let ((), commit) =
         n1.node.store.update(&storage_key(&n1.node, "other"), crate::store::Durability::Synced, decide).expect("open");
     commit.await.expect("synced");
@@ -322,17 +322,17 @@ async fn a_promise_is_kept_and_an_acceptance_is_on_disk() {
     let n1 = cluster.start(N1);
     let left = left_behind(&[&n1], "k", "orphan").await;
     let ballot = Ballot { counter: 2_000, ..left.ballot };
-    let request = ChainRequest::Prepare { ballot, known: Ballot::ZERO };
-    let request = ReplicaRequest::Chain { epoch: n1.node.placement.epoch(), request };
+    let request = PaxosRequest::Prepare { ballot, known: Ballot::ZERO };
+    let request = ReplicaRequest::Paxos { epoch: n1.node.placement.epoch(), request };
     let call = ReplicaCall { bucket: BucketId(0), key: bytes("k"), micros_left: 0, request };
     let reply = super::serve_one(&n1.node, &call, false).await;
-    assert!(matches!(reply, ReplicaReply::Chain(_)), "{reply:?}");
+    assert!(matches!(reply, ReplicaReply::Paxos(_)), "{reply:?}");
     let held = record(&n1.node, "k").expect("there");
-    assert_eq!((held.chain.promised, held.chain.accepted), (ballot, Some(left.into())));
+    assert_eq!((held.paxos.promised, held.paxos.accepted), (ballot, Some(left.into())));
     let commits = n1.node.store.counters().writes;
     assert_eq!(super::serve_one(&n1.node, &call, false).await, reply, "said again");
-    let lower = ChainRequest::Prepare { ballot: Ballot { counter: 1_500, ..ballot }, known: Ballot::ZERO };
-    let request = ReplicaRequest::Chain { epoch: n1.node.placement.epoch(), request: lower };
+    let lower = PaxosRequest::Prepare { ballot: Ballot { counter: 1_500, ..ballot }, known: Ballot::ZERO };
+    let request = ReplicaRequest::Paxos { epoch: n1.node.placement.epoch(), request: lower };
     super::serve_one(&n1.node, &ReplicaCall { request, ..call }, false).await;
     assert_eq!(n1.node.store.counters().writes, commits, "neither changes anything");
 }

@@ -1,7 +1,7 @@
 //! Who may speak as a node, and with which data directory.
 
 use quorate_protocol::ProtocolVersion;
-use quorate_protocol::membership::incarnation::{Position, RunId, Since};
+use quorate_protocol::membership::incarnation::{IncarnationId, Position, Since};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{
     Caller, Class, Hello, HelloError, HelloRefusal, Host, NotWelcome, Speaker, Standing, introduce, introduce_node,
@@ -38,7 +38,7 @@ fn caller(node: NodeId) -> Caller {
 }
 
 fn standing(run: u64, since: Since) -> Standing {
-    Standing { run: RunId(run), since, position: Position(10) }
+    Standing { run: IncarnationId(run), since, position: Position(10) }
 }
 
 /// Whoever could make n1 remember another run of n2 would shut n2 out for ever.

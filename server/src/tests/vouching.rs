@@ -4,7 +4,7 @@ use quorate_node::service;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::range::Range;
 use quorate_protocol::membership::identity::Directory;
-use quorate_protocol::membership::incarnation::{Position, RunId, Since};
+use quorate_protocol::membership::incarnation::{IncarnationId, Position, Since};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Level};
 use quorate_ring::{NodeId, PartitionId, RingEpoch};
@@ -117,7 +117,7 @@ async fn in_a_cluster_of_five_one_may_be_missing() {
 async fn a_second_directory_under_one_name_never_serves() {
     let mut cluster = TestCluster::of(3, &[]).await;
     let (n2, n3) = (cluster.start_new(N2), cluster.start_new(N3));
-    let first = Standing { run: RunId(1), since: Since::Same, position: Position(1) };
+    let first = Standing { run: IncarnationId(1), since: Since::Same, position: Position(1) };
     assert_eq!(crate::membership::handshake::accept(&n3.node, N1, None, first).await, Ok(true));
     let n1 = cluster.start_new(N1);
     begin(&n1);

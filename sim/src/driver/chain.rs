@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_protocol::OpId;
 use quorate_protocol::machine::Input;
-use quorate_protocol::paxos::message::{ChainReply, ChainRequest};
+use quorate_protocol::paxos::message::{PaxosReply, PaxosRequest};
 use quorate_protocol::paxos::operation::{Decision, Ticket};
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::paxos::{Accepted, Ballot};
@@ -26,7 +26,7 @@ impl Node {
     /// A process has started: tells the judge what it has accepted and promised.
     pub(super) fn take_stock(&mut self, env: &mut Env<'_>) {
         let records: Vec<_> =
-            self.disk.durable().records.iter().map(|(key, record)| (*key, record.chain.clone())).collect();
+            self.disk.durable().records.iter().map(|(key, record)| (*key, record.paxos.clone())).collect();
         for (key, mut chain) in records {
             // It acts as if it had promised that much for every key.
             let purged = self.disk.durable().purged.past();
@@ -75,8 +75,8 @@ impl Basis {
     pub(super) fn hear(&mut self, proposer: &Proposer, input: &Input) {
         let joined = std::mem::take(&mut self.joined);
         self.had_joined = if proposer.preparing() == Some(self.round) { joined } else { BTreeSet::new() };
-        let Input::Reply { from, reply: ReplicaReply::Chain(reply) } = input else { return };
-        let ChainReply::Promised { ballot, promise } = &**reply else { return };
+        let Input::Reply { from, reply: ReplicaReply::Paxos(reply) } = input else { return };
+        let PaxosReply::Promised { ballot, promise } = &**reply else { return };
         if *ballot > self.ballot {
             (self.ballot, self.accepted) = (*ballot, BTreeMap::new());
         }
@@ -98,8 +98,8 @@ impl Basis {
 
     /// A state leaves the node. Its own proposer knows what was added to it; whoever only brings it to further replicas
     /// does not.
-    pub(super) fn proposed(&mut self, proposer: Option<&Proposer>, request: &ChainRequest) -> Option<Sight> {
-        let ChainRequest::Accept { proposal, .. } = request else { return None };
+    pub(super) fn proposed(&mut self, proposer: Option<&Proposer>, request: &PaxosRequest) -> Option<Sight> {
+        let PaxosRequest::Accept { proposal, .. } = request else { return None };
         let Some(proposer) = proposer else { return Some(Sight::Proposed(Accepted::clone(proposal), None)) };
         if self.last.as_ref() == Some(proposal) {
             return None;

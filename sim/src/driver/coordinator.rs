@@ -17,8 +17,8 @@ use quorate_node::replica::host::WriteSeq;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::machine::{Input, MintRefusal, Timer};
 use quorate_protocol::notes::Mark;
-use quorate_protocol::paxos::operation::{Done, NotDone, Ticket as Turn};
-use quorate_protocol::paxos::proposer::{Chore, PreparedBallot, Proposer};
+use quorate_protocol::paxos::operation::{Done, Ticket as Turn};
+use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, RecoveryJob};
 use quorate_protocol::paxos::{Accepted, Ballots, Confirmed};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, ReplicaRequest};
@@ -165,7 +165,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         self.node.is_up(node)
     }
 
-    fn add_chore(&mut self, key: &Key, chore: Chore) {
+    fn add_chore(&mut self, key: &Key, chore: RecoveryJob) {
         self.node.handle().tasks.transactions.add(&key.stored(), chore);
     }
 
@@ -249,7 +249,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         }
         let ticket = Ticket { boot: self.node.identity().boot, number: task.number, is_awaited };
         // A deadline travels as the time that is left, so a message that was held up is served however late.
-        let is_chain = matches!(request, ReplicaRequest::Chain { .. });
+        let is_chain = matches!(request, ReplicaRequest::Paxos { .. });
         let deadline = if is_chain { deadline.after(self.env.options.node.late_micros) } else { deadline };
         self.node.send(self.env, Address::Node(to), Payload::Replica { ticket, key: task.key, deadline, request });
     }
@@ -285,7 +285,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
     }
 
     fn asks(&mut self, task: &mut Task<Key, Watch>, proposer: Option<&Proposer>, _: NodeId, request: &ReplicaRequest) {
-        if let ReplicaRequest::Chain { request, .. } = request {
+        if let ReplicaRequest::Paxos { request, .. } = request {
             let sight = task.watch.basis.proposed(proposer, request);
             self.env.actions.extend(sight.map(|sight| Action::Chain(task.key, sight)));
         }
@@ -304,7 +304,7 @@ impl Driver<Key, Caller> for SimDriver<'_, '_> {
         task.watch.basis.take(proposer, turn);
     }
 
-    fn decides(&mut self, task: &mut Task<Key, Watch>, turn: Turn, answer: &Result<Done, NotDone>) {
+    fn decides(&mut self, task: &mut Task<Key, Watch>, turn: Turn, answer: &Result<Done, Failure>) {
         if answer.is_ok() && task.watch.basis.has_joined(turn) {
             self.env.actions.push(Action::Chain(task.key, Sight::AnsweredEarly));
         }

@@ -52,8 +52,8 @@ impl Node {
             match change {
                 Change::Record(key, record) => {
                     // Its own coordinator can find the state chosen before the reply has left, if one ever does.
-                    if record.chain.accepted_at() > record.chain.decided {
-                        env.actions.push(Action::Chain(key, Sight::Voted(record.chain.accepted_at())));
+                    if record.paxos.accepted_at() > record.paxos.decided {
+                        env.actions.push(Action::Chain(key, Sight::Voted(record.paxos.accepted_at())));
                     }
                     let key = key.stored();
                     if self.process.records.synced(&key, seq, env.options.core) {

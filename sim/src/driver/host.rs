@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use quorate_anti_entropy::tombstones::Purged;
-use quorate_anti_entropy::{Difference, Trees};
+use quorate_anti_entropy::{Difference, MerkleTrees};
 use quorate_node::replica::host::{Host, WriteSeq};
 use quorate_node::replica::metadata::Ledger;
 use quorate_node::replica::records::Records;
@@ -21,7 +21,7 @@ use crate::message::Key;
 pub(crate) struct DiskHost<'a> {
     disk: &'a mut Disk<Waiter>,
     ledger: &'a mut Ledger,
-    trees: &'a mut Trees,
+    trees: &'a mut MerkleTrees,
     /// A sync is to be scheduled.
     must_sync: bool,
     /// Keys of which readers may find something new.

@@ -10,8 +10,8 @@ use quorate_protocol::ProtocolVersion;
 use quorate_protocol::machine::Input;
 use quorate_protocol::membership::handshake;
 use quorate_protocol::membership::handshake::Unwelcome;
-use quorate_protocol::membership::identity::Vouching;
-use quorate_protocol::membership::incarnation::{Asked, Meeting, RunId, Sighting, Since};
+use quorate_protocol::membership::identity::IdentityCheck;
+use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Meeting, Sighting, Since};
 use quorate_protocol::replica::Refusal;
 use quorate_ring::NodeId;
 
@@ -27,7 +27,7 @@ pub(super) struct Peer {
     /// The newest version that its binary speaks, as it has said last.
     pub(super) binary: ProtocolVersion,
     /// Its last process that has accepted this one, unless this one has refused it or lost the connection since.
-    pub(super) greeted: Option<RunId>,
+    pub(super) greeted: Option<IncarnationId>,
 }
 
 impl Default for Peer {
@@ -89,7 +89,7 @@ impl Node {
     }
 
     /// Something that bears on whether this node may serve.
-    pub(super) fn change_vouching(&mut self, env: &mut Env<'_>, change: impl FnOnce(&mut Vouching)) {
+    pub(super) fn change_vouching(&mut self, env: &mut Env<'_>, change: impl FnOnce(&mut IdentityCheck)) {
         let Some(vouching) = &mut self.process.vouching else { return };
         change(vouching);
         let record = &self.disk.current().node;

@@ -9,7 +9,7 @@ use quorate_node::service::peer;
 use quorate_node::task::Tasks;
 use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::notes::Notes;
-use quorate_protocol::paxos::message::{ChainReply, ChainRequest};
+use quorate_protocol::paxos::message::{PaxosReply, PaxosRequest};
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::record::{KeyRecord, Role};
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply};
@@ -74,7 +74,7 @@ impl Node {
     fn apply(&mut self, env: &mut Env<'_>, key: Key, request: &ReplicaRequest, is_hint: bool) -> Served {
         let only_reads = matches!(
             request,
-            ReplicaRequest::Read { .. } | ReplicaRequest::Chain { request: ChainRequest::Read { .. }, .. }
+            ReplicaRequest::Read { .. } | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. }
         );
         let before = (!only_reads).then(|| self.latest(env, key));
         let syncs_weak = env.options.syncs_weak(key);
@@ -85,8 +85,8 @@ impl Node {
         mark(env, notes);
         let Some(before) = before else { return served };
         let after = self.latest(env, key);
-        if let ReplicaRequest::Chain { request: ChainRequest::Learn { state: None, .. }, .. } = request
-            && served.reply == ReplicaReply::Chain(Box::new(ChainReply::Learned))
+        if let ReplicaRequest::Paxos { request: PaxosRequest::Learn { state: None, .. }, .. } = request
+            && served.reply == ReplicaReply::Paxos(Box::new(PaxosReply::Learned))
         {
             let mut long = before.clone();
             apply(&mut long, &terms.partition, request, terms.options, &mut Notes::default());
@@ -171,7 +171,7 @@ impl Node {
 
 /// Notes how a record changed, as far as its chain is concerned.
 fn note_change(env: &mut Env<'_>, key: Key, before: &KeyRecord, after: &KeyRecord) {
-    let (from, to) = (ChainPosition::of(&before.chain), ChainPosition::of(&after.chain));
+    let (from, to) = (ChainPosition::of(&before.paxos), ChainPosition::of(&after.paxos));
     if from != to {
         env.actions.push(Action::Chain(key, Sight::Moved { before: from, after: to }));
     }

@@ -8,7 +8,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use quorate_anti_entropy::tombstones::{PartId, Purged};
-use quorate_anti_entropy::{Found, Hint, Trees};
+use quorate_anti_entropy::{Found, Hint, MerkleTrees};
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::coordinator::request::{Good, Request};
 use quorate_node::env::{Event, Page, Runtime, Storage, Walk};
@@ -20,7 +20,7 @@ use quorate_node::replica::records::{Keeping, Records};
 use quorate_node::service::scan::page::{HeldKey, HeldPage};
 use quorate_node::task::Tasks;
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::{Layout, possible};
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::notes::Mark;
@@ -132,7 +132,7 @@ impl Runtime for Handle {
         self.with(|node, _| node.process.peers.value_mut(&peer).map(|peer| peer.contact.compared(began)));
     }
 
-    fn stopping(&self, peer: NodeId, run: RunId) {
+    fn stopping(&self, peer: NodeId, run: IncarnationId) {
         self.with(|node, _| node.process.peers.value_mut(&peer).map(|peer| peer.contact.stopping(run)));
     }
 
@@ -310,7 +310,7 @@ impl Storage for Handle {
         self.with(|node, env| node.with_records(env, work))
     }
 
-    fn with_trees<T>(&self, look: impl FnOnce(&Trees) -> T) -> T {
+    fn with_trees<T>(&self, look: impl FnOnce(&MerkleTrees) -> T) -> T {
         self.with(|node, _| look(&node.process.trees))
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_checker::history::{Action, Outcome, Seen};
 use quorate_protocol::api::message::Changed;
 use quorate_protocol::paxos::state::Expect;
-use quorate_protocol::paxos::{ChainState, Change, Function, Token};
+use quorate_protocol::paxos::{Change, Function, PaxosState, Token};
 use quorate_protocol::{Actor, Body, Context, OpId, Tick};
 
 use super::{Given, Index, Recorder};
@@ -127,7 +127,7 @@ impl Recorder {
     }
 
     /// A state was chosen: from now on its version has a name.
-    pub(crate) fn chosen(&mut self, key: Key, state: &ChainState) {
+    pub(crate) fn chosen(&mut self, key: Key, state: &PaxosState) {
         for (dot, version) in state.siblings.live().filter(|(dot, _)| matches!(dot.actor, Actor::Chain(_))) {
             let dots = self.dots.entry(key).or_default();
             if dots.iter().any(|given| given.dot == dot) {

@@ -1,7 +1,7 @@
 //! What replicas hold, in words.
 
 use quorate_protocol::Siblings;
-use quorate_protocol::paxos::ChainRecord;
+use quorate_protocol::paxos::PaxosRecord;
 
 use crate::driver::{Node, State};
 
@@ -15,7 +15,7 @@ pub(super) fn contents(siblings: Option<&Siblings>) -> String {
 }
 
 /// What a replica has promised, accepted and learned.
-pub(super) fn standing(chain: &ChainRecord) -> String {
+pub(super) fn standing(chain: &PaxosRecord) -> String {
     if chain.promised.is_zero() {
         return String::new();
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_checker::history::Outcome as Ended;
 use quorate_checker::transactions::{self, Access, Transaction};
 use quorate_protocol::api::message::{CommitReply, KeyReply, OutcomeReply, WriteContext};
-use quorate_protocol::paxos::{ChainState, Change, Expect, Function, Token};
+use quorate_protocol::paxos::{Change, Expect, Function, PaxosState, Token};
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::version::context::{Actor, Context, Dot};
 use quorate_protocol::{Attempt, Body, Level, OpId, Outcome, Tick};
@@ -199,7 +199,7 @@ fn access(key: Key, token: Token, value: Option<String>) -> Access {
 impl Accounts {
     /// A state of a key is chosen. One without a version shows that its chain has ended, if it had one: the end itself
     /// may never be chosen, but be extended at once.
-    pub(crate) fn chosen(&mut self, key: Key, state: &ChainState, now: Tick) {
+    pub(crate) fn chosen(&mut self, key: Key, state: &PaxosState, now: Tick) {
         if state.seq > 0 {
             self.written.insert(key);
         } else if state.is_initial() || self.written.contains(&key) {

@@ -53,7 +53,7 @@ impl World {
 
     /// The node with a new data directory.
     fn made(&mut self, id: NodeId, layout: Arc<Layout>) -> Node {
-        let run = quorate_protocol::membership::incarnation::RunId(self.chance(id).next());
+        let run = quorate_protocol::membership::incarnation::IncarnationId(self.chance(id).next());
         let Node { clock, compares, skew_ms, .. } = *self.nodes[&id];
         let mut node = Node::new(id, clock, run, ByNode::default(), layout, (compares, self.options.core));
         node.skew_ms = skew_ms;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use quorate_anti_entropy::Hint;
 use quorate_protocol::Dot;
-use quorate_protocol::membership::incarnation::RunId;
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_ring::NodeId;
 
 use super::{CrashPoint, Event, World};
@@ -265,7 +265,7 @@ impl World {
             return true;
         }
         let known = self.nodes[&node].disk.durable().node.known.clone();
-        let fresh = RunId(self.chance(node).next());
+        let fresh = IncarnationId(self.chance(node).next());
         let Node { clock, compares, .. } = *self.nodes[&node];
         let (_, layout) = self.layouts.first_key_value().expect("there is a first one");
         let layout = Arc::clone(layout);
@@ -344,7 +344,7 @@ impl World {
         let holds = |image: &Image, key: Key, dot: Dot| {
             let in_record = image.purged.covers(dot)
                 || image.records.get(&key).is_some_and(|record| {
-                    let accepted = record.chain.accepted.as_ref();
+                    let accepted = record.paxos.accepted.as_ref();
                     record.eventual.context().covers(dot)
                         || accepted.is_some_and(|accepted| accepted.state.siblings.context().covers(dot))
                 });

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_protocol::Tick;
 use quorate_protocol::membership::layout::{Layout, LayoutChange, Membership, Placed};
 use quorate_protocol::membership::register;
-use quorate_protocol::paxos::ChainState;
+use quorate_protocol::paxos::PaxosState;
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::{Event, World, site};
@@ -151,7 +151,7 @@ impl World {
     }
 
     /// A state of the register was chosen.
-    pub(super) fn chosen(&mut self, state: &ChainState) {
+    pub(super) fn chosen(&mut self, state: &PaxosState) {
         let Some(layout) = register::layout(state).expect("a layout can be read") else { return };
         match self.layouts.get(&layout.epoch()) {
             Some(known) if **known == layout => return,

@@ -124,7 +124,7 @@ impl World {
         Key::of_clients(&self.options).find_map(|key| {
             let homes = self.placed(key).homes.iter().filter(|home| !away.contains(home));
             let mut states =
-                homes.filter_map(|home| Some((home, self.nodes[&home].view(key).chain.accepted?.state.clone())));
+                homes.filter_map(|home| Some((home, self.nodes[&home].view(key).paxos.accepted?.state.clone())));
             let (home, id) =
                 states.find_map(|(home, it)| Some((home, it.votes.iter().find(|it| it.holds())?.transaction.id)))?;
             let words =

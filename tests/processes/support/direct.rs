@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::membership::remote_clock::FarClock;
+use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::{Attempt, Body, BucketId, ClientId, Level, OpId, SealedContext, Tick};
 use quorate_rpc::hello::{Class, Hello, HelloError, introduce};
 use quorate_rpc::kv::{KeyValueClient, ReadReply, ReadRequest, WriteContext, WriteReply, WriteRequest};
@@ -32,7 +32,7 @@ pub(crate) struct Direct {
     deadline: Duration,
     connected: Instant,
     /// The node's clock, against the time since then.
-    clock: FarClock,
+    clock: RemoteClock,
 }
 
 /// Connects and introduces itself.
@@ -58,7 +58,7 @@ impl Direct {
         let (stream, tick) = welcomed.unwrap_or_else(|error| panic!("{address} did not welcome: {error}"));
         let calls = KeyValueClient::new(client::Config::default(), transport::framed(stream)).spawn();
         let client = ClientId(u128::from(CLIENTS.fetch_add(1, Ordering::Relaxed)));
-        let clock = FarClock::new(tick, Tick(0));
+        let clock = RemoteClock::new(tick, Tick(0));
         Self { calls, client, writes: AtomicU64::new(0), deadline: DEADLINE, connected: Instant::now(), clock }
     }
 

@@ -20,7 +20,7 @@
 use std::sync::Arc;
 
 use quorate_anti_entropy::sync::{Taking, taking};
-use quorate_anti_entropy::{Ask, Listed, Part, Pull, Trees};
+use quorate_anti_entropy::{Ask, Listed, MerkleTrees, Part, Pull};
 use quorate_protocol::membership::layout::{Buckets, Group, Layout};
 use quorate_protocol::membership::rebalance::takes;
 use quorate_protocol::paxos::Ballot;
@@ -48,7 +48,7 @@ impl Scope {
 
     /// The sum of a part, for the node that takes; none if it is not counted yet.
     #[must_use]
-    pub fn sum(&self, part: Part, trees: &Trees) -> Option<u64> {
+    pub fn sum(&self, part: Part, trees: &MerkleTrees) -> Option<u64> {
         let whole = self.buckets.iter().find(|(bucket, _)| part == Part::Bucket(*bucket));
         trees.sum(part, &whole.map_or_else(Vec::new, |(_, buckets)| self.partitions(*buckets)))
     }
@@ -104,7 +104,7 @@ pub struct Compared {
     pub is_whole: bool,
     /// Groups of which nothing was left out.
     pub complete: Vec<Group>,
-    /// Those of them that move, for [`quorate_protocol::membership::rebalance::Moves::taken`].
+    /// Those of them that move, for [`quorate_protocol::membership::rebalance::Rebalancer::taken`].
     pub taken: Vec<Group>,
     /// Those of them whose records need [`crate::replica::records::Records::drop_purged`] before anybody is told.
     pub to_clean: Vec<Group>,
@@ -134,7 +134,7 @@ impl Comparison {
     }
 
     /// The next question, after the peer's sums.
-    pub fn after_sums(&mut self, theirs: &[Option<u64>], ours: &Trees) -> Ask {
+    pub fn after_sums(&mut self, theirs: &[Option<u64>], ours: &MerkleTrees) -> Ask {
         self.pull.compare(theirs, ours)
     }
 

@@ -56,7 +56,7 @@ impl Slot {
     /// Enters a write of so many bytes, which contains what memory held. The first eventual write of a key is not
     /// cached: a load or a move would drive out the keys that are in use.
     pub(super) fn queued(&mut self, seq: WriteSeq, record: KeyRecord, bytes: usize) {
-        let is_new = self.written.as_ref().is_some_and(KeyRecord::is_empty) && record.chain.accepted.is_none();
+        let is_new = self.written.as_ref().is_some_and(KeyRecord::is_empty) && record.paxos.accepted.is_none();
         (self.written, self.goes_when_durable) = (Some(record), is_new || bytes > CACHED_BYTES_MAX);
         (self.on_its_way, self.held) = (Some(seq), None);
     }

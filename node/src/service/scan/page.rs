@@ -79,8 +79,8 @@ impl HeldKey {
         // Another replica may know a later date for the same entries. Merged with this, it would lose them.
         let is_in_doubt = !record.eventual.is_plain() && record.eventual.has_expired(now_ms);
         record.eventual.expire(now_ms);
-        let accepted = record.chain.accepted.as_ref();
-        let is_decided = accepted.is_none_or(|it| it.ballot == record.chain.decided && !it.state.votes.has_writer());
+        let accepted = record.paxos.accepted.as_ref();
+        let is_decided = accepted.is_none_or(|it| it.ballot == record.paxos.decided && !it.state.votes.has_writer());
         let has_value = record.eventual.has_value();
         let siblings = if with_values { record.eventual } else { record.eventual.outline() };
         Self { partition, key, siblings, has_value, is_decided: is_decided && !is_in_doubt }

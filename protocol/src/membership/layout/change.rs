@@ -468,7 +468,7 @@ mod tests {
 
     use super::*;
     use crate::membership::layout::Buckets;
-    use crate::membership::rebalance::Moves;
+    use crate::membership::rebalance::Rebalancer;
     use crate::replica::record::WriteMode;
     use crate::{Level, Options};
 
@@ -602,7 +602,7 @@ mod tests {
         let ring = possible(layout.ring()).expect("a ring");
         let everybody: Vec<NodeId> = layout.members().keys().copied().collect();
         loop {
-            let mut moves = Moves::default();
+            let mut moves = Rebalancer::default();
             for (group, by, from) in layout.iter().flat_map(|(group, _)| {
                 everybody.iter().flat_map(move |by| [1, 2, 3, 4, 5].map(|from| (group, *by, NodeId(from))))
             }) {

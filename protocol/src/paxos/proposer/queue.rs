@@ -23,7 +23,7 @@ use crate::notes::Mark;
 use crate::paxos::confirmed::Confirmed;
 use crate::paxos::dedup::YOUNG_MS;
 use crate::paxos::operation::{Decision, Operation, Step, Ticket};
-use crate::paxos::state::{Authorship, ChainState, Change, Function};
+use crate::paxos::state::{Authorship, Change, Function, PaxosState};
 use crate::replica::record::WriteMode;
 use crate::transaction::log::Tail;
 use crate::transaction::votes::{Transaction, Turn, Votes};
@@ -53,7 +53,7 @@ const LOOK_AFTER: u64 = 8;
 
 /// What a proposer has come across, and cannot do itself because it takes other keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Chore {
+pub enum RecoveryJob {
     /// Poll the keys of a transaction, and tell them the outcome.
     Settle(Arc<Transaction>),
     /// Copy or delete chunks of the log whose tail this key is.
@@ -67,7 +67,7 @@ pub(super) struct Holders {
     votes: Votes,
     /// Since when each of them has held up an operation.
     met: Vec<(OpId, Tick)>,
-    chores: Vec<Chore>,
+    chores: Vec<RecoveryJob>,
 }
 
 impl Waiting {
@@ -82,7 +82,7 @@ impl Waiting {
 
 impl Proposer {
     /// What it has come across since this was asked last.
-    pub fn take_chores(&mut self) -> Vec<Chore> {
+    pub fn take_recovery_jobs(&mut self) -> Vec<RecoveryJob> {
         std::mem::take(&mut self.holders.chores)
     }
 
@@ -124,7 +124,7 @@ impl Proposer {
     }
 
     /// The state that operations are applied to, and whether it is behind. `fresh` has taken in what there is.
-    pub(super) fn newest<'a>(&self, found: &'a ChainState, fresh: &'a ChainState) -> (&'a ChainState, bool) {
+    pub(super) fn newest<'a>(&self, found: &'a PaxosState, fresh: &'a PaxosState) -> (&'a PaxosState, bool) {
         let has_vote = || self.queue.iter().any(|waiting| waiting.transaction().is_some());
         let is_held = match self.plan.options.defect {
             Some(Defect::VoteTakesNothingIn) if has_vote() => return (found, false),
@@ -139,11 +139,11 @@ impl Proposer {
     /// operations. `is_behind`: the state lacks an eventual version, or has a value that has expired at `now_ms`.
     pub(super) fn evaluate(
         &mut self,
-        (base, is_behind): (&ChainState, bool),
+        (base, is_behind): (&PaxosState, bool),
         (author, now_ms): (Authorship, u64),
         confirmed: &Confirmed,
         out: &mut Out,
-    ) -> (ChainState, Vec<(Ticket, Step)>) {
+    ) -> (PaxosState, Vec<(Ticket, Step)>) {
         let (mut state, options) = (base.clone(), self.plan.options);
         let room = state.once.make_room(author.hlc.ms(), confirmed, options);
         state.votes.make_room(confirmed);
@@ -188,7 +188,7 @@ impl Proposer {
         }
         let is_old = |since_ms: u64| author.hlc.ms().abs_diff(since_ms) > YOUNG_MS;
         let old = state.votes.iter().filter(|vote| !vote.holds() && is_old(vote.hlc.ms()));
-        self.holders.chores.extend(old.map(|vote| Chore::Settle(Arc::clone(&vote.transaction))));
+        self.holders.chores.extend(old.map(|vote| RecoveryJob::Settle(Arc::clone(&vote.transaction))));
         self.holders.votes = state.votes.clone();
         (state, steps)
     }
@@ -212,7 +212,7 @@ impl Proposer {
         };
         let tail = || Tail::of(&steps.last()?.1.next.values().next()?);
         if self.queue.iter().any(may_push) && tail().is_some_and(|tail| tail.is_untidy(self.plan.options)) {
-            self.holders.chores.push(Chore::TidyLog);
+            self.holders.chores.push(RecoveryJob::TidyLog);
         }
     }
 
@@ -247,7 +247,7 @@ impl Proposer {
             };
             let due = since.unwrap_or(now).after(PATIENCE_MICROS_MAX.min(patience));
             if due <= now {
-                chores.push(Chore::Settle(Arc::clone(holder)));
+                chores.push(RecoveryJob::Settle(Arc::clone(holder)));
             } else {
                 look = look.min(due);
             }

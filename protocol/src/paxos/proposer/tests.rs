@@ -6,7 +6,7 @@ use super::*;
 use crate::api::failure::ReplicaStatus;
 use crate::ids::OpId;
 use crate::paxos::confirmed::Confirmation;
-use crate::paxos::dedup::{Lookup, OnceTable, Recorded};
+use crate::paxos::dedup::{DedupTable, Lookup, Recorded};
 use crate::paxos::state::{Change, Expect, Function};
 use crate::paxos::testing::{Cluster, change, identity, op, put, shown};
 use crate::version::siblings::Body;
@@ -27,7 +27,7 @@ fn retried(operation: Operation) -> Operation {
     Operation { tainted: true, ..operation }
 }
 
-fn is_applied(answer: &Result<Done, NotDone>) -> bool {
+fn is_applied(answer: &Result<Done, Failure>) -> bool {
     matches!(answer, Ok(Done { decision: Decision::Applied { .. }, .. }))
 }
 
@@ -159,11 +159,11 @@ fn a_chain_that_somebody_uses_in_the_same_round_does_not_end() {
 fn a_failed_compare_and_set_shows_what_is_there_and_leaves_no_record() {
     let mut cluster = Cluster::new();
     cluster.run(1, put(1, 1, "a")).expect("a majority");
-    let before = cluster.record(1).chain.accepted.clone();
+    let before = cluster.record(1).paxos.accepted.clone();
     let done = cluster.run(1, cas(2, 1, "x", "b")).expect("answered");
     let token = before.as_ref().expect("accepted").state.token();
     assert_eq!(done.decision, Decision::Conflict { token, current: Some(vec![bytes("a")]), recorded: false });
-    assert_eq!(cluster.record(1).chain.accepted, before);
+    assert_eq!(cluster.record(1).paxos.accepted, before);
 }
 
 /// X5: a retry's failure is final, and so is recorded.
@@ -247,7 +247,7 @@ fn siblings_that_no_answer_could_carry_are_not_taken_in_until_a_write_replaces_t
     }
     assert_eq!(cluster.run(1, retried(cas)).expect_err("too large").outcome, Outcome::Unknown);
     assert_eq!(
-        cluster.record(1).chain.accepted.as_ref().map(|accepted| &accepted.state),
+        cluster.record(1).paxos.accepted.as_ref().map(|accepted| &accepted.state),
         Some(&small),
         "nobody was asked to accept it"
     );
@@ -271,7 +271,7 @@ fn what_came_while_a_round_was_under_way_is_not_refused_with_it() {
         }
     }
     let is_refused = |effect: &Effect<Answer>| {
-        matches!(effect, Effect::Finish((Ticket(0), Err(NotDone { reason: Reason::StateTooLarge { .. }, .. }))))
+        matches!(effect, Effect::Finish((Ticket(0), Err(Failure { reason: Reason::StateTooLarge { .. }, .. }))))
     };
     assert!(out.drain().iter().any(is_refused) && !proposer.is_idle(), "the put waits for the next round");
 }
@@ -281,13 +281,13 @@ fn what_came_while_a_round_was_under_way_is_not_refused_with_it() {
 fn an_undecided_state_is_extended_if_the_majority_shows_it() {
     let mut cluster = Cluster::new();
     let chosen = cluster.run(1, put(1, 1, "a")).expect("a majority").state;
-    let drawn = cluster.draw(NodeId(2), cluster.records[&NodeId(1)].chain.promised);
+    let drawn = cluster.draw(NodeId(2), cluster.records[&NodeId(1)].paxos.promised);
     let author = Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None };
     let (state, _) = chosen.apply(&Change::Write(Body::Value(bytes("half"))), author);
     let proposal = Accepted { ballot: drawn.ballot, state };
     cluster
         .record(1)
-        .chain
+        .paxos
         .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
         .expect("one state")
         .expect("nothing higher");
@@ -305,7 +305,7 @@ fn eventual_versions_enter_the_chain_before_the_operation() {
     cluster.write_eventually(2, 1, "e");
     let both = cluster.run(1, identity()).expect("a majority");
     assert_eq!(shown(&both.state).len(), 2);
-    let token = |state: &ChainState| Expect::Token(state.token());
+    let token = |state: &PaxosState| Expect::Token(state.token());
     let stale = change(2, 1, Change::Cas { expect: token(&first.state), body: Body::Value(bytes("x")) });
     assert!(matches!(cluster.run(1, stale).expect("answered").decision, Decision::Conflict { .. }));
     let merged = change(2, 2, Change::Cas { expect: token(&both.state), body: Body::Value(bytes("m")) });
@@ -325,7 +325,7 @@ fn a_steady_writer_of_a_linearizable_only_bucket_needs_one_round_trip() {
     assert!(proposer.is_sticky());
     cluster.sent.clear();
     cluster.run_at(&mut proposer, 1, put(1, 2, "b")).expect("a majority");
-    assert!(cluster.sent.iter().all(|(_, request)| !matches!(request, ChainRequest::Prepare { .. })));
+    assert!(cluster.sent.iter().all(|(_, request)| !matches!(request, PaxosRequest::Prepare { .. })));
     assert_eq!(cluster.values(2), ["b"]);
     // Somebody else comes in between: the promise is gone, and the full round follows.
     cluster.run(2, put(2, 1, "c")).expect("a majority");
@@ -347,7 +347,7 @@ fn a_later_proposer_goes_on_in_one_round_trip() {
     assert!(prepared.is_some() && second.is_sticky());
     cluster.sent.clear();
     cluster.run_at(&mut second, 1, put(1, 2, "b")).expect("a majority");
-    assert!(cluster.sent.iter().all(|(_, request)| !matches!(request, ChainRequest::Prepare { .. })));
+    assert!(cluster.sent.iter().all(|(_, request)| !matches!(request, PaxosRequest::Prepare { .. })));
     assert_eq!(cluster.values(2), ["b"]);
     assert!(!later(&cluster).is_sticky(), "it was used");
 }
@@ -387,11 +387,11 @@ fn a_beaten_proposer_waits_and_draws_a_higher_ballot() {
         Ballot { epoch: crate::paxos::testing::EPOCH, counter: 100, node: NodeId(3), boot: crate::ids::BootId(1) },
     );
     for node in 1..=3 {
-        cluster.record(node).chain.prepare(high.ballot, Ballot::ZERO).expect("higher");
+        cluster.record(node).paxos.prepare(high.ballot, Ballot::ZERO).expect("higher");
     }
     let done = cluster.run(1, put(1, 1, "a")).expect("a majority");
     assert_eq!(done.receipt.rounds, 2);
-    assert!(cluster.marks.contains(&Mark::RoundContended) && cluster.record(1).chain.promised > high.ballot);
+    assert!(cluster.marks.contains(&Mark::RoundContended) && cluster.record(1).paxos.promised > high.ballot);
 }
 
 /// Found by an attack: one busy client on another node made all writes of the key here time out.
@@ -437,7 +437,7 @@ fn what_is_given_up_before_the_second_phase_is_not_applied_and_never_will_be() {
     proposer.step(crate::paxos::testing::DEADLINE, Input::Timer(Timer::Deadline), &Confirmed::default(), &mut out);
     let given_up = out.drain();
     assert!(
-        matches!(&given_up[..], [Effect::Finish((Ticket(0), Err(NotDone { outcome: Outcome::NotApplied, .. })))]),
+        matches!(&given_up[..], [Effect::Finish((Ticket(0), Err(Failure { outcome: Outcome::NotApplied, .. })))]),
         "{given_up:?}"
     );
     for effect in prepares {
@@ -458,7 +458,7 @@ fn a_late_compare_and_set_is_not_answered_from_promises_older_than_itself() {
     let (mut slow, mut out) = (cluster.proposer(1), Outbox::default());
     let impatient = Operation { deadline: Tick(10), ..put(2, 1, "impatient") };
     slow.submit(Tick(0), Ticket(0), impatient, BTreeSet::new(), &mut out);
-    let seen = cluster.record(1).chain.promised;
+    let seen = cluster.record(1).paxos.promised;
     let drawn = cluster.draw(NodeId(1), seen);
     out.drain();
     slow.step(Tick(0), Input::Drawn(drawn), &Confirmed::default(), &mut out);
@@ -486,8 +486,8 @@ fn a_late_compare_and_set_is_not_answered_from_promises_older_than_itself() {
 }
 
 /// The table of the key's newest state.
-fn table(cluster: &mut Cluster) -> OnceTable {
-    cluster.record(1).chain.accepted.as_ref().expect("it was changed").state.once.clone()
+fn table(cluster: &mut Cluster) -> DedupTable {
+    cluster.record(1).paxos.accepted.as_ref().expect("it was changed").state.once.clone()
 }
 
 /// What its client has confirmed takes no room from the next change on. No round is run to make room.
@@ -499,7 +499,7 @@ fn a_confirmed_operation_leaves_the_table_with_the_next_change() {
     let sent = cluster.sent.len();
     assert!(is_applied(&cluster.run(1, identity())));
     assert!(
-        cluster.sent[sent..].iter().all(|(_, request)| matches!(request, ChainRequest::Prepare { .. })),
+        cluster.sent[sent..].iter().all(|(_, request)| matches!(request, PaxosRequest::Prepare { .. })),
         "{:?}",
         cluster.sent
     );
@@ -530,7 +530,7 @@ fn an_operation_issued_right_after_the_horizon_is_new_however_late_that_is() {
     let mut cluster = Cluster::new();
     cluster.options.awkward.remember_little = true;
     let hour = 3_600_000;
-    let mut ahead = ChainState::default();
+    let mut ahead = PaxosState::default();
     for client in [8, 9] {
         let author = Authorship {
             ballot: Ballot { counter: 1, ..Ballot::ZERO },
@@ -544,7 +544,7 @@ fn an_operation_issued_right_after_the_horizon_is_new_however_late_that_is() {
     for node in 1..=3 {
         cluster
             .record(node)
-            .chain
+            .paxos
             .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
             .expect("one state")
             .expect("nothing higher");
@@ -565,12 +565,12 @@ fn a_key_that_has_forgotten_a_transaction_writes_the_horizon_that_says_so() {
     cluster.run(1, put(1, 1, "a")).expect("a majority");
     let later = OpId { issued_ms: op(3, 1).issued_ms + 1, ..op(2, 1) };
     for node in 1..=3 {
-        let once = &mut Arc::make_mut(cluster.record(node).chain.accepted.as_mut().expect("it has the put")).state.once;
+        let once = &mut Arc::make_mut(cluster.record(node).paxos.accepted.as_mut().expect("it has the put")).state.once;
         once.record(&later, Recorded::Settled, u64::MAX).expect("there is room");
     }
     let done = cluster.run(2, change(3, 1, Change::Poll)).expect("a majority");
     assert_eq!(done.decision, Decision::TooOld { horizon_ms: later.issued_ms });
-    let once = &cluster.record(2).chain.accepted.as_ref().expect("it has the put").state.once;
+    let once = &cluster.record(2).paxos.accepted.as_ref().expect("it has the put").state.once;
     assert_eq!(once.look(&op(3, 1)), Lookup::TooOld);
 }
 

@@ -15,18 +15,18 @@ fn bytes(text: &'static str) -> Bytes {
 /// Lets only `node` accept a further put, as if its proposer had died then.
 fn accept_at(cluster: &mut Cluster, node: u64, value: &'static str) -> Accepted {
     let base = cluster.records[&NodeId(node)]
-        .chain
+        .paxos
         .accepted
         .clone()
         .map(|accepted| accepted.state.clone())
         .unwrap_or_default();
-    let drawn = cluster.draw(NodeId(3), cluster.records[&NodeId(node)].chain.promised);
+    let drawn = cluster.draw(NodeId(3), cluster.records[&NodeId(node)].paxos.promised);
     let author = Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None };
     let proposal =
         Accepted { ballot: drawn.ballot, state: base.apply(&Change::Write(Body::Value(bytes(value))), author).0 };
     cluster
         .record(node)
-        .chain
+        .paxos
         .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
         .expect("one state")
         .expect("nothing higher");
@@ -48,7 +48,7 @@ fn only_one_replica_sends_its_state() {
     cluster.sent.clear();
     assert_eq!(cluster.values(2), ["a"]);
     let full: Vec<_> =
-        cluster.sent.iter().filter(|(_, request)| matches!(request, ChainRequest::Read { full: true })).collect();
+        cluster.sent.iter().filter(|(_, request)| matches!(request, PaxosRequest::Read { full: true })).collect();
     assert_eq!((full.len(), cluster.sent.len()), (1, 2));
 }
 
@@ -82,7 +82,7 @@ fn a_read_whose_repair_is_rejected_gives_way_to_a_round() {
     let half = accept_at(&mut cluster, 1, "new");
     let higher = cluster.draw(NodeId(3), half.ballot);
     for node in [2, 3] {
-        cluster.record(node).chain.prepare(higher.ballot, Ballot::ZERO).expect("higher");
+        cluster.record(node).paxos.prepare(higher.ballot, Ballot::ZERO).expect("higher");
     }
     assert_eq!(cluster.read(1), Ok(Found::Round));
     assert!(cluster.marks.contains(&Mark::ChainReadContended));
@@ -93,11 +93,11 @@ fn one_replica_that_knows_it_is_chosen_is_enough() {
     let mut cluster = Cluster::new();
     let half = accept_at(&mut cluster, 1, "a");
     let record = cluster.record(1);
-    record.chain.learn(&half, &mut record.eventual).expect("one state");
+    record.paxos.learn(&half, &mut record.eventual).expect("one state");
     cluster.sent.clear();
     assert_eq!(cluster.values(1), ["a"]);
-    assert!(cluster.sent.iter().all(|(_, request)| !matches!(request, ChainRequest::Accept { .. })));
-    assert_eq!(cluster.record(2).chain.decided, half.ballot, "and the other is told");
+    assert!(cluster.sent.iter().all(|(_, request)| !matches!(request, PaxosRequest::Accept { .. })));
+    assert_eq!(cluster.record(2).paxos.decided, half.ballot, "and the other is told");
 }
 
 /// T14: the replica's own accepted state has seen the version, but that state lost.
@@ -110,14 +110,14 @@ fn what_is_missing_is_judged_against_the_newest_state_not_the_repliers_own() {
         // A proposer whose state took the version in got it accepted here only.
         let drawn = cluster.draw(NodeId(2), Ballot::ZERO);
         let author = Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None };
-        let absorbed = ChainState::default().absorb(&cluster.records[&NodeId(1)].eventual, drawn.ballot);
+        let absorbed = PaxosState::default().absorb(&cluster.records[&NodeId(1)].eventual, drawn.ballot);
         let lost = Accepted {
             ballot: drawn.ballot,
             state: absorbed.apply(&Change::Write(Body::Value(bytes("lost"))), author).0,
         };
         cluster
             .record(1)
-            .chain
+            .paxos
             .accept(&lost.clone().into(), None, Ballot::ZERO, Options::default())
             .expect("one state")
             .expect("nothing higher");
@@ -137,7 +137,7 @@ fn a_session_is_answered_only_with_what_it_has_seen() {
     cluster.run(1, put(1, 1, "a")).expect("a majority");
     cluster.write_eventually(3, 1, "mine");
     let seen = cluster.records[&NodeId(3)].eventual.context().clone();
-    let mut reader = ChainRead {
+    let mut reader = LinearizableRead {
         plan: ReadPlan { seen, ..cluster.reader(1, Options::default()).plan },
         ..cluster.reader(1, Options::default())
     };
@@ -178,14 +178,14 @@ fn a_deleted_key_is_absent_and_its_token_grows() {
 }
 
 /// What a read at n1 sends to the others until its deadline, if none of them answers.
-fn sent_in_vain(cluster: &mut Cluster) -> Vec<ChainRequest> {
+fn sent_in_vain(cluster: &mut Cluster) -> Vec<PaxosRequest> {
     let (mut reader, mut out, mut sent) = (cluster.reader(1, Options::default()), Outbox::default(), Vec::new());
     let (mut timers, mut now) = (Vec::new(), Tick(0));
     reader.step(now, Input::Start, &mut out);
     while !reader.is_done() {
         match out.pop() {
             Some(Effect::Send { to: to @ NodeId(1), request }) => reader.step(now, cluster.ask(to, &request), &mut out),
-            Some(Effect::Send { request: ReplicaRequest::Chain { request, .. }, .. }) => sent.push(request),
+            Some(Effect::Send { request: ReplicaRequest::Paxos { request, .. }, .. }) => sent.push(request),
             Some(Effect::SetTimer { timer, at }) => timers.push((at, timer)),
             _ => {
                 let timer = Cluster::next_timer(&mut timers, &mut now);
@@ -203,7 +203,7 @@ fn slow_replicas_are_not_asked_for_a_state_that_the_reader_has_and_less_often_fo
         let mut cluster = Cluster::new();
         cluster.run(1, change(1, 1, Change::Write(Body::Value(vec![0; bytes].into())))).expect("a majority");
         let sent = sent_in_vain(&mut cluster);
-        assert!(sent.iter().all(|request| *request == ChainRequest::Read { full: false }), "{sent:?}");
+        assert!(sent.iter().all(|request| *request == PaxosRequest::Read { full: false }), "{sent:?}");
         sent.len() / 2
     });
     assert_eq!(asked, [6, 3]);

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use quorate_ring::NodeId;
 
 use super::*;
+use crate::api::failure::Failure;
 use crate::options::Awkward;
 use crate::quorum::testing::{EPOCH, Replicas, Waiting, values};
 use crate::quorum::write::{Write, WriteFailure, Written};
@@ -116,10 +117,7 @@ fn broken(defect: Defect) -> Options {
 }
 
 /// Steps a machine through some answers; what it asks for in the end is returned.
-fn answered(
-    machine: &mut Read,
-    inputs: impl IntoIterator<Item = Input>,
-) -> Vec<Effect<Result<ReadAnswer, ReadFailure>>> {
+fn answered(machine: &mut Read, inputs: impl IntoIterator<Item = Input>) -> Vec<Effect<Result<ReadAnswer, Failure>>> {
     let mut out = Outbox::default();
     let mut last = Vec::new();
     for input in inputs {
@@ -134,7 +132,7 @@ fn reply_of(replicas: &mut Replicas, node: u64) -> Input {
     replies.pop().expect("it is up")
 }
 
-fn answer(effects: &[Effect<Result<ReadAnswer, ReadFailure>>]) -> Option<&ReadAnswer> {
+fn answer(effects: &[Effect<Result<ReadAnswer, Failure>>]) -> Option<&ReadAnswer> {
     effects.iter().find_map(|effect| if let Effect::Finish(Ok(answer)) = effect { Some(answer) } else { None })
 }
 
@@ -214,16 +212,8 @@ fn a_read_that_waits_for_all_its_repairs_answers_at_the_deadline_with_what_a_maj
 
 /// An operation in a random schedule.
 enum Running {
-    Write {
-        machine: Write,
-        out: Outbox<Result<Written, WriteFailure>>,
-    },
-    Read {
-        machine: Read,
-        out: Outbox<Result<ReadAnswer, ReadFailure>>,
-        must_show: BTreeSet<crate::Dot>,
-        floor: Context,
-    },
+    Write { machine: Write, out: Outbox<Result<Written, WriteFailure>> },
+    Read { machine: Read, out: Outbox<Result<ReadAnswer, Failure>>, must_show: BTreeSet<crate::Dot>, floor: Context },
 }
 
 proptest! {

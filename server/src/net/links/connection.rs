@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use quorate_node::coordinator::NoAnswer;
 use quorate_node::message::{Answer, Question};
 use quorate_protocol::membership::handshake::Unwelcome;
-use quorate_protocol::membership::incarnation::RunId;
-use quorate_protocol::membership::remote_clock::FarClock;
+use quorate_protocol::membership::incarnation::IncarnationId;
+use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{Caller, Class, Hello, HelloError, HelloRefusal, Host, NotWelcome, introduce_node, negotiate};
@@ -136,7 +136,7 @@ pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -
     if is_remembered {
         node.vouching.accepted_by(to);
     }
-    Ok(connection(node, to, (standing.run, version), stream, FarClock::new(Tick(tick), heard)))
+    Ok(connection(node, to, (standing.run, version), stream, RemoteClock::new(Tick(tick), heard)))
 }
 
 /// Why a peer is down that has not welcomed this node. Some refusals put this node in quarantine.
@@ -162,9 +162,9 @@ fn trouble(node: &Node, peer: NodeId, error: NotWelcome) -> PeerTrouble {
 pub(super) fn connection(
     node: &Node,
     to: NodeId,
-    (run, version): (RunId, ProtocolVersion),
+    (run, version): (IncarnationId, ProtocolVersion),
     stream: Stream,
-    clock: FarClock,
+    clock: RemoteClock,
 ) -> Connection {
     let signs = Signs::new();
     let transport = framed_under(stream, Arc::clone(&signs));

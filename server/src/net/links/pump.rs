@@ -283,8 +283,8 @@ async fn send(node: &Arc<Node>, peer: &Peer, channel: &PeerChannel, Batch { call
 #[cfg(test)]
 mod tests {
     use quorate_protocol::limits::VALUE_BYTES_MAX;
-    use quorate_protocol::membership::incarnation::RunId;
-    use quorate_protocol::membership::remote_clock::FarClock;
+    use quorate_protocol::membership::incarnation::IncarnationId;
+    use quorate_protocol::membership::remote_clock::RemoteClock;
     use quorate_protocol::replica::ReplicaRequest;
     use quorate_protocol::version::hlc::Hlc;
     use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, Siblings, Version};
@@ -326,14 +326,14 @@ mod tests {
         let n1 = cluster.start(N1);
         let node = &n1.node;
         let peer = node.peers.peer(N2).expect("a member");
-        peer.answered(RunId(1), &node.tasks);
+        peer.answered(IncarnationId(1), &node.tasks);
         let (near, mut far) = duplex(PIECE_BYTES);
         let connection = connection(
             node,
             N2,
-            (RunId(1), quorate_protocol::ProtocolVersion::NEWEST),
+            (IncarnationId(1), quorate_protocol::ProtocolVersion::NEWEST),
             Box::new(near),
-            FarClock::new(Tick(0), node.clock.tick()),
+            RemoteClock::new(Tick(0), node.clock.tick()),
         );
         let (sender, mut queue) = mpsc::channel(8);
         (0..8).for_each(|_| sender.try_send(large(node)).unwrap_or_else(|_| panic!("room")));

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::paxos::Ballot;
-use quorate_protocol::paxos::dedup::OnceTable;
+use quorate_protocol::paxos::dedup::DedupTable;
 use quorate_protocol::replica::record::OwnDots;
 use quorate_protocol::version::siblings::{Known, NotWellFormed};
 use quorate_protocol::{BucketId, Context, Dot, KeyRecord, Version, paxos};
@@ -71,13 +71,13 @@ pub(super) fn record(bytes: &[u8]) -> Option<KeyRecord> {
     match bytes.split_first()? {
         (&EVENTUAL, body) => {
             let (own, Siblings(eventual)): (Option<OwnDots>, _) = whole(body)?;
-            Some(KeyRecord { own, eventual, chain: paxos::ChainRecord::default() })
+            Some(KeyRecord { own, eventual, paxos: paxos::PaxosRecord::default() })
         }
         (&CHAINED, body) => {
-            let (own, chain, eventual): (Option<OwnDots>, ChainRecord, Option<Siblings>) = whole(body)?;
+            let (own, chain, eventual): (Option<OwnDots>, PaxosRecord, Option<Siblings>) = whole(body)?;
             let accepted = || chain.accepted.as_ref().map(|accepted| accepted.state.siblings.clone());
             let Siblings(eventual) = eventual.or_else(accepted)?;
-            Some(KeyRecord { own, eventual, chain: chain.into() })
+            Some(KeyRecord { own, eventual, paxos: chain.into() })
         }
         _ => None,
     }
@@ -115,14 +115,14 @@ impl TryFrom<Versions> for Siblings {
 }
 
 #[derive(Deserialize)]
-struct ChainRecord {
+struct PaxosRecord {
     promised: Ballot,
     accepted: Option<Accepted>,
     decided: Ballot,
 }
 
-impl From<ChainRecord> for paxos::ChainRecord {
-    fn from(ChainRecord { promised, accepted, decided }: ChainRecord) -> Self {
+impl From<PaxosRecord> for paxos::PaxosRecord {
+    fn from(PaxosRecord { promised, accepted, decided }: PaxosRecord) -> Self {
         Self { promised, accepted: accepted.map(|accepted| Arc::new(accepted.into())), decided }
     }
 }
@@ -130,7 +130,7 @@ impl From<ChainRecord> for paxos::ChainRecord {
 #[derive(Deserialize)]
 struct Accepted {
     ballot: Ballot,
-    state: ChainState,
+    state: PaxosState,
 }
 
 impl From<Accepted> for paxos::Accepted {
@@ -141,15 +141,15 @@ impl From<Accepted> for paxos::Accepted {
 
 /// It had no fencing token of a lock, and no votes on transactions.
 #[derive(Deserialize)]
-struct ChainState {
+struct PaxosState {
     inc: Ballot,
     seq: u64,
     siblings: Siblings,
-    once: OnceTable,
+    once: DedupTable,
 }
 
-impl From<ChainState> for paxos::ChainState {
-    fn from(ChainState { inc, seq, siblings: Siblings(siblings), once }: ChainState) -> Self {
+impl From<PaxosState> for paxos::PaxosState {
+    fn from(PaxosState { inc, seq, siblings: Siblings(siblings), once }: PaxosState) -> Self {
         Self { inc, seq, siblings, once, ..Self::default() }
     }
 }

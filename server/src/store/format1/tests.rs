@@ -218,8 +218,8 @@ fn golden_records_of_format_1_become_those_of_format_12() {
 fn everything_is_converted_and_the_old_files_are_kept() {
     let old = Old::new();
     let (held, files) = (old.held_before(), old.files());
-    let chains = || held.records.values().filter_map(|record| Some((record.chain.accepted.as_ref()?, record)));
-    assert_eq!(chains().filter(|(accepted, record)| accepted.ballot > record.chain.decided).count(), 1, "undecided");
+    let chains = || held.records.values().filter_map(|record| Some((record.paxos.accepted.as_ref()?, record)));
+    assert_eq!(chains().filter(|(accepted, record)| accepted.ballot > record.paxos.decided).count(), 1, "undecided");
     assert!(chains().any(|(accepted, _)| !accepted.state.once.is_empty()), "a table of operations");
     assert!(held.records.values().any(|record| record.eventual.live_count() > 1), "siblings");
     assert!(held.records.values().any(|record| record.eventual.live_count() == 1 && !record.eventual.has_value()));

@@ -1,7 +1,7 @@
 //! The starts of this data directory, each an entry beside the node record; see [`quorate_protocol::membership::incarnation`].
 
 use quorate_protocol::BootId;
-use quorate_protocol::membership::incarnation::{Run, Runs};
+use quorate_protocol::membership::incarnation::{Incarnations, Run};
 use quorate_protocol::replica::key::after_prefix;
 use rocksdb::WriteBatch;
 
@@ -19,7 +19,7 @@ fn run_key(boot: BootId) -> [u8; 7] {
 }
 
 /// Reads all starts; `None` if an entry does not decode.
-pub(crate) fn load(engine: &Engine) -> Result<Option<Runs>, rocksdb::Error> {
+pub(crate) fn load(engine: &Engine) -> Result<Option<Incarnations>, rocksdb::Error> {
     let mut runs = Vec::new();
     let mut walk = engine.entries_between(engine.meta(), RUN_PREFIX, after_prefix(RUN_PREFIX));
     while let Some(value) = walk.value() {
@@ -28,12 +28,12 @@ pub(crate) fn load(engine: &Engine) -> Result<Option<Runs>, rocksdb::Error> {
         walk.next();
     }
     walk.status()?;
-    Ok(Some(Runs(runs)))
+    Ok(Some(Incarnations(runs)))
 }
 
 /// Adds the start `boot` to `runs`, and to `changes`, which the caller writes. The oldest start goes when there are too
 /// many.
-pub(crate) fn begin(runs: &mut Runs, boot: BootId, run: Run, engine: &Engine, changes: &mut WriteBatch) {
+pub(crate) fn begin(runs: &mut Incarnations, boot: BootId, run: Run, engine: &Engine, changes: &mut WriteBatch) {
     changes.put_cf(engine.meta(), run_key(boot), postcard::to_stdvec(&run).expect("a run has no sequences"));
     runs.0.push(run);
     if runs.0.len() > RUNS_MAX {

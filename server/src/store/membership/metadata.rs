@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use quorate_node::replica::host::WriteSeq;
 use quorate_node::replica::metadata::{Blocks, Ledger, Reserved};
 use quorate_protocol::membership::generation::Generation;
-use quorate_protocol::membership::incarnation::{Position, Run, RunId, Runs};
+use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Position, Run};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::{BootId, KeyEpoch};
@@ -120,13 +120,13 @@ impl NodeLedger {
     /// synced.
     pub(crate) fn start(
         last: &NodeRecord,
-        runs: &mut Runs,
+        runs: &mut Incarnations,
         engine: &Engine,
     ) -> Result<(Self, quorate_node::replica::metadata::NodeRecord), rocksdb::Error> {
         let ledger = Ledger::start(&last.own, BLOCKS);
         let record = ledger.record().clone();
         let mut changes = WriteBatch::default();
-        let run = Run { id: RunId(rand::random()), began_at: position(record.boot, engine.position()) };
+        let run = Run { id: IncarnationId(rand::random()), began_at: position(record.boot, engine.position()) };
         incarnations::begin(runs, record.boot, run, engine, &mut changes);
         changes.put_cf(engine.meta(), NODE_KEY, NodeRecord { nonce: last.nonce, own: record.clone() }.encode());
         engine.write(changes)?;

@@ -15,7 +15,7 @@ use quorate_node::replica::host::WriteSeq;
 use quorate_protocol::Options;
 use quorate_protocol::membership::handshake;
 use quorate_protocol::membership::handshake::Unwelcome;
-use quorate_protocol::membership::incarnation::{Asked, Meeting, Position, RunId, Sighting};
+use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Meeting, Position, Sighting};
 use quorate_protocol::replica::key::after_prefix;
 use quorate_ring::NodeId;
 
@@ -65,7 +65,7 @@ impl Peers {
     }
 
     /// The last run of a peer that was accepted.
-    pub(crate) fn run(&self, node: NodeId) -> Option<RunId> {
+    pub(crate) fn run(&self, node: NodeId) -> Option<IncarnationId> {
         self.0.lock().get(&node).map(|peer| peer.sighting.run)
     }
 
@@ -91,7 +91,7 @@ impl Peers {
     }
 
     /// A run of a peer says what it holds.
-    pub(crate) fn told(&self, node: NodeId, run: RunId, position: Position) {
+    pub(crate) fn told(&self, node: NodeId, run: IncarnationId, position: Position) {
         if let Some(peer) = self.0.lock().get_mut(&node) {
             peer.sighting.told(Sighting { run, position });
         }

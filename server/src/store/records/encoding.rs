@@ -11,7 +11,7 @@
 //! **Promise.** The same record always gives the same bytes, so two records are equal exactly if their bytes are. Bytes
 //! that were written once can be read for ever: a new layout gets a new format number beside the old one.
 
-use quorate_protocol::paxos::ChainRecord;
+use quorate_protocol::paxos::PaxosRecord;
 use quorate_protocol::replica::record::OwnDots;
 use quorate_protocol::{KeyRecord, Siblings};
 use quorate_rpc::codec;
@@ -70,22 +70,22 @@ struct StoredEventual {
 #[derive(Serialize)]
 struct Chained<'a> {
     own: &'a Option<OwnDots>,
-    chain: &'a ChainRecord,
+    chain: &'a PaxosRecord,
     eventual: Option<&'a Siblings>,
 }
 
 #[derive(Deserialize)]
 struct StoredChained {
     own: Option<OwnDots>,
-    chain: ChainRecord,
+    chain: PaxosRecord,
     eventual: Option<Siblings>,
 }
 
 /// The record's bytes.
 pub(crate) fn encode(record: &KeyRecord) -> Vec<u8> {
-    let KeyRecord { own, eventual, chain } = record;
+    let KeyRecord { own, eventual, paxos: chain } = record;
     let mut bytes = Vec::with_capacity(TYPICAL_BYTES + chain.accepted.as_ref().map_or(0, |it| it.state.bytes()));
-    let encoded = if *chain == ChainRecord::default() {
+    let encoded = if *chain == PaxosRecord::default() {
         bytes.push(EVENTUAL);
         codec::encode(&Eventual { own, eventual }, bytes)
     } else {
@@ -102,14 +102,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<KeyRecord, RecordError> {
     match *format {
         EVENTUAL => {
             let StoredEventual { own, eventual } = whole(body)?;
-            Ok(KeyRecord { own, eventual, chain: ChainRecord::default() })
+            Ok(KeyRecord { own, eventual, paxos: PaxosRecord::default() })
         }
         CHAINED => {
             let StoredChained { own, chain, eventual } = whole(body)?;
             let accepted = || chain.accepted.as_ref().map(|accepted| accepted.state.siblings.clone());
             let missing = RecordError::Malformed { source: postcard::Error::SerdeDeCustom };
             let eventual = eventual.or_else(accepted).ok_or(missing)?;
-            Ok(KeyRecord { own, eventual, chain })
+            Ok(KeyRecord { own, eventual, paxos: chain })
         }
         found => Err(RecordError::UnknownFormat { found }),
     }
@@ -141,7 +141,7 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
     use quorate_protocol::paxos::state::Authorship;
-    use quorate_protocol::paxos::{Accepted, Ballot, ChainState, Change, Expect};
+    use quorate_protocol::paxos::{Accepted, Ballot, Change, Expect, PaxosState};
     use quorate_protocol::version::hlc::Hlc;
     use quorate_protocol::{Actor, Body, BootId, ClientId, Context, Dot, KeyEpoch, OpId, Options, Version};
     use quorate_ring::{NodeId, RingEpoch};
@@ -155,7 +155,7 @@ mod tests {
         let tombstone = Version { body: Body::Tombstone, hlc: Hlc(78), op: None };
         let mut eventual = Siblings::delta(Context::empty().with(dot(1, 1)), dot(1, 2), value);
         eventual.merge(&Siblings::delta(Context::empty(), dot(2, 5), tombstone));
-        KeyRecord { own: Some(OwnDots { epoch: KeyEpoch(300), n: 2 }), eventual, chain: ChainRecord::default() }
+        KeyRecord { own: Some(OwnDots { epoch: KeyEpoch(300), n: 2 }), eventual, paxos: PaxosRecord::default() }
     }
 
     /// The bytes are on disks. Whoever changes them adds a format and keeps reading this one.
@@ -185,7 +185,7 @@ mod tests {
     }
 
     /// Changes a state as a proposer would, at ballot `counter`.
-    fn changed(state: &ChainState, counter: u64, change: &Change) -> Accepted {
+    fn changed(state: &PaxosState, counter: u64, change: &Change) -> Accepted {
         let op = OpId { client: ClientId(0x0102), lane: 1, seq: counter, issued_ms: 1_000 + counter };
         let author = Authorship { ballot: ballot(counter), hlc: Hlc::at_ms(counter), op: Some(op) };
         let (next, _) = state.begun(author.ballot).apply(change, author);
@@ -203,9 +203,9 @@ mod tests {
     /// Promised above what was accepted, which is chosen: the value is there once.
     fn at_rest() -> KeyRecord {
         let mut record = KeyRecord { own: Some(OwnDots { epoch: KeyEpoch(300), n: 2 }), ..KeyRecord::default() };
-        let proposal = changed(&ChainState::default(), 5, &put(b"kingfisher"));
-        record.chain.learn(&proposal, &mut record.eventual).expect("one state");
-        record.chain.prepare(ballot(8), Ballot::ZERO).expect("higher");
+        let proposal = changed(&PaxosState::default(), 5, &put(b"kingfisher"));
+        record.paxos.learn(&proposal, &mut record.eventual).expect("one state");
+        record.paxos.prepare(ballot(8), Ballot::ZERO).expect("higher");
         record
     }
 
@@ -240,10 +240,10 @@ mod tests {
         let count = bytes.windows(10).filter(|window| *window == b"kingfisher").count();
         assert_eq!(count, 1);
         let mut undecided = at_rest();
-        let state = undecided.chain.accepted.as_ref().expect("accepted").state.clone();
+        let state = undecided.paxos.accepted.as_ref().expect("accepted").state.clone();
         let proposal = changed(&state, 9, &put(b"heron"));
         undecided
-            .chain
+            .paxos
             .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
             .expect("one state")
             .expect("high enough");
@@ -253,7 +253,7 @@ mod tests {
     #[test]
     fn an_eventual_view_that_is_missing_without_an_accepted_state_is_damage() {
         let mut record = KeyRecord::default();
-        record.chain.prepare(ballot(8), Ballot::ZERO).expect("higher");
+        record.paxos.prepare(ballot(8), Ballot::ZERO).expect("higher");
         let mut bytes = encode(&record);
         assert_eq!(decode(&bytes), Ok(record));
         // An empty view is a marker, no dots, no exceptions and no versions.
@@ -284,22 +284,22 @@ mod tests {
         let mut record = KeyRecord::default();
         let mut records = vec![record.clone()];
         for (counter, step) in (1..).zip(steps) {
-            let state = record.chain.accepted.as_ref().map(|accepted| accepted.state.clone()).unwrap_or_default();
+            let state = record.paxos.accepted.as_ref().map(|accepted| accepted.state.clone()).unwrap_or_default();
             match step {
-                Step::Prepare => record.chain.prepare(ballot(counter), Ballot::ZERO).expect("higher"),
+                Step::Prepare => record.paxos.prepare(ballot(counter), Ballot::ZERO).expect("higher"),
                 Step::Accept(byte) => {
                     let body = if byte % 4 == 0 { Body::Tombstone } else { Body::Value(Bytes::from(vec![*byte; 3])) };
                     let change = Change::Cas { expect: Expect::Token(state.token()), body };
                     let proposal = changed(&state.absorb(&record.eventual, ballot(counter)), counter, &change);
                     record
-                        .chain
+                        .paxos
                         .accept(&proposal.clone().into(), None, Ballot::ZERO, Options::default())
                         .expect("one state")
                         .expect("high enough");
                 }
                 Step::Learn => {
-                    if let Some(accepted) = record.chain.accepted.clone() {
-                        record.chain.learn(&accepted, &mut record.eventual).expect("one state");
+                    if let Some(accepted) = record.paxos.accepted.clone() {
+                        record.paxos.learn(&accepted, &mut record.eventual).expect("one state");
                     }
                 }
                 Step::Eventual(byte) => {

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use quorate_protocol::paxos::state::Authorship;
 use quorate_protocol::paxos::volatile::Volatile;
-use quorate_protocol::paxos::{Accepted, Ballot, ChainRecord, ChainState, Change};
+use quorate_protocol::paxos::{Accepted, Ballot, Change, PaxosRecord, PaxosState};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{BootId, Options};
 use quorate_ring::RingEpoch;
@@ -56,18 +56,18 @@ fn a_kill_loses_no_promise_and_no_accepted_state() {
         let author = Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
         Accepted {
             ballot: ballot(counter),
-            state: ChainState::default().apply(&Change::Write(Body::Value(value.into())), author).0,
+            state: PaxosState::default().apply(&Change::Write(Body::Value(value.into())), author).0,
         }
     };
     let place = TestStore::new();
     let store = place.init();
-    let act = |transition: &dyn Fn(&mut ChainRecord)| {
+    let act = |transition: &dyn Fn(&mut PaxosRecord)| {
         let ((), commit) =
-            store.update(&key("k"), Durability::Synced, |record| transition(&mut record.chain)).expect("open");
+            store.update(&key("k"), Durability::Synced, |record| transition(&mut record.paxos)).expect("open");
         commit.wait().expect("the disk has space");
         let survivor = place.as_killed();
         let (store, _) = survivor.reopen();
-        store.read(&key("k")).expect("readable").expect("acknowledged").chain
+        store.read(&key("k")).expect("readable").expect("acknowledged").paxos
     };
     let mut promised = act(&|chain| chain.prepare(ballot(5), Ballot::ZERO).expect("higher"));
     assert_eq!(promised.promised, ballot(5));
@@ -93,22 +93,22 @@ fn what_was_left_to_memory_is_gone_after_a_kill_below_the_floor_and_written_by_a
     let place = TestStore::new();
     let store = place.init();
     let promise = |counter| {
-        let act = |record: &mut KeyRecord| record.chain.prepare(ballot(counter), Ballot::ZERO).expect("higher");
+        let act = |record: &mut KeyRecord| record.paxos.prepare(ballot(counter), Ballot::ZERO).expect("higher");
         let ((), commit) = store.update_lightly(&key("k"), act).expect("open");
         commit.wait().expect("the disk has space");
-        store.read(&key("k")).expect("readable").map_or(Ballot::ZERO, |record| record.chain.promised)
+        store.read(&key("k")).expect("readable").map_or(Ballot::ZERO, |record| record.paxos.promised)
     };
     assert_eq!(promise(5), ballot(5), "no ceiling is durable yet");
     bump(&store, "another, behind the ceiling");
     assert_eq!(promise(7), ballot(5), "left to memory");
-    assert_eq!(store.view(&key("k")).expect("readable").chain.promised, ballot(7));
+    assert_eq!(store.view(&key("k")).expect("readable").paxos.promised, ballot(7));
     let (survivor, opened) = place.as_killed().reopen();
-    assert_eq!(survivor.read(&key("k")).expect("readable").expect("written").chain.promised, ballot(5));
+    assert_eq!(survivor.read(&key("k")).expect("readable").expect("written").paxos.promised, ballot(5));
     assert!(opened.last.promise_ceiling > ballot(7), "it may have promised all of this");
     store.close().expect("the disk has space");
     drop(store);
     let (store, opened) = place.reopen();
-    assert_eq!(store.read(&key("k")).expect("readable").expect("written").chain.promised, ballot(7));
+    assert_eq!(store.read(&key("k")).expect("readable").expect("written").paxos.promised, ballot(7));
     assert!(opened.last.promise_ceiling.is_zero(), "there is nothing more to know");
 }
 
@@ -118,7 +118,7 @@ fn what_rests_in_memory_is_written_back() {
     let ballot = |counter| Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) };
     let store = TestStore::new().init();
     for counter in [5, 7] {
-        let act = |record: &mut KeyRecord| record.chain.prepare(ballot(counter), Ballot::ZERO).expect("higher");
+        let act = |record: &mut KeyRecord| record.paxos.prepare(ballot(counter), Ballot::ZERO).expect("higher");
         let ((), commit) = store.update_lightly(&key("k"), act).expect("open");
         commit.wait().expect("the disk has space");
         bump(&store, "another, behind the ceiling");
@@ -126,7 +126,7 @@ fn what_rests_in_memory_is_written_back() {
     for promised in [5, 5, 7] {
         (0..Store::STRIPES).for_each(|stripe| store.write_back(stripe, REST, 1).expect("open"));
         bump(&store, "another, behind it");
-        assert_eq!(store.read(&key("k")).expect("readable").expect("written").chain.promised, ballot(promised));
+        assert_eq!(store.read(&key("k")).expect("readable").expect("written").paxos.promised, ballot(promised));
     }
     assert_eq!(store.held(&key("k")), Volatile::default());
 }
@@ -138,8 +138,8 @@ fn what_was_learnt_is_held_once_until_it_is_written_and_not_again() {
     let place = TestStore::new();
     let store = place.init();
     let author = Authorship { ballot: ballot(5), hlc: Hlc(1), op: None };
-    let (state, _) = ChainState::default().apply(&Change::Write(Body::Value("a".into())), author);
-    let accept = |record: &mut KeyRecord| record.chain.accepted = Some(Accepted { ballot: ballot(5), state }.into());
+    let (state, _) = PaxosState::default().apply(&Change::Write(Body::Value("a".into())), author);
+    let accept = |record: &mut KeyRecord| record.paxos.accepted = Some(Accepted { ballot: ballot(5), state }.into());
     let ((), commit) = store.update(&key("k"), Durability::Synced, accept).expect("open");
     let learn =
         |counter| store.with(&key("k"), |records, host| records.learn(host, &key("k"), ballot(counter))).expect("open");

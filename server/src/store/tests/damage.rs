@@ -355,7 +355,7 @@ fn memory_forgets_a_part_that_begins_anew() {
     fill(&store, &SHARED);
     let ballot = |counter| Ballot { counter, node: NodeId(1), ..Ballot::ZERO };
     for counter in [5, 7] {
-        let act = |record: &mut KeyRecord| record.chain.prepare(ballot(counter), Ballot::ZERO).expect("higher");
+        let act = |record: &mut KeyRecord| record.paxos.prepare(ballot(counter), Ballot::ZERO).expect("higher");
         store.update_lightly(&key_in(part, 0), act).expect("open").1.wait().expect("the disk has space");
         bump(&store, "another, behind the ceiling");
     }

@@ -13,7 +13,7 @@ use quorate_protocol::api::collection::{Command, Counter, End, Kind, Only};
 use quorate_protocol::membership::incarnation::Run;
 use quorate_protocol::paxos::dedup::Recorded;
 use quorate_protocol::paxos::state::{Authorship, Inapplicable};
-use quorate_protocol::paxos::{Accepted, Ballot, ChainRecord, ChainState, Function, Past, Token};
+use quorate_protocol::paxos::{Accepted, Ballot, Function, Past, PaxosRecord, PaxosState, Token};
 use quorate_protocol::transaction::votes::{KeyName, Stage, Transaction, Update, Vote};
 use quorate_protocol::version::siblings::Writer;
 use quorate_protocol::{BootId, ClientId, MediaType, OpId};
@@ -78,7 +78,7 @@ fn undecided_record() -> KeyRecord {
     let votes: Vec<Vote> = [Stage::Reads, Stage::Committed].into_iter().chain(writes).map(vote).collect();
     let votes = postcard::from_bytes(&postcard::to_stdvec(&votes).expect("encodes")).expect("decodes");
     let siblings = written(Body::Value("v".into()));
-    let state = ChainState { inc: BALLOT, seq: 4, siblings, fence: Some(TOKEN), votes, ..ChainState::default() };
+    let state = PaxosState { inc: BALLOT, seq: 4, siblings, fence: Some(TOKEN), votes, ..PaxosState::default() };
     let answers =
         [Recorded::CasFailed { token: TOKEN }, Recorded::Inapplicable(Inapplicable::Expired), Recorded::Settled];
     let state = answers.into_iter().zip(0..).fold(state, |state, (answer, lane)| {
@@ -86,7 +86,7 @@ fn undecided_record() -> KeyRecord {
         state.record(&OpId { lane, ..OP }, answer, author).expect("there is room")
     });
     let accepted = Some(Arc::new(Accepted { ballot: BALLOT, state }));
-    KeyRecord { chain: ChainRecord { promised: BALLOT, accepted, decided: Ballot::ZERO }, ..KeyRecord::default() }
+    KeyRecord { paxos: PaxosRecord { promised: BALLOT, accepted, decided: Ballot::ZERO }, ..KeyRecord::default() }
 }
 
 fn plain<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> Vec<u8> {
@@ -122,8 +122,8 @@ fn the_bytes_of_format_12_are_frozen() {
         ("key of a hint", hints::entry_key(NodeId(2), 300).to_vec()),
         ("hint", plain(&hint)),
         ("key of a peer", engine::peer_key(NodeId(2)).to_vec()),
-        ("peer", plain(&Sighting { run: RunId(300), position: Position(5) })),
-        ("start", plain(&Run { id: RunId(300), began_at: Position(5) })),
+        ("peer", plain(&Sighting { run: IncarnationId(300), position: Position(5) })),
+        ("start", plain(&Run { id: IncarnationId(300), began_at: Position(5) })),
         ("past of purged chains", plain(&Past { promised: BALLOT, forgotten_ms: 900 })),
     ];
     let line = |(name, bytes): (&str, Vec<u8>)| {

@@ -28,11 +28,11 @@ fn a_disk_in_memory_keeps_what_was_written_from_one_store_to_the_next() {
 fn a_clean_stop_writes_what_memory_holds_alone() {
     let ballot = |counter| Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) };
     let promise = |store: &Store, counter| {
-        let act = |record: &mut KeyRecord| record.chain.prepare(ballot(counter), Ballot::ZERO).expect("higher");
+        let act = |record: &mut KeyRecord| record.paxos.prepare(ballot(counter), Ballot::ZERO).expect("higher");
         let ((), commit) = store.update_lightly(&key("k"), act).expect("open");
         commit.wait().expect("in memory");
     };
-    let promised = |store: &Store| store.read(&key("k")).expect("readable").expect("written").chain.promised;
+    let promised = |store: &Store| store.read(&key("k")).expect("readable").expect("written").paxos.promised;
     let disk = MemoryDisk::new();
     let (store, _) = Store::open_in_memory(&disk, &small()).expect("an empty disk");
     promise(&store, 5);

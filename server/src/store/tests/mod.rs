@@ -25,7 +25,7 @@ use std::{fs, io, thread};
 use quorate_node::env::Storage;
 use quorate_node::replica::records::{Keeping, Records, Rest};
 use quorate_protocol::membership::identity::Directory;
-use quorate_protocol::membership::incarnation::{Asked, Position, RunId, Sighting, Since};
+use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Position, Sighting, Since};
 use quorate_protocol::paxos::volatile::Volatile;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::record::{OwnDots, WriteMode};

@@ -139,20 +139,20 @@ fn a_peer_that_lacks_what_it_had_is_refused_for_ever() {
     let store = place.init();
     let peer = NodeId(9);
     let meet = |store: &Store, run, position, since| {
-        let now = Sighting { run: RunId(run), position: Position(position) };
+        let now = Sighting { run: IncarnationId(run), position: Position(position) };
         store.remember_peer(peer, now, Asked { run: store.peer_run(peer), since }, Options::default())
     };
     assert_eq!(store.peer_run(peer), None);
     meet(&store, 4, 10, Since::Same).expect("a new peer").wait().expect("the disk has space");
     assert!(meet(&store, 4, 12, Since::Same).expect("the same again").is_durable());
-    store.peer_told(peer, RunId(4), Position(70));
-    store.peer_told(peer, RunId(3), Position(900));
+    store.peer_told(peer, IncarnationId(4), Position(70));
+    store.peer_told(peer, IncarnationId(3), Position(900));
     store.write_peers().expect("the store takes writes");
     bump(&store, "takes it along");
     let killed = place.as_killed();
     let (after, _) = killed.reopen();
     for store in [&store, &after] {
-        assert_eq!(store.peer_run(peer), Some(RunId(4)));
+        assert_eq!(store.peer_run(peer), Some(IncarnationId(4)));
         for since in [Since::NextBeganAt(Position(69)), Since::Unknown] {
             assert!(matches!(meet(store, 5, 100, since), Err(PeerError::Unwelcome(Unwelcome::Copied))), "{since:?}");
         }
@@ -175,16 +175,16 @@ fn a_peer_that_is_met_from_both_sides_at_once_is_no_copy() {
     let store = place.init();
     let peer = NodeId(9);
     let meet = |run, asked| {
-        let now = Sighting { run: RunId(run), position: Position(50) };
+        let now = Sighting { run: IncarnationId(run), position: Position(50) };
         let asked = Asked { run: asked, since: Since::NextBeganAt(Position(10)) };
         store.remember_peer(peer, now, asked, Options::default())
     };
     meet(1, None).expect("a new peer").wait().expect("the disk has space");
-    let before = Some(RunId(1));
+    let before = Some(IncarnationId(1));
     store
         .remember_peer(
             peer,
-            Sighting { run: RunId(2), position: Position(60) },
+            Sighting { run: IncarnationId(2), position: Position(60) },
             Asked { run: before, since: Since::NextBeganAt(Position(50)) },
             Options::default(),
         )
@@ -193,7 +193,7 @@ fn a_peer_that_is_met_from_both_sides_at_once_is_no_copy() {
         .expect("the disk has space");
     meet(2, before).expect("the same process").wait().expect("the disk has space");
     assert!(matches!(meet(3, before), Err(PeerError::Unwelcome(Unwelcome::NotRemembered))), "nobody can say yet");
-    assert!(matches!(meet(3, Some(RunId(2))), Err(PeerError::Unwelcome(Unwelcome::Copied))));
+    assert!(matches!(meet(3, Some(IncarnationId(2))), Err(PeerError::Unwelcome(Unwelcome::Copied))));
 }
 
 /// A second hello of the same start must not be trusted before the first one's memory is durable.
@@ -202,7 +202,7 @@ fn a_peer_met_twice_is_trusted_when_it_is_remembered() {
     let place = TestStore::new();
     let store = stalled(&place, &small());
     let meet = || {
-        let now = Sighting { run: RunId(1), position: Position(1) };
+        let now = Sighting { run: IncarnationId(1), position: Position(1) };
         store
             .remember_peer(NodeId(9), now, Asked { run: None, since: Since::Same }, Options::default())
             .expect("the store takes writes")

@@ -6,7 +6,7 @@ use quorate_node::replica::Terms;
 use quorate_protocol::paxos::acceptor::Rejected;
 use quorate_protocol::paxos::dedup::Recorded;
 use quorate_protocol::paxos::state::Authorship;
-use quorate_protocol::paxos::{Accepted, Ballot, ChainReply, ChainRequest, ChainState, Change, Past};
+use quorate_protocol::paxos::{Accepted, Ballot, Change, Past, PaxosReply, PaxosRequest, PaxosState};
 use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BootId, ClientId, OpId};
@@ -97,12 +97,12 @@ fn what_was_done_in_a_purged_chain_is_remembered_after_a_crash() {
     let ballot = |counter| Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) };
     let author = |counter| Authorship { ballot: ballot(counter), hlc: Hlc(1), op: None };
     let op = OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 700 };
-    let deleted = ChainState::default().apply(&Change::Write(Body::Tombstone), author(1)).0;
+    let deleted = PaxosState::default().apply(&Change::Write(Body::Tombstone), author(1)).0;
     let deleted = deleted.record(&op, Recorded::Settled, author(1)).expect("there is room");
     let ended = deleted.apply(&Change::End { before_ms: 701 }, author(3)).0;
-    let hold = |store: &Store, state: &ChainState| {
+    let hold = |store: &Store, state: &PaxosState| {
         let chosen = Accepted { ballot: ballot(3), state: state.clone() };
-        let learn = |record: &mut KeyRecord| record.chain.learn(&chosen, &mut record.eventual).expect("one state");
+        let learn = |record: &mut KeyRecord| record.paxos.learn(&chosen, &mut record.eventual).expect("one state");
         store.update(&key(), Durability::Synced, learn).expect("open").1.wait().expect("the disk has space");
         store.read(&key()).expect("readable").expect("written").deleted(0, Options::default())
     };
@@ -117,11 +117,11 @@ fn what_was_done_in_a_purged_chain_is_remembered_after_a_crash() {
     let (killed, _) = place.as_killed().reopen();
     assert_eq!(killed.read(&key()).expect("readable"), None);
     let prepare = |counter| {
-        let request = ChainRequest::Prepare { ballot: ballot(counter), known: Ballot::ZERO };
-        killed.serve(&key(), &ReplicaRequest::Chain { epoch: RingEpoch(1), request }, &terms()).reply
+        let request = PaxosRequest::Prepare { ballot: ballot(counter), known: Ballot::ZERO };
+        killed.serve(&key(), &ReplicaRequest::Paxos { epoch: RingEpoch(1), request }, &terms()).reply
     };
     let rejected = Rejected { ballot: ballot(3), limit: ballot(3) };
-    assert_eq!(prepare(3), ReplicaReply::Chain(Box::new(ChainReply::Rejected(rejected))));
-    let ReplicaReply::Chain(promised) = prepare(4) else { panic!("it takes part in chains") };
-    assert!(matches!(*promised, ChainReply::Promised { promise, .. } if promise.forgotten_ms == 700));
+    assert_eq!(prepare(3), ReplicaReply::Paxos(Box::new(PaxosReply::Rejected(rejected))));
+    let ReplicaReply::Paxos(promised) = prepare(4) else { panic!("it takes part in chains") };
+    assert!(matches!(*promised, PaxosReply::Promised { promise, .. } if promise.forgotten_ms == 700));
 }

@@ -6,7 +6,7 @@ use quorate_ring::NodeId;
 use super::*;
 use crate::ids::KeyEpoch;
 use crate::paxos::state::{Authorship, Change, Effect, Function};
-use crate::paxos::{Ballot, ChainState};
+use crate::paxos::{Ballot, PaxosState};
 
 /// Three replicas of one key that hear nothing of each other unless they are told.
 #[derive(Default)]
@@ -152,7 +152,7 @@ fn a_linearizable_sum_and_a_count_beside_it_are_both_kept() {
     let mut cluster = Cluster::after([(0, add(5))]);
     let ballot = Ballot { counter: 1, ..Ballot::ZERO };
     let author = Authorship { ballot, hlc: Hlc::at_ms(9), op: None };
-    let state = ChainState::default().absorb(&cluster.held[0], ballot);
+    let state = PaxosState::default().absorb(&cluster.held[0], ballot);
     let (state, effect) = state.apply(&Change::Modify(Function::Edit(vec![add(1)])), author);
     assert_eq!(effect, Effect::Applied(Some("6".into())));
     cluster.run(0, add(2));
