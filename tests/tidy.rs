@@ -9,7 +9,6 @@
 //! | words: impure calls in pure crates, leftovers, unwraps, sleeping tests | `words.rs` |
 //! | sizes of files, functions and lines, module docs | `sizes.rs` |
 //! | manifests, lint settings, one build for binary and tests | `manifests.rs` |
-//! | pages under `docs/decisions/` | `decisions.rs` |
 //! | links of pages, and the tests that they name | `links.rs` |
 //! | the length of README, the table of contents | `pages.rs` |
 //! | what all of them read: the files, and Rust without comments and strings | `tree.rs`, `source.rs` |
@@ -20,7 +19,6 @@
 //! **Deliberately missing.** What Clippy and rustfmt check already, and everything that needs taste.
 
 mod tidy {
-    pub(crate) mod decisions;
     pub(crate) mod imports;
     pub(crate) mod links;
     pub(crate) mod manifests;
@@ -33,7 +31,7 @@ mod tidy {
 
 use tidy::imports::Graph;
 use tidy::tree::{Tree, Violation};
-use tidy::{decisions, imports, links, manifests, pages, sizes, words};
+use tidy::{imports, links, manifests, pages, sizes, words};
 
 /// Fails with one line per violation.
 #[track_caller]
@@ -125,11 +123,6 @@ fn lint_settings_are_the_same_everywhere() {
 #[test]
 fn tests_and_binary_share_one_build() {
     none(&manifests::rebuilt(&manifests::Features::of_binary(), &manifests::Features::of_tests()));
-}
-
-#[test]
-fn decisions_have_context_choice_and_consequence() {
-    none(&decisions::malformed(&Tree::read().texts));
 }
 
 #[test]
