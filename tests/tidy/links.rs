@@ -1,11 +1,10 @@
-//! Links of pages: that they lead to files, and that the tests they name are there.
+//! Links of pages: that they lead to files and headings, and that the tests they name are there.
 //!
 //! A page names a test as the text of a link to its file: `` [`processes/cli.rs::a_test`](../tests/processes/cli.rs)
 //! ``. The file may be as short as the reader can bear; it must be how the path ends. A label stands for a path as
 //! usual, `[text][label]` and `[label]: path`.
 //!
-//! **Deliberately missing.** Links to other sites and to headings are not followed. A link stands on one line, or is
-//! not seen.
+//! **Deliberately missing.** Links to other sites are not followed. A link stands on one line, or is not seen.
 
 use super::tree::{Text, Violation};
 
@@ -87,8 +86,8 @@ fn links(line: &str) -> Vec<(&str, Goal<'_>)> {
 
 /// What is wrong with a link of the page at this path.
 fn complaint(page: &str, text: &str, address: &str, texts: &[Text]) -> Option<String> {
-    let path = address.split('#').next().unwrap_or(address);
-    if path.is_empty() || address.contains("://") {
+    let (path, anchor) = address.split_once('#').unwrap_or((address, ""));
+    if address.contains("://") {
         return None;
     }
     let is_there = |path: &String| {
@@ -97,15 +96,27 @@ fn complaint(page: &str, text: &str, address: &str, texts: &[Text]) -> Option<St
         };
         texts.iter().any(below)
     };
-    let Some(target) = resolved(page, path).filter(is_there) else {
+    let target = if path.is_empty() { Some(page.to_owned()) } else { resolved(page, path) };
+    let Some(target) = target.filter(is_there) else {
         return Some(format!("`{address}` leads to no file"));
     };
+    if !anchor.is_empty() && !texts.iter().any(|file| file.path == target && has_heading(&file.text, anchor)) {
+        return Some(format!("`{address}` leads to no heading"));
+    }
     let (file, test) = text.trim_matches('`').split_once("::").filter(|(file, _)| file.ends_with(".rs"))?;
     if target != file && !target.ends_with(&format!("/{file}")) {
         return Some(format!("names `{file}`, and leads to `{target}`"));
     }
     let has_test = texts.iter().any(|text| text.path == target && text.text.contains(&format!("fn {test}(")));
     (!has_test).then(|| format!("`{target}` has no `fn {test}`"))
+}
+
+/// An anchor is its heading in lower case, without punctuation, and with hyphens for spaces.
+fn has_heading(page: &str, anchor: &str) -> bool {
+    prose(page).filter(|(_, line)| line.starts_with('#')).any(|(_, line)| {
+        let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        heading.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).eq(anchor.chars())
+    })
 }
 
 /// A path that a page gives, from the root of the repository; `None` if it leads out of it.
@@ -127,14 +138,18 @@ fn resolved(page: &str, path: &str) -> Option<String> {
 #[test]
 fn a_broken_link_is_found() {
     let lines = |page: &str| -> Vec<usize> {
-        let texts =
-            [Text::new("docs/a.md", page), Text::new("docs/b.md", "B."), Text::new("x/tests/c.rs", "fn works() {}")];
+        let texts = [
+            Text::new("docs/a.md", page),
+            Text::new("docs/b.md", "# Part"),
+            Text::new("x/tests/c.rs", "fn works() {}"),
+        ];
         broken(&texts).iter().map(|violation| violation.line).collect()
     };
-    let good = "[b](b.md#part), [x](../x/) and [here](#part)\n[`c.rs::works`](../x/tests/c.rs) \
+    let good = "[b](b.md#part), [x](../x/) and [here](#a-b)\n## A `b`?\n[`c.rs::works`](../x/tests/c.rs) \
         [site](https://a.b/c)\n| [no][c] |\n\n[c]: ../x/tests/c.rs";
     assert!(lines(good).is_empty());
     assert_eq!(lines("\n[b](c.md)"), [2]);
+    assert_eq!(lines("[b](b.md#other)\n[here](#part)"), [1, 2]);
     assert_eq!(lines("[b](../../b.md)\n[b](tests/c.rs)\n[x](../x/test)"), [1, 2, 3]);
     assert_eq!(lines("[no][d]\n\n[c]: ../x/tests/c.rs\n[e]: e.md"), [1, 4]);
     assert_eq!(lines("[`c.rs::fails`](../x/tests/c.rs)\n[`d.rs::works`](../x/tests/c.rs)"), [1, 2]);
