@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A backup holds values, and nothing by which nodes vote: no dots, promises or identities. It is restored into a new
-//! cluster by ordinary writes. See decision 42.
+//! cluster by ordinary writes. See `docs/design/gateways.md`.
 
 mod archive;
 mod create;

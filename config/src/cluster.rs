@@ -22,15 +22,14 @@ pub struct Cluster {
     /// characters, the same on every node.
     pub secret: Option<Secret>,
     /// `cluster.epoch`: how often the cluster's data has been moved to new data directories, this time included.
-    /// Default 1. Fencing tokens begin with it, so those of a later epoch are above all earlier ones.
+    /// Fencing tokens begin with it, so those of a later epoch are above all earlier ones.
     pub epoch: u16,
-    /// `cluster.partitions`: into how many partitions the keys are divided; a power of two, at most 16384. Default 256.
-    /// Choose so many that each node of the largest size the cluster will grow to holds 32 copies or more (partitions
-    /// times replicas, over nodes); it cannot be changed later.
+    /// `cluster.partitions`: into how many partitions the keys are divided; a power of two, at most 16384. Choose so
+    /// many that each node of the largest size the cluster will grow to holds 32 copies or more (partitions times
+    /// replicas, over nodes); it cannot be changed later.
     pub partitions: Partitions,
-    /// `cluster.replicas`: nodes that keep a copy of each key (the N of N, R and W). Default 3, or the number of nodes
-    /// if there are fewer. An odd number: 3 lets a majority survive one lost node, 5 two. At most the number of nodes
-    /// and at most 7.
+    /// `cluster.replicas`: nodes that keep a copy of each key (the N of N, R and W). An odd number: 3 lets a majority
+    /// survive one lost node, 5 two. At most the number of nodes and at most 7.
     pub replicas: u8,
     /// The nodes, one `[[cluster.node]]` each, in the order declared. At least one; ids and addresses differ.
     pub nodes: Vec<ClusterNode>,
@@ -46,7 +45,7 @@ pub struct ClusterNode {
     /// `zone`: what fails together with the node, such as a rack or data centre. Default: none. With zones, the
     /// replicas of a key are spread over as many zones as there are.
     pub zone: Option<Zone>,
-    /// `weight`: how much the node holds beside the others. Default 100: one with 200 holds twice as much.
+    /// `weight`: how much the node holds beside the others. Twice the weight holds twice as much.
     pub weight: Weight,
 }
 

@@ -14,7 +14,7 @@ use crate::reader::{Decoder, Subtable, TableReader};
 pub struct Redis {
     /// `redis.address` at `redis.level`, and the further ones of `redis.listeners`. Default: none.
     pub listeners: Vec<Listener>,
-    /// `redis.buckets`: the buckets that `SELECT 0`, `SELECT 1` and so on choose. Default: `default` alone.
+    /// `redis.buckets`: the buckets that `SELECT 0`, `SELECT 1` and so on choose.
     pub buckets: Vec<BucketName>,
 }
 

@@ -10,22 +10,22 @@ use crate::setting::{HOUR, MILLISECOND, SECOND};
 /// Hinted handoff. Section `[hints]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hints {
-    /// `hints.per_peer_max`: hints kept for one peer; further ones are not stored, and the peer takes those writes
-    /// when it compares, see `peer.compare_every`. Default 1000000. About the writes a node takes in the longest outage
-    /// that hints should cover.
+    /// `hints.per_peer_max`: hints kept for one peer; further ones are not stored, and the peer takes those writes when
+    /// it compares, see `peer.compare_every`. About the writes a node takes in the longest outage that hints should
+    /// cover.
     pub per_peer_max: usize,
-    /// `hints.per_peer_bytes_max`: bytes of hints kept for one peer, with the same effect. Default 1 GiB. All peers
-    /// together must fit on the disk beside the data.
+    /// `hints.per_peer_bytes_max`: bytes of hints kept for one peer, with the same effect. All peers together must fit
+    /// on the disk beside the data.
     pub per_peer_bytes_max: ByteSize,
-    /// `hints.age_max`: age after which a hint is dropped and left to comparing. Default 3h. A hint for a write that no
-    /// home replica has acknowledged is kept however old it is.
+    /// `hints.age_max`: age after which a hint is dropped and left to comparing. A hint for a write that no home
+    /// replica has acknowledged is kept however old it is.
     pub age_max: Duration,
-    /// `hints.replay_batch`: hints delivered to a returned peer at a time. Default 64, at most `per_peer_max`. More
-    /// finish sooner and press harder on a node that has just started.
+    /// `hints.replay_batch`: hints delivered to a returned peer at a time. At most `per_peer_max`. More finish sooner
+    /// and press harder on a node that has just started.
     pub replay_batch: usize,
-    /// `hints.replay_backoff_min`: pause after a failed delivery; it doubles with every failure. Default 100ms.
+    /// `hints.replay_backoff_min`: pause after a failed delivery; it doubles with every failure.
     pub replay_backoff_min: Duration,
-    /// `hints.replay_backoff_max`: the longest pause between deliveries. Default 30s, at least `replay_backoff_min`.
+    /// `hints.replay_backoff_max`: the longest pause between deliveries. At least `replay_backoff_min`.
     pub replay_backoff_max: Duration,
 }
 

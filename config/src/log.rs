@@ -8,10 +8,10 @@ use crate::reader::{Decoder, Subtable};
 /// Logging. Section `[log]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Log {
-    /// `log.format`: `text` for people, `json` for collectors: one object per line. Default `text`.
+    /// `log.format`: `text` for people, `json` for collectors: one object per line.
     pub format: LogFormat,
     /// `log.filter`: which events are logged: levels (`off`, `error`, `warn`, `info`, `debug`, `trace`), alone or per
-    /// module. Default `info,tarpc=off`; without the second part every call between nodes is logged.
+    /// module. Without `tarpc=off` every call between nodes is logged.
     pub filter: LogFilter,
 }
 

@@ -30,16 +30,15 @@ pub struct Node {
     /// when several nodes share one machine; more bring nothing.
     pub worker_threads: Option<usize>,
     /// `node.requests_in_flight_max`: client requests that this node coordinates at once; further ones are answered
-    /// `Overloaded`. Default 1024. Latency under overload grows with it; 64 per core is enough to keep a node busy.
+    /// `Overloaded`. Latency under overload grows with it; 64 per core is enough to keep a node busy.
     pub requests_in_flight_max: usize,
     /// `node.connections_max`: clients connected at once. For a further one the client that has been idle for longest
-    /// is disconnected; if all are busy, the further one is refused. Default 1024. Other nodes and operators have
-    /// places of their own. Each client takes an open file; the node raises the process's limit as far as it may.
+    /// is disconnected; if all are busy, the further one is refused. Other nodes and operators have places of their
+    /// own. Each client takes an open file; the node raises the process's limit as far as it may.
     pub connections_max: usize,
     /// `node.request_memory`: memory for requests: half for the values of those under way, half for what has not
     /// arrived whole or waits for its reader. Beyond it requests are answered `Overloaded`, and connections that do not
-    /// finish requests or read answers are closed. Default 512 MiB. A request takes up to 1 MiB for each copy of its
-    /// value.
+    /// finish requests or read answers are closed. A request takes up to 1 MiB for each copy of its value.
     pub request_memory: ByteSize,
 }
 

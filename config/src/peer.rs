@@ -8,29 +8,28 @@ use crate::setting::{HOUR, MILLISECOND, SECOND};
 /// Connections to other nodes. Section `[peer]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Peer {
-    /// `peer.connect_timeout`: how long one attempt to connect, greeting included, may take. Default 1s. Several round
-    /// trips to the farthest node.
+    /// `peer.connect_timeout`: how long one attempt to connect, greeting included, may take. Several round trips to the
+    /// farthest node.
     pub connect_timeout: Duration,
-    /// `peer.heartbeat_interval`: how often a connected peer is asked for a sign of life. Default 500ms. Less finds
-    /// failures sooner and costs messages.
+    /// `peer.heartbeat_interval`: how often a connected peer is asked for a sign of life. Less finds failures sooner
+    /// and costs messages.
     pub heartbeat_interval: Duration,
-    /// `peer.heartbeat_timeout`: silence after which a peer counts as down. Default 1500ms, more than the interval;
-    /// three intervals forgive two lost answers. While a peer is down, requests do not wait for it and writes leave
-    /// hints.
+    /// `peer.heartbeat_timeout`: silence after which a peer counts as down. More than the interval; three intervals
+    /// forgive two lost answers. While a peer is down, requests do not wait for it and writes leave hints.
     pub heartbeat_timeout: Duration,
-    /// `peer.reconnect_min`: pause before the first attempt to reconnect; it doubles with every failure. Default 50ms.
+    /// `peer.reconnect_min`: pause before the first attempt to reconnect; it doubles with every failure.
     pub reconnect_min: Duration,
-    /// `peer.reconnect_max`: the longest pause between attempts to reconnect. Default 2s, at least `reconnect_min`. A
-    /// peer that returns may go unnoticed for that long.
+    /// `peer.reconnect_max`: the longest pause between attempts to reconnect. At least `reconnect_min`. A peer that
+    /// returns may go unnoticed for that long.
     pub reconnect_max: Duration,
     /// `peer.queue_max`: requests that may wait for or be under way to one peer; further ones are answered
-    /// `Overloaded`. Default 4096. Each holds its value in memory.
+    /// `Overloaded`. Each holds its value in memory.
     pub queue_max: usize,
-    /// `peer.batch_max`: requests that share one message. Default 64, at most `queue_max`. More save work per request
-    /// under load; on an idle node no request waits to fill a message.
+    /// `peer.batch_max`: requests that share one message. At most `queue_max`. More save work per request under load;
+    /// on an idle node no request waits to fill a message.
     pub batch_max: usize,
-    /// `peer.compare_every`: how often this node compares what it holds with every peer, and takes what it lacks.
-    /// Default 1m. A replica that missed a write for which no hint was kept has it after that long.
+    /// `peer.compare_every`: how often this node compares what it holds with every peer, and takes what it lacks. A
+    /// replica that missed a write for which no hint was kept has it after that long.
     pub compare_every: Duration,
 }
 

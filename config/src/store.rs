@@ -7,17 +7,17 @@ use crate::reader::{Decoder, Subtable};
 /// The storage engine. Section `[store]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Store {
-    /// `store.block_cache`: memory for blocks read from disk. Default 64 MiB. Raise it towards the size of the data
-    /// that is read often, as far as memory allows.
+    /// `store.block_cache`: memory for blocks read from disk. Raise it towards the size of the data that is read often,
+    /// as far as memory allows.
     pub block_cache: ByteSize,
-    /// `store.write_buffer`: memory that collects writes before they become a file on disk. Default 32 MiB. A larger
-    /// one writes fewer, larger files and makes a restart after a crash replay more.
+    /// `store.write_buffer`: memory that collects writes before they become a file on disk. A larger one writes fewer,
+    /// larger files and makes a restart after a crash replay more.
     pub write_buffer: ByteSize,
-    /// `store.commit_queue_max`: writes that may wait for the next sync; further ones are answered `Overloaded`.
-    /// Default 8192. Each waiting write holds its value in memory.
+    /// `store.commit_queue_max`: writes that may wait for the next sync; further ones are answered `Overloaded`. Each
+    /// waiting write holds its value in memory.
     pub commit_queue_max: usize,
-    /// `store.commit_batch_max`: writes that share one sync. Default 1024, at most `commit_queue_max`. More raise
-    /// throughput on slow disks and lengthen the wait of the first write in a batch.
+    /// `store.commit_batch_max`: writes that share one sync. At most `commit_queue_max`. More raise throughput on slow
+    /// disks and lengthen the wait of the first write in a batch.
     pub commit_batch_max: usize,
 }
 

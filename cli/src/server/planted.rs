@@ -5,8 +5,7 @@
 //! what it does not know. A node that was started with it says so in its log and its status.
 //!
 //! - *Upon a bug of a core that nodes drive*: the node has it, in all that it coordinates and stores.
-//! - *Upon any other bug of the catalogue*: refused by name. Those are acted on by clients, or by the simulator's node,
-//!   disk and clock.
+//! - *Upon any other bug of the catalogue*: refused by name. Those are bugs of clients.
 
 use clap::Args;
 use quorate_protocol::Defect;

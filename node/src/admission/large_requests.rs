@@ -1,7 +1,7 @@
 //! Large requests take turns when a node is busy.
 //!
 //! More of them fit into memory than a node can finish in time. If it began them all, each would get half done and
-//! then time out, and so would the small requests between them (decision 48).
+//! then time out, and so would the small requests between them (`docs/design/overload.md`).
 //!
 //! **Promise.** The large requests of a class begin in the order of their arrival, a *window* of bytes at a time. Small
 //! ones never wait for a turn. There are four classes: requests on one key and transactions, each large or very large.
@@ -173,7 +173,7 @@ impl Turns {
 }
 
 /// Waits for the turn of a request on one key, if it needs one. A read at `one` needs no other node as a rule, and an
-/// eventual write must begin at once (decision 7).
+/// eventual write must begin at once (`docs/design/replication.md`).
 pub(crate) async fn of_request(node: &impl Service, request: &Request<Key>) -> Result<Option<Turn>, Failure> {
     let Request { key, level, deadline, what } = request;
     if !is_busy(node) || *level == Level::One || matches!(what, What::Write { .. } | What::Edit { .. }) {

@@ -265,7 +265,7 @@ impl Pending {
             Decision::Conflict { token, current, recorded } => (Changed::Conflict { current, recorded }, token),
             _ => return Err(done.failure().expect("it was not applied, and met no conflict")),
         };
-        // A repeated answer has an empty context, but its session must see the change (decision 11).
+        // A repeated answer has an empty context, but its session must see the change (`docs/design/paxos.md`).
         if done.context.is_empty() && !node.options().has(Defect::RepeatedAnswerNotInSession) {
             self.session.get_or_insert_default().merge(done.state.siblings.context());
         }

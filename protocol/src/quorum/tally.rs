@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(votes(Some(Defect::NodeTwiceOnPreferenceList), &[2]), Progress::Pending);
     }
 
-    /// GU2: while a key moves, a majority of one list alone proves nothing.
+    /// While a key moves, a majority of one list alone proves nothing.
     #[test]
     fn a_key_that_moves_needs_a_majority_of_both_lists() {
         let list = |nodes: [u64; 3]| PreferenceList::new(nodes.map(NodeId)).expect("distinct");

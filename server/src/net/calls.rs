@@ -6,7 +6,7 @@
 //!
 //! What arrives together is worked on together, and the answers that are ready then leave together. The messages are
 //! tarpc's. Its own server gives each call a span, a timer, a handle to abort it and a place in a channel. Ours need
-//! none of these: they carry deadlines of their own (decision 37).
+//! none of these: they carry deadlines of their own (`docs/design/overload.md`).
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
