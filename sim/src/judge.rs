@@ -31,7 +31,8 @@ pub struct Violation {
 
 /// Kinds of violation that a history alone does not show: what was wrong was not an answer, nor what a replica held, or
 /// values must be read as sets and counters to see it.
-const BEYOND_HISTORY: [&str; 43] = [
+const BEYOND_HISTORY: [&str; 44] = [
+    "moved-to-unreached",
     "version-too-new",
     "replaced-directory",
     "founded-twice",
