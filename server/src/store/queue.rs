@@ -35,6 +35,10 @@ use super::{engine, purged, rewrite};
 /// Memory that a queued write takes beside its key and value, roughly.
 const OVERHEAD_BYTES: usize = 128;
 
+/// Starts of peers that the queue takes beyond its limits. On a full disk it may stay at them, and a peer whose start
+/// is not queued cannot connect.
+const PEER_STARTS_MAX: usize = 4_096;
+
 /// What a caller waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
@@ -299,7 +303,12 @@ impl Queue {
         let (size_bytes, entered) = (change.size_bytes(), Instant::now());
         let mut state = self.state.lock();
         state.admit(change.subject())?;
-        if state.pending.writes >= self.pending_writes_max || state.pending.bytes >= self.pending_bytes_max {
+        let is_at_limit = if change.subject() == Subject::Peer && durability == Durability::Synced {
+            state.pending.writes >= self.pending_writes_max.saturating_add(PEER_STARTS_MAX)
+        } else {
+            state.pending.writes >= self.pending_writes_max || state.pending.bytes >= self.pending_bytes_max
+        };
+        if is_at_limit {
             return Err(StoreError::Overloaded { pending: state.pending.writes });
         }
         state.pending.writes += 1;

@@ -128,6 +128,16 @@ fn meet(store: &Store, run: u64) -> Result<Commit, PeerError> {
     store.remember_peer(peer, now, Asked { run: store.peer_run(peer), since: Since::Unknown }, Options::default())
 }
 
+#[test]
+fn the_start_of_a_peer_is_queued_beyond_the_limits() {
+    let place = TestStore::new();
+    let store = stalled(&place, &StoreOptions { pending_writes_max: 1, pending_bytes_max: 1, ..small() });
+    let _first = queue_bump(&store, "a").expect("one write always fits");
+    let remembered = meet(&store, 1).expect("the peer may connect");
+    store.begin().expect("a thread can be started");
+    remembered.wait().expect("the disk has space");
+}
+
 /// A store was once useless after its disk had been full, until the node was restarted.
 #[test]
 fn a_disk_that_has_room_again_is_used_again_and_no_dot_was_forgotten() {
