@@ -2,6 +2,7 @@
 
 pub mod auth;
 pub mod connections;
-pub(crate) mod large_requests;
+pub mod in_flight;
+pub mod large_requests;
 pub mod memory;
 pub mod quota;

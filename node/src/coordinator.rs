@@ -3,8 +3,8 @@
 //! **Promise.** Every request is answered once, whether or not its caller still waits. What is left to do then, hints
 //! and repairs, is done after the answer.
 //!
-//! Each operation is a machine of `quorate_protocol`. The coordinator chooses and feeds it, and has a [`Driver`] carry
-//! out what it asks.
+//! Each operation is a machine of `quorate_protocol`. The coordinator chooses and feeds it, and [`effects`] carries
+//! out what it asks. The entry points are in [`shards`].
 //!
 //! ```text
 //!   read ──────────────────> Read ──────────────────────────> answer
@@ -31,6 +31,7 @@ pub mod operation;
 mod plan;
 pub mod request;
 mod resolve;
+pub(crate) mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,18 +44,27 @@ use quorate_protocol::quorum::read::{Read, ReadAnswer};
 use quorate_protocol::quorum::size::WriteQuorum;
 use quorate_protocol::quorum::undecided::UndecidedReplies;
 use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Written};
+use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Context, Defect, Dot, Level, OpId, Options, Siblings, Tick, paxos};
 use quorate_ring::{NodeId, PreferenceList};
 
-use self::effects::{Ready, ask, down};
+use self::effects::{Caller, Effects, Ready};
 use self::plan::{Plan, plan};
 use self::resolve::{Reader, Resolved};
+pub(crate) use self::shards::{Forward, Origin, begin, run_own};
+pub use self::shards::{Shards, deliver, move_operations, run, run_timers, stopped};
 use crate::admission::memory::Held;
 use crate::coordinator::commit_tracker::Spread;
-use crate::coordinator::operation::{Driver, Kind, Location, Task};
+use crate::coordinator::operation::{Kind, Task};
 use crate::coordinator::request::{Good, Request, What};
+use crate::env::{Disk, Step};
+use crate::membership::failure_detector::round_trip;
+use crate::membership::placement::Location;
+use crate::message::NoAnswer;
 use crate::replica::Served;
+use crate::task::lock;
+use crate::{Env, replica};
 
 /// Rounds after which a read gives up on what its session has seen: it is a write at a weaker level, which a majority
 /// lacks.
@@ -67,13 +77,12 @@ pub const WAITING_MAX: usize = 512;
 /// Keys of which it is remembered where their last proposer left off.
 const PREPARED_MAX: usize = 2_048;
 
-/// The operations on keys `K` that a node coordinates, for callers `C`.
-#[derive(Debug)]
-pub struct Coordinator<K, C, W> {
-    operations: BTreeMap<u64, Box<Operation<K, C, W>>>,
+/// The operations of one shard.
+struct Coordinator<E: Env> {
+    operations: BTreeMap<u64, Box<Operation<E>>>,
     /// The proposer of each key that somebody changes, among the operations.
-    proposers: BTreeMap<K, u64>,
-    prepared: BTreeMap<K, PreparedBallot>,
+    proposers: BTreeMap<Key, u64>,
+    prepared: BTreeMap<Key, PreparedBallot>,
     last: u64,
     out: Outboxes,
     resolved: Resolved,
@@ -98,7 +107,7 @@ impl Outboxes {
     }
 }
 
-impl<K, C, W> Default for Coordinator<K, C, W> {
+impl<E: Env> Default for Coordinator<E> {
     fn default() -> Self {
         let (operations, proposers, prepared, out, resolved) = Default::default();
         Self { operations, proposers, prepared, last: 0, out, resolved }
@@ -106,24 +115,23 @@ impl<K, C, W> Default for Coordinator<K, C, W> {
 }
 
 /// One operation under way.
-#[derive(Debug)]
-struct Operation<K, C, W> {
-    task: Task<K, W>,
-    machine: Machine<C>,
+struct Operation<E: Env> {
+    task: Task<E::Trace>,
+    machine: Machine,
     undecided: UndecidedReplies,
     /// It continues after its answer.
     is_behind: bool,
 }
 
 #[derive(Debug)]
-enum Machine<C> {
-    Read(Box<Read>, Option<C>),
-    Write(Box<Write>, Option<C>),
-    Look(Box<LinearizableRead>, Option<Look<C>>),
-    Propose(Box<Proposer>, BTreeMap<Ticket, Asker<C>>, Spread),
+enum Machine {
+    Read(Box<Read>, Option<Caller>),
+    Write(Box<Write>, Option<Caller>),
+    Look(Box<LinearizableRead>, Option<Look>),
+    Propose(Box<Proposer>, BTreeMap<Ticket, Asker>, Spread),
 }
 
-impl<C> Machine<C> {
+impl Machine {
     /// What the session of a read has seen.
     fn seen(&self) -> Context {
         match self {
@@ -145,63 +153,57 @@ impl<C> Machine<C> {
 
 /// Who waits for a proposer.
 #[derive(Debug)]
-enum Asker<C> {
-    Change(C),
-    Look(Box<Look<C>>),
+enum Asker {
+    Change(Caller),
+    Look(Box<Look>),
 }
 
 /// A linearizable read.
 #[derive(Debug)]
-struct Look<C> {
-    reader: Reader<C>,
+struct Look {
+    reader: Reader,
     /// What the session has seen.
     seen: Context,
     began: Tick,
     rounds: u8,
 }
 
-impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
+impl<E: Env> Coordinator<E> {
     /// Serves a request, which another node may have handed on.
-    pub fn begin<D: Driver<K, C, Watch = W>>(
-        &mut self,
-        driver: &mut D,
-        request: Request<K>,
-        caller: C,
-        was_forwarded: bool,
-    ) {
+    fn begin(&mut self, effects: &mut Effects<'_, E>, request: Request<Key>, caller: Caller, was_forwarded: bool) {
         self.out.clear();
-        self.dispatch(driver, request, caller, was_forwarded);
-        self.resume(driver);
+        self.dispatch(effects, request, caller, was_forwarded);
+        self.resume(effects);
     }
 
     /// Gives a request to the machine that serves it.
-    fn dispatch<D: Driver<K, C, Watch = W>>(
+    fn dispatch(
         &mut self,
-        driver: &mut D,
-        mut request: Request<K>,
-        caller: C,
+        effects: &mut Effects<'_, E>,
+        mut request: Request<Key>,
+        caller: Caller,
         was_forwarded: bool,
     ) {
         if let What::Read { seen } = &mut request.what
             && !seen.is_empty()
         {
             // Nobody can show what was deleted and purged.
-            *seen = driver.purged().left_in(seen);
+            *seen = effects.node.disk.with_purged(|purged| purged.left_in(seen));
         }
         if let What::Change { op, attempt, change } = request.what {
             let wish = Wish { change, op: Some(op), tainted: attempt.is_retry(), deadline: request.deadline };
-            return self.propose(driver, &request.key, Asker::Change(caller), wish);
+            return self.propose(effects, &request.key, Asker::Change(caller), wish);
         }
         if let What::Own(change) = request.what {
-            return self.propose(driver, &request.key, Asker::Change(caller), nameless(change, request.deadline));
+            return self.propose(effects, &request.key, Asker::Change(caller), nameless(change, request.deadline));
         }
-        let place = driver.place(&request.key);
-        let plan = match plan(driver, &request, &place, was_forwarded) {
-            Ok(Plan::Forward(home, needed)) => return driver.forward(caller, home, needed),
+        let place = effects.node.placement.location(&request.key);
+        let plan = match plan(effects.node, &request, &place, was_forwarded) {
+            Ok(Plan::Forward(home, needed)) => return effects.forward(caller, home, needed),
             Ok(plan) => plan,
-            Err(failure) => return driver.answer(caller, Err(failure.of(request.what.attempt()))),
+            Err(failure) => return effects.answer(caller, Err(failure.of(request.what.attempt()))),
         };
-        let (now, Request { key, level, deadline, what }) = (driver.now(), request);
+        let (now, Request { key, level, deadline, what }) = (effects.node.now(), request);
         let begin_by =
             if let What::Write { begin_by, .. } | What::Edit { begin_by, .. } = &what { *begin_by } else { None };
         let machine = match (plan, what) {
@@ -213,16 +215,16 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
             (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Some(caller)),
             _ => unreachable!("only reads look"),
         };
-        self.start(driver, key, (place, level, deadline, begin_by), machine);
+        self.start(effects, key, (place, level, deadline, begin_by), machine);
     }
 
     /// Tells an operation something that it waits for, or that comes late.
-    pub fn hear<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, number: u64, input: Input) {
+    fn hear(&mut self, effects: &mut Effects<'_, E>, number: u64, input: Input) {
         self.out.clear();
         if let Some(mut operation) = self.operations.remove(&number) {
-            operation.step(driver, input, &mut self.out);
-            self.run(driver, operation);
-            self.resume(driver);
+            operation.step(effects, input, &mut self.out);
+            self.run(effects, operation);
+            self.resume(effects);
         }
     }
 
@@ -230,12 +232,12 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
     /// begin again, writes are sent to whoever lacks them, and proposers propose anew. Those of other keys go on as
     /// they are, but with ballots of the newest ring epoch: other nodes draw theirs of it, which are above all earlier
     /// ones.
-    pub fn moved<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D) {
+    fn moved(&mut self, effects: &mut Effects<'_, E>) {
         self.out.clear();
         let mut moved = Vec::new();
         for (number, operation) in &mut self.operations {
             let (is_read, task) = (operation.is_read_under_way(), &mut operation.task);
-            let before = std::mem::replace(&mut task.place, driver.place(&task.key));
+            let before = std::mem::replace(&mut task.place, effects.node.placement.location(&task.key));
             // Replies from before the upgrade was finalised do not say what is undecided. Reads count on that now.
             let is_outdated = is_read && task.place.partition.version > before.partition.version;
             if task.place.partition.since > before.partition.epoch || is_outdated {
@@ -245,37 +247,37 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         for number in moved {
             let Some(mut operation) = self.operations.remove(&number) else { continue };
             if operation.is_read_under_way() {
-                self.begin_again(driver, *operation);
+                self.begin_again(effects, *operation);
             } else {
-                operation.moved(driver, &mut self.out);
-                self.run(driver, operation);
+                operation.moved(effects, &mut self.out);
+                self.run(effects, operation);
             }
         }
-        self.resume(driver);
+        self.resume(effects);
     }
 
     /// Lets a read begin again, under another number: nothing that is still on its way counts for it.
-    fn begin_again<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, operation: Operation<K, C, W>) {
+    fn begin_again(&mut self, effects: &mut Effects<'_, E>, operation: Operation<E>) {
         let Operation { task, machine, .. } = operation;
-        let (seen, now) = (machine.seen(), driver.now());
+        let (seen, now) = (machine.seen(), effects.node.now());
         let request =
             Request { key: task.key.clone(), level: task.level, deadline: task.deadline, what: What::Read { seen } };
-        let plan = plan(driver, &request, &task.place, false);
+        let plan = plan(effects.node, &request, &task.place, false);
         let aim = (task.place.clone(), task.level, task.deadline, task.begin_by);
         let key = task.key.clone();
-        driver.ends(task);
+        effects.end(task);
         let machine = match (machine, plan) {
             (Machine::Read(_, caller), Ok(Plan::Read(plan))) => Machine::Read(Box::new(Read::new(plan, now)), caller),
             (Machine::Look(_, look), Ok(Plan::Look(plan))) => {
                 Machine::Look(Box::new(LinearizableRead::new(plan, now)), look)
             }
-            (Machine::Read(_, caller), Err(failure)) => return reply(driver, caller, Err(failure)),
+            (Machine::Read(_, caller), Err(failure)) => return reply(effects, caller, Err(failure)),
             (Machine::Look(_, Some(look)), Err(failure)) => {
-                return look.reader.tell(driver, &mut self.resolved, Err(failure));
+                return look.reader.tell(effects, &mut self.resolved, Err(failure));
             }
             _ => unreachable!("a read is planned as what it was"),
         };
-        self.start(driver, key, aim, machine);
+        self.start(effects, key, aim, machine);
     }
 
     /// A number that nothing else here has.
@@ -284,223 +286,191 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         self.last
     }
 
-    /// An operation under way.
-    pub fn task(&mut self, number: u64) -> Option<&mut Task<K, W>> {
-        self.operations.get_mut(&number).map(|operation| &mut operation.task)
-    }
-
-    /// All operations under way.
-    pub fn tasks(&self) -> impl Iterator<Item = &Task<K, W>> {
-        self.operations.values().map(|operation| &operation.task)
-    }
-
-    /// The key's proposer, if somebody changes the key here.
-    pub fn proposer(&self, key: &K) -> Option<&Proposer> {
-        match self.proposers.get(key).and_then(|number| self.operations.get(number)).map(|operation| &operation.machine)
-        {
-            Some(Machine::Propose(proposer, ..)) => Some(proposer),
-            _ => None,
-        }
-    }
-
-    fn start<D: Driver<K, C, Watch = W>>(
+    fn start(
         &mut self,
-        driver: &mut D,
-        key: K,
+        effects: &mut Effects<'_, E>,
+        key: Key,
         (place, level, deadline, begin_by): (Location, Level, Tick, Option<Tick>),
-        machine: Machine<C>,
+        machine: Machine,
     ) {
-        let task = Task {
-            number: self.number(),
-            kind: machine.kind(),
-            key,
-            place,
-            level,
-            deadline,
-            begin_by,
-            held: Held::default(),
-            watch: W::default(),
-        };
+        let task =
+            Task { begin_by, ..Task::new(effects.id(self.number()), machine.kind(), key, place, level, deadline) };
         let mut operation = Operation::new(task, machine);
-        operation.step(driver, Input::Start, &mut self.out);
-        self.run(driver, operation);
+        operation.step(effects, Input::Start, &mut self.out);
+        self.run(effects, operation);
     }
 
     /// Lets an operation do all that it can do now.
-    fn run<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, mut operation: Box<Operation<K, C, W>>) {
+    fn run(&mut self, effects: &mut Effects<'_, E>, mut operation: Box<Operation<E>>) {
         let mut ready = Ready::new();
         loop {
-            self.carry_out(driver, &mut operation, &mut ready);
+            self.carry_out(effects, &mut operation, &mut ready);
             if !ready.is_empty() {
-                operation.step(driver, ready.remove(0), &mut self.out);
+                operation.step(effects, ready.remove(0), &mut self.out);
             } else if operation.is_done() {
-                return self.end(driver, *operation);
+                return self.end(effects, *operation);
             } else if operation.undecided.begins_read() {
-                self.resolve(driver, &operation.task);
+                self.resolve(effects, &operation.task);
             } else if operation.has_answered()
                 && !std::mem::replace(&mut operation.is_behind, true)
-                && !operation.task.held.goes_on(driver.memory())
+                && !operation.task.held.goes_on(&effects.node.memory)
             {
-                driver.is_cut_short();
-                operation.step(driver, Input::Timer(Timer::Deadline), &mut self.out);
+                effects.observe(&mut operation.task, Step::CutShort);
+                operation.step(effects, Input::Timer(Timer::Deadline), &mut self.out);
             } else {
                 break;
             }
         }
-        self.operations.insert(operation.task.number, operation);
+        self.operations.insert(operation.task.id.number, operation);
     }
 
     /// Carries out what the machine has asked for.
-    fn carry_out<D: Driver<K, C, Watch = W>>(
-        &mut self,
-        driver: &mut D,
-        operation: &mut Operation<K, C, W>,
-        ready: &mut Ready,
-    ) {
+    fn carry_out(&mut self, effects: &mut Effects<'_, E>, operation: &mut Operation<E>, ready: &mut Ready) {
         let Operation { task, machine, undecided, .. } = operation;
         match machine {
             Machine::Read(_, caller) => {
-                while let Some(effect) = next(driver, &mut self.out.read) {
-                    if let Some(answer) = ask(driver, task, ready, None, effect) {
-                        driver.answers(task);
+                while let Some(effect) = effects.next(&mut self.out.read) {
+                    if let Some(answer) = effects.apply(task, ready, None, effect) {
+                        effects.prepare_answer(task, Step::Answering);
                         let answer = answer.map_err(|failure| undecided.explain(failure));
-                        reply(driver, caller.take(), answer.map(Good::Read));
+                        reply(effects, caller.take(), answer.map(Good::Read));
                     }
                 }
             }
             Machine::Write(_, caller) => {
-                while let Some(effect) = next(driver, &mut self.out.write) {
-                    if let Some(answer) = ask(driver, task, ready, None, effect) {
-                        driver.answers(task);
-                        let answer = answer.map_err(|it| undecided.explain(write_failed(driver, &task.key, it)));
-                        reply(driver, caller.take(), answer.map(Good::Written));
+                while let Some(effect) = effects.next(&mut self.out.write) {
+                    if let Some(answer) = effects.apply(task, ready, None, effect) {
+                        effects.prepare_answer(task, Step::Answering);
+                        let answer = answer.map_err(|it| undecided.explain(write_failed(effects, &task.key, it)));
+                        reply(effects, caller.take(), answer.map(Good::Written));
                     }
                 }
             }
             Machine::Look(_, look) => {
-                while let Some(effect) = next(driver, &mut self.out.look) {
-                    match (ask(driver, task, ready, None, effect), look.take()) {
+                while let Some(effect) = effects.next(&mut self.out.look) {
+                    match (effects.apply(task, ready, None, effect), look.take()) {
                         (None, still) => *look = still,
                         (Some(_), None) => {}
                         (Some(Ok(Found::Round)), Some(looking)) => {
-                            driver.answers(task);
-                            self.propose(driver, &task.key, Asker::Look(Box::new(looking)), identity(task.deadline));
+                            effects.prepare_answer(task, Step::Answering);
+                            self.propose(effects, &task.key, Asker::Look(Box::new(looking)), identity(task.deadline));
                         }
                         (Some(Ok(Found::State { state, receipt })), Some(looking)) => {
-                            driver.answers(task);
-                            looking.reader.tell(driver, &mut self.resolved, Ok(Good::State { state, receipt }));
+                            effects.prepare_answer(task, Step::Answering);
+                            looking.reader.tell(effects, &mut self.resolved, Ok(Good::State { state, receipt }));
                         }
-                        (Some(Err(why)), Some(it)) => it.reader.tell(driver, &mut self.resolved, Err(why)),
+                        (Some(Err(why)), Some(it)) => it.reader.tell(effects, &mut self.resolved, Err(why)),
                     }
                 }
             }
             Machine::Propose(proposer, askers, spread) => {
-                while let Some(effect) = next(driver, &mut self.out.propose) {
+                while let Some(effect) = effects.next(&mut self.out.propose) {
                     if let Effect::Send { to, request } = &effect {
                         spread.asks(*to, request);
                     }
-                    let Some((ticket, answer)) = ask(driver, task, ready, Some(proposer), effect) else { continue };
+                    let Some((ticket, answer)) = effects.apply(task, ready, Some(proposer), effect) else { continue };
                     // A vote changes no value, and its outcome follows at once.
                     if let Ok(done) = &answer
                         && !matches!(done.decision, Decision::Voted { .. })
                     {
                         spread.answers(&done.state.siblings);
                     }
-                    driver.decides(task, ticket, &answer);
+                    if let Ok(done) = &answer {
+                        effects.prepare_answer(task, Step::Decided(ticket, done));
+                    }
                     let Some(asker) = askers.remove(&ticket) else { continue };
                     let answer = answer.map(|done| asker.shown(done, proposer));
-                    if let Some(look) = self.decided(driver, asker, answer) {
+                    if let Some(look) = self.decided(effects, asker, answer) {
                         let (ticket, asker) = (Ticket(self.number()), Asker::Look(Box::new(look)));
                         let at_work = (&mut **proposer, &mut self.out.propose, &mut *askers);
-                        submit(driver, task, at_work, ticket, asker, identity(task.deadline));
+                        submit(effects, task, at_work, ticket, asker, identity(task.deadline));
                     }
                 }
                 while let Some((target, delta)) = spread.take_hint() {
                     // Nobody waits to hear what becomes of it.
-                    effects::keep_hint(driver, task, target, delta, false);
+                    effects.keep_hint(task, target, delta, false);
                 }
-                proposer.take_recovery_jobs().into_iter().for_each(|chore| driver.add_chore(&task.key, chore));
-                driver.rests(task, proposer);
+                proposer
+                    .take_recovery_jobs()
+                    .into_iter()
+                    .for_each(|chore| effects.node.transactions.add(task.key.stored(), chore));
+                effects.observe(task, Step::Waiting(proposer));
             }
         }
     }
 
     /// Changes a key by consensus.
-    fn propose<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, key: &K, asker: Asker<C>, wish: Wish) {
-        let Some(mut operation) = self.proposer_of(driver, key) else { return self.overloaded(driver, asker, &wish) };
+    fn propose(&mut self, effects: &mut Effects<'_, E>, key: &Key, asker: Asker, wish: Wish) {
+        let Some(mut operation) = self.proposer_of(effects, key) else { return self.overloaded(effects, asker, &wish) };
         let ticket = Ticket(self.number());
         if let Machine::Propose(proposer, askers, _) = &mut operation.machine {
             // Those that fill the queue may wait for the very end of a transaction.
             if askers.len() >= WAITING_MAX * (1 + usize::from(wish.change.ends_transaction())) {
-                self.overloaded(driver, asker, &wish);
+                self.overloaded(effects, asker, &wish);
             } else {
-                submit(driver, &mut operation.task, (proposer, &mut self.out.propose, askers), ticket, asker, wish);
+                submit(effects, &mut operation.task, (proposer, &mut self.out.propose, askers), ticket, asker, wish);
             }
         }
-        self.run(driver, operation);
+        self.run(effects, operation);
     }
 
     /// The key's proposer, made if there is none and memory has room for the key's state.
-    fn proposer_of<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, key: &K) -> Option<Box<Operation<K, C, W>>> {
+    fn proposer_of(&mut self, effects: &mut Effects<'_, E>, key: &Key) -> Option<Box<Operation<E>>> {
         let known = self.proposers.get(key).copied();
         if let Some(operation) = known.and_then(|number| self.operations.remove(&number)) {
             return Some(operation);
         }
-        let (place, local, watch) = (driver.place(key), driver.accepted(key), W::default());
+        let (place, stored) = (effects.node.placement.location(key), key.stored());
+        let local =
+            effects.node.disk.with_record(stored, |records, store| records.accepted(store, stored)).ok().flatten();
         let bytes = local.as_ref().map_or(0, |local| local.state.bytes());
-        let held = Held::of_proposer(driver.memory(), bytes)?;
+        let held = Held::of_proposer(&effects.node.memory, bytes)?;
         // Taking the entry removes it.
         let prepared = self.prepared.remove(key);
         let plan = ProposerPlan {
-            me: driver.me(),
+            me: effects.node.me(),
             epoch: place.partition.epoch,
             since: place.partition.since,
             local,
-            rtt_micros: driver.rtt_micros(&place.homes),
+            rtt_micros: round_trip(effects.node.env.rtt_micros(&place.homes)),
             homes: place.homes.clone(),
             write_mode: place.partition.write_mode,
             prepared,
-            resend_micros: driver.patience().resend_after,
-            options: driver.options(),
+            resend_micros: effects.node.settings.timing.resend_after,
+            options: effects.node.options(),
         };
-        let now = driver.now();
+        let now = effects.node.now();
         let proposer = Proposer::new(plan, now);
-        let (number, kind, level) = (self.number(), Kind::Propose, Level::Linearizable);
-        let mut task =
-            Task { number, kind, key: key.clone(), place, level, deadline: now, begin_by: None, held, watch };
-        let me = driver.me();
+        let id = effects.id(self.number());
+        let mut task = Task { held, ..Task::new(id, Kind::Propose, key.clone(), place, Level::Linearizable, now) };
+        let me = effects.node.me();
         let spread = Spread::new(task.place.homes.iter().filter(|home| *home != me));
-        driver.begins(&mut task, &proposer, prepared);
-        self.proposers.insert(key.clone(), task.number);
+        effects.observe(&mut task, Step::ProposerStarted(&proposer, prepared));
+        self.proposers.insert(key.clone(), task.id.number);
         let machine = Machine::Propose(Box::new(proposer), BTreeMap::new(), spread);
         Some(Operation::new(task, machine))
     }
 
     /// Refuses a wish that no proposer has room for.
-    fn overloaded(&mut self, driver: &mut impl Driver<K, C>, asker: Asker<C>, wish: &Wish) {
+    fn overloaded(&mut self, effects: &mut Effects<'_, E>, asker: Asker, wish: &Wish) {
         let outcome = if wish.tainted && wish.op.is_some() { Outcome::Unknown } else { Outcome::NotApplied };
-        self.decided(driver, asker, Err(Failure { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
+        self.decided(effects, asker, Err(Failure { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
     }
 
     /// Tells whoever waited for a proposer. A read that the state does not satisfy is returned, for another round.
-    fn decided(
-        &mut self,
-        driver: &mut impl Driver<K, C>,
-        asker: Asker<C>,
-        answer: Result<Done, Failure>,
-    ) -> Option<Look<C>> {
+    fn decided(&mut self, effects: &mut Effects<'_, E>, asker: Asker, answer: Result<Done, Failure>) -> Option<Look> {
         match asker {
-            Asker::Change(caller) => driver.answer(caller, answer.map(|done| Good::Decided(Box::new(done)))),
+            Asker::Change(caller) => effects.answer(caller, answer.map(|done| Good::Decided(Box::new(done)))),
             Asker::Look(look) => match answer {
                 Ok(Done { state, receipt, .. }) => {
                     let is_behind = !state.siblings.context().includes(&look.seen)
-                        && !driver.options().has(Defect::SessionNotAwaited);
+                        && !effects.node.options().has(Defect::SessionNotAwaited);
                     if is_behind && look.rounds + 1 < ROUNDS_MAX {
                         return Some(Look { rounds: look.rounds + 1, ..*look });
                     }
-                    let micros = driver.now().since(look.began);
+                    let micros = effects.node.now().since(look.began);
                     look.reader.tell(
-                        driver,
+                        effects,
                         &mut self.resolved,
                         if is_behind {
                             Err(Failure {
@@ -514,7 +484,7 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
                     );
                 }
                 Err(failure) => look.reader.tell(
-                    driver,
+                    effects,
                     &mut self.resolved,
                     Err(Failure { outcome: Outcome::NotApplied, ..failure }),
                 ),
@@ -523,9 +493,9 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         None
     }
 
-    fn end<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, operation: Operation<K, C, W>) {
+    fn end(&mut self, effects: &mut Effects<'_, E>, operation: Operation<E>) {
         let Operation { task, machine, .. } = operation;
-        let Machine::Propose(proposer, ..) = machine else { return driver.ends(task) };
+        let Machine::Propose(proposer, ..) = machine else { return effects.end(task) };
         self.proposers.remove(&task.key);
         if let Some(prepared) = proposer.prepared() {
             if self.prepared.len() >= PREPARED_MAX {
@@ -536,13 +506,13 @@ impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
         }
         // A replica that was started anew takes part in nothing below its floor: the next proposer, of whatever key,
         // draws above it.
-        driver.ballots().follow(proposer.seen());
-        driver.ends(task);
+        lock(&effects.node.ballots).follow(proposer.seen());
+        effects.end(task);
     }
 }
 
-impl<K, C, W> Operation<K, C, W> {
-    fn new(task: Task<K, W>, machine: Machine<C>) -> Box<Self> {
+impl<E: Env> Operation<E> {
+    fn new(task: Task<E::Trace>, machine: Machine) -> Box<Self> {
         Box::new(Self { task, machine, undecided: UndecidedReplies::default(), is_behind: false })
     }
 
@@ -551,51 +521,51 @@ impl<K, C, W> Operation<K, C, W> {
     }
 
     /// Its key has other homes.
-    fn moved<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, out: &mut Outboxes) {
+    fn moved(&mut self, effects: &mut Effects<'_, E>, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
         let Location { homes, partition, .. } = task.place.clone();
-        let down = down(driver, &homes);
+        let down = effects.node.down(&homes);
         let moved = Moved { homes, down, epoch: partition.epoch, since: partition.since };
         match machine {
             // A new home may not know yet that the write was replaced, or its key purged.
-            Machine::Write(write, ..) if write.delta().is_some_and(|delta| is_replaced(driver, task, delta)) => {}
+            Machine::Write(write, ..) if write.delta().is_some_and(|delta| is_replaced(effects, task, delta)) => {}
             // The level was possible with as many replicas; with others it is tried on as it was.
-            Machine::Write(write, _) => _ = write.moved(driver.now(), moved, &mut out.write),
-            Machine::Propose(proposer, ..) => proposer.moved(driver.now(), moved, &mut out.propose),
+            Machine::Write(write, _) => _ = write.moved(effects.node.now(), moved, &mut out.write),
+            Machine::Propose(proposer, ..) => proposer.moved(effects.node.now(), moved, &mut out.propose),
             Machine::Read(..) | Machine::Look(..) => {}
         }
     }
 
-    fn step<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, mut input: Input, out: &mut Outboxes) {
+    fn step(&mut self, effects: &mut Effects<'_, E>, mut input: Input, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
         if let Input::Reply { reply, .. } = &mut input {
-            let (memory, bytes) = (driver.memory(), reply.bytes());
+            let (memory, bytes) = (&effects.node.memory, reply.bytes());
             if memory.turns.is_large(bytes) {
-                let (bucket, name) = driver.name(&task.key);
-                memory.turns.note((bucket, &name), bytes, driver.now());
+                memory.turns.note((task.key.bucket().id, task.key.name()), bytes, effects.node.now());
             }
             task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.place.homes.len()));
         }
-        driver.hears(task, if let Machine::Propose(proposer, ..) = machine { Some(proposer) } else { None }, &input);
-        self.feed(driver, input, out);
+        let proposer = if let Machine::Propose(proposer, ..) = machine { Some(&**proposer) } else { None };
+        effects.observe(task, Step::Input(proposer, &input));
+        self.feed(effects, input, out);
     }
 
     /// Gives its machine an input that is accounted for.
-    fn feed<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, input: Input, out: &mut Outboxes) {
+    fn feed(&mut self, effects: &mut Effects<'_, E>, input: Input, out: &mut Outboxes) {
         let needs_chosen = match &self.machine {
             Machine::Read(read, _) => read.needs_chosen(),
             Machine::Write(write, _) => write.needs_chosen(),
             Machine::Look(..) | Machine::Propose(..) => false,
         };
         let Some(input) = self.undecided.filter(input, needs_chosen) else { return };
-        let now = driver.now();
+        let now = effects.node.now();
         match &mut self.machine {
             Machine::Read(read, _) => read.step(now, input, &mut out.read),
             Machine::Write(write, _) => write.step(now, input, &mut out.write),
             Machine::Look(look, _) => look.step(now, input, &mut out.look),
             Machine::Propose(proposer, _, spread) => {
                 spread.hears(&input);
-                proposer.step(now, input, &driver.confirmed(), &mut out.propose);
+                proposer.step(now, input, &effects.node.confirmed(), &mut out.propose);
             }
         }
     }
@@ -621,11 +591,11 @@ impl<K, C, W> Operation<K, C, W> {
 }
 
 /// Whether this node knows that what a write brings was replaced.
-fn is_replaced<K, C, W, D: Driver<K, C, Watch = W>>(driver: &mut D, task: &mut Task<K, W>, delta: &Siblings) -> bool {
-    if driver.purged().left_of(delta).is_some() {
+fn is_replaced<E: Env>(effects: &mut Effects<'_, E>, task: &mut Task<E::Trace>, delta: &Siblings) -> bool {
+    if effects.node.disk.with_purged(|purged| purged.left_of(delta)).is_some() {
         return true;
     }
-    let held = driver.serve(task, &ReplicaRequest::Read { strict: None });
+    let held = replica::serve(effects.node, task.key.stored(), &ReplicaRequest::Read { strict: None }, false);
     let Served { reply: ReplicaReply::State { siblings: held }, after: None, .. } = held else { return false };
     let is_live = |dot: Dot| held.live().any(|(live, _)| live == dot);
     // Of a command it is not known: a removal leaves nothing to look for.
@@ -645,19 +615,6 @@ pub fn nobody_there(quorum: &WriteQuorum, away: &BTreeSet<NodeId>) -> Failure {
         outcome: Outcome::NotApplied,
         replicas: replicas.collect(),
     }
-}
-
-/// Why a home replica that was to coordinate a write gave no answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoAnswer {
-    /// Nobody listens there: nothing was sent.
-    NobodyThere,
-    /// There is too much to do, here or there: nothing was done.
-    Overloaded,
-    /// The connection broke, or its other end is silent.
-    Broken,
-    /// Its time is up.
-    TimedOut,
 }
 
 /// What is known of a write that was forwarded to a home replica, of which the level needs so many, and got no answer
@@ -699,49 +656,40 @@ fn nameless(change: paxos::Change, deadline: Tick) -> Wish {
 }
 
 /// A proposer, its effects, and who waits for it.
-type AtWork<'a, C> = (&'a mut Proposer, &'a mut Outbox<Answer>, &'a mut BTreeMap<Ticket, Asker<C>>);
+type AtWork<'a> = (&'a mut Proposer, &'a mut Outbox<Answer>, &'a mut BTreeMap<Ticket, Asker>);
 
-fn submit<K, C, D: Driver<K, C>>(
-    driver: &mut D,
-    task: &mut Task<K, D::Watch>,
-    (proposer, out, askers): AtWork<'_, C>,
+fn submit<E: Env>(
+    effects: &mut Effects<'_, E>,
+    task: &mut Task<E::Trace>,
+    (proposer, out, askers): AtWork<'_>,
     ticket: Ticket,
-    asker: Asker<C>,
+    asker: Asker,
     wish: Wish,
 ) {
     askers.insert(ticket, asker);
-    driver.takes(task, proposer, ticket);
+    effects.observe(task, Step::Submitted(proposer, ticket));
     task.deadline = task.deadline.max(wish.deadline);
-    let down = down(driver, &task.place.homes);
-    proposer.submit(driver.now(), ticket, wish, down, out);
+    let down = effects.node.down(&task.place.homes);
+    proposer.submit(effects.node.now(), ticket, wish, down, out);
 }
 
-/// Takes a machine's next effect, and tells its marks.
-fn next<K, C, D: Driver<K, C>, A>(driver: &mut D, out: &mut Outbox<A>) -> Option<Effect<A>> {
-    out.marks().into_iter().for_each(|mark| driver.mark(mark));
-    out.pop()
-}
-
-fn reply<K, C, D: Driver<K, C>>(driver: &mut D, caller: Option<C>, answer: Result<Good, Failure>) {
+fn reply<E: Env>(effects: &mut Effects<'_, E>, caller: Option<Caller>, answer: Result<Good, Failure>) {
     if let Some(caller) = caller {
-        driver.answer(caller, answer);
+        effects.answer(caller, answer);
     }
 }
 
-fn write_failed<K, C, D: Driver<K, C>>(
-    driver: &D,
-    key: &K,
+fn write_failed<E: Env>(
+    effects: &Effects<'_, E>,
+    key: &Key,
     WriteFailure { cause, outcome, replicas }: WriteFailure,
 ) -> Failure {
     let reason = match cause {
         WriteFailureCause::Reason(reason) => reason,
         WriteFailureCause::TooManySiblings(refused) => Reason::TooManySiblings {
             siblings_max: u32::try_from(refused.siblings_max).unwrap_or(u32::MAX),
-            context: driver.seal(key, &refused.context),
+            context: key.seal(&effects.node.settings.seal, &refused.context),
         },
     };
     Failure { reason, outcome, replicas }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,190 +1,196 @@
-//! What a node's [`tasks`](crate::task) ask of whoever runs them: the server, or the simulator.
+//! The environment: the one seam between a [`Node`](crate::Node) and the world.
 //!
-//! A [`Runtime`] gives time, messages and threads, a [`Storage`] gives a disk. Neither decides anything.
+//! `quorate-server` implements it with tokio, tarpc and RocksDB, and `quorate-sim` under virtual time. Every method
+//! does I/O, tells the time, draws a number or reports an event. None decides anything about the protocol.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged};
-use quorate_anti_entropy::{Found, Hint, MerkleTrees, Removed};
+use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, MerkleTrees, Removed};
 use quorate_protocol::api::failure::Failure;
-use quorate_protocol::membership::incarnation::IncarnationId;
+use quorate_protocol::api::message::{WriteReply, WriteRequest};
+use quorate_protocol::machine::Input;
 use quorate_protocol::membership::layout::{Group, Layout};
-use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::notes::Mark;
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::paxos::operation::{Done, Ticket};
+use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
-use quorate_protocol::replica::record::PartitionRecord;
-use quorate_protocol::replica::{Refusal, ReplicaRequest};
-use quorate_protocol::{BucketId, KeyRecord, Options, ProtocolVersion, Tick};
-use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring, RingEpoch};
+use quorate_protocol::replica::record::Role;
+use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
+use quorate_protocol::{KeyEpoch, KeyRecord, Level, ProtocolVersion, Tick};
+use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 
-use crate::coordinator::NoAnswer;
-use crate::coordinator::request::{Good, Request};
-use crate::message::{Answer, Question, RangeRequest};
-use crate::reconfiguration::layout::LearnError;
-use crate::replica::Served;
-use crate::replica::host::{Host, WriteSeq};
+use crate::coordinator::operation::{AfterSync, Outgoing, Task};
+use crate::membership::peers::Peer;
+use crate::message::{Answer, NoAnswer, Question, RangeRequest};
+use crate::replica::Terms;
 use crate::replica::records::Records;
+use crate::replica::write_queue::WriteSeq;
 use crate::service::scan::page::HeldPage;
-use crate::task::Tasks;
 
-/// One process of a node.
-pub trait Runtime {
-    /// Its disk.
-    type Storage: Storage;
+/// All that a node needs from the process that runs it.
+pub trait Env: Clock + Network + Observer {
+    /// The node's disk.
+    type Disk: Disk;
 
-    /// This node.
-    fn me(&self) -> NodeId;
-    /// How to behave.
-    fn options(&self) -> Options;
-    /// What its tasks share.
-    fn tasks(&self) -> &Tasks;
-    /// Its disk.
-    fn storage(&self) -> &Self::Storage;
-    /// Tells whoever watches: metrics and the log, or the judge of a simulated run.
-    fn report(&self, event: Event<'_>);
+    /// Waits for the write `seq` without a task: when it is durable or has failed, the environment passes
+    /// [`AfterSync::input`] to [`deliver`](crate::coordinator::deliver). If the result is known already, it returns
+    /// that input instead.
+    fn resume_when_durable(&self, seq: WriteSeq, task: &Task<Self::Trace>, then: AfterSync) -> Option<Input>;
+}
 
-    /// The current tick.
+/// Time, scheduling and randomness.
+pub trait Clock {
+    /// The monotonic clock.
     fn now(&self) -> Tick;
-    /// The time of day, in milliseconds since 1970.
-    fn now_ms(&self) -> u64;
-    /// The earliest that the time of day can be.
-    fn earliest_ms(&self) -> u64;
-    /// The latest that it can be.
-    fn latest_ms(&self) -> u64;
-    /// Waits until it is so late.
+    /// This machine's wall clock, in milliseconds since 1970. It may be wrong, and jump.
+    fn wall_ms(&self) -> u64;
+    /// Waits until a tick.
     fn sleep_until(&self, at: Tick) -> impl Future<Output = ()>;
-    /// Lets other work of the process run.
-    fn give_way(&self) -> impl Future<Output = ()>;
+    /// Lets other tasks of the process run.
+    fn yield_now(&self) -> impl Future<Output = ()>;
+    /// Draws true with this probability.
+    fn chance(&self, probability: f64) -> bool;
+}
 
-    /// Whether the node serves: its peers must accept its data directory.
-    ///
-    /// # Errors
-    /// Why it does not.
-    fn serves(&self) -> Result<(), Refusal>;
-    /// Whether all others of these nodes have accepted this process.
-    fn is_accepted_by(&self, nodes: &PreferenceList) -> bool;
-    /// The other members.
-    fn peers(&self) -> Vec<NodeId>;
-    /// Whether a node answers. This one always does.
-    fn is_up(&self, node: NodeId) -> bool;
-    /// Some nodes in the order in which to ask them.
-    fn preferred(&self, nodes: BTreeSet<NodeId>) -> Vec<NodeId>;
-    /// See [`Contact::is_made_up`](crate::membership::failure_detector::Contact::is_made_up).
-    fn is_made_up(&self, peer: NodeId) -> bool;
-    /// See [`Contact::compared`](crate::membership::failure_detector::Contact::compared).
-    fn compared(&self, peer: NodeId, began: Tick);
-    /// See [`Contact::stopping`](crate::membership::failure_detector::Contact::stopping).
-    fn stopping(&self, peer: NodeId, run: IncarnationId);
-    /// The newest protocol version that both this node and another one speak, if that one is up.
-    fn version_with(&self, node: NodeId) -> Option<ProtocolVersion>;
-    /// The versions of this node's binary and data directory.
-    fn versions(&self) -> Versions;
-    /// Writes into the data directory, synced, that no binary below this version may open it.
-    fn mark_directory(&self, version: ProtocolVersion) -> impl Future<Output = Result<(), Refusal>>;
-    /// Waits until a peer may have come up or gone down, or a hint may have been kept for it.
-    fn news_of(&self, peer: NodeId) -> impl Future<Output = ()>;
-    /// Asks a peer, and waits for so many microseconds. The peer learns this node's layout before it answers, and this
-    /// node learns the peer's.
-    fn ask(&self, peer: NodeId, question: Question, micros: u64) -> impl Future<Output = Result<Answer, NoAnswer>>;
+/// Connections to the other members. Except in [`Network::forward`], each side [learns](crate::service::peer::hear)
+/// the other's layout before it looks at a message.
+pub trait Network {
+    /// Keeps connections to these peers from now on, and to no others. Their heartbeats feed each [`Peer`].
+    fn connect(&self, peers: &[Arc<Peer>]);
+    /// Sends a replica request. The reply, or `PeerDown`, goes to [`deliver`](crate::coordinator::deliver), possibly
+    /// before this returns.
+    fn send(&self, request: Outgoing);
+    /// Sends the request of a background task, and waits at most `micros` for the response.
+    fn ask(&self, peer: NodeId, request: Question, micros: u64) -> impl Future<Output = Result<Answer, NoAnswer>>;
+    /// Sends a write to a replica's [`forwarded`](crate::service::forwarded), with `begin_by` on that node's clock.
+    fn forward(
+        &self,
+        replica: NodeId,
+        request: WriteRequest,
+    ) -> impl Future<Output = Result<Result<WriteReply, Failure>, NoAnswer>>;
+    /// Sorts nodes by their measured [distance](crate::membership::failure_detector::distance), this one first.
+    fn sort_by_distance(&self, nodes: &mut [NodeId]);
+    /// The measured round-trip time to the slowest of these replicas that is up.
+    fn rtt_micros(&self, replicas: &PreferenceList) -> u64;
+}
 
-    /// The layout in force.
-    fn layout(&self) -> Arc<Layout>;
-    /// The ring epoch that everything here goes by. It follows that of the layout with [`Runtime::announce_layout`].
-    fn epoch(&self) -> RingEpoch;
-    /// Where everything belongs by the layout in force, if that is still this one. Without a ring no move begins by
-    /// itself.
-    fn ring(&self, layout: &Layout) -> Option<Arc<Ring>>;
-    /// Where the record of a key lies.
-    fn locate(&self, bucket: BucketId, key: &[u8]) -> StorageKey;
-    /// What this node is to a part, if there is such a part.
-    fn partition(&self, part: StoredPart) -> Option<PartitionRecord>;
-    /// While this is held, [`Runtime::switch`] does not return.
-    fn pin_layout(&self) -> impl Sized;
-    /// Whether keys can be placed by a layout.
-    ///
-    /// # Errors
-    /// Why not.
-    fn check_layout(&self, layout: &Layout) -> Result<(), PlacementError>;
-    /// Runs [`put_in_force`](crate::reconfiguration::layout::put_in_force) to its end, also if the caller stops waiting.
-    fn learn(&self, layout: Arc<Layout>) -> impl Future<Output = Result<(), LearnError>>;
-    /// Places keys by a checked layout, and waits until nothing is done any more by the one before. The node is a
-    /// stranger to the parts that it is `dropping`.
-    fn switch(&self, layout: &Arc<Layout>, dropping: &[StoredPart]) -> impl Future<Output = ()>;
-    /// Keeps connections to the members of the layout in force, and asks only them to accept this process.
-    fn meet_members(&self);
-    /// Has the operations under way go on by the layout in force.
-    fn move_operations(&self);
-    /// Tells peers from now on that everything here goes by the layout in force.
-    fn announce_layout(&self);
-    /// Has those who follow keys, or wait for a layout, look again.
-    fn wake_followers(&self);
+/// Metrics and the log, or the checker of a simulated run.
+pub trait Observer {
+    /// What the observer keeps with each operation of the coordinator.
+    type Trace: Default;
 
-    /// Asks this node's replica. A hint is acknowledged only when it is durable, in any bucket.
-    fn serve(&self, bucket: BucketId, key: &[u8], request: &ReplicaRequest, is_hint: bool) -> Served;
-    /// Has this node's coordinator serve a read, or a change by consensus.
-    fn coordinate(&self, request: Request<StorageKey>) -> impl Future<Output = Result<Good, Failure>>;
+    /// Reports an event. The node may hold locks, so this must not call the coordinator.
+    fn observe(&self, event: Event<'_, Self::Trace>);
+}
 
-    /// Reads one page of durable records. `pick` says what is kept of each, if anything, and how many bytes that takes.
+/// Stored state, with its caches and indexes. Writes become durable in their order. After an error nothing was done.
+pub trait Disk {
+    /// Why a record cannot be read or written.
+    type Error;
+    /// Reads and writes records under a key's lock.
+    type Store<'a>: RecordStore<Error = Self::Error>;
+
+    /// Works on the record of a key, under its lock.
+    fn with_record<T>(
+        &self,
+        key: &StorageKey,
+        work: impl FnOnce(&mut Records, &mut Self::Store<'_>) -> Result<T, Self::Error>,
+    ) -> Result<T, Refusal>;
+    /// Reads one page of durable records. `pick` returns what to keep of each, and its size in bytes.
     fn walk<T: Send + 'static>(
         &self,
         walk: Walk,
         pick: impl FnMut(&[u8], KeyRecord) -> Option<(T, usize)> + Send + 'static,
     ) -> impl Future<Output = Result<Page<T>, Refusal>>;
-    /// Reads the first durable records of a range.
-    fn range(&self, request: RangeRequest) -> impl Future<Output = Result<HeldPage, Refusal>>;
-    /// Counts the records of a part into its hash tree, unless they cannot be read.
-    fn count(&self, part: StoredPart) -> impl Future<Output = ()>;
+    /// Reads the first durable records of a range, without the values that have expired by `now_ms`.
+    fn read_range(&self, request: RangeRequest, now_ms: u64) -> impl Future<Output = Result<HeldPage, Refusal>>;
     /// Drops all records of some parts, durably.
     fn drop_parts(&self, parts: &[StoredPart]) -> impl Future<Output = Result<(), Refusal>>;
-    /// Has the disk give back the space of records that were removed.
-    fn reclaim(&self) -> impl Future<Output = ()>;
-}
+    /// Frees the space of removed records.
+    fn reclaim_space(&self) -> impl Future<Output = ()>;
 
-/// A node's disk. Writes become durable in their order. An error says why nothing was done.
-pub trait Storage {
-    /// Why records cannot be read or written.
-    type Error;
-    /// What records are read from and written to.
-    type Host<'a>: Host<Error = Self::Error>;
+    /// Waits until a write is durable.
+    fn durable(&self, seq: WriteSeq) -> impl Future<Output = Result<(), Refusal>>;
+    /// Waits until all writes so far are durable.
+    fn sync(&self) -> impl Future<Output = Result<(), Refusal>>;
 
-    /// Works on the record of a key. Nobody else does meanwhile.
-    fn with_record<T>(
-        &self,
-        key: &StorageKey,
-        work: impl FnOnce(&mut Records, &mut Self::Host<'_>) -> Result<T, Self::Error>,
-    ) -> Result<T, Refusal>;
-    /// Looks at the hash trees. Writes wait meanwhile.
-    fn with_trees<T>(&self, look: impl FnOnce(&MerkleTrees) -> T) -> T;
-    /// Looks at what is remembered of purged keys.
-    fn with_purged<T>(&self, look: impl FnOnce(&Purged) -> T) -> T;
-    /// Changes it, and writes the parts that `change` returns.
+    /// Builds the Merkle tree of a part from its records. It stays without a hash if they cannot be read.
+    fn build_tree(&self, part: StoredPart) -> impl Future<Output = ()>;
+    /// Reads the Merkle trees. Writes wait meanwhile.
+    fn with_trees<T>(&self, read: impl FnOnce(&MerkleTrees) -> T) -> T;
+    /// Reads the summary of purged tombstones.
+    fn with_purged<T>(&self, read: impl FnOnce(&Purged) -> T) -> T;
+    /// Changes that summary, and writes the parts that `change` returns.
     fn change_purged(&self, change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>) -> Result<(), Refusal>;
-    /// Writes the layout that the next start is to find.
-    fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal>;
-    /// See [`Ledger::expect_promises`](crate::replica::metadata::Ledger::expect_promises).
-    fn expect_promises(&self, epoch: RingEpoch);
 
-    /// The nodes for which hints are kept.
+    /// Writes the layout for the next start.
+    fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal>;
+    /// Writes a promise ceiling for the ballots of a new ring epoch, before one is needed.
+    fn expect_promises(&self, epoch: RingEpoch);
+    /// The oldest version whose binary opens the data directory.
+    fn directory_version(&self) -> ProtocolVersion;
+    /// Raises that version, durably.
+    fn mark_directory(&self, version: ProtocolVersion) -> impl Future<Output = Result<(), Refusal>>;
+
+    /// The nodes for which hints are stored.
     fn hint_targets(&self) -> Vec<NodeId>;
-    /// The oldest durable hints for a node whose numbers are above `after`. None if they cannot be read.
+    /// How much is stored for one of them.
+    fn hint_load(&self, target: NodeId) -> HintLoad;
+    /// The oldest durable hints for a node with numbers above `after`. Empty if they cannot be read.
     fn load_hints(&self, target: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)>;
     /// Writes a hint.
     fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<WriteSeq, Refusal>;
     /// Removes a hint.
     fn remove_hint(&self, target: NodeId, seq: u64) -> Result<(), Refusal>;
 
+    /// Empties the block cache, so that files are read again.
+    fn clear_cache(&self) -> impl Future<Output = ()>;
+    /// Checks that all files would open at the next start, and replaces damaged ones that hold no records. False if
+    /// the check could not run.
+    fn check_files(&self) -> impl Future<Output = bool>;
+    /// Whether a file of records is known to be damaged.
+    fn has_damage(&self) -> bool;
     /// Whether a damaged file may hold records of a part.
     fn is_part_damaged(&self, part: StoredPart) -> bool;
-    /// The last write that was made.
-    fn last_write(&self) -> WriteSeq;
-    /// Waits until a write is durable.
-    fn durable(&self, seq: WriteSeq) -> impl Future<Output = Result<(), Refusal>>;
-    /// Waits until all writes so far are.
-    fn sync(&self) -> impl Future<Output = Result<(), Refusal>> {
-        self.durable(self.last_write())
+    /// Writes all records of a part again.
+    fn rewrite_part(&self, part: StoredPart) -> impl Future<Output = Result<(), Refusal>>;
+    /// Removes the damaged files that none of these parts needs any more.
+    fn remove_damaged_files(&self, parts: &[StoredPart]) -> impl Future<Output = Result<(), Refusal>>;
+}
+
+/// The disk as [`Records`] uses it inside [`Disk::with_record`].
+pub trait RecordStore {
+    /// Why nothing was read or written.
+    type Error: Into<Refusal>;
+
+    /// Checks that the disk takes writes.
+    fn admit(&self) -> Result<(), Self::Error>;
+    /// Checks that the disk has space for this change of a record.
+    fn admit_change(&self, _key: &StorageKey, _before: &KeyRecord, _after: &KeyRecord) -> Result<(), Self::Error> {
+        Ok(())
     }
+    /// Reads a key's record as of the last sync, and its size in bytes. An absent one is the default record.
+    fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), Self::Error>;
+    /// Queues a record for the disk, and returns its size in bytes. The Merkle tree changes by `difference`.
+    fn write(
+        &mut self,
+        key: &StorageKey,
+        record: &KeyRecord,
+        difference: Option<Difference>,
+    ) -> Result<(WriteSeq, usize), Self::Error>;
+    /// Reports a change that readers see without a write, for [`Watchers`](crate::replica::watchers::Watchers).
+    fn shows(&mut self, key: &StorageKey);
+    /// Reads the summary of purged tombstones.
+    fn purged(&self) -> impl Deref<Target = Purged>;
+    /// Reserves ballots above `promised` on the disk. Returns the durable ceiling: promises below it need no write.
+    fn promise_ceiling(&mut self, promised: Ballot) -> Ballot;
+    /// Draws a key epoch that this node has never used, from those reserved on the disk.
+    fn key_epoch(&mut self) -> Result<KeyEpoch, Self::Error>;
 }
 
 /// Which records to read, in the byte order of their keys.
@@ -235,25 +241,112 @@ pub struct Page<T> {
     pub more: bool,
 }
 
-/// What a task has done.
-#[derive(Clone, Copy, Debug)]
-pub enum Event<'a> {
-    /// A branch was taken.
+/// What a node reports to its [`Observer`], whose trace of an operation is `T`.
+#[derive(Debug)]
+pub enum Event<'a, T> {
+    /// The node took a branch that simulations must reach.
     Mark(Mark),
-    /// Keys are placed by this layout from now on.
-    Switched(&'a Arc<Layout>),
-    /// A record of so many bytes was taken from a peer.
+
+    /// A client's request that arrived at this tick has ended.
+    Answered(Op, Level, Tick, Ending<'a>),
+    /// Admission control has refused a request.
+    Overloaded,
+    /// A client got several siblings of a key.
+    Siblings(Level),
+    /// A page of a scan has this many keys.
+    Scanned(Level, usize),
+    /// A linearizable write has left a collection of this many bytes.
+    Collection(usize),
+    /// An operation of the coordinator takes a step.
+    Operation(&'a mut Task<T>, Step<'a>),
+
+    /// The replica is about to serve a request.
+    Serving(&'a StorageKey, &'a ReplicaRequest),
+    /// It has served the request. The reply may still wait for the disk.
+    Served(&'a StorageKey, &'a ReplicaRequest, &'a Terms, &'a ReplicaReply),
+    /// The replica is about to give a write its dot.
+    Minting(&'a StorageKey, Role),
+    /// The write has its dot.
+    Minted(&'a StorageKey, &'a Mint, &'a Minted),
+
+    /// New requests use the second layout in place of the first. The node is about to wipe these parts.
+    LayoutSwitched(&'a Layout, &'a Arc<Layout>, &'a [StoredPart]),
+    /// The replica serves by this layout, and has wiped what it had to.
+    LayoutApplied(&'a Arc<Layout>),
+    /// All operations in flight use it too, so peers may be told.
+    LayoutAnnounced,
+    /// A peer has said that it is about to stop.
+    PeerStopping(NodeId),
+
+    /// Anti-entropy has pulled a record of this many bytes from a peer.
     Pulled(NodeId, PartitionId, u64),
-    /// This node has all that a peer held of these groups at that time.
+    /// This node has all that a peer held of these groups at that tick.
     Compared(NodeId, &'a [Group], Tick),
-    /// All that a peer holds of what moves is here, and everybody is told.
+    /// This node has all that a peer holds of the groups that move.
     Taken(NodeId),
-    /// All homes have seen a key deleted, and that is noted. True if its record is gone.
+    /// All replicas have seen a key's tombstone. True if its record is gone.
     Purged(&'a StorageKey, &'a Purge, bool),
-    /// So many hints for a node are not kept any more.
+    /// The node has removed this many hints for a peer.
     HintsRemoved(NodeId, Removed, u64),
-    /// A key that was left undecided is decided.
+    /// Paxos repair has decided a key.
     Finished,
-    /// The keys of a transaction are polled, because its coordinator has not ended it.
+    /// Recovery polls the keys of a transaction that its coordinator has not ended.
     Settling,
+}
+
+/// A step of one operation. The [`Proposer`] is given if the operation is one.
+#[derive(Clone, Copy, Debug)]
+pub enum Step<'a> {
+    /// It is about to handle an input.
+    Input(Option<&'a Proposer>, &'a Input),
+    /// It sends a request to a replica, which may be the local one.
+    Request(Option<&'a Proposer>, NodeId, &'a ReplicaRequest),
+    /// It has written a hint.
+    HintWritten,
+    /// There was no space for a hint for this node.
+    HintDropped(NodeId),
+    /// A proposer starts, with the ballot that the key's last one has prepared.
+    ProposerStarted(&'a Proposer, Option<PreparedBallot>),
+    /// A proposer gets a proposal.
+    Submitted(&'a Proposer, Ticket),
+    /// A proposer has decided a proposal.
+    Decided(Ticket, &'a Done),
+    /// A proposer has no further effects for now.
+    Waiting(&'a Proposer),
+    /// It is about to answer its caller.
+    Answering,
+    /// It has answered, and ends early because there is no memory for its background work.
+    CutShort,
+    /// It has nothing left to do.
+    Ended,
+}
+
+/// What kind of request it was.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[expect(missing_docs, reason = "these are the verbs of the command line")]
+pub enum Op {
+    Get,
+    Put,
+    Delete,
+    Scan,
+    Cas,
+    Modify,
+    Commit,
+}
+
+/// How a request has ended.
+#[derive(Clone, Copy, Debug)]
+pub enum Ending<'a> {
+    /// It was served.
+    Ok,
+    /// The expectation of a compare-and-set did not hold, or a transaction was aborted.
+    Conflict,
+    /// It has failed.
+    Failed(&'a Failure),
+}
+
+impl<'a> Ending<'a> {
+    pub(crate) fn of<T>(answer: &'a Result<T, Failure>) -> Self {
+        answer.as_ref().map_or_else(Self::Failed, |_| Self::Ok)
+    }
 }

@@ -2,4 +2,7 @@
 
 pub mod clock;
 pub mod failure_detector;
+pub mod identity;
+pub mod peers;
+pub mod placement;
 pub mod readiness;

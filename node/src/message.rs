@@ -243,6 +243,19 @@ pub struct PurgedKeys {
     pub parts: Vec<(NodeId, BootId, u64, Bytes)>,
 }
 
+/// Why a peer gave no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoAnswer {
+    /// Nobody listens there: nothing was sent.
+    NobodyThere,
+    /// There is too much to do, here or there: nothing was done.
+    Overloaded,
+    /// The connection broke, or its other end is silent.
+    Broken,
+    /// Its time is up.
+    TimedOut,
+}
+
 #[cfg(test)]
 mod tests {
     use postcard::from_bytes as decode;

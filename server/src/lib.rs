@@ -4,33 +4,24 @@
 //! consistency: `quorate-node` does, and this crate carries out what it says.
 //!
 //! ```text
-//!                    accept.rs                 quorate-node
-//!   client -- kv --> service/kv ----> service ----------------> Coordinator
-//!                              coordinator/driver.rs <-------------- | what it asks
-//!                                          |        \
-//!                             replica.rs (here)      peers/ (there) --> other nodes
-//!                                          |
-//!                                       store/  group commit, one synced write for all that wait
+//!   clients, peers --> net/ --> quorate_node::Node --> env.rs --> net/links --> other nodes
+//!                                                        |
+//!                                                        +------> store/  group commit: one sync for all that wait
 //! ```
-//!
-//! Healing, moves and scans are tasks of `quorate-node`; `runtime.rs` runs them.
 
 mod admission;
 mod clock;
-mod coordinator;
 mod env;
 mod membership;
 mod metrics;
 mod net;
 mod node;
-mod replica;
 mod running;
 mod seldom;
 mod server;
 pub mod store;
 #[cfg(test)]
 mod tests;
-mod topology;
 pub mod wire;
 mod write_back;
 

@@ -4,6 +4,7 @@
 
 mod admission;
 mod disk;
+pub(crate) mod events;
 mod labels;
 pub(crate) mod progress;
 mod read_repair;
@@ -26,8 +27,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quorate_anti_entropy::MerkleTrees;
-use quorate_node::env::Storage;
-use quorate_node::service::{Ending, Op};
+use quorate_node::env::{Ending, Op};
 use quorate_protocol::Level;
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::paxos::state::Inapplicable;
@@ -89,7 +89,7 @@ pub(crate) struct Metrics {
     pub(crate) keys_pulled: Counter,
     pub(crate) keys_purged: Counter,
     pub(crate) keys_deleted: Gauge,
-    watches: Gauge,
+    pub(crate) watches: Gauge,
     writes_fenced: Counter,
     /// Messages to peers.
     pub(crate) messages: Counter,
@@ -444,7 +444,6 @@ impl Metrics {
         self.fsyncs.inner().store(counters.fsyncs, Ordering::Relaxed);
         self.commits.inner().store(counters.writes, Ordering::Relaxed);
         self.ring_epoch.set(epoch);
-        self.watches.set(i64::try_from(store.followers()).unwrap_or(i64::MAX));
         self.lin_undecided.set(i64::try_from(undecided).unwrap_or(i64::MAX));
         self.keys_deleted.set(i64::try_from(store.with_trees(MerkleTrees::all_deleted)).unwrap_or(i64::MAX));
         let mut hints = store.hint_loads();

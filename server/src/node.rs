@@ -1,60 +1,48 @@
-//! Everything that one running node shares between its tasks.
+//! The server: a [`Node`], and the connections, files and metrics around it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 
 use quorate_config::Config;
 use quorate_node::admission::auth::Logins;
-use quorate_node::admission::memory::Budget;
-use quorate_node::membership::readiness::Readiness;
-use quorate_node::task::Tasks;
+use quorate_node::admission::quota;
+use quorate_node::coordinator;
+use quorate_node::reconfiguration::layout;
+use quorate_node::repair::{hints, paxos, scrub, sync};
+use quorate_node::transaction::recovery;
+use quorate_protocol::BootId;
+use quorate_protocol::membership::identity::Directory;
 use quorate_protocol::membership::incarnation::Incarnations;
-use quorate_protocol::paxos::Ballots;
-use quorate_protocol::replica::Refusal;
-use quorate_protocol::version::sealed::ContextSeal;
-use quorate_protocol::{BootId, KeyEpoch, Options};
-use quorate_ring::NodeId;
 use quorate_rpc::kv::Doors;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::Tls;
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::admission::audit::Audit;
 use crate::admission::connections::Connections;
-use crate::clock::Clock;
-use crate::coordinator::Shards;
-use crate::membership::identity::IdentityCheck;
+use crate::env::TokioEnv;
 use crate::metrics::Metrics;
 use crate::metrics::progress::Healing;
 use crate::net::faults::FaultTable;
-use crate::net::links::Peers;
+use crate::net::links::Links;
 use crate::seldom::Seldom;
 use crate::store::Store;
-use crate::topology::Placement;
 
-/// Ranges of keys that are read at a time. Further ones wait.
-pub(crate) const WALKS_MAX: usize = 16;
-
-/// One node.
-pub(crate) struct Node {
-    /// Itself, for work that outlives a call.
-    pub(crate) this: Weak<Self>,
+/// What the tasks of one process share.
+pub(crate) struct Server {
+    /// All protocol state.
+    pub(crate) node: quorate_node::Node<TokioEnv>,
+    /// Whether the data directory was new, known or moved at the start.
+    pub(crate) directory: Directory,
     pub(crate) config: Config,
-    pub(crate) id: NodeId,
     /// How often it was started.
     pub(crate) boot: BootId,
     /// All starts on its data directory, this one last.
     pub(crate) runs: Incarnations,
-    /// No run of dots older than this is continued.
-    pub(crate) epoch_floor: KeyEpoch,
-    pub(crate) placement: Placement,
-    pub(crate) store: Store,
-    pub(crate) clock: Clock,
-    pub(crate) seal: ContextSeal,
+    pub(crate) store: Arc<Store>,
     /// How nodes prove to each other who they are, if the cluster has a secret.
     pub(crate) peer_key: Option<PeerKey>,
     /// Through which it reaches others.
@@ -67,47 +55,25 @@ pub(crate) struct Node {
     pub(crate) audit: Audit,
     /// Where else it is reached.
     pub(crate) doors: Doors,
-    pub(crate) peers: Peers,
+    pub(crate) links: Arc<Links>,
     pub(crate) faults: FaultTable,
     pub(crate) faults_enabled: bool,
-    /// How every core here behaves: as it should, unless the node was told to break a rule.
-    pub(crate) options: Options,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: Instant,
-    /// Client requests that may be worked on at a time.
-    pub(crate) admission: Arc<Semaphore>,
-    /// Threads that may read ranges of keys at a time.
-    pub(crate) walks: Arc<Semaphore>,
     /// Whose turn it is to look at the whole node.
     pub(crate) inspections: Inspections,
     /// Callers that were refused, for the log.
     pub(crate) refusals: Seldom,
     /// Incoming connections.
     pub(crate) connections: Arc<Connections>,
-    /// For requests under way.
-    pub(crate) memory: Budget,
-    /// Whether its peers accept its data directory. Until then it neither answers nor counts.
-    pub(crate) vouching: IdentityCheck,
-    /// Operations that this node coordinates.
-    pub(crate) shards: Shards,
-    /// What its proposers draw.
-    pub(crate) ballots: parking_lot::Mutex<Ballots>,
-    /// What its tasks share.
-    pub(crate) tasks: Tasks,
     /// Tells whenever a newer layout is in force.
     pub(crate) layout_changed: watch::Sender<()>,
     /// How far healing has come.
     pub(crate) healing: Healing,
-    /// Whether it has been ready since its start.
-    pub(crate) readiness: parking_lot::Mutex<Readiness>,
-    /// Set first when the node is about to stop: it is not ready any more, and tells its peers.
+    /// Set when the node is about to stop: it is not ready any more, and tells its peers.
     pub(crate) is_leaving: AtomicBool,
-    /// Set next: it finishes requests and takes no new ones.
-    pub(crate) draining: AtomicBool,
     /// Cancelled when the node stops.
     pub(crate) stopping: CancellationToken,
-    /// Work after an answer: late acknowledgements, hints, repairs.
-    pub(crate) background: TaskTracker,
 }
 
 /// Looks at the whole node are expensive, so there is one at a time. Clients, who may ask without end, wait for each
@@ -118,15 +84,40 @@ pub(crate) struct Inspections {
     by_operators: Arc<Mutex<()>>,
 }
 
-impl Node {
-    /// This node's id.
-    pub(crate) fn me(&self) -> NodeId {
-        self.id
+impl Server {
+    /// Starts the tasks that run as long as the node does. Those for one peer start with its connection.
+    pub(crate) fn start_tasks(self: &Arc<Self>) {
+        self.spawn(|server| async move { sync::run(&server.node).await });
+        self.spawn(|server| async move { quota::run(&server.node).await });
+        self.spawn(|server| async move { paxos::run(&server.node).await });
+        self.spawn(|server| async move { recovery::run(&server.node).await });
+        self.spawn(|server| async move { hints::keep_readdressing(&server.node).await });
+        self.spawn(|server| async move { layout::run(&server.node).await });
+        self.spawn(|server| async move { layout::keep_dropping(&server.node).await });
+        self.spawn(|server| async move { scrub::run(&server.node).await });
+        self.spawn(|server| async move { scrub::mend(&server.node).await });
     }
 
-    /// Why the node serves no client and is no replica at present, if so.
-    pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.vouching.refusal()
+    /// Runs a task until the node stops.
+    pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task(Arc::clone(self))));
+    }
+
+    /// Makes it ready to run, and starts the coordinator's timers.
+    pub(crate) fn into_shared(self) -> Arc<Self> {
+        let server = Arc::new(self);
+        server.node.env.attach(&server);
+        Links::set(&server, &server.node.peers.all());
+        server.spawn(|server| async move { coordinator::run_timers(&server.node).await });
+        server
+    }
+
+    /// Runs `work` to its end, also if the caller stops waiting. None if the runtime shuts down first.
+    pub(crate) async fn detach<F>(self: &Arc<Self>, work: impl FnOnce(Arc<Self>) -> F) -> Option<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        tokio::spawn(work(Arc::clone(self))).await.ok()
     }
 
     /// Why it should get no requests at present, in words, if so.
@@ -134,15 +125,13 @@ impl Node {
         if self.is_leaving.load(Ordering::Relaxed) {
             return Some("stopping".to_owned());
         }
-        if let Some(refusal) = self.refusal() {
+        if let Some(refusal) = self.node.identity.refusal() {
             return Some(format!("this node {refusal}"));
         }
         if !self.store.is_writable() {
             return Some("the store takes no writes".to_owned());
         }
-        let peers = self.peers.all().into_iter().map(|peer| (peer.node, *peer.contact.lock()));
-        let checked = self.readiness.lock().check((&self.placement.layout(), self.id), peers, self.options);
-        checked.err().map(|why| why.to_string())
+        self.node.check_ready().err().map(|why| why.to_string())
     }
 
     /// Looks at the whole node on a thread that may block, in the turn of whoever asks.
@@ -156,11 +145,11 @@ impl Node {
     ) -> T {
         let Inspections { by_clients, by_operators } = &self.inspections;
         let turn = Arc::clone(if is_operators { by_operators } else { by_clients }).lock_owned().await;
-        let node = Arc::clone(self);
+        let server = Arc::clone(self);
         let look = move || {
             // Also if nobody waits for it any more.
             let _turn = turn;
-            look(&node)
+            look(&server)
         };
         match tokio::task::spawn_blocking(look).await {
             Ok(seen) => seen,

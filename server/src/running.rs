@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use quorate_config::Config;
 use quorate_node::admission::connections::Guest;
 use quorate_node::admission::memory::Room;
-use quorate_node::env::Runtime;
 use quorate_node::service::guard::NodeCall;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::Reason;
@@ -28,9 +27,10 @@ use tokio::time::timeout;
 
 use crate::admission::audit::Asker;
 use crate::admission::connections::Visit;
+use crate::membership::layout::topology;
 use crate::net::KvService;
 use crate::net::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
-use crate::node::Node;
+use crate::node::Server;
 use crate::server::{ServeError, stop};
 
 /// A node that was started. Clones are the same node.
@@ -48,10 +48,10 @@ pub struct Visitor {
 }
 
 impl Running {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        let principal = if node.tls.is_some() { Principal::Node(node.me()) } else { Principal::Anybody };
+    pub(crate) fn new(server: Arc<Server>) -> Self {
+        let principal = if server.tls.is_some() { Principal::Node(server.node.me()) } else { Principal::Anybody };
         let asker = Arc::new(Asker { principal, from: None });
-        Self(KvService { node, is_operators: false, asker, version: ProtocolVersion::NEWEST })
+        Self(KvService { server, is_operators: false, asker, version: ProtocolVersion::NEWEST })
     }
 
     /// The same node, which serves calls with the rights of somebody else.
@@ -62,7 +62,7 @@ impl Running {
 
     /// How it reaches other nodes.
     pub fn network(&self) -> &Arc<dyn Network> {
-        &self.0.node.network
+        &self.0.server.network
     }
 
     /// Who a caller is that has `shown` a certificate, or none, and may name a login.
@@ -75,12 +75,12 @@ impl Running {
         login: Option<&Login>,
         visit: &Visit,
     ) -> Result<Principal, LoginRefusal> {
-        self.0.node.log_in(shown, login, visit).await
+        self.0.server.log_in(shown, login, visit).await
     }
 
     /// Whether somebody's login counts at present.
     pub fn knows(&self, principal: &Principal) -> bool {
-        *principal == Principal::Anybody || principal.logged_in(&self.layout(), self.0.node.now_s()).is_ok()
+        *principal == Principal::Anybody || principal.logged_in(&self.layout(), self.0.server.now_s()).is_ok()
     }
 
     /// Whether somebody has the right to inject faults.
@@ -88,47 +88,47 @@ impl Running {
     /// # Errors
     /// Why not.
     pub fn allows_faults_by(&self, principal: &Principal) -> Result<(), Reason> {
-        let allowed = NodeCall::Faults.check(principal, &self.layout(), self.0.node.now_s());
-        allowed.inspect_err(|reason| self.0.node.metrics.access.refused(reason))
+        let allowed = NodeCall::Faults.check(principal, &self.layout(), self.0.server.now_s());
+        allowed.inspect_err(|reason| self.0.server.metrics.access.refused(reason))
     }
 
     /// What it was started with.
     pub fn config(&self) -> &Config {
-        &self.0.node.config
+        &self.0.server.config
     }
 
     /// Members, buckets and the homes of keys, as far as it has heard.
     pub fn layout(&self) -> Arc<Layout> {
-        self.0.node.placement.layout()
+        self.0.server.node.layout()
     }
 
     /// Whether a member answers it. It answers itself.
     pub fn reaches(&self, member: NodeId) -> bool {
-        self.0.node.is_up(member)
+        self.0.server.node.is_up(member)
     }
 
     /// The time from which a time to live counts, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
-        self.0.node.clock.latest_ms()
+        self.0.server.node.latest_ms()
     }
 
     /// Memory for values that a door has computed and not yet written, if there is as much.
     pub fn room(&self, bytes: usize) -> Option<Room> {
-        let room = self.0.node.memory.for_computed(bytes);
+        let room = self.0.server.node.memory.for_computed(bytes);
         if room.is_none() {
-            self.0.node.metrics.overloaded.inc();
+            self.0.server.metrics.overloaded.inc();
         }
         room
     }
 
     /// Whether it was started with `--enable-faults`.
     pub fn faults_enabled(&self) -> bool {
-        self.0.node.faults_enabled
+        self.0.server.faults_enabled
     }
 
     /// Why it should get no requests at present, in words, if so.
     pub fn why_not_ready(&self) -> Option<String> {
-        self.0.node.why_not_ready()
+        self.0.server.why_not_ready()
     }
 
     /// Serves each caller in a task of its own, until the node stops. Callers are clients like any other: they share
@@ -142,7 +142,7 @@ impl Running {
     ) where
         F: Future + Send + 'static,
     {
-        let (node, serve) = (&self.0.node, Arc::new(serve));
+        let (node, serve) = (&self.0.server, Arc::new(serve));
         while let Some(accepted) = node.stopping.run_until_cancelled(listener.accept()).await {
             let Ok((stream, caller)) =
                 accepted.inspect_err(|error| tracing::warn!(%error, "connection could not be accepted"))
@@ -177,7 +177,7 @@ impl Running {
 
     /// Does some work until it ends, or the node stops.
     pub async fn until_stopped(&self, work: impl Future<Output = ()>) {
-        self.0.node.stopping.run_until_cancelled(work).await;
+        self.0.server.stopping.run_until_cancelled(work).await;
     }
 
     /// Finishes the requests in flight, and closes the store.
@@ -185,7 +185,7 @@ impl Running {
     /// # Errors
     /// The store could not be closed; the next start recovers it.
     pub async fn stop(self) -> Result<(), ServeError> {
-        stop(&self.0.node).await
+        stop(&self.0.server).await
     }
 }
 
@@ -202,11 +202,11 @@ impl Local for Running {
     }
 
     fn id(&self) -> NodeId {
-        self.0.node.me()
+        self.0.server.node.me()
     }
 
     fn tick(&self) -> u64 {
-        self.0.node.clock.tick().0
+        self.0.server.node.now().0
     }
 
     fn time(&self) -> Option<TimeBounds> {
@@ -214,11 +214,11 @@ impl Local for Running {
     }
 
     fn topology(&self) -> Topology {
-        self.0.node.placement.wire()
+        topology(&self.0.server)
     }
 
     fn is_current(&self, bucket: &BucketProperties) -> bool {
-        self.0.node.placement.bucket(bucket.id).is_some_and(|current| *current == *bucket)
+        self.0.server.node.placement.bucket(bucket.id).is_some_and(|current| *current == *bucket)
     }
 
     fn call(&self, request: KeyValueRequest) -> BoxFuture<'_, Result<KeyValueResponse, ServerError>> {

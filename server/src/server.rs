@@ -8,18 +8,19 @@
 
 use std::future::Future;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use quorate_anti_entropy::{HandoffOptions, HintLimits};
 use quorate_config::{Address, ByteSize, Config, Secret};
 use quorate_node::admission::auth::Logins;
-use quorate_node::admission::memory::Budget;
-use quorate_node::env::Storage;
+use quorate_node::env::Disk;
 use quorate_node::reconfiguration::{layout, upgrade};
-use quorate_node::task::Tasks;
-use quorate_protocol::membership::identity::Directory;
+use quorate_node::replica::dots::FALLBACK_KEYS_MAX;
+use quorate_node::{Boot, Settings, Timing};
+use quorate_protocol::membership::identity::IdentityCheck;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{Defect, Options, ProtocolVersion};
@@ -30,32 +31,30 @@ use quorate_rpc::net::{Listener, Network, Tcp};
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::{FileError, Tls};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::admission::audit::Audit;
 use crate::admission::connections::Connections;
 use crate::admission::descriptors::{Shares, TooFewFiles};
 use crate::admission::login::open_tls;
-use crate::clock::Clock;
-use crate::coordinator::Shards;
+use crate::clock::{Clock, micros};
+use crate::env::TokioEnv;
 use crate::membership::bootstrap::Bootstrap;
-use crate::membership::identity::IdentityCheck;
 use crate::membership::join::JoinError;
-use crate::membership::{identity, join, layout::compare_file};
+use crate::membership::layout::{compare_file, founding};
+use crate::membership::{identity, join};
 use crate::metrics::progress::Healing;
 use crate::metrics::{Metrics, progress};
 use crate::net::faults::FaultTable;
-use crate::net::links::Peers;
+use crate::net::links::Links;
 use crate::net::{accept, http};
-use crate::node::{Inspections, Node, WALKS_MAX};
+use crate::node::{Inspections, Server};
 use crate::running::Running;
 use crate::seldom::Seldom;
-use crate::store::{Expected, Init, MemoryDisk, OpenError, Opened, Store, StoreError, StoreOptions};
-use crate::topology::Placement;
-use crate::{env, write_back};
+use crate::store::{Expected, Init, MemoryDisk, OpenError, Opened, SharedStore, Store, StoreError, StoreOptions};
+use crate::write_back;
 
 /// How often it is written down what peers say that they hold.
 const REMEMBER_EVERY: Duration = Duration::from_secs(1);
@@ -179,7 +178,7 @@ async fn start_node(
     if let Some(tls) = &tls {
         surroundings.network = tls.clone();
     }
-    let placement = Placement::new(&config)?;
+    let founding = founding(&config)?;
     let (address, network) = (&config.node.listen, &surroundings.network);
     let listener = network.listen(&address.to_string()).await.map_err(cannot_listen(address))?;
     let metrics_listener = match &config.node.metrics_address {
@@ -189,49 +188,46 @@ async fn start_node(
     options.auto = options.auto && Store::is_empty(&config.node.data_dir).map_err(Box::new)?;
     options.init |= options.auto;
     let listeners = (&*listener, metrics_listener.as_ref());
-    let joined = first_layout(&surroundings, (&config, &options), &placement, listeners, tls.as_deref()).await?;
-    let is_joining = joined.as_ref().is_some_and(|layout| layout.epoch() != placement.epoch());
-    if let Some(layout) = &joined {
-        placement.restore(Layout::clone(layout))?;
-    }
-    let (node, directory) = open(surroundings, config, options, placement)?;
-    let node = Node { tls, ..node }.into_shared();
+    let joined = first_layout(&surroundings, (&config, &options), &founding, listeners, tls.as_deref()).await?;
+    let is_joining = joined.as_ref().is_some_and(|layout| layout.epoch() != founding.epoch());
+    let first = joined.clone().unwrap_or_else(|| Arc::new(founding));
+    let server = Server { tls, ..open(surroundings, config, options, first)? }.into_shared();
     if let Some(layout) = joined
-        && let Err(error) = layout::learn(&*node, &layout).await
+        && let Err(error) = layout::learn(&server.node, &layout).await
     {
         tracing::warn!(%error, "the newest layout is not in force here yet");
     }
-    compare_file(&node);
-    identity::start(&node, directory);
-    node.spawn(remember_peers);
+    compare_file(&server);
+    server.spawn(identity::wait);
+    server.spawn(remember_peers);
     // With port 0 the system chose them.
     let metrics_address = metrics_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let address = listener.local_addr().ok();
     let (address, metrics_address) =
         (address.map(tracing::field::display), metrics_address.map(tracing::field::display));
     if let Some(listener) = metrics_listener {
-        tokio::spawn(http::run(Arc::clone(&node), listener));
+        tokio::spawn(http::run(Arc::clone(&server), listener));
     }
-    let peers = Peers::start(&node);
-    tokio::spawn(Shards::keep_time(Arc::clone(&node)));
+    Links::start(&server);
     if is_joining {
         // Clients hear of it at once. It would answer that it reaches nobody.
+        let peers = server.links.all();
         let are_up = join_all(peers.iter().map(async |peer| peer.watch().wait_for(|up| *up).await.is_ok()));
         let _some_may_be_down = timeout(CONNECT_WITHIN, are_up).await;
     }
-    tokio::spawn(accept::run(Arc::clone(&node), listener));
-    node.start_tasks();
-    node.spawn(write_back::run);
-    let (id, boot) = (node.me(), node.boot.0);
+    tokio::spawn(accept::run(Arc::clone(&server), listener));
+    server.start_tasks();
+    server.spawn(write_back::run);
+    let (id, boot) = (server.node.me(), server.boot.0);
     tracing::info!(node = %id, boot, address, metrics_address, "node is listening");
-    Ok(Running::new(node))
+    Ok(Running::new(server))
 }
 
 /// The layout to begin with: of a new data directory, or the one that the member behind `--join` tells.
 async fn first_layout(
     Surroundings { network, disk }: &Surroundings,
     (config, options): (&Config, &ServeOptions),
-    placement: &Placement,
+    founding: &Layout,
     (listener, metrics_listener): (&dyn Listener, Option<&TcpListener>),
     tls: Option<&Tls>,
 ) -> Result<Option<Arc<Layout>>, ServeError> {
@@ -239,7 +235,7 @@ async fn first_layout(
         // A node that was let in and does not start would be waited for.
         Store::check_directory(&config.node.data_dir, init(options.init)).map_err(Box::new)?;
     }
-    let first = placement.layout().founded_at(ProtocolVersion::NEWEST);
+    let first = founding.founded_at(ProtocolVersion::NEWEST);
     let rules = Options { defect: options.defect, ..Options::default() };
     let bootstrap = Bootstrap { config, first: &first, network: &**network, listener, tls, options: rules };
     let layout = match &options.join {
@@ -290,8 +286,8 @@ pub(crate) fn open(
     surroundings: Surroundings,
     config: Config,
     options: ServeOptions,
-    placement: Placement,
-) -> Result<(Node, Directory), ServeError> {
+    first: Arc<Layout>,
+) -> Result<Server, ServeError> {
     let Surroundings { network, disk } = surroundings;
     if let Some(bug) = options.defect {
         tracing::error!(%bug, does = bug.summary(), "this node has a planted bug and breaks its promises");
@@ -300,77 +296,107 @@ pub(crate) fn open(
     let shares = Shares::claim(config.node.connections_max, members)?;
     let protocol = Options { defect: options.defect, ..Options::default() };
     let store_options =
-        StoreOptions { first_layout: Some(placement.layout()), ..store_options(&config, shares, protocol) };
+        StoreOptions { first_layout: Some(Arc::clone(&first)), ..store_options(&config, shares, protocol) };
     let (store, opened) = open_store(&config, disk.as_ref(), init(options.init), &store_options).map_err(Box::new)?;
     if !opened.clean {
         tracing::info!("last stop was not clean: recovered from the log");
     }
-    begin_with(&placement, opened.layout, &store)?;
-    store.expect_promises(placement.epoch());
-    let layout = placement.layout();
-    let vouching = IdentityCheck::new(layout.others(config.node.id), opened.standing, protocol);
-    let request_memory = bytes(config.node.request_memory);
-    let memory = Budget::new(request_memory);
-    let stopping = CancellationToken::new();
-    let peers = Peers::new(&config.peer, stopping.clone());
-    peers.set(config.node.id, layout.members(), &memory);
+    if opened.layout.is_none() {
+        // The configuration file counts no more. No need to wait: later writes become durable after this one.
+        drop(store.keep_layout(&first)?);
+    }
+    // A newer layout than the stored one must be applied step by step.
+    let (layout, store) = (opened.layout.map_or(first, Arc::new), SharedStore(Arc::new(store)));
+    store.expect_promises(layout.epoch());
     let metrics =
         Arc::new(Metrics::new(layout.buckets().values().map(|bucket| bucket.level), store.commit_durations()));
-    let (cluster, secret) = (config.cluster.id.as_str(), config.cluster.secret.as_ref().map(Secret::expose));
-    let node = Node {
-        this: Weak::new(),
-        id: config.node.id,
+    let identity = IdentityCheck::new(layout.others(config.node.id), opened.standing, protocol);
+    let (epoch_floor, incarnation) = (opened.epoch_floor, opened.runs.current());
+    let boot = Boot { layout, last: &opened.last, epoch_floor, incarnation, identity };
+    let (clock, links) = (Clock::start(options.initial_faults.skew_ms), Arc::default());
+    let env = TokioEnv::new(clock, Arc::clone(&links), Arc::clone(&metrics));
+    let node = quorate_node::Node::new(env, store.clone(), settings(&config, protocol), boot)?;
+    store.report_changes_to(Arc::clone(&node.watchers));
+    Ok(Server {
+        node,
+        directory: opened.standing,
         boot: opened.boot,
         runs: opened.runs,
-        epoch_floor: opened.epoch_floor,
-        seal: ContextSeal::new(cluster, secret),
-        peer_key: secret.map(|secret| PeerKey::new(cluster, secret)),
-        clock: Clock::start(options.initial_faults.skew_ms, protocol),
-        admission: Arc::new(Semaphore::new(config.node.requests_in_flight_max)),
-        walks: Arc::new(Semaphore::new(WALKS_MAX)),
+        peer_key: config.cluster.secret.as_ref().map(|it| PeerKey::new(config.cluster.id.as_str(), it.expose())),
         inspections: Inspections::default(),
         refusals: Seldom::default(),
         tls: None,
         logins: Logins::new(rand::random()).into(),
         hashing: Arc::default(),
         audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
-        connections: Connections::new(shares.clients, members, request_memory / 2, Arc::clone(&metrics)),
-        memory,
+        connections: Connections::new(
+            shares.clients,
+            members,
+            bytes(config.node.request_memory) / 2,
+            Arc::clone(&metrics),
+        ),
         faults: FaultTable::new(options.initial_faults),
         faults_enabled: options.enable_faults,
         doors: options.doors,
-        options: protocol,
         metrics,
         started: Instant::now(),
-        vouching,
-        shards: Shards::default(),
-        ballots: parking_lot::Mutex::new(opened.last.ballots(config.node.id, protocol)),
-        tasks: Tasks::new(env::timing(&config, protocol)),
         layout_changed: watch::Sender::default(),
         healing: Healing::default(),
-        readiness: parking_lot::Mutex::default(),
         is_leaving: AtomicBool::new(false),
-        draining: AtomicBool::new(false),
-        stopping,
-        background: TaskTracker::new(),
+        stopping: CancellationToken::new(),
         config,
-        placement: placement.above(opened.last.promise_floor(protocol)),
-        store,
+        store: store.0,
         network,
-        peers,
-    };
-    Ok((node, opened.standing))
+        links,
+    })
 }
 
-/// Goes on by the layout that the process before had learnt last: a newer one must be put in force step by step. A new
-/// node keeps the one to begin with, so that the configuration file does not count any more.
-fn begin_with(placement: &Placement, learnt: Option<Layout>, store: &Store) -> Result<(), ServeError> {
-    match learnt {
-        Some(learnt) => placement.restore(learnt)?,
-        // Nobody waits: all that is written from now on is durable later than this.
-        None => drop(store.keep_layout(&placement.layout())?),
+/// The configuration as the node takes it.
+pub(crate) fn settings(config: &Config, options: Options) -> Settings {
+    Settings {
+        id: config.node.id,
+        binary: ProtocolVersion::NEWEST,
+        options,
+        timing: timing(config, options),
+        seal: ContextSeal::new(config.cluster.id.as_str(), config.cluster.secret.as_ref().map(Secret::expose)),
+        requests_max: config.node.requests_in_flight_max,
+        request_memory: bytes(config.node.request_memory),
+        hint_limits: HintLimits {
+            count_max: config.hints.per_peer_max as u64,
+            bytes_max: config.hints.per_peer_bytes_max.as_u64(),
+        },
+        read_repair_chance: config.coordination.background_repair_chance,
+        fallback_keys_max: FALLBACK_KEYS_MAX,
+        // Few enough to check them all for timers.
+        shards: 64,
+        overrides: None,
     }
-    Ok(())
+}
+
+/// How often the tasks of a node with this configuration work.
+fn timing(config: &Config, options: Options) -> Timing {
+    Timing {
+        compare_every: micros(config.peer.compare_every),
+        step_every: 250_000,
+        end_chains_after: micros(config.peer.compare_every),
+        answer_within: 10_000_000,
+        agree_within: 5_000_000,
+        note_within: micros(config.peer.connect_timeout),
+        hedge_after: micros(config.coordination.hedge_after),
+        deadline_max: micros(config.coordination.deadline_max),
+        hint_after: micros(config.coordination.hint_after),
+        // Messages are lost with their connection only, which the node notices. This is for any other loss.
+        resend_after: 250_000,
+        heartbeat_every: micros(config.peer.heartbeat_interval),
+        heartbeat_timeout: micros(config.peer.heartbeat_timeout),
+        handoff: HandoffOptions {
+            batch_max: config.hints.replay_batch,
+            backoff_micros_min: micros(config.hints.replay_backoff_min),
+            backoff_micros_max: micros(config.hints.replay_backoff_max),
+            age_ms_max: micros(config.hints.age_max) / 1_000,
+            options,
+        },
+    }
 }
 
 fn open_store(
@@ -404,49 +430,52 @@ fn store_options(config: &Config, shares: Shares, rules: Options) -> StoreOption
 }
 
 /// Keeps on the disk what peers say that they hold.
-async fn remember_peers(node: Arc<Node>) {
+async fn remember_peers(server: Arc<Server>) {
     loop {
         tokio::time::sleep(REMEMBER_EVERY).await;
-        if let Err(error) = node.store.write_peers() {
+        if let Err(error) = server.store.write_peers() {
             tracing::debug!(%error, "what peers hold could not be written down");
         }
     }
 }
 
-pub(crate) async fn stop(node: &Arc<Node>) -> Result<(), ServeError> {
-    tracing::info!(node = %node.me(), "node is stopping");
-    node.is_leaving.store(true, Ordering::Relaxed);
-    upgrade::announce_stop(&**node, node.runs.current()).await;
-    node.draining.store(true, Ordering::Relaxed);
-    node.background.close();
+pub(crate) async fn stop(server: &Arc<Server>) -> Result<(), ServeError> {
+    tracing::info!(node = %server.node.me(), "node is stopping");
+    server.is_leaving.store(true, Ordering::Relaxed);
+    upgrade::announce_stop(&server.node, server.runs.current()).await;
+    server.node.in_flight.close();
+    server.node.env.background.close();
     let requests = async {
         // Every permit back means that every client has its answer.
-        let all = u32::try_from(node.config.node.requests_in_flight_max).unwrap_or(u32::MAX);
-        drop(node.admission.acquire_many(all).await);
-        node.background.wait().await;
+        while server.node.in_flight.count() > 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        server.node.env.background.wait().await;
         // Or rather that it is on its way through the connection's task.
         tokio::time::sleep(LAST_WORDS).await;
     };
     if tokio::time::timeout(GRACE, requests).await.is_err() {
         tracing::warn!("some requests were still in flight when the node stopped");
     }
-    node.stopping.cancel();
-    let closing = Arc::clone(node);
+    server.stopping.cancel();
+    let closing = Arc::clone(server);
     match tokio::task::spawn_blocking(move || closing.store.close()).await {
         Ok(closed) => closed?,
         Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
     }
-    tracing::info!(node = %node.me(), "node has stopped");
+    tracing::info!(node = %server.node.me(), "node has stopped");
     Ok(())
 }
 
-impl Node {
+impl Server {
     /// All metrics, brought up to date.
     pub(crate) fn render_metrics(&self) -> String {
-        let peers = self.peers.all().into_iter().map(|peer| (peer.node, peer.is_up()));
-        self.metrics.request_bytes.set(i64::try_from(self.memory.requests.held()).unwrap_or(i64::MAX));
+        let peers = self.links.all().into_iter().map(|peer| (peer.member.id, peer.is_up()));
+        self.metrics.in_flight.set(i64::try_from(self.node.in_flight.count()).unwrap_or(i64::MAX));
+        self.metrics.watches.set(i64::try_from(self.node.watchers.waiting()).unwrap_or(i64::MAX));
+        self.metrics.request_bytes.set(i64::try_from(self.node.memory.requests.held()).unwrap_or(i64::MAX));
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
-        self.metrics.refresh(&self.store, self.placement.epoch().0, self.tasks.undecided().len(), peers);
+        self.metrics.refresh(&self.store, self.node.layout().epoch().0, self.node.undecided().len(), peers);
         let valid_s = self.tls.as_ref().map(|tls| tls.expires_s().cast_signed() - self.now_s().cast_signed());
         self.metrics.render(&progress::peers(self), &progress::partitions(self), valid_s)
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_node::replica::records::Rest;
 use tokio::time::sleep;
 
-use crate::node::Node;
+use crate::node::Server;
 use crate::store::Store;
 
 /// How often to sweep.
@@ -25,18 +25,18 @@ const AFTER: u32 = 10;
 const COUNT_MAX: usize = 2;
 
 /// Sweeps, as long as the node runs.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(server: Arc<Server>) {
     loop {
         sleep(EVERY).await;
-        sweep(&node).await;
+        sweep(&server).await;
     }
 }
 
-async fn sweep(node: &Node) {
+async fn sweep(server: &Server) {
     // Asked once: what the sweep itself writes must not count.
-    let rest = Rest::new(AFTER, node.store.pending().writes);
+    let rest = Rest::new(AFTER, server.store.pending().writes);
     for stripe in 0..Store::STRIPES {
-        if let Err(error) = node.store.write_back(stripe, rest, COUNT_MAX) {
+        if let Err(error) = server.store.write_back(stripe, rest, COUNT_MAX) {
             tracing::debug!(%error, "what memory holds was not written");
             return;
         }

@@ -4,26 +4,26 @@
 //!
 //! | here | stands in for |
 //! |---|---|
-//! | `executor`, `runtime` | tokio, under the node's tasks |
-//! | `service`, `coordinator`, `replica`, `watch` | the calls of clients and peers, and timers |
-//! | `host`, `durable` | RocksDB and the group commit |
+//! | `executor`, `env` | tokio, under the node's tasks |
+//! | `service`, `watch` | the calls of clients and peers |
+//! | `disk`, `host`, `durable` | RocksDB and the group commit |
 //! | `peers` | connections: their hello and heartbeats |
 //! | `upgrade` | the binary's version, `/readyz`, and SIGTERM |
-//! | `chain` | nothing: it watches proposers for the judge |
+//! | `observer`, `chain` | metrics: they tell the checker what replicas and proposers do |
 
 mod chain;
-mod coordinator;
+mod disk;
 mod durable;
+mod env;
 mod executor;
 mod host;
+mod observer;
 mod peers;
-mod replica;
-mod runtime;
 mod service;
 mod upgrade;
 mod watch;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,41 +31,32 @@ use std::task::{Poll, Waker};
 
 use futures::channel::oneshot;
 use quorate_anti_entropy::MerkleTrees;
-use quorate_node::coordinator::NoAnswer;
-use quorate_node::membership::clock::{Clock, Moment};
-use quorate_node::membership::readiness::Readiness;
-use quorate_node::message::{Answer, Question};
+use quorate_node::membership::clock::Moment;
+use quorate_node::message::{Answer, NoAnswer, Question};
 use quorate_node::reconfiguration::layout;
 use quorate_node::repair::{hints, paxos, sync};
-use quorate_node::replica::host::WriteSeq;
 use quorate_node::replica::metadata::{Blocks, Ledger};
 use quorate_node::replica::records::Records;
-use quorate_node::replica::watchers::Watched;
+use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::peer;
 use quorate_node::transaction::recovery;
-use quorate_protocol::machine::{Input, Timer};
+use quorate_node::{Boot, coordinator};
+use quorate_protocol::machine::Input;
 use quorate_protocol::membership::handshake::{Unwelcome, is_current, welcome};
 use quorate_protocol::membership::identity::{Directory, IdentityCheck, PATIENCE_MICROS};
 use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Run, Sighting};
-use quorate_protocol::membership::layout::{Layout, LayoutChange, Placed};
-use quorate_protocol::membership::rebalance;
-use quorate_protocol::notes::{Mark, Notes};
-use quorate_protocol::paxos::message::PaxosReply;
-use quorate_protocol::paxos::{Ballot, Ballots};
-use quorate_protocol::replica::key::StoredPart;
-use quorate_protocol::replica::record::PartitionRecord;
+use quorate_protocol::membership::layout::{Layout, LayoutChange};
+use quorate_protocol::notes::Mark;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::version::siblings::{Known, Siblings};
 use quorate_protocol::{Body, Context, Dot, KeyRecord, OpId, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, RingEpoch};
 
-use self::coordinator::Operations;
 pub(crate) use self::durable::Waiter;
 use self::executor::Executor;
-use self::peers::Peer;
+use self::peers::Link;
 use self::service::Forwarded;
-use self::watch::Listener;
 pub(crate) use self::watch::Watching;
 use crate::by_node::ByNode;
 use crate::call::Call;
@@ -121,10 +112,6 @@ pub(crate) enum Action {
 /// What a node wants to be woken for.
 #[derive(Debug)]
 pub(crate) enum Alarm {
-    Operation {
-        number: u64,
-        timer: Timer,
-    },
     /// The time of a write that was handed on is up.
     Forwarded(Box<Call>),
     /// A task has slept.
@@ -213,40 +200,25 @@ pub(crate) struct Node {
 struct Process {
     /// The newest version that it speaks.
     binary: ProtocolVersion,
-    readiness: Readiness,
     /// It was told to stop.
     is_stopping: bool,
     /// Its answers to nodes that have asked to be admitted, by the numbers of their requests.
     admissions: BTreeMap<u64, Poll<Option<Arc<Layout>>>>,
-    clock: Clock,
     records: Records,
     ledger: Ledger,
-    /// Away while it does something.
-    coordinator: Option<Box<Operations>>,
-    /// What operations are to hear then.
-    inbox: VecDeque<(u64, Input)>,
-    /// Where the write that was just begun has to go instead, and how many replicas it needs.
-    forward: Option<(NodeId, u8)>,
+    /// Replica requests without a reply yet: the number of the operation, and the peer.
+    awaited: Vec<(u64, NodeId)>,
+    /// The record that the replica is about to change, for the checker.
+    record_before: Option<KeyRecord>,
     forwarded: BTreeMap<Call, Forwarded>,
     /// Counts them.
     forwards: u64,
-    ballots: Option<Ballots>,
-    /// Up to this ballot the process before may have promised, for any key.
-    promise_floor: Ballot,
-    peers: ByNode<Peer>,
+    peers: ByNode<Link>,
     trees: MerkleTrees,
     executor: Option<Executor>,
     asked: Vec<Asked>,
     /// Counts the questions of its tasks.
     questions: u64,
-    /// The ring epoch that all its operations go by.
-    acts_by: RingEpoch,
-    /// What it takes no part in until that is dropped.
-    dropping: Vec<StoredPart>,
-    /// Who follows keys.
-    watched: Watched<Listener>,
-    /// What peers say of its data directory; nothing while no process runs.
-    vouching: Option<IdentityCheck>,
 }
 
 impl Node {
@@ -293,14 +265,14 @@ impl Node {
 
     /// Why it serves nobody at present, if so.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.process.vouching.as_ref().and_then(IdentityCheck::refusal)
+        self.process.executor.as_ref()?.node.identity.refusal()
     }
 
     /// Spares a node that has lost nothing the wait for the word of its peers. Stories tell of other things.
     pub(crate) fn trust(&mut self) {
-        if !self.has_lost {
-            self.process.vouching =
-                Some(IdentityCheck::new(BTreeSet::new(), Directory::Known, quorate_protocol::Options::default()));
+        if let Some(executor) = self.process.executor.as_ref().filter(|_| !self.has_lost) {
+            let accepted = IdentityCheck::new(BTreeSet::new(), Directory::Known, quorate_protocol::Options::default());
+            executor.node.identity.update(|check| *check = accepted);
         }
     }
 
@@ -323,36 +295,32 @@ impl Node {
         runs.0.push(Run { id: IncarnationId(env.now.0 + 1), began_at: self.disk.position() });
         let record = NodeRecord { own: ledger.record().clone(), runs: Rc::new(runs), ..last.clone() };
         self.disk.write_synced(Change::Node(record));
-        let peers = (1..=env.options.nodes).map(|number| NodeId(u64::from(number))).filter(|node| *node != self.id);
-        let peers: ByNode<Peer> = peers.map(|node| (node, Peer::default())).collect();
-        self.process = Process {
-            // An older binary refuses the directory, and the operator goes back to the newer one.
-            binary: self.installed.max(last.version),
-            clock: Clock::new(env.options.core),
-            coordinator: Some(Box::default()),
-            ledger,
-            ballots: Some(last.own.ballots(self.id, env.options.core)),
-            promise_floor: last.own.promise_floor(env.options.core),
-            vouching: Some(self.vouching(env, &last)),
-            executor: Some(Executor::new(self.id, peers.keys().copied(), env.options)),
-            acts_by: last.layout.epoch(),
-            peers,
-            watched: Watched::new(self.identity().run.0, env.options.core),
-            ..Process::default()
+        // An older binary refuses the directory, and the operator goes back to the newer one.
+        let binary = self.installed.max(last.version);
+        let boot = Boot {
+            layout: Arc::clone(&last.layout),
+            last: &last.own,
+            epoch_floor: ledger.record().epoch_floor,
+            incarnation: self.identity().run,
+            identity: self.vouching(env, &last),
         };
+        let executor = Executor::new(self.id, binary, boot, env.options);
+        let peers = executor.node.peers.all().into_iter().map(|peer| (peer.id, Link::new(peer))).collect();
+        self.process = Process { binary, ledger, peers, executor: Some(executor), ..Process::default() };
         self.layout = last.layout;
         self.state = State::Running;
-        self.take_stock(env);
+        self.take_stock(env, last.own.promise_floor(env.options.core));
         self.heartbeat(env);
         self.start_tasks(env.options);
     }
 
     fn start_tasks(&mut self, options: &Options) {
+        self.spawn(async |node| coordinator::run_timers(node).await);
         self.spawn(async |node| sync::count_all(node).await);
         self.spawn(async |node| paxos::run(node).await);
         self.spawn(async |node| recovery::run(node).await);
-        for peer in self.process.peers.keys().copied().collect::<Vec<_>>() {
-            self.spawn(async move |node| hints::deliver(node, peer).await);
+        for peer in self.node().peers.all() {
+            self.spawn(async move |node| hints::deliver(node, &peer).await);
         }
         if options.has_moves {
             self.spawn(async |node| hints::keep_readdressing(node).await);
@@ -391,15 +359,6 @@ impl Node {
 
     pub(crate) fn layout(&self) -> &Arc<Layout> {
         &self.layout
-    }
-
-    fn epoch(&self) -> RingEpoch {
-        RingEpoch(self.layout.epoch().0 - u64::from(self.lags))
-    }
-
-    /// Where a key lives.
-    fn placed(&self, key: Key) -> &Placed {
-        key.placed(&self.layout)
     }
 
     /// Whether its hash trees have followed all that it has written.
@@ -455,31 +414,9 @@ impl Node {
         (WALL_BEGIN_MS + env.run.0 / 1_000).saturating_add_signed(self.skew_ms)
     }
 
-    /// The time of day, by the clocks of most nodes.
-    fn now_ms(&self, env: &Env<'_>) -> u64 {
-        self.process.clock.now_ms(self.moment(env))
-    }
-
-    /// The earliest that it can be.
-    fn earliest_ms(&self, env: &Env<'_>) -> u64 {
-        self.process.clock.earliest_ms(self.moment(env))
-    }
-
-    /// The latest that it can be.
-    fn latest_ms(&self, env: &Env<'_>) -> u64 {
-        self.process.clock.latest_ms(self.moment(env))
-    }
-
     /// What its clocks show.
     fn moment(&self, env: &Env<'_>) -> Moment {
         Moment { tick: env.now, wall_ms: self.wall_ms(env) }
-    }
-
-    fn partition(&self, env: &Env<'_>, key: Key) -> PartitionRecord {
-        let is_dropping = self.process.dropping.iter().any(|part| Key::in_part(*part) == key);
-        let me = (self.id, self.process.promise_floor);
-        let placed = (self.placed(key), self.epoch(), self.layout.version());
-        rebalance::partition_record(placed, me, env.options.write_mode(key), is_dropping)
     }
 
     fn send(&self, env: &mut Env<'_>, to: Address, payload: Payload) {
@@ -499,7 +436,7 @@ impl Node {
             remembers,
             layout: Arc::clone(&self.layout),
             binary: self.binary(),
-            knows_binary: self.process.peers.get(&peer).map(|peer| peer.binary).unwrap_or_default(),
+            knows_binary: self.process.peers.get(&peer).map(|link| link.peer.version()).unwrap_or_default(),
         }
     }
 
@@ -527,13 +464,13 @@ impl Node {
             }
         }
         self.heard(env, sender, &message.payload);
-        if !has_header || sender.layout.epoch() <= self.process.acts_by {
+        if !has_header || sender.layout.epoch() <= self.node().placement.announced() {
             return self.dispatch(env, message, None);
         }
         let layout = Arc::clone(&sender.layout);
         self.spawn(async move |node| {
             let refusal = peer::hear(node, from, &layout).await.err();
-            node.with(|node, env| node.dispatch(env, message, refusal));
+            node.env.with(|node, env| node.dispatch(env, message, refusal));
         });
     }
 
@@ -542,7 +479,7 @@ impl Node {
         let refusal = refusal.or(self.is_overloaded.then_some(Refusal::Overloaded));
         match message.payload {
             Payload::Call { call, request } => self.call(call, request),
-            Payload::Confirmed { client, confirmed } => self.handle().tasks.confirm(client, &confirmed),
+            Payload::Confirmed { client, confirmed } => self.node().confirm(client, &confirmed),
             Payload::Answer { call, answer } => self.forward_ended(call, Ok(*answer)),
             Payload::NobodyThere { call } => self.forward_ended(call, Err(NoAnswer::NobodyThere)),
             Payload::CallLost { call } => self.forward_ended(call, Err(NoAnswer::Broken)),
@@ -553,7 +490,9 @@ impl Node {
             Payload::Reply { ticket, reply } => {
                 let Address::Node(from) = message.from else { return };
                 if ticket.is_awaited && ticket.boot == self.identity().boot {
-                    self.feed(env, ticket.number, Input::Reply { from, reply });
+                    let awaited = &mut self.process.awaited;
+                    awaited.iter().position(|it| *it == (ticket.number, from)).map(|index| awaited.remove(index));
+                    self.deliver(ticket.number, Input::Reply { from, reply });
                 }
             }
             Payload::NotYou { yours } if yours == self.identity() => {
@@ -581,8 +520,8 @@ impl Node {
     fn answer(&mut self, to: Address, ticket: Ticket, question: Question) {
         let Address::Node(peer) = to else { return };
         self.spawn(async move |node| {
-            let answer = node.leaving(peer::answer(node, peer, question).await, Answer::shed);
-            node.with(|node, env| node.send(env, to, Payload::Response(ticket, answer)));
+            let answer = node.env.leaving(peer::answer(node, peer, question).await, Answer::shed);
+            node.env.with(|node, env| node.send(env, to, Payload::Response(ticket, answer)));
         });
     }
 
@@ -594,7 +533,6 @@ impl Node {
     /// Something that this node wanted to be woken for.
     pub(crate) fn wake(&mut self, env: &mut Env<'_>, alarm: Alarm) {
         match alarm {
-            Alarm::Operation { number, timer } => self.feed(env, number, Input::Timer(timer)),
             Alarm::Forwarded(call) => self.forward_ended(*call, Err(NoAnswer::TimedOut)),
             Alarm::Task(waker) => waker.wake(),
             Alarm::Question => self.give_up(NoAnswer::TimedOut, |asked| asked.until <= env.now),
@@ -623,22 +561,7 @@ impl Node {
 
     /// Whether it works on an operation, or something it wrote is not yet synced.
     pub(crate) fn is_busy(&self) -> bool {
-        let works = self.process.coordinator.iter().any(|coordinator| coordinator.tasks().next().is_some());
+        let works = self.process.executor.as_ref().is_some_and(|executor| !executor.node.shards.is_idle());
         self.disk.has_unsynced() || works || !self.process.forwarded.is_empty()
     }
-}
-
-/// Notes what a replica says of a chain when it says it.
-fn say(env: &mut Env<'_>, key: Key, reply: &ReplicaReply) {
-    let ReplicaReply::Paxos(reply) = reply else { return };
-    let sight = match &**reply {
-        PaxosReply::Accepted { ballot } => Sight::Voted(*ballot),
-        PaxosReply::Promised { ballot, .. } => Sight::Promised(*ballot),
-        PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => return,
-    };
-    env.actions.push(Action::Chain(key, sight));
-}
-
-fn mark(env: &mut Env<'_>, mut notes: Notes) {
-    env.actions.extend(notes.take().into_iter().map(Action::Mark));
 }

@@ -289,7 +289,7 @@ fn an_import_upward_or_sideways_is_found() {
         ("quorate-client", "quorate-server"),
         ("quorate-checker", "quorate-ring"),
         ("quorate-protocol", "quorate-sim"),
-        ("quorate-gateway", "quorate-ring"),
+        ("quorate-unlisted", "quorate-ring"),
     ] {
         assert_eq!(not_downward(&Graph::of(&[(from, to, false)])).len(), 1, "{from} -> {to}");
     }

@@ -15,21 +15,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::FutureExt;
 use futures::channel::oneshot;
-use quorate_protocol::api::failure::{Failure, Reason};
+use quorate_protocol::api::failure::Failure;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::replica::key::{Key, StorageKey};
 use quorate_protocol::transaction::votes::Transaction;
-use quorate_protocol::{BucketId, Level, Siblings, Tick};
+use quorate_protocol::{BucketId, Siblings, Tick};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::coordinator::request::{Request, What};
-use crate::env::{Event, Storage};
-use crate::service::{Measure, Service};
-use crate::task::wait;
+use crate::env::{Disk, Event};
+use crate::task::{lock, wait};
+use crate::{Env, Node};
 
 /// A request is large, or very large, if fewer than so many of its size fit into the window.
 const LARGE_IN_WINDOW: usize = 256;
@@ -172,28 +171,26 @@ impl Turns {
     }
 }
 
-/// Waits for the turn of a request on one key, if it needs one. A read at `one` needs no other node as a rule, and an
-/// eventual write must begin at once (`docs/design/replication.md`).
-pub(crate) async fn of_request(node: &impl Service, request: &Request<Key>) -> Result<Option<Turn>, Failure> {
-    let Request { key, level, deadline, what } = request;
-    if !is_busy(node) || *level == Level::One || matches!(what, What::Write { .. } | What::Edit { .. }) {
+/// On a busy node, queues a request on one key if it is large. It brings `own` bytes.
+pub(crate) async fn of_key(
+    node: &Node<impl Env>,
+    key: &Key,
+    own: usize,
+    is_change: bool,
+    deadline: Tick,
+) -> Result<Option<Turn>, Failure> {
+    let stored = size(node, key.stored());
+    if !node.memory.turns.is_large(own + stored) {
         return Ok(None);
     }
-    let (own, stored) = (what.values().map(|value| value.len()).sum::<usize>(), size(node, key.stored()));
-    if !node.memory().turns.is_large(own + stored) {
-        return Ok(None);
-    }
-    let kind = what.op().map_or(Kind::Read, |_| Kind::Change(hash(key.bucket().id, key.name())));
+    let kind = if is_change { Kind::Change(hash(key.bucket().id, key.name())) } else { Kind::Read };
     // Boxed: it is rare, and would enlarge every request.
-    Box::pin(take(node, Weight { own, stored, kind }, *deadline))
-        .await
-        .map(Some)
-        .map_err(|failure| failure.of(what.attempt()))
+    Box::pin(take(node, Weight { own, stored, kind }, deadline)).await.map(Some)
 }
 
 /// The same for a transaction that brings `own` bytes.
 pub(crate) async fn of_transaction(
-    node: &impl Service,
+    node: &Node<impl Env>,
     own: usize,
     transaction: &Transaction,
     deadline: Tick,
@@ -201,7 +198,7 @@ pub(crate) async fn of_transaction(
     if !is_busy(node) {
         return Ok(None);
     }
-    let turns = &node.memory().turns;
+    let turns = &node.memory.turns;
     let keys = transaction.keys.iter().map(|name| node.locate(name.bucket, &name.key));
     let stored = keys.fold(0, |sum, key| if sum > turns.window_bytes { sum } else { sum + size(node, &key) });
     if !turns.is_large(own + stored) {
@@ -215,48 +212,42 @@ pub(crate) async fn of_transaction(
     Ok(Some(turn))
 }
 
-fn is_busy(node: &impl Service) -> bool {
-    let Turns { window_bytes, queue, reads, .. } = &node.memory().turns;
-    node.memory().requests.held() >= *window_bytes
-        || Arc::strong_count(queue) > 1
-        || Arc::strong_count(reads) > READS_MIN
+/// Whether large requests must queue.
+pub(crate) fn is_busy(node: &Node<impl Env>) -> bool {
+    let Turns { window_bytes, queue, reads, .. } = &node.memory.turns;
+    node.memory.requests.held() >= *window_bytes || Arc::strong_count(queue) > 1 || Arc::strong_count(reads) > READS_MIN
 }
 
 /// About how many bytes a key holds, as far as this node knows.
-fn size(node: &impl Service, key: &StorageKey) -> usize {
-    let (turns, now) = (&node.memory().turns, node.now());
+fn size(node: &Node<impl Env>, key: &StorageKey) -> usize {
+    let (turns, now) = (&node.memory.turns, node.now());
     let noted = turns.sizes(now).and_then(|sizes| sizes.get(&hash(key.bucket(), key.key())).copied());
     if let Some((bytes, _)) = noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS) {
         return bytes;
     }
-    let bytes = node.storage().with_record(key, |records, host| records.bytes(host, key)).unwrap_or(0);
+    let bytes = node.disk.with_record(key, |records, store| records.bytes(store, key)).unwrap_or(0);
     if turns.is_large(bytes) {
         turns.note((key.bucket(), key.key()), bytes, now);
     }
     bytes
 }
 
-async fn take(node: &impl Service, weight: Weight, deadline: Tick) -> Result<Turn, Failure> {
-    let (turns, now) = (&node.memory().turns, node.now());
+async fn take(node: &Node<impl Env>, weight: Weight, deadline: Tick) -> Result<Turn, Failure> {
+    let (turns, now) = (&node.memory.turns, node.now());
     if let Some((turn, has_come)) = turns.join(weight)
         && wait(node, has_come.map(drop), now.after(deadline.since(now) / 4 * 3)).await
     {
-        node.report(Event::Mark(Mark::TookTurn));
+        node.env.observe(Event::Mark(Mark::TookTurn));
         // The node may have been quarantined meanwhile.
         node.serves()?;
         return Ok(turn);
     }
-    node.report(Event::Mark(Mark::GotNoTurn));
-    node.measure(Measure::NoRoom);
-    Err(Reason::Overloaded.into())
+    node.env.observe(Event::Mark(Mark::GotNoTurn));
+    Err(super::in_flight::overloaded(node))
 }
 
 fn hash(bucket: BucketId, key: &[u8]) -> u64 {
     xxh3_64_with_seed(key, bucket.0.into())
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

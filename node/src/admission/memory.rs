@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 
-use crate::service::Turns;
+use crate::admission::large_requests::Turns;
 
 /// What is no larger is not counted.
 pub const SMALL_BYTES: usize = 1 << 10;
@@ -61,12 +61,12 @@ impl Budget {
     /// Room for a proposer whose key has a state of so many bytes: for that, the next one, and its record. The largest
     /// state fits if it is alone.
     pub fn for_state(&self, bytes: usize) -> Option<Room> {
-        self.states.take((3 * bytes).saturating_sub(PROPOSER_BYTES).min(self.states.bytes_max))
+        self.states.take((3 * bytes).saturating_sub(PROPOSER_BYTES).min(self.states.bytes_max()))
     }
 
     /// Room for values that a door has computed. The largest fit if they are alone.
     pub fn for_computed(&self, bytes: usize) -> Option<Room> {
-        self.computed.take(bytes.min(self.computed.bytes_max))
+        self.computed.take(bytes.min(self.computed.bytes_max()))
     }
 
     /// For those requests that wait for one other node or are under way to it.
@@ -122,7 +122,7 @@ impl Held {
 /// well.
 #[derive(Debug)]
 pub struct Memory {
-    bytes_max: usize,
+    bytes_max: AtomicUsize,
     held: AtomicUsize,
     whole: Option<Arc<Memory>>,
 }
@@ -130,12 +130,21 @@ pub struct Memory {
 impl Memory {
     /// So many bytes.
     fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes_max, held: AtomicUsize::new(0), whole: None })
+        Arc::new(Self { bytes_max: bytes_max.into(), held: AtomicUsize::new(0), whole: None })
     }
 
     /// So many of these bytes.
     fn part(self: &Arc<Self>, bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes_max, held: AtomicUsize::new(0), whole: Some(Arc::clone(self)) })
+        Arc::new(Self { bytes_max: bytes_max.into(), held: AtomicUsize::new(0), whole: Some(Arc::clone(self)) })
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit. Existing reservations stay.
+    pub fn set_limit(&self, bytes_max: usize) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Bytes in use.
@@ -150,7 +159,7 @@ impl Memory {
     }
 
     fn add(&self, bytes: usize) -> bool {
-        let fits = self.held.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) <= self.bytes_max
+        let fits = self.held.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) <= self.bytes_max()
             && self.whole.as_ref().is_none_or(|whole| whole.add(bytes));
         if !fits {
             self.held.fetch_sub(bytes, Ordering::Relaxed);
@@ -185,7 +194,7 @@ impl Room {
 
     /// Takes further room of the same kind, if there is as much.
     fn grow(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
-        if bytes <= SMALL_BYTES.min(memory.bytes_max) {
+        if bytes <= SMALL_BYTES.min(memory.bytes_max()) {
             return true;
         }
         let fits = memory.add(bytes);

@@ -20,10 +20,10 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_ring::PartitionId;
 
-use crate::env::{PageLimit, Runtime, Storage, Walk};
+use crate::env::{Disk, PageLimit, Walk};
 use crate::message::{Answer, Question};
-use crate::repair::sync;
-use crate::task::{Signal, walk};
+use crate::task::{Signal, lock, walk};
+use crate::{Env, Node, replica};
 
 /// How often to count, and how long to wait for a node, in microseconds.
 const EVERY: u64 = 500_000;
@@ -54,22 +54,22 @@ impl Counts {
 }
 
 /// Counts, as long as the node runs.
-pub async fn run(node: &impl Runtime) {
+pub async fn run(node: &Node<impl Env>) {
     let (mut held, due) = (Held::new(), Signal::default());
     let everywhere = async {
         loop {
             let (began, limited) = (node.now(), limited(&node.layout()));
             let wanted: BTreeSet<&Keys> = limited.iter().map(|(_, keys)| keys).collect();
             held.retain(|keys, _| wanted.contains(keys));
-            node.tasks().usage().read.retain(|keys, _| wanted.contains(keys));
+            lock(&node.usage).read.retain(|keys, _| wanted.contains(keys));
             if !limited.is_empty() {
                 due.raise();
                 for (keys, parts) in gather(node, &limited).await {
                     held.entry(keys).or_default().extend(parts);
                 }
             }
-            node.tasks().usage().all = sums(limited, &held);
-            node.sleep_until(began.after(EVERY)).await;
+            lock(&node.usage).all = sums(limited, &held);
+            node.env.sleep_until(began.after(EVERY)).await;
         }
     };
     let here = async {
@@ -83,7 +83,7 @@ pub async fn run(node: &impl Runtime) {
 }
 
 /// What all buckets hold now, and all users with a size, as far as nodes answer.
-pub async fn count(node: &impl Runtime) -> BTreeMap<Payer, Usage> {
+pub async fn count(node: &Node<impl Env>) -> BTreeMap<Payer, Usage> {
     let layout = node.layout();
     let mut wanted = limited(&layout);
     wanted.extend(layout.buckets().values().map(|it| (Payer::Bucket(it.name.clone()), (it.id, Bytes::new()))));
@@ -114,11 +114,11 @@ fn sums(wanted: BTreeSet<(Payer, Keys)>, held: &Held) -> BTreeMap<Payer, Usage> 
     sums
 }
 
-async fn gather(node: &impl Runtime, wanted: &BTreeSet<(Payer, Keys)>) -> Held {
+async fn gather(node: &Node<impl Env>, wanted: &BTreeSet<(Payer, Keys)>) -> Held {
     let whole = wanted.iter().filter(|(_, (_, prefix))| prefix.is_empty()).map(|(_, (bucket, _))| *bucket);
     let buckets = Vec::from_iter(whole.collect::<BTreeSet<_>>());
-    let ask = |peer| node.ask(peer, Question::Usage(buckets.clone()), EVERY);
-    let answers = join_all(node.peers().into_iter().filter(|peer| node.is_up(*peer)).map(ask)).await;
+    let ask = |peer| node.env.ask(peer, Question::Usage(buckets.clone()), EVERY);
+    let answers = join_all(node.peer_ids().into_iter().filter(|peer| node.is_up(*peer)).map(ask)).await;
     let told =
         answers.into_iter().filter_map(|answer| if let Ok(Answer::Usage(it)) = answer { Some(it) } else { None });
     let mut all = held(node, &buckets);
@@ -133,16 +133,16 @@ async fn gather(node: &impl Runtime, wanted: &BTreeSet<(Payer, Keys)>) -> Held {
 }
 
 /// What this node holds of some buckets and under all prefixes, where it is a home and has counted.
-pub(crate) fn held(node: &impl Runtime, buckets: &[BucketId]) -> Held {
-    let mut held = node.tasks().usage().read.clone();
+pub(crate) fn held(node: &Node<impl Env>, buckets: &[BucketId]) -> Held {
+    let mut held = lock(&node.usage).read.clone();
     for (bucket, partition) in own_parts(node, buckets) {
-        let counts = node.storage().with_trees(|trees| trees.counted_keys(bucket, partition));
+        let counts = node.disk.with_trees(|trees| trees.counted_keys(bucket, partition));
         held.entry((bucket, Bytes::new())).or_default().extend(counts.map(|counts| (partition, usage(counts))));
     }
     held
 }
 
-fn own_parts(node: &impl Runtime, buckets: &[BucketId]) -> Vec<StoredPart> {
+fn own_parts(node: &Node<impl Env>, buckets: &[BucketId]) -> Vec<StoredPart> {
     let mut parts = node.layout().parts();
     let is_home = |part: &StoredPart| node.partition(*part).is_some_and(|partition| partition.role.is_listed());
     parts.retain(|part| buckets.contains(&part.0) && is_home(part));
@@ -157,13 +157,13 @@ fn usage(counts: KeyCounts) -> Usage {
 type TreeSums = BTreeMap<Keys, BTreeMap<PartitionId, (u64, Usage)>>;
 
 /// Counts the keys under each prefix of a user with a size. What cannot be read is left to the other homes.
-async fn read_prefixes(node: &impl Runtime, before: &TreeSums) -> TreeSums {
+async fn read_prefixes(node: &Node<impl Env>, before: &TreeSums) -> TreeSums {
     let wanted: BTreeSet<Keys> = limited(&node.layout()).into_iter().map(|(_, keys)| keys).collect();
     let mut after = TreeSums::new();
     for keys in wanted.into_iter().filter(|(_, prefix)| !prefix.is_empty()) {
         let found = after.entry(keys.clone()).or_default();
         for part in own_parts(node, &[keys.0]) {
-            let Some(sum) = sync::sum(node, part) else { continue };
+            let Some(sum) = replica::sum(node, part) else { continue };
             let usage = match before.get(&keys).and_then(|parts| parts.get(&part.1)) {
                 Some((sum_before, usage)) if *sum_before == sum => Ok(*usage),
                 _ => read_all(node, Walk { prefix: keys.1.clone(), ..Walk::over(part, PAGE) }).await,
@@ -171,15 +171,15 @@ async fn read_prefixes(node: &impl Runtime, before: &TreeSums) -> TreeSums {
             found.extend(usage.map(|usage| (part.1, (sum, usage))));
         }
         let found = found.iter().map(|(partition, (_, usage))| (*partition, *usage)).collect();
-        node.tasks().usage().read.insert(keys, found);
-        node.give_way().await;
+        lock(&node.usage).read.insert(keys, found);
+        node.env.yield_now().await;
     }
     after
 }
 
-async fn read_all(node: &impl Runtime, mut from: Walk) -> Result<Usage, Refusal> {
+async fn read_all(node: &Node<impl Env>, mut from: Walk) -> Result<Usage, Refusal> {
     // Trees follow a write at once, and a walk shows it when it is durable.
-    node.storage().sync().await?;
+    node.disk.sync().await?;
     let mut sum = Usage::default();
     loop {
         let mut page = walk(node, from.clone(), |key, record| {

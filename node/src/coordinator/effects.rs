@@ -1,127 +1,216 @@
-//! Has a driver carry out what an operation's machine asks for.
+//! Effects: carries out what the state machine of an operation asks for.
 //!
-//! **Promise.** An operation hears nothing of its own node that a crash can take away: an answer of the replica, and
-//! that a hint is kept, reach it only when their write is durable.
+//! **Promise.** An operation gets no input from its own node that a crash can take back. The reply of the local
+//! replica, and the news that a hint is kept, reach it only when their write is durable.
 
 use std::collections::BTreeSet;
 
+use futures::channel::oneshot;
 use quorate_anti_entropy::Hint;
-use quorate_protocol::machine::{Drawn, Effect, Input};
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::machine::{Drawn, Effect, Input, Outbox, Timer};
+use quorate_protocol::paxos::PaxosRequest;
 use quorate_protocol::paxos::proposer::Proposer;
-use quorate_protocol::paxos::{Ballot, PaxosRequest};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Defect, Siblings};
-use quorate_ring::{NodeId, PreferenceList, RingEpoch};
+use quorate_protocol::{Defect, Siblings, Tick};
+use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
-use crate::coordinator::operation::{AfterSync, Driver, Kind, Outgoing, Task};
-use crate::membership::failure_detector;
-use crate::replica::Served;
-use crate::replica::host::WriteSeq;
+use super::operation::{AfterSync, Kind, OperationId, Outgoing, Task};
+use super::shards::Forward;
+use crate::admission::in_flight::Permit;
+use crate::admission::memory::Room;
+use crate::coordinator::request::Good;
+use crate::env::{Disk, Event, Step};
+use crate::message::ReplicaCall;
+use crate::replica::write_queue::WriteSeq;
+use crate::replica::{self, Served, dots};
+use crate::task::lock;
+use crate::{Env, Node};
 
-/// How long a proposer's message may take at least, in microseconds. The one that tells replicas what was chosen is of
-/// use after the operation's deadline too.
+/// The least time that a proposer's message gets. A `Learn` is of use after the operation's deadline too.
 const PROPOSER_MICROS_MIN: u64 = 1_000_000;
 
-/// What an operation hears next.
+/// The next inputs of an operation.
 pub(super) type Ready = SmallVec<[Input; 2]>;
 
-/// Has one effect carried out. What comes of it at once is what the machine hears next. Returns its answer, if the
-/// effect is one.
-pub(super) fn ask<K, C, D: Driver<K, C>, A>(
-    driver: &mut D,
-    task: &mut Task<K, D::Watch>,
-    ready: &mut Ready,
-    proposer: Option<&Proposer>,
-    effect: Effect<A>,
-) -> Option<A> {
-    match effect {
-        Effect::Send { to, request } => {
-            driver.asks(task, proposer, to, &request);
-            if to == driver.me() {
-                let Served { reply, after, .. } = driver.serve(task, &request);
-                ready.extend(own_reply(driver, task, reply, after));
-            } else if driver.is_up(to) {
-                send(driver, task, to, request);
-            } else {
-                ready.push(Input::PeerDown(to));
-            }
-        }
-        Effect::Mint { mint, role } => match driver.mint(task, &mint, role) {
-            Ok((minted, after)) => {
-                // A write that has looked at the key holds all of it, in several copies.
-                task.held.bytes += minted.delta.bytes() + mint.edit.as_ref().map_or(0, |edit| edit.found.bytes());
-                // Whatever the store answers comes after the dot.
-                ready.insert(0, Input::Minted(minted));
-                if after.is_some() || role == Role::Home {
-                    ready.extend(own_reply(driver, task, ReplicaReply::Stored, after));
+/// The timers of a shard, each with the number of its operation.
+pub(super) type Timers = BTreeSet<(Tick, u64, Timer)>;
+
+/// A task that waits for an operation.
+#[derive(Debug)]
+pub(super) struct Caller {
+    /// An answer keeps its memory until that task runs, which takes long on a busy node. So a caller must poll its
+    /// request or drop it, even while its client does not read.
+    pub(super) sender: oneshot::Sender<(Result<Good, Failure>, [Room; 2])>,
+    pub(super) permit: Permit,
+}
+
+/// The effects of one step of a shard.
+pub(super) struct Effects<'a, E: Env> {
+    pub(super) node: &'a Node<E>,
+    /// Requests that leave when the shard's lock is released.
+    pub(super) outgoing: SmallVec<[Outgoing; 2]>,
+    /// Where the write that was just begun must go instead.
+    pub(super) forward: Option<Forward>,
+    shard: usize,
+    timers: &'a mut Timers,
+    /// Goes with the next answer.
+    answer_memory: [Room; 2],
+}
+
+impl<'a, E: Env> Effects<'a, E> {
+    pub(super) fn new(node: &'a Node<E>, shard: usize, timers: &'a mut Timers) -> Self {
+        Self { node, outgoing: SmallVec::new(), forward: None, shard, timers, answer_memory: Default::default() }
+    }
+
+    /// Carries out one effect, and adds its immediate results to `ready`. Returns the answer, if the effect is one.
+    pub(super) fn apply<A>(
+        &mut self,
+        task: &mut Task<E::Trace>,
+        ready: &mut Ready,
+        proposer: Option<&Proposer>,
+        effect: Effect<A>,
+    ) -> Option<A> {
+        let node = self.node;
+        match effect {
+            Effect::Send { to, request } => {
+                self.observe(task, Step::Request(proposer, to, &request));
+                if to == node.me() {
+                    let Served { reply, after, .. } = replica::serve(node, task.key.stored(), &request, false);
+                    ready.extend(self.local_reply(task, reply, after));
+                } else if node.is_up(to) {
+                    self.send(task, to, request);
+                } else {
+                    ready.push(Input::PeerDown(to));
                 }
             }
-            Err(refusal) => ready.push(Input::MintRefused(refusal)),
-        },
-        Effect::KeepHint { target, delta, only_copy } => match keep_hint(driver, task, target, delta, only_copy) {
-            // In this order: a node that leaves looks for hints after it has heard of that.
-            Some(_) if only_copy && driver.is_going() && !driver.options().has(Defect::LeaverCountsHints) => {
-                ready.push(Input::HintRefused(target));
+            Effect::Mint { mint, role } => {
+                match dots::assign(node, &task.key, (role, task.level), &mint, task.begin_by) {
+                    Ok((minted, after)) => {
+                        // A write that has read the key holds all of it, in several copies.
+                        task.held.bytes +=
+                            minted.delta.bytes() + mint.edit.as_ref().map_or(0, |edit| edit.found.bytes());
+                        // The reply of the local replica comes after the dot.
+                        ready.insert(0, Input::Minted(minted));
+                        if after.is_some() || role == Role::Home {
+                            ready.extend(self.local_reply(task, ReplicaReply::Stored, after));
+                        }
+                    }
+                    Err(refusal) => ready.push(Input::MintRefused(refusal)),
+                }
             }
-            Some(seq) => ready.extend(driver.after_sync(task, seq, AfterSync::Hint(target))),
-            None => ready.push(Input::HintRefused(target)),
-        },
-        Effect::SetTimer { timer, at } => driver.wake(task, timer, at),
-        Effect::DrawBallot { seen } => ready.push(drawn(driver, task.place.partition.epoch, seen)),
-        Effect::Finish(answer) => return Some(answer),
+            Effect::KeepHint { target, delta, only_copy } => {
+                // Checked after the write: a node that leaves searches for hints after it has learnt that it does.
+                let is_leaving = || node.layout().is_going(node.me()) && !node.options().has(Defect::LeaverCountsHints);
+                match self.keep_hint(task, target, delta, only_copy).filter(|_| !(only_copy && is_leaving())) {
+                    Some(seq) => ready.extend(node.env.resume_when_durable(seq, task, AfterSync::Hint(target))),
+                    None => ready.push(Input::HintRefused(target)),
+                }
+            }
+            Effect::SetTimer { timer, at } => self.set_timer(task, timer, at),
+            Effect::DrawBallot { seen } => {
+                let drawn = lock(&node.ballots).fresh_two(task.place.partition.epoch, seen);
+                ready.push(drawn.map_or(Input::BallotRefused, |(ballot, next)| {
+                    Input::Drawn(Drawn { now_ms: node.earliest_ms(), ballot, next, hlc: node.stamp() })
+                }));
+            }
+            Effect::Finish(answer) => return Some(answer),
+        }
+        None
     }
-    None
-}
 
-/// Writes a hint, unless too much is kept for its target.
-pub(super) fn keep_hint<K, C, D: Driver<K, C>>(
-    driver: &mut D,
-    task: &Task<K, D::Watch>,
-    target: NodeId,
-    delta: Siblings,
-    only_copy: bool,
-) -> Option<WriteSeq> {
-    let (bucket, key) = driver.name(&task.key);
-    let hint = Hint { bucket, key, delta, epoch: task.place.partition.epoch, kept_ms: driver.now_ms(), only_copy };
-    let (load, limits) = driver.hint_load(target);
-    let written = if limits.admit(load, hint.bytes()) { driver.write_hint(target, hint) } else { None };
-    driver.hinted(task, target, written.is_some());
-    written
-}
-
-/// Those of a key's homes that cannot be reached.
-pub(super) fn down<K, C>(driver: &impl Driver<K, C>, homes: &PreferenceList) -> BTreeSet<NodeId> {
-    failure_detector::down(homes.iter(), |node| driver.is_up(node))
-}
-
-/// What this node's replica has answered, unless that has to wait for the write `after`.
-fn own_reply<K, C, D: Driver<K, C>>(
-    driver: &mut D,
-    task: &mut Task<K, D::Watch>,
-    reply: ReplicaReply,
-    after: Option<WriteSeq>,
-) -> Option<Input> {
-    match after {
-        Some(seq) => driver.after_sync(task, seq, AfterSync::Reply(reply)),
-        None => Some(Input::Reply { from: driver.me(), reply }),
+    /// Takes a state machine's next effect, and reports its marks.
+    pub(super) fn next<A>(&self, out: &mut Outbox<A>) -> Option<Effect<A>> {
+        self.node.observe_marks(out.marks());
+        out.pop()
     }
-}
 
-fn send<K, C, D: Driver<K, C>>(driver: &mut D, task: &mut Task<K, D::Watch>, to: NodeId, request: ReplicaRequest) {
-    // The answer to this says nothing that its sender does not know.
-    let is_news = matches!(request, ReplicaRequest::Paxos { request: PaxosRequest::Learn { state: None, .. }, .. });
-    let deadline = match task.kind {
-        Kind::Propose => task.deadline.max(driver.now().after(PROPOSER_MICROS_MIN)),
-        Kind::Read | Kind::Write | Kind::Look => task.deadline,
-    };
-    driver.send(task, Outgoing { to, request, deadline, is_awaited: !is_news });
-}
+    /// Writes a hint, unless too much is stored for its target.
+    pub(super) fn keep_hint(
+        &self,
+        task: &mut Task<E::Trace>,
+        target: NodeId,
+        delta: Siblings,
+        only_copy: bool,
+    ) -> Option<WriteSeq> {
+        let (node, bucket, key) = (self.node, task.key.bucket().id, task.key.name().clone());
+        let hint = Hint { bucket, key, delta, epoch: task.place.partition.epoch, kept_ms: node.now_ms(), only_copy };
+        let fits = node.settings.hint_limits.admit(node.disk.hint_load(target), hint.bytes());
+        let written = if fits { node.disk.write_hint(target, &hint).ok() } else { None };
+        self.observe(task, if written.is_some() { Step::HintWritten } else { Step::HintDropped(target) });
+        written
+    }
 
-fn drawn<K, C, D: Driver<K, C>>(driver: &mut D, epoch: RingEpoch, seen: Ballot) -> Input {
-    let drawn = driver.ballots().fresh_two(epoch, seen);
-    drawn.map_or(Input::BallotRefused, |(ballot, next)| {
-        Input::Drawn(Drawn { now_ms: driver.earliest_ms(), ballot, next, hlc: driver.stamp() })
-    })
+    /// Reports the step that leads to an answer. That answer keeps the operation's memory.
+    #[inline]
+    pub(super) fn prepare_answer(&mut self, task: &mut Task<E::Trace>, step: Step<'_>) {
+        self.answer_memory = task.held.for_answer();
+        self.observe(task, step);
+    }
+
+    pub(super) fn answer(&mut self, caller: Caller, answer: Result<Good, Failure>) {
+        drop(caller.permit);
+        // A client that has stopped waiting can still ask for the outcome.
+        let _ = caller.sender.send((answer, std::mem::take(&mut self.answer_memory)));
+    }
+
+    /// Gives a write back to its caller, for `home` to coordinate.
+    pub(super) fn forward(&mut self, caller: Caller, home: NodeId, needed: u8) {
+        self.forward = Some(Forward { home, needed, permit: caller.permit });
+    }
+
+    /// Cancels the timers of an operation that has ended.
+    pub(super) fn end(&mut self, mut task: Task<E::Trace>) {
+        for (at, timer) in &task.timers {
+            self.timers.remove(&(*at, task.id.number, *timer));
+        }
+        self.observe(&mut task, Step::Ended);
+    }
+
+    /// Takes the next timer that is due, with the number of its operation.
+    pub(super) fn take_due(&mut self) -> Option<(u64, Timer)> {
+        self.timers.first().filter(|(at, ..)| *at <= self.node.now())?;
+        self.timers.pop_first().map(|(_, number, timer)| (number, timer))
+    }
+
+    pub(super) fn id(&self, number: u64) -> OperationId {
+        OperationId { shard: self.shard, number }
+    }
+
+    #[inline]
+    pub(super) fn observe(&self, task: &mut Task<E::Trace>, step: Step<'_>) {
+        self.node.env.observe(Event::Operation(task, step));
+    }
+
+    /// The reply of the local replica as an input, unless it must wait for the write `after`.
+    fn local_reply(&self, task: &Task<E::Trace>, reply: ReplicaReply, after: Option<WriteSeq>) -> Option<Input> {
+        match after {
+            Some(seq) => self.node.env.resume_when_durable(seq, task, AfterSync::Reply(reply)),
+            None => Some(Input::Reply { from: self.node.me(), reply }),
+        }
+    }
+
+    fn send(&mut self, task: &Task<E::Trace>, to: NodeId, request: ReplicaRequest) {
+        // The reply to this says nothing that its sender does not know.
+        let is_notice =
+            matches!(request, ReplicaRequest::Paxos { request: PaxosRequest::Learn { state: None, .. }, .. });
+        let deadline = match task.kind {
+            Kind::Propose => task.deadline.max(self.node.now().after(PROPOSER_MICROS_MIN)),
+            Kind::Read | Kind::Write | Kind::Look => task.deadline,
+        };
+        let call = ReplicaCall { bucket: task.key.bucket().id, key: task.key.name().clone(), micros_left: 0, request };
+        self.outgoing.push(Outgoing { to, call, deadline, from: task.id, is_awaited: !is_notice });
+    }
+
+    fn set_timer(&mut self, task: &mut Task<E::Trace>, timer: Timer, at: Tick) {
+        let number = task.id.number;
+        self.timers.insert((at, number, timer));
+        if task.timers.spilled() {
+            // The proposer of a busy key never ends, and sets timers all the time.
+            task.timers.retain(|(at, timer)| self.timers.contains(&(*at, number, *timer)));
+        }
+        task.timers.push((at, timer));
+    }
 }

@@ -1,21 +1,24 @@
 //! Who serves a request, and with which machine.
 
+use std::sync::atomic::Ordering;
+
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::quorum::read::ReadPlan;
 use quorate_protocol::quorum::route::{Route, route};
 use quorate_protocol::quorum::size::{ReadQuorum, WriteQuorum};
 use quorate_protocol::quorum::write::WritePlan;
+use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Edit, Mint, Seen};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Body, Level, Siblings};
 use quorate_ring::NodeId;
 
-use super::effects::down;
 use super::nobody_there;
-use crate::coordinator::operation::{Driver, Location};
 use crate::coordinator::request::{Request, What};
 use crate::membership::failure_detector::may_lack_writes;
+use crate::membership::placement::Location;
+use crate::{Env, Node};
 
 /// How a request is served.
 pub(super) enum Plan {
@@ -26,20 +29,20 @@ pub(super) enum Plan {
 }
 
 /// Decides who serves a request, and how.
-pub(super) fn plan<K, C, D: Driver<K, C>>(
-    driver: &mut D,
-    request: &Request<K>,
+pub(super) fn plan(
+    node: &Node<impl Env>,
+    request: &Request<Key>,
     place: &Location,
     was_forwarded: bool,
 ) -> Result<Plan, Failure> {
-    let (me, options, epoch, patience) = (driver.me(), driver.options(), place.partition.epoch, driver.patience());
+    let (me, options, epoch, timing) = (node.me(), node.options(), place.partition.epoch, &node.settings.timing);
     let invalid = |invalid| Failure::refused(Reason::InvalidLevel(invalid));
     match &request.what {
         What::Change { .. } | What::Own(_) => unreachable!("a change goes to its key's proposer"),
         What::Read { seen } => {
             let quorum = ReadQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
             let is_linearizable = request.level == Level::Linearizable;
-            let preferred = driver.preferred(&place.homes);
+            let preferred = node.preferred(&place.homes);
             let spares_some = !request.level.is_strict() && usize::from(quorum.needed().count()) < place.homes.len();
             let plan = ReadPlan {
                 me,
@@ -48,12 +51,12 @@ pub(super) fn plan<K, C, D: Driver<K, C>>(
                 since: place.partition.since,
                 quorum,
                 preferred,
-                down: down(driver, &place.homes),
+                down: node.down(&place.homes),
                 seen: seen.clone(),
-                repair_behind: !is_linearizable && spares_some && driver.repairs_behind(),
-                hedge_after_micros: patience.hedge_after,
-                resend_micros: patience.resend_after,
-                now_ms: driver.earliest_ms(),
+                repair_behind: !is_linearizable && spares_some && node.env.chance(node.settings.read_repair_chance),
+                hedge_after_micros: timing.hedge_after,
+                resend_micros: timing.resend_after,
+                now_ms: node.earliest_ms(),
                 deadline: request.deadline,
                 options,
             };
@@ -61,9 +64,11 @@ pub(super) fn plan<K, C, D: Driver<K, C>>(
         }
         What::Write { .. } | What::Edit { .. } => {
             let quorum = WriteQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
-            let down = down(driver, &place.homes);
+            let down = node.down(&place.homes);
             let is_blind = matches!(request.what, What::Write { seen: Seen::Blind, .. } | What::Edit { .. });
-            let lacks_writes = is_blind && may_lack_writes(me, &place.homes, |home| driver.is_made_up(home));
+            let is_sync_off = node.settings.overrides.as_ref().is_some_and(|it| it.is_sync_off.load(Ordering::Relaxed));
+            let has_caught_up = |replica| is_sync_off || node.peers.has_caught_up_with(replica);
+            let lacks_writes = is_blind && may_lack_writes(me, &place.homes, has_caught_up);
             // Without the key's record a node has seen nothing to remove.
             let needs_record = matches!(&request.what, What::Edit { command, .. } if !command.only_adds());
             match route((me, place.partition.role), lacks_writes, &quorum, &down, was_forwarded) {
@@ -75,10 +80,10 @@ pub(super) fn plan<K, C, D: Driver<K, C>>(
                     since: place.partition.since,
                     down,
                     quorum,
-                    mint: mint(driver, &request.what, place),
+                    mint: mint(node, &request.what, place),
                     attempt: request.what.attempt(),
                     deadline: request.deadline,
-                    hint_after_micros: patience.hint_after,
+                    hint_after_micros: timing.hint_after,
                     options,
                 })),
                 Route::Forward(home) => Ok(Plan::Forward(home, quorum.needed().count())),
@@ -89,17 +94,13 @@ pub(super) fn plan<K, C, D: Driver<K, C>>(
 }
 
 /// A write, as it is given its dot.
-fn mint<K, C>(
-    driver: &mut impl Driver<K, C>,
-    what: &What,
-    &Location { siblings_max, may_count, .. }: &Location,
-) -> Mint {
-    let (hlc, op) = (driver.stamp(), what.op());
+fn mint(node: &Node<impl Env>, what: &What, &Location { siblings_max, may_count, .. }: &Location) -> Mint {
+    let (hlc, op) = (node.stamp(), what.op());
     let blind = Mint { seen: Seen::Blind, body: Body::Tombstone, op, hlc, siblings_max, may_count, edit: None };
     match what {
         What::Write { seen, body, .. } => Mint { seen: seen.clone(), body: body.clone(), ..blind },
         What::Edit { attempt, command, age_ms, .. } => {
-            let (is_retry, now_ms) = (attempt.is_retry(), driver.earliest_ms());
+            let (is_retry, now_ms) = (attempt.is_retry(), node.earliest_ms());
             // Two clocks have rounded their milliseconds down.
             let first_try = Hlc::at_ms(hlc.ms().saturating_sub(*age_ms) + 2).min(hlc);
             let edit = Edit { command: command.clone(), is_retry, now_ms, found: Siblings::empty() };

@@ -9,15 +9,17 @@ use quorate_protocol::paxos::proposer::Proposer;
 use quorate_protocol::paxos::read::LinearizableRead;
 use quorate_protocol::{Context, Level, Siblings, Tick};
 
+use super::effects::{Caller, Effects};
 use super::plan::{Plan, plan};
 use super::{Asker, Coordinator, Look, Machine};
-use crate::coordinator::operation::{Driver, Task};
+use crate::Env;
+use crate::coordinator::operation::Task;
 use crate::coordinator::request::{Good, Request};
 
 /// Who waits for a linearizable read.
 #[derive(Debug)]
-pub(super) enum Reader<C> {
-    Caller(C),
+pub(super) enum Reader {
+    Caller(Caller),
     /// The operation of this number, which has undecided replies.
     Operation(u64),
 }
@@ -25,21 +27,21 @@ pub(super) enum Reader<C> {
 /// What linearizable reads have found for operations that have not been told yet. It is empty between two steps.
 pub(super) type Resolved = VecDeque<(u64, Result<Siblings, Failure>)>;
 
-impl<C> Reader<C> {
-    pub(super) fn tell<K>(
+impl Reader {
+    pub(super) fn tell<E: Env>(
         self,
-        driver: &mut impl Driver<K, C>,
+        effects: &mut Effects<'_, E>,
         resolved: &mut Resolved,
         answer: Result<Good, Failure>,
     ) {
         match self {
-            Self::Caller(caller) => driver.answer(caller, answer),
+            Self::Caller(caller) => effects.answer(caller, answer),
             Self::Operation(number) => resolved.push_back((number, answer.map(|good| good.into_state().siblings))),
         }
     }
 }
 
-impl<C> Asker<C> {
+impl Asker {
     /// A read that shares its round may be shown a state between two changes. An operation gets the state at the end of
     /// the round instead: it may send it to replicas, which hold versions of chosen states only.
     pub(super) fn shown(&self, done: Done, proposer: &Proposer) -> Done {
@@ -51,29 +53,29 @@ impl<C> Asker<C> {
     }
 }
 
-impl<K: Clone + Ord, C, W: Default> Coordinator<K, C, W> {
+impl<E: Env> Coordinator<E> {
     /// Begins the linearizable read for an operation.
-    pub(super) fn resolve<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D, task: &Task<K, W>) {
+    pub(super) fn resolve(&mut self, effects: &mut Effects<'_, E>, task: &Task<E::Trace>) {
         // It ends first, so that the operation can say what it was waiting for.
         let deadline = Tick(task.deadline.0.saturating_sub(1));
         let request = Request::look(task.key.clone(), deadline);
-        let Ok(Plan::Look(plan)) = plan(driver, &request, &task.place, false) else {
+        let Ok(Plan::Look(plan)) = plan(effects.node, &request, &task.place, false) else {
             unreachable!("any key can be read at linearizable")
         };
-        let began = driver.now();
-        let look = Look { reader: Reader::Operation(task.number), seen: Context::empty(), began, rounds: 0 };
+        let began = effects.node.now();
+        let look = Look { reader: Reader::Operation(task.id.number), seen: Context::empty(), began, rounds: 0 };
         let machine = Machine::Look(Box::new(LinearizableRead::new(plan, began)), Some(look));
-        self.start(driver, request.key, (task.place.clone(), Level::Linearizable, deadline, None), machine);
+        self.start(effects, request.key, (task.place.clone(), Level::Linearizable, deadline, None), machine);
     }
 
     /// Lets the operations go on whose linearizable reads have ended.
-    pub(super) fn resume<D: Driver<K, C, Watch = W>>(&mut self, driver: &mut D) {
+    pub(super) fn resume(&mut self, effects: &mut Effects<'_, E>) {
         while let Some((number, chosen)) = self.resolved.pop_front() {
             let Some(mut operation) = self.operations.remove(&number) else { continue };
             for reply in operation.undecided.resolve(chosen) {
-                operation.feed(driver, reply, &mut self.out);
+                operation.feed(effects, reply, &mut self.out);
             }
-            self.run(driver, operation);
+            self.run(effects, operation);
         }
     }
 }

@@ -3,9 +3,14 @@
 //! **Promise.** One wrong clock among several members changes nothing: a node goes by the time that most of them show.
 //! Nothing is stored, so a wrong time does not survive a restart.
 
+use std::sync::MutexGuard;
+
 use quorate_protocol::version::hlc::{AHEAD_MS_MAX, Hlc, HybridClock, MajorityTime};
 use quorate_protocol::{Options, Siblings, Tick};
 use quorate_ring::NodeId;
+
+use crate::task::lock;
+use crate::{Env, Node};
 
 /// A peer's clock reading is ignored if it took longer to arrive: the clock would seem slow.
 const AGE_MICROS_MAX: u64 = AHEAD_MS_MAX * 1_000 / 2;
@@ -21,7 +26,7 @@ pub struct Moment {
 
 /// The time of day, as this node tells it.
 #[derive(Debug, Default)]
-pub struct Clock {
+pub struct ClusterClock {
     options: Options,
     hybrid: HybridClock,
     majority: MajorityTime,
@@ -29,7 +34,7 @@ pub struct Clock {
     is_off: bool,
 }
 
-impl Clock {
+impl ClusterClock {
     /// One that knows no other yet.
     #[must_use]
     pub fn new(options: Options) -> Self {
@@ -84,5 +89,44 @@ impl Clock {
         for hlc in sent.stamps() {
             let _ = self.hybrid.observe(hlc, now_ms);
         }
+    }
+}
+
+impl<E: Env> Node<E> {
+    /// The cluster clock, which heartbeats feed.
+    pub fn clock(&self) -> MutexGuard<'_, ClusterClock> {
+        lock(&self.clock)
+    }
+
+    /// The earliest and the latest time of day, for clients. This machine's clock alone counts only in a cluster of one.
+    pub fn time_bounds(&self) -> Option<(u64, u64)> {
+        let (clock, now) = (self.clock(), self.moment());
+        (clock.has_heard() || self.layout().members().len() == 1)
+            .then(|| (clock.earliest_ms(now), clock.latest_ms(now)))
+    }
+
+    /// What this machine's clocks show.
+    pub fn moment(&self) -> Moment {
+        Moment { tick: self.env.now(), wall_ms: self.env.wall_ms() }
+    }
+
+    /// [`ClusterClock::now_ms`] at this moment.
+    pub fn now_ms(&self) -> u64 {
+        self.clock().now_ms(self.moment())
+    }
+
+    /// [`ClusterClock::earliest_ms`] at this moment.
+    pub fn earliest_ms(&self) -> u64 {
+        self.clock().earliest_ms(self.moment())
+    }
+
+    /// [`ClusterClock::latest_ms`] at this moment.
+    pub fn latest_ms(&self) -> u64 {
+        self.clock().latest_ms(self.moment())
+    }
+
+    /// [`ClusterClock::stamp`] at this moment.
+    pub fn stamp(&self) -> Hlc {
+        self.clock().stamp(self.moment())
     }
 }

@@ -11,8 +11,6 @@
 //!   so many that every majority includes one of them or itself alone. A blind write replaces what its coordinator has.
 //!   A delete coordinated by a replica that lacks acknowledged writes would leave them alive.
 
-use std::collections::BTreeSet;
-
 use quorate_protocol::Tick;
 use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::quorum::level::majority;
@@ -181,14 +179,9 @@ pub fn distance(rtt_micros: Option<u64>) -> impl Ord {
     rtt_micros.map(|micros| (micros / RTT_MICROS_MIN).checked_ilog2())
 }
 
-/// What a round takes with homes of these round-trip times: the measure of how long a beaten proposer waits.
-pub fn round_trip(rtt_micros: impl Iterator<Item = u64>) -> u64 {
-    rtt_micros.max().unwrap_or(0).clamp(RTT_MICROS_MIN, RTT_MICROS_MAX)
-}
-
-/// Those of some nodes that are not up.
-pub fn down(nodes: impl IntoIterator<Item = NodeId>, is_up: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
-    nodes.into_iter().filter(|node| !is_up(*node)).collect()
+/// What a round takes with this round-trip time to the slowest replica: the measure of how long a beaten proposer waits.
+pub fn round_trip(rtt_micros: u64) -> u64 {
+    rtt_micros.clamp(RTT_MICROS_MIN, RTT_MICROS_MAX)
 }
 
 /// Whether a home replica may lack writes that a majority has acknowledged. `is_made_up` says so of its contact with

@@ -12,6 +12,8 @@ use quorate_ring::NodeId;
 use thiserror::Error;
 
 use crate::membership::failure_detector::Contact;
+use crate::task::lock;
+use crate::{Env, Node};
 
 /// Why a node that serves is not ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -51,6 +53,18 @@ impl Readiness {
         };
         self.is_ready = verdict.is_ok();
         verdict
+    }
+}
+
+impl<E: Env> Node<E> {
+    /// Checks whether this node, which serves, is ready now.
+    ///
+    /// # Errors
+    /// Why it is not.
+    pub fn check_ready(&self) -> Result<(), NotReady> {
+        let layout = self.layout();
+        let peers = layout.others(self.me()).into_iter().filter_map(|id| Some((id, self.peers.get(id)?.detector())));
+        lock(&self.readiness).check((&layout, self.me()), peers, self.options())
     }
 }
 

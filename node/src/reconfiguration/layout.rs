@@ -31,10 +31,12 @@ use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
 use super::{reachability, upgrade};
 use crate::coordinator::request::{Good, Request};
-use crate::env::{Event, Runtime, Storage};
-use crate::message::{Question, Taken};
-use crate::repair::sync::{AGAIN, ask_sums, is_unreadable, sum};
-use crate::task::{tell_all, wait};
+use crate::env::{Disk, Event};
+use crate::message::Question;
+use crate::repair::sync::{AGAIN, ask_sums, is_unreadable};
+use crate::replica::sum;
+use crate::task::{Signal, lock, tell_all, wait};
+use crate::{Env, Node, coordinator};
 
 /// Why a layout could not be put in force.
 #[derive(Debug, thiserror::Error)]
@@ -76,10 +78,10 @@ pub enum Stage {
 }
 
 /// Takes the steps that are due, as long as the node runs.
-pub async fn run(node: &impl Runtime) {
+pub async fn run(node: &Node<impl Env>) {
     let mut began = node.now();
     for turn in 1.. {
-        node.sleep_until(began.after(node.tasks().timing.step_every)).await;
+        node.env.sleep_until(began.after(node.settings.timing.step_every)).await;
         began = node.now();
         if node.serves().is_err() {
             continue;
@@ -94,23 +96,29 @@ pub async fn run(node: &impl Runtime) {
             tracing::debug!(%error, "the register of layouts could not be read or written");
             let pause = register::backoff_micros(&node.layout(), node.me(), (began, node.now()));
             if pause > 0 {
-                node.sleep_until(node.now().after(pause)).await;
+                node.env.sleep_until(node.now().after(pause)).await;
             }
         }
     }
 }
 
 /// The layout after all steps of moves that are due, if they are up to this node.
-async fn next_step(node: &impl Runtime, turn: u64) -> Option<Layout> {
+async fn next_step(node: &Node<impl Env>, turn: u64) -> Option<Layout> {
     let (layout, is_up) = (node.layout(), |other| node.is_up(other));
-    let gone = without(&layout, node.me(), || !node.storage().hint_targets().is_empty(), node.options());
+    let gone = without(&layout, node.me(), || !node.disk.hint_targets().is_empty(), node.options());
     if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, turn) {
         return gone;
     }
-    let ring = node.ring(&layout);
+    let ring = Some(node.placement.map()).filter(|map| map.layout.epoch() == layout.epoch())?.ring.clone();
     let aim = |group| layout.aim(group, ring.as_deref()?);
     let next = |may_take: &dyn Fn(NodeId) -> bool| {
-        node.tasks().moves().next_among(&layout, aim, |group| layout.is_used(group), (is_up, may_take), node.options())
+        lock(&node.rebalancer).next_among(
+            &layout,
+            aim,
+            |group| layout.is_used(group),
+            (is_up, may_take),
+            node.options(),
+        )
     };
     let wanted = next(&is_up)?;
     let begins = wanted.iter().any(|(_, placed)| placed.next.is_some() && placed.since == wanted.epoch());
@@ -122,19 +130,19 @@ async fn next_step(node: &impl Runtime, turn: u64) -> Option<Layout> {
 }
 
 /// The layout in which this node begins anew with what it cannot read, as far as [`Damage`] allows it.
-async fn without_damaged(node: &impl Runtime) -> Option<Layout> {
+async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
     let layout = node.layout();
     let mut damaged = layout.parts();
-    damaged.retain(|part| node.storage().is_part_damaged(*part));
+    damaged.retain(|part| node.disk.is_part_damaged(*part));
     if damaged.is_empty() {
         return None;
     }
-    let nothing_is_counted = node.tasks().lock_layout().await;
+    let nothing_is_counted = node.placement.lock().await;
     damaged.retain(|part| is_unreadable(node, *part));
     drop(nothing_is_counted);
     let is_damaged = |group| layout.parts_of(group).iter().any(|part| damaged.contains(part));
     let mut damage = Damage::new(&layout, node.me(), is_damaged);
-    for peer in node.peers() {
+    for peer in node.peer_ids() {
         let wholes = |group| layout.parts_of(group).into_iter().map(move |part| (group, Part::whole(part.0, part.1)));
         let (groups, parts): (Vec<Group>, Vec<Part>) = damage.shared_with(peer).flat_map(wholes).unzip();
         if !parts.is_empty() {
@@ -149,15 +157,15 @@ async fn without_damaged(node: &impl Runtime) -> Option<Layout> {
 ///
 /// # Errors
 /// It may yet come about.
-pub async fn agree(node: &impl Runtime, next: Option<&Layout>) -> Result<bool, AgreeError> {
+pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool, AgreeError> {
     let key = node.locate(register::BUCKET, register::KEY);
-    let deadline = || node.now().after(node.tasks().timing.agree_within);
+    let deadline = || node.now().after(node.settings.timing.agree_within);
     let held = chosen(node, Request::look(key.clone(), deadline())).await?;
     let mut step = register::step(&node.layout(), &held, next, node.options())?;
     let has_proposed = matches!(step, Step::Write(_));
     if let Step::Write(change) = step {
         // Nothing could follow a layout that nobody can put in force.
-        next.map_or(Ok(()), |next| node.check_layout(next)).map_err(LearnError::from)?;
+        next.map_or(Ok(None), |next| node.placement.map().ring_of(next)).map_err(LearnError::from)?;
         let written = chosen(node, Request::own(key, deadline(), change)).await?;
         step = register::step(&node.layout(), &written, None, node.options())?;
     }
@@ -170,8 +178,11 @@ pub async fn agree(node: &impl Runtime, next: Option<&Layout>) -> Result<bool, A
     Ok(has_proposed)
 }
 
-async fn chosen(node: &impl Runtime, request: Request<StorageKey>) -> Result<PaxosState, AgreeError> {
-    node.coordinate(request).await.map(Good::into_state).map_err(|failure| AgreeError::Failed(failure.reason))
+async fn chosen(node: &Node<impl Env>, request: Request<StorageKey>) -> Result<PaxosState, AgreeError> {
+    coordinator::run_own(node, request)
+        .await
+        .map(Good::into_state)
+        .map_err(|failure| AgreeError::Failed(failure.reason))
 }
 
 /// An operator wants a change of the layout of `epoch`. Returns when all members that are up know of it.
@@ -182,7 +193,7 @@ async fn chosen(node: &impl Runtime, request: Request<StorageKey>) -> Result<Pax
 /// # Errors
 /// Why it was not made, or is not known to be.
 pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     (change, epoch): (&LayoutChange, RingEpoch),
     is_at: impl FnOnce(NodeId, String) -> A,
     audit: impl Fn(Stage) -> B,
@@ -222,7 +233,7 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
 }
 
 /// Goes on by a layout that the register has not chosen, because most of its homes may be gone for good.
-async fn recover(node: &impl Runtime, layout: Layout) -> Result<(), AgreeError> {
+async fn recover(node: &Node<impl Env>, layout: Layout) -> Result<(), AgreeError> {
     tracing::warn!(epoch = %layout.epoch(), "an operator has the cluster go on without most copies of some keys");
     learn(node, &Arc::new(layout)).await?;
     if let Err(error) = agree(node, None).await {
@@ -232,27 +243,28 @@ async fn recover(node: &impl Runtime, layout: Layout) -> Result<(), AgreeError> 
 }
 
 /// Tells the layout in force to all members that are up, and waits until they act by it.
-pub async fn tell(node: &impl Runtime) {
+pub async fn tell(node: &Node<impl Env>) {
     tell_all(node, Question::Ping).await;
 }
 
-/// Puts a layout in force, if it is a newer one of this cluster.
+/// Puts a layout in force, if it is a newer one of this cluster. The future must not be dropped while the node runs:
+/// a layout that is half applied stays so. That holds for [`agree`] and [`change`] too, which call this.
 ///
 /// # Errors
 /// The node goes on by the one that it has, and must not answer whoever acts by the newer one.
-pub async fn learn(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), LearnError> {
+pub async fn learn(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), LearnError> {
     if layout.epoch() <= node.epoch() || layout.origin() != node.layout().origin() {
         return Ok(());
     }
-    node.learn(Arc::clone(layout)).await
+    Box::pin(put_in_force(node, Arc::clone(layout))).await
 }
 
 /// The steps of [`learn`]. They must not be given up half way.
 ///
 /// # Errors
 /// As there.
-pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<(), LearnError> {
-    let mut stored = node.tasks().lock_layout().await;
+async fn put_in_force(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnError> {
+    let mut stored = node.placement.lock().await;
     if layout.epoch() <= node.layout().epoch() {
         return Ok(());
     }
@@ -260,7 +272,7 @@ pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<()
         return Err(LearnError::Replaced);
     }
     if *stored != layout.epoch() {
-        node.check_layout(&layout)?;
+        node.placement.map().ring_of(&layout)?;
         store(node, &layout).await.map_err(LearnError::Store)?;
         *stored = layout.epoch();
     }
@@ -273,25 +285,31 @@ pub async fn put_in_force(node: &impl Runtime, layout: Arc<Layout>) -> Result<()
         }
         node.switch(&layout, &[]).await;
     }
-    node.report(Event::Switched(&layout));
-    node.storage().expect_promises(layout.epoch());
+    node.env.observe(Event::LayoutApplied(&layout));
+    node.disk.expect_promises(layout.epoch());
     // Operations may need new members. Peers may count on this node only once no operation goes by an older layout.
-    node.meet_members();
-    node.move_operations();
-    node.announce_layout();
-    node.wake_followers();
-    let tasks = node.tasks();
-    [&tasks.compare_now, &tasks.drop_now, &tasks.readdress_now].into_iter().for_each(crate::task::Signal::raise);
+    node.identity.update(|check| check.members(layout.others(node.me())));
+    node.peers.set(&layout, &node.settings);
+    node.env.connect(&node.peers.all());
+    coordinator::move_operations(node);
+    node.placement.announce(layout.epoch());
+    node.env.observe(Event::LayoutAnnounced);
+    node.watchers.moved();
+    [&node.compare_now, &node.drop_now, &node.readdress_now].into_iter().for_each(Signal::raise);
     Ok(())
 }
 
 /// Stores a layout that nobody acts by yet, so that no request has to wait for the disk once somebody does. A node that
 /// has missed the one before learns both in one go, later.
-pub(crate) async fn store_ahead(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Refusal> {
-    let mut stored = node.tasks().lock_layout().await;
+pub(crate) async fn store_ahead(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Refusal> {
+    let mut stored = node.placement.lock().await;
     let known = node.layout();
     let is_next = layout.epoch() == known.next_epoch() && layout.origin() == known.origin();
-    if is_next && layout.epoch() != *stored && !is_replaced(node, layout) && node.check_layout(layout).is_ok() {
+    if is_next
+        && layout.epoch() != *stored
+        && !is_replaced(node, layout)
+        && node.placement.map().ring_of(layout).is_ok()
+    {
         store(node, layout).await?;
         *stored = layout.epoch();
     }
@@ -299,23 +317,23 @@ pub(crate) async fn store_ahead(node: &impl Runtime, layout: &Arc<Layout>) -> Re
 }
 
 /// Whether a newer layout has this node rebuilt on another data directory.
-fn is_replaced(node: &impl Runtime, newer: &Layout) -> bool {
+fn is_replaced(node: &Node<impl Env>, newer: &Layout) -> bool {
     let me = node.me();
     newer.generation(me) != node.layout().generation(me) && !node.options().has(Defect::ReplacedDirectoryServes)
 }
 
 /// Stores a layout, durably. First it drops what this node comes back to: nobody asks it for that.
-async fn store(node: &impl Runtime, layout: &Arc<Layout>) -> Result<(), Refusal> {
+async fn store(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Refusal> {
     upgrade::mark(node, layout.version()).await?;
     drop_parts(node, &anew(node, layout, Role::Home)).await?;
     if !node.options().has(Defect::LayoutNotStored) {
-        node.storage().write_layout(layout)?;
+        node.disk.write_layout(layout)?;
     }
-    node.storage().sync().await
+    node.disk.sync().await
 }
 
 /// The parts with which this node begins anew by a newer layout, and in which it then has this role.
-fn anew(node: &impl Runtime, next: &Layout, wanted: Role) -> Vec<StoredPart> {
+fn anew(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<StoredPart> {
     let (known, me) = (node.layout(), node.me());
     let is_new = |part: &StoredPart| {
         let placed = known.of_part(*part).zip(next.of_part(*part));
@@ -326,21 +344,21 @@ fn anew(node: &impl Runtime, next: &Layout, wanted: Role) -> Vec<StoredPart> {
 
 /// Drops the records of keys that live elsewhere, as long as the node runs: once nobody can need them, or once damage
 /// keeps this node from showing them.
-pub async fn keep_dropping(node: &impl Runtime) {
+pub async fn keep_dropping(node: &Node<impl Env>) {
     let first = node.layout();
     loop {
         {
             // A layout that makes this node a home once more waits.
-            let _layout_stays = node.tasks().lock_layout().await;
+            let _layout_stays = node.placement.lock().await;
             let parts = left_behind(node);
             if let Err(refusal) = drop_parts(node, &parts).await {
                 tracing::debug!(%refusal, "records of keys that live elsewhere are not dropped yet");
             }
             if parts.iter().any(|(bucket, _)| node.options().has(forgets_layout(*bucket == register::BUCKET))) {
-                let _ = node.storage().write_layout(&first);
+                let _ = node.disk.write_layout(&first);
             }
         }
-        wait(node, node.tasks().drop_now.raised(), node.now().after(AGAIN)).await;
+        wait(node, node.drop_now.raised(), node.now().after(AGAIN)).await;
     }
 }
 
@@ -348,8 +366,8 @@ fn forgets_layout(with_register: bool) -> Defect {
     if with_register { Defect::LayoutDroppedWithRegister } else { Defect::LayoutDroppedWithRecords }
 }
 
-fn left_behind(node: &impl Runtime) -> Vec<StoredPart> {
-    let (layout, is_counted) = (node.layout(), node.tasks().is_counted.load(Ordering::Relaxed));
+fn left_behind(node: &Node<impl Env>) -> Vec<StoredPart> {
+    let (layout, is_counted) = (node.layout(), node.is_counted.load(Ordering::Relaxed));
     let is_left = |part: &StoredPart| match layout.of_part(*part).map(|placed| role(placed, node.me())) {
         Some(Role::Stranger) if sum(node, *part).map_or(is_counted, |sum| sum != 0) => true,
         Some(Role::Stranger | Role::Leaving) => is_unreadable(node, *part),
@@ -359,16 +377,11 @@ fn left_behind(node: &impl Runtime) -> Vec<StoredPart> {
 }
 
 /// Nobody else may look at the parts meanwhile.
-async fn drop_parts(node: &impl Runtime, parts: &[StoredPart]) -> Result<(), Refusal> {
+async fn drop_parts(node: &Node<impl Env>, parts: &[StoredPart]) -> Result<(), Refusal> {
     if !parts.is_empty() {
-        node.tasks().undecided().dropped(parts);
-        node.drop_parts(parts).await?;
+        node.undecided().dropped(parts);
+        node.disk.drop_parts(parts).await?;
+        node.disk.remove_damaged_files(&node.layout().parts()).await?;
     }
     Ok(())
-}
-
-/// A node, perhaps this one, says what it has taken.
-pub(crate) fn note_taken(node: &impl Runtime, by: NodeId, Taken { from, groups, epoch }: &Taken) {
-    let (layout, mut moves) = (node.layout(), node.tasks().moves());
-    groups.iter().for_each(|group| moves.taken(&layout, *group, *epoch, (by, *from), node.options()));
 }

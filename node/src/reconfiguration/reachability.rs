@@ -13,27 +13,27 @@ use futures::future::join_all;
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 
-use crate::env::Runtime;
 use crate::message::{Answer, Question};
+use crate::{Env, Node};
 
 /// The answer to [`Question::Reached`].
-pub(crate) fn reached_by(node: &impl Runtime) -> Vec<NodeId> {
-    node.peers().into_iter().filter(|peer| node.is_up(*peer)).collect()
+pub(crate) fn reached_by(node: &Node<impl Env>) -> Vec<NodeId> {
+    node.peer_ids().into_iter().filter(|peer| node.is_up(*peer)).collect()
 }
 
 /// The members that are reached.
-pub(crate) async fn reached(node: &impl Runtime, layout: &Layout) -> BTreeSet<NodeId> {
+pub(crate) async fn reached(node: &Node<impl Env>, layout: &Layout) -> BTreeSet<NodeId> {
     let views = join_all(layout.replica_nodes().into_iter().map(|replica| view_of(node, replica))).await;
     let views = views.into_iter().flatten().collect();
     layout.members().keys().copied().filter(|member| is_reached(*member, &views)).collect()
 }
 
-async fn view_of(node: &impl Runtime, replica: NodeId) -> Option<(NodeId, Vec<NodeId>)> {
+async fn view_of(node: &Node<impl Env>, replica: NodeId) -> Option<(NodeId, Vec<NodeId>)> {
     if replica == node.me() {
         return Some((replica, reached_by(node)));
     }
     node.version_with(replica).filter(|version| Question::Reached.since() <= *version)?;
-    let answer = node.ask(replica, Question::Reached, node.tasks().timing.note_within).await;
+    let answer = node.env.ask(replica, Question::Reached, node.settings.timing.note_within).await;
     if let Ok(Answer::Reached(members)) = answer { Some((replica, members)) } else { None }
 }
 

@@ -16,18 +16,19 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::{Defect, ProtocolVersion};
 use quorate_ring::NodeId;
 
-use crate::env::Runtime;
+use crate::env::Disk;
 use crate::message::Question;
 use crate::task::{ask, tell_all};
+use crate::{Env, Node};
 
 /// Tells the peers that this process is about to stop, and waits until they send it no new requests.
-pub async fn announce_stop(node: &impl Runtime, run: IncarnationId) {
+pub async fn announce_stop(node: &Node<impl Env>, run: IncarnationId) {
     tell_all(node, Question::Stopping(run)).await;
 }
 
 /// Steps 1 and 2, for the members of `layout`.
 pub(crate) async fn prepare_all(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     layout: &Layout,
     target: ProtocolVersion,
 ) -> Result<(), UpgradeBlocker> {
@@ -43,7 +44,7 @@ pub(crate) async fn prepare_all(
     join_all(members.map(|member| prepare(node, member, target))).await.into_iter().collect()
 }
 
-async fn prepare(node: &impl Runtime, member: NodeId, target: ProtocolVersion) -> Result<(), UpgradeBlocker> {
+async fn prepare(node: &Node<impl Env>, member: NodeId, target: ProtocolVersion) -> Result<(), UpgradeBlocker> {
     let is_marked = if member == node.me() {
         mark(node, target).await.is_ok()
     } else {
@@ -53,10 +54,10 @@ async fn prepare(node: &impl Runtime, member: NodeId, target: ProtocolVersion) -
 }
 
 /// Makes sure that no binary below `version` opens this node's data directory.
-pub(crate) async fn mark(node: &impl Runtime, version: ProtocolVersion) -> Result<(), Refusal> {
+pub(crate) async fn mark(node: &Node<impl Env>, version: ProtocolVersion) -> Result<(), Refusal> {
     let versions = node.versions();
     if version > versions.binary {
         return Err(Refusal::Malformed);
     }
-    if version > versions.directory { node.mark_directory(version).await } else { Ok(()) }
+    if version > versions.directory { node.disk.mark_directory(version).await } else { Ok(()) }
 }

@@ -11,9 +11,11 @@ use quorate_protocol::notes::Notes;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_ring::NodeId;
 
-use crate::env::{Event, Runtime, Storage};
+use crate::env::{Disk, Event};
+use crate::membership::peers::Peer;
 use crate::message::{Answer, Calls, Question, ReplicaCall};
 use crate::task::{ask, wait};
+use crate::{Env, Node, replica};
 
 /// Bytes after which a message of hints is closed. The hint that reaches it still belongs to it.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
@@ -23,8 +25,9 @@ const READDRESS_EVERY: u64 = 60_000_000;
 const PAGE: usize = 64;
 
 /// Delivers the hints for one peer, as long as it is a member.
-pub async fn deliver(node: &impl Runtime, peer: NodeId) {
-    let machine = Handoff::new(node.tasks().timing.handoff);
+pub async fn deliver(node: &Node<impl Env>, target: &Peer) {
+    let peer = target.id;
+    let machine = Handoff::new(node.settings.timing.handoff);
     let mut delivery = Delivery { peer, machine, timer: None, to_remove: Vec::new() };
     let mut was_up = false;
     loop {
@@ -32,12 +35,12 @@ pub async fn deliver(node: &impl Runtime, peer: NodeId) {
         if node.is_up(peer) != was_up {
             was_up = !was_up;
             delivery.step(node, if was_up { HandoffInput::PeerUp } else { HandoffInput::PeerDown }).await;
-        } else if node.storage().hint_targets().contains(&peer) {
+        } else if node.disk.hint_targets().contains(&peer) {
             delivery.step(node, HandoffInput::Kept).await;
         }
         match delivery.timer {
-            None => node.news_of(peer).await,
-            Some(at) if wait(node, node.news_of(peer), at).await => {}
+            None => target.handoff_now.raised().await,
+            Some(at) if wait(node, target.handoff_now.raised(), at).await => {}
             Some(_) => {
                 delivery.timer = None;
                 delivery.step(node, HandoffInput::Timer).await;
@@ -56,21 +59,21 @@ struct Delivery {
 
 impl Delivery {
     /// Tells the machine something, and all that follows from it.
-    async fn step(&mut self, node: &impl Runtime, input: HandoffInput) {
+    async fn step(&mut self, node: &Node<impl Env>, input: HandoffInput) {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let (mut effects, mut notes, mut batch) = (Vec::new(), Notes::default(), VecDeque::new());
             self.machine.step(node.now(), input, &mut effects, &mut notes);
-            notes.take().into_iter().for_each(|mark| node.report(Event::Mark(mark)));
+            node.observe_marks(notes.take());
             for effect in effects {
                 match effect {
                     HandoffEffect::Load { after, count_max } => {
-                        let hints = node.storage().load_hints(self.peer, after, count_max);
+                        let hints = node.disk.load_hints(self.peer, after, count_max);
                         inputs.push_back(HandoffInput::Loaded { hints, now_ms: node.now_ms() });
                     }
                     HandoffEffect::Send { seq, hint } => batch.push_back((seq, hint)),
                     HandoffEffect::Remove { seqs, why } => {
-                        node.report(Event::HintsRemoved(self.peer, why, seqs.len() as u64));
+                        node.env.observe(Event::HintsRemoved(self.peer, why, seqs.len() as u64));
                         self.to_remove.extend(seqs);
                         self.remove(node);
                     }
@@ -83,18 +86,18 @@ impl Delivery {
         }
     }
 
-    fn remove(&mut self, node: &impl Runtime) {
-        while self.to_remove.pop_if(|seq| node.storage().remove_hint(self.peer, *seq).is_ok()).is_some() {}
+    fn remove(&mut self, node: &Node<impl Env>) {
+        while self.to_remove.pop_if(|seq| node.disk.remove_hint(self.peer, *seq).is_ok()).is_some() {}
     }
 
     /// Sends as many hints of a batch as fit into one message.
-    async fn send(&self, node: &impl Runtime, batch: &mut VecDeque<(u64, Hint)>) -> Vec<HandoffInput> {
+    async fn send(&self, node: &Node<impl Env>, batch: &mut VecDeque<(u64, Hint)>) -> Vec<HandoffInput> {
         let (mut seqs, mut calls, mut bytes) = (Vec::new(), Vec::new(), 0);
         while bytes < MESSAGE_BYTES_MAX
             && let Some((seq, Hint { bucket, key, delta, .. })) = batch.pop_front()
         {
             let request = ReplicaRequest::Replicate { strict: None, delta };
-            let call = ReplicaCall { bucket, key, micros_left: node.tasks().timing.answer_within, request };
+            let call = ReplicaCall { bucket, key, micros_left: node.settings.timing.answer_within, request };
             bytes += call.bytes();
             seqs.push(seq);
             calls.push(call);
@@ -108,16 +111,16 @@ impl Delivery {
 }
 
 /// Looks after hints for nodes that are no homes of their keys any more, as long as the node runs.
-pub async fn keep_readdressing(node: &impl Runtime) {
+pub async fn keep_readdressing(node: &Node<impl Env>) {
     loop {
         let mut pause = READDRESS_EVERY;
-        for target in node.storage().hint_targets() {
+        for target in node.disk.hint_targets() {
             if let Err(refusal) = readdress(node, target).await {
                 tracing::debug!(peer = %target, %refusal, "hints are not given to the present homes yet");
                 pause = super::sync::AGAIN;
             }
         }
-        wait(node, node.tasks().readdress_now.raised(), node.now().after(pause)).await;
+        wait(node, node.readdress_now.raised(), node.now().after(pause)).await;
     }
 }
 
@@ -125,10 +128,10 @@ pub async fn keep_readdressing(node: &impl Runtime) {
 ///
 /// # Errors
 /// The rest stays.
-pub async fn readdress(node: &impl Runtime, target: NodeId) -> Result<(), Refusal> {
+pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refusal> {
     let mut after = 0;
     loop {
-        let page = node.storage().load_hints(target, after, PAGE);
+        let page = node.disk.load_hints(target, after, PAGE);
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = *last;
         for (seq, found) in page {
@@ -136,30 +139,30 @@ pub async fn readdress(node: &impl Runtime, target: NodeId) -> Result<(), Refusa
             let Found::Hint(hint) = found else {
                 // No delivery will come across it.
                 if layout.is_former_member(target) {
-                    node.storage().remove_hint(target, seq)?;
+                    node.disk.remove_hint(target, seq)?;
                 }
                 continue;
             };
             let Some(placed) = layout.of_part(node.locate(hint.bucket, &hint.key).part()) else { continue };
-            let is_purged = node.storage().with_purged(|purged| purged.left_of(&hint.delta).is_some());
+            let is_purged = node.disk.with_purged(|purged| purged.left_of(&hint.delta).is_some());
             let Some(heirs) = heirs(placed, target, hint.only_copy && !is_purged) else {
                 continue;
             };
             heirs.iter().try_for_each(|heir| hand_to(node, *heir, &hint))?;
             // Writes become durable in their order: no crash keeps this one without those for the heirs.
-            node.storage().remove_hint(target, seq)?;
+            node.disk.remove_hint(target, seq)?;
         }
-        node.storage().sync().await?;
-        node.give_way().await;
+        node.disk.sync().await?;
+        node.env.yield_now().await;
     }
 }
 
-fn hand_to(node: &impl Runtime, heir: NodeId, hint: &Hint) -> Result<(), Refusal> {
+fn hand_to(node: &Node<impl Env>, heir: NodeId, hint: &Hint) -> Result<(), Refusal> {
     if heir != node.me() {
-        return node.storage().write_hint(heir, hint).map(drop);
+        return node.disk.write_hint(heir, hint).map(drop);
     }
     let request = ReplicaRequest::Replicate { strict: None, delta: hint.delta.clone() };
-    match node.serve(hint.bucket, &hint.key, &request, true).reply {
+    match replica::serve(node, &node.locate(hint.bucket, &hint.key), &request, true).reply {
         ReplicaReply::Refused(refusal) => Err(refusal),
         _ => Ok(()),
     }

@@ -9,10 +9,11 @@ use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::{KeyRecord, Tick};
 
 use crate::coordinator::request::Request;
-use crate::env::{Event, PageLimit, Runtime, Storage, Walk};
+use crate::env::{Disk, Event, PageLimit, Walk};
 use crate::replica::undecided::{FINISH_MICROS, Left, rank};
 use crate::task::{AT_ONCE_MAX, Signal};
 use crate::transaction::recovery;
+use crate::{Env, Node, coordinator};
 
 /// How often to look, in microseconds.
 const EVERY: u64 = 500_000;
@@ -20,7 +21,7 @@ const EVERY: u64 = 500_000;
 const PAGE: PageLimit = PageLimit { count: 256, bytes: 1 << 20 };
 
 /// Finishes keys, as long as the node runs.
-pub async fn run(node: &impl Runtime) {
+pub async fn run(node: &Node<impl Env>) {
     let has_overflowed = Signal::default();
     let finish = async {
         loop {
@@ -28,10 +29,10 @@ pub async fn run(node: &impl Runtime) {
             if node.serves().is_ok() {
                 finish_due(node, began).await;
             }
-            if node.tasks().undecided().take_overflow() {
+            if node.undecided().take_overflow() {
                 has_overflowed.raise();
             }
-            node.sleep_until(began.after(EVERY)).await;
+            node.env.sleep_until(began.after(EVERY)).await;
         }
     };
     let search = async {
@@ -48,15 +49,15 @@ pub async fn run(node: &impl Runtime) {
 }
 
 /// Finishes the keys that have waited for long enough at `now`. One that fails stays noted.
-pub async fn finish_due(node: &impl Runtime, now: Tick) {
+pub async fn finish_due(node: &Node<impl Env>, now: Tick) {
     let (layout, me) = (node.layout(), node.me());
-    let due = node.tasks().undecided().due(now, |key| Some(rank(&layout.of_part(key.part())?.homes, me)));
+    let due = node.undecided().due(now, |key| Some(rank(&layout.of_part(key.part())?.homes, me)));
     if due.is_empty() {
         return;
     }
     let finish_one = |key| async move {
         match finish(node, key).await {
-            Ok(()) => node.report(Event::Finished),
+            Ok(()) => node.env.observe(Event::Finished),
             Err(failure) => tracing::debug!(reason = %failure.reason, "undecided key not finished"),
         }
     };
@@ -64,12 +65,12 @@ pub async fn finish_due(node: &impl Runtime, now: Tick) {
 }
 
 /// A read decides the key, and waits for a transaction that is to change it. Other votes are left to settle.
-async fn finish(node: &impl Runtime, key: StorageKey) -> Result<(), Failure> {
+async fn finish(node: &Node<impl Env>, key: StorageKey) -> Result<(), Failure> {
     let deadline = || node.now().after(FINISH_MICROS);
-    let votes = node.coordinate(Request::look(key.clone(), deadline())).await?.into_state().votes;
+    let votes = coordinator::run_own(node, Request::look(key.clone(), deadline())).await?.into_state().votes;
     if !votes.is_empty() {
         futures::future::join_all(votes.iter().map(|vote| recovery::settle(node, &vote.transaction))).await;
-        node.coordinate(Request::own(key, deadline(), Change::Identity)).await?;
+        coordinator::run_own(node, Request::own(key, deadline(), Change::Identity)).await?;
     }
     Ok(())
 }
@@ -78,7 +79,7 @@ async fn finish(node: &impl Runtime, key: StorageKey) -> Result<(), Failure> {
 ///
 /// # Errors
 /// They cannot be read.
-pub async fn find(node: &impl Runtime, part: StoredPart) -> Result<(), Refusal> {
+pub async fn find(node: &Node<impl Env>, part: StoredPart) -> Result<(), Refusal> {
     let is_undecided = KeyRecord::is_unfinished;
     let mut walk = Some(Walk::over(part, PAGE));
     while let Some(from) = walk {
@@ -86,8 +87,8 @@ pub async fn find(node: &impl Runtime, part: StoredPart) -> Result<(), Refusal> 
         let mut page = crate::task::walk(node, from.clone(), pick).await?;
         for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
             // That it was chosen may be known in memory only.
-            if is_undecided(&node.storage().with_record(&key, |records, host| records.latest(host, &key))?) {
-                node.tasks().undecided().note(&key, Left::Waiting, node.now());
+            if is_undecided(&node.disk.with_record(&key, |records, store| records.latest(store, &key))?) {
+                node.undecided().note(&key, Left::Waiting, node.now());
             }
         }
         walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });

@@ -25,12 +25,13 @@ use quorate_ring::NodeId;
 
 use super::tombstones;
 use super::tombstones::Purger;
-use crate::env::{Event, Page, PageLimit, Runtime, Storage, Walk};
+use crate::env::{Disk, Event, Page, PageLimit, Walk};
 use crate::message::{Answer, Calls, KeysRequest, Question, ReplicaCall, Taken};
-use crate::reconfiguration::layout;
 use crate::repair::sync::scope::{Compared, Comparison, Fetched, Scope, offered};
-use crate::replica::host::WriteSeq;
-use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, rest, tell_all, wait, walk};
+use crate::replica::sum;
+use crate::replica::write_queue::WriteSeq;
+use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, rest, tell_all, wait, walk};
+use crate::{Env, Node, replica};
 
 /// When to compare again if something was left out, in microseconds: what is undecided is finished by then.
 pub(crate) const AGAIN: u64 = 5_000_000;
@@ -46,12 +47,12 @@ const PAGE: PageLimit = PageLimit { count: 512, bytes: 256 << 10 };
 const PAGE_WITH_VERSIONS: PageLimit = PageLimit { count: 128, ..PAGE };
 
 /// Compares and purges, as long as the node runs.
-pub async fn run(node: &impl Runtime) {
-    let (timing, mut purger, mut all_due) = (node.tasks().timing, Purger::new(node), node.now());
+pub async fn run(node: &Node<impl Env>) {
+    let (timing, mut purger, mut all_due) = (node.settings.timing, Purger::new(node), node.now());
     let mut again = AGAIN;
     loop {
         count_all(node).await;
-        let (began, peers) = (node.now(), node.peers());
+        let (began, peers) = (node.now(), node.peer_ids());
         let (is_with_all, mut is_whole) = (began >= all_due, true);
         for peer in peers.iter().copied() {
             if is_with_all || is_awaited(node, peer) {
@@ -67,24 +68,24 @@ pub async fn run(node: &impl Runtime) {
         }
         let is_urgent = peers.iter().any(|peer| node.is_up(*peer) && is_awaited(node, *peer));
         let due = if is_urgent { all_due.min(began.after(timing.step_every)) } else { all_due };
-        if wait(node, node.tasks().compare_now.raised(), due).await {
+        if wait(node, node.compare_now.raised(), due).await {
             (all_due, again) = (node.now(), AGAIN);
         }
     }
 }
 
 /// Whether something waits until this node has compared with a peer: keys that move, or blind writes.
-fn is_awaited(node: &impl Runtime, peer: NodeId) -> bool {
-    !node.is_made_up(peer) || node.tasks().moves().wait_for(&node.layout(), node.me(), peer)
+fn is_awaited(node: &Node<impl Env>, peer: NodeId) -> bool {
+    !node.peers.has_caught_up_with(peer) || lock(&node.rebalancer).wait_for(&node.layout(), node.me(), peer)
 }
 
 /// Whether nothing moves that this node holds or is to hold.
-fn is_settled(node: &impl Runtime) -> bool {
+fn is_settled(node: &Node<impl Env>) -> bool {
     node.layout().iter().all(|(_, placed)| placed.is_settled() || role(placed, node.me()) == Role::Stranger)
 }
 
 /// Counts all that was not counted yet.
-pub async fn count_all(node: &impl Runtime) {
+pub async fn count_all(node: &Node<impl Env>) {
     let mut began = node.now();
     for part in node.layout().parts() {
         if sum(node, part).is_none() {
@@ -95,39 +96,34 @@ pub async fn count_all(node: &impl Runtime) {
             }
         }
     }
-    node.tasks().is_counted.store(true, Ordering::Relaxed);
+    node.is_counted.store(true, Ordering::Relaxed);
 }
 
 /// Reads and counts one part. Nothing is dropped meanwhile.
-pub async fn count(node: &impl Runtime, part: StoredPart) {
-    let _layout_stays = node.tasks().lock_layout().await;
-    node.count(part).await;
-}
-
-/// The sum of all that a part holds; none if it is not counted yet.
-pub fn sum(node: &impl Runtime, (bucket, partition): StoredPart) -> Option<u64> {
-    node.storage().with_trees(|trees| trees.sum(Part::whole(bucket, partition), &[]))
+pub async fn count(node: &Node<impl Env>, part: StoredPart) {
+    let _layout_stays = node.placement.lock().await;
+    node.disk.build_tree(part).await;
 }
 
 /// Whether a damaged file concerns a part, and counting it has failed. For a moment also while it is counted.
-pub(crate) fn is_unreadable(node: &impl Runtime, part: StoredPart) -> bool {
-    node.storage().is_part_damaged(part) && node.tasks().is_counted.load(Ordering::Relaxed) && sum(node, part).is_none()
+pub(crate) fn is_unreadable(node: &Node<impl Env>, part: StoredPart) -> bool {
+    node.disk.is_part_damaged(part) && node.is_counted.load(Ordering::Relaxed) && sum(node, part).is_none()
 }
 
 /// The groups of which this node cannot read something.
-pub fn unreadable(node: &impl Runtime) -> Vec<Group> {
+pub fn unreadable(node: &Node<impl Env>) -> Vec<Group> {
     let layout = node.layout();
     let is_unreadable = |part: &StoredPart| is_unreadable(node, *part);
     layout.iter().map(|(group, _)| group).filter(|group| layout.parts_of(*group).iter().any(is_unreadable)).collect()
 }
 
 /// Takes from one peer what this node lacks. False if it may still lack something.
-pub async fn with(node: &impl Runtime, peer: NodeId) -> bool {
+pub async fn with(node: &Node<impl Env>, peer: NodeId) -> bool {
     let pulled = pull(node, peer).await;
     pulled.inspect_err(|error| tracing::debug!(%peer, %error, "what the peer holds was not compared")).unwrap_or(false)
 }
 
-async fn pull(node: &impl Runtime, peer: NodeId) -> Result<bool, Interrupted> {
+async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> {
     node.serves()?;
     // The peer learns this layout before it answers. From then on neither acts by an earlier one.
     let (began, epoch) = (node.now(), node.epoch());
@@ -140,7 +136,7 @@ async fn pull(node: &impl Runtime, peer: NodeId) -> Result<bool, Interrupted> {
         next = match next {
             Ask::Sums(parts) => {
                 let theirs = ask_sums(node, peer, parts).await?;
-                node.storage().with_trees(|trees| taker.comparison.after_sums(&theirs, trees))
+                node.disk.with_trees(|trees| taker.comparison.after_sums(&theirs, trees))
             }
             Ask::Keys(leaves) => {
                 let part = (leaves.bucket, leaves.partition);
@@ -152,7 +148,7 @@ async fn pull(node: &impl Runtime, peer: NodeId) -> Result<bool, Interrupted> {
         }
     }
     let layout = node.layout();
-    let is_taken = |group| node.tasks().moves().has_taken(&layout, group, (node.me(), peer));
+    let is_taken = |group| lock(&node.rebalancer).has_taken(&layout, group, (node.me(), peer));
     let filling: Vec<Group> = taker.comparison.filling().filter(|group| !is_taken(*group)).collect();
     for part in filling.into_iter().flat_map(|group| layout.parts_of(group)) {
         let taken = taker.take_chosen(part).await;
@@ -161,22 +157,22 @@ async fn pull(node: &impl Runtime, peer: NodeId) -> Result<bool, Interrupted> {
     let Compared { is_whole, complete, taken, to_clean, needs_sync } = taker.comparison.end();
     // Reads show only what is durable.
     if let Some(written) = taker.written.filter(|_| needs_sync) {
-        node.storage().durable(written).await?;
+        node.disk.durable(written).await?;
     }
-    node.report(Event::Compared(peer, &complete, began));
+    node.env.observe(Event::Compared(peer, &complete, began));
     if is_whole {
-        node.compared(peer, began);
+        node.peers.get(peer).inspect(|peer| _ = peer.update(|detector| detector.compared(began)));
     }
     if !taken.is_empty() {
         for group in to_clean {
             tombstones::clean(node, node.layout().parts_of(group)).await?;
         }
         if needs_sync {
-            node.storage().sync().await?;
+            node.disk.sync().await?;
         }
         let taken = Taken { from: peer, groups: taken, epoch };
-        node.report(Event::Taken(peer));
-        layout::note_taken(node, node.me(), &taken);
+        node.env.observe(Event::Taken(peer));
+        note_taken(node, node.me(), &taken);
         // Whoever does not hear it hears the next one.
         tell_all(node, Question::Taken(taken)).await;
     }
@@ -184,7 +180,7 @@ async fn pull(node: &impl Runtime, peer: NodeId) -> Result<bool, Interrupted> {
 }
 
 pub(crate) async fn ask_sums(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     peer: NodeId,
     parts: Vec<Part>,
 ) -> Result<Vec<Option<u64>>, Interrupted> {
@@ -193,19 +189,19 @@ pub(crate) async fn ask_sums(
 }
 
 /// Takes records from one peer.
-struct Taker<'a, N> {
-    node: &'a N,
+struct Taker<'a, E: Env> {
+    node: &'a Node<E>,
     peer: NodeId,
     comparison: Comparison,
     /// The last write of a record that was taken.
     written: Option<WriteSeq>,
 }
 
-impl<N: Runtime> Taker<'_, N> {
+impl<E: Env> Taker<'_, E> {
     /// Takes what differs in some leaves.
     async fn take_leaves(&mut self, leaves: Leaves) -> Result<(), Interrupted> {
         let (node, part) = (self.node, (leaves.bucket, leaves.partition));
-        let empty = node.storage().with_trees(|trees| {
+        let empty = node.disk.with_trees(|trees| {
             leaves.leaves.iter().filter(|leaf| trees.sum(Part::leaf(part.0, part.1, **leaf), &[]) == Some(0)).count()
         });
         let mut request = KeysRequest { with_versions: 2 * empty > leaves.leaves.len(), leaves, after: None };
@@ -235,11 +231,11 @@ impl<N: Runtime> Taker<'_, N> {
     /// Takes the versions of the keys that are undecided here.
     async fn take_chosen(&mut self, part: StoredPart) -> Result<(), Interrupted> {
         let node = self.node;
-        if node.storage().with_trees(|trees| trees.counts(part.0, part.1).undecided) == 0 {
+        if node.disk.with_trees(|trees| trees.counts(part.0, part.1).undecided) == 0 {
             return Ok(());
         }
         // A walk shows only what is durable.
-        node.storage().sync().await?;
+        node.disk.sync().await?;
         let pick = |key: &[u8], record: KeyRecord| {
             let is_undecided = KeyCounts::of(&[], &record).undecided > 0;
             is_undecided.then(|| (Listed { has_chain: false, ..Listed::new(key, &record) }, key.len()))
@@ -270,7 +266,7 @@ impl<N: Runtime> Taker<'_, N> {
     /// Lets the disk catch up. Returns what this node is to the part then.
     async fn before_asking(&mut self, part: StoredPart) -> Result<PartitionRecord, Refusal> {
         if let Some(written) = self.written.take() {
-            self.node.storage().durable(written).await?;
+            self.node.disk.durable(written).await?;
         }
         self.node.partition(part).ok_or(Refusal::Stranger)
     }
@@ -291,7 +287,7 @@ impl<N: Runtime> Taker<'_, N> {
             && bytes < BATCH_BYTES_MAX
             && let Some(listed) = left.pop_front()
         {
-            let (micros_left, request) = (self.node.tasks().timing.answer_within, listed.request(asked.epoch));
+            let (micros_left, request) = (self.node.settings.timing.answer_within, listed.request(asked.epoch));
             calls.push(ReplicaCall { bucket: part.0, key: listed.key.clone(), micros_left, request });
             bytes = listed.bytes.saturating_add(bytes);
             batch.push(listed);
@@ -353,37 +349,37 @@ impl<N: Runtime> Taker<'_, N> {
     ) -> Result<(), Refusal> {
         let (node, key) = (self.node, StorageKey::new(partition, bucket, &listed.key));
         let accepted = if listed.has_chain { latest(node, &key)?.paxos.accepted_at() } else { Ballot::ZERO };
-        let _layout_stays = node.pin_layout();
+        let _layout_stays = node.placement.map();
         let fetched = Fetched { reply, accepted, asked, now: node.partition(part).ok_or(Refusal::Stranger)? };
         let Some(request) = self.comparison.take(&key, fetched) else { return Ok(()) };
-        node.report(Event::Mark(Mark::Pulled));
-        let served = node.serve(bucket, &listed.key, &request, true);
+        node.env.observe(Event::Mark(Mark::Pulled));
+        let served = replica::serve(node, &node.locate(bucket, &listed.key), &request, true);
         if let ReplicaReply::Refused(refusal) = served.reply {
             return Err(refusal);
         }
         // Nothing is written if what the peer has is older.
         if served.after.is_some() {
             self.written = self.written.max(served.after);
-            node.report(Event::Pulled(self.peer, partition, listed.bytes));
+            node.env.observe(Event::Pulled(self.peer, partition, listed.bytes));
         }
         Ok(())
     }
 }
 
-fn latest(node: &impl Runtime, key: &StorageKey) -> Result<KeyRecord, Refusal> {
-    node.storage().with_record(key, |records, host| records.latest(host, key))
+fn latest(node: &Node<impl Env>, key: &StorageKey) -> Result<KeyRecord, Refusal> {
+    node.disk.with_record(key, |records, store| records.latest(store, key))
 }
 
 /// The sums that a peer asks for.
-pub(crate) fn sums(node: &impl Runtime, peer: NodeId, parts: &[Part]) -> Result<Vec<Option<u64>>, Refusal> {
+pub(crate) fn sums(node: &Node<impl Env>, peer: NodeId, parts: &[Part]) -> Result<Vec<Option<u64>>, Refusal> {
     node.serves()?;
     let scope = Scope::new(node.layout(), peer, node.me());
-    Ok(parts.iter().map(|part| node.storage().with_trees(|trees| scope.sum(*part, trees))).collect())
+    Ok(parts.iter().map(|part| node.disk.with_trees(|trees| scope.sum(*part, trees))).collect())
 }
 
 /// The keys that a peer asks for.
 pub(crate) async fn keys(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     KeysRequest { leaves, after, with_versions }: KeysRequest,
 ) -> Result<Page<(Listed, Option<Siblings>)>, Refusal> {
     node.serves()?;
@@ -393,7 +389,7 @@ pub(crate) async fn keys(
     let part = (leaves.bucket, leaves.partition);
     let role = node.partition(part).ok_or(Refusal::UnknownBucket)?.role;
     // Only what is durable is listed, and the sums have counted all that was written.
-    node.storage().sync().await?;
+    node.disk.sync().await?;
     let with_versions = with_versions && matches!(role, Role::Home | Role::Leaving);
     let limit = if with_versions { PAGE_WITH_VERSIONS } else { PAGE };
     let pick = move |key: &[u8], record: KeyRecord| {
@@ -412,15 +408,20 @@ pub(crate) async fn keys(
 }
 
 /// The versions that a peer asks for.
-pub(crate) async fn versions(node: &impl Runtime, bucket: BucketId, key: &[u8], after: u32) -> Result<Answer, Refusal> {
-    let served = node.serve(bucket, key, &ReplicaRequest::Read { strict: None }, true);
+pub(crate) async fn versions(
+    node: &Node<impl Env>,
+    bucket: BucketId,
+    key: &[u8],
+    after: u32,
+) -> Result<Answer, Refusal> {
+    let served = replica::serve(node, &node.locate(bucket, key), &ReplicaRequest::Read { strict: None }, true);
     let siblings = match served.reply {
         ReplicaReply::State { siblings } | ReplicaReply::Undecided { siblings } => siblings,
         ReplicaReply::Refused(refusal) => return Err(refusal),
         ReplicaReply::Stored | ReplicaReply::Paxos(_) => unreachable!("a read is answered with a state"),
     };
     if let Some(written) = served.after {
-        node.storage().durable(written).await?;
+        node.disk.durable(written).await?;
     }
     let mut bytes = 0;
     let page = siblings.live().skip(after as usize).take_while(|(_, version)| {
@@ -429,4 +430,10 @@ pub(crate) async fn versions(node: &impl Runtime, bucket: BucketId, key: &[u8], 
     });
     let page = page.map(|(dot, version)| (dot, version.clone())).collect();
     Ok(Answer::Versions(siblings.without_versions(), siblings.live_count() as u64, page))
+}
+
+/// A node, perhaps this one, says what it has taken.
+pub(crate) fn note_taken(node: &Node<impl Env>, by: NodeId, Taken { from, groups, epoch }: &Taken) {
+    let (layout, mut moves) = (node.layout(), lock(&node.rebalancer));
+    groups.iter().for_each(|group| moves.taken(&layout, *group, *epoch, (by, *from), node.options()));
 }

@@ -15,12 +15,14 @@ use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::{BucketId, Context, KeyRecord, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
-use super::sync::{ask_sums, sum};
+use super::sync::ask_sums;
 use crate::coordinator::request::Request;
-use crate::env::{Event, PageLimit, Runtime, Storage, Walk};
+use crate::env::{Disk, Event, PageLimit, Walk};
 use crate::message::{Answer, PurgedKeys, Question, RETIRED_MAX};
+use crate::replica::sum;
 use crate::replica::undecided::FINISH_MICROS;
-use crate::task::{AT_ONCE_MAX, Interrupted, Throttle, WRONG_ANSWER, ask, down, rest};
+use crate::task::{AT_ONCE_MAX, Interrupted, Throttle, WRONG_ANSWER, ask, rest};
+use crate::{Env, Node, coordinator};
 
 /// Keys that are asked about in one message.
 const PAGE: PageLimit = PageLimit { count: RETIRED_MAX, bytes: 1 << 20 };
@@ -44,20 +46,20 @@ pub(crate) struct Purger {
 
 impl Purger {
     /// Of a process that starts now.
-    pub(crate) fn new(node: &impl Runtime) -> Self {
-        Self { ends_from: node.now().after(node.tasks().timing.end_chains_after), ..Self::default() }
+    pub(crate) fn new(node: &Node<impl Env>) -> Self {
+        Self { ends_from: node.now().after(node.settings.timing.end_chains_after), ..Self::default() }
     }
 
     /// One round. What is left one interval after it `began` is for the next one, which begins there.
-    pub(crate) async fn purge(&mut self, node: &impl Runtime, began: Tick) {
-        let every = node.tasks().timing.compare_every;
+    pub(crate) async fn purge(&mut self, node: &Node<impl Env>, began: Tick) {
+        let every = node.settings.timing.compare_every;
         let until = node.now().after(every);
         let (first, with_expired) = self.left.take().unwrap_or((0, began >= self.expired_due));
         if with_expired {
             self.expired_due = began.after(every.saturating_mul(EXPIRED_SELDOM));
         }
         for (place, part) in node.layout().parts().into_iter().enumerate().skip(first) {
-            let counts = node.storage().with_trees(|trees| trees.counts(part.0, part.1));
+            let counts = node.disk.with_trees(|trees| trees.counts(part.0, part.1));
             let is_worth_it = counts.deleted > 0 || (with_expired && counts.expiring > 0);
             if is_worth_it && node.now() >= until {
                 self.left = Some((place, with_expired));
@@ -71,14 +73,14 @@ impl Purger {
                 }
             }
         }
-        let is_last = || node.storage().with_trees(MerkleTrees::all_deleted) == 0;
+        let is_last = || node.disk.with_trees(MerkleTrees::all_deleted) == 0;
         if self.removed >= RECLAIM_AFTER || (self.removed >= RECLAIM_LAST && is_last()) {
             self.removed = 0;
-            node.reclaim().await;
+            node.disk.reclaim_space().await;
         }
     }
 
-    async fn purge_part(&mut self, node: &impl Runtime, part: StoredPart) -> Result<(), Interrupted> {
+    async fn purge_part(&mut self, node: &Node<impl Env>, part: StoredPart) -> Result<(), Interrupted> {
         node.serves()?;
         let Some(placed) = purgeable(node, part) else { return Ok(()) };
         if !can_succeed(node, part, &placed.homes).await? {
@@ -90,19 +92,19 @@ impl Purger {
             let gone = move |key: &[u8], record: KeyRecord| Gone::of(part, key, &record, now_ms, options);
             let page = crate::task::walk(node, walk.clone(), gone).await?;
             walk.after = page.entries.last().map(|gone| Bytes::copy_from_slice(gone.key.key()));
-            if node.now() >= self.ends_from && ends_chains(&placed.homes, &down(node, &placed.homes), node.me()) {
+            if node.now() >= self.ends_from && ends_chains(&placed.homes, &node.down(&placed.homes), node.me()) {
                 end_chains(node, &page.entries).await;
             }
             let keys = seen_by_all(node, part.0, &placed.homes, page.entries).await?;
             let began = node.now();
             {
-                let _layout_stays = node.pin_layout();
+                let _layout_stays = node.placement.map();
                 if purgeable(node, part).as_ref() != Some(&placed) {
                     return Ok(());
                 }
-                remove(node.storage(), &keys, now_ms, options, |key, purge, is_gone| {
+                remove(&node.disk, &keys, now_ms, options, |key, purge, is_gone| {
                     self.removed += u64::from(is_gone);
-                    node.report(Event::Purged(key, purge, is_gone));
+                    node.env.observe(Event::Purged(key, purge, is_gone));
                 })?;
             }
             rest(node, node.now().since(began)).await;
@@ -133,12 +135,12 @@ impl Gone {
 }
 
 /// Where a part lives, if this node may purge in it now.
-fn purgeable(node: &impl Runtime, part: StoredPart) -> Option<Placed> {
+fn purgeable(node: &Node<impl Env>, part: StoredPart) -> Option<Placed> {
     node.layout().of_part(part).filter(|placed| may_purge(placed, node.me())).cloned()
 }
 
 /// While a home is away, a key can be purged only if it was purged elsewhere. Then some other home differs.
-async fn can_succeed(node: &impl Runtime, part: StoredPart, homes: &PreferenceList) -> Result<bool, Interrupted> {
+async fn can_succeed(node: &Node<impl Env>, part: StoredPart, homes: &PreferenceList) -> Result<bool, Interrupted> {
     if homes.iter().all(|home| node.is_up(home)) {
         return Ok(true);
     }
@@ -155,17 +157,17 @@ async fn can_succeed(node: &impl Runtime, part: StoredPart, homes: &PreferenceLi
 }
 
 /// Ends the chains that can end now. One that does not is looked at again later.
-async fn end_chains(node: &impl Runtime, keys: &[Gone]) {
+async fn end_chains(node: &Node<impl Env>, keys: &[Gone]) {
     let ends: Vec<_> = keys.iter().filter_map(|gone| Some((gone.key.clone(), gone.end_before_ms?))).collect();
     let end = |(key, before_ms)| async move {
-        let _ = node.coordinate(Request::end(key, node.now().after(FINISH_MICROS), before_ms)).await;
+        let _ = coordinator::run_own(node, Request::end(key, node.now().after(FINISH_MICROS), before_ms)).await;
     };
     stream::iter(ends).for_each_concurrent(AT_ONCE_MAX, end).await;
 }
 
 /// Those of the keys that all home replicas have seen deleted.
 async fn seen_by_all(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     bucket: BucketId,
     homes: &PreferenceList,
     keys: Vec<Gone>,
@@ -201,7 +203,7 @@ async fn seen_by_all(
 /// # Errors
 /// Some may be gone.
 pub fn remove(
-    storage: &impl Storage,
+    storage: &impl Disk,
     keys: &[(StorageKey, Purge)],
     now_ms: u64,
     options: Options,
@@ -212,7 +214,7 @@ pub fn remove(
     }
     let mut past = Past::default();
     for (key, _) in keys {
-        past = past.and(storage.with_record(key, |records, host| records.past(host, key, options))?);
+        past = past.and(storage.with_record(key, |records, store| records.past(store, key, options))?);
     }
     // This is written before any record goes, so no crash keeps the removal without it.
     storage.change_purged(|purged| {
@@ -221,14 +223,14 @@ pub fn remove(
     })?;
     for (key, purge) in keys {
         let deleted = (&purge.deleted, now_ms);
-        done(key, purge, storage.with_record(key, |records, host| records.purge(host, key, deleted, options))?);
+        done(key, purge, storage.with_record(key, |records, store| records.purge(store, key, deleted, options))?);
     }
     Ok(())
 }
 
 /// What this node knows of keys that were deleted. The answer is durable.
 pub(crate) async fn retire(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     bucket: BucketId,
     keys: &[(Bytes, Context)],
 ) -> Result<Vec<Retired>, Refusal> {
@@ -239,25 +241,25 @@ pub(crate) async fn retire(
     for (key, deleted) in keys {
         throttle.next(node).await;
         check_key(key).map_err(|_too_long| Refusal::Malformed)?;
-        let _layout_stays = node.pin_layout();
+        let _layout_stays = node.placement.map();
         let key = node.locate(bucket, key);
-        let is_known = node.is_accepted_by(&purgeable(node, key.part()).ok_or(Refusal::Stranger)?.homes);
+        let is_known = node.identity.is_accepted_by(&purgeable(node, key.part()).ok_or(Refusal::Stranger)?.homes);
         let (retired, after) = node
-            .storage()
-            .with_record(&key, |records, host| records.retire(host, &key, (deleted, now_ms), is_known, options))?;
+            .disk
+            .with_record(&key, |records, store| records.retire(store, &key, (deleted, now_ms), is_known, options))?;
         answers.push(retired);
         last = last.max(after);
     }
     if let Some(seq) = last {
-        node.storage().durable(seq).await?;
+        node.disk.durable(seq).await?;
     }
     Ok(answers)
 }
 
 /// The deleted keys that this node remembers without a record.
-pub(crate) fn remembered(node: &impl Runtime) -> Result<PurgedKeys, Refusal> {
+pub(crate) fn remembered(node: &Node<impl Env>) -> Result<PurgedKeys, Refusal> {
     node.serves()?;
-    Ok(node.storage().with_purged(|purged| {
+    Ok(node.disk.with_purged(|purged| {
         let parts = purged.parts().map(|part| (part.node, part.boot, part.number, purged.part(part).into()));
         PurgedKeys { past: purged.past(), parts: parts.collect() }
     }))
@@ -265,7 +267,7 @@ pub(crate) fn remembered(node: &impl Runtime) -> Result<PurgedKeys, Refusal> {
 
 /// Takes over which deleted keys a peer remembers, before any of its records: what was deleted there must not come back
 /// here.
-pub(crate) async fn take_remembered(node: &impl Runtime, peer: NodeId) -> Result<(), Interrupted> {
+pub(crate) async fn take_remembered(node: &Node<impl Env>, peer: NodeId) -> Result<(), Interrupted> {
     let Answer::Purged(PurgedKeys { past, parts }) = ask(node, peer, Question::Purged).await? else {
         return Err(WRONG_ANSWER);
     };
@@ -274,20 +276,20 @@ pub(crate) async fn take_remembered(node: &impl Runtime, peer: NodeId) -> Result
     if !parts.iter().all(|&(node, boot, number, ref runs)| theirs.load(PartId { node, boot, number }, runs)) {
         return Err(WRONG_ANSWER);
     }
-    Ok(node.storage().change_purged(|purged| {
+    Ok(node.disk.change_purged(|purged| {
         purged.merge(&theirs);
         theirs.parts().collect()
     })?)
 }
 
 /// Drops what came to a new home before it had heard that it was deleted.
-pub(crate) async fn clean(node: &impl Runtime, parts: Vec<StoredPart>) -> Result<(), Refusal> {
-    let (purged, options) = (Arc::new(node.storage().with_purged(Purged::clone)), node.options());
+pub(crate) async fn clean(node: &Node<impl Env>, parts: Vec<StoredPart>) -> Result<(), Refusal> {
+    let (purged, options) = (Arc::new(node.disk.with_purged(Purged::clone)), node.options());
     if purged.parts().next().is_none() {
         return Ok(());
     }
     // A walk shows only what is durable.
-    node.storage().sync().await?;
+    node.disk.sync().await?;
     for part in parts {
         let mut walk = Some(Walk::over(part, PAGE));
         while let Some(from) = walk {
@@ -297,7 +299,7 @@ pub(crate) async fn clean(node: &impl Runtime, parts: Vec<StoredPart>) -> Result
             };
             let mut page = crate::task::walk(node, from.clone(), pick).await?;
             for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
-                node.storage().with_record(&key, |records, host| records.drop_purged(host, &key, options))?;
+                node.disk.with_record(&key, |records, store| records.drop_purged(store, &key, options))?;
             }
             walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });
         }

@@ -31,8 +31,9 @@ use quorate_protocol::{BucketId, Context, Defect, KeyRecord, Options};
 use quorate_ring::PartitionId;
 
 use self::slots::{Held, Slots};
+use crate::env::RecordStore;
 use crate::replica::fallback::Fallback;
-use crate::replica::host::{Host, WriteSeq};
+use crate::replica::write_queue::WriteSeq;
 
 /// Keys of which only memory holds something. The server has 256 of these tables: some thirty megabytes over all of
 /// them, several times as much if all keys are as long as keys may be.
@@ -83,22 +84,22 @@ impl Records {
     ///
     /// # Errors
     /// Nothing was changed. The transition may have been called.
-    pub fn change<H: Host, T>(
+    pub fn change<S: RecordStore, T>(
         &mut self,
-        host: &mut H,
+        store: &mut S,
         key: &StorageKey,
         keeping: Keeping,
         options: Options,
-        transition: impl FnOnce(&mut KeyRecord, &mut H) -> T,
-    ) -> Result<(T, Option<WriteSeq>), H::Error> {
-        host.admit()?;
+        transition: impl FnOnce(&mut KeyRecord, &mut S) -> T,
+    ) -> Result<(T, Option<WriteSeq>), S::Error> {
+        store.admit()?;
         let (holding, since) = (self.holding(), self.sweep);
         self.slots.update(key, |slot| {
             let (held, on_its_way, may_hold) = (slot.volatile(), slot.on_its_way, holding(slot.held));
-            let stored = slot.load(host)?;
+            let stored = slot.load(store)?;
             let mut record = stored.clone();
             held.apply(&mut record);
-            let result = transition(&mut record, host);
+            let result = transition(&mut record, store);
             if record == *stored {
                 slot.held = None;
                 return Ok((result, on_its_way));
@@ -106,19 +107,19 @@ impl Records {
             if keeping == Keeping::InMemoryIfSafe && may_hold {
                 let promised = record.paxos.promised;
                 let ceiling =
-                    if options.has(Defect::PromiseNotSynced) { promised } else { host.promise_ceiling(promised) };
+                    if options.has(Defect::PromiseNotSynced) { promised } else { store.promise_ceiling(promised) };
                 if let Some(volatile) = Volatile::between(stored, &record, ceiling) {
                     slot.held = Some(Held { volatile, since });
                     if volatile.decided > held.decided && on_its_way.is_none() {
-                        host.shows(key);
+                        store.shows(key);
                     }
                     return Ok((result, on_its_way));
                 }
             }
-            host.admit_change(key, stored, &record)?;
-            let (seq, bytes) = host.write(key, &record, Difference::between(key.key(), stored, &record, options))?;
+            store.admit_change(key, stored, &record)?;
+            let (seq, bytes) = store.write(key, &record, Difference::between(key.key(), stored, &record, options))?;
             if options.has(Defect::ChangeToldEarly) {
-                host.shows(key);
+                store.shows(key);
             }
             slot.queued(seq, record, bytes);
             Ok((result, Some(seq)))
@@ -131,12 +132,17 @@ impl Records {
     ///
     /// # Errors
     /// The disk takes no writes, or the record cannot be read.
-    pub fn learn<H: Host>(&mut self, host: &mut H, key: &StorageKey, ballot: Ballot) -> Result<Option<bool>, H::Error> {
-        host.admit()?;
+    pub fn learn<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        ballot: Ballot,
+    ) -> Result<Option<bool>, S::Error> {
+        store.admit()?;
         let (holding, since) = (self.holding(), self.sweep);
         self.slots.update(key, |slot| {
             let held = slot.volatile();
-            let stored = slot.load(host)?;
+            let stored = slot.load(store)?;
             let Some(volatile) = held.learnt(stored, ballot) else { return Ok(None) };
             let has_open_votes = stored.has_open_votes();
             if volatile != held {
@@ -145,7 +151,7 @@ impl Records {
                 }
                 slot.held = Some(Held { volatile, since });
                 if slot.on_its_way.is_none() {
-                    host.shows(key);
+                    store.shows(key);
                 }
             }
             Ok(Some(has_open_votes))
@@ -160,21 +166,21 @@ impl Records {
     ///
     /// # Errors
     /// As for [`Records::change`].
-    pub fn retire<H: Host>(
+    pub fn retire<S: RecordStore>(
         &mut self,
-        host: &mut H,
+        store: &mut S,
         key: &StorageKey,
         (deleted, now_ms): (&Context, u64),
         is_known: bool,
         options: Options,
-    ) -> Result<(Retired, Option<WriteSeq>), H::Error> {
-        if let Some(retired) = host.purged().retired(deleted, options) {
+    ) -> Result<(Retired, Option<WriteSeq>), S::Error> {
+        if let Some(retired) = store.purged().retired(deleted, options) {
             return Ok((retired, None));
         }
         if !is_known || self.held(key) != Volatile::default() {
             return Ok((Retired::No, None));
         }
-        self.change(host, key, Keeping::OnDisk, options, |record, _| {
+        self.change(store, key, Keeping::OnDisk, options, |record, _| {
             if record.deleted(now_ms, options).as_ref() != Some(deleted) {
                 return Retired::No;
             }
@@ -187,8 +193,13 @@ impl Records {
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn past<H: Host>(&mut self, host: &mut H, key: &StorageKey, options: Options) -> Result<Past, H::Error> {
-        Ok(self.latest(host, key)?.paxos.past(options))
+    pub fn past<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        options: Options,
+    ) -> Result<Past, S::Error> {
+        Ok(self.latest(store, key)?.paxos.past(options))
     }
 
     /// Removes the record of a key that all home replicas have seen deleted, and whose runs of dots and past are noted
@@ -196,15 +207,15 @@ impl Records {
     ///
     /// # Errors
     /// As for [`Records::change`].
-    pub fn purge<H: Host>(
+    pub fn purge<S: RecordStore>(
         &mut self,
-        host: &mut H,
+        store: &mut S,
         key: &StorageKey,
         (deleted, now_ms): (&Context, u64),
         options: Options,
-    ) -> Result<bool, H::Error> {
-        let remove = |record: &mut KeyRecord, host: &mut H| {
-            let noted = host.purged().past();
+    ) -> Result<bool, S::Error> {
+        let remove = |record: &mut KeyRecord, store: &mut S| {
+            let noted = store.purged().past();
             let may_go = record.deleted(now_ms, options).as_ref() == Some(deleted)
                 && noted.and(record.paxos.past(options)) == noted;
             if may_go {
@@ -212,9 +223,9 @@ impl Records {
             }
             may_go
         };
-        let (is_purged, _) = self.change(host, key, Keeping::OnDisk, options, remove)?;
+        let (is_purged, _) = self.change(store, key, Keeping::OnDisk, options, remove)?;
         if !is_purged {
-            self.drop_purged(host, key, options)?;
+            self.drop_purged(store, key, options)?;
         }
         Ok(is_purged)
     }
@@ -224,27 +235,32 @@ impl Records {
     ///
     /// # Errors
     /// As for [`Records::change`].
-    pub fn drop_purged<H: Host>(&mut self, host: &mut H, key: &StorageKey, options: Options) -> Result<(), H::Error> {
-        let record = self.latest(host, key)?;
+    pub fn drop_purged<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        options: Options,
+    ) -> Result<(), S::Error> {
+        let record = self.latest(store, key)?;
         let left = {
-            let purged = host.purged();
+            let purged = store.purged();
             let is_end =
                 record.paxos.accepted.as_ref().is_some_and(|last| purged.has_all(last.state.siblings.context()));
             purged.left_of(&record.eventual).filter(|_| !is_end && !options.has(Defect::PurgedValueTaken))
         };
         let Some(left) = left else { return Ok(()) };
-        let replace = |record: &mut KeyRecord, _: &mut H| record.eventual = left;
-        self.change(host, key, Keeping::OnDisk, options, replace).map(|((), _)| ())
+        let replace = |record: &mut KeyRecord, _: &mut S| record.eventual = left;
+        self.change(store, key, Keeping::OnDisk, options, replace).map(|((), _)| ())
     }
 
     /// A key's record as of the last sync.
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn durable<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<KeyRecord, H::Error> {
+    pub fn durable<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<KeyRecord, S::Error> {
         self.slots.update(key, |slot| match slot.on_its_way {
-            None => slot.load(host).cloned(),
-            Some(_) => host.record(key).map(|(record, _)| record),
+            None => slot.load(store).cloned(),
+            Some(_) => store.record(key).map(|(record, _)| record),
         })
     }
 
@@ -252,9 +268,9 @@ impl Records {
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn latest<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<KeyRecord, H::Error> {
+    pub fn latest<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<KeyRecord, S::Error> {
         self.slots.update(key, |slot| {
-            let mut record = slot.load(host)?.clone();
+            let mut record = slot.load(store)?.clone();
             slot.volatile().apply(&mut record);
             Ok(record)
         })
@@ -264,14 +280,18 @@ impl Records {
     ///
     /// # Errors
     /// It cannot be read.
-    pub fn accepted<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<Option<Arc<Accepted>>, H::Error> {
-        self.slots.update(key, |slot| Ok(slot.load(host)?.paxos.accepted.clone()))
+    pub fn accepted<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+    ) -> Result<Option<Arc<Accepted>>, S::Error> {
+        self.slots.update(key, |slot| Ok(slot.load(store)?.paxos.accepted.clone()))
     }
 
     /// About how many bytes a key's values have.
-    pub(crate) fn bytes<H: Host>(&mut self, host: &mut H, key: &StorageKey) -> Result<usize, H::Error> {
+    pub(crate) fn bytes<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<usize, S::Error> {
         self.slots.update(key, |slot| {
-            let KeyRecord { eventual, paxos: chain, .. } = slot.load(host)?;
+            let KeyRecord { eventual, paxos: chain, .. } = slot.load(store)?;
             Ok(eventual.bytes().max(chain.accepted.as_ref().map_or(0, |last| last.state.siblings.bytes())))
         })
     }

@@ -12,12 +12,17 @@
 //! Nothing is noted before somebody has asked.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Mutex;
 
 use bytes::Bytes;
+use futures::channel::oneshot;
 use quorate_protocol::api::range::Followed;
 use quorate_protocol::client::watch::{News, Position};
+use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::{Defect, Options};
+
+use crate::task::lock;
 
 /// Changes that are remembered for those who are about to ask again: one megabyte, or eight if all keys are long.
 const RECENT_MAX: usize = 8_192;
@@ -27,7 +32,7 @@ const KEYS_MAX: usize = 256;
 
 /// Which question it is, of those that wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Question(u64);
+pub struct WatchId(u64);
 
 /// What has changed, and who waits for more: `W` says how to answer them.
 #[derive(Debug)]
@@ -35,7 +40,7 @@ pub struct Watched<W> {
     run: u64,
     changes: u64,
     recent: VecDeque<StorageKey>,
-    waiting: BTreeMap<Followed, BTreeMap<Question, W>>,
+    waiting: BTreeMap<Followed, BTreeMap<WatchId, W>>,
     /// Lengths of the prefixes that somebody waits for, and how many do.
     lengths: BTreeMap<usize, usize>,
     asked: u64,
@@ -91,12 +96,12 @@ impl<W> Watched<W> {
     ///
     /// # Errors
     /// There is news. Nobody waits.
-    pub fn ask(&mut self, followed: Followed, since: Option<Position>, who: W) -> Result<Question, News<Bytes>> {
+    pub fn ask(&mut self, followed: Followed, since: Option<Position>, who: W) -> Result<WatchId, News<Bytes>> {
         self.asked += 1;
         if let Some(news) = self.since(&followed, since) {
             return Err(news);
         }
-        let question = Question(self.asked);
+        let question = WatchId(self.asked);
         if !followed.is_key {
             *self.lengths.entry(followed.name.len()).or_default() += 1;
         }
@@ -105,7 +110,7 @@ impl<W> Watched<W> {
     }
 
     /// Nobody waits for the answer to a question any more. Returns what it would be now, if it had none.
-    pub fn give_up(&mut self, followed: &Followed, question: Question) -> Option<News<Bytes>> {
+    pub fn give_up(&mut self, followed: &Followed, question: WatchId) -> Option<News<Bytes>> {
         let waiting = self.waiting.get_mut(followed)?;
         waiting.remove(&question)?;
         if waiting.is_empty() {
@@ -165,6 +170,39 @@ impl<W> Watched<W> {
             }
         }
         (!keys.is_empty()).then(|| News { position, keys: keys.into_iter().collect(), is_all: true })
+    }
+}
+
+type Listener = oneshot::Sender<News<Bytes>>;
+
+/// The watches of a node, shared between its tasks and the thread that commits.
+#[derive(Debug)]
+pub struct Watchers(pub(crate) Mutex<Watched<Listener>>);
+
+impl Watchers {
+    pub(crate) fn new(incarnation: IncarnationId, options: Options) -> Self {
+        Self(Watched::new(incarnation.0, options).into())
+    }
+
+    /// Wakes the watches of a key that readers may find changed.
+    pub fn changed(&self, key: &StorageKey) {
+        self.notify(|watched| watched.changed(key));
+    }
+
+    /// Wakes all watches: keys have other replicas, which may have seen other changes.
+    pub(crate) fn moved(&self) {
+        self.notify(Watched::moved);
+    }
+
+    /// How many watches wait.
+    pub fn waiting(&self) -> usize {
+        lock(&self.0).waiting()
+    }
+
+    fn notify(&self, change: impl FnOnce(&mut Watched<Listener>) -> Vec<(Listener, News<Bytes>)>) {
+        let woken = change(&mut lock(&self.0));
+        // A client that has left asks another node, or does not care.
+        woken.into_iter().for_each(|(listener, news)| _ = listener.send(news));
     }
 }
 

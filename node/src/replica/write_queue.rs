@@ -10,8 +10,6 @@ use std::collections::VecDeque;
 
 use quorate_protocol::{Defect, Options};
 
-use crate::replica::host::WriteSeq;
-
 /// There is no room on the disk: the write is not durable, and may become so later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
@@ -166,6 +164,10 @@ impl<C, W> Queue<C, W> {
         (self.durable, self.is_full) = (self.last, false);
     }
 }
+
+/// The place of a write in the order in which a disk takes them. Once one is durable, all before it are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriteSeq(pub u64);
 
 #[cfg(test)]
 mod tests {

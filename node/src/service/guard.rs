@@ -22,7 +22,9 @@ use quorate_protocol::transaction::votes::{KeyName, Update};
 use quorate_protocol::{Body, BucketId, ClientId, Level};
 use smallvec::SmallVec;
 
-use super::{Service, read};
+use super::read;
+use crate::task::lock;
+use crate::{Env, Node};
 
 /// How long a refusal for a quota is held back, in milliseconds. A client that tries again at once then costs little.
 /// The time is random: refusals that leave together come back together, and others would wait behind that burst.
@@ -237,24 +239,23 @@ pub fn needs_secret(principal: &Principal) -> bool {
 }
 
 /// Holds back a refusal for a quota, for a time that is `drawn` at random. Its client has that much less to wait.
-pub async fn hold_back(node: &impl Service, retry_after_ms: &mut u64, drawn: impl FnOnce(Range<u64>) -> u64) {
+pub async fn hold_back(node: &Node<impl Env>, retry_after_ms: &mut u64, drawn: impl FnOnce(Range<u64>) -> u64) {
     let pause_ms = drawn(REFUSAL_PAUSE_MS);
-    node.sleep_until(node.now().after(pause_ms * 1_000)).await;
+    node.env.sleep_until(node.now().after(pause_ms * 1_000)).await;
     *retry_after_ms = retry_after_ms.saturating_sub(pause_ms).max(1);
 }
 
 /// Checks the calls of one caller.
-#[derive(Debug)]
-pub struct Guard<'a, S> {
+pub struct Guard<'a, E: Env> {
     /// The node.
-    pub node: &'a S,
+    pub node: &'a Node<E>,
     /// The caller.
     pub principal: &'a Principal,
     /// Seconds since 1970, by the clock that certificates are checked with.
     pub now_s: u64,
 }
 
-impl<S: Service> Guard<'_, S> {
+impl<E: Env> Guard<'_, E> {
     /// Waits until a call may begin. Returns who pays for its answer.
     ///
     /// # Errors
@@ -287,11 +288,9 @@ impl<S: Service> Guard<'_, S> {
         match answer {
             Leaving::News(followed) => self.admit(Need::follow(followed)).await.map(drop),
             _ if payers.is_empty() => Ok(()),
-            Leaving::Read(bytes, keys) => {
-                self.node.tasks().meters().hand_out(self.node.now(), payers, cost(bytes, keys))
-            }
+            Leaving::Read(bytes, keys) => lock(&self.node.meters).hand_out(self.node.now(), payers, cost(bytes, keys)),
             Leaving::Other(bytes) => {
-                self.node.tasks().meters().charge(self.node.now(), payers, cost(bytes, 0));
+                lock(&self.node.meters).charge(self.node.now(), payers, cost(bytes, 0));
                 Ok(())
             }
         }
@@ -320,9 +319,9 @@ impl<S: Service> Guard<'_, S> {
         if !payers.is_empty() {
             let cost =
                 Cost { operations: 1, bytes: (keys.key.len() + keys.value.map_or(0, |value| value.bytes)) as u64 };
-            let wait = self.node.tasks().meters().admit(self.node.now(), &payers, cost)?;
+            let wait = lock(&self.node.meters).admit(self.node.now(), &payers, cost)?;
             if wait > 0 {
-                self.node.sleep_until(self.node.now().after(wait)).await;
+                self.node.env.sleep_until(self.node.now().after(wait)).await;
             }
         }
         if let Some(Value { bytes, replaces: Some(replaces), .. }) = keys.value {
@@ -340,7 +339,7 @@ impl<S: Service> Guard<'_, S> {
         (payer, quota): (&Payer, &Quota),
         (bytes, replaces): (usize, &WriteContext),
     ) -> Result<(), Reason> {
-        let held = self.node.tasks().usage().of(payer);
+        let held = lock(&self.node.usage).of(payer);
         let Err(full) = quota.takes(payer, held, (true, true)) else { return Ok(()) };
         let (bucket, key) = (keys.bucket, keys.key.clone());
         // Replicas show a linearizable write a moment after it was acknowledged; two of them do so sooner than one.
@@ -348,7 +347,7 @@ impl<S: Service> Guard<'_, S> {
         let Ok(found) = Box::pin(read(self.node, look)).await else { return Err(full) };
         let is_replaced = |sibling: &&Sibling| match replaces {
             WriteContext::Seen(sealed) => {
-                self.node.seal().open(bucket, keys.key, sealed).is_ok_and(|seen| seen.covers(sibling.dot))
+                self.node.settings.seal.open(bucket, keys.key, sealed).is_ok_and(|seen| seen.covers(sibling.dot))
             }
             WriteContext::Blind => true,
             WriteContext::Concurrent => false,

@@ -9,22 +9,26 @@ use quorate_ring::NodeId;
 
 use super::scan;
 use crate::admission::quota;
-use crate::env::{Runtime, Storage};
+use crate::env::Event;
 use crate::message::{Answer, Calls, Question, ReplicaCall};
 use crate::reconfiguration::{layout, upgrade};
 use crate::repair::{sync, tombstones};
+use crate::replica::acknowledgement::until_durable;
 use crate::replica::{Served, brought};
 use crate::task::Throttle;
 use crate::transaction::recovery;
+use crate::{Env, Node, replica};
 
 /// Requests of clients that are served in a row before others have a turn.
 const IN_A_ROW: usize = 128;
 
 /// Learns the layout that has come with a peer's message, before anything else of the message is looked at.
 ///
+/// The caller must run this to its end, see [`layout::learn`].
+///
 /// # Errors
 /// What all requests of the message are answered with. Its answers to this node's own requests count all the same.
-pub async fn hear(node: &impl Runtime, peer: NodeId, layout: &Arc<Layout>) -> Result<(), Refusal> {
+pub async fn hear(node: &Node<impl Env>, peer: NodeId, layout: &Arc<Layout>) -> Result<(), Refusal> {
     layout::learn(node, layout).await.map_err(|error| {
         tracing::warn!(%peer, epoch = %layout.epoch(), %error, "a newer layout is not in force here");
         Refusal::StoreFailed
@@ -32,7 +36,7 @@ pub async fn hear(node: &impl Runtime, peer: NodeId, layout: &Arc<Layout>) -> Re
 }
 
 /// Answers what a task of another node asks.
-pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> Answer {
+pub async fn answer(node: &Node<impl Env>, from: NodeId, question: Question) -> Answer {
     let answer = match question {
         Question::Ping => Ok(Answer::Done),
         Question::Replica(Calls(calls)) => Ok(Answer::Replica(replica(node, &calls, true).await)),
@@ -44,19 +48,20 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
         Question::Retire(bucket, keys) => tombstones::retire(node, bucket, &keys).await.map(Answer::Retire),
         Question::Usage(buckets) => Ok(Answer::Usage(quota::held(node, &buckets))),
         Question::Taken(taken) => {
-            layout::note_taken(node, from, &taken);
+            sync::note_taken(node, from, &taken);
             Ok(Answer::Done)
         }
         Question::Propose(proposal) => Ok(Answer::Proposed(Box::new(recovery::propose(node, *proposal).await))),
         Question::Finished(ids) => {
-            node.tasks().finished(&ids);
+            node.finished(&ids);
             Ok(Answer::Done)
         }
         Question::Store(layout) => layout::store_ahead(node, &layout).await.map(|()| Answer::Done),
         Question::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| Answer::Done),
         Question::Reached => Ok(Answer::Reached(crate::reconfiguration::reachability::reached_by(node))),
         Question::Stopping(run) => {
-            node.stopping(from, run);
+            node.peers.get(from).inspect(|peer| _ = peer.update(|detector| detector.stopping(run)));
+            node.env.observe(Event::PeerStopping(from));
             Ok(Answer::Done)
         }
     };
@@ -65,7 +70,7 @@ pub async fn answer(node: &impl Runtime, from: NodeId, question: Question) -> An
 
 /// Serves the requests of one message, and waits until the replies may leave. What comes from a task (`is_background`)
 /// is synced in any bucket, because the keeper of a hint forgets it upon the reply.
-pub async fn replica(node: &impl Runtime, calls: &[ReplicaCall], is_background: bool) -> Vec<ReplicaReply> {
+pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background: bool) -> Vec<ReplicaReply> {
     let (began, mut bytes) = (node.now(), 0);
     let (mut replies, mut waiting) = (Vec::with_capacity(calls.len()), Vec::new());
     let (mut spent, mut throttle) = (0, Throttle::new(began));
@@ -74,7 +79,7 @@ pub async fn replica(node: &impl Runtime, calls: &[ReplicaCall], is_background: 
             throttle.next(node).await;
             spent = node.now().since(began);
         } else if place % IN_A_ROW == IN_A_ROW - 1 {
-            node.give_way().await;
+            node.env.yield_now().await;
             spent = node.now().since(began);
         }
         let Served { reply, after, .. } = if spent >= call.micros_left {
@@ -83,18 +88,13 @@ pub async fn replica(node: &impl Runtime, calls: &[ReplicaCall], is_background: 
             // The answer is full: what it asks for is not even loaded.
             Served::refused(Refusal::Overloaded)
         } else {
-            node.serve(call.bucket, &call.key, &call.request, is_background)
+            replica::serve(node, &node.locate(call.bucket, &call.key), &call.request, is_background)
         };
         bytes += reply.bytes();
         replies.push(reply);
         waiting.extend(after.map(|seq| (seq, place)));
     }
-    // Writes become durable in their order: once one is, all before it are.
-    waiting.sort_unstable();
-    while let Some((seq, place)) = waiting.pop() {
-        let Err(refusal) = node.storage().durable(seq).await else { break };
-        replies[place] = ReplicaReply::Refused(refusal);
-    }
+    until_durable(node, &mut replies, waiting).await;
     if bytes > ANSWER_BYTES_MAX {
         keep_within(&mut replies, ANSWER_BYTES_MAX);
     }

@@ -3,25 +3,24 @@
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::api::message::{
-    Expiry, NewsRequest, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
+    Expiry, ReadReply, ReadRequest, ScanReply, ScanRequest, ScannedKey, ScannedValue, Sibling,
 };
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Context, Level, Siblings};
 
-use super::{Ending, Measure, Op, Service, admit, bucket, coordinate, deadline, locate, open, room, share};
-use crate::admission::large_requests;
+use super::{bucket, deadline, locate, open};
+use crate::admission::in_flight::{admit, reserve};
 use crate::coordinator::request::{Good, Request, What};
+use crate::env::{Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
 use crate::service::peer;
 use crate::service::scan::page;
 use crate::service::scan::page::Found;
-
-/// The longest that a client waits for news, whatever it asks for: a day, in microseconds.
-const WAIT_MAX: u64 = 24 * 60 * 60 * 1_000_000;
+use crate::{Env, Node, coordinator};
 
 /// Reads one key.
-pub fn read(node: &impl Service, request: ReadRequest) -> impl Future<Output = Result<ReadReply, Failure>> {
+pub fn read(node: &Node<impl Env>, request: ReadRequest) -> impl Future<Output = Result<ReadReply, Failure>> {
     read_observed(node, request, |_| ())
 }
 
@@ -30,7 +29,7 @@ pub fn read(node: &impl Service, request: ReadRequest) -> impl Future<Output = R
 /// # Errors
 /// The request is refused, or its level was not reached.
 pub async fn read_observed(
-    node: &impl Service,
+    node: &Node<impl Env>,
     request: ReadRequest,
     observe: impl FnOnce(&Siblings),
 ) -> Result<ReadReply, Failure> {
@@ -38,12 +37,12 @@ pub async fn read_observed(
     let key = locate(node, request.bucket, &request.key)?;
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
     let (level, deadline) = (request.level.unwrap_or(key.bucket().level), deadline(node, begun, request.micros_left));
-    let (mut share, _counted) = (share(node, permit, 0)?, node.memory().turns.reading());
+    let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.turns.reading());
     let request = Request { key: key.clone(), level, deadline, what: What::Read { seen: seen.clone() } };
-    share.turn = large_requests::of_request(node, &request).await?;
-    let answer = coordinate(node, request, share).await;
+    permit.turn = super::queue_if_large(node, &request).await?;
+    let answer = coordinator::run(node, request, permit).await;
     let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });
-    node.measure(Measure::Answered(Op::Get, level, begun, Ending::of(&answer)));
+    node.env.observe(Event::Answered(Op::Get, level, begun, Ending::of(&answer)));
     let (siblings, token, receipt) = match answer? {
         Good::Read(answer) => (answer.siblings, None, answer.receipt),
         Good::State { state, receipt } => (state.siblings.clone(), Some(state.token()), receipt),
@@ -53,9 +52,9 @@ pub async fn read_observed(
         let reason = Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX);
         return Err(Failure { reason, outcome: Outcome::NotApplied, replicas: receipt.replicas });
     }
-    node.memory().turns.answered(&key, &siblings, begun);
+    node.memory.turns.answered(&key, &siblings, begun);
     observe(&siblings);
-    let (context, unseen) = (key.seal(node.seal(), siblings.context()), unseen(&siblings, &seen));
+    let (context, unseen) = (key.seal(&node.settings.seal, siblings.context()), unseen(&siblings, &seen));
     Ok(ReadReply { siblings: shown(node, level, &siblings), context, token, unseen, receipt })
 }
 
@@ -63,9 +62,9 @@ pub async fn read_observed(
 ///
 /// # Errors
 /// The node or its replica refuses.
-pub async fn copy(node: &impl Service, id: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
+pub async fn copy(node: &Node<impl Env>, id: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
     let _permit = admit(node)?;
-    bucket(node, id, &key)?;
+    bucket(node, id)?;
     let call = ReplicaCall { bucket: id, key, request: ReplicaRequest::Read { strict: None }, micros_left: u64::MAX };
     match peer::replica(node, &[call], false).await.pop() {
         Some(ReplicaReply::State { siblings }) => Ok(shown(node, Level::One, &siblings)),
@@ -78,10 +77,10 @@ pub async fn copy(node: &impl Service, id: BucketId, key: Bytes) -> Result<Vec<S
 ///
 /// # Errors
 /// The request is refused, or its level was not reached for some partition.
-pub async fn scan(node: &impl Service, request: ScanRequest) -> Result<ScanReply, Failure> {
+pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanReply, Failure> {
     let (begun, _permit) = (node.now(), admit(node)?);
     let ScanRequest { range, with_values, keys_max, partition: only, finishes, .. } = request;
-    let (bucket, layout) = (bucket(node, request.bucket, &range.prefix)?, node.layout());
+    let (bucket, layout) = (bucket(node, request.bucket)?, node.layout());
     let exists = |partition| layout.of_part((bucket.id, partition)).is_some();
     if !only.is_none_or(exists) {
         return Err(Refusal::Malformed.into());
@@ -90,28 +89,17 @@ pub async fn scan(node: &impl Service, request: ScanRequest) -> Result<ScanReply
     partitions.retain(|partition| only.map_or_else(|| exists(*partition), |only| *partition == only));
     let (level, deadline) = (request.level.unwrap_or(bucket.level), deadline(node, begun, request.micros_left));
     let request = RangeRequest { epoch: node.epoch(), bucket: bucket.id, partitions, range, with_values, keys_max };
-    let page = page(node, request, (level, finishes && with_values), deadline, |bytes| room(node, bytes)).await;
-    node.measure(Measure::Answered(Op::Scan, level, begun, Ending::of(&page)));
+    let page = page(node, request, (level, finishes && with_values), deadline, |bytes| reserve(node, bytes)).await;
+    node.env.observe(Event::Answered(Op::Scan, level, begun, Ending::of(&page)));
     let page = page?;
-    node.measure(Measure::Scanned(page.receipt.level, page.keys.len()));
+    node.env.observe(Event::Scanned(page.receipt.level, page.keys.len()));
     let value = |key: &Bytes, Found { siblings, state, .. }| ScannedValue {
         siblings: if with_values { shown(node, page.receipt.level, &siblings) } else { Vec::new() },
-        context: with_values.then(|| node.seal().seal(bucket.id, key, siblings.context())),
+        context: with_values.then(|| node.settings.seal.seal(bucket.id, key, siblings.context())),
         token: state,
     };
     let keys = page.keys.into_iter().map(|(key, found)| ScannedKey { found: found.map(|it| value(&key, it)), key });
     Ok(ScanReply { keys: keys.collect(), next: page.next, receipt: page.receipt })
-}
-
-/// After how many microseconds a client that waits for [news](crate::replica::watchers) is told that there are none. It takes
-/// nothing of the node's limits meanwhile.
-///
-/// # Errors
-/// The request is refused.
-pub fn patience_for_news(node: &impl Service, request: &NewsRequest) -> Result<u64, Failure> {
-    admit(node)?;
-    bucket(node, request.followed.bucket, &request.followed.name)?;
-    Ok(request.micros_left.min(WAIT_MAX) * 9 / 10)
 }
 
 /// About how many changes of a key whoever had seen so much has missed: none if it had seen all values that there are.
@@ -122,7 +110,7 @@ fn unseen(siblings: &Siblings, had_seen: &Context) -> u64 {
 }
 
 /// The values that a client is shown, oldest first.
-pub(super) fn shown(node: &impl Service, level: Level, siblings: &Siblings) -> Vec<Sibling> {
+pub(super) fn shown(node: &Node<impl Env>, level: Level, siblings: &Siblings) -> Vec<Sibling> {
     let (versions, now_ms) = (siblings.visible().into_iter(), node.earliest_ms());
     let expiry = |at_ms: u64| Expiry { at_ms, left_ms: at_ms.saturating_sub(now_ms) };
     let shown: Vec<Sibling> = versions
@@ -140,7 +128,7 @@ pub(super) fn shown(node: &impl Service, level: Level, siblings: &Siblings) -> V
         })
         .collect();
     if shown.len() > 1 {
-        node.measure(Measure::Siblings(level));
+        node.env.observe(Event::Siblings(level));
     }
     shown
 }

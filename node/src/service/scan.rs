@@ -11,15 +11,14 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::{Context, Level, Tick};
 use quorate_ring::NodeId;
 
-use crate::coordinator::NoAnswer;
 use crate::coordinator::request::{Request, What};
-use crate::env::Runtime;
-use crate::message::{Answer, Question, RangeRequest};
+use crate::env::Disk;
+use crate::message::{Answer, NoAnswer, Question, RangeRequest};
 use crate::service::scan::page::{
     Found, HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, PATIENCE, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan,
     has_moved, may_list,
 };
-use crate::task::down;
+use crate::{Env, Node, coordinator};
 
 /// How long to wait for news of a newer layout, by which the replicas that were asked act already, in microseconds.
 const HEARS_WITHIN: u64 = 50_000;
@@ -29,7 +28,7 @@ const HEARS_WITHIN: u64 = 50_000;
 /// # Errors
 /// Why there is no page.
 pub async fn page<M>(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     mut request: RangeRequest,
     (level, finishes): (Level, bool),
     deadline: Tick,
@@ -47,7 +46,7 @@ pub async fn page<M>(
         if !page.as_ref().is_err_and(has_moved) {
             return page;
         }
-        node.sleep_until(deadline.min(node.now().after(HEARS_WITHIN))).await;
+        node.env.sleep_until(deadline.min(node.now().after(HEARS_WITHIN))).await;
         if node.now() >= deadline {
             return page;
         }
@@ -56,7 +55,7 @@ pub async fn page<M>(
 }
 
 /// Where the keys of a range live, by the layout in force.
-fn plan(node: &impl Runtime, request: &RangeRequest, level: Level, deadline: Tick) -> Result<ScanPlan, Refusal> {
+fn plan(node: &Node<impl Env>, request: &RangeRequest, level: Level, deadline: Tick) -> Result<ScanPlan, Refusal> {
     let layout = node.layout();
     let homes = |partition| Some((partition, layout.of_part((request.bucket, partition))?.homes.clone()));
     let homes: BTreeMap<_, _> =
@@ -68,17 +67,17 @@ fn plan(node: &impl Runtime, request: &RangeRequest, level: Level, deadline: Tic
         finishes: false,
         epoch: request.epoch,
         homes,
-        down: down(node, nodes.iter().copied()),
+        down: node.down(nodes.iter().copied()),
         preferred: node.preferred(nodes),
         keys_max: request.keys_max,
-        hedge_after: node.tasks().timing.hedge_after.saturating_mul(PATIENCE),
+        hedge_after: node.settings.timing.hedge_after.saturating_mul(PATIENCE),
         deadline,
         options: node.options(),
     })
 }
 
 async fn attempt<M>(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     request: &RangeRequest,
     plan: ScanPlan,
     reserve: &impl Fn(usize) -> Result<M, Failure>,
@@ -106,7 +105,7 @@ async fn attempt<M>(
 }
 
 async fn carry_out(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     request: &RangeRequest,
     (level, deadline): (Level, Tick),
     effect: ScanEffect,
@@ -120,14 +119,14 @@ async fn carry_out(
         ScanEffect::Read(key) => {
             let what = What::Read { seen: Context::empty() };
             let read = Request { key: node.locate(request.bucket, &key), level, deadline, what };
-            let mut found = node.coordinate(read).await.map(Found::by);
+            let mut found = coordinator::run_own(node, read).await.map(Found::by);
             if let (Ok(found), false) = (&mut found, request.with_values) {
                 found.siblings = found.siblings.outline();
             }
             ScanInput::Read(key, found)
         }
         ScanEffect::SetTimer(timer, at) => {
-            node.sleep_until(at).await;
+            node.env.sleep_until(at).await;
             ScanInput::Timer(timer)
         }
         ScanEffect::Finish(_) => unreachable!("it ends the page"),
@@ -135,7 +134,7 @@ async fn carry_out(
 }
 
 async fn ask(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     to: NodeId,
     request: RangeRequest,
     deadline: Tick,
@@ -143,7 +142,7 @@ async fn ask(
     if to == node.me() {
         return held(node, request).await.map_err(ReplicaStatus::Refused);
     }
-    match node.ask(to, Question::Range(request), deadline.since(node.now())).await {
+    match node.env.ask(to, Question::Range(request), deadline.since(node.now())).await {
         Ok(Answer::Range(page)) => Ok(page),
         Ok(Answer::Refused(refusal)) => Err(ReplicaStatus::Refused(refusal)),
         Ok(_) => Err(ReplicaStatus::Refused(Refusal::Malformed)),
@@ -157,14 +156,14 @@ async fn ask(
 ///
 /// # Errors
 /// It shows nothing.
-pub async fn held(node: &impl Runtime, mut request: RangeRequest) -> Result<HeldPage, Refusal> {
+pub async fn held(node: &Node<impl Env>, mut request: RangeRequest) -> Result<HeldPage, Refusal> {
     node.serves()?;
     request.range.check().map_err(|_too_long| Refusal::Malformed)?;
     let RangeRequest { bucket, epoch, .. } = request;
     let check = |partition| may_list(&node.partition((bucket, partition)).ok_or(Refusal::UnknownBucket)?, epoch);
     let asked: Vec<_> = request.partitions.iter().map(|partition| (*partition, check(*partition))).collect();
     request.partitions = asked.iter().filter(|(_, before)| before.is_ok()).map(|(partition, _)| *partition).collect();
-    let mut page = node.range(request).await?;
+    let mut page = node.disk.read_range(request, node.earliest_ms()).await?;
     for (partition, before) in asked {
         // Its keys may have been dropped while they were read.
         if let Err(refusal) = before.and_then(|()| check(partition)) {

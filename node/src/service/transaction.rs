@@ -10,12 +10,15 @@ use quorate_protocol::transaction::votes::{Part, Transaction};
 use quorate_protocol::{Level, Tick};
 
 use super::read::shown;
-use super::{Ending, Measure, Op, Service, Share, admit, bucket, deadline, room, share};
+use super::{bucket, deadline};
+use crate::admission::in_flight::{Permit, admit, reserve};
 use crate::admission::large_requests;
 use crate::admission::memory::PROPOSER_BYTES;
 use crate::coordinator::request::Takes;
+use crate::env::{Ending, Event, Op};
 use crate::transaction::commit::{Commit, KeyAnswer, Resolution};
 use crate::transaction::recovery;
+use crate::{Env, Node};
 
 /// Memory that is set aside for each key whose values are read, up to what a transaction may read.
 const READ_BYTES: usize = 64 * 1024;
@@ -25,7 +28,7 @@ const KEY_BYTES: usize = 8 * 1024;
 
 /// A transaction that has passed all checks.
 #[derive(Debug)]
-pub struct Checked<P> {
+pub struct Checked {
     commit: Commit,
     begun: Tick,
     deadline: Tick,
@@ -34,21 +37,20 @@ pub struct Checked<P> {
     work_bytes: usize,
     /// Memory that it needs once it begins.
     further_bytes: usize,
-    _share: Share<P>,
+    _permit: Permit,
 }
 
 /// Checks a transaction, and takes memory for what it brings.
 ///
 /// # Errors
 /// It is refused.
-pub fn check_commit<S: Service>(node: &S, request: CommitRequest) -> Result<Checked<S::Permit>, Failure> {
+pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Checked, Failure> {
     let CommitRequest { id, attempt, since_ms, parts, until_written, micros_left } = request;
     let check = || {
         let (begun, permit, now_ms) = (node.now(), admit(node)?, node.latest_ms());
         let keys: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
-        let admit = |KeyPart { key, part, ttl_ms }| {
-            Ok(Takes::of(&*bucket(node, key.bucket, &key.key)?).admit(part, ttl_ms, now_ms)?)
-        };
+        let admit =
+            |KeyPart { key, part, ttl_ms }| Ok(Takes::of(&*bucket(node, key.bucket)?).admit(part, ttl_ms, now_ms)?);
         let parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
         recovery::check(node, id, &keys, &parts)?;
         let only_reads = parts.iter().all(|part| part.update.is_none());
@@ -58,24 +60,20 @@ pub fn check_commit<S: Service>(node: &S, request: CommitRequest) -> Result<Chec
         // Each key's vote has the names of all.
         let further = keys.len() * (names + PROPOSER_BYTES) + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
         let work_bytes = values + keys.len() * (names + KEY_BYTES);
-        let _share = share(node, permit, names + values + size_of_val(&parts[..]))?;
+        let _permit = permit.with_memory(node, names + values + size_of_val(&parts[..]))?;
         let commit = Commit { transaction: Arc::new(Transaction { id, since_ms, keys }), parts, attempt };
         let deadline = deadline(node, begun, micros_left);
-        Ok(Checked { commit, begun, deadline, until_written, work_bytes, further_bytes: further, _share })
+        Ok(Checked { commit, begun, deadline, until_written, work_bytes, further_bytes: further, _permit })
     };
     check().map_err(|failure: Failure| failure.of(attempt))
 }
 
 /// Commits a transaction. This goes on after the `answer`, and must be run to its end even if the client leaves.
-pub async fn commit<S: Service>(
-    node: &S,
-    checked: Checked<S::Permit>,
-    answer: impl FnOnce(Result<CommitReply, Failure>),
-) {
+pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnce(Result<CommitReply, Failure>)) {
     let (level, begun) = (Level::Linearizable, checked.begun);
     let turn =
         large_requests::of_transaction(node, checked.work_bytes, &checked.commit.transaction, checked.deadline).await;
-    let _held = match turn.and_then(|turn| Ok((turn, room(node, checked.further_bytes)?))) {
+    let _held = match turn.and_then(|turn| Ok((turn, reserve(node, checked.further_bytes)?))) {
         Ok(held) => held,
         Err(failure) => return answer(Err(failure.of(checked.commit.attempt))),
     };
@@ -87,7 +85,7 @@ pub async fn commit<S: Service>(
     let reply = |resolution: Result<Resolution, Failure>| {
         let ending =
             if let Ok(Resolution::Aborted(_)) = resolution { Ending::Conflict } else { Ending::of(&resolution) };
-        node.measure(Measure::Answered(Op::Commit, level, begun, ending));
+        node.env.observe(Event::Answered(Op::Commit, level, begun, ending));
         answer(resolution.map(|resolution| match resolution {
             Resolution::Committed(keys) => CommitReply::Committed(keys.into_iter().map(|it| it.map(of_key)).collect()),
             Resolution::Aborted(why) => CommitReply::Aborted(why),
@@ -100,8 +98,8 @@ pub async fn commit<S: Service>(
 ///
 /// # Errors
 /// There is no answer now.
-pub async fn settle(node: &impl Service, request: SettleRequest) -> Result<OutcomeReply, Failure> {
+pub async fn settle(node: &Node<impl Env>, request: SettleRequest) -> Result<OutcomeReply, Failure> {
     let (_permit, SettleRequest { id, keys, micros_left }) = (admit(node)?, request);
-    keys.iter().try_for_each(|key| bucket(node, key.bucket, &key.key).map(drop))?;
+    keys.iter().try_for_each(|key| bucket(node, key.bucket).map(drop))?;
     recovery::outcome(node, (id, &keys), deadline(node, node.now(), micros_left)).await
 }

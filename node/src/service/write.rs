@@ -12,17 +12,19 @@ use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, SealedContext, Tick};
 
-use super::{Ending, Forward, Measure, Op, Origin, Service, Share, admit, coordinate, deadline, locate, open, share};
-use crate::admission::large_requests;
+use super::{deadline, locate, open};
+use crate::admission::in_flight::{Permit, admit};
 use crate::coordinator::request::{Extras, Good, Request, Takes, What};
-use crate::coordinator::unanswered;
+use crate::coordinator::{Forward, Origin, unanswered};
+use crate::env::{Ending, Event, Op};
+use crate::{Env, Node, coordinator};
 
 type Answer = Result<WriteReply, Failure>;
 
 /// A write or a change that has passed all checks.
-struct Checked<P> {
+struct Checked {
     request: Request<Key>,
-    share: Share<P>,
+    permit: Permit,
     pending: Pending,
 }
 
@@ -40,10 +42,10 @@ struct Pending {
 ///
 /// # Errors
 /// It says whether the write may have been applied.
-pub async fn write(node: &impl Service, request: WriteRequest) -> Answer {
+pub async fn write(node: &Node<impl Env>, request: WriteRequest) -> Answer {
     let begun = {
         let mut checked = check_write(node, &request)?;
-        checked.share.turn = large_requests::of_request(node, &checked.request).await?;
+        checked.permit.turn = super::queue_if_large(node, &checked.request).await?;
         begin(node, checked, request, Origin::Direct)
     };
     begun.await
@@ -53,7 +55,7 @@ pub async fn write(node: &impl Service, request: WriteRequest) -> Answer {
 ///
 /// # Errors
 /// As there.
-pub async fn forwarded(node: &impl Service, request: WriteRequest) -> Answer {
+pub async fn forwarded(node: &Node<impl Env>, request: WriteRequest) -> Answer {
     let begun = begin(node, check_write(node, &request)?, request, Origin::Forwarded);
     begun.await
 }
@@ -63,7 +65,7 @@ pub async fn forwarded(node: &impl Service, request: WriteRequest) -> Answer {
 ///
 /// # Errors
 /// None of its writes is begun.
-pub fn check_batch(node: &impl Service, writes: &[WriteRequest]) -> Result<bool, Failure> {
+pub fn check_batch(node: &Node<impl Env>, writes: &[WriteRequest]) -> Result<bool, Failure> {
     admit(node)?;
     // What commands tell might not fit into one answer.
     if writes.iter().any(|write| write.edit.is_some()) {
@@ -74,7 +76,7 @@ pub fn check_batch(node: &impl Service, writes: &[WriteRequest]) -> Result<bool,
 
 /// Writes many keys. Those that are coordinated here go on by themselves, so their answers are taken one after the
 /// other.
-pub async fn write_many(node: &impl Service, requests: Vec<WriteRequest>) -> Vec<Answer> {
+pub async fn write_many(node: &Node<impl Env>, requests: Vec<WriteRequest>) -> Vec<Answer> {
     let (mut here, mut elsewhere, mut first) = (Vec::with_capacity(requests.len()), Vec::new(), None);
     for (place, request) in requests.into_iter().enumerate() {
         let begun = check_write(node, &request).map(|checked| {
@@ -103,10 +105,10 @@ pub async fn write_many(node: &impl Service, requests: Vec<WriteRequest>) -> Vec
 ///
 /// # Errors
 /// It says whether the change may have been applied.
-pub async fn change(node: &impl Service, request: ChangeRequest) -> Result<ChangeReply, Failure> {
-    let Checked { request, mut share, mut pending } = check_change(node, request)?;
-    share.turn = large_requests::of_request(node, &request).await?;
-    let reply = coordinate(node, request, share).await.and_then(|good| pending.changed(node, good.into_done()));
+pub async fn change(node: &Node<impl Env>, request: ChangeRequest) -> Result<ChangeReply, Failure> {
+    let Checked { request, mut permit, mut pending } = check_change(node, request)?;
+    permit.turn = super::queue_if_large(node, &request).await?;
+    let reply = coordinator::run(node, request, permit).await.and_then(|good| pending.changed(node, good.into_done()));
     let is_conflict = matches!(reply, Ok(ChangeReply { changed: Changed::Conflict { .. }, .. }));
     pending.ended(node, if is_conflict { Ending::Conflict } else { Ending::of(&reply) });
     reply
@@ -116,33 +118,34 @@ pub async fn change(node: &impl Service, request: ChangeRequest) -> Result<Chang
 ///
 /// # Errors
 /// There is no answer now. That says nothing about the operation.
-pub async fn outcome(node: &impl Service, request: OutcomeRequest) -> Result<OutcomeReply, Failure> {
+pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<OutcomeReply, Failure> {
     let (op, permit) = (request.op, admit(node)?);
     let (key, deadline) =
         (locate(node, request.bucket, &request.key)?, deadline(node, node.now(), request.micros_left));
-    let state = coordinate(node, Request::look(key.clone(), deadline), Share::default()).await?.into_state();
-    let found = OutcomeReply::found(&state, &op, &node.tasks().confirmed());
+    let state = coordinator::run(node, Request::look(key.clone(), deadline), Permit::default()).await?.into_state();
+    let found = OutcomeReply::found(&state, &op, &node.confirmed());
     if !request.settle || !found.can_be_settled() {
         return Ok(found);
     }
     if node.options().has(Defect::SettledByLooking) {
         return Ok(OutcomeReply::NotApplied(quorate_protocol::api::outcome::NotAppliedWhy::Settled));
     }
-    let (what, share) = (What::Change { op, attempt: Attempt(1), change: Change::Settle }, share(node, permit, 0)?);
-    let done = coordinate(node, Request { key, level: Level::Linearizable, deadline, what }, share).await;
+    let (what, permit) =
+        (What::Change { op, attempt: Attempt(1), change: Change::Settle }, permit.with_memory(node, 0)?);
+    let done = coordinator::run(node, Request { key, level: Level::Linearizable, deadline, what }, permit).await;
     let done = done.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?.into_done();
     OutcomeReply::settled(&done, &op).map_err(|reason| Failure { replicas: done.receipt.replicas, ..reason.into() })
 }
 
 /// Begins a write here (left), or returns the work of forwarding it (right).
-fn begin<'a, S: Service>(
-    node: &'a S,
-    Checked { request, share, mut pending }: Checked<S::Permit>,
+fn begin<'a, E: Env>(
+    node: &'a Node<E>,
+    Checked { request, permit, mut pending }: Checked,
     asked: WriteRequest,
     origin: Origin<'_>,
-) -> Either<impl Future<Output = Answer> + use<'a, S>, impl Future<Output = Answer> + use<'a, S>> {
+) -> Either<impl Future<Output = Answer> + use<'a, E>, impl Future<Output = Answer> + use<'a, E>> {
     let deadline = request.deadline;
-    match node.begin(request, share, origin) {
+    match coordinator::begin(node, request, permit, origin) {
         Ok(answer) => Either::Left(answer.map(move |answer| {
             let reply = answer.and_then(|good| pending.written(node, good));
             pending.ended(node, Ending::of(&reply));
@@ -154,15 +157,15 @@ fn begin<'a, S: Service>(
 }
 
 /// Has a home replica coordinate a write. If that answers, it has counted the write.
-async fn forward<S: Service>(
-    node: &S,
-    Forward { home, needed, share: _share }: Forward<S::Permit>,
+async fn forward<E: Env>(
+    node: &Node<E>,
+    Forward { home, needed, permit: _permit }: Forward,
     request: WriteRequest,
     deadline: Tick,
     pending: Pending,
 ) -> Answer {
     let is_retry = request.attempt.is_retry();
-    let answer = node.forward(home, WriteRequest { micros_left: deadline.since(node.now()), ..request }).await;
+    let answer = node.env.forward(home, WriteRequest { micros_left: deadline.since(node.now()), ..request }).await;
     answer.unwrap_or_else(|no_answer| {
         let (layout, took) = (node.layout(), node.now().since(pending.begun));
         let homes = &layout.of(layout.group(pending.key.bucket(), pending.key.stored().partition())).homes;
@@ -172,7 +175,7 @@ async fn forward<S: Service>(
     })
 }
 
-fn check_write<S: Service>(node: &S, request: &WriteRequest) -> Result<Checked<S::Permit>, Failure> {
+fn check_write<E: Env>(node: &Node<E>, request: &WriteRequest) -> Result<Checked, Failure> {
     let &WriteRequest { op, attempt, ttl_ms, fence, micros_left, .. } = request;
     let check = || {
         let permit = admit_confirming(node, op, request.confirmed)?;
@@ -192,7 +195,7 @@ fn check_write<S: Service>(node: &S, request: &WriteRequest) -> Result<Checked<S
     check().map_err(|failure| failure.of(attempt))
 }
 
-fn check_change<S: Service>(node: &S, request: ChangeRequest) -> Result<Checked<S::Permit>, Failure> {
+fn check_change<E: Env>(node: &Node<E>, request: ChangeRequest) -> Result<Checked, Failure> {
     let ChangeRequest { bucket, key, change, ttl_ms, fence, op, attempt, session, micros_left, confirmed } = request;
     let check = || {
         let permit = admit_confirming(node, op, confirmed)?;
@@ -203,22 +206,22 @@ fn check_change<S: Service>(node: &S, request: ChangeRequest) -> Result<Checked<
 }
 
 /// What a request confirms counts even if it is refused.
-fn admit_confirming<S: Service>(node: &S, op: OpId, confirmed: Option<Confirmation>) -> Result<S::Permit, Failure> {
+fn admit_confirming<E: Env>(node: &Node<E>, op: OpId, confirmed: Option<Confirmation>) -> Result<Permit, Failure> {
     if let Some(confirmation) = confirmed {
-        node.tasks().confirm(op.client, &[confirmation]);
+        node.confirm(op.client, &[confirmation]);
     }
     admit(node)
 }
 
 /// Checks what a client wants, and takes memory for the values that it brings.
-fn check<S: Service>(
-    node: &S,
-    permit: S::Permit,
+fn check<E: Env>(
+    node: &Node<E>,
+    permit: Permit,
     (key, level, what): (Key, Level, What),
     extras: Extras,
     session: Option<&SealedContext>,
     micros_left: u64,
-) -> Result<Checked<S::Permit>, Failure> {
+) -> Result<Checked, Failure> {
     let (begun, session) = (node.now(), session.map(|sealed| open(node, &key, sealed)).transpose()?);
     let op = match &what {
         What::Write { body, .. } | What::Change { change: Change::Write(body), .. } => {
@@ -230,18 +233,18 @@ fn check<S: Service>(
     let attempt = what.attempt();
     let refused = |failure: Failure| {
         let failure = failure.of(attempt);
-        node.measure(Measure::Answered(op, level, begun, Ending::Failed(&failure)));
+        node.env.observe(Event::Answered(op, level, begun, Ending::Failed(&failure)));
         failure
     };
     let what = what.admit(level, extras, Takes::of(key.bucket()), || node.latest_ms());
     let what = what.map_err(|reason| refused(reason.into()))?;
-    let share = share(node, permit, what.values().map(|value| value.len()).sum()).map_err(refused)?;
+    let permit = permit.with_memory(node, what.values().map(|value| value.len()).sum()).map_err(refused)?;
     let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), what };
-    Ok(Checked { request, share, pending: Pending { key, session, op, level, begun } })
+    Ok(Checked { request, permit, pending: Pending { key, session, op, level, begun } })
 }
 
 impl Pending {
-    fn written(&mut self, node: &impl Service, good: Good) -> Answer {
+    fn written(&mut self, node: &Node<impl Env>, good: Good) -> Answer {
         if let Good::Written(written) = good {
             let (context, session) = self.seal(node, &written.context);
             let (dot, result, receipt) = (Some(written.dot), written.result, written.receipt);
@@ -254,12 +257,12 @@ impl Pending {
             // Its name was used before, for a compare-and-set.
             return Err(Failure { replicas: receipt.replicas, ..Reason::Superseded.into() });
         };
-        node.measure(Measure::Collection(bytes));
+        node.env.observe(Event::Collection(bytes));
         Ok(WriteReply { dot: None, context, session, result, token: Some(token), receipt })
     }
 
-    fn changed(&mut self, node: &impl Service, done: Done) -> Result<ChangeReply, Failure> {
-        node.memory().turns.answered(&self.key, &done.state.siblings, self.begun);
+    fn changed(&mut self, node: &Node<impl Env>, done: Done) -> Result<ChangeReply, Failure> {
+        node.memory.turns.answered(&self.key, &done.state.siblings, self.begun);
         let (changed, token) = match done.decision {
             Decision::Applied { token, result } => (Changed::Applied { result }, token),
             Decision::Conflict { token, current, recorded } => (Changed::Conflict { current, recorded }, token),
@@ -274,15 +277,15 @@ impl Pending {
     }
 
     /// What the client may be told to have seen, and what its session has seen then.
-    fn seal(&mut self, node: &impl Service, context: &Context) -> (SealedContext, Option<SealedContext>) {
+    fn seal(&mut self, node: &Node<impl Env>, context: &Context) -> (SealedContext, Option<SealedContext>) {
         let session = self.session.as_mut().map(|seen| {
             seen.merge(context);
-            self.key.seal(node.seal(), seen)
+            self.key.seal(&node.settings.seal, seen)
         });
-        (self.key.seal(node.seal(), context), session)
+        (self.key.seal(&node.settings.seal, context), session)
     }
 
-    fn ended(&self, node: &impl Service, ending: Ending<'_>) {
-        node.measure(Measure::Answered(self.op, self.level, self.begun, ending));
+    fn ended(&self, node: &Node<impl Env>, ending: Ending<'_>) {
+        node.env.observe(Event::Answered(self.op, self.level, self.begun, ending));
     }
 }

@@ -24,13 +24,13 @@ use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
 use quorate_protocol::{Attempt, Level, OpId, Options, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
-use crate::coordinator::NoAnswer;
 use crate::coordinator::request::{Good, Request, What};
-use crate::env::{Event, Runtime};
-use crate::message::{Answer, FINISHED_MAX, Proposal, Question};
-use crate::task::Signal;
+use crate::env::Event;
+use crate::message::{Answer, FINISHED_MAX, NoAnswer, Proposal, Question};
+use crate::task::{Signal, lock};
 use crate::transaction::commit;
 use crate::transaction::commit::{Chains, Commit, Resolution, Said};
+use crate::{Env, Node, coordinator};
 
 /// Chores that wait, and that are done at a time. One that is dropped comes up again.
 const CHORES_MAX: usize = 4_096;
@@ -103,8 +103,8 @@ impl Transactions {
 }
 
 /// Does chores, and tells others which transactions are finished, as long as the node runs.
-pub async fn run(node: &impl Runtime) {
-    let shared = &node.tasks().transactions;
+pub async fn run(node: &Node<impl Env>) {
+    let shared = &node.transactions;
     let work = async {
         let mut running = FuturesUnordered::new();
         loop {
@@ -123,26 +123,26 @@ pub async fn run(node: &impl Runtime) {
     let tell = async {
         loop {
             shared.has_finished.raised().await;
-            node.sleep_until(node.now().after(TELL_AFTER)).await;
-            let (finished, within) = (std::mem::take(&mut *shared.finished()), node.tasks().timing.note_within);
-            join_all(finished.into_iter().map(|(to, ids)| node.ask(to, Question::Finished(ids), within))).await;
+            node.env.sleep_until(node.now().after(TELL_AFTER)).await;
+            let (finished, within) = (std::mem::take(&mut *shared.finished()), node.settings.timing.note_within);
+            join_all(finished.into_iter().map(|(to, ids)| node.env.ask(to, Question::Finished(ids), within))).await;
         }
     };
     join(work, tell).await;
 }
 
-async fn do_chore(node: &impl Runtime, subject: Subject, chore: RecoveryJob) {
+async fn do_chore(node: &Node<impl Env>, subject: Subject, chore: RecoveryJob) {
     match (&subject, chore) {
         (_, RecoveryJob::Settle(transaction)) => settle(node, &transaction).await,
         (Subject::Log(name), _) => while commit::tidy_log(&Cluster::own(node), name).await == Ok(true) {},
         (Subject::Transaction(_), RecoveryJob::TidyLog) => unreachable!("a log has a key"),
     }
-    node.tasks().transactions.chores().open.remove(&subject);
+    node.transactions.chores().open.remove(&subject);
 }
 
 /// Ends a transaction that has left a vote behind.
-pub(crate) async fn settle(node: &impl Runtime, transaction: &Transaction) {
-    node.report(Event::Settling);
+pub(crate) async fn settle(node: &Node<impl Env>, transaction: &Transaction) {
+    node.env.observe(Event::Settling);
     commit::settle(&Cluster::own(node), transaction).await;
 }
 
@@ -150,14 +150,14 @@ pub(crate) async fn settle(node: &impl Runtime, transaction: &Transaction) {
 ///
 /// # Errors
 /// It is beyond a limit, or its name is far ahead of the clock.
-pub fn check(node: &impl Runtime, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
+pub fn check(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
     check_transaction(keys, parts).and(check_issued(&id, node.latest_ms())).map_err(Failure::refused)
 }
 
 /// Commits a transaction that has passed [`check`]. The client gets its `answer` before the keys have the outcome,
 /// unless it waits `until_written`.
 pub async fn commit(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     commit: &Commit,
     deadline: Tick,
     until_written: bool,
@@ -173,7 +173,7 @@ pub async fn commit(
     if until_written && matches!(resolution, Ok(Resolution::Committed(_))) {
         // The answer must not wait beyond the deadline for a key that is silent.
         let now = node.now();
-        select(&mut rest, pin!(node.sleep_until(now.after(deadline.since(now) / 2)))).await;
+        select(&mut rest, pin!(node.env.sleep_until(now.after(deadline.since(now) / 2)))).await;
     }
     answer(resolution);
     rest.await;
@@ -184,7 +184,7 @@ pub async fn commit(
 /// # Errors
 /// As there, and as for [`check`].
 pub async fn outcome(
-    node: &impl Runtime,
+    node: &Node<impl Env>,
     (id, keys): (OpId, &[KeyName]),
     deadline: Tick,
 ) -> Result<quorate_protocol::api::outcome::OutcomeReply, Failure> {
@@ -192,11 +192,11 @@ pub async fn outcome(
     commit::outcome(&Cluster { node, deadline: Some(deadline) }, id, keys).await
 }
 
-fn homes(node: &impl Runtime, key: &KeyName) -> Option<PreferenceList> {
+fn homes(node: &Node<impl Env>, key: &KeyName) -> Option<PreferenceList> {
     Some(node.layout().of_part(node.locate(key.bucket, &key.key).part())?.homes.clone())
 }
 
-fn out_of_reach(node: &impl Runtime, key: &KeyName) -> Option<Reason> {
+fn out_of_reach(node: &Node<impl Env>, key: &KeyName) -> Option<Reason> {
     let Some(homes) = homes(node, key) else { return Some(Reason::Refused { refusal: Refusal::UnknownBucket }) };
     let needed = Needed::majority(&homes);
     let alive = homes.iter().filter(|home| node.is_up(*home)).fold(0, |alive, _| alive + 1);
@@ -204,7 +204,7 @@ fn out_of_reach(node: &impl Runtime, key: &KeyName) -> Option<Reason> {
 }
 
 /// The node at which all who want a key meet.
-fn first_home(node: &impl Runtime, key: &KeyName) -> NodeId {
+fn first_home(node: &Node<impl Env>, key: &KeyName) -> NodeId {
     homes(node, key).and_then(|homes| homes.iter().find(|home| node.is_up(*home))).unwrap_or(node.me())
 }
 
@@ -212,31 +212,35 @@ fn first_home(node: &impl Runtime, key: &KeyName) -> NodeId {
 ///
 /// # Errors
 /// The key has not decided.
-pub(crate) async fn propose(node: &impl Runtime, proposal: Proposal) -> Result<Said, Failure> {
+pub(crate) async fn propose(node: &Node<impl Env>, proposal: Proposal) -> Result<Said, Failure> {
     let Proposal { key, id, change, micros_left } = proposal;
     node.serves()?;
     let (key, deadline) = (node.locate(key.bucket, &key.key), node.now().after(micros_left));
     let is_get = matches!(&change, Change::Vote(_, part) if part.is_get());
     let what = match (id, change) {
         (_, Change::Identity) => {
-            return node.coordinate(Request::look(key, deadline)).await.map(Good::into_state).map(Said::found);
+            return coordinator::run_own(node, Request::look(key, deadline))
+                .await
+                .map(Good::into_state)
+                .map(Said::found);
         }
         (Some(op), change) => What::Change { op, attempt: Attempt(0), change },
         (None, change) => What::Own(change),
     };
-    let done = node.coordinate(Request { key, level: Level::Linearizable, deadline, what }).await?.into_done();
+    let done =
+        coordinator::run_own(node, Request { key, level: Level::Linearizable, deadline, what }).await?.into_done();
     Ok(Said::decided(done, is_get))
 }
 
 /// The keys of the cluster, as one node reaches them.
-struct Cluster<'a, R> {
-    node: &'a R,
+struct Cluster<'a, E: Env> {
+    node: &'a Node<E>,
     /// That of a client. Without one each step has the same time.
     deadline: Option<Tick>,
 }
 
-impl<'a, R: Runtime> Cluster<'a, R> {
-    fn own(node: &'a R) -> Self {
+impl<'a, E: Env> Cluster<'a, E> {
+    fn own(node: &'a Node<E>) -> Self {
         Self { node, deadline: None }
     }
 
@@ -248,14 +252,14 @@ impl<'a, R: Runtime> Cluster<'a, R> {
                 self.0.fetch_sub(1, Ordering::Relaxed);
             }
         }
-        let forwarded = &self.node.tasks().transactions.forwarded;
+        let forwarded = &self.node.transactions.forwarded;
         let (before, _counted) = (forwarded.fetch_add(1, Ordering::Relaxed), Counted(forwarded));
         if before >= FORWARDED_MAX {
             return propose(self.node, proposal).await;
         }
         let within = proposal.micros_left / 2;
         let question = Question::Propose(Box::new(Proposal { micros_left: within - within / 8, ..proposal }));
-        let outcome = match self.node.ask(home, question, within).await {
+        let outcome = match self.node.env.ask(home, question, within).await {
             Ok(Answer::Proposed(said)) => return *said,
             Ok(Answer::Refused(_)) | Err(NoAnswer::NobodyThere | NoAnswer::Overloaded) => Outcome::NotApplied,
             Ok(_) | Err(NoAnswer::Broken | NoAnswer::TimedOut) => Outcome::Unknown,
@@ -264,14 +268,14 @@ impl<'a, R: Runtime> Cluster<'a, R> {
     }
 }
 
-impl<R: Runtime> Chains for Cluster<'_, R> {
+impl<E: Env> Chains for Cluster<'_, E> {
     fn options(&self) -> Options {
         self.node.options()
     }
 
     async fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> Result<Said, Failure> {
         let node = self.node;
-        let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.tasks().timing.agree_within));
+        let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.settings.timing.agree_within));
         let (mut home, mut was_sent, mut pause) = (first_home(node, key), false, AGAIN_AFTER);
         loop {
             let micros_left = deadline.since(node.now());
@@ -296,7 +300,7 @@ impl<R: Runtime> Chains for Cluster<'_, R> {
                 // A home that is overloaded is not helped by a second proposer.
                 let tries_here = home != node.me() && failure.reason != Reason::Overloaded;
                 home = if tries_here { node.me() } else { first_home(node, key) };
-                node.sleep_until(again).await;
+                node.env.sleep_until(again).await;
             }
         }
     }
@@ -304,7 +308,7 @@ impl<R: Runtime> Chains for Cluster<'_, R> {
     fn is_full(&self, KeyName { bucket, key }: &KeyName) -> bool {
         let layout = self.node.layout();
         let (access, Some(bucket)) = (layout.access(), layout.buckets().get(bucket)) else { return false };
-        let usage = self.node.tasks().usage();
+        let usage = lock(&self.node.usage);
         let is_full = |payer: Payer, quota: &Quota| quota.takes(&payer, usage.of(&payer), (true, true)).is_err();
         // An administrator may write any key, so it does not count.
         let may_write = |user: &User| {
@@ -317,8 +321,8 @@ impl<R: Runtime> Chains for Cluster<'_, R> {
     }
 
     fn finished(&self, transaction: &Transaction) {
-        let (node, shared) = (self.node, &self.node.tasks().transactions);
-        node.tasks().finished(&[transaction.id]);
+        let (node, shared) = (self.node, &self.node.transactions);
+        node.finished(&[transaction.id]);
         let homes: BTreeSet<NodeId> = transaction.keys.iter().map(|key| first_home(node, key)).collect();
         for home in homes.into_iter().filter(|home| *home != node.me()) {
             let mut finished = shared.finished();

@@ -60,7 +60,9 @@ impl World {
     fn asked(&mut self, scenario: &Scenario, at: usize, deleted: &Context) -> Retired {
         let (Ok((answer, _)), record) = act(&self.records[at], &self.gone[at], KeyEpoch(0), |records, disk, key| {
             records.retire(disk, key, (deleted, 0), true, scenario.options())
-        });
+        }) else {
+            unreachable!("the disk of a model never fails")
+        };
         if record != *self.records[at] {
             self.records[at] = Shared::new(record);
             if scenario.crash.is_some() && !self.crashed {
@@ -84,10 +86,16 @@ impl World {
     /// A replica removes its record.
     pub(crate) fn remove(&mut self, scenario: &Scenario, at: usize, deleted: &Context) {
         let (options, fresh, before) = (scenario.options(), KeyEpoch(0), self.records[at].clone());
-        let (Ok(past), _) = act(&before, &self.gone[at], fresh, |records, disk, key| records.past(disk, key, options));
+        let (Ok(past), _) = act(&before, &self.gone[at], fresh, |records, disk, key| records.past(disk, key, options))
+        else {
+            unreachable!("the disk of a model never fails")
+        };
         let gone = self.gone[at].with(deleted, past);
         let (Ok(_), record) =
-            act(&before, &gone, fresh, |records, disk, key| records.purge(disk, key, (deleted, 0), options));
+            act(&before, &gone, fresh, |records, disk, key| records.purge(disk, key, (deleted, 0), options))
+        else {
+            unreachable!("the disk of a model never fails")
+        };
         let is_kept = before.paxos.promised <= record.paxos.promised.max(gone.past().promised);
         self.gone[at] = Shared::new(gone);
         self.records[at] = Shared::new(record);

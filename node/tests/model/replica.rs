@@ -1,14 +1,14 @@
 //! One key's replica, as a node runs it: `Records` over a disk that takes every write at once. What a crash may take
 //! away from it is up to `world`.
 
-use std::convert::Infallible;
 use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
 use quorate_anti_entropy::Difference;
 use quorate_anti_entropy::tombstones::{Purge, Purged};
-use quorate_node::replica::host::{Host, WriteSeq};
+use quorate_node::env::RecordStore;
 use quorate_node::replica::records::Records;
+use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::paxos::{Ballot, Past};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
@@ -76,14 +76,14 @@ pub(crate) fn act<T>(
     (done, disk.record)
 }
 
-impl Host for Disk<'_> {
-    type Error = Infallible;
+impl RecordStore for Disk<'_> {
+    type Error = Refusal;
 
-    fn admit(&self) -> Result<(), Infallible> {
+    fn admit(&self) -> Result<(), Refusal> {
         Ok(())
     }
 
-    fn record(&mut self, _: &StorageKey) -> Result<(KeyRecord, usize), Infallible> {
+    fn record(&mut self, _: &StorageKey) -> Result<(KeyRecord, usize), Refusal> {
         Ok((self.record.clone(), 0))
     }
 
@@ -92,7 +92,7 @@ impl Host for Disk<'_> {
         _: &StorageKey,
         record: &KeyRecord,
         _: Option<Difference>,
-    ) -> Result<(WriteSeq, usize), Infallible> {
+    ) -> Result<(WriteSeq, usize), Refusal> {
         self.record = record.clone();
         Ok((WriteSeq(1), 0))
     }
@@ -107,11 +107,7 @@ impl Host for Disk<'_> {
         Ballot::ZERO
     }
 
-    fn key_epoch(&mut self) -> Result<KeyEpoch, Infallible> {
+    fn key_epoch(&mut self) -> Result<KeyEpoch, Refusal> {
         Ok(self.fresh)
-    }
-
-    fn refusal(error: &Infallible) -> Refusal {
-        match *error {}
     }
 }

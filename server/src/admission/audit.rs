@@ -17,7 +17,7 @@ use quorate_node::reconfiguration::layout::Stage;
 use quorate_protocol::admission::users::Principal;
 use quorate_rpc::kv::Act;
 
-use crate::node::Node;
+use crate::node::Server;
 
 const FILE: &str = "audit.jsonl";
 
@@ -64,27 +64,27 @@ impl Audit {
     }
 }
 
-impl Node {
+impl Server {
     /// What writes the lines of one act of an administrator.
     pub(crate) fn auditor(&self, asker: &Asker, what: String) -> impl Fn(Stage) -> BoxFuture<'static, ()> + use<> {
-        let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.clock.now_ms())).to_string();
+        let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.node.now_ms())).to_string();
         let from = asker.from.map_or_else(|| "a door".to_owned(), |from| from.to_string());
-        let (node, act) =
-            (self.shared(), Act { at, who: asker.principal.to_string(), from, what, outcome: String::new() });
+        let (server, act) =
+            (self.node.env.server(), Act { at, who: asker.principal.to_string(), from, what, outcome: String::new() });
         move |stage| {
             let outcome = match stage {
                 Stage::Begun => "begun",
                 Stage::Done => "done",
                 Stage::Unknown => "unknown",
             };
-            Box::pin(write(Arc::clone(&node), Act { outcome: outcome.to_owned(), ..act.clone() }))
+            Box::pin(write(Arc::clone(&server), Act { outcome: outcome.to_owned(), ..act.clone() }))
         }
     }
 }
 
-async fn write(node: Arc<Node>, act: Act) {
+async fn write(server: Arc<Server>, act: Act) {
     tracing::info!(target: "audit", who = act.who, from = act.from, what = act.what, outcome = act.outcome, "audit");
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || node.audit.append(&act)).await {
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || server.audit.append(&act)).await {
         tracing::warn!(%error, "the audit log could not be written");
     }
 }

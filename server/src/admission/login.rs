@@ -13,7 +13,7 @@ use quorate_rpc::net::{Network, Stream};
 use quorate_rpc::tls::{Accepted, FileError, Files, SECRET_FILE, Tls, TlsTrouble};
 
 use crate::admission::connections::Visit;
-use crate::node::Node;
+use crate::node::Server;
 
 /// Most memory that the hash of a password may ask for, in KiB, and most passes. Ours take 19 MiB and two.
 const HASH_KIB_MAX: u32 = 64 << 10;
@@ -37,10 +37,10 @@ pub fn open_tls(config: &mut Config, network: Arc<dyn Network>) -> Result<Option
     Ok(Some(Arc::new(tls)))
 }
 
-impl Node {
+impl Server {
     /// The time by which certificates expire, in seconds since 1970.
     pub(crate) fn now_s(&self) -> u64 {
-        self.clock.wall_ms() / 1_000
+        self.node.env.clock.wall_ms() / 1_000
     }
 
     /// Encrypts a connection if this node does. None if the handshake has failed.
@@ -67,7 +67,7 @@ impl Node {
         visit: &Visit,
     ) -> Result<Principal, LoginRefusal> {
         self.check_login(shown, login, visit).await.map_err(|denied| {
-            self.refuse_login(denied.into(), visit, claimed(&self.placement.layout(), shown, login).as_ref())
+            self.refuse_login(denied.into(), visit, claimed(&self.node.layout(), shown, login).as_ref())
         })
     }
 
@@ -84,7 +84,7 @@ impl Node {
     async fn check_login(&self, shown: &Principal, login: Option<&Login>, visit: &Visit) -> Result<Principal, Denied> {
         let mut turn = None;
         let guess = loop {
-            let (layout, now) = (self.placement.layout(), self.clock.moment());
+            let (layout, now) = (self.node.layout(), self.node.moment());
             let checked = self.logins.lock().check(&layout, (shown, login), visit.network(), now)?;
             match checked {
                 Checked::Is(principal) => return Ok(principal),
@@ -93,13 +93,13 @@ impl Node {
                 Checked::Unverified(_) => turn = Some(Arc::clone(&self.hashing).lock_owned().await),
             }
         };
-        let (node, Some(Login::Secret { secret, .. })) = (self.shared(), login.cloned()) else {
+        let (server, Some(Login::Secret { secret, .. })) = (self.node.env.server(), login.cloned()) else {
             unreachable!("only a secret is hashed")
         };
         // All of it also if the caller leaves: a guess counts, and the turn lasts as long as the work.
         let verified = tokio::task::spawn_blocking(move || {
             let (is_right, _turn) = (matches(&guess.hash, &secret), turn);
-            node.logins.lock().verified(&node.placement.layout(), guess, is_right, node.clock.tick())
+            server.logins.lock().verified(&server.node.layout(), guess, is_right, server.node.now())
         });
         verified.await.unwrap_or(Err(Denied::Wrong))
     }

@@ -7,19 +7,19 @@ use quorate_protocol::replica::Refusal;
 use quorate_ring::NodeId;
 use quorate_rpc::hello::{HelloRefusal, Once, Speaker, Standing};
 
-use crate::node::Node;
+use crate::node::Server;
 use crate::store::PeerError;
 
 /// What this node says of itself to a peer that remembers one of its runs.
-pub(crate) fn standing(node: &Node, remembered: Option<IncarnationId>) -> Standing {
-    let since = remembered.map_or(Since::Same, |run| node.runs.since(run));
-    Standing { run: node.runs.current(), since, position: node.store.position() }
+pub(crate) fn standing(server: &Server, remembered: Option<IncarnationId>) -> Standing {
+    let since = remembered.map_or(Since::Same, |run| server.runs.since(run));
+    Standing { run: server.runs.current(), since, position: server.store.position() }
 }
 
 /// How this node speaks for itself on a new connection.
-pub(crate) fn speaker(node: &Node, version: ProtocolVersion) -> Speaker<'_> {
+pub(crate) fn speaker(server: &Server, version: ProtocolVersion) -> Speaker<'_> {
     let once: Once = rand::random();
-    Speaker { key: node.peer_key.as_ref(), once, version }
+    Speaker { key: server.peer_key.as_ref(), once, version }
 }
 
 /// Accepts a run of a peer that was asked what became of the run `remembered`, or says why not. Returns whether it is
@@ -28,22 +28,21 @@ pub(crate) fn speaker(node: &Node, version: ProtocolVersion) -> Speaker<'_> {
 /// # Errors
 /// A refusal when the peer's data directory lacks what it had, or when the store cannot remember it now.
 pub(crate) async fn accept(
-    node: &Node,
+    server: &Server,
     peer: NodeId,
     remembered: Option<IncarnationId>,
     standing: Standing,
 ) -> Result<bool, HelloRefusal> {
-    handshake::is_current(&node.placement.layout(), peer, standing.position)
-        .map_err(|why| HelloRefusal::of(peer, why))?;
+    handshake::is_current(&server.node.layout(), peer, standing.position).map_err(|why| HelloRefusal::of(peer, why))?;
     let sighting = Sighting { run: standing.run, position: standing.position };
     let asked = Asked { run: remembered, since: standing.since };
-    let stored = match node.store.remember_peer(peer, sighting, asked, node.options) {
+    let stored = match server.store.remember_peer(peer, sighting, asked, server.node.options()) {
         Ok(commit) => commit.await,
         Err(PeerError::Unwelcome(why)) => return Err(HelloRefusal::of(peer, why)),
         Err(PeerError::Store(error)) => Err(error),
     };
     // Also if it could not be written: the runs before are refused from now on.
-    if let Some(peer) = node.peers.peer(peer) {
+    if let Some(peer) = server.links.peer(peer) {
         peer.met();
     }
     let stored = stored.inspect_err(|error| tracing::debug!(%peer, %error, "peer could not be remembered"));
@@ -52,9 +51,9 @@ pub(crate) async fn accept(
 
 /// Resolves when a newer run of a peer was accepted than this one, of which a connection speaks. Of two processes on
 /// copies of one data directory at most one is heard.
-pub(crate) async fn replaced(node: &Node, peer: NodeId, run: IncarnationId) {
-    let Some(mut met) = node.peers.peer(peer).map(|peer| peer.meetings()) else { return };
-    while node.store.peer_run(peer).is_none_or(|accepted| accepted == run) {
+pub(crate) async fn replaced(server: &Server, peer: NodeId, run: IncarnationId) {
+    let Some(mut met) = server.links.peer(peer).map(|peer| peer.meetings()) else { return };
+    while server.store.peer_run(peer).is_none_or(|accepted| accepted == run) {
         if met.changed().await.is_err() {
             return;
         }

@@ -3,26 +3,27 @@
 
 use std::sync::Arc;
 
-use quorate_config::Origin;
+use quorate_config::{Config, Origin};
 use quorate_node::reconfiguration::layout;
 use quorate_node::service::guard::needs_secret;
 use quorate_node::service::peer;
-use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange};
+use quorate_protocol::api::failure::Reason;
+use quorate_protocol::membership::layout::{Layout, LayoutChange, MemberChange, possible};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{BucketProperties, ProtocolVersion};
-use quorate_ring::{NodeId, RingEpoch};
+use quorate_ring::{NodeId, PlacementError, RingEpoch};
 use quorate_rpc::hello::{Class, Hello, connect};
-use quorate_rpc::kv::{LayoutRequest, NotChanged};
+use quorate_rpc::kv::{LayoutRequest, NotChanged, Topology};
 
 use crate::admission::audit::Asker;
-use crate::node::Node;
+use crate::node::Server;
 use crate::wire::Header;
 
 /// What this node says of itself to another one, which knows no later layout than that of `known`.
-pub(crate) fn header(node: &Node, known: RingEpoch) -> Header {
-    let layout = node.placement.layout_after(known);
-    Header { position: node.store.position(), epoch: node.placement.acts_by(), layout }
+pub(crate) fn header(server: &Server, known: RingEpoch) -> Header {
+    let layout = server.node.placement.layout_after(known);
+    Header { position: server.store.position(), epoch: server.node.placement.announced(), layout }
 }
 
 /// Tells the operator what a newer layout means to this node.
@@ -44,52 +45,58 @@ pub(crate) fn log_change(me: NodeId, before: &Layout, layout: &Layout, dropping:
 }
 
 /// Hears what a peer says of the layout, see [`peer::hear`].
-pub(crate) async fn hear(node: &Node, peer: NodeId, header: &Header) -> Result<(), Refusal> {
-    if let Some(peer) = node.peers.peer(peer) {
+pub(crate) async fn hear(server: &Arc<Server>, peer: NodeId, header: &Header) -> Result<(), Refusal> {
+    if let Some(peer) = server.links.peer(peer) {
         peer.acts_by(header.epoch);
     }
-    let Some(layout) = &header.layout else { return Ok(()) };
-    // Boxed: it is rare, and would enlarge every call.
-    Box::pin(peer::hear(node, peer, layout)).await
+    let Some(layout) = header.layout.clone().filter(|layout| layout.epoch() > server.node.epoch()) else {
+        return Ok(());
+    };
+    let heard = server.detach(move |server| async move { peer::hear(&server.node, peer, &layout).await });
+    heard.await.unwrap_or(Err(Refusal::StoreFailed))
 }
 
 /// Somebody wants a member to come or go, or a bucket to be made or changed. Keys begin to move by themselves. Returns
 /// when all members that are up know it.
 pub(crate) async fn change(
-    node: &Node,
-    (asker, version): (&Asker, ProtocolVersion),
+    server: &Arc<Server>,
+    (asker, version): (Arc<Asker>, ProtocolVersion),
     request: LayoutRequest,
 ) -> Result<Arc<Layout>, NotChanged> {
-    if needs_secret(&asker.principal) && !request.is_proven(node.peer_key.as_ref()) {
+    if needs_secret(&asker.principal) && !request.is_proven(server.peer_key.as_ref()) {
         return Err(NotChanged::NotProven);
     }
     // A node that joins asks for itself. The change follows this layout or none, see `LayoutRequest::epoch`.
-    let needed = node.placement.layout().version();
+    let needed = server.node.layout().version();
     if version < needed && matches!(request.change, LayoutChange::Member(MemberChange::Join { .. })) {
         let why = format!("the cluster is at version {needed}, and this node speaks {version}: give it a newer binary");
         return Err(NotChanged::Disagreed { why });
     }
-    let audit = node.auditor(asker, request.change.to_string());
-    layout::change(node, (&request.change, request.epoch), |member, at| is_at(node, member, at), audit).await?;
-    Ok(node.placement.layout())
+    let changed = server.detach(|server| async move {
+        let audit = server.auditor(&asker, request.change.to_string());
+        layout::change(&server.node, (&request.change, request.epoch), |member, at| is_at(&server, member, at), audit)
+            .await?;
+        Ok(server.node.layout())
+    });
+    changed.await.unwrap_or_else(|| Err(NotChanged::Disagreed { why: Reason::ShuttingDown.to_string() }))
 }
 
 /// Whether a member answers at an address.
-async fn is_at(node: &Node, member: NodeId, address: String) -> bool {
-    let hello = Hello::of_client(Some(node.config.cluster.id.as_str()), Class::Client);
-    let dialled = connect(&*node.network, &address, &hello, node.config.peer.connect_timeout).await;
+async fn is_at(server: &Server, member: NodeId, address: String) -> bool {
+    let hello = Hello::of_client(Some(server.config.cluster.id.as_str()), Class::Client);
+    let dialled = connect(&*server.network, &address, &hello, server.config.peer.connect_timeout).await;
     dialled.is_ok_and(|welcomed| welcomed.welcome.node == member)
 }
 
 /// Logs where the configuration file differs from the cluster, which no longer follows it.
-pub(crate) fn compare_file(node: &Node) {
-    let layout = node.placement.layout();
-    let (configured, fixed) = (node.config.cluster.partitions, layout.ring().partitions);
-    let is_written = node.config.origin("cluster.partitions").is_some_and(|origin| *origin != Origin::Default);
+pub(crate) fn compare_file(server: &Server) {
+    let layout = server.node.layout();
+    let (configured, fixed) = (server.config.cluster.partitions, layout.ring().partitions);
+    let is_written = server.config.origin("cluster.partitions").is_some_and(|origin| *origin != Origin::Default);
     if is_written && configured != fixed {
         tracing::warn!(%configured, %fixed, "the number of partitions was fixed when the cluster was founded");
     }
-    for bucket in node.config.declared_buckets() {
+    for bucket in server.config.declared_buckets() {
         let known = layout.buckets().get(&bucket.id);
         if known == Some(bucket) {
             continue;
@@ -116,4 +123,25 @@ fn options(bucket: &BucketProperties, known: Option<&BucketProperties>) -> Strin
     let known = known.map(BucketProperties::options);
     let is_new = |option: &String| known.as_ref().is_none_or(|known| !known.contains(option));
     bucket.options().into_iter().filter(is_new).map(|option| format!(" {option}")).collect()
+}
+
+/// The layout of a cluster that is founded with this configuration.
+///
+/// # Errors
+/// The members cannot carry the replica counts.
+pub(crate) fn founding(config: &Config) -> Result<Layout, PlacementError> {
+    let addresses = config.cluster.nodes.iter().map(|it| (it.id, it.address.to_string()));
+    let layout = Layout::found(config.ring_spec(), addresses, config.buckets.iter().cloned())?;
+    possible(layout.ring()).map(|_| layout)
+}
+
+/// What clients need to route their requests.
+pub(crate) fn topology(server: &Server) -> Topology {
+    let layout = server.node.layout();
+    Topology {
+        cluster: server.config.cluster.id.to_string(),
+        ring: layout.ring(),
+        addresses: layout.members().iter().map(|(id, site)| (*id, site.address.clone())).collect(),
+        buckets: layout.buckets().values().cloned().collect(),
+    }
 }

@@ -1,7 +1,7 @@
 //! What samples of the node's metrics are told apart by, and how that is spelled.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
-use quorate_node::service::Op;
+use quorate_node::env::Op;
 use quorate_protocol::Level;
 use quorate_protocol::api::failure::Outcome;
 

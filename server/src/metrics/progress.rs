@@ -7,17 +7,15 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use quorate_anti_entropy::merkle::KeyCounts;
-use quorate_anti_entropy::{Hint, HintLoad, Removed};
-use quorate_node::env::{Event, Storage};
-use quorate_node::task::down;
+use quorate_anti_entropy::{Hint, HintLoad};
+use quorate_node::membership::placement::Map;
 use quorate_protocol::Tick;
 use quorate_protocol::membership::layout::{Group, Placed};
 use quorate_ring::{NodeId, PartitionId};
 use quorate_rpc::kv::{PartitionStatus, PeerStatus, PeerTrouble};
 
 use crate::metrics::Dropped;
-use crate::node::Node;
-use crate::topology::Map;
+use crate::node::Server;
 
 /// What has happened since the start.
 #[derive(Default)]
@@ -45,13 +43,25 @@ struct Pace {
 impl Healing {
     /// Another layout is in force.
     pub(crate) fn placed(&self, Map { layout, ring, .. }: &Map, now: Tick) {
-        let misplaced = layout.misplaced(|group| layout.aim(group, ring));
+        let misplaced = layout.misplaced(|group| layout.aim(group, ring.as_deref()?));
         let left = misplaced.filter(|group| *group != Group::OF_LAYOUT).count() as u64;
         let mut pace = self.pace.lock();
         let moved = pace.moved + pace.left.saturating_sub(left);
         let micros = pace.micros + pace.since.map_or(0, |since| now.since(since));
         let since = (!layout.is_paused()).then_some(now);
         *pace = if left == 0 { Pace::default() } else { Pace { left, since, moved, micros } };
+    }
+
+    /// Counts a record that anti-entropy has pulled.
+    pub(crate) fn pulled(&self, partition: PartitionId, bytes: u64) {
+        let mut pulled = self.pulled.lock();
+        let sums = pulled.entry(partition).or_default();
+        *sums = (sums.0 + 1, sums.1 + bytes);
+    }
+
+    /// Notes a complete sync of some groups with a peer.
+    pub(crate) fn synced(&self, peer: NodeId, groups: &[Group], at: Tick) {
+        self.compared.lock().extend(groups.iter().map(|group| ((*group, peer), at)));
     }
 
     /// How many partitions have arrived, and in how many milliseconds.
@@ -61,72 +71,41 @@ impl Healing {
     }
 }
 
-/// Counts what a task has done.
-pub(crate) fn note(node: &Node, event: Event<'_>) {
-    let Node { healing, metrics, .. } = node;
-    match event {
-        Event::Mark(_) | Event::Taken(_) => {}
-        Event::Switched(_) => healing.placed(&node.placement.map(), node.clock.tick()),
-        Event::Pulled(peer, partition, bytes) => {
-            let mut pulled = healing.pulled.lock();
-            let sums = pulled.entry(partition).or_default();
-            *sums = (sums.0 + 1, sums.1 + bytes);
-            metrics.keys_pulled.inc();
-            if let Some(peer) = node.peers.peer(peer) {
-                peer.pulled.0.fetch_add(1, Ordering::Relaxed);
-                peer.pulled.1.fetch_add(bytes, Ordering::Relaxed);
-            }
-        }
-        Event::Compared(peer, groups, at) => {
-            healing.compared.lock().extend(groups.iter().map(|group| ((*group, peer), at)));
-        }
-        Event::Purged(.., is_gone) => _ = metrics.keys_purged.inc_by(is_gone.into()),
-        Event::HintsRemoved(_, Removed::Delivered, count) => _ = metrics.hints_replayed.inc_by(count),
-        Event::HintsRemoved(peer, Removed::Expired, count) => node.hints_dropped(peer, Dropped::Expired, count),
-        Event::HintsRemoved(peer, Removed::GivenUp, count) => {
-            tracing::warn!(%peer, count, "hints are given up: the peer will never take them");
-            node.hints_dropped(peer, Dropped::Refused, count);
-        }
-        Event::Settling => _ = metrics.transactions_settled.inc(),
-        Event::Finished => _ = metrics.lin_finished.inc(),
-    }
-}
-
 /// The nodes that are no members and have hints kept for them here.
-fn departed(node: &Node) -> impl Iterator<Item = (NodeId, HintLoad)> {
-    let layout = node.placement.layout();
-    node.store.hint_loads().into_iter().filter(move |(target, _)| !layout.members().contains_key(target))
+fn departed(server: &Server) -> impl Iterator<Item = (NodeId, HintLoad)> {
+    let layout = server.node.layout();
+    server.store.hint_loads().into_iter().filter(move |(target, _)| !layout.members().contains_key(target))
 }
 
-impl Node {
+impl Server {
     /// So many hints for a peer are not kept, or no longer: it gets their writes by comparing.
     pub(crate) fn hints_dropped(&self, peer: NodeId, reason: Dropped, count: u64) {
         self.metrics.hints_dropped(reason, count);
-        self.healing.hints_dropped.lock().insert(peer, self.clock.tick());
+        self.healing.hints_dropped.lock().insert(peer, self.node.now());
     }
 }
 
 /// The other members, and nodes that are none but for which hints are kept. Reads the store.
-pub(crate) fn peers(node: &Node) -> Vec<PeerStatus> {
-    let peers = node.peers.all().into_iter().map(|peer| {
-        let hints = node.store.hint_load(peer.node);
+pub(crate) fn peers(server: &Server) -> Vec<PeerStatus> {
+    let peers = server.links.all().into_iter().map(|peer| {
+        let hints = server.store.hint_load(peer.member.id);
         let rtt = peer.rtt_micros();
         PeerStatus {
-            node: peer.node,
-            address: peer.address.clone(),
+            node: peer.member.id,
+            address: peer.member.address.clone(),
             up: peer.is_up(),
             trouble: peer.trouble(),
             rtt_micros: (rtt > 0).then_some(rtt),
             hints: hints.count,
             hint_bytes: hints.bytes,
-            hint_ms: hint_ms(node, peer.node, 0),
-            compared_ms: peer.contact.lock().compared_at().map(|at| ms_since(node, at)),
+            hint_ms: hint_ms(server, peer.member.id, 0),
+            compared_ms: peer.member.detector().compared_at().map(|at| ms_since(server, at)),
             pulled: peer.pulled.0.load(Ordering::Relaxed),
             pulled_bytes: peer.pulled.1.load(Ordering::Relaxed),
-            hint_dropped_ms: node.healing.hints_dropped.lock().get(&peer.node).map(|at| ms_since(node, *at)),
+            hint_dropped_ms: server.healing.hints_dropped.lock().get(&peer.member.id).map(|at| ms_since(server, *at)),
         }
     });
-    let departed = departed(node).map(|(gone, hints)| PeerStatus {
+    let departed = departed(server).map(|(gone, hints)| PeerStatus {
         node: gone,
         address: String::new(),
         up: false,
@@ -134,7 +113,7 @@ pub(crate) fn peers(node: &Node) -> Vec<PeerStatus> {
         rtt_micros: None,
         hints: hints.count,
         hint_bytes: hints.bytes,
-        hint_ms: hint_ms(node, gone, 0),
+        hint_ms: hint_ms(server, gone, 0),
         compared_ms: None,
         pulled: 0,
         pulled_bytes: 0,
@@ -144,37 +123,38 @@ pub(crate) fn peers(node: &Node) -> Vec<PeerStatus> {
 }
 
 /// The partitions that the node is a home replica of.
-pub(crate) fn partitions(node: &Node) -> Vec<PartitionStatus> {
-    let layout = node.placement.layout();
-    let partitions = node.placement.map().ring.partitions();
-    let hints = node.store.partition_hints(partitions);
+pub(crate) fn partitions(server: &Server) -> Vec<PartitionStatus> {
+    let layout = server.node.layout();
+    let partitions = layout.partitions();
+    let hints = server.store.partition_hints(partitions);
     let status = |partition: PartitionId| {
         let hints = hints[usize::from(partition.0)];
         let groups = layout.buckets().values().map(|bucket| (bucket.id, layout.group(bucket, partition)));
         let (mut counts, mut compared, mut waits_for) = (KeyCounts::default(), Vec::new(), BTreeSet::<NodeId>::new());
-        for (bucket, group) in groups.filter(|(_, group)| layout.of(*group).homes.contains(node.me())) {
+        for (bucket, group) in groups.filter(|(_, group)| layout.of(*group).homes.contains(server.node.me())) {
             let Placed { homes, next, leaving, refilling, .. } = layout.of(group);
-            counts = counts.and(node.store.with_trees(|trees| trees.counts(bucket, partition)));
+            counts = counts.and(server.store.with_trees(|trees| trees.counts(bucket, partition)));
             let new = next.iter().flatten().filter(|home| !homes.old().contains(*home));
-            waits_for.extend(down(node, homes.iter()).into_iter().chain(new));
+            waits_for.extend(server.node.down(homes.iter()).into_iter().chain(new));
             waits_for.extend(leaving.iter().chain(refilling));
-            let known = node.healing.compared.lock();
-            let at =
-                |home| if home == node.me() { Some(node.clock.tick()) } else { known.get(&(group, home)).copied() };
+            let known = server.healing.compared.lock();
+            let at = |home| {
+                if home == server.node.me() { Some(server.node.now()) } else { known.get(&(group, home)).copied() }
+            };
             compared.extend(homes.iter().map(at));
         }
         // There is none if the node is no home.
         let oldest = compared.into_iter().min()?;
-        let (pulled, pulled_bytes) = node.healing.pulled.lock().get(&partition).copied().unwrap_or_default();
+        let (pulled, pulled_bytes) = server.healing.pulled.lock().get(&partition).copied().unwrap_or_default();
         Some(PartitionStatus {
             partition,
-            compared_ms: oldest.map(|at| ms_since(node, at)),
+            compared_ms: oldest.map(|at| ms_since(server, at)),
             pulled,
             pulled_bytes,
             records_deleted: counts.deleted,
             records_expiring: counts.expiring,
             hints: hints.count,
-            hint_ms: hints.oldest.and_then(|(seq, target)| hint_ms(node, target, seq - 1)),
+            hint_ms: hints.oldest.and_then(|(seq, target)| hint_ms(server, target, seq - 1)),
             waits_for: waits_for.into_iter().collect(),
         })
     };
@@ -182,18 +162,20 @@ pub(crate) fn partitions(node: &Node) -> Vec<PartitionStatus> {
 }
 
 /// How long the oldest hint for a node has been kept, of those behind a sequence number.
-fn hint_ms(node: &Node, target: NodeId, after: u64) -> Option<u64> {
-    let (_, bytes) = node.store.hints(target, after, 1).ok()?.into_iter().next()?;
+fn hint_ms(server: &Server, target: NodeId, after: u64) -> Option<u64> {
+    let (_, bytes) = server.store.hints(target, after, 1).ok()?.into_iter().next()?;
     let hint: Hint = postcard::from_bytes(&bytes).ok()?;
-    Some(node.clock.now_ms().saturating_sub(hint.kept_ms))
+    Some(server.node.now_ms().saturating_sub(hint.kept_ms))
 }
 
-pub(crate) fn ms_since(node: &Node, at: Tick) -> u64 {
-    node.clock.tick().since(at) / 1_000
+pub(crate) fn ms_since(server: &Server, at: Tick) -> u64 {
+    server.node.now().since(at) / 1_000
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_node::env::Disk;
+
     use bytes::Bytes;
     use quorate_protocol::{BucketId, Siblings};
     use quorate_ring::RingEpoch;
@@ -203,23 +185,23 @@ mod tests {
 
     const GONE: NodeId = NodeId(9);
 
-    async fn keep(node: &Node, kept_ms: u64, only_copy: bool) {
+    async fn keep(server: &Server, kept_ms: u64, only_copy: bool) {
         let key = Bytes::from_static(b"k");
         let hint = Hint { bucket: BucketId(0), key, delta: Siblings::empty(), epoch: RingEpoch(1), kept_ms, only_copy };
         let bytes = Bytes::from(postcard::to_stdvec(&hint).expect("encodes"));
-        node.store.put_hint(GONE, bytes).expect("taken").await.expect("synced");
+        server.store.put_hint(GONE, bytes).expect("taken").await.expect("synced");
     }
 
     #[tokio::test]
     async fn hints_for_a_node_that_left_are_shown_until_the_present_homes_have_them() {
         let n1 = TestCluster::of(1, &[]).await.start(N1);
-        keep(&n1.node, 0, false).await;
-        keep(&n1.node, 0, true).await;
-        keep(&n1.node, n1.node.clock.wall_ms(), false).await;
-        let shown = |count| departed(&n1.node).map(|(node, hints)| (node, hints.count)).eq([(GONE, count)]);
+        keep(&n1.server, 0, false).await;
+        keep(&n1.server, 0, true).await;
+        keep(&n1.server, n1.server.node.env.clock.wall_ms(), false).await;
+        let shown = |count| departed(&n1.server).map(|(node, hints)| (node, hints.count)).eq([(GONE, count)]);
         assert!(shown(3));
-        assert!(n1.node.render_metrics().contains("quorate_hints_pending{peer=\"n9\"} 3"));
-        quorate_node::repair::hints::readdress(&*n1.node, GONE).await.expect("handed on");
-        assert_eq!(n1.node.store.hint_targets(), []);
+        assert!(n1.server.render_metrics().contains("quorate_hints_pending{peer=\"n9\"} 3"));
+        quorate_node::repair::hints::readdress(&n1.server.node, GONE).await.expect("handed on");
+        assert_eq!(n1.server.node.disk.hint_targets(), []);
     }
 }

@@ -35,12 +35,12 @@ use tokio::time::timeout;
 
 use crate::admission::audit::Asker;
 use crate::admission::connections::{Permit, Visit};
-use crate::membership::handshake;
+use crate::membership::{handshake, identity};
 use crate::metrics::WhyClosed;
 use crate::net::counted::Sent;
 use crate::net::faults::Faulty;
 use crate::net::{AdminService, KvService, PeerService, serve_calls};
-use crate::node::Node;
+use crate::node::Server;
 use crate::wire;
 
 /// How long a caller may take to introduce itself.
@@ -56,16 +56,16 @@ const LAST_ANSWERS: Duration = Duration::from_secs(1);
 const ADMIN_IN_FLIGHT_MAX: usize = 16;
 
 /// Accepts connections until the node stops.
-pub(crate) async fn run(node: Arc<Node>, listener: Box<dyn Listener>) {
+pub(crate) async fn run(server: Arc<Server>, listener: Box<dyn Listener>) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
-            () = node.stopping.cancelled() => return,
+            () = server.stopping.cancelled() => return,
         };
         match accepted {
             Ok((stream, caller)) => {
-                let place = node.connections.enter(Guest::Newcomer, caller).await;
-                tokio::spawn(connection(Arc::clone(&node), stream, caller, place));
+                let place = server.connections.enter(Guest::Newcomer, caller).await;
+                tokio::spawn(connection(Arc::clone(&server), stream, caller, place));
             }
             Err(error) => {
                 tracing::warn!(%error, "connection could not be accepted");
@@ -75,19 +75,19 @@ pub(crate) async fn run(node: Arc<Node>, listener: Box<dyn Listener>) {
     }
 }
 
-async fn connection(node: Arc<Node>, stream: Connection, caller: SocketAddr, place: Permit) {
+async fn connection(server: Arc<Server>, stream: Connection, caller: SocketAddr, place: Permit) {
     let visit = Arc::clone(place.visit());
     tokio::select! {
-        () = attend(&node, stream, caller, place) => {}
+        () = attend(&server, stream, caller, place) => {}
         () = visit.told_to_leave() => {}
-        () = node.stopping.cancelled() => {}
+        () = server.stopping.cancelled() => {}
     }
 }
 
-async fn attend(node: &Arc<Node>, stream: Connection, caller: SocketAddr, mut place: Permit) {
+async fn attend(server: &Arc<Server>, stream: Connection, caller: SocketAddr, mut place: Permit) {
     let mut claims = None;
     let greeted = async {
-        let (mut stream, shown) = match node.encrypt(stream, place.visit()).await {
+        let (mut stream, shown) = match server.encrypt(stream, place.visit()).await {
             Some(Accepted::Encrypted(stream, shown)) => (stream, shown),
             Some(Accepted::Plain(mut stream)) => {
                 let (_, version) = receive_hello(&mut stream).await?;
@@ -95,21 +95,21 @@ async fn attend(node: &Arc<Node>, stream: Connection, caller: SocketAddr, mut pl
             }
             None => return Ok(None),
         };
-        Ok(greet(node, &mut stream, (&mut place, shown), &mut claims).await?.map(|served| (stream, served)))
+        Ok(greet(server, &mut stream, (&mut place, shown), &mut claims).await?.map(|served| (stream, served)))
     };
     match timeout(HELLO_TIMEOUT, greeted).await {
-        Ok(Ok(Some((stream, served)))) => serve(node, stream, served, place.visit()).await,
+        Ok(Ok(Some((stream, served)))) => serve(server, stream, served, place.visit()).await,
         // A fault cuts this caller off, it has its answer, or the log was told of it already.
         Ok(Ok(None) | Err(HelloError::Refused(HelloRefusal::Login(_)))) => {}
         Ok(Err(HelloError::Io(_))) => tracing::debug!(%caller, "caller left before its hello"),
         Ok(Err(error)) => {
-            if let Some(untold) = node.refusals.turn() {
+            if let Some(untold) = server.refusals.turn() {
                 let peer = claims.map(tracing::field::display);
                 tracing::warn!(peer, %caller, %error, untold, "connection refused");
             }
         }
         Err(_elapsed) => {
-            if let Some(untold) = node.refusals.turn() {
+            if let Some(untold) = server.refusals.turn() {
                 tracing::warn!(%caller, untold, "connection refused: no hello in time");
             }
         }
@@ -139,19 +139,19 @@ enum Served {
 /// Reads and answers the hello, and notes which node the caller `claims` to be. `None` when the link to it is cut by a
 /// fault, or the answer was all that it wanted.
 async fn greet(
-    node: &Node,
+    server: &Server,
     stream: &mut Connection,
     (place, shown): (&mut Permit, Principal),
     claims: &mut Option<NodeId>,
 ) -> Result<Option<Served>, HelloError> {
     let (hello, version) = receive_hello(stream).await?;
     *claims = hello.from.map(|caller| caller.node);
-    if hello.from.is_some_and(|from| node.faults.is_cut(from.node)) {
+    if hello.from.is_some_and(|from| server.faults.is_cut(from.node)) {
         return Ok(None);
     }
     let by = if let Principal::Node(by) = shown { Some(by) } else { None };
-    let checked = identify(node, &hello, shown, place.visit()).await.map_err(HelloRefusal::Login);
-    let (principal, from) = match checked.and_then(|principal| Ok((principal, check(node, &hello, version)?))) {
+    let checked = identify(server, &hello, shown, place.visit()).await.map_err(HelloRefusal::Login);
+    let (principal, from) = match checked.and_then(|principal| Ok((principal, check(server, &hello, version)?))) {
         Ok(checked) => checked,
         Err(refusal) => {
             refuse(stream, version, refusal.clone()).await?;
@@ -163,52 +163,52 @@ async fn greet(
     };
     if let Some(from) = from {
         if hello.class == Class::Discovery {
-            let has_met = node.store.peer_run(from).is_some();
-            let presence = Presence::of(&node.placement.layout(), node.vouching.has_served(), has_met);
+            let has_met = server.store.peer_run(from).is_some();
+            let presence = Presence::of(&server.node.layout(), identity::has_served(server), has_met);
             return answer(stream, version, &HelloReply::Presence(presence)).await.map(|()| None);
         }
-        let run = greet_node(node, (&hello, version), from, stream, place).await?;
+        let run = greet_node(server, (&hello, version), from, stream, place).await?;
         return Ok(Some(Served::Node { node: from, run, version }));
     }
     let guest = if hello.class == Class::Client { Guest::Client } else { Guest::Operator };
-    if let Err(refusal) = take_permit(node, guest, place) {
+    if let Err(refusal) = take_permit(server, guest, place) {
         refuse(stream, version, refusal.clone()).await?;
         return Err(HelloError::Refused(refusal));
     }
-    let (cluster, user) = (node.config.cluster.id.to_string(), principal.user_name().cloned());
-    let welcome = Welcome { cluster, node: node.me(), tick: node.clock.tick().0, user };
+    let (cluster, user) = (server.config.cluster.id.to_string(), principal.user_name().cloned());
+    let welcome = Welcome { cluster, node: server.node.me(), tick: server.node.now().0, user };
     answer(stream, version, &HelloReply::Welcome(welcome)).await?;
     Ok(Some(Served::Caller { class: hello.class, principal, by, version }))
 }
 
 /// Who has sent a hello. A former member is told later that it is one, with a proof.
-async fn identify(node: &Node, hello: &Hello, shown: Principal, visit: &Visit) -> Result<Principal, LoginRefusal> {
+async fn identify(server: &Server, hello: &Hello, shown: Principal, visit: &Visit) -> Result<Principal, LoginRefusal> {
     if let Some(from) = hello.from {
         let is_that_node = shown == Principal::Anybody || shown == Principal::Node(from.node);
-        return if is_that_node { Ok(shown) } else { Err(node.refuse_login(LoginRefusal::NotThatNode, visit, None)) };
+        return if is_that_node { Ok(shown) } else { Err(server.refuse_login(LoginRefusal::NotThatNode, visit, None)) };
     }
-    let principal = node.log_in(&shown, hello.login.as_ref(), visit).await?;
-    if may_stay(node, hello.class, &principal) {
+    let principal = server.log_in(&shown, hello.login.as_ref(), visit).await?;
+    if may_stay(server, hello.class, &principal) {
         Ok(principal)
     } else {
-        Err(node.refuse_login(LoginRefusal::NoAdmin, visit, principal.user_name()))
+        Err(server.refuse_login(LoginRefusal::NoAdmin, visit, principal.user_name()))
     }
 }
 
 /// Whether somebody may have a connection of this class at present.
-fn may_stay(node: &Node, class: Class, principal: &Principal) -> bool {
+fn may_stay(server: &Server, class: Class, principal: &Principal) -> bool {
     let call = if class == Class::Admin { NodeCall::Faults } else { NodeCall::Connect };
-    call.check(principal, &node.placement.layout(), node.now_s()).is_ok()
+    call.check(principal, &server.node.layout(), server.now_s()).is_ok()
 }
 
 /// Waits until a login does not count any more. Its client then connects again, perhaps with a newer certificate.
-async fn logged_out(node: &Node, class: Class, principal: &Principal) {
-    let mut layouts = node.layout_changed.subscribe();
-    while may_stay(node, class, principal) {
+async fn logged_out(server: &Server, class: Class, principal: &Principal) {
+    let mut layouts = server.layout_changed.subscribe();
+    while may_stay(server, class, principal) {
         match principal {
             Principal::Anybody => std::future::pending().await,
             Principal::User(_, Credential::Certificate { expires_s, .. }) => {
-                let left = Duration::from_secs(expires_s.saturating_sub(node.now_s()).min(3_600) + 1);
+                let left = Duration::from_secs(expires_s.saturating_sub(server.now_s()).min(3_600) + 1);
                 let _either = timeout(left, layouts.changed()).await;
             }
             _ => drop(layouts.changed().await),
@@ -220,19 +220,19 @@ async fn logged_out(node: &Node, class: Class, principal: &Principal) {
 
 /// Waits until another node is no member any more, or its connection is below the cluster version. It is told so when
 /// it connects again.
-async fn has_left(node: &Node, other: NodeId, version: ProtocolVersion) {
-    let mut layouts = node.layout_changed.subscribe();
+async fn has_left(server: &Server, other: NodeId, version: ProtocolVersion) {
+    let mut layouts = server.layout_changed.subscribe();
     let takes_part = |layout: Arc<Layout>| !layout.is_former_member(other) && version >= layout.version();
-    while takes_part(node.placement.layout()) {
+    while takes_part(server.node.layout()) {
         drop(layouts.changed().await);
     }
     tokio::time::sleep(LAST_ANSWERS).await;
 }
 
 /// Gives a caller who has shown who it is its place.
-pub(crate) fn take_permit(node: &Node, guest: Guest, place: &mut Permit) -> Result<(), HelloRefusal> {
+pub(crate) fn take_permit(server: &Server, guest: Guest, place: &mut Permit) -> Result<(), HelloRefusal> {
     place.assign(guest).map_err(|Full| {
-        node.metrics.connection_closed(WhyClosed::Full);
+        server.metrics.connection_closed(WhyClosed::Full);
         HelloRefusal::TooManyConnections
     })
 }
@@ -240,28 +240,28 @@ pub(crate) fn take_permit(node: &Node, guest: Guest, place: &mut Permit) -> Resu
 /// Accepts a process of another node, and returns its run. Nothing is remembered of one that does not prove who it is,
 /// where nodes can.
 async fn greet_node(
-    node: &Node,
+    server: &Server,
     (hello, version): (&Hello, ProtocolVersion),
     from: NodeId,
     stream: &mut Connection,
     place: &mut Permit,
 ) -> Result<IncarnationId, HelloError> {
-    let speaker = handshake::speaker(node, version);
-    let asked = node.store.peer_run(from);
+    let speaker = handshake::speaker(server, version);
+    let asked = server.store.peer_run(from);
     let said = challenge_node(stream, hello, &speaker, asked).await?;
-    let accepted = match welcome(node, hello, from).and_then(|()| take_permit(node, Guest::Node(from), place)) {
-        Ok(()) => handshake::accept(node, from, asked, said.standing).await,
+    let accepted = match welcome(server, hello, from).and_then(|()| take_permit(server, Guest::Node(from), place)) {
+        Ok(()) => handshake::accept(server, from, asked, said.standing).await,
         Err(refusal) => Err(refusal),
     };
     let remembered = hello.from.and_then(|caller| caller.remembers);
     let host =
-        |remembers| Host { standing: handshake::standing(node, remembered), tick: node.clock.tick().0, remembers };
+        |remembers| Host { standing: handshake::standing(server, remembered), tick: server.node.now().0, remembers };
     answer_node(stream, hello, &speaker, &said, accepted.clone().map(host)).await?;
     accepted.map(|_| said.standing.run).map_err(HelloError::Refused)
 }
 
-fn welcome(node: &Node, hello: &Hello, from: NodeId) -> Result<(), HelloRefusal> {
-    quorate_protocol::membership::handshake::welcome(&node.placement.layout(), (node.me(), from), hello.topology)
+fn welcome(server: &Server, hello: &Hello, from: NodeId) -> Result<(), HelloRefusal> {
+    quorate_protocol::membership::handshake::welcome(&server.node.layout(), (server.node.me(), from), hello.topology)
         .map_err(|why| HelloRefusal::of(from, why))
 }
 
@@ -279,19 +279,19 @@ pub(crate) fn is_for_this_node(config: &Config, hello: &Hello) -> Result<(), Hel
 }
 
 /// Refuses a hello that this node does not take; otherwise says which node it claims to be from, if any.
-fn check(node: &Node, hello: &Hello, version: ProtocolVersion) -> Result<Option<NodeId>, HelloRefusal> {
-    is_for_this_node(&node.config, hello)?;
+fn check(server: &Server, hello: &Hello, version: ProtocolVersion) -> Result<Option<NodeId>, HelloRefusal> {
+    is_for_this_node(&server.config, hello)?;
     match (hello.class, hello.from) {
         (Class::Client | Class::Operator, None) => Ok(None),
-        (Class::Admin, None) if node.faults_enabled => Ok(None),
+        (Class::Admin, None) if server.faults_enabled => Ok(None),
         (Class::Admin, None) => Err(HelloRefusal::FaultsDisabled),
         (Class::Discovery, Some(from)) => Ok(Some(from.node)),
-        (Class::Peer | Class::Bulk, Some(_)) if version < node.placement.layout().version() => {
+        (Class::Peer | Class::Bulk, Some(_)) if version < server.node.layout().version() => {
             Err(HelloRefusal::Version { theirs: PROTOCOL_VERSION })
         }
-        (Class::Peer | Class::Bulk, Some(from)) => match welcome(node, hello, from.node) {
+        (Class::Peer | Class::Bulk, Some(from)) => match welcome(server, hello, from.node) {
             // The layout with it is only half in force.
-            Ok(()) if node.peers.peer(from.node).is_none() => Err(HelloRefusal::UnknownNode { node: from.node }),
+            Ok(()) if server.links.peer(from.node).is_none() => Err(HelloRefusal::UnknownNode { node: from.node }),
             // That is said later, with a proof: it stops the caller from serving.
             Ok(()) | Err(HelloRefusal::FormerMember { .. }) => Ok(Some(from.node)),
             Err(refusal) => Err(refusal),
@@ -301,17 +301,17 @@ fn check(node: &Node, hello: &Hello, version: ProtocolVersion) -> Result<Option<
     }
 }
 
-async fn serve(node: &Arc<Node>, stream: Connection, served: Served, visit: &Arc<Visit>) {
+async fn serve(server: &Arc<Server>, stream: Connection, served: Served, visit: &Arc<Visit>) {
     match served {
         Served::Node { node: from, run, version } => {
             let transport = framed_under(stream, Arc::clone(visit));
-            let transport = Faulty::new(transport, node.faults.link(from), Sent::new(&node.metrics));
-            let service = PeerService { node: Arc::clone(node), from, run, has_answered_ping: Arc::default() };
+            let transport = Faulty::new(transport, server.faults.link(from), Sent::new(&server.metrics));
+            let service = PeerService { server: Arc::clone(server), from, run, has_answered_ping: Arc::default() };
             tokio::select! {
                 // Looked at first: nothing that is still to be read of an older process may be taken.
                 biased;
-                () = handshake::replaced(node, from, run) => {}
-                () = has_left(node, from, version) => {}
+                () = handshake::replaced(server, from, run) => {}
+                () = has_left(server, from, version) => {}
                 () = serve_calls(transport, visit, wire::IN_FLIGHT_MAX, |request| service.begin(request)) => {}
             }
         }
@@ -319,27 +319,27 @@ async fn serve(node: &Arc<Node>, stream: Connection, served: Served, visit: &Arc
             let asker = Arc::new(Asker { principal, from: Some(visit.caller()) });
             let connected = by.map_or(Principal::Anybody, Principal::Node);
             tokio::select! {
-                () = serve_caller(node, stream, (class, version), Arc::clone(&asker), visit) => {}
-                () = logged_out(node, class, &asker.principal) => {}
-                () = logged_out(node, class, &connected) => {}
+                () = serve_caller(server, stream, (class, version), Arc::clone(&asker), visit) => {}
+                () = logged_out(server, class, &asker.principal) => {}
+                () = logged_out(server, class, &connected) => {}
             }
         }
     }
 }
 
 async fn serve_caller(
-    node: &Arc<Node>,
+    server: &Arc<Server>,
     stream: Connection,
     (class, version): (Class, ProtocolVersion),
     asker: Arc<Asker>,
     visit: &Arc<Visit>,
 ) {
     if class == Class::Admin {
-        let service = AdminService(Arc::clone(node)).serve();
+        let service = AdminService(Arc::clone(server)).serve();
         let begin = |request: Request<_>| service.clone().serve(request.context, request.message).boxed();
         return serve_calls(framed_for_client(stream, Arc::clone(visit)), visit, ADMIN_IN_FLIGHT_MAX, begin).await;
     }
     let transport = framed_for_client(stream, Arc::clone(visit));
-    let service = KvService { node: Arc::clone(node), is_operators: class == Class::Operator, asker, version };
+    let service = KvService { server: Arc::clone(server), is_operators: class == Class::Operator, asker, version };
     serve_calls(transport, visit, kv::IN_FLIGHT_MAX, |request| service.begin(request.message)).await;
 }

@@ -8,14 +8,14 @@ use quorate_rpc::admin::{Admin, Faults, PAUSE_MS_MAX};
 use quorate_rpc::tarpc::context::Context;
 use tokio::runtime::Handle;
 
-use crate::node::Node;
+use crate::node::Server;
 
 /// How long the answer may take to leave before a pause begins.
 const ANSWER_LEAVES: Duration = Duration::from_millis(50);
 
 /// A connection that may set faults.
 #[derive(Clone)]
-pub(crate) struct AdminService(pub(crate) Arc<Node>);
+pub(crate) struct AdminService(pub(crate) Arc<Server>);
 
 impl Admin for AdminService {
     async fn set_faults(self, _: Context, faults: Faults) {
@@ -24,7 +24,7 @@ impl Admin for AdminService {
         } else {
             tracing::warn!(links = faults.links.len(), skew_ms = faults.skew_ms, "faults set");
         }
-        self.0.clock.set_skew(faults.skew_ms);
+        self.0.node.env.clock.set_skew(faults.skew_ms);
         self.0.faults.set(faults);
     }
 

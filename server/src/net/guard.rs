@@ -35,13 +35,13 @@ fn need(request: &Call) -> Need<'_> {
 impl KvService {
     /// Whether there is nothing to check.
     pub(super) fn is_free(&self) -> bool {
-        guard::is_free(&self.asker.principal, &self.node.placement.map().layout)
+        guard::is_free(&self.asker.principal, &self.server.node.placement.map().layout)
     }
 
     /// Serves a call if its caller may ask for it, and when it is its turn.
     pub(super) async fn guarded(&self, request: Call) -> Answer {
-        let node = &*self.node;
-        let guard = || Guard { node, principal: &self.asker.principal, now_s: node.now_s() };
+        let node = &self.server.node;
+        let guard = || Guard { node, principal: &self.asker.principal, now_s: self.server.now_s() };
         let payers = match guard().admit(need(&request)).await {
             Ok(payers) => payers,
             Err(reason) => return refusal(&request, self.refused(reason).await),
@@ -61,15 +61,15 @@ impl KvService {
 
     /// Whether the caller may make a call by this layout.
     pub(crate) fn may(&self, layout: &Layout, call: NodeCall<'_>) -> Result<(), Reason> {
-        call.check(&self.asker.principal, layout, self.node.now_s())
+        call.check(&self.asker.principal, layout, self.server.now_s())
     }
 
     /// Counts a refusal, and holds it back if it is for a quota.
     pub(crate) async fn refused(&self, mut reason: Reason) -> Reason {
-        self.node.metrics.access.refused(&reason);
+        self.server.metrics.access.refused(&reason);
         if let Reason::OverQuota { retry_after_ms, .. } = &mut reason {
-            guard::hold_back(&*self.node, retry_after_ms, rand::random_range).await;
-        } else if let Some(untold) = self.node.refusals.turn() {
+            guard::hold_back(&self.server.node, retry_after_ms, rand::random_range).await;
+        } else if let Some(untold) = self.server.refusals.turn() {
             tracing::warn!(who = %self.asker.principal, %reason, untold, "request denied");
         }
         reason

@@ -29,20 +29,20 @@ use tokio::sync::watch;
 
 use crate::admission::connections::Permit;
 use crate::net::accept::ACCEPT_PAUSE;
-use crate::node::Node;
+use crate::node::Server;
 
 /// The media type of the metrics. Under `text/plain`, scrapers would miss the type and the help of every counter.
 pub const METRICS_MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Serves until the node stops.
-pub(crate) async fn run(node: Arc<Node>, listener: TcpListener) {
-    let stopping = node.stopping.clone();
-    let listener = Scrapers { node: Arc::clone(&node), listener };
+pub(crate) async fn run(server: Arc<Server>, listener: TcpListener) {
+    let stopping = server.stopping.clone();
+    let listener = Scrapers { server: Arc::clone(&server), listener };
     let routes = Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
-        .with_state(node);
+        .with_state(server);
     let serving = axum::serve(listener, routes).with_graceful_shutdown(async move { stopping.cancelled().await });
     if let Err(error) = serving.await {
         tracing::error!(%error, "metrics are no longer served");
@@ -64,11 +64,11 @@ pub(crate) fn run_while_waiting(listener: &TcpListener, waiting: watch::Receiver
     Ok(())
 }
 
-async fn metrics(State(node): State<Arc<Node>>) -> impl IntoResponse {
-    ([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], node.inspect(true, Node::render_metrics).await)
+async fn metrics(State(node): State<Arc<Server>>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], node.inspect(true, Server::render_metrics).await)
 }
 
-async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, String) {
+async fn ready(State(node): State<Arc<Server>>) -> (StatusCode, String) {
     match node.why_not_ready() {
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         None => (StatusCode::OK, "ready\n".to_owned()),
@@ -77,7 +77,7 @@ async fn ready(State(node): State<Arc<Node>>) -> (StatusCode, String) {
 
 /// Accepts connections that have a place.
 struct Scrapers {
-    node: Arc<Node>,
+    server: Arc<Server>,
     listener: TcpListener,
 }
 
@@ -89,7 +89,7 @@ impl axum::serve::Listener for Scrapers {
         loop {
             match self.listener.accept().await {
                 Ok((stream, caller)) => {
-                    let place = self.node.connections.enter(Guest::Scraper, caller).await;
+                    let place = self.server.connections.enter(Guest::Scraper, caller).await;
                     let visit = Arc::clone(place.visit());
                     let told_to_leave = async move { visit.told_to_leave().await }.boxed().fuse();
                     return (Scraper { stream, told_to_leave, _place: place }, caller);

@@ -2,26 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
 use quorate_anti_entropy::MerkleTrees;
 use quorate_node::admission::quota;
-use quorate_node::env::{Runtime, Storage};
 use quorate_node::reconfiguration::layout::Stage;
-use quorate_node::service;
 use quorate_node::service::guard::NodeCall;
+use quorate_node::{coordinator, service};
 use quorate_protocol::admission::quota::{Payer, Usage};
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::client::watch::News;
 use quorate_protocol::membership::generation::Generation;
-use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::membership::layout::{Group, Layout};
 use quorate_protocol::membership::protocol_version::Versions;
+use quorate_protocol::membership::rebalance::role;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::record::Role;
 use quorate_protocol::{BucketId, ProtocolVersion};
+use quorate_ring::NodeId;
 use quorate_rpc::kv::{
     Act, ChangeReply, ChangeRequest, CommitReply, CommitRequest, ConfirmRequest, Doors, KeyValue, KeyValueRequest,
     KeyValueResponse, LayoutReply, LayoutRequest, NewsRequest, NotChanged, OutcomeReply, OutcomeRequest,
@@ -30,18 +30,20 @@ use quorate_rpc::kv::{
 };
 use quorate_rpc::tarpc::context::Context;
 use quorate_rpc::tarpc::server::Serve;
+use tokio::sync::oneshot;
 
 use super::calls::Work;
 use crate::admission::audit::Asker;
-use crate::coordinator;
+use crate::env::TokioEnv;
 use crate::membership::layout;
 use crate::metrics::progress;
-use crate::node::Node;
+use crate::net::kv::layout::topology;
+use crate::node::Server;
 
 /// One client's connection.
 #[derive(Clone)]
 pub(crate) struct KvService {
-    pub(crate) node: Arc<Node>,
+    pub(crate) server: Arc<Server>,
     /// It is an operator's, who asks how the node is and nothing else.
     pub(crate) is_operators: bool,
     pub(crate) asker: Arc<Asker>,
@@ -73,18 +75,18 @@ impl KvService {
     }
 
     /// Does what is done at once for an operator, with a line in the audit log.
-    async fn act(&self, what: &str, act: impl FnOnce(&Node)) {
+    async fn act(&self, what: &str, act: impl FnOnce(&Server)) {
         if self.is_operators {
-            let audit = self.node.auditor(&self.asker, what.to_owned());
+            let audit = self.server.auditor(&self.asker, what.to_owned());
             audit(Stage::Begun).await;
-            act(&self.node);
+            act(&self.server);
             audit(Stage::Done).await;
         }
     }
 
     /// The answer to [`KeyValue::time`].
     pub(crate) fn time_bounds(&self) -> Option<TimeBounds> {
-        self.node.clock.bounds(|| self.node.placement.layout().members().len() == 1)
+        self.server.node.time_bounds().map(|(earliest_ms, latest_ms)| TimeBounds { earliest_ms, latest_ms })
     }
 
     /// The layout as the caller may see it, and can read it.
@@ -95,8 +97,8 @@ impl KvService {
     }
 
     /// The node, for who may read and write.
-    fn serving(&self) -> Result<&Node, Failure> {
-        if self.is_operators { Err(Refusal::Malformed.into()) } else { Ok(&self.node) }
+    fn serving(&self) -> Result<&quorate_node::Node<TokioEnv>, Failure> {
+        if self.is_operators { Err(Refusal::Malformed.into()) } else { Ok(&self.server.node) }
     }
 }
 
@@ -112,7 +114,7 @@ impl KeyValue for KvService {
     async fn write_many(self, _: Context, Writes(writes): Writes) -> Result<Vec<Result<WriteReply, Failure>>, Failure> {
         let node = self.serving()?;
         let go_together = service::check_batch(node, &writes)?;
-        node.metrics.batches.inc();
+        self.server.metrics.batches.inc();
         if go_together && self.is_free() {
             return Ok(Box::pin(service::write_many(node, writes)).await);
         }
@@ -134,7 +136,8 @@ impl KeyValue for KvService {
     }
 
     async fn commit(self, _: Context, request: CommitRequest) -> Result<CommitReply, Failure> {
-        Box::pin(coordinator::commit(self.serving()?, request)).await
+        self.serving()?;
+        Box::pin(commit(&self.server, request)).await
     }
 
     async fn settle(self, _: Context, request: SettleRequest) -> Result<OutcomeReply, Failure> {
@@ -146,7 +149,8 @@ impl KeyValue for KvService {
     }
 
     async fn news(self, _: Context, request: NewsRequest) -> Result<News<Bytes>, Failure> {
-        Box::pin(news(self.serving()?, request)).await
+        self.serving()?;
+        Box::pin(news(&self.server, request)).await
     }
 
     async fn copy(self, _: Context, bucket: BucketId, key: Bytes) -> Result<Vec<Sibling>, Failure> {
@@ -154,31 +158,31 @@ impl KeyValue for KvService {
     }
 
     async fn doors(self, _: Context) -> Doors {
-        self.node.doors.clone()
+        self.server.doors.clone()
     }
 
     async fn versions(self, _: Context) -> Versions {
-        self.node.versions()
+        self.server.node.versions()
     }
 
     async fn topology(self, _: Context) -> Topology {
-        self.node.placement.wire()
+        topology(&self.server)
     }
 
     async fn status(self, _: Context) -> Status {
-        self.node.inspect(self.is_operators, status).await
+        self.server.inspect(self.is_operators, status).await
     }
 
     async fn partitions(self, _: Context) -> Vec<PartitionStatus> {
-        self.node.inspect(self.is_operators, progress::partitions).await
+        self.server.inspect(self.is_operators, progress::partitions).await
     }
 
     async fn metrics(self, _: Context) -> String {
-        self.node.inspect(self.is_operators, Node::render_metrics).await
+        self.server.inspect(self.is_operators, Server::render_metrics).await
     }
 
     async fn tick(self, _: Context) -> u64 {
-        self.node.clock.tick().0
+        self.server.node.now().0
     }
 
     async fn time(self, _: Context) -> Option<TimeBounds> {
@@ -186,80 +190,90 @@ impl KeyValue for KvService {
     }
 
     async fn compare(self, _: Context) {
-        self.act("compare with all peers", |node| node.tasks.compare_now.raise()).await;
+        self.act("compare with all peers", |node| node.node.compare_now.raise()).await;
     }
 
     async fn scrub(self, _: Context) {
-        self.act("scrub", |node| node.tasks.scrub.now.raise()).await;
+        self.act("scrub", |node| node.node.scrub.now.raise()).await;
     }
 
     async fn layout(self, _: Context) -> Option<Arc<Layout>> {
-        self.is_operators.then(|| self.shown(self.node.placement.layout()))
+        self.is_operators.then(|| self.shown(self.server.node.layout()))
     }
 
     async fn change_layout(self, _: Context, request: LayoutRequest) -> Result<LayoutReply, NotChanged> {
         if !self.is_operators {
             return Err(NotChanged::NotProven);
         }
-        if let Err(reason) = self.may(&self.node.placement.layout(), NodeCall::Change(&request.change)) {
+        if let Err(reason) = self.may(&self.server.node.layout(), NodeCall::Change(&request.change)) {
             return Err(NotChanged::Denied(self.refused(reason).await));
         }
-        let layout = Box::pin(layout::change(&self.node, (&self.asker, self.version), request)).await?;
+        let layout = Box::pin(layout::change(&self.server, (Arc::clone(&self.asker), self.version), request)).await?;
         // A proof of a layout without its users would let somebody pass that off as the real one.
-        let key = self.node.peer_key.as_ref().filter(|_| self.may(&layout, NodeCall::Users).is_ok());
+        let key = self.server.peer_key.as_ref().filter(|_| self.may(&layout, NodeCall::Users).is_ok());
         Ok(LayoutReply::new(self.shown(layout), key))
     }
 
     async fn usage(self, _: Context) -> Result<BTreeMap<Payer, Usage>, Failure> {
-        Ok(if self.is_operators { Box::pin(quota::count(&*self.node)).await } else { BTreeMap::new() })
+        Ok(if self.is_operators { Box::pin(quota::count(&self.server.node)).await } else { BTreeMap::new() })
     }
 
     async fn audit(self, _: Context) -> Result<Vec<Act>, Failure> {
-        let newest = |node: &Node| {
-            node.audit.newest().inspect_err(|error| tracing::warn!(%error, "the audit log cannot be read"))
+        let newest = |server: &Server| {
+            server.audit.newest().inspect_err(|error| tracing::warn!(%error, "the audit log cannot be read"))
         };
-        let acts = self.node.inspect(self.is_operators, newest).await;
+        let acts = self.server.inspect(self.is_operators, newest).await;
         acts.or(Err(Failure::refused(Reason::Refused { refusal: Refusal::StoreFailed })))
     }
 
     async fn confirm(self, _: Context, ConfirmRequest { client, confirmed }: ConfirmRequest) {
-        self.node.tasks.confirm(client, &confirmed);
+        self.server.node.confirm(client, &confirmed);
     }
 }
 
 /// Says which keys have changed, once some have.
-async fn news(node: &Node, request: NewsRequest) -> Result<News<Bytes>, Failure> {
-    let patience = Duration::from_micros(service::patience_for_news(node, &request)?);
-    tokio::select! {
-        news = node.store.news(request.followed, request.since, patience) => Ok(news),
-        () = node.stopping.cancelled() => Err(Failure::refused(Reason::ShuttingDown)),
-    }
+async fn news(server: &Server, request: NewsRequest) -> Result<News<Bytes>, Failure> {
+    let news = server.stopping.run_until_cancelled(service::watch(&server.node, request)).await;
+    news.unwrap_or_else(|| Err(Reason::ShuttingDown.into()))
+}
+
+/// Commits a transaction in a task of its own, which goes on if the client leaves.
+async fn commit(server: &Arc<Server>, request: CommitRequest) -> Result<CommitReply, Failure> {
+    let (checked, (sender, reply)) = (service::check_commit(&server.node, request)?, oneshot::channel());
+    server.spawn(move |server| async move { service::commit(&server.node, checked, |it| drop(sender.send(it))).await });
+    reply.await.unwrap_or_else(|_| Err(coordinator::stopped()))
+}
+
+/// Partition replicas that this node has, over all replica counts that buckets use.
+fn replica_count(layout: &Layout, me: NodeId) -> u64 {
+    let used = layout.iter().filter(|(group, _)| *group != Group::OF_LAYOUT && layout.is_used(*group));
+    used.filter(|(_, placed)| role(placed, me) == Role::Home).count() as u64
 }
 
 /// Reads directories and the engine's measures: not for threads that run async tasks.
-fn status(node: &Node) -> Status {
-    let records = node.store.properties().into_iter().find(|(name, _)| *name == "estimated_records");
-    let (moved, moved_in_ms) = node.healing.moved();
+fn status(server: &Server) -> Status {
+    let records = server.store.properties().into_iter().find(|(name, _)| *name == "estimated_records");
+    let (moved, moved_in_ms) = server.healing.moved();
     Status {
-        node: node.me(),
+        node: server.node.me(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        boot: node.boot.0 - Generation::of_boot(node.boot).boot_base().0,
-        uptime_seconds: node.started.elapsed().as_secs(),
-        writable: node.store.takes_values(),
-        faults_enabled: node.faults_enabled,
-        partitions: node.placement.load(),
+        boot: server.boot.0 - Generation::of_boot(server.boot).boot_base().0,
+        uptime_seconds: server.started.elapsed().as_secs(),
+        writable: server.store.takes_values(),
+        faults_enabled: server.faults_enabled,
+        partitions: replica_count(&server.node.layout(), server.node.me()),
         records: records.map_or(0, |(_, count)| count),
-        records_deleted: node.store.with_trees(MerkleTrees::all_deleted),
-        disk_bytes: node.store.disk_bytes().unwrap_or(0),
-        requests_in_flight: u64::try_from(node.metrics.in_flight.inner().load(Ordering::Relaxed)).unwrap_or(0),
-        peers: progress::peers(node),
-        refusal: node.refusal(),
-        bug: node.options.defect.map(|bug| bug.name().to_owned()),
-        wall_ms: node.clock.wall_ms(),
-        damaged_files: node.store.damaged_files(),
+        records_deleted: server.store.with_trees(MerkleTrees::all_deleted),
+        disk_bytes: server.store.disk_bytes().unwrap_or(0),
+        requests_in_flight: server.node.in_flight.count() as u64,
+        peers: progress::peers(server),
+        refusal: server.node.identity.refusal(),
+        bug: server.node.options().defect.map(|bug| bug.name().to_owned()),
+        wall_ms: server.node.env.clock.wall_ms(),
+        damaged_files: server.store.damaged_files(),
         moved,
         moved_in_ms,
-        unreadable: quorate_node::repair::sync::unreadable(node),
-        scrubbed_ms: node.tasks.scrub.began().map(|began| progress::ms_since(node, began)),
+        unreadable: quorate_node::repair::sync::unreadable(&server.node),
+        scrubbed_ms: server.node.scrub.began().map(|began| progress::ms_since(server, began)),
     }
 }

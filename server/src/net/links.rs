@@ -16,7 +16,8 @@ mod reply;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 #[cfg(test)]
@@ -24,14 +25,14 @@ pub(crate) use connection::dial;
 pub(crate) use connection::{ask, context};
 use heartbeat::Signs;
 use parking_lot::Mutex;
-use quorate_node::admission::memory::{Budget, Memory};
-use quorate_node::coordinator::NoAnswer;
+use quorate_node::admission::memory::Memory;
 use quorate_node::membership::failure_detector;
 use quorate_node::membership::failure_detector::Contact;
+use quorate_node::membership::peers::Peer;
+use quorate_node::message::NoAnswer;
 use quorate_node::repair::hints;
-use quorate_node::task::Tasks;
+use quorate_node::task::Signal;
 use quorate_protocol::membership::incarnation::IncarnationId;
-use quorate_protocol::membership::layout::Site;
 use quorate_protocol::membership::remote_clock::RemoteClock;
 use quorate_protocol::{ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
@@ -41,10 +42,12 @@ pub(crate) use reply::ReplyTo;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::micros;
 use crate::membership::layout;
-use crate::node::Node;
+use crate::node::Server;
 use crate::wire::{Header, PeerChannel, PeerClient, ReplicaCall};
+
+/// How often hinted handoff checks for new hints.
+const HINTS_EVERY: Duration = Duration::from_millis(250);
 
 /// A request on its way to a peer.
 pub(crate) struct Queued {
@@ -75,18 +78,16 @@ impl Connection {
     }
 }
 
-/// One other node.
-pub(crate) struct Peer {
-    pub(crate) node: NodeId,
-    pub(crate) address: String,
-    /// Whether it takes new requests, as `contact` says. Asked for every request, so it has no lock.
-    is_up: AtomicBool,
+/// The connection to one peer, and the queue in front of it.
+pub(crate) struct Link {
+    /// Its entry in the node's peer table.
+    pub(crate) member: Arc<Peer>,
     /// Whether it answers, which one that is about to stop still does.
     up: watch::Sender<bool>,
     trouble: Mutex<Option<PeerTrouble>>,
     rtt_micros: AtomicU64,
     queue: mpsc::Sender<Queued>,
-    /// The other end, until somebody connects to the peer.
+    /// The other end, until the link is started.
     waiting: Mutex<Option<mpsc::Receiver<Queued>>>,
     /// The newest ring epoch that it is known to have heard of.
     epoch: AtomicU64,
@@ -97,15 +98,51 @@ pub(crate) struct Peer {
     connection: ArcSwapOption<Connection>,
     /// Changes whenever a process of the peer was accepted.
     met: watch::Sender<()>,
-    pub(crate) contact: Mutex<Contact>,
     /// Records taken from it by comparing, and their bytes.
     pub(crate) pulled: (AtomicU64, AtomicU64),
 }
 
-impl Peer {
+impl Link {
+    fn new(server: &Server, member: Arc<Peer>) -> Self {
+        let (queue, waiting) = mpsc::channel(server.config.peer.queue_max);
+        Self {
+            member,
+            up: watch::Sender::new(false),
+            trouble: Mutex::new(Some(PeerTrouble::NotYetConnected)),
+            rtt_micros: AtomicU64::new(0),
+            queue,
+            waiting: Mutex::new(Some(waiting)),
+            epoch: AtomicU64::new(0),
+            ended: server.stopping.child_token(),
+            memory: server.node.memory.for_one_peer(),
+            connection: ArcSwapOption::empty(),
+            met: watch::Sender::default(),
+            pulled: Default::default(),
+        }
+    }
+
+    /// Keeps a peer connected and delivers its hints, until it is no member or the node stops.
+    fn start(self: Arc<Self>, server: Arc<Server>, queue: mpsc::Receiver<Queued>) {
+        tokio::spawn(connection::keep(Arc::clone(&server), Arc::clone(&self), queue));
+        tokio::spawn(self.ended.clone().run_until_cancelled_owned(async move {
+            let poll = async {
+                loop {
+                    tokio::time::sleep(HINTS_EVERY).await;
+                    self.member.handoff_now.raise();
+                }
+            };
+            tokio::join!(hints::deliver(&server.node, &self.member), poll);
+        }));
+    }
+
     /// Whether it takes new requests.
     pub(crate) fn is_up(&self) -> bool {
-        self.is_up.load(Ordering::Relaxed)
+        self.member.is_up()
+    }
+
+    /// Round-trip time of the last heartbeat, zero before the first.
+    pub(crate) fn rtt_micros(&self) -> u64 {
+        self.rtt_micros.load(Ordering::Relaxed)
     }
 
     /// Tells whenever it begins or ceases to answer, and not at every sign of life.
@@ -119,18 +156,13 @@ impl Peer {
     }
 
     /// What this node says of itself to the peer.
-    pub(crate) fn header(&self, node: &Node) -> Header {
-        layout::header(node, RingEpoch(self.epoch.load(Ordering::Relaxed)))
+    pub(crate) fn header(&self, server: &Server) -> Header {
+        layout::header(server, RingEpoch(self.epoch.load(Ordering::Relaxed)))
     }
 
     /// Why it does not answer.
     pub(crate) fn trouble(&self) -> Option<PeerTrouble> {
         self.trouble.lock().clone()
-    }
-
-    /// Round-trip time of the last heartbeat, zero before the first.
-    pub(crate) fn rtt_micros(&self) -> u64 {
-        self.rtt_micros.load(Ordering::Relaxed)
     }
 
     /// The connection, for calls that are not gathered.
@@ -173,137 +205,85 @@ impl Peer {
     }
 
     /// A process of it has answered a heartbeat.
-    pub(crate) fn answered(&self, run: IncarnationId, tasks: &Tasks) {
-        self.change(None, |contact| contact.answered(run, &tasks.compare_now));
+    pub(crate) fn answered(&self, run: IncarnationId, sync_now: &Signal) {
+        self.change(None, |contact| contact.answered(run, sync_now));
     }
 
-    /// A process of it is about to stop.
-    pub(crate) fn stopping(&self, run: IncarnationId) {
-        self.change(Some(PeerTrouble::Broken), |contact| contact.stopping(run));
+    /// Logs that the peer is about to stop.
+    pub(crate) fn stopping(&self) {
+        if self.member.detector().is_stopping() {
+            tracing::info!(peer = %self.member.id, "peer is stopping");
+            *self.trouble.lock() = Some(PeerTrouble::Broken);
+        }
+    }
+
+    /// Feeds the failure detector, and reports if the peer has come up or gone down. `trouble` says why it is down.
+    fn change(&self, trouble: Option<PeerTrouble>, change: impl FnOnce(&mut Contact)) -> Contact {
+        self.member.update_then(change, |before, after| {
+            if before.is_up() != after.is_up() {
+                match &trouble {
+                    Some(reason) => tracing::warn!(peer = %self.member.id, %reason, "peer is down"),
+                    None => tracing::info!(peer = %self.member.id, "peer is up"),
+                }
+                *self.trouble.lock() = trouble;
+            }
+            self.up.send_if_modified(|answers| std::mem::replace(answers, after.answers()) != *answers);
+        })
     }
 
     fn went_down(&self, trouble: PeerTrouble, now: Tick) {
         self.change(Some(trouble.clone()), |contact| contact.lost(now));
         *self.trouble.lock() = Some(trouble);
     }
-
-    /// Changes what is known of the contact, and tells everybody if the peer has come up or gone down by that.
-    /// `trouble` says why it would be down.
-    fn change(&self, trouble: Option<PeerTrouble>, change: impl FnOnce(&mut Contact)) -> Contact {
-        let mut contact = self.contact.lock();
-        change(&mut contact);
-        if self.is_up.swap(contact.is_up(), Ordering::Relaxed) != contact.is_up() {
-            match &trouble {
-                _ if contact.is_stopping() => tracing::info!(peer = %self.node, "peer is stopping"),
-                Some(reason) => tracing::warn!(peer = %self.node, %reason, "peer is down"),
-                None => tracing::info!(peer = %self.node, "peer is up"),
-            }
-            *self.trouble.lock() = trouble;
-        }
-        self.up.send_if_modified(|answers| std::mem::replace(answers, contact.answers()) != *answers);
-        *contact
-    }
 }
 
-/// All other members.
-pub(crate) struct Peers {
-    by_node: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
-    /// Most requests that wait for one of them.
-    queue_max: usize,
-    /// What is known of a new one.
-    no_contact: Contact,
-    stopping: CancellationToken,
+/// The links to all other members.
+#[derive(Default)]
+pub(crate) struct Links {
+    by_node: ArcSwap<BTreeMap<NodeId, Arc<Link>>>,
 }
 
-impl Peers {
-    /// None yet.
-    pub(crate) fn new(config: &quorate_config::Peer, stopping: CancellationToken) -> Self {
-        let no_contact = Contact::new(micros(config.heartbeat_interval), micros(config.heartbeat_timeout));
-        Self { by_node: ArcSwap::default(), queue_max: config.queue_max, no_contact, stopping }
-    }
-
-    /// The members are these now, beside `me`. Those that are new are not connected.
-    pub(crate) fn set(&self, me: NodeId, members: &BTreeMap<NodeId, Site>, memory: &Budget) {
-        let before = self.by_node.load_full();
-        let peer = |node: NodeId, site: &Site| match before.get(&node).filter(|peer| peer.address == site.address) {
-            Some(peer) => Arc::clone(peer),
-            None => Arc::new(self.stranger(node, site.address.clone(), memory)),
+impl Links {
+    /// Makes links to these peers, and ends all others. The new ones are not started.
+    pub(crate) fn set(server: &Server, peers: &[Arc<Peer>]) {
+        let link = |peer: &Arc<Peer>| {
+            let known = server.links.peer(peer.id).filter(|link| Arc::ptr_eq(&link.member, peer));
+            (peer.id, known.unwrap_or_else(|| Arc::new(Link::new(server, Arc::clone(peer)))))
         };
-        let others = members.iter().filter(|(node, _)| **node != me);
-        let by_node: BTreeMap<NodeId, Arc<Peer>> = others.map(|(node, site)| (*node, peer(*node, site))).collect();
-        for (node, peer) in &*before {
-            if !by_node.get(node).is_some_and(|now| Arc::ptr_eq(now, peer)) {
-                peer.ended.cancel();
-            }
-        }
-        self.by_node.store(Arc::new(by_node));
+        let before = server.links.by_node.swap(Arc::new(peers.iter().map(link).collect()));
+        let ended = before.values().filter(|link| !peers.iter().any(|peer| Arc::ptr_eq(&link.member, peer)));
+        ended.for_each(|link| link.ended.cancel());
     }
 
-    fn stranger(&self, node: NodeId, address: String, memory: &Budget) -> Peer {
-        let (queue, waiting) = mpsc::channel(self.queue_max);
-        Peer {
-            node,
-            address,
-            is_up: AtomicBool::new(false),
-            up: watch::Sender::new(false),
-            trouble: Mutex::new(Some(PeerTrouble::NotYetConnected)),
-            rtt_micros: AtomicU64::new(0),
-            queue,
-            waiting: Mutex::new(Some(waiting)),
-            epoch: AtomicU64::new(0),
-            ended: self.stopping.child_token(),
-            memory: memory.for_one_peer(),
-            connection: ArcSwapOption::empty(),
-            met: watch::Sender::default(),
-            contact: Mutex::new(self.no_contact),
-            pulled: Default::default(),
+    /// Starts all links that are not started yet.
+    pub(crate) fn start(server: &Arc<Server>) {
+        for link in server.links.all() {
+            if let Some(queue) = link.waiting.lock().take() {
+                Arc::clone(&link).start(Arc::clone(server), queue);
+            }
         }
     }
 
-    /// Begins to connect to all to whom nobody has yet, and keeps at it until they are no members or the node stops.
-    /// Their hints are delivered meanwhile. Returns them.
-    pub(crate) fn start(node: &Arc<Node>) -> Vec<Arc<Peer>> {
-        let mut begun = Vec::new();
-        for peer in node.peers.all() {
-            if let Some(queue) = peer.waiting.lock().take() {
-                tokio::spawn(connection::keep(Arc::clone(node), Arc::clone(&peer), queue));
-                let (node, to) = (Arc::clone(node), peer.node);
-                let deliver = async move { hints::deliver(&*node, to).await };
-                tokio::spawn(peer.ended.clone().run_until_cancelled_owned(deliver));
-                begun.push(Arc::clone(&peer));
-            }
-        }
-        begun
+    /// The round-trip time to the slowest of these nodes that is up.
+    pub(crate) fn rtt_micros(&self, nodes: &PreferenceList) -> u64 {
+        let by_node = self.by_node.load();
+        let links = nodes.iter().filter_map(|id| by_node.get(&id)).filter(|link| link.is_up());
+        links.map(|link| link.rtt_micros()).max().unwrap_or(0)
+    }
+
+    /// Sorts nodes by their last round-trip time. This node has no link, and comes first.
+    pub(crate) fn sort_by_distance(&self, nodes: &mut [NodeId]) {
+        let by_node = self.by_node.load();
+        nodes.sort_by_key(|id| failure_detector::distance(by_node.get(id).map(|link| link.rtt_micros())));
     }
 
     /// One of them.
-    pub(crate) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
+    pub(crate) fn peer(&self, node: NodeId) -> Option<Arc<Link>> {
         self.by_node.load().get(&node).cloned()
     }
 
     /// All of them.
-    pub(crate) fn all(&self) -> Vec<Arc<Peer>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Link>> {
         self.by_node.load().values().cloned().collect()
-    }
-
-    /// Whether one of them answers.
-    pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        self.by_node.load().get(&node).is_some_and(|peer| peer.is_up())
-    }
-
-    /// See [`failure_detector::round_trip`].
-    pub(crate) fn rtt_micros(&self, homes: &PreferenceList) -> u64 {
-        let by_node = self.by_node.load();
-        let peers = homes.iter().filter_map(|node| by_node.get(&node)).filter(|peer| peer.is_up());
-        failure_detector::round_trip(peers.map(|peer| peer.rtt_micros()))
-    }
-
-    /// `homes` in the order in which to ask them: `me` first, then by how fast they answered last.
-    pub(crate) fn preferred(&self, me: NodeId, homes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
-        let by_node = self.by_node.load();
-        let mut order: Vec<NodeId> = homes.into_iter().collect();
-        order.sort_by_key(|node| failure_detector::distance(by_node.get(node).map(|peer| peer.rtt_micros())));
-        debug_assert!(!order.contains(&me) || order.first() == Some(&me), "this node has no distance to itself");
-        order
     }
 }

@@ -20,13 +20,13 @@ use quorate_rpc::tarpc::server::Serve;
 
 use super::calls::Work;
 use crate::membership::layout;
-use crate::node::Node;
+use crate::node::Server;
 use crate::wire::{Calls, Header, Peer, PeerRequest, PeerResponse, Pong, Replies};
 
 /// One other node's connection.
 #[derive(Clone)]
 pub(crate) struct PeerService {
-    pub(crate) node: Arc<Node>,
+    pub(crate) server: Arc<Server>,
     /// The other node, and which process of it.
     pub(crate) from: NodeId,
     pub(crate) run: IncarnationId,
@@ -49,40 +49,44 @@ impl PeerService {
 
     /// Hears what the other node says of itself, and may refuse what it asks.
     async fn hear(&self, header: &Header) -> Result<(), Refusal> {
-        self.node.store.peer_told(self.from, self.run, header.position);
-        layout::hear(&self.node, self.from, header).await
+        self.server.store.peer_told(self.from, self.run, header.position);
+        layout::hear(&self.server, self.from, header).await
     }
 }
 
 impl Peer for PeerService {
     async fn replica(self, _: Context, Calls(calls): Calls, header: Header) -> Replies {
         let replies = match self.hear(&header).await {
-            Ok(()) => peer::replica(&*self.node, &calls, false).await,
+            Ok(()) => peer::replica(&self.server.node, &calls, false).await,
             Err(refusal) => vec![ReplicaReply::Refused(refusal); calls.len()],
         };
-        Replies { replies, header: layout::header(&self.node, header.epoch) }
+        Replies { replies, header: layout::header(&self.server, header.epoch) }
     }
 
     async fn forward(self, _: Context, request: WriteRequest) -> Result<WriteReply, Failure> {
-        Box::pin(service::forwarded(&*self.node, request)).await
+        Box::pin(service::forwarded(&self.server.node, request)).await
     }
 
     async fn ping(self, _: Context, header: Header) -> Pong {
         let _it_asks_nothing = self.hear(&header).await;
-        let node = &self.node;
+        let node = &self.server;
         if self.has_answered_ping.swap(true, Ordering::Relaxed)
-            && let Some(peer) = node.peers.peer(self.from)
+            && let Some(peer) = node.links.peer(self.from)
         {
-            peer.contact.lock().uses_this_node(self.run);
+            peer.member.update(|detector| detector.uses_this_node(self.run));
         }
-        Pong { wall_ms: node.clock.wall_ms(), tick: node.clock.tick().0, header: layout::header(node, header.epoch) }
+        Pong {
+            wall_ms: node.node.env.clock.wall_ms(),
+            tick: node.node.now().0,
+            header: layout::header(node, header.epoch),
+        }
     }
 
     async fn ask(self, _: Context, question: Question, header: Header) -> (Answer, Header) {
         let answer = match self.hear(&header).await {
-            Ok(()) => Box::pin(peer::answer(&*self.node, self.from, question)).await,
+            Ok(()) => Box::pin(peer::answer(&self.server.node, self.from, question)).await,
             Err(refusal) => Answer::Refused(refusal),
         };
-        (answer, layout::header(&self.node, header.epoch))
+        (answer, layout::header(&self.server, header.epoch))
     }
 }

@@ -35,7 +35,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::Histogram;
-use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::replica::key::{after_prefix, prefix};
 use rocksdb::WriteBatch;
 

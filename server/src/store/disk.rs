@@ -1,26 +1,76 @@
-//! The store as the node's tasks see it.
+//! The node's [`Disk`] on RocksDB. Calls that can take long run on threads that may block.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::tombstones::{PartId, Purged};
-use quorate_anti_entropy::{Found, Hint, MerkleTrees};
-use quorate_node::env::Storage;
-use quorate_node::replica::host::WriteSeq;
+use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, MerkleTrees};
+use quorate_node::env::{Disk, Page, RecordStore, Walk};
+use quorate_node::message::RangeRequest;
 use quorate_node::replica::records::Records;
+use quorate_node::replica::watchers::Watchers;
+use quorate_node::replica::write_queue::WriteSeq;
+use quorate_node::service::scan::page::HeldPage;
 use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::{KeyEpoch, KeyRecord, ProtocolVersion};
 use quorate_ring::{NodeId, RingEpoch};
 use serde::Serialize;
 
 use super::commit::queue::Change;
+use super::records::encoding;
 use super::{Durability, Shared, Store, StoreError};
 
-impl Storage for Store {
+/// Ranges of keys that are read at a time. Further ones wait.
+pub(super) const RANGE_READS_MAX: usize = 16;
+
+/// A store that threads share.
+#[derive(Clone)]
+pub(crate) struct SharedStore(pub(crate) Arc<Store>);
+
+impl Deref for SharedStore {
+    type Target = Arc<Store>;
+
+    fn deref(&self) -> &Arc<Store> {
+        &self.0
+    }
+}
+
+impl Store {
+    /// Reports changed keys to `watchers` from now on.
+    pub(crate) fn report_changes_to(&self, watchers: Arc<Watchers>) {
+        self.shared.watchers.set(watchers).expect("a store has one node");
+    }
+
+    /// Reads the Merkle trees. Writes wait meanwhile.
+    pub(crate) fn with_trees<T>(&self, read: impl FnOnce(&MerkleTrees) -> T) -> T {
+        read(&self.shared.trees.lock())
+    }
+
+    /// Works on the store on a thread that may block.
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let store = Arc::clone(self);
+        tokio::task::spawn_blocking(move || work(&store)).await.unwrap_or(Err(StoreError::Closed))
+    }
+}
+
+impl Shared {
+    /// Reports that readers may find a key changed.
+    pub(super) fn tell_of(&self, key: &StorageKey) {
+        self.watchers.get().inspect(|watchers| watchers.changed(key));
+    }
+}
+
+impl Disk for SharedStore {
     type Error = StoreError;
-    type Host<'a> = &'a Shared;
+    type Store<'a> = &'a Shared;
 
     fn with_record<T>(
         &self,
@@ -31,7 +81,7 @@ impl Storage for Store {
     }
 
     fn with_trees<T>(&self, look: impl FnOnce(&MerkleTrees) -> T) -> T {
-        look(&self.shared.trees.lock())
+        Store::with_trees(self, look)
     }
 
     fn with_purged<T>(&self, look: impl FnOnce(&Purged) -> T) -> T {
@@ -55,6 +105,89 @@ impl Storage for Store {
     fn expect_promises(&self, epoch: RingEpoch) {
         self.shared.node.expect_promises(epoch, &self.shared.queue);
         self.queued(());
+    }
+
+    async fn walk<T: Send + 'static>(
+        &self,
+        walk: Walk,
+        pick: impl FnMut(&[u8], KeyRecord) -> Option<(T, usize)> + Send + 'static,
+    ) -> Result<Page<T>, Refusal> {
+        Ok(self.blocking(move |store| store.walk(&walk, pick)).await?)
+    }
+
+    async fn read_range(&self, request: RangeRequest, now_ms: u64) -> Result<HeldPage, Refusal> {
+        let turn = Arc::clone(&self.range_reads).acquire_owned().await;
+        let read = move |store: &Store| {
+            // Also if nobody waits for it any more.
+            let _turn = turn;
+            store.range(&request.partitions, &request, now_ms)
+        };
+        Ok(self.blocking(read).await?)
+    }
+
+    async fn build_tree(&self, (bucket, partition): StoredPart) {
+        // A damaged file was logged when it was found.
+        if let Err(error) = self.blocking(move |store| store.count_tree(bucket, partition)).await
+            && !self.is_damaged(bucket, partition)
+        {
+            tracing::warn!(%partition, %error, "records could not be counted: until they are, the node does not \
+                notice what it lacks of them");
+        }
+    }
+
+    async fn drop_parts(&self, parts: &[StoredPart]) -> Result<(), Refusal> {
+        Ok(self.begin_anew(parts)?.await?)
+    }
+
+    async fn reclaim_space(&self) {
+        // If that fails, every write does, and says so.
+        let _ = self.blocking(Store::reclaim).await;
+    }
+
+    async fn mark_directory(&self, version: ProtocolVersion) -> Result<(), Refusal> {
+        let marked = self.blocking(move |store| Ok(store.mark(version))).await?;
+        marked.map_err(|error| {
+            tracing::error!(%error, %version, "the data directory could not be marked with the new format");
+            Refusal::StoreFailed
+        })
+    }
+
+    async fn clear_cache(&self) {
+        let forget = |store: &Store| {
+            store.forget_blocks();
+            Ok(())
+        };
+        // It fails only if the node is stopping.
+        let _ = self.blocking(forget).await;
+    }
+
+    async fn check_files(&self) -> bool {
+        match self.blocking(Store::prepare_next_start).await {
+            Ok(commit) => drop(commit.await),
+            Err(StoreError::Unchecked) => return false,
+            Err(error) => tracing::warn!(%error, "a damaged file is not replaced yet"),
+        }
+        true
+    }
+
+    fn has_damage(&self) -> bool {
+        Store::has_damage(self)
+    }
+
+    async fn rewrite_part(&self, part: StoredPart) -> Result<(), Refusal> {
+        Ok(self.blocking(move |store| store.rewrite(part)).await?)
+    }
+
+    async fn remove_damaged_files(&self, parts: &[StoredPart]) -> Result<(), Refusal> {
+        Ok(self.remove_damaged(parts)?.await?)
+    }
+
+    fn directory_version(&self) -> ProtocolVersion {
+        self.version()
+    }
+
+    fn hint_load(&self, target: NodeId) -> HintLoad {
+        Store::hint_load(self, target)
     }
 
     fn hint_targets(&self) -> Vec<NodeId> {
@@ -85,12 +218,69 @@ impl Storage for Store {
         self.is_damaged(bucket, partition)
     }
 
-    fn last_write(&self) -> WriteSeq {
-        self.shared.queue.last()
+    fn sync(&self) -> impl Future<Output = Result<(), Refusal>> {
+        self.durable(self.shared.queue.last())
     }
 
     async fn durable(&self, seq: WriteSeq) -> Result<(), Refusal> {
         Ok(self.after(seq).await?)
+    }
+}
+
+impl RecordStore for &Shared {
+    type Error = StoreError;
+
+    fn admit(&self) -> Result<(), StoreError> {
+        self.queue.admit()
+    }
+
+    fn admit_change(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), StoreError> {
+        self.reserve.admit(key, before, after)
+    }
+
+    fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), StoreError> {
+        let database = self.database.open_part((key.bucket(), key.partition()))?;
+        // A count that is under way may add the key, and end, between these looks: so there is a third.
+        let is_unknown = || !self.written.may_have(key.as_bytes());
+        if is_unknown() && self.trees.lock().counted_keys(key.bucket(), key.partition()).is_some() && is_unknown() {
+            return Ok((self.absent.clone(), 0));
+        }
+        let stored = database.record(key.as_bytes()).map_err(|error| self.database.failed(&database, error))?;
+        let record =
+            stored.as_deref().map(|bytes| self.database.decode(key.as_bytes(), bytes)).transpose()?.unwrap_or_default();
+        Ok((record, stored.map_or(0, |bytes| bytes.len())))
+    }
+
+    fn write(
+        &mut self,
+        key: &StorageKey,
+        record: &KeyRecord,
+        difference: Option<Difference>,
+    ) -> Result<(WriteSeq, usize), StoreError> {
+        let value = (!record.is_empty()).then(|| encoding::encode(record));
+        let bytes = value.as_ref().map_or(0, Vec::len);
+        self.written.add(key.as_bytes());
+        let (seq, _commit) = self.queue.push(Change::Record { key: key.clone(), value }, Durability::Buffered)?;
+        if let Some(difference) = difference {
+            self.trees.lock().change((key.bucket(), key.partition()), difference);
+        }
+        Ok((seq, bytes))
+    }
+
+    fn shows(&mut self, key: &StorageKey) {
+        self.tell_of(key);
+    }
+
+    fn purged(&self) -> impl Deref<Target = Purged> {
+        self.purged.read()
+    }
+
+    fn promise_ceiling(&mut self, promised: Ballot) -> Ballot {
+        self.node.promise_ceiling(promised, &self.queue)
+    }
+
+    fn key_epoch(&mut self) -> Result<KeyEpoch, StoreError> {
+        self.node.next_epoch(&self.queue)
     }
 }
 

@@ -50,15 +50,13 @@ mod records;
 mod repair;
 #[cfg(test)]
 mod tests;
-mod watch;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -67,6 +65,7 @@ pub use commit::queue::{Commit, Durability, Listener, Pending};
 pub use directory::identity::{FORMAT, IdentityError, Nonce, format_of};
 pub use directory::open_error::OpenError;
 pub use directory::{Expected, Init};
+pub(crate) use disk::SharedStore;
 pub use engine::memory::MemoryDisk;
 pub use engine::{PROPERTIES, Property};
 pub use error::StoreError;
@@ -77,31 +76,28 @@ pub use options::StoreOptions;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::metrics::histogram::Histogram;
 use quorate_anti_entropy::tombstones::Purged;
-use quorate_anti_entropy::{Difference, HintLoad, MerkleTrees};
+use quorate_anti_entropy::{HintLoad, MerkleTrees};
 pub use quorate_node::env::{Page, PageLimit, Walk};
-use quorate_node::replica::host::{Host, WriteSeq};
 use quorate_node::replica::records::{Keeping, Records, Rest};
-use quorate_node::replica::{Minter, Served, Terms};
+use quorate_node::replica::watchers::Watchers;
+use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::HeldPage;
-use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::membership::identity::Directory;
 use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Incarnations, Position, Sighting};
 use quorate_protocol::membership::layout::Layout;
-use quorate_protocol::notes::Notes;
-use quorate_protocol::paxos::{Accepted, Ballot};
 use quorate_protocol::replica::key::StorageKey;
 pub use quorate_protocol::replica::key::StoredPart;
-use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaRequest};
 use quorate_protocol::{BootId, KeyEpoch, KeyRecord, Options, ProtocolVersion};
 use quorate_ring::{NodeId, PartitionId, Partitions};
 pub use records::encoding::{RecordError, read_any_record};
 pub use repair::hints::PartitionHints;
+use tokio::sync::Semaphore;
 
 use self::commit::{queue, reserve, upkeep};
 use self::directory::{identity, witness};
 use self::engine::{database, memory};
 use self::membership::{incarnations, metadata, peers};
-use self::records::{bloom, encoding, range, scan, stripes};
+use self::records::{bloom, range, scan, stripes};
 use self::repair::{hints, tombstones};
 use crate::metrics::times;
 use crate::wire::RangeRequest;
@@ -132,6 +128,8 @@ pub struct Opened {
 pub struct Store {
     committer: Mutex<Option<Committer>>,
     upkeep: Mutex<upkeep::Upkeep>,
+    /// Limits the threads that read ranges of keys.
+    range_reads: Arc<Semaphore>,
     /// Callers commit.
     commits_in_place: bool,
     shared: Arc<Shared>,
@@ -160,7 +158,7 @@ impl Committer {
 }
 
 /// What callers and the committing thread share.
-pub struct Shared {
+pub(crate) struct Shared {
     database: database::Database,
     queue: queue::Queue,
     reserve: reserve::Reserve,
@@ -174,8 +172,8 @@ pub struct Shared {
     written: bloom::Written,
     /// The record of a key that has none. A clone of it needs no allocation.
     absent: KeyRecord,
-    /// Keys that have changed, for those who follow them.
-    watched: watch::Listeners,
+    /// Is told of each key that readers may find changed.
+    watchers: OnceLock<Arc<Watchers>>,
     /// Deleted keys whose records are gone.
     purged: RwLock<Purged>,
     rules: Options,
@@ -186,68 +184,6 @@ pub struct Shared {
     position: AtomicU64,
     /// How long records took from the queue until they were durable.
     durations: Histogram,
-}
-
-impl Host for &Shared {
-    type Error = StoreError;
-
-    fn admit(&self) -> Result<(), StoreError> {
-        self.queue.admit()
-    }
-
-    fn admit_change(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), StoreError> {
-        self.reserve.admit(key, before, after)
-    }
-
-    fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), StoreError> {
-        let database = self.database.open_part((key.bucket(), key.partition()))?;
-        // A count that is under way may add the key, and end, between these looks: so there is a third.
-        let is_unknown = || !self.written.may_have(key.as_bytes());
-        if is_unknown() && self.trees.lock().counted_keys(key.bucket(), key.partition()).is_some() && is_unknown() {
-            return Ok((self.absent.clone(), 0));
-        }
-        let stored = database.record(key.as_bytes()).map_err(|error| self.database.failed(&database, error))?;
-        let record =
-            stored.as_deref().map(|bytes| self.database.decode(key.as_bytes(), bytes)).transpose()?.unwrap_or_default();
-        Ok((record, stored.map_or(0, |bytes| bytes.len())))
-    }
-
-    fn write(
-        &mut self,
-        key: &StorageKey,
-        record: &KeyRecord,
-        difference: Option<Difference>,
-    ) -> Result<(WriteSeq, usize), StoreError> {
-        let value = (!record.is_empty()).then(|| encoding::encode(record));
-        let bytes = value.as_ref().map_or(0, Vec::len);
-        self.written.add(key.as_bytes());
-        let (seq, _commit) =
-            self.queue.push(queue::Change::Record { key: key.clone(), value }, Durability::Buffered)?;
-        if let Some(difference) = difference {
-            self.trees.lock().change((key.bucket(), key.partition()), difference);
-        }
-        Ok((seq, bytes))
-    }
-
-    fn shows(&mut self, key: &StorageKey) {
-        self.tell_of(key);
-    }
-
-    fn purged(&self) -> impl Deref<Target = Purged> {
-        self.purged.read()
-    }
-
-    fn promise_ceiling(&mut self, promised: Ballot) -> Ballot {
-        self.node.promise_ceiling(promised, &self.queue)
-    }
-
-    fn key_epoch(&mut self) -> Result<KeyEpoch, StoreError> {
-        self.node.next_epoch(&self.queue)
-    }
-
-    fn refusal(error: &StoreError) -> Refusal {
-        error.clone().into()
-    }
 }
 
 impl Store {
@@ -368,7 +304,7 @@ impl Store {
             trees: Mutex::default(),
             written: bloom::Written::new(),
             absent: KeyRecord::default(),
-            watched: watch::listeners(options.rules),
+            watchers: OnceLock::new(),
             purged,
             rules: options.rules,
             tally: commit::Tally::default(),
@@ -381,6 +317,7 @@ impl Store {
             committer,
             upkeep: Mutex::default(),
             commits_in_place: false,
+            range_reads: Arc::new(Semaphore::new(disk::RANGE_READS_MAX)),
             shared,
             directory: directory.to_owned(),
             identity: None,
@@ -425,42 +362,6 @@ impl Store {
     /// `DiskFull`: it waits for room, and nobody is told.
     pub fn listen(&self, seq: WriteSeq, listener: impl FnOnce() -> Listener) -> Result<bool, StoreError> {
         self.shared.queue.listen(seq, listener)
-    }
-
-    /// Serves a replica's request about a key. The answer may leave once the write that it waits for is durable.
-    pub fn serve(&self, key: &StorageKey, request: &ReplicaRequest, terms: &Terms) -> Served {
-        self.queued(self.with(key, |records, host| records.serve(host, key, request, terms, &mut Notes::default())))
-    }
-
-    /// Gives a write its dot, and says which write has to be durable before this replica, if it is a home of the key,
-    /// counts as having it: none if the bucket gave that up. `is_late` is asked when the record is loaded, see
-    /// [`Minter::mint`].
-    ///
-    /// # Errors
-    /// Nothing was changed.
-    pub fn mint(
-        &self,
-        key: &StorageKey,
-        minter: Minter,
-        write: &Mint,
-        is_late: impl FnOnce() -> bool,
-    ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
-        self.queued(
-            self.with(key, |records, host| records.mint(host, key, minter, write, is_late, &mut Notes::default())),
-        )
-    }
-
-    /// Deleted keys whose records are gone.
-    pub fn purged(&self) -> impl Deref<Target = Purged> {
-        self.shared.purged.read()
-    }
-
-    /// The chain state that a key accepted last, durable or not. Not to be shown to anybody.
-    ///
-    /// # Errors
-    /// `Engine` if RocksDB cannot read, `DamagedRecord` if the bytes are no record.
-    pub fn accepted(&self, key: &StorageKey) -> Result<Option<Arc<Accepted>>, StoreError> {
-        self.with(key, |records, host| records.accepted(host, key))
     }
 
     /// Applies `transition` to the key's latest record and queues what it changed, with what only memory held of the

@@ -10,43 +10,43 @@ async fn among_the_silent() -> TestNode {
     let mut cluster = TestCluster::of(3, &["coordination.hint_after=10s"]).await;
     let n1 = cluster.start(N1);
     for peer in [N2, N3] {
-        let peer = n1.node.peers.peer(peer).expect("a member");
-        peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.node.tasks);
-        peer.contact.lock().compared(n1.node.clock.tick());
+        let peer = n1.server.links.peer(peer).expect("a member");
+        peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.server.node.compare_now);
+        peer.member.update(|detector| detector.compared(n1.server.node.now()));
     }
     n1
 }
 
 fn hints(n1: &TestNode) -> (u64, u64) {
-    let kept_for = |peer| n1.node.store.hint_load(peer).count;
+    let kept_for = |peer| n1.server.store.hint_load(peer).count;
     (kept_for(N2), kept_for(N3))
 }
 
 #[tokio::test]
 async fn a_write_waits_for_silent_replicas_behind_its_answer() {
     let n1 = among_the_silent().await;
-    write(&*n1.node, put("k", "v", Level::One)).await.expect("n1 has it");
-    assert_eq!((n1.node.background.len(), hints(&n1)), (1, (0, 0)));
-    assert!(n1.node.memory.background.held() > 0, "it is counted");
+    write(&n1.server.node, put("k", "v", Level::One)).await.expect("n1 has it");
+    assert_eq!((n1.server.node.env.background.len(), hints(&n1)), (1, (0, 0)));
+    assert!(n1.server.node.memory.background.held() > 0, "it is counted");
 }
 
 #[tokio::test]
 async fn a_write_that_finds_no_room_behind_its_answer_keeps_its_hints_at_once() {
     let n1 = among_the_silent().await;
-    let quarter = usize::try_from(n1.node.config.node.request_memory.as_u64()).expect("64 bits") / 4;
-    let _taken = n1.node.memory.background.take(quarter).expect("nothing goes on yet");
-    write(&*n1.node, put("k", "v", Level::One)).await.expect("n1 has it");
-    assert_eq!((n1.node.background.len(), hints(&n1)), (0, (1, 1)));
-    assert_eq!(n1.node.metrics.cut_short.get(), 1);
+    let quarter = usize::try_from(n1.server.config.node.request_memory.as_u64()).expect("64 bits") / 4;
+    let _taken = n1.server.node.memory.background.take(quarter).expect("nothing goes on yet");
+    write(&n1.server.node, put("k", "v", Level::One)).await.expect("n1 has it");
+    assert_eq!((n1.server.node.env.background.len(), hints(&n1)), (0, (1, 1)));
+    assert_eq!(n1.server.metrics.cut_short.get(), 1);
 }
 
 /// Heartbeats that came more often than hints were looked for once put off the looking for ever.
 #[tokio::test]
 async fn a_sign_of_life_that_changes_nothing_wakes_nobody() {
     let n1 = among_the_silent().await;
-    let peer = n1.node.peers.peer(N2).expect("a member");
+    let peer = n1.server.links.peer(N2).expect("a member");
     let mut watch = peer.watch();
     assert!(*watch.borrow_and_update());
-    peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.node.tasks);
+    peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.server.node.compare_now);
     assert!(!watch.has_changed().expect("it is there"));
 }

@@ -16,7 +16,7 @@ async fn nodes_that_were_founded_with_other_buckets_refuse_each_other() {
     let n2 = cluster.start(N2);
     for (node, other) in [(&n1, N2), (&n2, N1)] {
         node.connect();
-        let peer = node.node.peers.peer(other).expect("a member");
+        let peer = node.server.links.peer(other).expect("a member");
         let refused = PeerTrouble::Refused(HelloRefusal::OtherTopology);
         eventually("the other one has refused", || peer.trouble().as_ref() == Some(&refused)).await;
     }

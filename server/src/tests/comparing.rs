@@ -1,7 +1,6 @@
 //! Comparing what does not fit into one message, which the simulator's few small keys always do.
 
 use bytes::Bytes;
-use quorate_node::env::Runtime;
 use quorate_node::repair::sync::{count_all, with};
 use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::version::hlc::Hlc;
@@ -19,19 +18,25 @@ async fn is_taken(writes: impl Iterator<Item = (String, Bytes)>) {
         let delta = Siblings::delta(Context::empty(), Dot { actor: Actor::Node { node: N3, epoch }, n: 1 }, version);
         let request = ReplicaRequest::Replicate { strict: None, delta };
         let call = ReplicaCall { bucket: BucketId(0), key: key.clone().into(), micros_left: 0, request };
-        assert_eq!(serve_one(&nodes[0].node, &call, true).await, ReplicaReply::Stored);
+        assert_eq!(serve_one(&nodes[0].server, &call, true).await, ReplicaReply::Stored);
         keys.push(key);
     }
     for node in &nodes {
-        count_all(&*node.node).await;
+        count_all(&node.server.node).await;
     }
     nodes[1].connect();
     nodes[1].until_up(N1).await;
-    assert!(with(&*nodes[1].node, N1).await, "nothing is left out");
+    assert!(with(&nodes[1].server.node, N1).await, "nothing is left out");
     keys.dedup();
     for key in keys {
-        let held =
-            |at: usize| nodes[at].node.serve(BucketId(0), key.as_bytes(), &ReplicaRequest::Read { strict: None }, true);
+        let held = |at: usize| {
+            quorate_node::replica::serve(
+                &nodes[at].server.node,
+                &nodes[at].server.node.locate(BucketId(0), key.as_bytes()),
+                &ReplicaRequest::Read { strict: None },
+                true,
+            )
+        };
         assert!(held(0).reply == held(1).reply, "{key} differs");
     }
 }

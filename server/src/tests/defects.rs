@@ -12,9 +12,9 @@ use super::{N1, N2, N3, TestCluster, TestNode, count, envelope, read};
 async fn without_synchronous_repair_a_strict_read_repairs_behind_its_answer() {
     let mut cluster = TestCluster::of(3, &[]).await;
     let [n1, n2, n3] = one_ahead([N1, N2, N3].map(|node| cluster.start_with(node, Defect::NoSynchronousRepair))).await;
-    service::read(&*n1.node, read("k", Level::All)).await.expect("all answer");
-    n1.node.background.close();
-    n1.node.background.wait().await;
+    service::read(&n1.server.node, read("k", Level::All)).await.expect("all answer");
+    n1.server.node.env.background.close();
+    n1.server.node.env.background.wait().await;
     assert_eq!(count(&n1, "quorate_read_repairs_total{kind=\"blocking\",level=\"all\"}"), 0);
     assert_eq!(count(&n1, "quorate_read_repairs_total{kind=\"background\",level=\"all\"}"), 2);
     drop((n2, n3));
@@ -26,10 +26,12 @@ async fn read_of_undecided(nodes: [TestNode; 2]) -> (bool, bool) {
     nodes[0].until_up(N2).await;
     nodes[1].until_up(N1).await;
     left_behind(&[&nodes[0]], "k", "undecided").await;
-    let found = service::read(&*nodes[0].node, read("k", Level::Linearizable)).await.expect("a majority is there");
+    let found =
+        service::read(&nodes[0].server.node, read("k", Level::Linearizable)).await.expect("a majority is there");
     let (bucket, key) = (BucketId(0), b"k");
-    let n2 = &nodes[1].node;
-    let accepted = n2.store.accepted(&StorageKey::new(n2.placement.partition(key), bucket, key)).expect("it reads");
+    let n2 = &nodes[1].server;
+    let accepted =
+        n2.store.accepted(&StorageKey::new(n2.node.layout().partitions().of_key(key), bucket, key)).expect("it reads");
     (found.siblings.len() == 1, accepted.is_some())
 }
 

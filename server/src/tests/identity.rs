@@ -21,7 +21,7 @@ async fn claim(
     standing: Standing,
     key: Option<PeerKey>,
 ) -> Result<Host, NotWelcome> {
-    let topology = listener.node.placement.origin();
+    let topology = listener.server.node.layout().origin();
     let hello = Hello { class: Class::Peer, from: Some(from), topology, ..listener.hello() };
     let mut stream = TcpStream::connect(listener.address).await.expect("it listens");
     introduce_node(
@@ -50,7 +50,7 @@ async fn a_forged_hello_leaves_no_trace_and_the_real_node_is_welcome_after_it() 
         let refused = claim(&n1, caller(N2), standing(5, Since::Same), key).await.expect_err("nothing is proven");
         assert!(matches!(refused, NotWelcome::Refused(HelloRefusal::Unproven) | NotWelcome::Trouble(_)), "{refused}");
     }
-    assert_eq!(n1.node.store.peer_run(N2), None);
+    assert_eq!(n1.server.store.peer_run(N2), None);
     n1.connect();
     n2.connect();
     n1.until_up(N2).await;
@@ -63,7 +63,7 @@ async fn a_node_with_another_secret_is_refused_and_told_why() {
     let n1 = cluster.start(N1);
     cluster.settings = vec!["cluster.secret=another".to_owned()];
     let n2 = cluster.start(N2);
-    let refused = crate::net::links::dial(&n2.node, N1, &n1.address.to_string(), Class::Peer).await.err();
+    let refused = crate::net::links::dial(&n2.server, N1, &n1.address.to_string(), Class::Peer).await.err();
     assert_eq!(refused, Some(PeerTrouble::Refused(HelloRefusal::Unproven)));
 }
 
@@ -72,7 +72,7 @@ async fn a_node_with_another_secret_is_refused_and_told_why() {
 async fn a_hello_that_was_meant_for_another_node_is_refused() {
     let mut cluster = TestCluster::of(3, SECRET).await;
     let n1 = cluster.start(N1);
-    let key = || n1.node.peer_key.clone();
+    let key = || n1.server.peer_key.clone();
     let passed_on = Caller { to: N3, ..caller(N2) };
     let refused = claim(&n1, passed_on, standing(5, Since::Same), key()).await.expect_err("n3 was meant");
     assert!(
@@ -102,10 +102,10 @@ async fn a_stranger_at_the_address_of_a_member_cannot_stop_a_node() {
     n1.connect();
     (&mut refusing).await.expect("n1 comes again and again");
     eventually("n1 has heard it", || {
-        n1.node.peers.peer(N3).is_some_and(|n3| matches!(n3.trouble(), Some(PeerTrouble::Refused(_))))
+        n1.server.links.peer(N3).is_some_and(|n3| matches!(n3.trouble(), Some(PeerTrouble::Refused(_))))
     })
     .await;
-    assert_eq!(n1.node.refusal(), None);
+    assert_eq!(n1.server.node.identity.refusal(), None);
 }
 
 #[tokio::test]
@@ -113,7 +113,7 @@ async fn without_a_secret_a_node_is_taken_at_its_word() {
     let mut cluster = TestCluster::of(2, &[]).await;
     let n1 = cluster.start(N1);
     let host = claim(&n1, caller(N2), standing(5, Since::Same), None).await.expect("welcome");
-    assert_eq!((host.standing.run, host.remembers), (n1.node.runs.current(), true));
+    assert_eq!((host.standing.run, host.remembers), (n1.server.runs.current(), true));
     for (run, since) in [(6, Since::Unknown), (7, Since::NextBeganAt(Position(9)))] {
         let refused =
             claim(&n1, caller(N2), standing(run, since), None).await.expect_err("another directory, or a copy");
@@ -141,7 +141,7 @@ async fn hellos_from_nodes_that_are_no_members_are_not_remembered() {
             "{refused}"
         );
     }
-    assert_eq!(n1.node.faults.known_links(), 0);
+    assert_eq!(n1.server.faults.known_links(), 0);
 }
 
 /// Two processes run on copies of one directory. The one that was accepted first is no longer heard once the other is.
@@ -153,5 +153,5 @@ async fn of_two_processes_of_one_node_only_the_one_accepted_last_is_heard() {
     n2.until_up(N1).await;
     let since = Since::NextBeganAt(Position(u64::MAX));
     claim(&n1, caller(N2), standing(77, since), None).await.expect("it knows all that n2 said");
-    eventually("n2 is refused", || n2.node.refusal().is_some()).await;
+    eventually("n2 is refused", || n2.server.node.identity.refusal().is_some()).await;
 }

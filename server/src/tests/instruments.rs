@@ -34,10 +34,10 @@ fn messages(node: &TestNode, kind: &str) -> u64 {
 async fn a_message_and_its_answer_count_once_each_where_they_are_sent() {
     // No heartbeat but the first.
     let [n1, n2] = pair(&["peer.heartbeat_interval=20s", "peer.heartbeat_timeout=25s"]).await;
-    service::write(&*n1.node, put("k", "v", Level::All)).await.expect("both store it");
+    service::write(&n1.server.node, put("k", "v", Level::All)).await.expect("both store it");
     assert_eq!((messages(&n1, "request"), messages(&n2, "reply")), (1, 1), "the write, and that it is stored");
     assert_eq!((messages(&n2, "request"), messages(&n1, "reply")), (0, 0));
-    service::read(&*n2.node, read("k", Level::All)).await.expect("both answer");
+    service::read(&n2.server.node, read("k", Level::All)).await.expect("both answer");
     assert_eq!((messages(&n2, "request"), messages(&n1, "reply")), (1, 1));
     // Each has sent one, and answered one.
     assert_eq!((messages(&n1, "heartbeat"), messages(&n2, "heartbeat")), (2, 2));
@@ -53,12 +53,12 @@ async fn requests_that_come_a_turn_apart_share_a_message() {
     let [n1, _n2] = pair(&[]).await;
     let mut crowd = JoinSet::new();
     for turns in 0..CROWD {
-        let node = Arc::clone(&n1.node);
+        let server = Arc::clone(&n1.server);
         crowd.spawn(async move {
             for _ in 0..turns {
                 tokio::task::yield_now().await;
             }
-            service::read(&*node, read("k", Level::All)).await
+            service::read(&server.node, read("k", Level::All)).await
         });
     }
     while let Some(answer) = crowd.join_next().await {
@@ -87,7 +87,7 @@ async fn a_slow_link_shows_in_its_own_direction() {
     .await;
     let before = [delays(&n1, N2, "out"), delays(&n1, N2, "back"), delays(&n2, N1, "out"), delays(&n2, N1, "back")];
     let slow = LinkFault { cut: false, delay_micros: u64::try_from(SLOW.as_micros()).expect("short") };
-    n1.node.faults.set(Faults { links: BTreeMap::from([(N2, slow)]), skew_ms: 0 });
+    n1.server.faults.set(Faults { links: BTreeMap::from([(N2, slow)]), skew_ms: 0 });
     eventually("the delay has shown at both ends", || {
         delays(&n1, N2, "out").1 > before[0].1 + 10 && delays(&n2, N1, "back").1 > before[3].1 + 10
     })
@@ -100,7 +100,7 @@ async fn a_slow_link_shows_in_its_own_direction() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_record_that_becomes_durable_is_timed() {
     let [n1, n2] = pair(&[]).await;
-    service::write(&*n1.node, put("k", "v", Level::All)).await.expect("both store it");
+    service::write(&n1.server.node, put("k", "v", Level::All)).await.expect("both store it");
     for node in [&n1, &n2] {
         // It is noted after the writer was told.
         eventually("the write is timed", || count(node, "quorate_commit_duration_seconds_count") == 1).await;

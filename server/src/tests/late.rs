@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
-use quorate_node::env::Runtime;
 use quorate_node::service::{self, write, write_many};
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::replica::record::Role;
+use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{Attempt, BucketId, KeyRecord, Level, OpId, SealedContext};
 use quorate_rpc::kv::{KeyValueRequest, KeyValueResponse, WriteContext, WriteRequest};
 use quorate_rpc::tarpc::{ClientMessage, Request, Response};
@@ -22,14 +21,18 @@ const LONG: Duration = Duration::from_secs(3_600);
 
 /// A write that must have begun when the node's clock showed so much less, or will have shown so much more.
 fn due(node: &TestNode, request: WriteRequest, micros: i64) -> WriteRequest {
-    let begin_by = node.node.clock.tick().0.saturating_add_signed(micros);
+    let begin_by = node.server.node.now().0.saturating_add_signed(micros);
     WriteRequest { begin_by: Some(begin_by), ..request }
 }
 
 fn record(node: &TestNode, key: &'static str) -> Option<KeyRecord> {
-    node.node
+    node.server
         .store
-        .read(&StorageKey::new(node.node.placement.partition(key.as_bytes()), BucketId(0), key.as_bytes()))
+        .read(&StorageKey::new(
+            node.server.node.layout().partitions().of_key(key.as_bytes()),
+            BucketId(0),
+            key.as_bytes(),
+        ))
         .expect("readable")
 }
 
@@ -47,13 +50,13 @@ fn told(failure: Failure) -> Failure {
 async fn a_blind_write_that_comes_too_late_is_refused_and_leaves_the_record_as_it_was() {
     let mut cluster = TestCluster::of(1, &[]).await;
     let n1 = cluster.start(N1);
-    write(&*n1.node, due(&n1, put("k", "acknowledged", Level::One), 20_000_000)).await.expect("in time");
+    write(&n1.server.node, due(&n1, put("k", "acknowledged", Level::One), 20_000_000)).await.expect("in time");
     let before = record(&n1, "k");
-    let refused = write(&*n1.node, due(&n1, put("k", "late", Level::One), -1)).await.map_err(told);
+    let refused = write(&n1.server.node, due(&n1, put("k", "late", Level::One), -1)).await.map_err(told);
     assert_eq!(refused.err(), Some(too_late()));
     assert_eq!(record(&n1, "k"), before, "no dot was given out either");
     assert_eq!(
-        write(&*n1.node, due(&n1, put("absent", "late", Level::One), -1)).await.map_err(told).err(),
+        write(&n1.server.node, due(&n1, put("absent", "late", Level::One), -1)).await.map_err(told).err(),
         Some(too_late())
     );
     assert_eq!(record(&n1, "absent"), None);
@@ -64,7 +67,7 @@ async fn a_blind_write_that_comes_too_late_is_refused_and_leaves_the_record_as_i
 async fn retries_and_writes_with_a_context_can_come_too_late_as_well() {
     let mut cluster = TestCluster::of(1, &[]).await;
     let n1 = cluster.start(N1);
-    let seen: SealedContext = write(&*n1.node, put("k", "v", Level::One)).await.expect("written").context;
+    let seen: SealedContext = write(&n1.server.node, put("k", "v", Level::One)).await.expect("written").context;
     let unheard = OpId { seq: 9, ..put("k", "again", Level::One).op };
     for request in [
         WriteRequest { context: WriteContext::Seen(seen), ..put("k", "seen", Level::One) },
@@ -72,19 +75,21 @@ async fn retries_and_writes_with_a_context_can_come_too_late_as_well() {
         WriteRequest { attempt: Attempt(1), op: unheard, ..put("k", "again", Level::One) },
     ] {
         let before = record(&n1, "k");
-        let refused = write(&*n1.node, due(&n1, request.clone(), -1)).await.map_err(told);
+        let refused = write(&n1.server.node, due(&n1, request.clone(), -1)).await.map_err(told);
         assert_eq!(refused.err().map(|failure| failure.reason), Some(too_late().reason));
         assert_eq!(record(&n1, "k"), before);
-        write(&*n1.node, due(&n1, request, 20_000_000)).await.expect("in time");
+        write(&n1.server.node, due(&n1, request, 20_000_000)).await.expect("in time");
     }
 }
 
 /// A node that is no home replica of `key`, and a request for it. Three of four nodes are.
 fn key_away_from(node: &TestNode) -> Bytes {
     let mut keys = (0..).map(|number| Bytes::from(format!("key{number}")));
-    let part = |key: &Bytes| node.node.locate(node.node.config.buckets[0].id, key).part();
-    keys.find(|key| node.node.partition(part(key)).is_some_and(|partition| partition.role == Role::Stranger))
-        .expect("most nodes are home to most keys")
+    let part = |key: &Bytes| node.server.node.locate(node.server.config.buckets[0].id, key).part();
+    keys.find(|key| {
+        node.server.node.layout().of_part(part(key)).is_some_and(|it| !it.homes.contains(node.server.node.me()))
+    })
+    .expect("most nodes are home to most keys")
 }
 
 #[tokio::test]
@@ -92,10 +97,10 @@ async fn a_fallback_refuses_a_blind_write_that_comes_too_late() {
     let mut cluster = TestCluster::of(4, &[]).await;
     let n1 = cluster.start(N1);
     let request = WriteRequest { key: key_away_from(&n1), ..put("k", "v", Level::Any) };
-    let refused = write(&*n1.node, due(&n1, request.clone(), -1)).await.map_err(told);
+    let refused = write(&n1.server.node, due(&n1, request.clone(), -1)).await.map_err(told);
     assert_eq!(refused.err(), Some(too_late()));
-    assert!(n1.node.store.hint_loads().is_empty(), "nothing is kept of it");
-    write(&*n1.node, due(&n1, request, 20_000_000)).await.expect("three hints hold it");
+    assert!(n1.server.store.hint_loads().is_empty(), "nothing is kept of it");
+    write(&n1.server.node, due(&n1, request, 20_000_000)).await.expect("three hints hold it");
 }
 
 /// n1 forwards to one of the others, whose clocks are an hour ahead of its own, or behind.
@@ -104,9 +109,10 @@ async fn a_forwarded_blind_write_must_begin_in_time_by_the_home_replicas_clock()
     for others_ahead in [true, false] {
         let mut cluster = TestCluster::of(4, &[]).await;
         let mut start = |node, ahead: bool| {
-            let started =
-                cluster.start_changed(node, |node| node.clock.set_ahead(if ahead { LONG } else { Duration::ZERO }));
-            started.node.vouching.done();
+            let started = cluster.start_changed(node, None, |server| {
+                server.node.env.clock.set_ahead(if ahead { LONG } else { Duration::ZERO })
+            });
+            started.accept();
             started
         };
         let n1 = start(N1, !others_ahead);
@@ -115,11 +121,11 @@ async fn a_forwarded_blind_write_must_begin_in_time_by_the_home_replicas_clock()
         n1.until_up(N2).await;
         for other in &others {
             other.connect();
-            n1.until_up(other.node.me()).await;
+            n1.until_up(other.server.node.me()).await;
         }
         let request = WriteRequest { key: key_away_from(&n1), ..put("k", "v", Level::One) };
-        write(&*n1.node, due(&n1, request.clone(), 20_000_000)).await.expect("in time by any clock");
-        let refused = write(&*n1.node, due(&n1, request, -1_000_000)).await.map_err(told);
+        write(&n1.server.node, due(&n1, request.clone(), 20_000_000)).await.expect("in time by any clock");
+        let refused = write(&n1.server.node, due(&n1, request, -1_000_000)).await.map_err(told);
         assert_eq!(refused.err(), Some(too_late()), "others ahead: {others_ahead}");
     }
 }
@@ -131,7 +137,7 @@ async fn each_write_of_a_call_has_its_own_answer_whether_it_is_forwarded_late_or
     nodes.iter().for_each(TestNode::connect);
     let n1 = &nodes[0];
     for other in &nodes[1..] {
-        n1.until_up(other.node.me()).await;
+        n1.until_up(other.server.node.me()).await;
     }
     let key = |place: usize| Bytes::from(if place % 7 == 3 { String::new() } else { format!("k{place}") });
     let is_late = |place: usize| place % 5 == 1;
@@ -139,11 +145,15 @@ async fn each_write_of_a_call_has_its_own_answer_whether_it_is_forwarded_late_or
         let request = WriteRequest { key: key(place), context: WriteContext::Concurrent, ..put("k", "v", Level::One) };
         due(n1, request, if is_late(place) { -1_000_000 } else { 20_000_000 })
     };
-    let answers = write_many(&*n1.node, (0..100).map(request).collect()).await;
+    let answers = write_many(&n1.server.node, (0..100).map(request).collect()).await;
     assert_eq!(answers.len(), 100);
     for (place, answer) in answers.iter().enumerate() {
         assert_eq!(answer.is_err(), is_late(place) || key(place).is_empty(), "{place}: {answer:?}");
-        assert!(answer.iter().all(|reply| n1.node.seal.open(BucketId(0), &key(place), &reply.context).is_ok()));
+        assert!(
+            answer
+                .iter()
+                .all(|reply| ContextSeal::new("test", None).open(BucketId(0), &key(place), &reply.context).is_ok())
+        );
     }
     let forwarded = answers.iter().flatten().filter(|reply| reply.receipt.coordinator != N1).count();
     assert!((1..50).contains(&forwarded), "{forwarded}");
@@ -162,6 +172,6 @@ async fn a_write_that_arrives_with_its_cancellation_is_not_begun() {
     wire.feed(ClientMessage::Cancel { trace_context: Default::default(), request_id: 1 }).await.expect("connected");
     wire.send(call(2, "wanted")).await.expect("connected");
     assert_eq!(wire.next().await.expect("an answer").expect("readable").request_id, 2);
-    let found = service::read(&*n1.node, super::read("given up", Level::One)).await.expect("read");
+    let found = service::read(&n1.server.node, super::read("given up", Level::One)).await.expect("read");
     assert!(found.siblings.is_empty());
 }

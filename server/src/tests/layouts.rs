@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quorate_node::env::Runtime;
 use quorate_node::service;
 use quorate_protocol::Level;
 use quorate_protocol::membership::layout::LayoutChange;
@@ -14,8 +13,8 @@ use super::put;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_succeeds_between_the_switch_to_a_layout_and_its_announcement() {
     let [n1, _n2, _n3] = three(&[]).await;
-    let next = n1.node.placement.layout().changed(&LayoutChange::Pause(true)).expect("moves can be paused");
-    n1.node.switch(&Arc::new(next), &[]).await;
+    let next = n1.server.node.layout().changed(&LayoutChange::Pause(true)).expect("moves can be paused");
+    n1.server.node.switch(&Arc::new(next), &[]).await;
     // A forwarded write is not forwarded again.
-    service::forwarded(&*n1.node, put("k", "v", Level::Quorum)).await.expect("all replicas are up");
+    service::forwarded(&n1.server.node, put("k", "v", Level::Quorum)).await.expect("all replicas are up");
 }

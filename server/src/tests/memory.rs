@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{join_all, maybe_done};
-use quorate_node::env::Runtime;
-use quorate_node::service::{self, Share};
+use quorate_node::admission::in_flight::Permit;
+use quorate_node::service;
 use quorate_protocol::api::failure::{Outcome, Reason};
 use quorate_protocol::limits::VALUE_BYTES_MAX;
 use quorate_protocol::replica::key::Key;
@@ -31,7 +31,7 @@ const CONNECTIONS_BYTES_MAX: usize = 64 * MIB;
 
 /// Others are served, and those who held too much are gone.
 async fn assert_relieved(n1: &TestNode) {
-    let is_relieved = || n1.node.connections.bytes() <= CONNECTIONS_BYTES_MAX + CLIENT_FRAME_BYTES_MAX;
+    let is_relieved = || n1.server.connections.bytes() <= CONNECTIONS_BYTES_MAX + CLIENT_FRAME_BYTES_MAX;
     super::eventually("whoever had to go is gone", is_relieved).await;
     assert!(count(n1, "quorate_connections_closed_total{reason=\"memory\"}") > 0);
     let client = n1.client().await;
@@ -103,21 +103,20 @@ async fn answers_that_nobody_reads_cost_no_more_than_allowed() {
 #[tokio::test]
 async fn an_answer_counts_until_its_caller_takes_it() {
     let n1 = TestCluster::of(1, &[]).await.start(N1);
-    let (node, held) = (&*n1.node, || n1.node.memory.requests.held());
+    let (node, held) = (&n1.server.node, || n1.server.node.memory.requests.held());
     service::write(node, put("k", vec![b'v'; MIB], Level::One)).await.expect("written");
     let id = read("k", Level::One).bucket;
     let key = Key::new(node.placement.bucket(id).expect("it exists"), "k".into(), node.locate(id, b"k"));
     // The first linearizable read needs a proposer, and the second does not.
     for level in [Level::One, Level::Linearizable, Level::Linearizable] {
         super::eventually("nothing is held", || held() == 0).await;
-        let request =
-            quorate_node::coordinator::request::Request::look(key.clone(), node.clock.tick().after(60_000_000));
-        let answer = service::coordinate(
+        let request = quorate_node::coordinator::request::Request::look(key.clone(), node.now().after(60_000_000));
+        let answer = quorate_node::coordinator::run(
             node,
             quorate_node::coordinator::request::Request { level, ..request },
-            Share::default(),
+            Permit::default(),
         );
-        super::eventually("the operation has ended", || node.background.is_empty()).await;
+        super::eventually("the operation has ended", || node.env.background.is_empty()).await;
         assert!(held() >= MIB, "at {level}");
         answer.await.expect("read");
     }
@@ -130,7 +129,7 @@ async fn large_requests_take_turns_and_a_small_one_passes_them() {
     // It owns the directory, in which so much data needs further files.
     let mut cluster = TestCluster::of(1, &[MEMORY]).await;
     let n1 = cluster.start(N1);
-    let (node, keys) = (&*n1.node, (0..40_u8).map(|key| Bytes::from(vec![key])));
+    let (node, keys) = (&n1.server.node, (0..40_u8).map(|key| Bytes::from(vec![key])));
     for key in keys.clone() {
         service::write(node, WriteRequest { key, ..put("", vec![b'v'; MIB], Level::One) }).await.expect("written");
     }
@@ -159,10 +158,10 @@ async fn large_requests_take_turns_and_a_small_one_passes_them() {
 async fn a_look_at_the_node_keeps_its_turn_when_nobody_waits_for_it() {
     let n1 = TestCluster::of(1, &[]).await.start(N1);
     let (end, ended) = std::sync::mpsc::channel::<()>();
-    assert!(n1.node.inspect(false, move |_| ended.recv()).now_or_never().is_none());
-    assert!(timeout(Duration::from_millis(100), n1.node.inspect(false, |_| ())).await.is_err());
+    assert!(n1.server.inspect(false, move |_| ended.recv()).now_or_never().is_none());
+    assert!(timeout(Duration::from_millis(100), n1.server.inspect(false, |_| ())).await.is_err());
     drop(end);
-    n1.node.inspect(false, |_| ()).await;
+    n1.server.inspect(false, |_| ()).await;
 }
 
 /// A call once kept refused values while another of its writes waited, and cancelled writes counted toward no limit.
@@ -171,7 +170,7 @@ async fn a_write_takes_its_share_as_long_as_it_is_worked_on_and_no_longer() {
     let n1 = TestCluster::of(1, &[]).await.start(N1);
     let asker = Asker { principal: quorate_protocol::admission::users::Principal::Anybody, from: None }.into();
     let service = KvService {
-        node: std::sync::Arc::clone(&n1.node),
+        server: std::sync::Arc::clone(&n1.server),
         is_operators: false,
         asker,
         version: quorate_protocol::ProtocolVersion::NEWEST,
@@ -185,8 +184,8 @@ async fn a_write_takes_its_share_as_long_as_it_is_worked_on_and_no_longer() {
         if (&mut call).now_or_never().is_none() {
             assert!(value.is_unique());
             drop(call);
-            assert_eq!(n1.node.metrics.in_flight.get(), 1);
-            return super::eventually("it has ended", || n1.node.metrics.in_flight.get() == 0).await;
+            assert_eq!(n1.server.node.in_flight.count(), 1);
+            return super::eventually("it has ended", || n1.server.node.in_flight.count() == 0).await;
         }
     }
     panic!("no write waited for the disk");

@@ -4,6 +4,7 @@ mod background;
 mod buckets;
 mod chain;
 mod comparing;
+mod coordinator;
 mod defects;
 mod dots;
 mod identity;
@@ -32,12 +33,11 @@ use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep};
 
-use crate::coordinator::Shards;
+use crate::membership::layout::founding;
 use crate::net::accept;
-use crate::net::links::Peers;
-use crate::node::Node;
+use crate::net::links::Links;
+use crate::node::Server;
 use crate::server::{ServeOptions, Surroundings, open};
-use crate::topology::Placement;
 use crate::wire::ReplicaCall;
 
 /// How long anything may take. Far above what it takes, since other programs may keep the machine busy.
@@ -57,13 +57,13 @@ pub(crate) struct TestCluster {
 
 /// One node that accepts connections until it is dropped.
 pub(crate) struct TestNode {
-    pub(crate) node: Arc<Node>,
+    pub(crate) server: Arc<Server>,
     pub(crate) address: SocketAddr,
 }
 
 impl Drop for TestNode {
     fn drop(&mut self) {
-        self.node.stopping.cancel();
+        self.server.stopping.cancel();
     }
 }
 
@@ -85,52 +85,65 @@ impl TestCluster {
     /// A node that accepts connections and makes none. It is new, but its peers vouch for it.
     pub(crate) fn start(&mut self, node: NodeId) -> TestNode {
         let started = self.start_new(node);
-        started.node.vouching.done();
+        started.accept();
         started
     }
 
     /// A new node that nobody vouches for.
     pub(crate) fn start_new(&mut self, node: NodeId) -> TestNode {
-        self.start_changed(node, |_| {})
+        self.start_changed(node, None, |_| {})
     }
 
     /// A node, as of [`start`](Self::start), that breaks a rule.
     pub(crate) fn start_with(&mut self, node: NodeId, bug: Defect) -> TestNode {
-        let started = self.start_changed(node, |node| node.options.defect = Some(bug));
-        started.node.vouching.done();
+        let started = self.start_changed(node, Some(bug), |_| {});
+        started.accept();
         started
     }
 
-    /// A new node, changed before it accepts anything.
-    pub(crate) fn start_changed(&mut self, node: NodeId, change: impl FnOnce(&mut Node)) -> TestNode {
+    fn config(&self, node: NodeId) -> Config {
         let data_dir = self.directory.path().join(node.to_string());
         let text = format!("{}[node]\nid = \"{node}\"\ndata_dir = {data_dir:?}\n", self.text);
         let file = SourceFile { path: PathBuf::from("test.toml"), text };
         let sources = Sources { file: Some(file), env: Vec::new(), set: self.settings.clone() };
-        let config = Config::from_sources(sources).unwrap_or_else(|errors| panic!("{errors}"));
-        let placement = Placement::new(&config).expect("the members carry all replicas");
-        let options = ServeOptions { init: true, ..ServeOptions::default() };
-        let (mut node, _) = open(Surroundings::default(), config, options, placement).expect("a new directory");
-        change(&mut node);
-        let node = node.into_shared();
-        let index = usize::try_from(node.me().0).expect("a small number") - 1;
+        Config::from_sources(sources).unwrap_or_else(|errors| panic!("{errors}"))
+    }
+
+    /// A new node, changed before it accepts anything.
+    pub(crate) fn start_changed(
+        &mut self,
+        node: NodeId,
+        defect: Option<Defect>,
+        change: impl FnOnce(&mut Server),
+    ) -> TestNode {
+        let config = self.config(node);
+        let first = founding(&config).expect("the members carry all replicas");
+        let options = ServeOptions { init: true, defect, ..ServeOptions::default() };
+        let mut server = open(Surroundings::default(), config, options, first.into()).expect("a new directory");
+        change(&mut server);
+        let server = server.into_shared();
+        let index = usize::try_from(node.0).expect("a small number") - 1;
         let listener = self.listeners[index].take().expect("each node is started once");
         let address = listener.local_addr().expect("bound");
-        tokio::spawn(accept::run(Arc::clone(&node), Box::new(listener)));
-        tokio::spawn(Shards::keep_time(Arc::clone(&node)));
-        TestNode { node, address }
+        tokio::spawn(accept::run(Arc::clone(&server), Box::new(listener)));
+        TestNode { server, address }
     }
 }
 
 impl TestNode {
+    /// As if all peers had accepted its data directory.
+    pub(crate) fn accept(&self) {
+        self.server.node.identity.update(|check| (1..10).for_each(|peer| check.heard(NodeId(peer), true)));
+    }
+
     /// Connects it to the other members.
     pub(crate) fn connect(&self) {
-        Peers::start(&self.node);
+        Links::start(&self.server);
     }
 
     /// Waits until it sees another member up.
     pub(crate) async fn until_up(&self, peer: NodeId) {
-        let mut up = self.node.peers.peer(peer).expect("a member").watch();
+        let mut up = self.server.links.peer(peer).expect("a member").watch();
         tokio::time::timeout(PATIENCE, up.wait_for(|up| *up)).await.expect("in time").expect("the node runs");
     }
 
@@ -185,7 +198,7 @@ pub(crate) fn put(key: &'static str, value: impl Into<Vec<u8>>, level: Level) ->
 
 /// What a node counts under this name and these labels.
 pub(crate) fn count(node: &TestNode, sample: &str) -> u64 {
-    let text = node.node.metrics.render(&[], &[], None);
+    let text = node.server.metrics.render(&[], &[], None);
     let line = text.lines().find_map(|line| line.strip_prefix(sample)).expect("the sample is there");
     line.trim().parse().expect("a number")
 }
@@ -204,8 +217,12 @@ pub(crate) async fn eventually(what: &str, is_so: impl Fn() -> bool) {
 }
 
 /// What a node's replica answers to one request of another node.
-async fn serve_one(node: &Node, call: &ReplicaCall, is_hint: bool) -> ReplicaReply {
-    quorate_node::service::peer::replica(node, &[ReplicaCall { micros_left: u64::MAX, ..call.clone() }], is_hint)
-        .await
-        .remove(0)
+async fn serve_one(server: &Server, call: &ReplicaCall, is_hint: bool) -> ReplicaReply {
+    quorate_node::service::peer::replica(
+        &server.node,
+        &[ReplicaCall { micros_left: u64::MAX, ..call.clone() }],
+        is_hint,
+    )
+    .await
+    .remove(0)
 }

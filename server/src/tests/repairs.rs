@@ -26,16 +26,16 @@ pub(super) async fn one_ahead(nodes: [TestNode; 3]) -> [TestNode; 3] {
     let version = Version { body: Body::Value(Bytes::from_static(b"v")), hlc: Hlc(1), op: None };
     let request = ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
     let call = ReplicaCall { bucket: BucketId(0), key: Bytes::from_static(b"k"), micros_left: 0, request };
-    assert_eq!(super::serve_one(&nodes[1].node, &call, false).await, ReplicaReply::Stored);
+    assert_eq!(super::serve_one(&nodes[1].server, &call, false).await, ReplicaReply::Stored);
     nodes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_at_one_counts_what_it_repairs_behind_its_answer() {
     let [n1, n2, n3] = with_one_ahead().await;
-    service::read(&*n1.node, read("k", Level::One)).await.expect("n1 answers");
-    n1.node.background.close();
-    n1.node.background.wait().await;
+    service::read(&n1.server.node, read("k", Level::One)).await.expect("n1 answers");
+    n1.server.node.env.background.close();
+    n1.server.node.env.background.wait().await;
     assert_eq!(count(&n1, "quorate_read_repairs_total{kind=\"background\",level=\"one\"}"), 2);
     assert_eq!(count(&n1, "quorate_read_repairs_total{kind=\"blocking\",level=\"one\"}"), 0);
     assert_eq!(count(&n1, "quorate_stale_replies_total{level=\"one\"}"), 2);
@@ -45,9 +45,9 @@ async fn a_read_at_one_counts_what_it_repairs_behind_its_answer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_strict_read_counts_what_it_repairs_before_its_answer() {
     let [n1, n2, n3] = with_one_ahead().await;
-    service::read(&*n1.node, read("k", Level::All)).await.expect("all answer");
-    n1.node.background.close();
-    n1.node.background.wait().await;
+    service::read(&n1.server.node, read("k", Level::All)).await.expect("all answer");
+    n1.server.node.env.background.close();
+    n1.server.node.env.background.wait().await;
     assert_eq!(count(&n1, "quorate_read_repairs_total{kind=\"blocking\",level=\"all\"}"), 2);
     assert_eq!(count(&n1, "quorate_read_repairs_total{kind=\"background\",level=\"all\"}"), 0);
     assert_eq!(count(&n1, "quorate_stale_replies_total{level=\"all\"}"), 2);

@@ -32,17 +32,17 @@ async fn a_client_that_does_not_read_costs_a_bounded_number_of_bytes_and_nobody_
         slow.feed(ClientMessage::Request(Request { context: envelope(), id, message })).await.expect("the node reads");
     }
     slow.flush().await.expect("the node reads");
-    let metrics = &n1.node.metrics;
+    let metrics = &n1.server.metrics;
     eventually("an answer is refused", || metrics.answers_refused.get() > 0).await;
     // The socket may have taken some answers since the refusal.
-    let held = n1.node.connections.bytes();
+    let held = n1.server.connections.bytes();
     assert!((UNSENT_BYTES_MAX / 2..UNSENT_BYTES_MAX + 4 * VALUE_BYTES_MAX).contains(&held), "{held} bytes wait");
 
     other.write(envelope(), put("small", "v", Level::One)).await.expect("an answer").expect("written");
     let reply =
         other.read(envelope(), read("large", Level::One)).await.expect("an answer").expect("another connection reads");
     assert_eq!(reply.siblings[0].value.len(), VALUE_BYTES_MAX);
-    eventually("no request of the slow client is worked on", || metrics.in_flight.get() == 0).await;
+    eventually("no request of the slow client is worked on", || n1.server.node.in_flight.count() == 0).await;
 
     let (mut answered, mut refused) = (0, 0);
     for _ in 0..REQUESTS {
@@ -59,5 +59,5 @@ async fn a_client_that_does_not_read_costs_a_bounded_number_of_bytes_and_nobody_
         answered >= UNSENT_BYTES_MAX / VALUE_BYTES_MAX - 4 && refused > 0,
         "{answered} answered, {refused} refused"
     );
-    eventually("nothing waits any more", || n1.node.connections.bytes() == 0).await;
+    eventually("nothing waits any more", || n1.server.connections.bytes() == 0).await;
 }

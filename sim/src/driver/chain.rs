@@ -9,7 +9,7 @@ use quorate_protocol::paxos::message::{PaxosReply, PaxosRequest};
 use quorate_protocol::paxos::operation::{Decision, Ticket};
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::paxos::{Accepted, Ballot};
-use quorate_protocol::replica::ReplicaReply;
+use quorate_protocol::replica::{ReplicaReply, key};
 use quorate_ring::NodeId;
 
 use super::{Action, Env, Node, State};
@@ -19,18 +19,18 @@ use crate::message::Key;
 impl Node {
     /// Whether a round of the key waits for promises here.
     pub(crate) fn is_preparing(&self, key: Key) -> bool {
-        let proposer = self.process.coordinator.as_ref().and_then(|coordinator| coordinator.proposer(&key));
-        self.state == State::Running && proposer.is_some_and(|proposer| proposer.preparing().is_some())
+        let is_it = |of: &key::Key, proposer: &Proposer| Key::of(of.stored()) == key && proposer.preparing().is_some();
+        self.state == State::Running && self.node().shards.any_proposer(is_it)
     }
 
     /// A process has started: tells the judge what it has accepted and promised.
-    pub(super) fn take_stock(&mut self, env: &mut Env<'_>) {
+    pub(super) fn take_stock(&mut self, env: &mut Env<'_>, promise_floor: Ballot) {
         let records: Vec<_> =
             self.disk.durable().records.iter().map(|(key, record)| (*key, record.paxos.clone())).collect();
         for (key, mut chain) in records {
             // It acts as if it had promised that much for every key.
             let purged = self.disk.durable().purged.past();
-            chain.promised = chain.promised.max(self.process.promise_floor).max(purged.promised);
+            chain.promised = chain.promised.max(promise_floor).max(purged.promised);
             env.actions.push(Action::Chain(key, Sight::Found(Box::new(chain))));
         }
     }
@@ -38,7 +38,7 @@ impl Node {
 
 /// What the states of a proposer extend, told by what it hears.
 #[derive(Debug, Default)]
-pub(super) struct Basis {
+pub(crate) struct Basis {
     /// The highest ballot that was promised to it.
     ballot: Ballot,
     /// What those who promised have accepted.

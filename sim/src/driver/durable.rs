@@ -2,14 +2,13 @@
 
 use futures::channel::oneshot;
 use quorate_node::coordinator::operation::AfterSync;
-use quorate_node::replica::host::WriteSeq;
-use quorate_node::replica::write_queue::Full;
-use quorate_node::task::Signal;
+use quorate_node::replica::write_queue::{Full, WriteSeq};
 use quorate_protocol::machine::Input;
 use quorate_protocol::notes::Mark;
 use quorate_protocol::replica::Refusal;
 
-use super::{Action, Alarm, Env, Node, say};
+use super::observer::say;
+use super::{Action, Alarm, Env, Node};
 use crate::census::Sight;
 use crate::disk::Change;
 use crate::message::Key;
@@ -57,11 +56,11 @@ impl Node {
                     }
                     let key = key.stored();
                     if self.process.records.synced(&key, seq, env.options.core) {
-                        self.shows(env, vec![key]);
+                        self.node().watchers.changed(&key);
                     }
                 }
                 Change::Node(node) => self.process.ledger.reserved(node.own.reserved()),
-                Change::Hint(target, ..) => self.handle().news[&target].raise(),
+                Change::Hint(target, ..) => self.process.peers[&target].peer.handoff_now.raise(),
                 Change::HintGone(..) | Change::Peer(..) | Change::Purged(_) => {}
             }
         }
@@ -79,7 +78,7 @@ impl Node {
                         Input::HintRefused(_) => env.actions.push(Action::Mark(Mark::HintRefused)),
                         _ => {}
                     }
-                    self.feed(env, number, input);
+                    self.deliver(number, input);
                 }
                 Waiter::Task(task) => _ = task.send(settled),
             }
@@ -95,6 +94,6 @@ impl Node {
         if self.disk.resume() {
             self.schedule_sync(env);
         }
-        self.handle().news.values().for_each(Signal::raise);
+        self.node().peers.all().iter().for_each(|peer| peer.handoff_now.raise());
     }
 }

@@ -5,8 +5,7 @@
 //!
 //! The world owns its nodes. It lends one to that node's tasks for as long as they are polled.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,37 +15,42 @@ use std::task::{Context, Poll, Wake, Waker};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use quorate_anti_entropy::HandoffOptions;
-use quorate_node::admission::memory::Budget;
+use quorate_anti_entropy::{HandoffOptions, HintLimits};
+use quorate_node::admission::large_requests::Turns;
+use quorate_node::coordinator::operation::OperationId;
+use quorate_node::membership::placement::Overrides;
 use quorate_node::replica::undecided::FINISH_MICROS;
-use quorate_node::service::Turns;
-use quorate_node::task::{Signal, Tasks, Timing};
-use quorate_protocol::Tick;
+use quorate_node::{Boot, Settings, Timing, coordinator};
+use quorate_protocol::api::bucket::Counts;
+use quorate_protocol::machine::Input;
+use quorate_protocol::membership::register;
 use quorate_protocol::version::sealed::ContextSeal;
+use quorate_protocol::{BucketProperties, ProtocolVersion, Tick};
 use quorate_ring::NodeId;
 
 use super::{Action, Env, HEARTBEAT_MICROS, Node};
+use crate::message::Key;
 use crate::options::{Options, Traffic};
 use crate::random::Random;
 
-/// What a task holds of its node.
+/// The node that a simulated process runs.
+pub(super) type SimNode = quorate_node::Node<Handle>;
+
+/// Memory for requests: more than any run needs.
+const REQUEST_MEMORY: usize = 1 << 30;
+
+/// The environment and the disk of a node: its machine, while that is lent.
+#[derive(Clone)]
 pub(crate) struct Handle {
-    pub(super) me: NodeId,
-    pub(super) options: Options,
-    pub(super) tasks: Tasks,
-    pub(super) memory: Budget,
-    /// What its operations find while it is overloaded.
-    pub(super) no_memory: Budget,
-    pub(super) seal: ContextSeal,
-    /// For each peer: it has come up or gone down, or a hint for it is durable.
-    pub(super) news: BTreeMap<NodeId, Signal>,
-    lent: RefCell<Option<Lent>>,
+    pub(super) options: Rc<Options>,
+    /// Apart from the machine, because the replica reads the clock while it works on a record.
+    pub(super) now: Rc<Cell<Tick>>,
+    lent: Rc<RefCell<Option<Lent>>>,
 }
 
 /// A node and its [`Env`].
 struct Lent {
     node: Box<Node>,
-    now: Tick,
     run: Tick,
     random: Random,
     actions: Vec<Action>,
@@ -56,14 +60,15 @@ impl Handle {
     /// Works on the node.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Node, &mut Env<'_>) -> T) -> T {
         let mut lent = self.lent.borrow_mut();
-        let Lent { node, now, run, random, actions } = lent.as_mut().expect("a task runs only while it is polled");
-        work(node, &mut Env { now: *now, run: *run, random, options: &self.options, actions })
+        let Lent { node, run, random, actions } = lent.as_mut().expect("a task runs only while it is polled");
+        work(node, &mut Env { now: self.now.get(), run: *run, random, options: &self.options, actions })
     }
 }
 
 /// The tasks of one process.
 pub(super) struct Executor {
-    pub(super) handle: Rc<Handle>,
+    pub(super) node: Rc<SimNode>,
+    overrides: Arc<Overrides>,
     /// Away while they are polled.
     running: Option<Box<(FuturesUnordered<LocalBoxFuture<'static, ()>>, Waker)>>,
     spawned: Vec<LocalBoxFuture<'static, ()>>,
@@ -72,7 +77,7 @@ pub(super) struct Executor {
 
 impl fmt::Debug for Executor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.handle.tasks.fmt(f)
+        f.debug_tuple("Executor").field(&self.node.me()).finish()
     }
 }
 
@@ -90,18 +95,50 @@ impl Wake for Woken {
 }
 
 impl Executor {
-    pub(super) fn new(me: NodeId, peers: impl Iterator<Item = NodeId>, options: &Options) -> Self {
-        let (tasks, news) = (Tasks::new(timing(options)), peers.map(|peer| (peer, Signal::default())).collect());
-        let (mut memory, no_memory) = (Budget::new(1 << 30), Budget::new(0));
+    pub(super) fn new(id: NodeId, binary: ProtocolVersion, boot: Boot<'_>, options: &Options) -> Self {
+        let overrides = Arc::new(overrides(options));
+        let settings = Settings {
+            id,
+            binary,
+            options: options.core,
+            timing: timing(options),
+            seal: ContextSeal::new("simulation", None),
+            requests_max: usize::MAX,
+            request_memory: REQUEST_MEMORY,
+            // All hints of a run are small.
+            hint_limits: HintLimits { count_max: options.node.hints_max, bytes_max: u64::MAX },
+            read_repair_chance: f64::from(options.node.background_repair_permille) / 1_000.0,
+            fallback_keys_max: options.node.fallback_keys_max,
+            shards: 1,
+            overrides: Some(Arc::clone(&overrides)),
+        };
+        let handle = Handle { options: Rc::new(options.clone()), now: Rc::default(), lent: Rc::default() };
+        let mut node = SimNode::new(handle.clone(), handle, settings, boot).expect("a stored layout was checked");
         if options.node.takes_turns {
-            memory.turns = Turns::new(0);
+            node.memory.turns = Turns::new(0);
         }
-        let seal = ContextSeal::new("simulation", None);
-        let (options, lent) = (options.clone(), RefCell::default());
-        let handle = Rc::new(Handle { me, options, tasks, memory, no_memory, seal, news, lent });
         let woken = Arc::<Woken>::default();
         let running = Some(Box::new((FuturesUnordered::new(), Waker::from(Arc::clone(&woken)))));
-        Self { handle, running, spawned: Vec::new(), woken }
+        Self { node: Rc::new(node), overrides, running, spawned: Vec::new(), woken }
+    }
+}
+
+/// Each key has a partition and rules of its own, as if it had a bucket of its own.
+fn overrides(options: &Options) -> Overrides {
+    let rules = |key| BucketProperties {
+        write_mode: options.write_mode(key),
+        fsync_before_ack: options.syncs_weak(key),
+        siblings_max: options.node.siblings_max,
+        counts: if options.traffic == Traffic::Types { Counts::Merge } else { Counts::Linearizable },
+        ..register::bucket()
+    };
+    Overrides {
+        locate: |name| Key::named(name).stored(),
+        rules: Key::of_clients(options).map(|key| (key.stored().part(), rules(key))).collect(),
+        nodes: (1..=u64::from(options.nodes)).map(NodeId).collect(),
+        has_ring: options.has_ring,
+        lags: false.into(),
+        is_sync_off: false.into(),
     }
 }
 
@@ -125,6 +162,10 @@ fn timing(options: &Options) -> Timing {
         note_within: 2 * options.network.delay_micros_max + options.node.sync_micros_max / 4,
         hedge_after: options.node.hedge_after_micros,
         deadline_max: u64::MAX,
+        hint_after: options.node.hint_after_micros,
+        resend_after: options.node.resend_micros,
+        heartbeat_every: HEARTBEAT_MICROS,
+        heartbeat_timeout: super::SILENT_MICROS,
         handoff: HandoffOptions {
             batch_max: options.node.hint_batch_max,
             backoff_micros_min: 100_000,
@@ -140,17 +181,31 @@ impl Node {
         self.process.executor.as_mut().expect("a process runs")
     }
 
-    /// What the tasks of its process share.
-    pub(super) fn handle(&self) -> &Rc<Handle> {
-        &self.process.executor.as_ref().expect("a process runs").handle
+    /// The node that its process runs. Only a task may call what needs the environment.
+    pub(super) fn node(&self) -> &Rc<SimNode> {
+        &self.process.executor.as_ref().expect("a process runs").node
     }
 
     /// Begins a task.
-    pub(super) fn spawn(&mut self, task: impl AsyncFnOnce(&Handle) + 'static) {
-        let Executor { handle, spawned, woken, .. } = self.executor();
-        let handle = Rc::clone(handle);
-        spawned.push(Box::pin(async move { task(&handle).await }));
+    pub(super) fn spawn(&mut self, task: impl AsyncFnOnce(&SimNode) + 'static) {
+        let Executor { node, spawned, woken, .. } = self.executor();
+        let node = Rc::clone(node);
+        spawned.push(Box::pin(async move { task(&node).await }));
         woken.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Gives an operation an input, after the current event.
+    pub(super) fn deliver(&mut self, number: u64, input: Input) {
+        self.spawn(async move |node| coordinator::deliver(node, OperationId { shard: 0, number }, input));
+    }
+
+    /// Passes on to the node what the world has set on its machine.
+    fn apply_faults(&self) {
+        let Executor { node, overrides, .. } = self.process.executor.as_ref().expect("a process runs");
+        overrides.lags.store(self.lags, Ordering::Relaxed);
+        overrides.is_sync_off.store(!self.compares, Ordering::Relaxed);
+        node.in_flight.set_limit(if self.is_overloaded { 0 } else { usize::MAX });
+        node.memory.requests.set_limit(if self.is_overloaded { 0 } else { REQUEST_MEMORY });
     }
 
     /// Whether a task can go on.
@@ -160,11 +215,13 @@ impl Node {
 
     /// Runs its tasks until all of them wait.
     pub(crate) fn poll(mut self: Box<Self>, env: &mut Env<'_>) -> Box<Self> {
+        self.apply_faults();
         let executor = self.executor();
-        let handle = Rc::clone(&executor.handle);
+        let handle = executor.node.env.clone();
         let mut running = executor.running.take().expect("nobody else polls");
         let (random, actions) = (env.random.clone(), std::mem::take(env.actions));
-        handle.lent.replace(Some(Lent { node: self, now: env.now, run: env.run, random, actions }));
+        handle.now.set(env.now);
+        handle.lent.replace(Some(Lent { node: self, run: env.run, random, actions }));
         let (tasks, waker) = &mut *running;
         while handle.with(|node, _| node.has_woken()) {
             handle.with(|node, _| {

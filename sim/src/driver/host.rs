@@ -4,10 +4,11 @@ use std::ops::Deref;
 
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, MerkleTrees};
-use quorate_node::replica::host::{Host, WriteSeq};
+use quorate_node::env::RecordStore;
 use quorate_node::replica::metadata::Ledger;
-use quorate_node::replica::records::Records;
+use quorate_node::replica::records::{Keeping, Records, Rest};
 use quorate_node::replica::reserve::refuses_change;
+use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
@@ -35,7 +36,7 @@ impl DiskHost<'_> {
     }
 }
 
-impl Host for DiskHost<'_> {
+impl RecordStore for DiskHost<'_> {
     type Error = Refusal;
 
     fn admit(&self) -> Result<(), Refusal> {
@@ -80,10 +81,6 @@ impl Host for DiskHost<'_> {
         let Self { disk, ledger, must_sync, .. } = self;
         ledger.key_epoch(|own| note(disk, own, must_sync))?.ok_or(Refusal::Overloaded)
     }
-
-    fn refusal(error: &Refusal) -> Refusal {
-        error.clone()
-    }
 }
 
 /// Writes down what a node knows about itself.
@@ -101,6 +98,32 @@ fn note(
 }
 
 impl Node {
+    pub(super) fn latest(&mut self, env: &mut Env<'_>, key: Key) -> KeyRecord {
+        let latest = self.with_records(env, |records, host| records.latest(host, &key.stored()));
+        latest.expect("a simulated disk can be read")
+    }
+
+    /// Writes what only memory has held of keys for so many heartbeats.
+    pub(super) fn write_back(&mut self, env: &mut Env<'_>, heartbeats: u32) {
+        let held = self.process.records.sweep(Rest::new(heartbeats, self.disk.queue().len()), usize::MAX);
+        self.write_held(env, &held);
+    }
+
+    /// Writes all that only memory holds, and leaves nothing more to it.
+    pub(super) fn write_back_all(&mut self, env: &mut Env<'_>) {
+        let held = self.process.records.close();
+        self.write_held(env, &held);
+    }
+
+    fn write_held(&mut self, env: &mut Env<'_>, held: &[StorageKey]) {
+        for key in held {
+            let options = env.options.core;
+            // Without room memory goes on to hold it.
+            let _ =
+                self.with_records(env, |records, host| records.change(host, key, Keeping::OnDisk, options, |_, _| ()));
+        }
+    }
+
     /// Works on the replica's records.
     pub(super) fn with_records<T>(
         &mut self,
@@ -114,7 +137,7 @@ impl Node {
         if must_sync {
             self.schedule_sync(env);
         }
-        self.shows(env, shown);
+        shown.iter().for_each(|key| self.node().watchers.changed(key));
         result
     }
 }

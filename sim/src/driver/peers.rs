@@ -1,12 +1,12 @@
 //! Whom a node hears, and whose data directory it accepts.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use quorate_node::coordinator::NoAnswer;
-use quorate_node::membership::failure_detector;
-use quorate_node::membership::failure_detector::Contact;
-use quorate_protocol::ProtocolVersion;
+use quorate_node::membership::peers::Peer;
+use quorate_node::message::NoAnswer;
 use quorate_protocol::machine::Input;
 use quorate_protocol::membership::handshake;
 use quorate_protocol::membership::handshake::Unwelcome;
@@ -15,26 +15,24 @@ use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Meeting, S
 use quorate_protocol::replica::Refusal;
 use quorate_ring::NodeId;
 
-use super::{Action, Alarm, Env, HEARTBEAT_MICROS, HELD_HEARTBEATS, Node, SILENT_MICROS};
+use super::{Action, Alarm, Env, HEARTBEAT_MICROS, HELD_HEARTBEATS, Node};
 use crate::disk::{Change, NodeRecord};
 use crate::message::{Address, Identity, Payload, Sender};
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Peer {
+/// The connection to a peer.
+#[derive(Debug)]
+pub(super) struct Link {
+    /// Its entry in the node's peer table.
+    pub(super) peer: Arc<Peer>,
     /// It was heard since the last heartbeat.
     pub(super) heard: bool,
-    pub(super) contact: Contact,
-    /// The newest version that its binary speaks, as it has said last.
-    pub(super) binary: ProtocolVersion,
     /// Its last process that has accepted this one, unless this one has refused it or lost the connection since.
     pub(super) greeted: Option<IncarnationId>,
 }
 
-impl Default for Peer {
-    /// One that the node has just begun to look for.
-    fn default() -> Self {
-        let contact = Contact::new(HEARTBEAT_MICROS, SILENT_MICROS);
-        Self { heard: true, contact, binary: ProtocolVersion::NEWEST, greeted: None }
+impl Link {
+    pub(super) fn new(peer: Arc<Peer>) -> Self {
+        Self { peer, heard: true, greeted: None }
     }
 }
 
@@ -58,8 +56,8 @@ impl Node {
 
     /// Tells a process that it must serve nothing. It is no peer from now on, also if it has been greeted as one.
     pub(super) fn quarantine(&mut self, env: &mut Env<'_>, refused: Identity) {
-        if let Some(peer) = self.process.peers.value_mut(&refused.node) {
-            peer.greeted.take_if(|run| *run == refused.run);
+        if let Some(link) = self.process.peers.value_mut(&refused.node) {
+            link.greeted.take_if(|run| *run == refused.run);
         }
         self.send(env, Address::Node(refused.node), Payload::NotYou { yours: refused });
     }
@@ -80,9 +78,9 @@ impl Node {
     /// A peer says which run of this node it has accepted.
     pub(super) fn hear_vouch(&mut self, env: &mut Env<'_>, sender: &Sender) {
         if sender.remembers == Some(self.identity().run) {
-            if let Some(peer) = self.process.peers.value_mut(&sender.identity.node) {
-                peer.contact.greeted();
-                peer.greeted = Some(sender.identity.run);
+            if let Some(link) = self.process.peers.value_mut(&sender.identity.node) {
+                link.peer.update(|it| it.greeted());
+                link.greeted = Some(sender.identity.run);
             }
             self.change_vouching(env, |vouching| vouching.heard(sender.identity.node, true));
         }
@@ -90,11 +88,10 @@ impl Node {
 
     /// Something that bears on whether this node may serve.
     pub(super) fn change_vouching(&mut self, env: &mut Env<'_>, change: impl FnOnce(&mut IdentityCheck)) {
-        let Some(vouching) = &mut self.process.vouching else { return };
-        change(vouching);
+        self.node().identity.update(change);
         let record = &self.disk.current().node;
         let is_settled = record.own.vouched && !record.is_copy;
-        if !is_settled && vouching.refusal().is_none() && self.has_room() {
+        if !is_settled && self.refusal().is_none() && self.has_room() {
             let record = record.clone();
             let Ok(vouched) = self.process.ledger.vouch(|own| Ok::<_, Infallible>(own.clone()));
             let record = NodeRecord { own: vouched.unwrap_or(record.own), is_copy: false, ..record };
@@ -104,48 +101,50 @@ impl Node {
     }
 
     pub(super) fn heard(&mut self, env: &mut Env<'_>, sender: &Sender, payload: &Payload) {
-        let (now, handle) = (self.moment(env), Rc::clone(self.handle()));
+        let (now, handle) = (self.moment(env), Rc::clone(self.node()));
         let (Identity { node: from, run, .. }, own) = (sender.identity, self.identity().run);
-        let Some(peer) = self.process.peers.value_mut(&from) else { return };
-        let (was_up, was_stopping) = (peer.contact.answers(), peer.contact.is_stopping());
+        let Some(link) = self.process.peers.value_mut(&from) else { return };
+        let (was_up, was_stopping) = (link.peer.detector().answers(), link.peer.detector().is_stopping());
         if !matches!(payload, Payload::Broken) {
-            (peer.heard, peer.binary) = (true, sender.binary);
+            link.heard = true;
+            link.peer.set_version(sender.binary);
         }
         match payload {
             // It stands for the answer to a ping.
             Payload::Heartbeat { hears_you: true, uses_you, .. } => {
-                peer.contact.answered(run, &handle.tasks.compare_now);
+                link.peer.update(|it| it.answered(run, &handle.compare_now));
                 if *uses_you && sender.remembers == Some(own) {
-                    peer.contact.uses_this_node(run);
+                    link.peer.update(|it| it.uses_this_node(run));
                 }
             }
-            Payload::Heartbeat { .. } if was_up => peer.contact.lost(env.now),
+            Payload::Heartbeat { .. } if was_up => _ = link.peer.update(|it| it.lost(env.now)),
             Payload::Broken => {
                 // A hello counts for its connection. Here the end of the last one may arrive after the next hello.
-                peer.greeted = None;
-                peer.contact.lost(env.now);
+                link.greeted = None;
+                link.peer.update(|it| it.lost(env.now));
             }
             _ => {}
         }
-        let (is_up, is_back) = (peer.contact.answers(), was_stopping && peer.contact.is_up());
+        let (is_up, is_back) = (link.peer.detector().answers(), was_stopping && link.peer.is_up());
         if let Payload::Heartbeat { wall_ms, .. } = payload {
             // Every reading counts here, however old. That this node's own clock is wrong is for an operator to hear.
-            let _ = self.process.clock.hear(from, *wall_ms, 0, now);
+            let _ = handle.clock().hear(from, *wall_ms, 0, now);
         }
         if was_up != is_up || is_back || matches!(payload, Payload::Broken) {
-            self.peer_changed(env, from, is_up);
+            self.peer_changed(from, is_up);
         }
     }
 
     /// Tells whoever waits for a peer.
-    fn peer_changed(&mut self, env: &mut Env<'_>, peer: NodeId, is_up: bool) {
-        self.handle().news[&peer].raise();
+    fn peer_changed(&mut self, peer: NodeId, is_up: bool) {
+        self.process.peers[&peer].peer.handoff_now.raise();
         if is_up {
             return;
         }
         self.give_up(NoAnswer::Broken, |asked| asked.peer == peer);
-        for number in self.waiting_for(peer) {
-            self.feed(env, number, Input::PeerDown(peer));
+        let waiting: BTreeSet<_> = self.process.awaited.extract_if(.., |(_, to)| *to == peer).collect();
+        for (number, _) in waiting {
+            self.deliver(number, Input::PeerDown(peer));
         }
         let forwarded = self.process.forwarded.iter().filter(|(_, (home, _))| *home == peer);
         for call in forwarded.map(|(call, _)| *call).collect::<Vec<_>>() {
@@ -157,15 +156,15 @@ impl Node {
         self.look_for_room(env);
         self.write_back(env, HELD_HEARTBEATS);
         self.wake(env, Alarm::Question);
-        let (mut gone, mut heartbeats, handle) = (Vec::new(), Vec::new(), Rc::clone(self.handle()));
-        for (node, Peer { heard, contact, .. }) in self.process.peers.iter_mut() {
-            let was_up = contact.answers();
-            contact.beat(env.now, std::mem::take(heard), &handle.tasks.compare_now);
+        let (mut gone, mut heartbeats, handle) = (Vec::new(), Vec::new(), Rc::clone(self.node()));
+        for (node, Link { heard, peer, .. }) in self.process.peers.iter_mut() {
+            let was_up = peer.detector().answers();
+            let contact = peer.update(|it| it.beat(env.now, std::mem::take(heard), &handle.compare_now));
             heartbeats.push((*node, !contact.is_silent(), contact.is_up()));
             gone.extend((was_up && !contact.answers()).then_some(*node));
         }
         for node in gone {
-            self.peer_changed(env, node, false);
+            self.peer_changed(node, false);
         }
         let wall_ms = self.wall_ms(env);
         for (node, hears_you, uses_you) in heartbeats {
@@ -176,13 +175,6 @@ impl Node {
     }
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        node == self.id || self.process.peers.get(&node).is_some_and(|peer| peer.contact.is_up())
-    }
-
-    /// Some nodes in the order in which to ask them, if all others are equally far.
-    pub(super) fn preferred(&self, env: &mut Env<'_>, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
-        env.random.shuffle(&mut nodes);
-        nodes.sort_by_key(|node| failure_detector::distance((*node != self.id).then_some(0)));
-        nodes
+        node == self.id || self.process.peers.get(&node).is_some_and(|link| link.peer.is_up())
     }
 }

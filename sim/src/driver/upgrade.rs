@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use quorate_node::reconfiguration::{layout, upgrade};
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::bootstrap::Presence;
 use quorate_protocol::membership::layout::{Layout, LayoutChange};
-use quorate_protocol::{Options, ProtocolVersion};
 use quorate_ring::NodeId;
 
 use super::{Action, Env, Node, State};
@@ -49,10 +49,8 @@ impl Node {
     }
 
     /// Whether its readiness probe says yes.
-    pub(crate) fn is_ready(&mut self, options: Options) -> bool {
-        let peers = self.layout.others(self.id).into_iter().map(|peer| (peer, self.process.peers[&peer].contact));
-        let serves = self.refusal().is_none() && !self.process.is_stopping;
-        serves && self.process.readiness.check((&self.layout, self.id), peers, options).is_ok()
+    pub(crate) fn is_ready(&self) -> bool {
+        self.refusal().is_none() && !self.process.is_stopping && self.node().check_ready().is_ok()
     }
 
     /// Whether the running process of a member and this process accept each other, as far as this one knows.
@@ -67,7 +65,7 @@ impl Node {
         self.process.admissions.insert(request, Poll::Pending);
         self.spawn(async move |node| {
             let changed = layout::change(node, (&change, epoch), async |_, _| true, async |_| ()).await;
-            node.with(|node, _| {
+            node.env.with(|node, _| {
                 let layout = changed.ok().map(|()| Arc::clone(&node.layout));
                 node.process.admissions.insert(request, Poll::Ready(layout));
             });

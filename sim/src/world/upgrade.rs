@@ -113,8 +113,7 @@ impl World {
         if !self.options.faults.is_empty() || self.state(node) != State::Running {
             return;
         }
-        let options = self.options.core;
-        if !self.node(node).is_ready(options) {
+        if !self.node(node).is_ready() {
             if self.workload.is_some() {
                 self.schedule(self.now.after(PROBE_EVERY), Event::Upgrade(Act::Probe(node)));
             }

@@ -11,7 +11,8 @@ use quorate_protocol::{BucketId, KeyRecord};
 use quorate_ring::PartitionId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::replica::host::{Host, WriteSeq};
+use crate::env::RecordStore;
+use crate::replica::write_queue::WriteSeq;
 
 /// Records that are kept decoded, beside those on their way. These count from when the next record is loaded.
 const CACHED_MAX: usize = 64;
@@ -41,12 +42,12 @@ pub(super) struct Slot {
 
 impl Slot {
     /// The record as it was written last, durable or not.
-    pub(super) fn load<H: Host>(&mut self, host: &mut H) -> Result<&KeyRecord, H::Error> {
+    pub(super) fn load<S: RecordStore>(&mut self, store: &mut S) -> Result<&KeyRecord, S::Error> {
         self.was_used = self.written.is_some();
         match &mut self.written {
             Some(written) => Ok(written),
             absent @ None => {
-                let (record, bytes) = host.record(&self.key)?;
+                let (record, bytes) = store.record(&self.key)?;
                 self.goes_when_durable = bytes > CACHED_BYTES_MAX;
                 Ok(absent.insert(record))
             }

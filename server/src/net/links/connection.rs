@@ -7,8 +7,8 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::FutureExt;
 use parking_lot::Mutex;
-use quorate_node::coordinator::NoAnswer;
-use quorate_node::message::{Answer, Question};
+use quorate_node::membership::failure_detector::Contact;
+use quorate_node::message::{Answer, NoAnswer, Question};
 use quorate_protocol::membership::handshake::Unwelcome;
 use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::remote_clock::RemoteClock;
@@ -23,11 +23,11 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::heartbeat::Signs;
-use super::{Connection, Peer, Queued, pump};
-use crate::membership::{handshake, layout};
+use super::{Connection, Link, Queued, pump};
+use crate::membership::{handshake, identity, layout};
 use crate::net::counted::Sent;
 use crate::net::faults::Faulty;
-use crate::node::Node;
+use crate::node::Server;
 use crate::wire::{IN_FLIGHT_MAX, PeerClient};
 
 /// Calls that wait to be written to one connection, beside the [`IN_FLIGHT_MAX`] under way. Beyond, callers wait, and
@@ -38,34 +38,35 @@ const WAITING_MAX: usize = 4_096;
 const GREET_EVERY: Duration = Duration::from_secs(2);
 
 /// Keeps a peer connected until the node stops.
-pub(super) async fn keep(node: Arc<Node>, peer: Arc<Peer>, mut queue: mpsc::Receiver<Queued>) {
+pub(super) async fn keep(server: Arc<Server>, peer: Arc<Link>, mut queue: mpsc::Receiver<Queued>) {
     loop {
         let connection = tokio::select! {
-            connection = dial_until_welcome(&node, &peer) => Arc::new(connection),
+            connection = dial_until_welcome(&server, &peer) => Arc::new(connection),
             () = turn_away(&mut queue) => return,
             () = peer.ended.cancelled() => return,
         };
+        peer.member.set_version(connection.version);
         peer.connection.store(Some(Arc::clone(&connection)));
         let trouble = tokio::select! {
-            trouble = pump::run(&node, &peer, &connection, &mut queue) => trouble,
-            never = greet_until_remembered(&node, &peer) => match never {},
-            () = handshake::replaced(&node, peer.node, connection.run) => PeerTrouble::Broken,
+            trouble = pump::run(&server, &peer, &connection, &mut queue) => trouble,
+            never = greet_until_remembered(&server, &peer) => match never {},
+            () = handshake::replaced(&server, peer.member.id, connection.run) => PeerTrouble::Broken,
             () = peer.ended.cancelled() => {
                 peer.connection.store(None);
-                let trouble = if node.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember };
-                return peer.went_down(trouble, node.clock.tick());
+                let trouble = if server.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember };
+                return peer.went_down(trouble, server.node.now());
             }
         };
         peer.connection.store(None);
-        peer.went_down(trouble, node.clock.tick());
+        peer.went_down(trouble, server.node.now());
     }
 }
 
 /// A peer says in its hello only whether it remembers this process. While its disk is full it cannot.
-async fn greet_until_remembered(node: &Node, peer: &Peer) -> Infallible {
-    while !node.vouching.is_accepted_by([peer.node]) {
+async fn greet_until_remembered(server: &Server, peer: &Link) -> Infallible {
+    while !server.node.identity.is_accepted_by([peer.member.id]) {
         tokio::time::sleep(GREET_EVERY).await;
-        drop(dial(node, peer.node, &peer.address, Class::Bulk).await);
+        drop(dial(server, peer.member.id, &peer.member.address, Class::Bulk).await);
     }
     std::future::pending().await
 }
@@ -77,8 +78,8 @@ async fn turn_away(queue: &mut mpsc::Receiver<Queued>) {
     }
 }
 
-async fn dial_until_welcome(node: &Node, peer: &Peer) -> Connection {
-    let config = &node.config.peer;
+async fn dial_until_welcome(server: &Server, peer: &Link) -> Connection {
+    let config = &server.config.peer;
     let builder = ExponentialBuilder::default()
         .with_min_delay(config.reconnect_min)
         .with_max_delay(config.reconnect_max)
@@ -86,22 +87,22 @@ async fn dial_until_welcome(node: &Node, peer: &Peer) -> Connection {
         .with_jitter();
     let mut waits = builder.build();
     loop {
-        match dial(node, peer.node, &peer.address, Class::Peer).await {
+        match dial(server, peer.member.id, &peer.member.address, Class::Peer).await {
             Ok(connection) => return connection,
             Err(trouble) => {
                 if peer.trouble().as_ref() != Some(&trouble) {
                     match &trouble {
                         PeerTrouble::Refused(_) | PeerTrouble::Tls(_) => {
-                            tracing::error!(peer = %peer.node, reason = %trouble, "peer refused")
+                            tracing::error!(peer = %peer.member.id, reason = %trouble, "peer refused")
                         }
                         PeerTrouble::UnknownHost => {
-                            tracing::error!(peer = %peer.node, address = peer.address, "peer's address has a name that \
+                            tracing::error!(peer = %peer.member.id, address = peer.member.address, "peer's address has a name that \
                                 is not known")
                         }
                         _ => {}
                     }
                 }
-                peer.went_down(trouble, node.clock.tick());
+                peer.went_down(trouble, server.node.now());
             }
         }
         // A peer that starts dials this node. It is not ready before this node has dialled back.
@@ -115,36 +116,36 @@ async fn dial_until_welcome(node: &Node, peer: &Peer) -> Connection {
 ///
 /// # Errors
 /// Why there is none.
-pub(crate) async fn dial(node: &Node, to: NodeId, address: &str, class: Class) -> Result<Connection, PeerTrouble> {
-    if node.faults.is_cut(to) {
+pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Class) -> Result<Connection, PeerTrouble> {
+    if server.faults.is_cut(to) {
         return Err(PeerTrouble::Unreachable);
     }
-    let remembers = node.store.peer_run(to);
+    let remembers = server.store.peer_run(to);
     let hello = Hello {
-        cluster: Some(node.config.cluster.id.to_string()),
+        cluster: Some(server.config.cluster.id.to_string()),
         class,
-        from: Some(Caller { node: node.me(), to, remembers }),
-        topology: node.placement.origin(),
+        from: Some(Caller { node: server.node.me(), to, remembers }),
+        topology: server.node.layout().origin(),
         login: None,
     };
-    let greeted = greet(node, address, &hello).await.map_err(|error| trouble(node, to, error));
+    let greeted = greet(server, address, &hello).await.map_err(|error| trouble(server, to, error));
     let ((stream, Host { standing, tick, remembers: is_remembered }), version) = greeted?;
-    let heard = node.clock.tick();
-    handshake::accept(node, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
+    let heard = server.node.now();
+    handshake::accept(server, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
     // Before this node may serve: its readiness waits for every peer that has answered.
-    node.peers.peer(to).inspect(|peer| peer.contact.lock().greeted());
+    server.links.peer(to).inspect(|peer| _ = peer.member.update(Contact::greeted));
     if is_remembered {
-        node.vouching.accepted_by(to);
+        server.node.identity.update(|check| check.heard(to, true));
     }
-    Ok(connection(node, to, (standing.run, version), stream, RemoteClock::new(Tick(tick), heard)))
+    Ok(connection(server, to, (standing.run, version), stream, RemoteClock::new(Tick(tick), heard)))
 }
 
 /// Why a peer is down that has not welcomed this node. Some refusals put this node in quarantine.
-fn trouble(node: &Node, peer: NodeId, error: NotWelcome) -> PeerTrouble {
+fn trouble(server: &Server, peer: NodeId, error: NotWelcome) -> PeerTrouble {
     match error {
         NotWelcome::Refused(refusal) => {
-            if Unwelcome::QUARANTINING.map(|why| HelloRefusal::of(node.me(), why)).contains(&refusal) {
-                node.vouching.refused_by(peer, &refusal);
+            if Unwelcome::QUARANTINING.map(|why| HelloRefusal::of(server.node.me(), why)).contains(&refusal) {
+                identity::refused_by(server, peer, &refusal);
             }
             PeerTrouble::Refused(refusal)
         }
@@ -160,7 +161,7 @@ fn trouble(node: &Node, peer: NodeId, error: NotWelcome) -> PeerTrouble {
 
 /// Makes calls to another node over a greeted stream.
 pub(super) fn connection(
-    node: &Node,
+    server: &Server,
     to: NodeId,
     (run, version): (IncarnationId, ProtocolVersion),
     stream: Stream,
@@ -168,7 +169,7 @@ pub(super) fn connection(
 ) -> Connection {
     let signs = Signs::new();
     let transport = framed_under(stream, Arc::clone(&signs));
-    let transport = Faulty::new(transport, node.faults.link(to), Sent::new(&node.metrics));
+    let transport = Faulty::new(transport, server.faults.link(to), Sent::new(&server.metrics));
     let mut config = client::Config::default();
     config.max_in_flight_requests = IN_FLIGHT_MAX;
     config.pending_request_buffer = WAITING_MAX;
@@ -185,19 +186,19 @@ pub(super) fn connection(
 }
 
 /// Greets a peer in the newest version that both speak, unless that is below the cluster version.
-async fn greet(node: &Node, address: &str, hello: &Hello) -> Result<((Stream, Host), ProtocolVersion), NotWelcome> {
+async fn greet(server: &Server, address: &str, hello: &Hello) -> Result<((Stream, Host), ProtocolVersion), NotWelcome> {
     let dial = |version| async move {
-        let mut stream = node.network.connect(address).await.map_err(HelloError::from)?;
-        let standing = |remembered| handshake::standing(node, remembered);
-        let host = introduce_node(&mut stream, hello, &handshake::speaker(node, version), standing).await?;
+        let mut stream = server.network.connect(address).await.map_err(HelloError::from)?;
+        let standing = |remembered| handshake::standing(server, remembered);
+        let host = introduce_node(&mut stream, hello, &handshake::speaker(server, version), standing).await?;
         Ok((stream, host))
     };
     let late = |_| Err(HelloError::Io(std::io::ErrorKind::TimedOut.into()).into());
     let dial =
-        |version| timeout(node.config.peer.connect_timeout, dial(version)).map(move |it| it.unwrap_or_else(late));
+        |version| timeout(server.config.peer.connect_timeout, dial(version)).map(move |it| it.unwrap_or_else(late));
     let trouble: fn(&NotWelcome) -> Option<&HelloError> =
         |error| if let NotWelcome::Trouble(trouble) = error { Some(trouble) } else { None };
-    negotiate(node.placement.layout().version(), dial, trouble).await
+    negotiate(server.node.layout().version(), dial, trouble).await
 }
 
 /// The deadline of a call, as tarpc carries it.
@@ -209,33 +210,38 @@ pub(crate) fn context(left: Duration) -> quorate_rpc::tarpc::context::Context {
 
 /// Asks a peer for a task of this node. What is large and can wait travels over a connection of its own, so that
 /// requests do not queue up behind it.
-pub(crate) async fn ask(node: &Node, to: NodeId, question: Question, within: Duration) -> Result<Answer, NoAnswer> {
-    let peer = node.peers.peer(to).ok_or(NoAnswer::NobodyThere)?;
+pub(crate) async fn ask(
+    server: &Arc<Server>,
+    to: NodeId,
+    question: Question,
+    within: Duration,
+) -> Result<Answer, NoAnswer> {
+    let peer = server.links.peer(to).ok_or(NoAnswer::NobodyThere)?;
     let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
     let is_short = matches!(question, Question::Ping | Question::Taken(_) | Question::Store(_) | Question::Usage(_));
     let is_of_clients = matches!(question, Question::Range(_) | Question::Propose(_) | Question::Finished(_));
     let is_of_members = matches!(question, Question::MarkDirectory(_) | Question::Stopping(_) | Question::Reached);
     let is_bulk = !is_short && !is_of_clients && !is_of_members;
-    let connection = if is_bulk { bulk(node, &peer, &main).await? } else { Arc::clone(&main) };
+    let connection = if is_bulk { bulk(server, &peer, &main).await? } else { Arc::clone(&main) };
     if question.since() > connection.version {
         // Since the task has looked, the peer was restarted with an older binary.
         return Err(NoAnswer::NobodyThere);
     }
-    let answered = peer.answer(connection.calls.ask(context(within), question, peer.header(node))).await;
+    let answered = peer.answer(connection.calls.ask(context(within), question, peer.header(server))).await;
     if is_bulk && answered.is_err() {
         main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));
     }
     let (answer, header) = answered?;
-    node.store.peer_told(to, connection.run, header.position);
-    let _answers_count = layout::hear(node, to, &header).await;
+    server.store.peer_told(to, connection.run, header.position);
+    let _answers_count = layout::hear(server, to, &header).await;
     Ok(answer)
 }
 
 /// The second connection to a peer. It is made once, however many tasks want it.
-async fn bulk(node: &Node, peer: &Peer, main: &Connection) -> Result<Arc<Connection>, NoAnswer> {
+async fn bulk(server: &Server, peer: &Link, main: &Connection) -> Result<Arc<Connection>, NoAnswer> {
     let mut bulk = main.bulk.lock().await;
     if bulk.is_none() {
-        *bulk = dial(node, peer.node, &peer.address, Class::Bulk).await.ok().map(Arc::new);
+        *bulk = dial(server, peer.member.id, &peer.member.address, Class::Bulk).await.ok().map(Arc::new);
     }
     bulk.clone().ok_or(NoAnswer::NobodyThere)
 }

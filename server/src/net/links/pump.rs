@@ -28,9 +28,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::connection::context;
 use super::heartbeat::{Beat, Heartbeat, beat};
-use super::{Connection, Peer, Queued, ReplyTo};
+use super::{Connection, Link, Queued, ReplyTo};
 use crate::membership::layout;
-use crate::node::Node;
+use crate::node::Server;
 use crate::wire::{CALLS_MAX, Calls, PeerChannel, PeerRequest, PeerResponse, Pong, ReplicaCall};
 
 /// How much longer a message may take than the operations in it: their own deadlines come first, and say that a silent
@@ -67,12 +67,12 @@ enum Sent {
 
 /// Serves a connection until it breaks; returns why. Requests in flight then are answered with `PeerDown`.
 pub(super) async fn run(
-    node: &Arc<Node>,
-    peer: &Peer,
+    server: &Arc<Server>,
+    peer: &Link,
     connection: &Connection,
     queue: &mut mpsc::Receiver<Queued>,
 ) -> PeerTrouble {
-    let config = &node.config.peer;
+    let config = &server.config.peer;
     let mut heartbeat =
         Heartbeat::new(config.heartbeat_interval, config.heartbeat_timeout, Arc::clone(&connection.signs));
     let mut pings = FuturesUnordered::new();
@@ -80,11 +80,11 @@ pub(super) async fn run(
     let mut messages = FuturesUnordered::new();
     let mut waiting = Vec::with_capacity(config.batch_max);
     let (mut told, mut turns) = (Notifications::default(), Turns::default());
-    let mut layouts = node.layout_changed.subscribe();
+    let mut layouts = server.layout_changed.subscribe();
     let begin = |batch: Batch| {
-        node.metrics.messages.inc();
-        node.metrics.replica_requests.inc_by(batch.calls.len() as u64);
-        send(node, peer, &connection.channel, batch)
+        server.metrics.messages.inc();
+        server.metrics.replica_requests.inc_by(batch.calls.len() as u64);
+        send(server, peer, &connection.channel, batch)
     };
     loop {
         let has_room = messages.len() < MESSAGES_MAX;
@@ -99,21 +99,21 @@ pub(super) async fn run(
                     waiting.clear();
                 }
                 told.set_aside(&mut waiting, config.batch_max);
-                messages.extend(batches(&mut waiting, node.clock.tick()).into_iter().map(begin));
+                messages.extend(batches(&mut waiting, server.node.now()).into_iter().map(begin));
             }
             () = sleep_until(told.due), if has_room && !told.requests.is_empty() => {
-                messages.extend(batches(&mut told.requests, node.clock.tick()).into_iter().map(begin));
+                messages.extend(batches(&mut told.requests, server.node.now()).into_iter().map(begin));
             }
             Some(sent) = messages.next() => match sent {
                 Sent::Answered(position) => {
                     heartbeat.heard();
-                    node.store.peer_told(peer.node, connection.run, position);
+                    server.store.peer_told(peer.member.id, connection.run, position);
                 }
                 Sent::Settled => {}
                 Sent::Broken => return PeerTrouble::Broken,
             },
             had_sign = heartbeat.due() => {
-                let (now, compare_now) = (node.clock.tick(), &node.tasks.compare_now);
+                let (now, compare_now) = (server.node.now(), &server.node.compare_now);
                 let contact = peer.change(Some(PeerTrouble::Silent), |it| it.beat(now, had_sign, compare_now));
                 if contact.is_silent() {
                     messages.clear();
@@ -122,18 +122,18 @@ pub(super) async fn run(
                     return PeerTrouble::Silent;
                 }
                 if pings.is_empty() {
-                    pings.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
+                    pings.push(beat(connection.calls.clone(), peer.header(server), heartbeat.timeout()));
                 }
             }
             Ok(()) = layouts.changed() => {
                 // Whoever hears of it late turns away nobody meanwhile, and is turned away by others.
-                pings.push(beat(connection.calls.clone(), peer.header(node), heartbeat.timeout()));
+                pings.push(beat(connection.calls.clone(), peer.header(server), heartbeat.timeout()));
             }
             Some(outcome) = pings.next() => match outcome {
                 Beat::Heard(pong, exchange) => {
                     heartbeat.heard();
-                    node.metrics.peer_delays(peer.node, ways.measure(&exchange));
-                    hear_beat(node, peer, connection, &pong, &exchange).await;
+                    server.metrics.peer_delays(peer.member.id, ways.measure(&exchange));
+                    hear_beat(server, peer, connection, &pong, &exchange).await;
                 }
                 Beat::Missed => {}
                 Beat::Broken => return PeerTrouble::Broken,
@@ -143,18 +143,20 @@ pub(super) async fn run(
 }
 
 /// A peer has answered a heartbeat.
-async fn hear_beat(node: &Arc<Node>, peer: &Peer, connection: &Connection, pong: &Pong, exchange: &Exchange) {
+async fn hear_beat(server: &Arc<Server>, peer: &Link, connection: &Connection, pong: &Pong, exchange: &Exchange) {
     peer.rtt_micros.store(exchange.round_trip_micros(), Ordering::Relaxed);
-    node.store.peer_told(peer.node, connection.run, pong.header.position);
-    let _answers_count = layout::hear(node, peer.node, &pong.header).await;
-    connection.clock.lock().hear(Tick(pong.tick), node.clock.tick());
-    if let Some(ahead_ms) = node.clock.hear(peer.node, pong.wall_ms, exchange.round_trip_micros()) {
+    server.store.peer_told(peer.member.id, connection.run, pong.header.position);
+    let _answers_count = layout::hear(server, peer.member.id, &pong.header).await;
+    connection.clock.lock().hear(Tick(pong.tick), server.node.now());
+    let ahead_ms =
+        server.node.clock().hear(peer.member.id, pong.wall_ms, exchange.round_trip_micros(), server.node.moment());
+    if let Some(ahead_ms) = ahead_ms {
         tracing::warn!(
             ahead_ms,
             "the clock of this machine disagrees with those of most nodes, whose time is used: set it"
         );
     }
-    peer.answered(connection.run, &node.tasks);
+    peer.answered(connection.run, &server.node.compare_now);
 }
 
 #[derive(Default)]
@@ -249,12 +251,13 @@ fn batches(waiting: &mut Vec<Queued>, now: Tick) -> Vec<Batch> {
     batches
 }
 
-async fn send(node: &Arc<Node>, peer: &Peer, channel: &PeerChannel, Batch { calls, replies, .. }: Batch) -> Sent {
+async fn send(server: &Arc<Server>, peer: &Link, channel: &PeerChannel, Batch { calls, replies, .. }: Batch) -> Sent {
     let within = Duration::from_micros(calls.iter().map(|call| call.micros_left).max().unwrap_or(0)) + MESSAGE_SLACK;
-    match channel.call(context(within), PeerRequest::Replica { calls: Calls(calls), header: peer.header(node) }).await {
+    match channel.call(context(within), PeerRequest::Replica { calls: Calls(calls), header: peer.header(server) }).await
+    {
         Ok(PeerResponse::Replica(answers)) => {
             // Before the answers: they may be refusals of what was asked by an earlier layout.
-            let _answers_count = layout::hear(node, peer.node, &answers.header).await;
+            let _answers_count = layout::hear(server, peer.member.id, &answers.header).await;
             for (reply, answer) in replies.into_iter().zip(answers.replies) {
                 reply.answer(answer);
             }
@@ -296,13 +299,13 @@ mod tests {
     use crate::tests::{N1, N2, TestCluster};
 
     /// A write of one of the largest values.
-    fn large(node: &Node) -> Queued {
+    fn large(server: &Server) -> Queued {
         let dot = Dot { actor: Actor::Node { node: N1, epoch: KeyEpoch(1) }, n: 1 };
         let version = Version { body: Body::Value(vec![0; VALUE_BYTES_MAX].into()), hlc: Hlc(1), op: None };
         let request =
             ReplicaRequest::Replicate { strict: None, delta: Siblings::delta(Context::empty(), dot, version) };
         let call = ReplicaCall { bucket: BucketId(0), key: "k".into(), micros_left: 0, request };
-        Queued { call, deadline: node.clock.tick().after(60_000_000), reply: ReplyTo::new(N2, None) }
+        Queued { call, deadline: server.node.now().after(60_000_000), reply: ReplyTo::new(N2, None) }
     }
 
     /// A read once overtook the news that the write before it was chosen.
@@ -311,7 +314,7 @@ mod tests {
         let n1 = TestCluster::of(1, &[]).await.start(N1);
         let (mut told, mut waiting) = (Notifications::default(), Vec::new());
         for deadline in [Tick(1), Tick(2)] {
-            waiting.push(Queued { deadline, ..large(&n1.node) });
+            waiting.push(Queued { deadline, ..large(&n1.server) });
             told.set_aside(&mut waiting, 2);
         }
         assert!(waiting.iter().map(|outgoing| outgoing.deadline).eq([Tick(1), Tick(2)]));
@@ -324,16 +327,16 @@ mod tests {
         const PIECE_BYTES: usize = 64 << 10;
         let mut cluster = TestCluster::of(2, &[]).await;
         let n1 = cluster.start(N1);
-        let node = &n1.node;
-        let peer = node.peers.peer(N2).expect("a member");
-        peer.answered(IncarnationId(1), &node.tasks);
+        let node = &n1.server;
+        let peer = node.links.peer(N2).expect("a member");
+        peer.answered(IncarnationId(1), &node.node.compare_now);
         let (near, mut far) = duplex(PIECE_BYTES);
         let connection = connection(
             node,
             N2,
             (IncarnationId(1), quorate_protocol::ProtocolVersion::NEWEST),
             Box::new(near),
-            RemoteClock::new(Tick(0), node.clock.tick()),
+            RemoteClock::new(Tick(0), node.node.now()),
         );
         let (sender, mut queue) = mpsc::channel(8);
         (0..8).for_each(|_| sender.try_send(large(node)).unwrap_or_else(|_| panic!("room")));

@@ -1,24 +1,28 @@
 //! Where the answer to a replica request goes.
 
+use std::sync::Arc;
+
 use quorate_node::admission::memory::Room;
+use quorate_node::coordinator;
+use quorate_node::coordinator::operation::OperationId;
 use quorate_protocol::machine::Input;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
-use crate::coordinator::Asker;
+use crate::node::Server;
 
 /// Answers one request of one operation, exactly once: dropping it unanswered says that the peer is down. Not to be
 /// dropped by whoever works on the operation.
 pub(crate) struct ReplyTo {
     from: NodeId,
-    asker: Option<Asker>,
+    asker: Option<(Arc<Server>, OperationId)>,
     /// For the request, which waits or is under way until then.
     room: Room,
 }
 
 impl ReplyTo {
     /// The answer of `from`, for nobody if the request only tells something.
-    pub(crate) fn new(from: NodeId, asker: Option<Asker>) -> Self {
+    pub(crate) fn new(from: NodeId, asker: Option<(Arc<Server>, OperationId)>) -> Self {
         Self { from, asker, room: Room::default() }
     }
 
@@ -50,9 +54,9 @@ impl ReplyTo {
     }
 
     fn give(&mut self, input: Input) {
-        if let Some(asker) = self.asker.take() {
+        if let Some((server, operation)) = self.asker.take() {
             self.room = Room::default();
-            asker.hear(input);
+            coordinator::deliver(&server.node, operation, input);
         }
     }
 }

@@ -13,11 +13,11 @@ use rocksdb::WriteBatch;
 use tempfile::TempDir;
 
 use super::*;
+use crate::membership::layout::founding;
 use crate::store::engine::Engine;
 use crate::store::membership::metadata::NodeRecord;
 use crate::store::records::encoding;
 use crate::store::{Opened, Store};
-use crate::topology::Placement;
 
 /// The directories of a cluster of format 1. The tests take n1, which was killed and holds hints.
 struct Old {
@@ -232,7 +232,7 @@ fn everything_is_converted_and_the_old_files_are_kept() {
     old.assert_converted(&held, &files);
     let (_, opened) = old.open().expect("it opens");
     assert_eq!(opened.standing, quorate_protocol::membership::identity::Directory::Known);
-    assert_eq!(opened.layout.as_ref(), Some(&*Placement::new(&old.config(&[])).expect("a ring").layout()));
+    assert_eq!(opened.layout.as_ref(), Some(&founding(&old.config(&[])).expect("a ring")));
     let converted = old.files();
     old.convert(&[]).expect("there is nothing to do");
     assert!(old.files() == converted);

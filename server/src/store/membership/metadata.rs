@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_node::replica::host::WriteSeq;
 use quorate_node::replica::metadata::{Blocks, Ledger, Reserved};
+use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Position, Run};
 use quorate_protocol::membership::layout::Layout;

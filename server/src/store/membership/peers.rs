@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::Options;
 use quorate_protocol::membership::handshake;
 use quorate_protocol::membership::handshake::Unwelcome;

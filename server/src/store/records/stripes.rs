@@ -1,8 +1,8 @@
 //! The records of the store's keys, spread over locks: whoever changes a key holds its stripe.
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_node::replica::host::WriteSeq;
 use quorate_node::replica::records::{Records, Rest};
+use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::Options;
 use quorate_protocol::replica::key::StorageKey;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -18,7 +18,7 @@ use std::path::Path;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_anti_entropy::HintLoad;
-use quorate_node::replica::host::WriteSeq;
+use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::BucketId;
 use quorate_ring::{NodeId, Partitions, Slot, slot_of};
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quorate_anti_entropy::Part;
 use quorate_protocol::paxos::Ballot;
 use quorate_protocol::paxos::volatile::Volatile;
+use quorate_protocol::replica::Refusal;
 
 use super::*;
 use crate::store::StoredPart;
@@ -366,7 +367,7 @@ fn memory_forgets_a_part_that_begins_anew() {
     let rest = Rest { sweeps: 0, sweeps_with_room: 0 };
     (0..Store::STRIPES).for_each(|stripe| store.write_back(stripe, rest, KEYS).expect("open"));
     commit.wait().expect("the disk has space");
-    store.after(store.last_write()).wait().expect("the disk has space");
+    store.after(store.shared.queue.last()).wait().expect("the disk has space");
     assert_eq!(store.held(&key_in(part, 0)), Volatile::default());
     assert_eq!((counts(&store, part), counts(&store, SHARED[1])), (vec![0; KEYS], vec![1; KEYS]));
     assert_eq!(write(1), 1, "the first one");
@@ -377,7 +378,7 @@ fn memory_forgets_a_part_that_begins_anew() {
     store.count_tree(SHARED[1].0, SHARED[1].1).expect("readable");
     let commit = store.begin_anew(&SHARED[1..]).expect("open");
     let (looked_at, nothing) = (key_in(SHARED[1], 2), KeyRecord::default());
-    let latest = || store.with_record(&looked_at, |records, host| records.latest(host, &looked_at));
+    let latest = || store.with(&looked_at, |records, host| records.latest(host, &looked_at)).map_err(Refusal::from);
     assert_ne!(latest().expect("readable"), nothing);
     store.begin().expect("a thread");
     commit.wait().expect("the disk has space");

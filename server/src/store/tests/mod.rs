@@ -19,13 +19,15 @@ mod twin;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use quorate_node::env::Storage;
+use quorate_node::env::Disk;
 use quorate_node::replica::records::{Keeping, Records, Rest};
 use quorate_protocol::membership::identity::Directory;
 use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Position, Sighting, Since};
+use quorate_protocol::paxos::Accepted;
 use quorate_protocol::paxos::volatile::Volatile;
 use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::record::{OwnDots, WriteMode};
@@ -41,6 +43,11 @@ use super::{
 
 /// What only tests ask of a store.
 impl Store {
+    /// The Paxos state that a key accepted last, durable or not.
+    pub(crate) fn accepted(&self, key: &StorageKey) -> Result<Option<Arc<Accepted>>, StoreError> {
+        self.with(key, |records, host| records.accepted(host, key))
+    }
+
     /// What only memory holds of a key: beyond its durable record, or beyond a write on its way.
     pub(crate) fn held(&self, key: &StorageKey) -> Volatile {
         self.with(key, |records, _| records.held(key))

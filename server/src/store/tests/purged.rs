@@ -2,7 +2,8 @@
 
 use quorate_anti_entropy::tombstones::{Purge, Retired};
 use quorate_node::repair::tombstones::remove;
-use quorate_node::replica::Terms;
+use quorate_node::replica::{Served, Terms};
+use quorate_protocol::notes::Notes;
 use quorate_protocol::paxos::acceptor::Rejected;
 use quorate_protocol::paxos::dedup::Recorded;
 use quorate_protocol::paxos::state::Authorship;
@@ -13,6 +14,7 @@ use quorate_protocol::{BootId, ClientId, OpId};
 use quorate_ring::RingEpoch;
 
 use super::*;
+use crate::store::SharedStore;
 
 const PLACE: (BucketId, PartitionId) = (BucketId(0), PartitionId(7));
 
@@ -39,13 +41,17 @@ fn terms() -> Terms {
     Terms { partition, syncs_weak: true, is_hint: false, options: Options::default() }
 }
 
+fn serve(store: &Store, request: &ReplicaRequest) -> Served {
+    store.with(&key(), |records, host| records.serve(host, &key(), request, &terms(), &mut Notes::default()))
+}
+
 fn take(store: &Store, delta: Siblings) {
-    let served = store.serve(&key(), &ReplicaRequest::Replicate { strict: None, delta }, &terms());
+    let served = serve(store, &ReplicaRequest::Replicate { strict: None, delta });
     assert_eq!(served.reply, ReplicaReply::Stored);
     served.after.map_or(Ok(()), |seq| store.after(seq).wait()).expect("the disk has space");
 }
 
-fn purge(store: &Store, deleted: Context) {
+fn purge(store: &SharedStore, deleted: Context) {
     let (keys, mut gone) = ([(key(), Purge::whole(deleted))], Vec::new());
     remove(store, &keys, 0, Options::default(), |_, _, is_gone| gone.push(is_gone)).expect("the store takes writes");
     assert_eq!(gone, [true]);
@@ -54,7 +60,7 @@ fn purge(store: &Store, deleted: Context) {
 #[test]
 fn an_old_value_of_a_purged_key_is_not_taken_after_a_crash_either() {
     let place = TestStore::new();
-    let store = place.init();
+    let store = SharedStore(place.init().into());
     let (old, deleted) = (write(1, Body::Value("old".into())), write(2, Body::Tombstone));
     take(&store, old.clone());
     let retire = |is_known| {
@@ -74,7 +80,7 @@ fn an_old_value_of_a_purged_key_is_not_taken_after_a_crash_either() {
     store.put_hint(NodeId(9), "hint".into()).expect("the store takes writes").wait().expect("the disk has space");
 
     let (killed, _) = place.as_killed().reopen();
-    for store in [&store, &killed] {
+    for store in [&**store, &killed] {
         for late in [&old, &deleted] {
             take(store, late.clone());
             assert_eq!(store.read(&key()).expect("readable"), None);
@@ -109,7 +115,7 @@ fn what_was_done_in_a_purged_chain_is_remembered_after_a_crash() {
     let place = TestStore::new();
     assert_eq!(hold(&place.init(), &deleted), None, "its chain goes on");
     let place = TestStore::new();
-    let store = place.init();
+    let store = SharedStore(place.init().into());
     let context = hold(&store, &ended).expect("its chain has ended");
     purge(&store, context);
     store.put_hint(NodeId(9), "hint".into()).expect("the store takes writes").wait().expect("the disk has space");
@@ -118,7 +124,7 @@ fn what_was_done_in_a_purged_chain_is_remembered_after_a_crash() {
     assert_eq!(killed.read(&key()).expect("readable"), None);
     let prepare = |counter| {
         let request = PaxosRequest::Prepare { ballot: ballot(counter), known: Ballot::ZERO };
-        killed.serve(&key(), &ReplicaRequest::Paxos { epoch: RingEpoch(1), request }, &terms()).reply
+        serve(&killed, &ReplicaRequest::Paxos { epoch: RingEpoch(1), request }).reply
     };
     let rejected = Rejected { ballot: ballot(3), limit: ballot(3) };
     assert_eq!(prepare(3), ReplicaReply::Paxos(Box::new(PaxosReply::Rejected(rejected))));

@@ -1,0 +1,95 @@
+//! The concurrency limit: how many client requests a node works on at a time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use quorate_protocol::api::failure::{Failure, Reason};
+
+use super::large_requests::Turn;
+use crate::admission::memory::Room;
+use crate::env::Event;
+use crate::{Env, Node};
+
+/// Counts the requests in flight.
+#[derive(Debug)]
+pub struct InFlight {
+    count: Arc<AtomicUsize>,
+    limit: AtomicUsize,
+    is_closed: AtomicBool,
+}
+
+impl InFlight {
+    pub(crate) fn new(limit: usize) -> Self {
+        Self { count: Arc::default(), limit: limit.into(), is_closed: false.into() }
+    }
+
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        self.count.load(Ordering::SeqCst)
+    }
+
+    /// Changes the limit. Requests in flight go on.
+    pub fn set_limit(&self, limit: usize) {
+        self.limit.store(limit, Ordering::Relaxed);
+    }
+
+    /// Refuses all further requests, because the process stops.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+}
+
+/// What a request holds of the node's limits, until this is dropped. The default holds nothing: it is for the node's
+/// own requests.
+#[derive(Debug, Default)]
+pub struct Permit {
+    count: Option<Arc<AtomicUsize>>,
+    /// For the values that it brings.
+    memory: Room,
+    /// Its entry in the admission queue, if it is large.
+    pub(crate) turn: Option<Turn>,
+}
+
+impl Permit {
+    /// Adds memory for the values of the request.
+    pub(crate) fn with_memory(mut self, node: &Node<impl Env>, bytes: usize) -> Result<Self, Failure> {
+        self.memory = reserve(node, bytes)?;
+        Ok(self)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        if let Some(count) = &self.count {
+            count.fetch_sub(1, Ordering::SeqCst);
+        }
+    }
+}
+
+/// Lets a client's request in, or refuses it at once.
+pub(crate) fn admit(node: &Node<impl Env>) -> Result<Permit, Failure> {
+    node.serves()?;
+    let InFlight { count, limit, is_closed } = &node.in_flight;
+    // Counted first: a process that closes, and then sees no request, has missed none.
+    let others = count.fetch_add(1, Ordering::SeqCst);
+    let permit = Permit { count: Some(Arc::clone(count)), memory: Room::default(), turn: None };
+    if is_closed.load(Ordering::SeqCst) {
+        return Err(Reason::ShuttingDown.into());
+    }
+    if others >= limit.load(Ordering::Relaxed) {
+        return Err(overloaded(node));
+    }
+    node.client_load.note();
+    Ok(permit)
+}
+
+/// Reserves memory for a request, or refuses it at once.
+pub(crate) fn reserve(node: &Node<impl Env>, bytes: usize) -> Result<Room, Failure> {
+    node.memory.requests.take(bytes).ok_or_else(|| overloaded(node))
+}
+
+/// Counts a refusal, and returns it.
+pub(super) fn overloaded(node: &Node<impl Env>) -> Failure {
+    node.env.observe(Event::Overloaded);
+    Reason::Overloaded.into()
+}

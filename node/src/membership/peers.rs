@@ -1,0 +1,152 @@
+//! The peer table: the other members, each with its failure detector.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use arc_swap::ArcSwap;
+use quorate_protocol::ProtocolVersion;
+use quorate_protocol::membership::layout::Layout;
+use quorate_ring::NodeId;
+
+use crate::membership::failure_detector::Contact;
+use crate::task::{Signal, lock};
+use crate::{Env, Node, Settings, Timing};
+
+/// One other member, at one address.
+#[derive(Debug)]
+pub struct Peer {
+    /// Its id.
+    pub id: NodeId,
+    /// Where it listens.
+    pub address: String,
+    /// Wakes the hinted handoff to it. The environment raises this when further hints may be durable.
+    pub handoff_now: Signal,
+    detector: Mutex<Contact>,
+    /// The detector's verdict. Every request reads this, so it needs no lock.
+    is_up: AtomicBool,
+    version: Mutex<ProtocolVersion>,
+}
+
+impl Peer {
+    fn new(id: NodeId, address: &str, timing: &Timing) -> Self {
+        Self {
+            id,
+            address: address.to_owned(),
+            handoff_now: Signal::default(),
+            detector: Contact::new(timing.heartbeat_every, timing.heartbeat_timeout).into(),
+            is_up: false.into(),
+            version: ProtocolVersion::NEWEST.into(),
+        }
+    }
+
+    /// Whether it takes new requests.
+    #[inline]
+    pub fn is_up(&self) -> bool {
+        self.is_up.load(Ordering::Relaxed)
+    }
+
+    /// The state of its failure detector.
+    pub fn detector(&self) -> Contact {
+        *lock(&self.detector)
+    }
+
+    /// Gives its failure detector an input. Returns the new state.
+    pub fn update(&self, change: impl FnOnce(&mut Contact)) -> Contact {
+        self.update_then(change, |_, _| ())
+    }
+
+    /// The same. `notify` gets the old and the new state under the detector's lock, and so in the order of the updates.
+    pub fn update_then(&self, change: impl FnOnce(&mut Contact), notify: impl FnOnce(Contact, Contact)) -> Contact {
+        let mut detector = lock(&self.detector);
+        let before = *detector;
+        change(&mut detector);
+        if detector.is_up() != before.is_up() {
+            self.is_up.store(detector.is_up(), Ordering::Relaxed);
+            self.handoff_now.raise();
+        }
+        notify(before, *detector);
+        *detector
+    }
+
+    /// The protocol version of its last handshake.
+    pub fn version(&self) -> ProtocolVersion {
+        *lock(&self.version)
+    }
+
+    /// Notes the version of a handshake.
+    pub fn set_version(&self, version: ProtocolVersion) {
+        *lock(&self.version) = version;
+    }
+}
+
+/// All other members.
+#[derive(Debug, Default)]
+pub struct Peers(ArcSwap<BTreeMap<NodeId, Arc<Peer>>>);
+
+impl Peers {
+    /// Follows the members of a layout. One with a new address counts as a new peer.
+    pub(crate) fn set(&self, layout: &Layout, settings: &Settings) {
+        let mut members: Vec<_> = match &settings.overrides {
+            Some(overrides) => overrides.nodes.iter().map(|id| (*id, "")).collect(),
+            None => layout.members().iter().map(|(id, site)| (*id, site.address.as_str())).collect(),
+        };
+        members.retain(|(id, _)| *id != settings.id);
+        let entry = |(id, address)| {
+            let known = self.get(id).filter(|peer| peer.address == address);
+            (id, known.unwrap_or_else(|| Arc::new(Peer::new(id, address, &settings.timing))))
+        };
+        self.0.store(Arc::new(members.into_iter().map(entry).collect()));
+    }
+
+    /// One of them.
+    pub fn get(&self, id: NodeId) -> Option<Arc<Peer>> {
+        self.0.load().get(&id).cloned()
+    }
+
+    /// All of them, by id.
+    pub fn all(&self) -> Vec<Arc<Peer>> {
+        self.0.load().values().cloned().collect()
+    }
+
+    /// True if an anti-entropy sync with `peer` has finished since either node was last unreachable.
+    pub(crate) fn has_caught_up_with(&self, peer: NodeId) -> bool {
+        self.0.load().get(&peer).is_some_and(|peer| lock(&peer.detector).is_made_up())
+    }
+}
+
+impl<E: Env> Node<E> {
+    /// Whether a node takes requests. This one always does.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        node == self.me() || self.peers.0.load().get(&node).is_some_and(|peer| peer.is_up())
+    }
+
+    /// Those of `nodes` that do not.
+    pub fn down(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
+        let peers = self.peers.0.load();
+        nodes.into_iter().filter(|id| *id != self.me() && !peers.get(id).is_some_and(|peer| peer.is_up())).collect()
+    }
+
+    /// The ids of the other members. Without a ring, all peers count as members.
+    pub(crate) fn peer_ids(&self) -> Vec<NodeId> {
+        let map = self.placement.map();
+        let is_member = |id: &NodeId| map.ring.is_none() || map.layout.members().contains_key(id);
+        self.peers.0.load().keys().copied().filter(is_member).collect()
+    }
+
+    /// Some nodes in the order in which to ask them.
+    pub(crate) fn preferred(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+        let mut nodes = Vec::from_iter(nodes);
+        self.env.sort_by_distance(&mut nodes);
+        nodes
+    }
+
+    /// The newest protocol version that this node and another both speak, if that one is up.
+    pub(crate) fn version_with(&self, node: NodeId) -> Option<ProtocolVersion> {
+        let own = self.settings.binary;
+        if node == self.me() {
+            return Some(own);
+        }
+        self.peers.get(node).filter(|peer| peer.is_up()).map(|peer| peer.version().min(own))
+    }
+}

@@ -1,0 +1,244 @@
+//! Placement: which nodes replicate a key, by the newest layout that this node has applied.
+//!
+//! Code that looks up a key and acts on the result at once holds the [`Map`] meanwhile. A switch to the next layout
+//! waits until no code holds the old one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use arc_swap::{ArcSwap, Guard};
+use bytes::Bytes;
+use futures::lock::MutexGuard;
+use quorate_protocol::api::bucket::Counts;
+use quorate_protocol::membership::layout::{Layout, Placed, possible};
+use quorate_protocol::membership::rebalance::partition_record;
+use quorate_protocol::membership::register;
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::replica::key::{Key, StorageKey, StoredPart};
+use quorate_protocol::replica::record::PartitionRecord;
+use quorate_protocol::{BucketId, BucketProperties};
+use quorate_ring::{NodeId, PartitionId, PlacementError, PreferenceList, Ring, RingEpoch, RingSpec};
+
+use crate::env::Event;
+use crate::task::FairMutex;
+use crate::{Env, Node, Settings};
+
+/// Pause between two checks whether code still holds the old map. It does so for microseconds.
+const SWITCH_PAUSE_MICROS: u64 = 50;
+
+/// The current layout of a node.
+pub struct Placement {
+    me: NodeId,
+    /// An earlier process may have promised up to this ballot, for any key.
+    promise_floor: Ballot,
+    overrides: Option<Arc<Overrides>>,
+    map: ArcSwap<Map>,
+    /// The ring epoch that all operations in flight use.
+    announced: AtomicU64,
+    /// The ring epoch of the last layout that was stored.
+    stored: FairMutex<RingEpoch>,
+}
+
+/// A layout, and what follows from it.
+#[derive(Debug)]
+pub struct Map {
+    /// Where keys live.
+    pub layout: Arc<Layout>,
+    /// Where they belong. Only [`Overrides`] can leave it out; then no rebalancing begins by itself.
+    pub ring: Option<Arc<Ring>>,
+    /// The layout's buckets, and the one that holds the layout register.
+    buckets: BTreeMap<BucketId, Arc<BucketProperties>>,
+    overridden: BTreeMap<StoredPart, Arc<BucketProperties>>,
+    /// Parts that this node is about to wipe. It is no replica of them meanwhile.
+    dropping: BTreeSet<StoredPart>,
+}
+
+/// Where a key lives, and what its bucket allows.
+#[derive(Clone, Debug)]
+pub struct Location {
+    /// Its home replicas.
+    pub homes: PreferenceList,
+    /// What this node is to its partition.
+    pub partition: PartitionRecord,
+    /// Most live versions.
+    pub siblings_max: usize,
+    /// Whether counts merge in its bucket.
+    pub may_count: bool,
+}
+
+/// What the simulator chooses in place of the layout, so that a few keys stand for many partitions and buckets.
+#[derive(Debug)]
+pub struct Overrides {
+    /// Gives each key a partition of its own.
+    pub locate: fn(&[u8]) -> StorageKey,
+    /// The rules of each part. Its name and replica count stay those of its bucket.
+    pub rules: BTreeMap<StoredPart, BucketProperties>,
+    /// All nodes of the run, members or not.
+    pub nodes: Vec<NodeId>,
+    /// Whether a ring places the keys.
+    pub has_ring: bool,
+    /// A fault: the node uses the ring epoch before that of its layout.
+    pub lags: AtomicBool,
+    /// Anti-entropy is off, because it would hide other bugs. Blind writes then do not wait for it.
+    pub is_sync_off: AtomicBool,
+}
+
+impl Map {
+    fn new(layout: Arc<Layout>, ring: Option<Arc<Ring>>, overrides: Option<&Overrides>) -> Self {
+        let buckets = layout.buckets().values().cloned().chain([register::bucket()]);
+        let buckets: BTreeMap<_, _> = buckets.map(|bucket| (bucket.id, Arc::new(bucket))).collect();
+        let overridden = overrides.iter().flat_map(|overrides| &overrides.rules).filter_map(|(part, rules)| {
+            let BucketProperties { id, ref name, replicas, .. } = **buckets.get(&part.0)?;
+            Some((*part, Arc::new(BucketProperties { id, name: name.clone(), replicas, ..rules.clone() })))
+        });
+        Self { overridden: overridden.collect(), layout, ring, buckets, dropping: BTreeSet::new() }
+    }
+
+    /// The bucket of a part.
+    #[inline]
+    pub(crate) fn bucket(&self, part: StoredPart) -> Option<&Arc<BucketProperties>> {
+        self.overridden.get(&part).or_else(|| self.buckets.get(&part.0))
+    }
+
+    /// The ring of a later layout. Each step of a rebalancing changes the layout, but only members change the ring.
+    ///
+    /// # Errors
+    /// Too few of its members stay.
+    pub(crate) fn ring_of(&self, layout: &Layout) -> Result<Option<Arc<Ring>>, PlacementError> {
+        let Some(ring) = &self.ring else { return Ok(None) };
+        let is_same = RingSpec { epoch: ring.epoch(), ..layout.ring() } == *ring.spec();
+        Ok(Some(if is_same { Arc::clone(ring) } else { Arc::new(possible(layout.ring())?) }))
+    }
+}
+
+impl Placement {
+    pub(crate) fn new(layout: Arc<Layout>, promise_floor: Ballot, settings: &Settings) -> Result<Self, PlacementError> {
+        let overrides = settings.overrides.clone();
+        let has_ring = overrides.as_ref().is_none_or(|overrides| overrides.has_ring);
+        let ring = has_ring.then(|| possible(layout.ring()).map(Arc::new)).transpose()?;
+        Ok(Self {
+            me: settings.id,
+            promise_floor,
+            announced: layout.epoch().0.into(),
+            map: ArcSwap::from_pointee(Map::new(layout, ring, overrides.as_deref())),
+            overrides,
+            stored: FairMutex::default(),
+        })
+    }
+
+    /// The current map. Holding it delays a switch to the next layout.
+    #[inline]
+    pub fn map(&self) -> Guard<Arc<Map>> {
+        self.map.load()
+    }
+
+    /// A bucket's properties.
+    pub fn bucket(&self, id: BucketId) -> Option<Arc<BucketProperties>> {
+        self.map().buckets.get(&id).cloned()
+    }
+
+    /// The ring epoch that all operations in flight use. Peers may rely on it.
+    #[inline]
+    pub fn announced(&self) -> RingEpoch {
+        RingEpoch(self.announced.load(Ordering::Acquire))
+    }
+
+    /// Notes that no operation uses an earlier layout any more.
+    pub(crate) fn announce(&self, epoch: RingEpoch) {
+        self.announced.store(epoch.0, Ordering::Release);
+    }
+
+    /// The current layout, if it is newer than `known`. Requests name its epoch before it is announced, so it must
+    /// travel with them from the start.
+    pub fn layout_after(&self, known: RingEpoch) -> Option<Arc<Layout>> {
+        let map = self.map();
+        (known < map.layout.epoch()).then(|| Arc::clone(&map.layout))
+    }
+
+    /// Keeps other tasks from storing or applying a layout. The guard has the ring epoch that was stored last.
+    pub(crate) async fn lock(&self) -> MutexGuard<'_, RingEpoch> {
+        self.stored.lock().await
+    }
+
+    /// Where a key lives now. Its bucket may have changed since its request arrived.
+    pub(crate) fn location(&self, key: &Key) -> Location {
+        let (map, part) = (self.map(), key.stored().part());
+        let bucket = map.bucket(part).map_or(key.bucket(), Arc::as_ref);
+        let placed = map.layout.of(map.layout.group(bucket, part.1));
+        Location {
+            homes: placed.homes.clone(),
+            partition: self.record(&map, bucket, part, placed),
+            siblings_max: bucket.siblings_max,
+            may_count: bucket.counts == Counts::Merge,
+        }
+    }
+
+    /// This node's role in a partition of a bucket. None if there is no such partition.
+    pub(crate) fn partition(&self, map: &Map, bucket: &BucketProperties, id: PartitionId) -> Option<PartitionRecord> {
+        Some(self.record(map, bucket, (bucket.id, id), map.layout.get(map.layout.group(bucket, id))?))
+    }
+
+    fn record(&self, map: &Map, bucket: &BucketProperties, part: StoredPart, placed: &Placed) -> PartitionRecord {
+        let placed = (placed, self.epoch(map), map.layout.version());
+        partition_record(placed, (self.me, self.promise_floor), bucket.write_mode, map.dropping.contains(&part))
+    }
+
+    fn epoch(&self, map: &Map) -> RingEpoch {
+        let lags = self.overrides.as_ref().is_some_and(|overrides| overrides.lags.load(Ordering::Relaxed));
+        RingEpoch(map.layout.epoch().0 - u64::from(lags))
+    }
+
+    #[inline]
+    fn locate(&self, map: &Map, bucket: BucketId, key: &[u8]) -> StorageKey {
+        match &self.overrides {
+            None => StorageKey::new(map.layout.partitions().of_key(key), bucket, key),
+            Some(overrides) => (overrides.locate)(key),
+        }
+    }
+}
+
+impl<E: Env> Node<E> {
+    /// The current layout.
+    pub fn layout(&self) -> Arc<Layout> {
+        Arc::clone(&self.placement.map().layout)
+    }
+
+    /// The ring epoch that background tasks and scans name.
+    pub fn epoch(&self) -> RingEpoch {
+        self.placement.announced().min(self.placement.epoch(&self.placement.map()))
+    }
+
+    /// Where the record of a key is stored.
+    pub fn locate(&self, bucket: BucketId, key: &[u8]) -> StorageKey {
+        self.placement.locate(&self.placement.map(), bucket, key)
+    }
+
+    /// A key with its bucket, if that exists.
+    pub fn key(&self, bucket: BucketId, name: Bytes) -> Option<Key> {
+        let map = self.placement.map();
+        let stored = self.placement.locate(&map, bucket, &name);
+        Some(Key::new(Arc::clone(map.bucket(stored.part())?), name, stored))
+    }
+
+    /// This node's role in a part, if that exists.
+    pub(crate) fn partition(&self, part: StoredPart) -> Option<PartitionRecord> {
+        let map = self.placement.map();
+        self.placement.partition(&map, map.bucket(part)?, part.1)
+    }
+
+    /// Places keys by `layout`, and waits until no code holds the old map. The node is no replica of the parts that it
+    /// is `dropping`.
+    ///
+    /// # Panics
+    /// If no ring fits the layout.
+    pub async fn switch(&self, layout: &Arc<Layout>, dropping: &[StoredPart]) {
+        let ring = self.placement.map().ring_of(layout).expect("the layout was checked");
+        let map = Map::new(Arc::clone(layout), ring, self.placement.overrides.as_deref());
+        let before = self.placement.map.swap(Arc::new(Map { dropping: dropping.iter().copied().collect(), ..map }));
+        self.env.observe(Event::LayoutSwitched(&before.layout, layout, dropping));
+        while Arc::strong_count(&before) > 1 {
+            self.env.sleep_until(self.now().after(SWITCH_PAUSE_MICROS)).await;
+        }
+    }
+}

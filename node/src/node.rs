@@ -1,0 +1,249 @@
+//! The node: the state that its mechanisms share. It dies with the process; what survives is behind [`Env::Disk`].
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+
+use quorate_anti_entropy::{HandoffOptions, HintLimits};
+use quorate_protocol::admission::quota::Meters;
+use quorate_protocol::membership::identity::IdentityCheck;
+use quorate_protocol::membership::incarnation::IncarnationId;
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::membership::protocol_version::Versions;
+use quorate_protocol::membership::rebalance::Rebalancer;
+use quorate_protocol::notes::Mark;
+use quorate_protocol::paxos::{Ballots, Confirmation, Confirmed};
+use quorate_protocol::version::sealed::ContextSeal;
+use quorate_protocol::{ClientId, KeyEpoch, OpId, Options, ProtocolVersion, Tick};
+use quorate_ring::{NodeId, PlacementError};
+
+use crate::admission::in_flight::InFlight;
+use crate::admission::memory::Budget;
+use crate::admission::quota;
+use crate::coordinator::shards::Shards;
+use crate::env::{Disk, Env, Event};
+use crate::membership::clock::ClusterClock;
+use crate::membership::identity::Identity;
+use crate::membership::peers::Peers;
+use crate::membership::placement::{Overrides, Placement};
+use crate::membership::readiness::Readiness;
+use crate::repair::scrub::Scrub;
+use crate::replica::metadata::NodeRecord;
+use crate::replica::undecided::Undecided;
+use crate::replica::watchers::Watchers;
+use crate::task::{ClientLoad, Signal, lock};
+use crate::transaction::recovery::Transactions;
+
+/// One process of a node. Its tasks share it by reference.
+pub struct Node<E: Env> {
+    /// Clock, network and observer.
+    pub env: E,
+    /// The disk.
+    pub disk: E::Disk,
+    pub(crate) settings: Settings,
+
+    /// Where keys live.
+    pub placement: Placement,
+    /// The other members, each with its failure detector.
+    pub peers: Peers,
+    /// Whether the peers accept this data directory.
+    pub identity: Identity,
+    pub(crate) clock: Mutex<ClusterClock>,
+    pub(crate) readiness: Mutex<Readiness>,
+
+    /// Clients that wait for keys to change. The disk reports each commit to it.
+    pub watchers: Arc<Watchers>,
+    /// The replica continues no key epoch below this one.
+    pub(crate) epoch_floor: KeyEpoch,
+    undecided: Mutex<Undecided>,
+
+    /// The client requests in flight.
+    pub in_flight: InFlight,
+    /// Their memory.
+    pub memory: Budget,
+    /// How much of their rates users and buckets have used.
+    pub(crate) meters: Mutex<Meters>,
+    /// What users and buckets with a size quota hold, as of the last count.
+    pub(crate) usage: Mutex<quota::Counts>,
+    pub(crate) client_load: ClientLoad,
+
+    /// The operations that this node coordinates.
+    pub shards: Shards<E>,
+    pub(crate) ballots: Mutex<Ballots>,
+    confirmed: RwLock<Confirmed>,
+    pub(crate) transactions: Transactions,
+
+    /// Starts an anti-entropy sync with all peers.
+    pub compare_now: Signal,
+    /// The search for damaged files.
+    pub scrub: Scrub,
+    /// The node has tried to build every Merkle tree.
+    pub(crate) is_counted: AtomicBool,
+    /// Starts a search for hints whose targets are no replicas any more.
+    pub(crate) readdress_now: Signal,
+
+    pub(crate) rebalancer: Mutex<Rebalancer>,
+    /// Starts a search for records that live elsewhere now.
+    pub(crate) drop_now: Signal,
+}
+
+/// What a node is started with.
+pub struct Settings {
+    /// Its id.
+    pub id: NodeId,
+    /// The newest protocol version that its binary speaks.
+    pub binary: ProtocolVersion,
+    /// Planted bugs, and unusual but legal behaviour.
+    pub options: Options,
+    /// Intervals and time-outs.
+    pub timing: Timing,
+    /// The cluster's key for contexts.
+    pub seal: ContextSeal,
+    /// Most client requests in flight.
+    pub requests_max: usize,
+    /// Bytes for them, see [`Budget`].
+    pub request_memory: usize,
+    /// How much it stores in hints for one peer.
+    pub hint_limits: HintLimits,
+    /// How likely a weak read checks the other replicas after its answer.
+    pub read_repair_chance: f64,
+    /// Keys per table of records for which a fallback remembers its dots.
+    pub fallback_keys_max: usize,
+    /// Locks over which the coordinator spreads its operations; a power of two.
+    pub shards: usize,
+    /// Set by the simulator only.
+    pub overrides: Option<Arc<Overrides>>,
+}
+
+/// What a process finds in its data directory.
+#[derive(Debug)]
+pub struct Boot<'a> {
+    /// The newest layout that was stored.
+    pub layout: Arc<Layout>,
+    /// The metadata as the last process has left it.
+    pub last: &'a NodeRecord,
+    /// The lowest key epoch that this process may continue.
+    pub epoch_floor: KeyEpoch,
+    /// This process.
+    pub incarnation: IncarnationId,
+    /// Whose acceptance it waits for.
+    pub identity: IdentityCheck,
+}
+
+/// How often tasks work and how long they wait, in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// Between two comparisons with the same peer.
+    pub compare_every: u64,
+    /// Between two looks whether a move can go on, and between two comparisons that something waits for.
+    pub step_every: u64,
+    /// From a start until the first chain of a deleted key is ended. All of them have aged while the cluster was down:
+    /// a client that comes back with the token of such a key still finds it for so long.
+    pub end_chains_after: u64,
+    /// For an answer that takes work.
+    pub answer_within: u64,
+    /// For a read or a write of the register of layouts.
+    pub agree_within: u64,
+    /// For a peer to take note of something.
+    pub note_within: u64,
+    /// For a replica's answer to a read, before a further one is asked.
+    pub hedge_after: u64,
+    /// For the answer to a client, whatever it asks for.
+    pub deadline_max: u64,
+    /// For a replica to store a write, before the coordinator keeps a hint.
+    pub hint_after: u64,
+    /// At least, for the reply to a Paxos message, before it is sent again.
+    pub resend_after: u64,
+    /// Between two heartbeats.
+    pub heartbeat_every: u64,
+    /// For a sign of life, before a peer counts as down.
+    pub heartbeat_timeout: u64,
+    /// How hints are delivered.
+    pub handoff: HandoffOptions,
+}
+
+impl<E: Env> Node<E> {
+    /// Makes a node, and calls nothing of its environment. The caller then connects to [`Node::peers`], and spawns
+    /// [`run_timers`](crate::coordinator::run_timers) and the other background tasks.
+    ///
+    /// # Errors
+    /// The layout has too few members for its replicas.
+    pub fn new(env: E, disk: E::Disk, settings: Settings, boot: Boot<'_>) -> Result<Self, PlacementError> {
+        let Settings { id, options, .. } = settings;
+        let peers = Peers::default();
+        peers.set(&boot.layout, &settings);
+        Ok(Self {
+            env,
+            disk,
+            placement: Placement::new(boot.layout, boot.last.promise_floor(options), &settings)?,
+            peers,
+            identity: Identity::new(boot.identity),
+            clock: ClusterClock::new(options).into(),
+            readiness: Mutex::default(),
+            watchers: Arc::new(Watchers::new(boot.incarnation, options)),
+            epoch_floor: boot.epoch_floor,
+            undecided: Mutex::default(),
+            in_flight: InFlight::new(settings.requests_max),
+            memory: Budget::new(settings.request_memory),
+            meters: Mutex::default(),
+            usage: Mutex::default(),
+            client_load: ClientLoad::default(),
+            shards: Shards::new(settings.shards),
+            ballots: boot.last.ballots(id, options).into(),
+            confirmed: RwLock::default(),
+            transactions: Transactions::default(),
+            compare_now: Signal::default(),
+            scrub: Scrub::default(),
+            is_counted: AtomicBool::new(false),
+            readdress_now: Signal::default(),
+            rebalancer: Mutex::default(),
+            drop_now: Signal::default(),
+            settings,
+        })
+    }
+
+    /// This node's id.
+    pub fn me(&self) -> NodeId {
+        self.settings.id
+    }
+
+    /// Planted bugs, and unusual but legal behaviour.
+    pub fn options(&self) -> Options {
+        self.settings.options
+    }
+
+    /// The monotonic clock.
+    pub fn now(&self) -> Tick {
+        self.env.now()
+    }
+
+    /// The versions of this node's binary and data directory.
+    pub fn versions(&self) -> Versions {
+        Versions { binary: self.settings.binary, directory: self.disk.directory_version() }
+    }
+
+    /// Keys for which the replica has accepted a Paxos state without knowing that it is chosen.
+    pub fn undecided(&self) -> MutexGuard<'_, Undecided> {
+        lock(&self.undecided)
+    }
+
+    /// Notes that a client has the answers to some operations, so that keys may forget them.
+    pub fn confirm(&self, client: ClientId, confirmations: &[Confirmation]) {
+        self.confirmed.write().unwrap_or_else(PoisonError::into_inner).hear(client, confirmations);
+    }
+
+    /// Notes that all keys of some transactions have the outcome.
+    pub(crate) fn finished(&self, transactions: &[OpId]) {
+        let mut confirmed = self.confirmed.write().unwrap_or_else(PoisonError::into_inner);
+        transactions.iter().for_each(|transaction| confirmed.finish(*transaction));
+    }
+
+    /// Operations and transactions that keys may forget.
+    pub(crate) fn confirmed(&self) -> RwLockReadGuard<'_, Confirmed> {
+        self.confirmed.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reports the branches that a state machine has taken.
+    pub(crate) fn observe_marks(&self, marks: Vec<Mark>) {
+        marks.into_iter().for_each(|mark| self.env.observe(Event::Mark(mark)));
+    }
+}

@@ -1,0 +1,60 @@
+//! Durable acknowledgements: which reply of a replica waits for the disk, and the wait itself.
+//!
+//! **Promise.** A reply never speaks of something that a crash can take away.
+//!
+//! | answer | waits for |
+//! |---|---|
+//! | a state, shown to an eventual read | nothing: it is durable. If more was learnt since, the write of that |
+//! | *stored* | the write, unless the bucket gave that up for its weak levels; a hint waits in any bucket |
+//! | *promised*, *accepted* | the key's last write: the answer shows it |
+//! | a view, a rejection, *learned* | nothing: nobody counts on them |
+//!
+//! [`waits`] decides, and [`Served::after`](super::Served::after) then names the write. Replies to a peer wait in
+//! [`until_durable`]. The reply to this node's own coordinator waits in [`Env::resume_when_durable`].
+
+use quorate_protocol::paxos::PaxosReply;
+use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::{Defect, Options};
+
+use crate::env::Disk;
+use crate::replica::Terms;
+use crate::replica::write_queue::WriteSeq;
+use crate::{Env, Node};
+
+/// Whether a reply says something that must be durable.
+pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Terms) -> bool {
+    let says_so = match reply {
+        ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } => true,
+        ReplicaReply::Stored => {
+            let is_strict = matches!(request, ReplicaRequest::Replicate { strict: Some(_), .. });
+            return stored_waits(is_strict || terms.is_hint, terms.syncs_weak, terms.options);
+        }
+        ReplicaReply::Paxos(reply) => match **reply {
+            PaxosReply::Accepted { .. } => true,
+            PaxosReply::Promised { .. } => !terms.options.has(Defect::PromiseNotSynced),
+            PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => false,
+        },
+        ReplicaReply::Refused(_) => false,
+    };
+    says_so && !terms.options.has(Defect::UnsyncedWriteAcknowledged)
+}
+
+/// Whether *stored* waits for its write, at the coordinator and at any other replica.
+pub(super) fn stored_waits(is_strict: bool, syncs_weak: bool, options: Options) -> bool {
+    (is_strict || syncs_weak) && !options.has(Defect::UnsyncedWriteAcknowledged)
+}
+
+/// Waits until replies may leave. `waiting` has the write that each waits for, with its index. A reply whose write
+/// fails becomes a refusal.
+pub(crate) async fn until_durable(
+    node: &Node<impl Env>,
+    replies: &mut [ReplicaReply],
+    mut waiting: Vec<(WriteSeq, usize)>,
+) {
+    // Writes become durable in their order: once one is, all before it are.
+    waiting.sort_unstable();
+    while let Some((seq, index)) = waiting.pop() {
+        let Err(refusal) = node.disk.durable(seq).await else { break };
+        replies[index] = ReplicaReply::Refused(refusal);
+    }
+}

@@ -1,0 +1,176 @@
+//! Dots: the coordinating replica gives each eventual write a dot that was never used before.
+
+use quorate_anti_entropy::tombstones::Purged;
+use quorate_protocol::machine::MintRefusal;
+use quorate_protocol::notes::{Mark, Notes};
+use quorate_protocol::replica::key::{Key, StorageKey};
+use quorate_protocol::replica::record::Role;
+use quorate_protocol::replica::{Edit, Mint, Minted, Refusal, Seen, mint, needs_fresh_epoch};
+use quorate_protocol::{Context, Defect, KeyEpoch, KeyRecord, Level, Options, Tick};
+use quorate_ring::NodeId;
+
+use super::acknowledgement::stored_waits;
+use crate::env::{Disk, Event, RecordStore};
+use crate::replica::records::{Keeping, Records};
+use crate::replica::write_queue::WriteSeq;
+use crate::{Env, Node};
+
+/// Keys of which a fallback remembers the dots that it gave out. The server has 256 of these tables: a few megabytes
+/// over all of them.
+pub const FALLBACK_KEYS_MAX: usize = 40;
+
+/// Who gives out dots.
+#[derive(Clone, Copy, Debug)]
+pub struct Minter {
+    /// This node.
+    pub me: NodeId,
+    /// What it is to the key. A stranger acts as a fallback: it keeps no record.
+    pub role: Role,
+    /// Most keys of which a fallback remembers its dots.
+    pub fallback_keys_max: usize,
+    /// No run of dots older than this is continued.
+    pub epoch_floor: KeyEpoch,
+    /// The write's level.
+    pub level: Level,
+    /// As in [`Terms`].
+    pub syncs_weak: bool,
+    /// How to behave.
+    pub options: Options,
+}
+
+impl Minter {
+    /// Gives a write its dot in a record that has just been loaded.
+    ///
+    /// The write must have begun in time: after that its client may have sent it again elsewhere and been answered, and
+    /// others may have replaced it. This sending must not bring it back, nor, if it is blind, replace in turn what the
+    /// record holds. So `is_late` looks at the clock here, when the record is loaded and nothing is changed yet. A
+    /// pause of the process before this look refuses the write; one after it changes nothing, because what the write
+    /// replaces is settled. The look must never move ahead of the load.
+    ///
+    /// # Errors
+    /// The record is unchanged, and no dot was given out.
+    pub fn mint<S: RecordStore>(
+        self,
+        store: &mut S,
+        record: &mut KeyRecord,
+        write: &Mint,
+        is_late: impl FnOnce() -> bool,
+        notes: &mut Notes,
+    ) -> Result<Minted, MintRefusal> {
+        if is_late() && !self.options.has(Defect::WriteBeginsLate) {
+            notes.sometimes(Mark::BeganTooLate);
+            return Err(MintRefusal::Store(Refusal::Expired));
+        }
+        let fresh = if needs_fresh_epoch(record, self.epoch_floor, self.options) {
+            let epoch = store.key_epoch().map_err(|error| MintRefusal::Store(error.into()))?;
+            Some(if self.role == Role::Stranger { epoch.of_fallback() } else { epoch })
+        } else {
+            None
+        };
+        let found = write.edit.as_ref().and_then(|edit| Some((edit, store.purged().left_of(&edit.found)?)));
+        if let Some((edit, found)) = found {
+            let write = Mint { edit: Some(Box::new(Edit { found, ..Edit::clone(edit) })), ..write.clone() };
+            return mint(record, self.me, fresh, &write, self.options, notes);
+        }
+        let seen = left_to_replace(&store.purged(), record, &write.seen);
+        let shorter = seen.map(|seen| Mint { seen: Seen::Context(seen), ..write.clone() });
+        mint(record, self.me, fresh, shorter.as_ref().unwrap_or(write), self.options, notes)
+    }
+}
+
+/// What a client has seen, without the runs of dots that are purged and of which the record holds nothing, if there are
+/// any. A client that goes on with the context of its last write would carry ever more of them along.
+fn left_to_replace(purged: &Purged, record: &KeyRecord, seen: &Seen) -> Option<Context> {
+    let Seen::Context(seen) = seen else { return None };
+    let is_gone = |actor| purged.has_all_of(actor, seen) && record.eventual.live().all(|(dot, _)| dot.actor != actor);
+    seen.each_actor().any(is_gone).then(|| seen.without_actors(is_gone))
+}
+
+impl Records {
+    /// Gives a write its dot. Returns the write after which this replica, if it is a home of the key, holds it durably:
+    /// none if it does already.
+    ///
+    /// # Errors
+    /// The record is unchanged.
+    pub fn mint<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        minter: Minter,
+        write: &Mint,
+        is_late: impl FnOnce() -> bool,
+        notes: &mut Notes,
+    ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
+        let options = minter.options;
+        if minter.role == Role::Stranger {
+            return self.mint_as_fallback(store, key, minter, write, is_late, notes).map(|minted| (minted, None));
+        }
+        let waits = stored_waits(minter.level.is_strict(), minter.syncs_weak, options);
+        let transition = |record: &mut KeyRecord, store: &mut S| minter.mint(store, record, write, is_late, notes);
+        match self.change(store, key, Keeping::OnDisk, options, transition) {
+            Ok((minted, after)) => Ok((minted?, after.filter(|_| waits))),
+            Err(error) => self.mint_in_vain(store, key, minter, write, error.into()),
+        }
+    }
+
+    fn mint_as_fallback<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        minter: Minter,
+        write: &Mint,
+        is_late: impl FnOnce() -> bool,
+        notes: &mut Notes,
+    ) -> Result<Minted, MintRefusal> {
+        if minter.options.has(Defect::FallbackRepeatsDots) {
+            return mint(&mut KeyRecord::default(), minter.me, Some(KeyEpoch(1)), write, minter.options, notes);
+        }
+        let minted = self.fallback.change(key, minter.fallback_keys_max, |record| {
+            // The delta of a command may repeat versions, and their values are not remembered.
+            if write.edit.is_some() && record.eventual.live_count() > 0 {
+                *record = KeyRecord::default();
+            }
+            minter.mint(store, record, write, is_late, notes)
+        })?;
+        notes.sometimes(Mark::FallbackMinted);
+        Ok(minted)
+    }
+
+    fn mint_in_vain<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        minter: Minter,
+        write: &Mint,
+        refusal: Refusal,
+    ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
+        if refusal == Refusal::DiskFull
+            && minter.options.has(Defect::FullDiskAcknowledged)
+            && let Ok(mut record) = self.latest(store, key)
+        {
+            return minter
+                .mint(store, &mut record, write, || false, &mut Notes::default())
+                .map(|minted| (minted, None));
+        }
+        Err(MintRefusal::Store(refusal))
+    }
+}
+
+/// Runs [`Records::mint`] on this node, which has `role` for the key. A write is refused after `begin_by`.
+pub(crate) fn assign(
+    node: &Node<impl Env>,
+    key: &Key,
+    (role, level): (Role, Level),
+    write: &Mint,
+    begin_by: Option<Tick>,
+) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
+    let crate::Settings { id: me, fallback_keys_max, options, .. } = node.settings;
+    let (key, syncs_weak, mut notes) = (key.stored(), key.bucket().fsync_before_ack, Notes::default());
+    let minter = Minter { me, role, fallback_keys_max, epoch_floor: node.epoch_floor, level, syncs_weak, options };
+    let is_late = || begin_by.is_some_and(|begin_by| begin_by < node.now());
+    node.env.observe(Event::Minting(key, role));
+    let minted =
+        node.disk.with_record(key, |records, store| Ok(records.mint(store, key, minter, write, is_late, &mut notes)));
+    node.observe_marks(notes.take());
+    minted.map_err(MintRefusal::Store)?.inspect(|(minted, _)| node.env.observe(Event::Minted(key, write, minted)))
+}

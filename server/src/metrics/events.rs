@@ -1,0 +1,113 @@
+//! The node's [`Observer`]: turns its events into metrics and log lines.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorate_anti_entropy::Removed;
+use quorate_node::coordinator::operation::{Kind, Task};
+use quorate_node::env::{Event, Observer, Step};
+use quorate_protocol::machine::Input;
+use quorate_protocol::notes::Mark;
+use quorate_protocol::replica::{Refusal, ReplicaReply};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::{Dropped, Repairs};
+use crate::env::TokioEnv;
+use crate::membership::layout::log_change;
+use crate::node::Server;
+
+/// What is kept with an operation.
+#[derive(Debug, Default)]
+pub(crate) struct Trace {
+    repairs: Repairs,
+    /// The process waits for the operation before it stops.
+    background: Option<TaskTrackerToken>,
+}
+
+impl Observer for TokioEnv {
+    type Trace = Trace;
+
+    // Each caller names one variant, so inlining leaves only its arm.
+    #[inline(always)]
+    fn observe(&self, event: Event<'_, Trace>) {
+        let metrics = &*self.metrics;
+        match event {
+            Event::Operation(task, step) => self.observe_step(task, step),
+            Event::Mark(Mark::RoundContended) => _ = metrics.lin_contention.inc(),
+            Event::Mark(Mark::Absorbed) => _ = metrics.lin_absorptions.inc(),
+            Event::Mark(Mark::StickyRound) => _ = metrics.lin_sticky.inc(),
+            Event::Answered(op, level, begun, ending) => {
+                metrics.answered(op, level, ending, Duration::from_micros(self.clock.tick().since(begun)));
+            }
+            Event::Overloaded => _ = metrics.overloaded.inc(),
+            Event::Siblings(level) => metrics.conflict(level),
+            Event::Scanned(level, keys) => metrics.scanned(level, keys),
+            Event::Collection(bytes) => metrics.collection_left(bytes),
+            Event::Minted(.., minted) => metrics.collection_left(minted.collection_bytes),
+            Event::Served(key, request, _, ReplicaReply::Refused(Refusal::BallotUsedTwice)) => {
+                metrics.ballots_used_twice.inc();
+                let bucket = key.bucket();
+                tracing::error!(%bucket, %request, "two states came with one ballot: a proposer is broken");
+            }
+            Event::Mark(_) | Event::Serving(..) | Event::Served(..) | Event::Minting(..) => {}
+            background => observe_background(&self.server(), background),
+        }
+    }
+}
+
+impl TokioEnv {
+    #[inline(always)]
+    fn observe_step(&self, task: &mut Task<Trace>, step: Step<'_>) {
+        let (metrics, trace, is_read) = (&*self.metrics, &mut task.trace, matches!(task.kind, Kind::Read | Kind::Look));
+        match step {
+            Step::Input(_, Input::BallotRefused) => {
+                tracing::error!("a ballot is too far ahead to be followed: a proposer is broken");
+            }
+            Step::Input(_, Input::Reply { from, reply }) if is_read => {
+                trace.repairs.replied(task.level, *from, reply, metrics)
+            }
+            Step::Request(_, to, request) if is_read => trace.repairs.sent(task.level, to, request, metrics),
+            Step::HintWritten => metrics.hint_stored(task.level),
+            Step::HintDropped(target) => self.server().hints_dropped(target, Dropped::Full, 1),
+            Step::ProposerStarted(..) => trace.background = Some(self.background.token()),
+            Step::Decided(_, done) => metrics.lin_rounds.observe(f64::from(done.receipt.rounds)),
+            Step::Answering => {
+                trace.repairs.answered();
+                // Before the answer leaves: its client may then stop the node.
+                trace.background = Some(self.background.token());
+            }
+            Step::CutShort => _ = metrics.cut_short.inc(),
+            Step::Input(..) | Step::Request(..) | Step::Submitted(..) | Step::Waiting(_) | Step::Ended => {}
+        }
+    }
+}
+
+/// The events of background tasks.
+fn observe_background(server: &Server, event: Event<'_, Trace>) {
+    let Server { node, healing, metrics, links, .. } = server;
+    match event {
+        Event::LayoutSwitched(before, layout, dropping) => log_change(node.me(), before, layout, dropping),
+        Event::LayoutApplied(_) => healing.placed(&node.placement.map(), node.now()),
+        Event::LayoutAnnounced => server.layout_changed.send_replace(()),
+        Event::PeerStopping(peer) => _ = links.peer(peer).inspect(|link| link.stopping()),
+        Event::Pulled(peer, partition, bytes) => {
+            healing.pulled(partition, bytes);
+            metrics.keys_pulled.inc();
+            if let Some(link) = links.peer(peer) {
+                link.pulled.0.fetch_add(1, Ordering::Relaxed);
+                link.pulled.1.fetch_add(bytes, Ordering::Relaxed);
+            }
+        }
+        Event::Compared(peer, groups, at) => healing.synced(peer, groups, at),
+        Event::Purged(.., is_gone) => _ = metrics.keys_purged.inc_by(is_gone.into()),
+        Event::HintsRemoved(_, Removed::Delivered, count) => _ = metrics.hints_replayed.inc_by(count),
+        Event::HintsRemoved(peer, Removed::Expired, count) => server.hints_dropped(peer, Dropped::Expired, count),
+        Event::HintsRemoved(peer, Removed::GivenUp, count) => {
+            tracing::warn!(%peer, count, "hints are given up: the peer will never take them");
+            server.hints_dropped(peer, Dropped::Refused, count);
+        }
+        Event::Settling => _ = metrics.transactions_settled.inc(),
+        Event::Finished => _ = metrics.lin_finished.inc(),
+        _ => {}
+    }
+}

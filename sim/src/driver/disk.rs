@@ -1,0 +1,194 @@
+//! The node's [`Disk`] under simulation: a map of records, and a queue of writes that a crash can lose.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::channel::oneshot;
+use quorate_anti_entropy::tombstones::{PartId, Purged};
+use quorate_anti_entropy::{Found, Hint, HintLoad, MerkleTrees};
+use quorate_node::env::{Disk, Page, Walk};
+use quorate_node::message::RangeRequest;
+use quorate_node::replica::records::{Keeping, Records};
+use quorate_node::replica::write_queue::WriteSeq;
+use quorate_node::service::scan::page::{HeldKey, HeldPage};
+use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::{KeyRecord, ProtocolVersion};
+use quorate_ring::{NodeId, RingEpoch};
+
+use super::env::SAME_PROCESS;
+use super::executor::Handle;
+use super::host::DiskHost;
+use super::{Action, Env, Node, Waiter};
+use crate::disk::{Change, NodeRecord};
+use crate::message::Key;
+
+impl Handle {
+    fn last_write(&self) -> WriteSeq {
+        self.with(|node, _| node.disk.queue().last())
+    }
+
+    fn write(&self, change: impl FnOnce(&mut Node) -> Change) -> Result<(), Refusal> {
+        self.with(|node: &mut Node, env: &mut Env<'_>| {
+            let change = node.disk.takes_writes().then(|| change(node)).ok_or(Refusal::DiskFull)?;
+            node.write(env, change);
+            Ok(())
+        })
+    }
+}
+
+impl Disk for Handle {
+    type Error = Refusal;
+    type Store<'a> = DiskHost<'a>;
+
+    fn with_record<T>(
+        &self,
+        _: &StorageKey,
+        work: impl FnOnce(&mut Records, &mut DiskHost<'_>) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        self.with(|node, env| node.with_records(env, work))
+    }
+
+    fn with_trees<T>(&self, look: impl FnOnce(&MerkleTrees) -> T) -> T {
+        self.with(|node, _| look(&node.process.trees))
+    }
+
+    fn with_purged<T>(&self, look: impl FnOnce(&Purged) -> T) -> T {
+        self.with(|node, _| look(&node.disk.current().purged))
+    }
+
+    fn change_purged(&self, change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>) -> Result<(), Refusal> {
+        self.write(|node| {
+            let mut purged = Box::new(node.disk.current().purged.clone());
+            change(&mut purged);
+            Change::Purged(purged)
+        })
+    }
+
+    fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal> {
+        self.write(|node| Change::Node(NodeRecord { layout: Arc::clone(layout), ..node.disk.current().node.clone() }))
+    }
+
+    fn expect_promises(&self, epoch: RingEpoch) {
+        self.with(|node, env| node.with_records(env, |_, host| host.expect_promises(epoch)));
+    }
+
+    async fn walk<T: Send + 'static>(
+        &self,
+        walk: Walk,
+        mut pick: impl FnMut(&[u8], KeyRecord) -> Option<(T, usize)> + Send + 'static,
+    ) -> Result<Page<T>, Refusal> {
+        let (key, stored) = (Key::in_part(walk.part), Key::in_part(walk.part).stored());
+        let record = self.with(|node, _| node.disk.durable().records.get(&key).cloned());
+        let record = record.filter(|record| !record.is_empty() && walk.wants(stored.key()));
+        let entries = record.and_then(|record| pick(stored.key(), record)).map(|(entry, _)| entry);
+        Ok(Page { entries: entries.into_iter().collect(), more: false })
+    }
+
+    async fn read_range(&self, request: RangeRequest, now_ms: u64) -> Result<HeldPage, Refusal> {
+        let (mut page, mut bytes, (first, _)) = (HeldPage::default(), 0, request.range.bounds());
+        let is_wanted = |key: Key| request.partitions.contains(&key.partition()) && key.stored().key() >= &first[..];
+        self.with(|node, _| {
+            let records = node.disk.durable().records.range(..Key::REGISTER);
+            let mut records = records.filter(|(key, _)| is_wanted(**key)).peekable();
+            while let Some((key, record)) = records.next() {
+                let name = key.name();
+                let held = HeldKey::new(key.partition(), name, record.clone(), request.with_values, now_ms);
+                if !page.push(held, &mut bytes, request.keys_max) && records.peek().is_some() {
+                    return page.cut();
+                }
+            }
+        });
+        Ok(page)
+    }
+
+    async fn build_tree(&self, part: StoredPart) {
+        self.with(|node, _| node.disk.current().count(Key::in_part(part), &mut node.process.trees));
+    }
+
+    async fn drop_parts(&self, parts: &[StoredPart]) -> Result<(), Refusal> {
+        for key in parts.iter().map(|part| Key::in_part(*part)) {
+            let (stored, options) = (key.stored(), self.options.core);
+            let (held, _) = self.with_record(&stored, |records, host| {
+                records.change(host, &stored, Keeping::OnDisk, options, |record, _| std::mem::take(record))
+            })?;
+            if held != KeyRecord::default() {
+                self.with(|_, env| env.actions.push(Action::Dropped(key)));
+            }
+        }
+        self.sync().await
+    }
+
+    async fn reclaim_space(&self) {}
+
+    async fn mark_directory(&self, version: ProtocolVersion) -> Result<(), Refusal> {
+        self.write(|node| Change::Node(NodeRecord { version, ..node.disk.current().node.clone() }))?;
+        self.sync().await
+    }
+
+    fn directory_version(&self) -> ProtocolVersion {
+        self.with(|node, _| node.disk.durable().node.version)
+    }
+
+    fn hint_load(&self, target: NodeId) -> HintLoad {
+        self.with(|node, _| node.disk.current().hint_load(target))
+    }
+
+    fn hint_targets(&self) -> Vec<NodeId> {
+        let has_hints =
+            |node: &Node, peer| node.disk.current().hints.range((peer, 0)..=(peer, u64::MAX)).next().is_some();
+        self.with(|node, _| node.process.peers.keys().copied().filter(|peer| has_hints(node, *peer)).collect())
+    }
+
+    fn load_hints(&self, target: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)> {
+        self.with(|node, _| {
+            let kept = node.disk.durable().hints.range((target, after + 1)..=(target, u64::MAX)).take(count_max);
+            kept.map(|((_, seq), hint)| (*seq, Found::Hint(hint.clone()))).collect()
+        })
+    }
+
+    fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<WriteSeq, Refusal> {
+        self.with(|node, _| node.disk.takes_hint(hint)).then_some(()).ok_or(Refusal::DiskFull)?;
+        self.write(|node| Change::Hint(target, node.disk.number_hint(), hint.clone()))?;
+        Ok(self.last_write())
+    }
+
+    fn remove_hint(&self, target: NodeId, seq: u64) -> Result<(), Refusal> {
+        self.write(|_| Change::HintGone(target, seq))
+    }
+
+    async fn durable(&self, seq: WriteSeq) -> Result<(), Refusal> {
+        let (tell, told) = oneshot::channel();
+        self.with(|node, env| node.when_durable(env, seq, Waiter::Task(tell)));
+        told.await.expect(SAME_PROCESS).map_err(|_full| Refusal::DiskFull)
+    }
+
+    fn sync(&self) -> impl Future<Output = Result<(), Refusal>> {
+        self.durable(self.last_write())
+    }
+
+    // A simulated disk has no files, so none is cached or damaged.
+
+    async fn clear_cache(&self) {}
+
+    async fn check_files(&self) -> bool {
+        true
+    }
+
+    fn has_damage(&self) -> bool {
+        false
+    }
+
+    fn is_part_damaged(&self, _: StoredPart) -> bool {
+        false
+    }
+
+    async fn rewrite_part(&self, _: StoredPart) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    async fn remove_damaged_files(&self, _: &[StoredPart]) -> Result<(), Refusal> {
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! The node's [`Observer`] under simulation: turns its events into facts for the checker.
+
+use std::sync::Arc;
+
+use quorate_node::coordinator::operation::Task;
+use quorate_node::env::{Event, Observer, Step};
+use quorate_node::replica::Terms;
+use quorate_protocol::machine::Input;
+use quorate_protocol::notes::{Mark, Notes};
+use quorate_protocol::paxos::{PaxosReply, PaxosRequest};
+use quorate_protocol::replica::record::Role;
+use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, apply};
+use quorate_protocol::{Actor, KeyRecord};
+
+use super::chain::Basis;
+use super::executor::Handle;
+use super::{Action, Env, MintRecord, Node};
+use crate::census::{ChainPosition, Sight};
+use crate::message::Key;
+use crate::options::Traffic;
+
+impl Observer for Handle {
+    type Trace = Basis;
+
+    fn observe(&self, event: Event<'_, Basis>) {
+        self.with(|node, env| match event {
+            Event::Mark(mark) => env.actions.push(Action::Mark(mark)),
+            Event::Operation(task, step) => node.observe_step(env, task, step),
+            Event::Serving(key, request) => {
+                let only_reads = matches!(
+                    request,
+                    ReplicaRequest::Read { .. } | ReplicaRequest::Paxos { request: PaxosRequest::Read { .. }, .. }
+                );
+                node.process.record_before = (!only_reads).then(|| node.latest(env, Key::of(key)));
+            }
+            Event::Served(key, request, terms, reply) => node.observe_served(env, Key::of(key), request, terms, reply),
+            Event::Minting(key, role) => {
+                let is_needed = role == Role::Home && env.options.traffic == Traffic::Types;
+                node.process.record_before = is_needed.then(|| node.latest(env, Key::of(key)));
+            }
+            Event::Minted(key, write, minted) => node.observe_minted(env, Key::of(key), write, minted),
+            Event::LayoutSwitched(_, layout, _) => node.layout = Arc::clone(layout),
+            Event::LayoutApplied(layout) => env.actions.push(Action::Layout(Arc::clone(layout))),
+            Event::Taken(from) => env.actions.push(Action::Taken(from)),
+            Event::Purged(key, purge, is_gone) => {
+                let has_paxos = purge.deleted.each_actor().any(|actor| matches!(actor, Actor::Chain(_)));
+                env.actions.extend(is_gone.then_some(Action::Mark(Mark::KeyPurged)));
+                env.actions.extend((is_gone && has_paxos).then_some(Action::Mark(Mark::ChainPurged)));
+                env.actions.push(Action::Purged(Key::of(key), purge.deleted.clone()));
+            }
+            _ => {}
+        });
+    }
+}
+
+impl Node {
+    fn observe_step(&mut self, env: &mut Env<'_>, task: &mut Task<Basis>, step: Step<'_>) {
+        let (key, basis) = (Key::of(task.key.stored()), &mut task.trace);
+        match step {
+            Step::Input(proposer, input) => {
+                if let Input::Reply { from, reply } = input
+                    && *from == self.id
+                {
+                    say(env, key, reply);
+                }
+                proposer.inspect(|proposer| basis.hear(proposer, input));
+            }
+            Step::Request(proposer, _, ReplicaRequest::Paxos { request, .. }) => {
+                env.actions.extend(basis.proposed(proposer, request).map(|sight| Action::Chain(key, sight)));
+            }
+            Step::HintDropped(_) => env.actions.push(Action::Mark(Mark::HintRefused)),
+            Step::ProposerStarted(proposer, prepared) => *basis = Basis::of(proposer, prepared),
+            Step::Submitted(proposer, ticket) => basis.take(proposer, ticket),
+            Step::Decided(ticket, _) if basis.has_joined(ticket) => {
+                env.actions.push(Action::Chain(key, Sight::AnsweredEarly))
+            }
+            Step::Waiting(proposer) => basis.rest(proposer),
+            Step::Ended => self.process.awaited.retain(|(number, _)| *number != task.id.number),
+            Step::Request(..) | Step::Decided(..) | Step::HintWritten | Step::Answering | Step::CutShort => {}
+        }
+    }
+
+    fn observe_served(
+        &mut self,
+        env: &mut Env<'_>,
+        key: Key,
+        request: &ReplicaRequest,
+        terms: &Terms,
+        reply: &ReplicaReply,
+    ) {
+        let Some(before) = self.process.record_before.take() else { return };
+        let after = self.latest(env, key);
+        if let ReplicaRequest::Paxos { request: PaxosRequest::Learn { state: None, .. }, .. } = request
+            && *reply == ReplicaReply::Paxos(Box::new(PaxosReply::Learned))
+        {
+            let mut long = before.clone();
+            apply(&mut long, &terms.partition, request, terms.options, &mut Notes::default());
+            assert_eq!(after, long, "the short way of a Learn leads where the long one does");
+        }
+        if *reply == ReplicaReply::Refused(Refusal::BallotUsedTwice) {
+            env.actions.push(Action::Chain(key, Sight::BallotTwice));
+        }
+        if after != before {
+            note_change(env, key, &before, &after);
+        }
+    }
+
+    fn observe_minted(&mut self, env: &mut Env<'_>, key: Key, write: &Mint, minted: &Minted) {
+        let before = self.process.record_before.take().map(|record| record.eventual);
+        let covers = minted.delta.context().clone();
+        let past = match (before, &write.seen, &write.edit) {
+            (Some(before), _, Some(edit)) => before.merged(&edit.found),
+            (Some(before), Seen::Blind, None) => before,
+            _ => minted.delta.clone(),
+        };
+        env.actions.push(Action::Minted(MintRecord {
+            key,
+            dot: minted.dot,
+            op: write.op,
+            body: write.body.clone(),
+            covers,
+            past: past.known().clone(),
+            hlc: write.hlc,
+            is_retry: write.edit.as_ref().is_some_and(|edit| edit.is_retry),
+        }));
+    }
+}
+
+/// Notes what a replica says of a chain when it says it.
+pub(super) fn say(env: &mut Env<'_>, key: Key, reply: &ReplicaReply) {
+    let ReplicaReply::Paxos(reply) = reply else { return };
+    let sight = match &**reply {
+        PaxosReply::Accepted { ballot } => Sight::Voted(*ballot),
+        PaxosReply::Promised { ballot, .. } => Sight::Promised(*ballot),
+        PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => return,
+    };
+    env.actions.push(Action::Chain(key, sight));
+}
+
+/// Notes how a record changed, as far as its chain is concerned.
+fn note_change(env: &mut Env<'_>, key: Key, before: &KeyRecord, after: &KeyRecord) {
+    let (from, to) = (ChainPosition::of(&before.paxos), ChainPosition::of(&after.paxos));
+    if from != to {
+        env.actions.push(Action::Chain(key, Sight::Moved { before: from, after: to }));
+    }
+    if env.options.traffic == Traffic::Types && key != Key::REGISTER && before.eventual != after.eventual {
+        env.actions.push(Action::Holds(key, after.eventual.clone()));
+    }
+    let known: Vec<_> = before.eventual.live().map(|(dot, _)| dot).collect();
+    let is_new = |dot| matches!(dot, quorate_protocol::Dot { actor: Actor::Chain(_), .. }) && !known.contains(&dot);
+    let shown: Vec<_> =
+        after.eventual.live().filter(|(dot, _)| is_new(*dot)).map(|(dot, version)| (dot, version.clone())).collect();
+    if !shown.is_empty() {
+        env.actions.push(Action::Chain(key, Sight::Shown(shown)));
+    }
+}
