@@ -1,10 +1,10 @@
-//! Planted bugs: rules of the protocol, each of which a core can be told to break.
+//! Planted bugs: each breaks one rule of the protocol, so that tests can show that the checkers notice.
 //!
-//! A checker that never found a bug proves nothing. Every defect here is one that a store of this kind has had, or that
-//! the rule it breaks exists to prevent; a simulation with it must fail, and the catalogue says how soon it does.
+//! Each defect is a bug that a store of this kind has had, or that its rule exists to prevent. A simulation with it
+//! must fail, and the catalogue says how soon it does.
 //!
-//! All are acted on in code that ships, at the rule they break (`options.has(..)`); what they do here in more than a
-//! line is in `mutations`. [`Defect::of_nodes`] refuses those that only clients can have.
+//! Each is planted in the code that ships, at the rule that it breaks (`options.has(..)`). A bug that needs code of its
+//! own has it in `mutations`. [`Defect::of_nodes`] refuses the bugs that only clients can have.
 
 use std::fmt;
 use std::str::FromStr;
@@ -72,7 +72,7 @@ defects! {
         "A hint that may be the only copy of a write expires like any other."
     OnlyCopyGivenUp "only-copy-given-up"
         "A hint that its replica does not take is given up, be it the only copy of a write."
-    // Comparison.
+    // Anti-entropy sync.
     LeafNotUpdated "leaf-not-updated"
         "A replica's hash tree does not follow when a key is deleted."
     // Deleted keys.
@@ -124,7 +124,7 @@ defects! {
         "A coordinator begins an eventual write after the time by which its client wanted it begun."
     DefiniteFailureAfterForward "definite-failure-after-forward"
         "A node that hears no more of a write it handed on reports it as not applied."
-    // Consensus.
+    // Paxos.
     CleanJudgedByReplier "clean-judged-by-replier"
         "A replica leaves out of its answer the eventual versions that its own accepted state has seen, whether or not \
          that state is chosen."
@@ -192,7 +192,7 @@ defects! {
         "Whoever follows a key is not told of a change that came while no question of its was waiting."
     PromiseNotSynced "promise-not-synced"
         "A replica promises from memory, and begins anew after a crash as if it had promised nothing."
-    // Moves.
+    // Rebalancing.
     LeftoverTakenForChosen "leftover-taken-for-chosen"
         "A state that a majority holds is taken for chosen, although it was proposed when the key had other home \
          replicas."

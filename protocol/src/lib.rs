@@ -1,16 +1,18 @@
-//! What a replica, a coordinator and a client decide, without clock, network or disk.
+//! The replication protocols: what a replica, a coordinator and a client decide, without clock, network or disk.
 //!
 //! Everything here is a pure core: the same state, tick and input give the same effects, under tokio, under virtual
 //! time and inside a model checker. Two shapes cover it all:
 //!
-//! - *operation machines* (`step(now, input, out)`): [`quorum::write`], [`quorum::read`], [`client`];
+//! - *operation machines* (`step(now, input, out)`, see [`machine`]): in [`quorum`], [`paxos`] and [`client`];
 //! - *replica transitions* (`apply(record, ..) -> reply`): [`replica`].
 //!
-//! Read in this order: [`version::context`] and [`version::siblings`] (what a key holds), [`quorum::level`] and [`quorum::size`] (who must take part),
-//! [`replica`] (what one node does), [`quorum`] (what a coordinator does), [`client`] (what a client does),
-//! [`api::failure`] (what everybody may conclude), [`membership::incarnation`] and [`membership::identity`] (whether a node is the one that its peers
-//! know), [`membership::generation`] (how a rebuilt node repeats no number), [`membership::protocol_version`] (what two releases share).
-//! [`options`] and [`defect`] say how tests make the cores awkward or wrong.
+//! Read in this order:
+//!
+//! - [`version`] and [`replica`]: what a key holds, and how one node changes it;
+//! - [`quorum`], [`paxos`] and [`transaction`]: eventual, linearizable and multi-key operations;
+//! - [`api`] and [`client`]: requests, failures and retries;
+//! - [`membership`] and [`admission`]: layouts and the identity of nodes; users and quotas;
+//! - [`options`] and [`defect`]: how tests force rare paths and plant bugs.
 
 pub mod admission;
 pub mod api;

@@ -1,4 +1,4 @@
-//! The one shape of an operation machine: inputs in, effects out.
+//! State machines of operations: inputs in, effects out.
 //!
 //! A machine is stepped with the current tick and one [`Input`]; it puts [`Effect`]s into an [`Outbox`], which the
 //! driver drains and carries out. The machine never waits: whatever it waits for comes back as an input. Extra, late
@@ -17,7 +17,7 @@ use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, TooMan
 use crate::version::hlc::Hlc;
 use crate::version::siblings::Siblings;
 
-/// A key's home replicas, after some of them have changed while an operation was under way.
+/// A key's new replicas, after a layout change during an operation.
 #[derive(Clone, Debug)]
 pub struct Moved {
     /// Those that count from now on.
@@ -26,12 +26,12 @@ pub struct Moved {
     pub down: BTreeSet<NodeId>,
     /// The ring epoch this node acts under now.
     pub epoch: RingEpoch,
-    /// The ring epoch at which they became the key's homes.
+    /// The ring epoch at which they became the key's replicas.
     pub since: RingEpoch,
 }
 
 impl Moved {
-    /// Whether a refusal answers what was asked before the change, and so says nothing.
+    /// Whether a refusal answers a request from before the change. The machine ignores it then.
     pub(crate) fn is_past(since: RingEpoch, epoch: RingEpoch, refusal: &Refusal) -> bool {
         matches!(refusal, Refusal::OtherEpoch { here } if (since..=epoch).contains(here))
     }
@@ -48,7 +48,7 @@ pub enum Timer {
     Hint,
     /// A message may have been lost: send it again.
     Resend,
-    /// Another proposer was in the way: try again.
+    /// The backoff after a rejection is over: try again.
     Retry,
 }
 
@@ -76,13 +76,13 @@ pub enum Input {
     HintRefused(NodeId),
     /// To `DrawBallot`.
     Drawn(Drawn),
-    /// To `DrawBallot`: what was seen is too far ahead to be followed.
+    /// To `DrawBallot`: the ballot that the machine has seen is too far ahead.
     BallotRefused,
     /// A timer that the machine had set went off.
     Timer(Timer),
 }
 
-/// What a proposer needs for one round, none of it ever given out before.
+/// The fresh ballots and the time that a proposer needs for one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Drawn {
     /// The earliest that the time of day can be, in milliseconds since 1970.
@@ -118,14 +118,14 @@ pub enum MintRefusal {
 /// What a machine asks of its driver; `A` is its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<A> {
-    /// Send a request to a home replica, this node included; answer with `Reply` or `PeerDown`.
+    /// Send a request to a replica, this node included; answer with `Reply` or `PeerDown`.
     Send {
         /// The replica.
         to: NodeId,
         /// What to ask.
         request: ReplicaRequest,
     },
-    /// Give the write a dot: as a home replica in this node's record, as a stranger without keeping any record.
+    /// Give the write a dot. A home replica stores the write in its record; a fallback keeps no record.
     Mint {
         /// The write.
         mint: Mint,
@@ -134,7 +134,7 @@ pub enum Effect<A> {
     },
     /// Keep a durable hint here for a replica that may lack `delta`; answer with `HintKept` or `HintRefused`.
     KeepHint {
-        /// Whom it is for.
+        /// The replica.
         target: NodeId,
         /// What the replica may lack.
         delta: Siblings,
@@ -193,7 +193,7 @@ impl fmt::Display for Input {
     }
 }
 
-/// An empty outbox keeps room for so many effects.
+/// The capacity that an empty outbox keeps.
 const EFFECTS_KEPT: usize = 128;
 
 /// Where a machine puts its effects and marks; the driver drains it after every step.
@@ -225,7 +225,7 @@ impl<A> Outbox<A> {
         std::mem::take(&mut self.effects).into()
     }
 
-    /// Takes the first of them. Some room stays for those of the next step.
+    /// Takes the first effect. The outbox keeps some capacity for the next step.
     pub fn pop(&mut self) -> Option<Effect<A>> {
         if self.effects.is_empty() {
             self.effects.shrink_to(EFFECTS_KEPT);

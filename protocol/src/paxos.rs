@@ -1,15 +1,16 @@
-//! The linearizable chain of one key: a compare-and-set register without a leader, whose state is the key's whole
-//! sibling set.
+//! Paxos: one linearizable compare-and-set register per key, without a leader. Its state is the key's sibling set.
 //!
-//! Read in this order: [`ballot`] (who may propose, and in which order), [`state`] (what is agreed on, and how
-//! operations change it), [`dedup`] (why a retry is not applied twice), [`confirmed`] (what need not be remembered for
-//! that), [`acceptor`], [`message`] and [`replica`] (what one replica promises, accepts and says), [`read`] (a
-//! linearizable read: one round trip, or two with repair), [`operation`] and [`proposer`] (everything that changes the
-//! key), [`crate::transaction::votes`] (the key's part in transactions).
+//! Read in this order:
 //!
-//! **The chain** is the sequence of states that were *chosen*: accepted at one ballot by a majority of the home
-//! replicas. Every state that was chosen later has all earlier chosen ones among its ancestors, because a proposer
-//! extends the highest accepted state of a majority, chosen or not.
+//! - [`ballot`] and [`state`]: the order of proposals, and what the replicas agree on;
+//! - [`dedup`] and [`confirmed`]: why a retry is not applied twice, and which operations a key may forget;
+//! - [`acceptor`], [`message`], [`replica`] and [`volatile`]: what one replica promises, accepts, answers and stores;
+//! - [`read`]: a linearizable read, in one round trip, or two with repair;
+//! - [`operation`] and [`proposer`]: all changes of the key, including its [votes](crate::transaction::votes).
+//!
+//! **The register** is the sequence of states that were *chosen*: accepted at one ballot by a majority of the replicas.
+//! Each chosen state descends from all earlier chosen ones, because a proposer extends the highest accepted state of a
+//! majority, chosen or not.
 //!
 //! Sources: Rystsov, *CASPaxos: Replicated State Machines without logs* (2018); Lamport, *Paxos Made Simple* (2001).
 

@@ -1,12 +1,14 @@
-//! The eventual mode: what a coordinator does with reads and writes that need no consensus.
+//! Quorum replication: how a coordinator runs eventual reads and writes, which need no consensus.
 //!
-//! - [`mod@write`]: give the write a dot, spread it, answer when the level is met, keep hints for those that missed it;
+//! - [`level`], [`size`] and [`tally`]: consistency levels, their quorums, and the count of replies;
+//! - [`mod@write`]: give the write a dot, replicate it, answer when the level is met, keep hints for the other
+//!   replicas;
 //! - [`read`]: ask, merge, answer, and repair stale replicas, before the answer at strict levels and after it
 //!   otherwise;
-//! - [`read_repair`]: who is stale and what to send, as a value;
+//! - [`read_repair`]: which replicas are stale, and what to send them;
 //! - [`undecided`]: how strict levels see what Paxos has chosen;
 //! - [`route`]: who coordinates a write;
-//! - [`report`]: what became of every home replica, for receipts and failures.
+//! - [`report`]: what became of every replica, for receipts and failures.
 //!
 //! Sources: Dynamo (SOSP'07) §4.5 to §4.7; Riak KV; DDIA chapter 5, "Leaderless Replication".
 

@@ -1,29 +1,30 @@
-//! What one replica does with one key's record.
+//! Replica: applies requests to one key's record, and gives writes their dots.
 //!
 //! **Promise.** [`apply`] and [`mint`] are functions of the record and the request alone. The driver loads the record,
 //! calls them, persists the record if it changed, and only then lets the reply out: a reply describes durable state
 //! only.
 //!
-//! **Rules** (who takes part: a coordinator asks, a home replica answers).
-//! - *Upon any request that names a ring epoch*: act only if the key's home replicas are the same here as at that
-//!   epoch; otherwise say which epoch it is here.
+//! **Rules** (who takes part: a coordinator asks, a replica answers).
+//! - *Upon any request that names a ring epoch*: act only if the key's replicas are the same here as at that epoch;
+//!   otherwise say which epoch it is here.
 //! - *Upon any request while not on the key's preference list*: refuse; such a copy does not count.
 //! - *Upon `Replicate`*: merge the delta, acknowledge. Storing the same delta again changes nothing and is acknowledged
 //!   again.
 //! - *Upon `Read`*: answer with the whole sibling set. Tell a strict read if that may lack a linearizable write
 //!   ([`crate::quorum::undecided`]).
-//! - *Upon `Replicate` in a bucket of linearizable writes only*: refuse versions that no chain made; repair of chain
-//!   versions passes.
-//! - *Upon a message about the chain*: see [`crate::paxos`].
+//! - *Upon `Replicate` in a bucket of linearizable writes only*: refuse versions that Paxos did not make. Repairs of
+//!   Paxos versions pass.
+//! - *Upon a Paxos message*: see [`crate::paxos`].
 //! - *Upon a mint* (the coordinator's own record): give the write a dot that was never given out before, and merge its
 //!   delta. Refuse before that if the key would have more live versions than its bucket allows, or more bytes than a
 //!   message carries, or the write a context that is too long. A merge is never refused: what several coordinators have
 //!   taken at the same time may together have more bytes than can be read, until a write replaces it.
 //!
-//! **Dots are never given out twice.** `n` counts on in the record's own run of dots. A fresh run begins whenever the
-//! record knows of none, or its run is older than `epoch_floor`, the first run of a process whose predecessor did not
-//! stop cleanly: that process may have sent a dot it failed to make durable. `n` is never derived from the context
-//! (riak_kv#679).
+//! **Dots are never given out twice.** `n` counts up within the record's key epoch. A fresh key epoch begins if the
+//! record has none, or one below `epoch_floor`. That is the first key epoch after an unclean stop: the stopped process
+//! may have sent a dot that was not yet durable. `n` is never derived from the context (riak_kv#679).
+//!
+//! [`record`] defines the record, and [`key`] its key in the store.
 //!
 //! Sources: Dynamo (SOSP'07) §4.4; basho/riak_kv issue 679 and pull requests 1094, 1643.
 
@@ -52,7 +53,7 @@ use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::siblings::{Body, Siblings, Writer};
 
-/// What a coordinator asks of a home replica, about one key.
+/// What a coordinator asks of a replica, about one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaRequest {
     /// Return the sibling set.
@@ -67,9 +68,9 @@ pub enum ReplicaRequest {
         /// One write, or a merged state during repair and hand-over.
         delta: Siblings,
     },
-    /// Take part in the key's linearizable chain.
+    /// A message for the key's Paxos acceptor.
     Paxos {
-        /// Act only at this ring epoch. A `Learn` speaks of what is chosen already, and is taken at any.
+        /// Act only at this ring epoch. A `Learn` reports a chosen state, and is valid at any.
         epoch: RingEpoch,
         /// What to do.
         request: PaxosRequest,
@@ -135,7 +136,7 @@ impl fmt::Display for ReplicaRequest {
     }
 }
 
-/// What a home replica answers. Everything it says is durable there.
+/// What a replica answers. Everything it says is durable there.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaReply {
     /// To `Read`: the sibling set.
@@ -145,7 +146,7 @@ pub enum ReplicaReply {
     },
     /// To `Replicate`: the delta is merged.
     Stored,
-    /// To `Chain`.
+    /// To `Paxos`.
     Paxos(Box<PaxosReply>),
     /// Nothing was done.
     Refused(Refusal),
@@ -161,18 +162,18 @@ pub enum ReplicaReply {
 pub enum Retired {
     /// It does not hold the same.
     No,
-    /// It holds exactly the same, and gives out no more dots of the key's runs.
+    /// It holds exactly the same, and gives out no more dots in these key epochs.
     Here,
-    /// So do all home replicas, or did: the key was purged somewhere.
+    /// So do all replicas, or did: the key was purged somewhere.
     Everywhere,
-    /// The same, but nobody has ended these runs: they may have more dots, which were not deleted.
+    /// The same, but these key epochs are still open: they may have more dots, which were not deleted.
     EverywhereBut(Vec<Actor>),
 }
 
 /// Why a replica did nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// The request named a ring epoch at which the key had other home replicas, or one that is not known here yet.
+    /// The request named a ring epoch at which the key had other replicas, or one that is not known here yet.
     #[error("acts at ring epoch {here}, not at the one asked for")]
     OtherEpoch {
         /// The epoch the replica acts under.
@@ -203,7 +204,7 @@ pub enum Refusal {
     /// The replica's peers do not trust its data directory.
     #[error("is quarantined: its data directory is not the one its peers know")]
     Quarantined,
-    /// The replica has just started, and too few of its peers have said yet that they know its data directory.
+    /// The replica has just started, and too few peers have answered the identity check of its data directory.
     #[error("has started and waits for its peers to accept its data directory")]
     NotVouched,
     /// The key's bucket takes linearizable writes only.
@@ -350,11 +351,11 @@ pub struct Mint {
 pub struct Edit {
     /// The change.
     pub command: Command,
-    /// An earlier sending may have been applied. The time of the write is that of the first.
+    /// An earlier attempt may have been applied. The time of the write is that of the first.
     pub is_retry: bool,
     /// What has expired by this time is removed first, in milliseconds since 1970.
     pub now_ms: u64,
-    /// What other replicas were found to hold. It is taken in first.
+    /// What the read before the write found on the replicas. It is merged first.
     pub found: Siblings,
 }
 
@@ -369,7 +370,7 @@ pub struct Minted {
     pub context: Context,
     /// Live versions, this one included, that the coordinator holds afterwards.
     pub live: usize,
-    /// What its command tells.
+    /// The result of its command.
     pub result: Option<Bytes>,
     /// The size of the key's collection afterwards.
     pub collection_bytes: usize,
@@ -423,7 +424,7 @@ pub fn mint(
         return mint_edit(record, own, edit, Writer { is_retry: edit.is_retry, ..writer });
     }
     let seen = match &mint.seen {
-        // Only who has a count can say how far it was removed.
+        // A replica must have a count to record how much of it a write removes.
         Seen::Context(context) if mint.may_count && !record.eventual.context().includes(context) => {
             return Err(MintRefusal::Behind);
         }
@@ -435,7 +436,7 @@ pub fn mint(
         Seen::Nothing => Context::empty(),
     };
     assert!(options.defect.is_some() || !seen.covers(dot), "a new dot is in no context yet");
-    // Nobody sees what has expired.
+    // Expired versions do not count as siblings.
     let mut beside = record.eventual.clone();
     beside.expire(mint.hlc.ms());
     let beside = beside.concurrent_with(&seen);
@@ -453,7 +454,7 @@ pub fn mint(
     }
     let merged = record.eventual.clone().merged(&delta);
     let bytes = merged.bytes();
-    // A write that replaces enough is taken whatever is left: it makes the key smaller.
+    // A write that does not enlarge the key is allowed even above the limit.
     if bytes > options.state_bytes_max && bytes > record.eventual.bytes() {
         notes.sometimes(Mark::StateTooLarge);
         return Err(MintRefusal::TooLarge { bytes });
@@ -482,7 +483,7 @@ fn mint_edit(record: &mut KeyRecord, own: OwnDots, edit: &Edit, writer: Writer) 
     if bytes > bytes_max && bytes > before.bytes() {
         return Err(MintRefusal::TooLarge { bytes });
     }
-    // Each place of a delta has a context. With long ones the whole key is shorter.
+    // Each field of a delta has a context. With long ones the whole key is shorter.
     let delta = if delta.bytes() > bytes_max { edited.after.clone() } else { delta };
     (record.own, record.eventual) = (Some(own), edited.after);
     let (context, live) = (Context::empty().with(dot), record.eventual.live_count());

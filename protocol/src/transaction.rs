@@ -1,4 +1,4 @@
-//! Transactions and logs: the part that one key plays in them.
+//! Transactions at one key: [`votes`] is the participant of the atomic commit, and [`log`] is the replicated log.
 
 pub mod log;
 pub mod votes;

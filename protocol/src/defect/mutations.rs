@@ -1,4 +1,4 @@
-//! What planted bugs do, where that takes more than a line.
+//! Mutations: the code of planted bugs that do more than switch off a condition.
 
 use quorate_ring::NodeId;
 
@@ -9,7 +9,7 @@ use crate::replica::record::{KeyRecord, OwnDots};
 use crate::version::context::{Actor, Context, Dot};
 use crate::version::siblings::{Siblings, Writer};
 
-/// [`super::Defect::DotFromContext`]: the number after the highest one seen of this node, in one run of dots for ever.
+/// [`super::Defect::DotFromContext`]: the number after the highest one seen of this node, always in key epoch 0.
 pub(crate) fn own_from_context(record: &KeyRecord, node: NodeId) -> OwnDots {
     let epoch = KeyEpoch(0);
     let n = record.eventual.context().highest(Actor::Node { node, epoch }) + 1;
@@ -56,7 +56,7 @@ pub(crate) fn after_waiting(held: &PaxosState, ended: PaxosState, options: Optio
     PaxosState { siblings: held.siblings.replaced(&version.body, writer), ..ended }
 }
 
-/// What a chain takes in of an eventual view: all, but for [`super::Defect::AbsorbedWithoutContext`].
+/// What a register takes in of an eventual view: all, but for [`super::Defect::AbsorbedWithoutContext`].
 pub(crate) fn taken(eventual: &Siblings, options: Options) -> Siblings {
     if options.has(super::Defect::AbsorbedWithoutContext) { eventual.without_past() } else { eventual.clone() }
 }

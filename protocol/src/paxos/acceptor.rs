@@ -1,4 +1,4 @@
-//! One replica's side of the chain: promise, accept, learn.
+//! Paxos acceptor: how one replica promises, accepts and learns.
 //!
 //! **Promise.** An accepted state is never replaced by one of a lower ballot, and a promise is never forgotten. An
 //! accepted state is durable before the reply leaves; a promise may be in memory only ([`super::volatile`]). What a
@@ -8,12 +8,11 @@
 //! - *Upon `Prepare(b)`*: promise to take part in nothing below `b`, and say what was accepted. The same ballot again
 //!   gets the same promise again, unless something was accepted at it meanwhile. Anything not above what was promised
 //!   is rejected.
-//! - *Upon `Accept(b, S, next)`*: take it, unless something higher was promised, and promise `next` with it. What was
-//!   accepted at `b` already is acknowledged again, even after a higher promise: that it was accepted is a fact, and
-//!   the promise that came after reported it. `next` is promised then too: a reader that repaired this replica came
-//!   with the same state and without it.
-//! - *Upon a state whose chain is known here to have ended*: not taken. Its proposer had the promise of one replica
-//!   from before that one learnt the end, and of another after that one removed its record. So neither told it.
+//! - *Upon `Accept(b, S, next)`*: accept `S` and promise `next`, unless a higher ballot was promised. Acknowledge a
+//!   repeated `Accept` even after a higher promise, because that promise has reported `S`. Promise `next` then too: the
+//!   first `Accept` may have been a reader's repair, which has no `next`.
+//! - *Upon a state of a register that has ended here*: refuse it. Its proposer has missed the end: one replica promised
+//!   before it learnt the end, and another after it removed its record.
 //! - *Upon anything at or below the floor*: rejected, unless it was accepted already. A process that starts does not
 //!   know which promises its predecessor gave from memory, see [`super::volatile`].
 //! - *Upon `Learn(b, S)`*: `S` was chosen at `b`. Its versions become visible to eventual reads. It may replace what
@@ -44,10 +43,10 @@ pub struct Accepted {
     pub state: PaxosState,
 }
 
-/// What one replica keeps about one key's chain, as a part of the key's atomic record.
+/// The acceptor's state for one key. It is part of the key's atomic record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PaxosRecord {
-    /// Takes part in nothing below it.
+    /// The acceptor rejects lower ballots.
     pub promised: Ballot,
     /// What it accepted last. Behind a pointer, so that records are small to copy.
     pub accepted: Option<Arc<Accepted>>,
@@ -55,7 +54,7 @@ pub struct PaxosRecord {
     pub decided: Ballot,
 }
 
-/// What a replica may have done in chains of which it has no record. It acts for every key as if it had.
+/// Upper bounds on the Paxos state that a replica has forgotten. It applies them to every key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Past {
     /// The highest ballot that it may have promised: before it started, or for a key whose record it has removed.
@@ -223,7 +222,7 @@ mod tests {
         assert!(record.prepare(ballot(5), Ballot::ZERO).is_err(), "another state could be proposed at the same ballot");
     }
 
-    /// T10: without the comparison, a lower proposal could undo a higher one that was accepted without a promise here.
+    /// Without the comparison, a lower proposal could undo a higher one that was accepted without a promise here.
     #[test]
     fn accepting_is_promising() {
         let mut record = PaxosRecord::default();
@@ -234,7 +233,7 @@ mod tests {
         assert_eq!(record.prepare(ballot(5), Ballot::ZERO), Err(Rejected { ballot: ballot(5), limit: ballot(7) }));
     }
 
-    /// T11: that it was accepted is a fact, whatever was promised after.
+    /// An acceptance stays true after a higher promise.
     #[test]
     fn what_was_accepted_is_acknowledged_again_under_a_higher_promise() {
         let mut record = PaxosRecord::default();
@@ -251,8 +250,7 @@ mod tests {
         assert!(other.accept(&proposal(7, "a"), None, Ballot::ZERO, Options::default()).expect("one state").is_err());
     }
 
-    /// T43: a reader's repair brings the state first; the proposer's own message must still be promised the ballot it
-    /// names.
+    /// A reader's repair brings the state first; the proposer's own message must still be promised the ballot it names.
     #[test]
     fn the_next_ballot_is_promised_even_if_the_state_was_there_already() {
         let mut record = PaxosRecord::default();
@@ -305,7 +303,7 @@ mod tests {
         assert_eq!(record, before);
     }
 
-    /// T35: a state that may still lose is never shown to eventual reads.
+    /// A state that may still lose is never shown to eventual reads.
     #[test]
     fn only_a_chosen_state_becomes_visible() {
         let (mut record, mut eventual) = (PaxosRecord::default(), Siblings::empty());

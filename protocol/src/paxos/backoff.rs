@@ -1,4 +1,4 @@
-//! How long to wait after a rejection, and before a message is sent again.
+//! Backoff: how long to wait after a rejection, and before a message is sent again.
 //!
 //! Two proposers on one key can preempt each other for ever. Each waits a random time that doubles with every
 //! rejection, so that sooner or later one of them has the key to itself for long enough.
@@ -22,13 +22,13 @@ const RESEND_BYTES: usize = 128 << 10;
 /// It doubles at most this many times.
 const RESEND_DOUBLINGS_MAX: u32 = 6;
 
-/// Microseconds to wait for an answer about a state of so many `bytes`. A replica that is silent is more often busy
-/// than without the message, and each copy makes it load the state once more.
+/// Microseconds to wait for an answer about a state of this size. A silent replica is usually busy and has the message.
+/// Each copy makes it load the state once more.
 pub(super) fn resend_micros(resends: u32, base_micros: u64, bytes: usize) -> u64 {
     (base_micros * (1 + bytes / RESEND_BYTES) as u64) << resends.min(RESEND_DOUBLINGS_MAX)
 }
 
-/// Whether to outbid at once after the `defeats`th defeat in a row. Never twice in a row: two who do so would not end.
+/// Whether to outbid at once after this many defeats in a row. Never twice in a row, or two proposers could livelock.
 pub(super) fn skips_wait(defeats: u32) -> bool {
     defeats >= 3 && defeats % 2 == 1
 }

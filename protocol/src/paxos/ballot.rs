@@ -1,4 +1,4 @@
-//! Ballots: the order of proposals.
+//! Paxos ballots: the order of proposals.
 //!
 //! **Promise.** No two proposals for a key carry one ballot. A ballot names its proposer's node and boot, and the
 //! proposer gives out each counter once: not again after a time-out, and not after a restart, which has another boot.
@@ -16,7 +16,7 @@ use crate::defect::Defect;
 use crate::ids::BootId;
 use crate::options::Options;
 
-/// A proposal's place in the order of proposals. Compares by ring epoch, counter, node, boot, in this order.
+/// A proposal number. Compares by ring epoch, counter, node, boot, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
     /// The ring epoch it was proposed under.
@@ -25,12 +25,12 @@ pub struct Ballot {
     pub counter: u64,
     /// The proposer.
     pub node: NodeId,
-    /// Which start of the proposer.
+    /// The proposer's incarnation.
     pub boot: BootId,
 }
 
-/// How far one message may carry a counter ahead. A damaged or hostile counter must not use up all others, and a node
-/// that starts anew must be able to follow all that honest ones have drawn: a thousand years of ten thousand a second.
+/// How far one message may advance a counter. A damaged or hostile counter must not use up the range. But a restarted
+/// node must be able to catch up with honest ones: this allows about 900 years of 10,000 ballots a second.
 pub const COUNTER_JUMP_MAX: u64 = 1 << 48;
 
 /// Highest counter. Proposers stop here rather than begin again from 0.
@@ -50,7 +50,7 @@ impl Ballot {
     /// Below every ballot that is ever proposed.
     pub const ZERO: Self = Self { epoch: RingEpoch(0), counter: 0, node: NodeId(0), boot: BootId(0) };
 
-    /// True of the ballot that nobody proposed.
+    /// Whether it is [`Ballot::ZERO`].
     #[must_use]
     pub fn is_zero(self) -> bool {
         self == Self::ZERO
@@ -58,10 +58,10 @@ impl Ballot {
 }
 
 /// Whether a state must have been chosen if a majority has accepted it at this ballot. `since` is the ring epoch at
-/// which the key's home replicas became what they are.
+/// which the key's replicas last changed.
 ///
-/// A state from an earlier epoch may be held by a majority of the present home replicas although nobody ever chose
-/// it: none of them were asked together. Then another round has to decide.
+/// A majority of the present replicas may hold a state from an earlier epoch that was never chosen, because they were
+/// no quorum then. Another round has to decide.
 #[must_use]
 pub(crate) fn is_proof(ballot: Ballot, since: RingEpoch, options: Options) -> bool {
     ballot.is_zero() || ballot.epoch >= since || options.has(Defect::LeftoverTakenForChosen)
@@ -96,7 +96,7 @@ pub struct Ballots {
 }
 
 impl Ballots {
-    /// The ballots of one start of a node.
+    /// The ballots of one incarnation of a node.
     #[must_use]
     pub fn new(node: NodeId, boot: BootId) -> Self {
         Self { node, boot, last: 0 }

@@ -1,18 +1,18 @@
-//! Operations whose clients have confirmed them: they need not be remembered any more.
+//! Confirmations: clients say which operations the deduplication tables may forget.
 //!
-//! **Promise.** What is confirmed cannot be applied again, because no copy of it is under way and nobody will send one.
-//! So its entry can leave the [table](super::dedup) of its key at once, and that causes no refusals.
+//! **Promise.** A confirmed operation cannot be applied again: no copy is in flight, and its client will send none. So
+//! its entry can leave the [table](super::dedup) of its key at once, and that causes no refusals.
 //!
 //! **Rules.**
-//! - *A client confirms an operation of a lane* when it has heard the end of everything that it ever sent along that
-//!   lane ([`RequestSlots`](crate::client::op_ids::RequestSlots) knows).
-//! - *A node that hears it* notes it, in memory. *A proposer that makes a next state* leaves out what is noted. It runs
-//!   no round for that.
-//! - Nobody confirms a transaction: others may ask its keys at any time. Instead nodes tell each other when it is
-//!   finished, and its [votes](crate::transaction::votes) leave in the same way.
+//! - *A client confirms an operation* when every attempt that it ever sent in that request slot has ended (see
+//!   [`RequestSlots`](crate::client::op_ids::RequestSlots)).
+//! - *A node* keeps confirmations in memory. *Its proposers* leave confirmed operations out of their next state. They
+//!   run no round only for that.
+//! - Clients do not confirm transactions: any node may poll their keys at any time. Instead nodes tell each other when
+//!   one is finished, and its [votes](crate::transaction::votes) leave in the same way.
 //!
 //! **Invariants.** A confirmation stays true for ever. It may come late, twice, or to any node; one that is lost, in a
-//! crash or because there were too many, costs room in a table and nothing else.
+//! crash or because there were too many, only costs space in a table.
 //!
 //! Source: Lee et al., *RIFL* (SOSP'15), where clients acknowledge results and servers then forget them.
 
@@ -22,32 +22,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClientId, OpId};
 
-/// Lanes of which a node knows what is confirmed: a few megabytes.
+/// Most request slots whose confirmations a node keeps: a few megabytes.
 pub const LANES_MAX: usize = 65_536;
 
-/// What a client says of one of its lanes: nothing that it sent along it, up to this operation, can be applied any
-/// more.
+/// A client's promise that no attempt in a request slot, up to this operation, can still be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Confirmation {
-    /// The lane.
+    /// The request slot.
     pub lane: u16,
-    /// The operation's place on it.
+    /// The operation's sequence number.
     pub seq: u64,
 }
 
 /// What clients have confirmed to a node since it was started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Confirmed {
-    /// The last confirmed operation of each lane.
+    /// The last confirmed operation of each request slot.
     last: BTreeMap<(ClientId, u16), u64>,
-    /// The lanes in the order in which they were heard of.
+    /// The request slots, in the order of their first confirmation.
     order: VecDeque<(ClientId, u16)>,
     /// Transactions whose keys all have the outcome: the latest, and those before them.
     finished: [BTreeSet<OpId>; 2],
 }
 
 impl Confirmed {
-    /// Notes what a client has confirmed. Beyond [`LANES_MAX`], the oldest lane is forgotten.
+    /// Notes what a client has confirmed. Beyond [`LANES_MAX`], the oldest request slot is forgotten.
     pub fn hear(&mut self, client: ClientId, confirmations: &[Confirmation]) {
         for Confirmation { lane, seq } in confirmations {
             let lane = (client, *lane);
@@ -65,7 +64,8 @@ impl Confirmed {
         }
     }
 
-    /// Notes that all keys of a transaction have its outcome. If that is forgotten, somebody asks them again.
+    /// Notes that all keys of a transaction have its outcome. If the node forgets that, a recovery job polls them
+    /// again.
     pub fn finish(&mut self, transaction: OpId) {
         if self.finished[0].len() >= LANES_MAX {
             self.finished = [BTreeSet::new(), std::mem::take(&mut self.finished[0])];
@@ -77,7 +77,7 @@ impl Confirmed {
         self.finished.iter().any(|finished| finished.contains(transaction))
     }
 
-    /// True when this operation, or a later one of its lane, is confirmed.
+    /// True when this operation, or a later one of its request slot, is confirmed.
     #[must_use]
     pub fn covers(&self, op: &OpId) -> bool {
         self.has(&(op.client, op.lane), op.seq)

@@ -1,28 +1,28 @@
-//! Exactly once: which operations a chain state contains, and what they were answered.
+//! Deduplication: which operations a Paxos state contains, and their results.
 //!
-//! **Promise.** An operation is applied at most once along a chain, however often and wherever it is sent. The table is
-//! part of the agreed state, so whoever extends that state knows what it contains.
+//! **Promise.** A register applies an operation at most once, however often and wherever a client sends it. The table
+//! is part of the agreed state, so every proposer that extends the state knows what it contains.
 //!
 //! **Rules** (upon an operation that is about to be applied):
-//! - *its sequence number is the recorded one of its lane*: do not apply it; answer what is recorded, once the state is
-//!   chosen.
-//! - *it is lower*: [`Lookup::Superseded`]. The client has sent a later operation on the lane, and so has given this
+//! - *its sequence number is the recorded one of its request slot*: do not apply it; answer what is recorded, once the
+//!   state is chosen.
+//! - *it is lower*: [`Lookup::Superseded`]. The client has sent a later operation in the slot, and so has given this
 //!   one up.
-//! - *its lane is not in the table, and it was issued no later than something forgotten*: [`Lookup::TooOld`]. It may
-//!   have been applied and forgotten; nobody can say any more.
+//! - *its slot is not in the table, and it was issued no later than something forgotten*: [`Lookup::TooOld`]. It may
+//!   have been applied and forgotten.
 //! - otherwise: apply it, and record the result.
 //!
-//! **Forgetting.** Before a proposer adds operations to a table, it makes room in it:
+//! **Forgetting.** A proposer prunes the table before it adds operations:
 //! - An operation that its client has [confirmed](super::confirmed) leaves the table without a trace: no copy of it can
 //!   come any more.
 //! - Of the others the oldest go as soon as there are more than [`LANES_KEPT`], but none that is younger than
-//!   [`YOUNG_MS`]. They raise the horizon to the latest issue time ever seen on their lanes. That is safe because
-//!   clients make issue times strictly increasing along a lane: clocks can only cause refusals, never a second
+//!   [`YOUNG_MS`]. They raise the horizon to the latest issue time ever seen in their slots. That is safe because
+//!   clients make issue times strictly increasing within a slot: clocks can only cause refusals, never a second
 //!   application. A refused operation that was not applied gets a new id.
 //! - A finished transaction goes in the same way, as soon as there are more than [`TRANSACTIONS_KEPT`].
 //! - If [`LANES_MAX`] are left, further operations are refused as overload.
 //!
-//! A lane's age is the distance between its recorded time and this coordinator's clock, in either direction. So an
+//! A slot's age is the distance between its recorded time and this coordinator's clock, in either direction. So an
 //! entry that a wrong clock dated in the future does not stay young until then.
 //!
 //! Sources: Ongaro, *Consensus: Bridging Theory and Practice* (2014) §6.3; Lee et al., *RIFL* (SOSP'15).
@@ -40,23 +40,22 @@ use crate::ids::{ClientId, OpId};
 use crate::options::Options;
 use crate::version::sorted::SortedMap;
 
-/// Most lanes that a key remembers: as many clients as can change it within [`YOUNG_MS`] without confirming anything.
+/// Most request slots that a key remembers. It limits the unconfirmed writers within [`YOUNG_MS`].
 pub const LANES_MAX: usize = 1_024;
 
-/// Lanes that a key remembers however old they are. The table travels with every round: it decides how fast the
-/// linearizable path is.
+/// Request slots that a key keeps up to [`AGE_MS_MAX`]. Every round carries the table, so its size limits the speed.
 pub const LANES_KEPT: usize = 16;
 
-/// The same if the oldest is a finished transaction. Nobody confirms those, so they would always fill the table.
+/// The same if the oldest is a finished transaction. Clients do not confirm those, so they would always fill the table.
 const TRANSACTIONS_KEPT: usize = 4;
 
-/// Age from which a lane is forgotten in any case, in milliseconds: longer than any client retries by itself.
+/// Age from which a request slot is forgotten in any case, in milliseconds: longer than any client retries by itself.
 pub const AGE_MS_MAX: u64 = 10 * 60 * 1000;
 
-/// Age below which a lane is not forgotten, in milliseconds: its client may be about to retry.
+/// Age below which a request slot is not forgotten, in milliseconds: its client may be about to retry.
 pub const YOUNG_MS: u64 = 10 * 1000;
 
-/// What an operation was answered.
+/// The recorded result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Recorded {
     /// It changed the state; its version is `token`. A function's result is short, unless it was popped.
@@ -73,40 +72,40 @@ pub enum Recorded {
     },
     /// Its function did not apply to what was there.
     Inapplicable(Inapplicable),
-    /// It was settled as never to be applied.
+    /// It was resolved as aborted, and will never be applied.
     Settled,
 }
 
-/// The last operation of one lane.
+/// The last operation of one request slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Entry {
     seq: u64,
-    /// Latest issue time ever seen on the lane.
+    /// Latest issue time ever seen in the slot.
     issued_ms: u64,
     recorded: Recorded,
     /// Wall clock of the coordinator that recorded it.
     at_ms: u64,
 }
 
-/// What is to be done with an operation.
+/// What the table knows of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Lookup {
     /// It is not contained: apply it.
     New,
-    /// It is contained; this is what it was answered.
+    /// It is contained, with this result.
     Known(Recorded),
-    /// The lane has a later operation: this sending did nothing.
+    /// The request slot has a later operation: this attempt did nothing.
     Superseded,
-    /// It is older than what is remembered: this sending did nothing.
+    /// It is older than what is remembered: this attempt did nothing.
     TooOld,
 }
 
-/// Every lane is too young to be forgotten.
+/// Every request slot is too young to be forgotten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{LANES_MAX} clients have changed the key within {} s and have not confirmed it", YOUNG_MS / 1000)]
 pub struct TableFull;
 
-/// How many lanes have left a table.
+/// How many request slots have left a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
     /// Those whose clients had confirmed the operation.
@@ -117,7 +116,7 @@ pub struct Room {
 
 type Entries = SortedMap<(ClientId, u16), Entry>;
 
-/// The operations that a chain state contains.
+/// The operations that a Paxos state contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DedupTable {
     /// Shared between the copies of a state, of which every round makes several.
@@ -127,7 +126,7 @@ pub struct DedupTable {
 }
 
 impl DedupTable {
-    /// Number of lanes remembered.
+    /// Number of request slots remembered.
     #[must_use]
     pub fn len(&self) -> usize {
         self.lanes.len()
@@ -142,7 +141,7 @@ impl DedupTable {
     /// Most bytes that it takes on disk and wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        /// A lane with its operation, two times, a token and the length of a result.
+        /// A request slot with its operation, two times, a token and the length of a result.
         const LANE_BYTES: usize = 110;
         LANE_BYTES * (self.lanes.len() + 1) + self.results().map(Bytes::len).sum::<usize>()
     }
@@ -155,7 +154,7 @@ impl DedupTable {
         })
     }
 
-    /// What is to be done with an operation.
+    /// Looks an operation up.
     #[must_use]
     pub fn look(&self, op: &OpId) -> Lookup {
         match self.lanes.get(&(op.client, op.lane)) {
@@ -167,7 +166,7 @@ impl DedupTable {
         }
     }
 
-    /// The latest issue time of anything forgotten: an operation issued later is taken for new.
+    /// The latest issue time of anything forgotten: an operation issued later counts as new.
     #[must_use]
     pub fn horizon_ms(&self) -> u64 {
         self.horizon_ms
@@ -179,12 +178,12 @@ impl DedupTable {
         self.lanes.values().map(|entry| entry.issued_ms).fold(self.horizon_ms, u64::max)
     }
 
-    /// Something issued as late as this may have been forgotten, together with the table that had it.
+    /// Raises the horizon: the table may lack operations issued up to this time.
     pub(crate) fn may_lack(&mut self, forgotten_ms: u64) {
         self.horizon_ms = self.horizon_ms.max(forgotten_ms);
     }
 
-    /// Makes room: leaves out what is confirmed, and forgets what is old.
+    /// Removes the entries that are confirmed or old.
     pub fn make_room(&mut self, now_ms: u64, confirmed: &Confirmed, options: Options) -> Room {
         let (kept, young_ms) = if options.awkward.remember_little { (1, 0) } else { (LANES_KEPT, YOUNG_MS) };
         let is_finished = |&(client, lane): &(ClientId, u16), entry: &Entry| {
@@ -271,7 +270,7 @@ mod tests {
         table.make_room(now_ms, &Confirmed::default(), Options::default());
     }
 
-    /// The entry is gone; whether the operation had been applied cannot be told, so it is not applied.
+    /// Without the entry the table cannot tell whether the operation was applied, so it refuses it.
     #[test]
     fn a_forgotten_operation_is_too_old_and_never_new() {
         let mut table = table(1..2, 0);
@@ -291,7 +290,7 @@ mod tests {
         assert_eq!(table.look(&op(3, 1, 1)), Lookup::New);
     }
 
-    /// The client has gone on along the lane when its confirmation arrives.
+    /// The confirmation arrives after the client has used the slot again.
     #[test]
     fn a_late_confirmation_does_not_take_a_newer_entry() {
         let mut table = table(0..1, 1_000);
@@ -342,7 +341,7 @@ mod tests {
         assert_eq!(table.len(), LANES_MAX);
     }
 
-    /// A clock that stepped back between two operations of a lane must not lower what is remembered of it.
+    /// A clock that stepped back between two operations of a slot must not lower what is remembered of it.
     #[test]
     fn a_lane_remembers_its_latest_issue_time() {
         let mut table = DedupTable::default();

@@ -1,4 +1,4 @@
-//! What a coordinator and a home replica say to each other about a key's chain.
+//! Paxos messages between a coordinator and an acceptor.
 //!
 //! A state travels only where it is needed: it carries the table of operations, which makes it larger than the value. A
 //! reader asks one replica for the state and the others for its ballot; a proposer says which state it has already.
@@ -13,7 +13,7 @@ use super::ballot::Ballot;
 use super::state::PaxosState;
 use crate::version::siblings::{Known, Siblings};
 
-/// What a coordinator asks of a home replica.
+/// What a coordinator asks of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PaxosRequest {
     /// Say what was accepted. Changes nothing.
@@ -34,7 +34,7 @@ pub enum PaxosRequest {
         proposal: Arc<Accepted>,
         /// Promise this ballot with it, for the same proposer's next state.
         next: Option<Ballot>,
-        /// Only if every live eventual version here has been seen by the state.
+        /// Accept only if the state has seen every eventual write that the replica knows.
         clean: bool,
     },
     /// What was accepted at `ballot` is chosen.
@@ -46,7 +46,7 @@ pub enum PaxosRequest {
     },
 }
 
-/// What a home replica answers. All that it says is durable there.
+/// What a replica answers. All that it says is durable there.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PaxosReply {
     /// To `Read`.
@@ -65,8 +65,8 @@ pub enum PaxosReply {
         /// The ballot.
         ballot: Ballot,
     },
-    /// To `Accept`: not accepted. The state's chain has ended; or the request was a clean one, and an eventual version
-    /// here has not been seen by the state.
+    /// To `Accept`: not accepted. The state's register has ended, or the request was `clean` and the state lacks an
+    /// eventual write that the replica knows.
     Dirty {
         /// The ballot.
         ballot: Ballot,
@@ -99,8 +99,8 @@ pub struct Promise {
     pub state: Option<PaxosState>,
     /// Its eventual view; absent if it holds nothing but what the accepted state holds.
     pub eventual: Option<Siblings>,
-    /// It may have had operations of the key that were issued as late as this, in milliseconds since 1970, and have
-    /// forgotten them with the key's record.
+    /// The latest issue time of the operations that it may have forgotten with the key's record, in milliseconds since
+    /// 1970.
     pub forgotten_ms: u64,
 }
 

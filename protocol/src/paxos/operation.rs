@@ -1,4 +1,4 @@
-//! One linearizable operation at its proposer: what was asked, and the result.
+//! Paxos operations: what a client asks of a register, and how the proposer evaluates it.
 
 use std::sync::Arc;
 
@@ -25,14 +25,14 @@ pub const ISSUED_AHEAD_MS_MAX: u64 = 60_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
-/// What a client asks of a chain.
+/// What a client asks of a register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Operation {
     /// What is to happen to the key.
     pub change: Change,
-    /// The client's name for it; absent for what may be done twice.
+    /// The operation id; absent if the change is safe to repeat.
     pub op: Option<OpId>,
-    /// Somebody may have sent it before.
+    /// An earlier attempt may have been sent.
     pub tainted: bool,
     /// When to answer at the latest.
     pub deadline: Tick,
@@ -74,13 +74,13 @@ pub enum Decision {
         /// As for a conflict.
         recorded: bool,
     },
-    /// It was settled as never to be applied.
+    /// It was resolved as aborted, and will never be applied.
     Settled,
-    /// A later operation of its lane is contained: this attempt did nothing.
+    /// A later operation of its request slot is contained: this attempt did nothing.
     Superseded,
     /// It is older than what the key remembers: this attempt did nothing.
     TooOld {
-        /// The latest issue time that the key takes for old, in milliseconds since 1970.
+        /// The latest issue time that the key refuses, in milliseconds since 1970.
         horizon_ms: u64,
     },
     /// It was issued too far in the future: this attempt did nothing.
@@ -89,32 +89,32 @@ pub enum Decision {
     Crowded,
 }
 
-/// A good answer: a majority holds the state that it speaks of.
+/// A successful answer: a majority holds the state that it reports.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Done {
     /// What became of the operation.
     pub decision: Decision,
-    /// The state right after it; of one that was found in the state already, the state it was found in.
+    /// The state right after the operation. For a duplicate, the state in which the proposer found it.
     pub state: PaxosState,
     /// The context for its client. Empty when the state is a later one than the operation's own.
     pub context: Context,
-    /// A state that contains the operation may have been sent to a replica, by this sending of it or by an earlier one.
-    /// A decision that says only that this attempt did nothing then leaves its effect unknown.
+    /// This attempt or an earlier one may have sent a replica a state that contains the operation. If this attempt did
+    /// nothing, the outcome is then unknown.
     pub sent: bool,
-    /// What was reached.
+    /// Which replicas took part, and how.
     pub receipt: Receipt,
 }
 
 /// One operation's answer.
 pub type Answer = (Ticket, Result<Done, Failure>);
 
-/// What an operation makes of a state.
+/// The result of applying one operation to a state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Step {
     pub(super) decision: Decision,
     pub(super) next: PaxosState,
     pub(super) context: Context,
-    /// A failure that nobody need remember if it is answered from a chosen state, first and alone.
+    /// The operation failed. That needs no record if it is a first attempt, alone in its round, on a chosen state.
     pub(super) is_failure: bool,
     /// The state contained it before.
     pub(super) is_found: bool,
@@ -127,14 +127,14 @@ impl Done {
         if self.sent { Outcome::Unknown } else { Outcome::NotApplied }
     }
 
-    /// What the client is told, unless the change was applied or met a conflict.
+    /// The failure for the client, unless the change was applied or met a conflict.
     #[must_use]
     pub fn failure(&self) -> Option<Failure> {
         let (reason, outcome) = match self.decision {
             Decision::Applied { .. } | Decision::Conflict { .. } => return None,
-            // Only if it has the name of a transaction.
+            // Only if the operation uses the id of a transaction.
             Decision::Voted { .. } => (Reason::Held, Outcome::Unknown),
-            // Of a retry it was recorded, so it speaks for every attempt.
+            // A retry's failure is recorded, so it holds for every attempt.
             Decision::Inapplicable { why, .. } => (Reason::Inapplicable { why }, Outcome::NotApplied),
             Decision::Settled => (Reason::Settled, Outcome::NotApplied),
             _ => (self.decision.refusal()?, self.outcome_of_nothing()),
@@ -144,7 +144,7 @@ impl Done {
 }
 
 impl Operation {
-    /// What it makes of a state, alone in a round. None if it waits for a transaction. For models, in which a key is
+    /// Evaluates the operation alone in a round. `None` if it waits for a transaction. For models, in which a key is
     /// one state.
     #[must_use]
     pub fn alone(
@@ -166,7 +166,7 @@ impl Operation {
         votes::waits(state, &self.change, self.op.as_ref(), turn, options)
     }
 
-    /// Evaluates the operation on a state that has absorbed what there was to absorb, and whose table has room.
+    /// Evaluates the operation. The caller has absorbed the eventual versions into the state, and pruned its table.
     pub(super) fn evaluate(
         &self,
         mut state: PaxosState,
@@ -191,7 +191,7 @@ impl Operation {
         let author = Authorship { op: Some(*op), ..author };
         // Only one state has the table, or it would be copied for each operation.
         let once = std::mem::take(&mut state.once);
-        // An operation that is remembered begins the chain if nothing did, whether or not it changes anything.
+        // A recorded operation begins the register if necessary, even if it changes nothing.
         let change = if options.has(Defect::FenceIgnored) { self.change.without_fence() } else { &self.change };
         let (mut next, effect) = state.begun(author.ballot).apply(change, author);
         if options.has(Defect::FenceDeleted) && next.values().next().is_none() {
@@ -206,7 +206,7 @@ impl Operation {
         Step { decision, context: next.siblings.context().clone(), next, is_failure, is_found: false }
     }
 
-    /// What an effect is remembered and answered as.
+    /// The table entry and the answer for an effect.
     fn decide(&self, next: &PaxosState, effect: Effect) -> (Recorded, Decision) {
         let token = next.token();
         match effect {
@@ -244,13 +244,13 @@ impl Operation {
 fn look(once: &DedupTable, op: &OpId, confirmed: &Confirmed, options: Options) -> Lookup {
     match once.look(op) {
         _ if options.has(Defect::RetryAppliedTwice) => Lookup::New,
-        // Its client has said that it would not come any more.
+        // Its client has confirmed it, so this copy must not be applied.
         Lookup::New if confirmed.covers(op) => Lookup::Superseded,
         verdict => verdict,
     }
 }
 
-/// What an operation is answered that is not new to a table.
+/// The answer to an operation that is not new to the table.
 pub(crate) fn known(once: &DedupTable, lookup: Lookup) -> Option<Decision> {
     match lookup {
         Lookup::Known(recorded) => Some(decision_of(recorded)),
@@ -274,7 +274,7 @@ fn decision_of(recorded: Recorded) -> Decision {
 }
 
 impl Decision {
-    /// Why this sending did nothing, if that is all that it says.
+    /// Why this attempt did nothing, if that is all that it says.
     #[must_use]
     pub fn refusal(&self) -> Option<Reason> {
         match *self {
@@ -286,7 +286,7 @@ impl Decision {
         }
     }
 
-    /// True if the state it was made of contains the operation, so that others may yet find it there.
+    /// True if the new state contains the operation, so that other proposers may find it there.
     pub(super) fn is_contained(&self) -> bool {
         self.refusal().is_none()
     }

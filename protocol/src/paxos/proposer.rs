@@ -1,8 +1,8 @@
-//! One key's proposer on one node: the round by which linearizable operations change the key.
+//! Paxos proposer: runs the rounds that change one key, on one node.
 //!
 //! **Promise.** An operation is answered once. It is answered with a decision only when a majority holds the state that
 //! contains the decision, or when the decision changed nothing and the state it was read from is chosen. It fails as
-//! `NotApplied` only if no state with it has left this node and nobody may have sent it before; otherwise as `Unknown`.
+//! `NotApplied` only if no state with it has left this node and there was no earlier attempt; otherwise as `Unknown`.
 //!
 //! **Rules.**
 //! - Operations wait in one queue, so that they cannot compete with each other. A round takes those that wait when it
@@ -10,13 +10,13 @@
 //!   that was acknowledged before the operation was called. In buckets of linearizable writes only, it *joins* the
 //!   round anyway, and its second phase decides: it fails if anything was chosen meanwhile. Elsewhere it waits
 //!   for the next one, because no second phase notices an eventual write.
-//! - *First phase*: draw a ballot above all that was seen and ask every home replica to promise it. *Upon a majority of
-//!   promises*: `S` is the highest state accepted among them, chosen or not. Take in the eventual versions that `S` has
+//! - *First phase*: draw a ballot above all that was seen and ask every replica to promise it. *Upon a majority of
+//!   promises*: `S` is the highest state accepted among them, chosen or not. Absorb the eventual versions that `S` has
 //!   not seen, then apply the operations one after the other, each unless the state contains it already.
-//! - *If nothing changed, `S` is known to be chosen, and nobody has joined*: answer. A single failed compare-and-set
-//!   that nobody sent before needs no record.
-//! - *Second phase*: ask every home replica to accept the new state. *Upon a majority*: it is chosen; answer, and tell
-//!   the replicas.
+//! - *If nothing changed, `S` is known to be chosen, and no operation has joined*: answer. A single failed
+//!   compare-and-set needs no record on its first attempt.
+//! - *Second phase*: ask every replica to accept the new state. *Upon a majority*: it is chosen; answer, and tell the
+//!   replicas.
 //! - *Upon promises of replicas that have forgotten operations with a record*: raise the horizon of the state that is
 //!   extended, in the first phase.
 //! - *If no answer could carry the new state*: refuse the operations. A put or delete leaves one version and is never
@@ -30,12 +30,12 @@
 //! **One round trip.** In buckets of linearizable writes only, a second phase also asks for the promise of the
 //! proposer's next ballot; the next operation then needs no first phase. Its replicas check that no eventual version
 //! came in between. Buckets with eventual writes always run the first phase. Otherwise an acknowledged write could
-//! survive a later delete. Only the outcome of a transaction needs none: it looks at no value.
+//! survive a later delete. Only the outcome of a transaction needs none: it reads no value.
 //!
-//! **Transactions.** An operation may have to wait for one, see [`votes`](crate::transaction::votes). It stays in the queue then.
+//! **Transactions.** An operation that must [wait for one](crate::transaction::votes) stays in the queue.
 //!
-//! **Invariants.** A ballot is used for one state and one sending of it, also when the answer never comes. The
-//! operations of dead proposers are finished by whoever extends their state; nobody has to know.
+//! **Invariants.** A ballot is used for one state in one round, even if no answer comes. A proposer that extends the
+//! state of a dead one finishes its operations without knowing it.
 //!
 //! Sources: *CASPaxos* §2.2 and §3.1 (one-round-trip optimization); DDIA chapter 9; Jepsen's Aerospike 3.99 analysis.
 
@@ -77,17 +77,17 @@ pub struct ProposerPlan {
     pub me: NodeId,
     /// The ring epoch this node acts under.
     pub epoch: RingEpoch,
-    /// The ring epoch at which the key's home replicas became what they are.
+    /// The ring epoch at which the key's replicas last changed.
     pub since: RingEpoch,
-    /// The key's home replicas.
+    /// The key's replicas.
     pub homes: PreferenceList,
     /// Which writes the key's bucket takes.
     pub write_mode: WriteMode,
-    /// What this node itself has accepted, if it is a home replica: need not be sent to it.
+    /// What this node has accepted, if it is a replica. Acceptors need not send this state.
     pub local: Option<Arc<Accepted>>,
-    /// Where the key's proposer before this one, of the same start of the node, has left off.
+    /// The ballot that the key's previous proposer prepared, in the same incarnation of the node.
     pub prepared: Option<PreparedBallot>,
-    /// About what a message to a home replica and its answer take, in microseconds.
+    /// The estimated round-trip time to a replica, in microseconds.
     pub rtt_micros: u64,
     /// The shortest wait for an answer before a message is sent again, in microseconds.
     pub resend_micros: u64,
@@ -95,12 +95,12 @@ pub struct ProposerPlan {
     pub options: Options,
 }
 
-/// What lets a later proposer of the same node begin with one round trip. Used once: whoever takes it forgets it.
+/// A promised ballot with which the node's next proposer skips the first phase. Only one proposer may use it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PreparedBallot {
     /// The ballot of the state that was chosen last.
     pub chosen: Ballot,
-    /// What those who accepted that state have promised with it.
+    /// The ballot that the acceptors of that state promised with it.
     pub next: Ballot,
 }
 
@@ -120,7 +120,7 @@ struct Waiting {
 /// Where the round stands.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// Nobody waits.
+    /// The queue is empty.
     Idle,
     /// A ballot is asked for.
     Drawing,
@@ -132,7 +132,7 @@ enum Phase {
     BackingOff,
     /// All operations wait for a transaction.
     HeldUp,
-    /// Waits a moment until so many operations are there.
+    /// Batching: waits briefly until the queue has this many operations.
     Gathering(usize),
 }
 
@@ -171,13 +171,13 @@ pub struct Proposer {
     /// Distinct states among the promises of the round.
     versions: usize,
     holders: Holders,
-    /// Large rounds in a row during which many others came.
+    /// Large rounds in a row during which many more operations arrived.
     crowded: u8,
 }
 
 type Out = Outbox<Answer>;
 
-/// In boxes: a tree has room for eleven entries from the first one on.
+/// Boxed, because a B-tree allocates eleven entries at once.
 type Promises = BTreeMap<NodeId, Box<Promise>>;
 
 impl Proposer {
@@ -185,7 +185,7 @@ impl Proposer {
     #[must_use]
     pub fn new(plan: ProposerPlan, now: Tick) -> Self {
         let local = plan.local.as_ref().map_or(Ballot::ZERO, |local| local.ballot);
-        // Somebody else's state may have come since, or other home replicas.
+        // Since then another proposer may have written, or the replicas may have changed.
         let prepared = plan.prepared.filter(|prepared| prepared.chosen == local && prepared.next.epoch >= plan.since);
         Self {
             queue: VecDeque::with_capacity(1),
@@ -207,7 +207,7 @@ impl Proposer {
         }
     }
 
-    /// True when nobody waits for anything, and nobody is waited for.
+    /// True when the queue is empty and the proposer is not gathering a batch.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && !matches!(self.phase, Phase::Gathering(_))
@@ -243,8 +243,7 @@ impl Proposer {
         self.known.as_ref().map(|known| PreparedBallot { chosen: known.ballot, next })
     }
 
-    /// The named operations of the state that is to be accepted now, and what became of each: for those who watch how a
-    /// chain grows.
+    /// The operation ids and decisions of the running second phase, for observers of the register.
     pub fn underway(&self) -> impl Iterator<Item = (OpId, &Decision)> {
         let steps = if let Phase::Accepting(accepting) = &self.phase { accepting.steps.as_slice() } else { &[] };
         steps.iter().filter_map(|(ticket, step)| {
@@ -253,7 +252,7 @@ impl Proposer {
         })
     }
 
-    /// Adds an operation to the queue. `down` are the home replicas known to be unreachable. Its answer comes as an
+    /// Adds an operation to the queue. `down` are the replicas known to be unreachable. Its answer comes as an
     /// [`Effect::Finish`] with its ticket, which must not be in use.
     pub fn submit(&mut self, now: Tick, ticket: Ticket, operation: Operation, down: BTreeSet<NodeId>, out: &mut Out) {
         self.down = down;
@@ -291,8 +290,8 @@ impl Proposer {
         }
     }
 
-    /// The key has other home replicas: begins again with those. What became of a round that was under way shows in the
-    /// state that the next one finds.
+    /// Begins again with the key's new replicas. The state that the next round finds shows the result of the
+    /// interrupted one.
     pub fn moved(&mut self, now: Tick, moved: Moved, out: &mut Out) {
         let Moved { homes, down, epoch, since } = moved;
         self.plan = ProposerPlan { homes, epoch, since, ..self.plan.clone() };
@@ -303,7 +302,7 @@ impl Proposer {
         }
     }
 
-    /// Begins a round for those that wait.
+    /// Begins a round for the queued operations.
     fn begin(&mut self, now: Tick, out: &mut Out) {
         if self.queue.is_empty() {
             self.phase = Phase::Idle;
@@ -401,7 +400,7 @@ impl Proposer {
             PaxosReply::Dirty { ballot } => self.teach(from, ballot, out),
             PaxosReply::Rejected(Rejected { ballot, limit }) => {
                 self.seen = self.seen.max(limit);
-                // A replica that has accepted at this ballot rejects the late copy of its `Prepare`: nobody competes.
+                // A replica that has accepted at this ballot rejects the late copy of its `Prepare`: there is no rival.
                 let is_late = limit <= ballot;
                 if (self.is_accepting(ballot) || self.prepares(ballot)) && !is_late {
                     self.beaten = true;
@@ -459,7 +458,7 @@ impl Proposer {
         }
     }
 
-    /// A majority promised: makes the next state of what they hold.
+    /// A majority has promised: builds the next state from their promises.
     fn propose(&mut self, now: Tick, drawn: Drawn, mut promises: Promises, confirmed: &Confirmed, out: &mut Out) {
         let highest = highest(promises.values().map(|promise| promise.accepted), self.plan.options);
         let holds = |node| promises.get(&node).is_some_and(|promise| promise.accepted == highest);
@@ -470,7 +469,7 @@ impl Proposer {
         self.versions = promises.values().map(|promise| promise.accepted).collect::<BTreeSet<_>>().len();
         let eventual: Vec<_> = promises.values_mut().map(|promise| self.eventual_of(promise)).collect();
         let Some(found) = self.base(&promises, highest) else { return self.back_off(now, out) };
-        // What a replica has forgotten must not be taken for new. Without anything else to change it needs no round.
+        // A forgotten operation must not count as new. Raising the horizon alone needs no second phase.
         let mut base = found.clone();
         base.once.may_lack(promises.values().map(|promise| promise.forgotten_ms).max().unwrap_or_default());
         if !chosen {
@@ -526,9 +525,8 @@ impl Proposer {
         self.accept(now, Accepting { proposal, next, sticky: false, tally, rejected: BTreeSet::new(), steps }, out);
     }
 
-    /// The eventual view behind a promise; `None` if it holds nothing beyond the accepted state, which is taken in by
-    /// other means: as the state that is extended, or as one that lost and whose eventual versions this replica then
-    /// holds in its own view.
+    /// The eventual view of the replica that promised. A promise omits the view if it equals the siblings of the
+    /// accepted state.
     fn eventual_of(&self, promise: &mut Promise) -> Option<crate::version::siblings::Siblings> {
         let same = || {
             let state = promise.state.as_ref().or(self
@@ -560,7 +558,7 @@ impl Proposer {
 
     fn accept(&mut self, now: Tick, accepting: Accepting, out: &mut Out) {
         let bytes = accepting.proposal.state.bytes();
-        // The end of a transaction adds little but a copy of its result, for which a message has room.
+        // The end of a transaction adds little but a copy of its result, which still fits into a message.
         let is_exempt = self.plan.options.has(Defect::StateSizeIgnored) || self.only_ends_transactions();
         if bytes > self.plan.options.state_bytes_max && !is_exempt {
             return self.refuse_too_large(now, bytes, &accepting.steps, out);
@@ -577,8 +575,8 @@ impl Proposer {
         self.send_to_all(&request, out);
     }
 
-    /// No answer could carry the state that the round would leave: its operations fail, and the others begin again. A
-    /// write leaves one version, so there is none among them: they have all left the siblings that were taken in.
+    /// The new state would not fit into a reply. The round's operations fail, and the other queued ones begin again.
+    /// None of the failed ones is a write: that would have replaced the absorbed siblings by one version.
     fn refuse_too_large(&mut self, now: Tick, bytes: usize, steps: &[(Ticket, Step)], out: &mut Out) {
         out.sometimes(Mark::StateTooLarge);
         let takes_part = |waiting: &Waiting| {
@@ -608,7 +606,7 @@ impl Proposer {
         }
         let Phase::Accepting(accepting) = std::mem::replace(&mut self.phase, Phase::Idle) else { return };
         let Accepting { proposal, next, rejected, steps, sticky, .. } = *accepting;
-        // A yes changes no value, and its outcome follows at once. Replicas are told of that.
+        // A yes changes no value, and its outcome follows at once. Replicas learn only the outcome.
         let is_yes = matches!(&steps[..], [(_, Step { decision: Decision::Voted { .. }, .. })]);
         let is_news = !(is_yes && sticky && self.known.as_ref().is_some_and(|it| it.state.seq == proposal.state.seq));
         for node in self.plan.homes.iter().filter(|_| is_news) {
@@ -712,7 +710,7 @@ impl Proposer {
         out.push(Effect::SetTimer { timer: Timer::Retry, at: now.after(wait) });
     }
 
-    /// Sends the present phase's message again to everybody who has not answered it.
+    /// Sends the present phase's message again to each replica that has not answered it.
     fn resend(&mut self, now: Tick, out: &mut Out) {
         if !self.timers.resend_fired(now, out) {
             return;

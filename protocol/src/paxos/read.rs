@@ -1,4 +1,4 @@
-//! One linearizable read.
+//! Linearizable read: reads a Paxos register, usually without a round.
 //!
 //! **Promise.** The state returned was chosen before the answer, and no state chosen before the read began is newer.
 //! Reads raise no ballots: they disturb neither writers nor each other.
@@ -6,23 +6,21 @@
 //! **Rules.**
 //! - *Upon start*: ask a majority, this node first, one replica for the state and the others for its ballot.
 //! - *Upon a majority of answers*: `m` is the highest ballot accepted among them, `S` its state.
-//!   - An eventual write that `S` has not seen: fall back to a round, which takes it into the chain
-//!     ([`Found::Round`]).
+//!   - An eventual write that `S` has not seen: fall back to a round, which absorbs it ([`Found::Round`]).
 //!   - A transaction holds the key to change it, and may be committed: fall back to a round, which waits for that.
 //!   - `m` known somewhere to be chosen, or accepted by a majority: answer. One round trip.
-//!   - `m` proposed before the key's home replicas became what they are: fall back to a round. That a majority of them
-//!     holds such a state does not prove that it was ever chosen.
+//!   - `m` proposed before the key's replicas last changed: fall back to a round. That a majority of them holds such a
+//!     state does not prove that it was ever chosen.
 //!   - Otherwise *repair*: send the same `m` and `S` to the replicas that lack it, and answer when a majority has
-//!     accepted it. Two round
-//!     trips. It is the message of its own proposer, repeated; that a reader sends it makes no difference.
-//! - *Upon a slow replica*: ask a further one. Once all were asked, repeat what is unanswered, ever more seldom. Nobody
-//!   is asked for a state that has come already.
-//! - *Upon a rejected repair*: somebody proposes. Wait a little and begin again; after two such tries fall back to a
+//!     accepted it. Two round trips. This is safe because the reader only repeats the proposer's `Accept`.
+//! - *Upon a slow replica*: ask a further one. Once all were asked, repeat what is unanswered, with backoff. Do not ask
+//!   again for a state that has arrived.
+//! - *Upon a rejected repair*: a proposer is active. Wait a little and begin again; after two such tries fall back to a
 //!   round.
 //! - *Upon an answer*: tell the replicas that do not know it yet that `m` is chosen.
 //!
-//! **Invariant.** What eventual versions are missing is judged against `S`, never against what the replica that holds
-//! them accepted: that may be a state that lost.
+//! **Invariant.** The reader compares a replica's eventual versions with `S`, never with that replica's accepted state,
+//! which may have lost.
 //!
 //! Sources: Attiya, Bar-Noy, Dolev, *Sharing Memory Robustly in Message-Passing Systems* (1995): a reader writes back;
 //! Charapko, Ailijiang, Demirbas, *Linearizable Quorum Reads in Paxos* (HotStorage'19), whose second phase this
@@ -57,7 +55,7 @@ pub enum Found {
     State {
         /// The state.
         state: PaxosState,
-        /// What was reached.
+        /// Which replicas took part, and how.
         receipt: Receipt,
     },
     /// Consensus is needed: propose [`Change::Identity`](super::Change::Identity) and answer what that returns.
@@ -241,7 +239,7 @@ impl LinearizableRead {
             let accept = self.accept_message(repair);
             open.into_iter().for_each(|node| self.send(node, accept.clone(), out));
         } else if self.repair.is_some() {
-            // Begins again by itself.
+            // The retry timer restarts the read.
         } else if self.tally.progress() == Progress::Met {
             self.asked_full.clear();
             self.advance(now, out);
@@ -312,7 +310,7 @@ impl LinearizableRead {
         self.begin_repair(now, Repair { chosen, holders, beaten: false, over: false }, out);
     }
 
-    /// The newest state that a replica has spoken of, if it has come.
+    /// The newest state that a replica has reported, if the reader has it.
     fn newest(&self) -> Option<PaxosState> {
         self.state_of(self.views.values().map(|view| view.accepted).max()?)
     }
@@ -340,7 +338,7 @@ impl LinearizableRead {
         }
     }
 
-    /// The session has seen more than a majority shows: a write at a weaker level that has not spread.
+    /// The session has seen more than a majority shows: a write at a weaker level that has not reached them.
     fn ask_for_more(&mut self, out: &mut Out) {
         out.sometimes(Mark::SessionBehind);
         if self.has_unasked() {
@@ -419,8 +417,7 @@ impl LinearizableRead {
         out.push(Effect::SetTimer { timer: Timer::Retry, at: now.after(wait) });
     }
 
-    /// Asks everybody again. What earlier answers said was true after the read had begun, but a newer state is known to
-    /// be near.
+    /// Asks all reachable replicas again. The earlier answers are still valid, but a newer state is on its way.
     fn begin_again(&mut self, now: Tick, out: &mut Out) {
         if self.repair.take().is_none() {
             return;
@@ -476,8 +473,7 @@ impl LinearizableRead {
         self.finish(Found::State { state, receipt }, out);
     }
 
-    /// Tells replicas that answered and do not know it that the state is chosen, or they would have to find out by
-    /// themselves.
+    /// Sends `Learn` to the replicas that answered and do not know that the state is chosen.
     fn spread(&self, chosen: &Accepted, out: &mut Out) {
         if chosen.ballot.is_zero() || self.plan.options.has(Defect::ChainReadUnrepaired) {
             return;

@@ -1,10 +1,10 @@
-//! One home replica's side of the chain: requests in, the key's record changed, replies out.
+//! Paxos on a replica: applies a request to the key's record, and builds the reply.
 //!
 //! **Promise.** [`apply`] is a function of the record and the request alone. The driver makes the record durable before
-//! the reply leaves. Only a `Learn` may wait, since whoever accepted a state can find out again that it was chosen, and
-//! a promise below the ceiling ([`super::volatile`]).
+//! the reply leaves. Two changes may stay in memory: a `Learn`, which a later read can repeat, and a promise below the
+//! ceiling ([`super::volatile`]).
 //!
-//! The rules are those of [`super::acceptor`]; this module puts them into messages and leaves out what the asker has
+//! The rules are those of [`super::acceptor`]; this module puts them into messages and leaves out what the sender has
 //! already.
 
 use std::sync::Arc;
@@ -19,8 +19,7 @@ use crate::options::Options;
 use crate::replica::record::KeyRecord;
 use crate::version::siblings::Known;
 
-/// Applies one request to one key's record. `past` is what this replica may have done without a record of it, for any
-/// key.
+/// Applies one request to one key's record. `past` bounds what this replica has forgotten, for any key.
 ///
 /// # Errors
 /// [`BallotUsedTwice`], with the record unchanged.

@@ -1,27 +1,27 @@
-//! What a chain agrees on, and how operations change it.
+//! Paxos state: what the replicas of a key agree on, and how operations change it.
 //!
 //! **Promise.** Every function here is pure: a state, an operation and a ballot give the next state. The context of a
-//! state only grows along the chain, so what was replaced is never live again; the token only grows, so it can serve as
-//! a fencing token.
+//! state only grows from state to state, so what was replaced is never live again; the token only grows, so it can
+//! serve as a fencing token.
 //!
 //! **Rules.**
 //! - *Absorb*: eventual versions that a majority of replicas hold enter the state before the operation is applied,
 //!   which then has seen them. The sequence number grows exactly if that changed anything.
-//! - *Expire*: values whose time is over leave the state before the operation is applied, by the clock of whoever
-//!   proposes. The sequence number grows if there were any. So two clients whose nodes' clocks differ see one order.
+//! - *Expire*: values whose time is over leave the state before the operation is applied, by the proposer's clock. The
+//!   sequence number grows if there were any. So two clients whose nodes' clocks differ see one order.
 //! - *Put, delete*: the one live version is the new one; all others were seen, and are replaced.
 //! - *Compare-and-set*: as a put, if what it expects holds; tombstones do not count as live values.
 //! - *A function*: as a put of what it makes of the one live value, or of none. The value expires when it did before,
 //!   unless the function is to change just that.
-//! - *Commands on a collection*: they change the places that they name. If that is none, the version stays.
+//! - *Commands on a collection*: they change the fields that they name. If that is none, the version stays.
 //! - *With a fencing token*: as the change, unless the key was changed with a greater token before; then nothing. The
 //!   greatest is part of the state. A delete without a token forgets it.
-//! - *End*: if no value is live and no fencing token or vote is remembered, the chain has no version any more. Its
-//!   replicas may then remove their records, see [`KeyRecord::deleted`](crate::KeyRecord::deleted). No state of the
-//!   chain is taken by whoever has seen the end.
+//! - *End*: if no value is live and no fencing token or vote is remembered, the register has no version any more. Its
+//!   replicas may then remove their records, see [`KeyRecord::deleted`](crate::KeyRecord::deleted). A replica that has
+//!   seen the end accepts no further state of this register.
 //!
-//! The first state of a chain takes the ballot it was made at as its *incarnation*. A chain that begins again, after
-//! everything about the key was forgotten, is another incarnation, higher than the one before, and its dots are others.
+//! The ballot of a register's first state is its *incarnation*. A register that begins again, after the key was
+//! forgotten, has a higher incarnation and different dots.
 //!
 //! Sources: *CASPaxos* §2.2 (change functions); Burrows, *Chubby* (OSDI'06) §2.4 (sequencers, here tokens).
 
@@ -46,10 +46,10 @@ use crate::version::context::{Actor, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::siblings::{Body, Siblings, Writer};
 
-/// A chain state's version. Grows with every change of the key, also across delete and re-creation: a fencing token.
+/// A Paxos state's version. Grows with every change of the key, also across delete and re-creation: a fencing token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Token {
-    /// The ballot at which the chain began.
+    /// The ballot at which the register began.
     pub inc: Ballot,
     /// Changes since then.
     pub seq: u64,
@@ -85,14 +85,14 @@ pub enum Function {
     Expire(Option<u64>),
     /// Changes the tail of a [log](crate::transaction::log).
     Log(LogChange),
-    /// Changes a [collection](crate::api::collection) by all of these commands, or by none. Its result is that of the last.
+    /// Applies all of these commands to a [collection](crate::api::collection), or none. Returns the last one's result.
     Edit(#[serde(deserialize_with = "at_most::<_, _, COMMANDS_MAX>")] Vec<Command>),
 }
 
 /// What a linearizable operation does to the key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Change {
-    /// Nothing: brings undecided and eventual versions into the chain.
+    /// Nothing: brings undecided and eventual versions into the register.
     Identity,
     /// Puts a value, or deletes.
     Write(Body),
@@ -105,9 +105,9 @@ pub enum Change {
     },
     /// Puts what a function makes of the value.
     Modify(Function),
-    /// Nothing, and its operation will never be applied if it is not contained yet.
+    /// Resolves an operation: unless the state contains it, it will never be applied.
     Settle,
-    /// Ends the chain, if no value is live, no fencing token is remembered, and no operation that it remembers was
+    /// Ends the register, if no value is live, no fencing token is remembered, and no operation that it remembers was
     /// issued at this time or later.
     End {
         /// In milliseconds since 1970.
@@ -115,7 +115,7 @@ pub enum Change {
     },
     /// Votes on a transaction, see [`votes`](crate::transaction::votes).
     Vote(Arc<Transaction>, Part),
-    /// Tells the vote on a transaction to which another key has said yes. If there is none, it is no.
+    /// Returns the vote on a transaction to which another key has said yes. If there is none, it is no.
     Poll,
     /// Ends a transaction at this key.
     Outcome {
@@ -123,7 +123,7 @@ pub enum Change {
         is_committed: bool,
     },
     /// Does this, unless the key was changed with a greater fencing token. It is never sent: nested a million times, it
-    /// would overflow the stack of whoever decodes it. Being skipped, it must stay the last.
+    /// would overflow the decoder's stack. Serde skips it, so it must stay the last variant.
     #[serde(skip)]
     Fenced {
         /// The version of a lock at which its holder took it.
@@ -140,13 +140,13 @@ impl Change {
         if let Self::Fenced { change, .. } = self { change } else { self }
     }
 
-    /// Whether it ends a transaction. It looks at no value then, and nothing may hold it up.
+    /// Whether it ends a transaction. Such a change reads no value, and must never wait.
     #[must_use]
     pub fn ends_transaction(&self) -> bool {
         matches!(self, Self::Poll | Self::Outcome { .. })
     }
 
-    /// The values that it brings.
+    /// The values that it carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         let (expect, body, function) = match self.without_fence() {
             Self::Write(body) => (None, Some(body), None),
@@ -192,7 +192,7 @@ pub enum Inapplicable {
     /// The key holds something else than a log.
     #[error("the key holds no log")]
     NotALog,
-    /// The tail of a log has no room.
+    /// The tail of a log is full.
     #[error("the log is full until its newest entries are copied; try again a little later")]
     LogFull,
     /// The key holds another type than the command is for.
@@ -221,14 +221,14 @@ pub enum Inapplicable {
     Expired,
 }
 
-/// One state of a key's chain.
+/// One state of a key's register.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PaxosState {
-    /// The ballot at which this chain began; zero before its first state.
+    /// The ballot at which this register began; zero before its first state.
     pub inc: Ballot,
     /// Changes since then.
     pub seq: u64,
-    /// The versions; at most one of them was made by this chain.
+    /// The versions; at most one of them was made by this register.
     pub siblings: Siblings,
     /// The operations it contains.
     pub once: DedupTable,
@@ -264,7 +264,7 @@ impl PaxosState {
         2 * TOKEN_BYTES + self.siblings.bytes() + self.once.bytes() + self.votes.bytes()
     }
 
-    /// True before the first state of a chain, and once it is ended.
+    /// True before the first state of a register, and once it is ended.
     #[must_use]
     pub fn is_initial(&self) -> bool {
         self.inc.is_zero()
@@ -281,7 +281,7 @@ impl PaxosState {
         !self.siblings.known().includes(eventual.known())
     }
 
-    /// Takes eventual versions in. The next operation then has seen them.
+    /// Merges eventual versions into the state, so that the next operation sees them.
     #[must_use]
     pub fn absorb(&self, eventual: &Siblings, ballot: Ballot) -> Self {
         let mut next = self.clone();
@@ -303,12 +303,12 @@ impl PaxosState {
         Cow::Owned(next)
     }
 
-    /// Applies an operation to a state that has absorbed what there was to absorb.
+    /// Applies an operation. The caller has absorbed the eventual versions first.
     #[must_use]
     pub fn apply(&self, change: &Change, author: Authorship) -> (Self, Effect) {
         let write = |body: &Body| (self.with(body, author), Effect::Applied(None));
         match change {
-            // The steps of a transaction have a name, and are taken in `votes`.
+            // The steps of a transaction have an operation id, and `votes` applies them.
             Change::Identity | Change::Settle | Change::Vote(..) | Change::Poll | Change::Outcome { .. } => {
                 (self.clone(), Effect::Applied(None))
             }
@@ -330,18 +330,17 @@ impl PaxosState {
         }
     }
 
-    /// The same state, at the beginning of a chain if none has begun.
+    /// The same state. If its register has not begun, it begins at `ballot`.
     #[must_use]
     pub fn begun(&self, ballot: Ballot) -> Self {
         let inc = if self.is_initial() { ballot } else { self.inc };
         Self { inc, ..self.clone() }
     }
 
-    /// Records what an operation was answered. The first state of a chain takes its incarnation, whatever the
-    /// operation.
+    /// Records an operation's result. Any operation begins the register, if that has not begun.
     ///
     /// # Errors
-    /// [`TableFull`](super::dedup::TableFull) if the table has no room; the state is not to be proposed.
+    /// [`TableFull`](super::dedup::TableFull) if the table is full; the state must not be proposed.
     pub fn record(
         mut self,
         op: &OpId,
@@ -355,8 +354,8 @@ impl PaxosState {
         Ok(self)
     }
 
-    /// The same versions and operations without a chain: whatever changes the key next begins another one. The end has
-    /// a dot that no version has. Whoever has seen it knows that the chain is over.
+    /// Ends the register, and keeps its versions and operations. The next change begins a new one. The end has a dot of
+    /// its own, which tells a replica that the register has ended.
     fn ended(&self, before_ms: u64, ballot: Ballot) -> Self {
         let mut ended = self.clone();
         let is_needed = self.siblings.has_value() || self.outlives_values() || self.once.latest_ms() >= before_ms;
@@ -373,7 +372,7 @@ impl PaxosState {
         self.fence.is_some() || !self.votes.is_empty()
     }
 
-    /// Whether a replica with this eventual view knows that the state's chain has ended.
+    /// Whether a replica with this eventual view knows that the state's register has ended.
     #[must_use]
     pub fn is_over(&self, eventual: &Siblings) -> bool {
         let is_later = |actor| matches!(actor, Actor::Chain(began) if began > self.inc);
@@ -384,7 +383,7 @@ impl PaxosState {
     #[must_use]
     pub fn meets(&self, expect: &Expect) -> bool {
         match expect {
-            // Before the first change there is no version to know: a chain may have begun meanwhile, to remember a
+            // Before the first change there is no version to know: a register may have begun meanwhile, to remember a
             // failure.
             Expect::Token(token) => *token == self.token() || (*token == Token::default() && self.seq == 0),
             Expect::Absent => self.values().next().is_none(),
@@ -395,7 +394,7 @@ impl PaxosState {
         }
     }
 
-    /// The next version. Its dot is in the context whether or not a version has it, so that the chain's dots stay
+    /// The next version. Its dot is in the context whether or not a version has it, so that the register's dots stay
     /// contiguous.
     fn grow(&mut self, ballot: Ballot) {
         if self.is_initial() {
@@ -447,7 +446,7 @@ impl PaxosState {
         }
     }
 
-    /// What a function makes of a plain value; `None` if it leaves it.
+    /// The value after a function; `None` if it is unchanged.
     fn compute(&self, function: &Function, body: &Body) -> Result<Option<Body>, Inapplicable> {
         let value = body.value();
         let number = || value.map_or(Ok(None), |value| number(value).map(Some));
@@ -477,7 +476,7 @@ impl PaxosState {
 }
 
 impl Function {
-    /// The values that it brings.
+    /// The values that it carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         let (values, commands): (&[Bytes], &[Command]) = match self {
             Self::Append(tail) => (std::slice::from_ref(tail), &[]),
@@ -488,7 +487,7 @@ impl Function {
         values.iter().chain(commands.iter().flat_map(Command::values))
     }
 
-    /// What the caller is told when the function has made or left `value`: short, because it is remembered for retries.
+    /// The result when the function has made or left `value`: short, because it is remembered for retries.
     fn result(&self, value: &Bytes) -> Bytes {
         let length_or_number = match self {
             Self::Increment(_) | Self::SetIfGreater(_) => {
@@ -624,7 +623,7 @@ mod tests {
         assert_eq!(shown(&again), [b"b"]);
     }
 
-    /// Whoever has lost a lock may go on as if it held it.
+    /// A client that has lost a lock may go on as if it held it.
     #[test]
     fn only_greater_fencing_tokens_change_a_key_until_somebody_deletes_it_without_one() {
         let fence = |counter| Token { inc: author(counter).ballot, seq: 1 };
@@ -682,7 +681,7 @@ mod tests {
         assert_eq!(cas(Expect::Absent), Effect::CasFailed);
     }
 
-    /// Found by a model: a chain went on after its end, because two replicas did not tell a proposer of it. One had
+    /// Found by a model: a register went on after its end, because two replicas did not tell a proposer of it. One had
     /// answered before it learnt the end, the other after it had removed its record. That replica then took no value of
     /// the key any more.
     #[test]
@@ -704,7 +703,7 @@ mod tests {
         );
     }
 
-    /// T36: an eventual write beside a chain version makes siblings; the old token fails, the new one resolves them.
+    /// An eventual write beside a register version makes siblings; the old token fails, the new one resolves them.
     #[test]
     fn absorbed_versions_change_the_token_and_are_replaced_by_what_comes_after() {
         let first = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);
@@ -723,8 +722,8 @@ mod tests {
         );
     }
 
-    /// A put below the linearizable level that its client sends again stands under two dots until somebody replaces it.
-    /// Reads showed one value; a compare-and-set that expected it was told of a conflict, and an increment of siblings.
+    /// A put below the linearizable level that its client sends again stands under two dots until a write replaces it.
+    /// Reads showed one value; a compare-and-set that expected it got a conflict, and an increment failed on siblings.
     #[test]
     fn a_value_that_a_retried_put_left_under_two_dots_is_one_value() {
         let op = OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 1 };
@@ -746,7 +745,7 @@ mod tests {
         }
     }
 
-    /// However often eventual versions come in between, a context has one entry for the chain.
+    /// However often eventual versions come in between, a context has one entry for the register.
     #[test]
     fn the_dots_of_a_chain_are_contiguous() {
         let first = applied(&PaxosState::default(), &Change::Write(Body::Value(bytes("a"))), 1);

@@ -1,4 +1,4 @@
-//! Three replicas and the two machines of the chain, driven by hand or to the end.
+//! Paxos test fixture: three acceptors, with proposers and readers that run step by step or to the end.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -30,7 +30,7 @@ use crate::version::siblings::{Body, Siblings, Version};
 pub(super) const EPOCH: RingEpoch = RingEpoch(1);
 pub(super) const DEADLINE: Tick = Tick(1_000_000);
 
-/// One key's three home replicas, and which of them answer.
+/// One key's three replicas, and which of them answer.
 pub(super) struct Cluster {
     pub(super) records: BTreeMap<NodeId, KeyRecord>,
     pub(super) down: BTreeSet<NodeId>,
@@ -253,7 +253,7 @@ pub(super) fn op(client: u128, seq: u64) -> OpId {
     OpId { client: ClientId(client), lane: 0, seq, issued_ms: seq }
 }
 
-/// A client's first sending of a change.
+/// A client's first attempt of a change.
 pub(super) fn change(client: u128, seq: u64, change: Change) -> Operation {
     Operation { change, op: Some(op(client, seq)), tainted: false, deadline: DEADLINE }
 }

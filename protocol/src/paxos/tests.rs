@@ -1,8 +1,8 @@
-//! Random schedules: several proposers and readers on one key, over a network that loses, repeats and reorders, with
-//! replicas that crash.
+//! Paxos under random schedules: several proposers and readers on one key, over a network that loses, repeats and
+//! reorders, with replicas that crash.
 //!
 //! Every operation is an increment or a read, so that order shows in the answers: an increment's result is the number
-//! of increments up to it, its token grows with it. The judge is a few lines long and knows nothing of ballots.
+//! of increments up to it, its token grows with it. The checker is a few lines long and knows nothing of ballots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ enum Event {
     Input { of: Machine, input: Input },
 }
 
-/// What somebody was told, and when.
+/// The answer that a client got, and when.
 #[derive(Clone, Debug)]
 struct Answered {
     called: usize,
@@ -120,7 +120,7 @@ impl World {
                 _ => self.deliver(),
             }
         }
-        // Whatever is on its way arrives in some order; whoever still waits gives up.
+        // Messages in flight arrive in some order. Operations that still wait then time out.
         while !self.events.is_empty() {
             self.step += 1;
             self.deliver();
@@ -295,7 +295,7 @@ impl World {
         self.cluster.marks.extend(out.marks());
     }
 
-    /// What is wrong with what clients were told.
+    /// Checks the answers that clients got.
     fn verdict(&self) -> Result<(), String> {
         if let Some(odd) = &self.odd {
             return Err(odd.clone());

@@ -1,13 +1,12 @@
-//! The timers of one proposer: one of each kind under way, however many operations and rounds come and go before it
-//! fires.
+//! Paxos proposer's timers: its operations and rounds share one pending timer of each kind.
 //!
-//! A timer cannot be taken back; one that was set for a round fires in a later one. So what fires is compared with what
-//! is due, and is set again if it came early.
+//! A timer cannot be cancelled, so one that was set for a round may fire in a later one. The proposer sets it again if
+//! it fired early.
 
 use crate::ids::Tick;
 use crate::machine::{Effect, Outbox, Timer};
 
-/// When what is due, and which timers are under way.
+/// The due times, and the pending timers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Timers {
     /// When the present round is to be sent again.
@@ -15,7 +14,7 @@ pub(super) struct Timers {
     resend_armed: bool,
     /// The earliest deadline timer under way.
     deadline_armed: Option<Tick>,
-    /// When to look again at a key that is held or waits for callers, and the earliest timer under way for that.
+    /// When to stop waiting for a held key or a batch, and the earliest pending timer for that.
     look_due: Tick,
     look_armed: Option<Tick>,
 }
@@ -40,7 +39,7 @@ impl Timers {
         true
     }
 
-    /// The key is to be looked at again at `at`, unless there is a round before.
+    /// Wakes the proposer at `at`, unless a round begins before.
     pub(super) fn look_at<A>(&mut self, at: Tick, out: &mut Outbox<A>) {
         self.look_due = at;
         if self.look_armed.is_none_or(|armed| at < armed) {
@@ -49,7 +48,7 @@ impl Timers {
         }
     }
 
-    /// Upon that timer: whether it is time to look. If not, it is set again.
+    /// Upon that timer: whether the wait is over. If not, it is set again.
     pub(super) fn look_fired<A>(&mut self, now: Tick, out: &mut Outbox<A>) -> bool {
         self.look_armed = self.look_armed.filter(|armed| now < *armed);
         if now < self.look_due {

@@ -1,9 +1,8 @@
-//! What a replica may know of a key's chain without having written it: promises under a ceiling, and that a state was
+//! Volatile Paxos state: what an acceptor keeps in memory only. That is promises below a ceiling, and that a state was
 //! chosen.
 //!
-//! **Promise.** A crash loses nothing that anybody relies on. A promise that was given from memory is kept after
-//! it by the *floor*: a process that starts promises, for every key at once, nothing below the ceiling that its
-//! predecessor had made durable. That a state was chosen can be found out again by whoever asks a majority.
+//! **Promise.** A crash breaks no promise. After a restart the acceptor rejects, for every key, all ballots up to the
+//! *floor*: the ceiling that it had made durable before. A read of a majority finds out again that a state was chosen.
 //!
 //! **Rules.**
 //! - *Upon a promise up to the ceiling*, and *upon learning that the state held here was chosen*: remember it in
@@ -32,7 +31,7 @@ use crate::replica::record::KeyRecord;
 /// What memory holds beyond one key's record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Volatile {
-    /// Takes part in nothing below it.
+    /// The acceptor rejects lower ballots.
     pub promised: Ballot,
     /// What the record accepted at this ballot, if it did, is chosen.
     pub decided: Ballot,

@@ -41,7 +41,7 @@ pub enum Level {
         /// Home replicas that must store a write.
         w: u8,
     },
-    /// In one order that everybody agrees on and that keeps to real time.
+    /// In one order that all replicas agree on and that keeps to real time.
     Linearizable,
 }
 

@@ -1,13 +1,13 @@
-//! One coordinated read.
+//! Quorum read: the coordinator's state machine.
 //!
-//! **Promise.** The answer is the merge of what at least as many distinct home replicas hold as the level needs, with
-//! the context of exactly that merge. At strict levels it is given only once a majority (at `all`: everybody) holds the
+//! **Promise.** The answer is the merge of what at least as many distinct replicas hold as the level needs, with the
+//! context of exactly that merge. At strict levels it is given only once a majority (at `all`: every replica) holds the
 //! merge durably, at the current ring epoch: a later strict read finds at least as much, so such reads never go
 //! backwards. What Paxos has chosen counts as held ([`super::undecided`]).
 //!
 //! **Rules.**
-//! - *Upon start*: if fewer home replicas can be reached than the level needs, refuse at once. Otherwise ask as many as
-//!   the level needs, the preferred ones first. A read at `one` or `rXwY` that was drawn for background repair asks the
+//! - *Upon start*: if fewer replicas can be reached than the level needs, refuse at once. Otherwise ask as many as the
+//!   level needs, the preferred ones first. A read at `one` or `rXwY` that was drawn for background repair asks the
 //!   others too, without waiting for them.
 //! - *Upon a refusal or an unreachable replica, and upon the hedge timer*: ask further ones.
 //! - *Upon enough replies* that cover what the session has seen: at levels that are not strict, answer, and send the
@@ -48,13 +48,13 @@ pub struct ReadPlan {
     pub level: Level,
     /// The ring epoch this node acts under.
     pub epoch: RingEpoch,
-    /// The ring epoch at which the key's home replicas became what they are.
+    /// The ring epoch at which the key's replicas last changed.
     pub since: RingEpoch,
     /// Who must answer.
     pub quorum: ReadQuorum,
-    /// The home replicas in the order in which to ask them.
+    /// The replicas in the order in which to ask them.
     pub preferred: Vec<NodeId>,
-    /// Home replicas known to be unreachable.
+    /// Replicas known to be unreachable.
     pub down: BTreeSet<NodeId>,
     /// What the session has seen of the key; the answer covers it.
     pub seen: Context,
@@ -72,13 +72,13 @@ pub struct ReadPlan {
     pub options: Options,
 }
 
-/// A read's good answer.
+/// The answer of a successful read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadAnswer {
     /// Everything the repliers held, but for what has expired. Not for replicas: it would remove values that have not
     /// expired by their clocks.
     pub siblings: Siblings,
-    /// What was reached.
+    /// Which replicas took part, and how.
     pub receipt: Receipt,
 }
 
@@ -260,7 +260,7 @@ impl Read {
         }
     }
 
-    /// Looks whether the replies suffice, and goes on to answer or repair.
+    /// Answers or repairs, if the replies suffice.
     fn advance(&mut self, now: Tick, out: &mut Out) {
         match self.tally.progress() {
             Progress::Pending => return,

@@ -1,4 +1,4 @@
-//! Read repair as a decision: given what replicas answered, who is stale and what each should be sent.
+//! Read repair: decides from the replies which replicas are stale, and what to send them.
 //!
 //! **Promise.** What is sent is the merge of everything seen, so a replica that stores it holds at least what any
 //! replier held; it is never an older or partial version of it. A replica whose answer equals the merge is left alone.

@@ -1,4 +1,4 @@
-//! The account of one operation: what became of each home replica, and when.
+//! Replica reports: how each replica responded to one operation, and when.
 
 use quorate_ring::{NodeId, PreferenceList};
 
@@ -6,24 +6,24 @@ use crate::api::failure::{ReplicaReport, ReplicaStatus};
 use crate::ids::Tick;
 use crate::replica::Refusal;
 
-/// One report per home replica, kept up to date while the operation runs.
+/// One report per replica, kept up to date while the operation runs.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Reports {
     homes: PreferenceList,
-    /// Also of those that were homes before a move.
+    /// Includes the replicas from before a layout change.
     all: Vec<ReplicaReport>,
     started: Tick,
 }
 
 impl Reports {
-    /// Nobody has been asked yet.
+    /// No replica has been asked yet.
     #[must_use]
     pub fn new(homes: PreferenceList, started: Tick) -> Self {
         let all = homes.iter().map(ReplicaReport::not_asked).collect();
         Self { homes, all, started }
     }
 
-    /// Other nodes are home to the key from now on.
+    /// The key has new replicas.
     pub fn moved(&mut self, homes: PreferenceList) {
         for node in &homes {
             if self.of(node).is_none() {
@@ -48,7 +48,7 @@ impl Reports {
         });
     }
 
-    /// The replica has answered a question that came before the operation proper.
+    /// The replica has answered the read before a write, but has not been sent the write.
     pub fn not_asked(&mut self, node: NodeId) {
         self.change(node, |report| report.status = ReplicaStatus::NotAsked);
     }
@@ -68,7 +68,7 @@ impl Reports {
         self.set_status(node, ReplicaStatus::Refused(refusal), now);
     }
 
-    /// Everybody still waited for has run out of time.
+    /// Marks all unanswered requests as timed out.
     pub fn deadline(&mut self, now: Tick) {
         for node in self.homes.clone().iter() {
             if self.status(node) == Some(&ReplicaStatus::Waiting) {
@@ -92,7 +92,7 @@ impl Reports {
         self.change(node, |report| report.hinted = true);
     }
 
-    /// What became of a home replica so far.
+    /// What became of a replica so far.
     #[must_use]
     pub fn status(&self, node: NodeId) -> Option<&ReplicaStatus> {
         self.of(node).map(|report| &report.status)

@@ -1,4 +1,4 @@
-//! Who coordinates a write.
+//! Write routing: which node coordinates a write.
 //!
 //! A write's dot must come from a home replica's own record where one can be reached, so that blind writes replace what
 //! that replica has seen. A node that is no home replica, or may lack what the others have, hands the write to one that
@@ -35,7 +35,7 @@ pub fn route(
     down: &BTreeSet<NodeId>,
     forwarded: bool,
 ) -> Route {
-    // While a key moves, a new home may not have yet what a blind write is to replace.
+    // During rebalancing, a new replica may still lack what a blind write must replace.
     let is_new = !quorum.homes().old().contains(me);
     if role == Role::Home && !is_new && !lacks_writes {
         return Route::Here(Role::Home);

@@ -1,7 +1,7 @@
-//! Which home replicas must take part, as types that prove what they promise.
+//! Quorum sizes: which replicas must take part, as types that prove what they promise.
 //!
-//! - [`StrictQuorum`]: a majority or all of the home replicas, at one ring epoch. Any two overlap in a home replica.
-//! - [`PlainQuorum`]: a number of home replicas, whatever their epoch. Two need not overlap.
+//! - [`StrictQuorum`]: a majority or all of the replicas, at one ring epoch. Any two overlap in a replica.
+//! - [`PlainQuorum`]: a number of replicas, whatever their epoch. Two need not overlap.
 //! - [`SloppyQuorum`]: one durable copy anywhere, a hint included. It overlaps with nothing.
 //!
 //! Code that rests on overlap takes a `StrictQuorum`; passing one of the others does not compile:
@@ -23,7 +23,7 @@ use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level};
 use crate::quorum::tally::{Needed, Tally};
 
-/// A majority or all of the home replicas, each acting at one ring epoch.
+/// A majority or all of the replicas, each acting at one ring epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct StrictQuorum {
     homes: PreferenceList,
@@ -32,7 +32,7 @@ pub struct StrictQuorum {
 }
 
 impl StrictQuorum {
-    /// More than half of the home replicas.
+    /// More than half of the replicas.
     #[must_use]
     pub fn majority(homes: PreferenceList, epoch: RingEpoch, options: Options) -> Self {
         let rounds_down = options.has(Defect::MajorityRoundedDown);
@@ -40,7 +40,7 @@ impl StrictQuorum {
         Self { homes, needed, epoch }
     }
 
-    /// Every home replica.
+    /// Every replica.
     #[must_use]
     pub fn all(homes: PreferenceList, epoch: RingEpoch) -> Self {
         let needed = Needed::all(&homes);
@@ -48,7 +48,7 @@ impl StrictQuorum {
     }
 }
 
-/// A number of home replicas.
+/// A number of replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PlainQuorum {
     homes: PreferenceList,
@@ -86,7 +86,7 @@ impl ReadQuorum {
     /// The quorum of a read at `level`.
     ///
     /// # Errors
-    /// [`InvalidLevel`] if the level does not exist for reads or for this many home replicas.
+    /// [`InvalidLevel`] if the level does not exist for reads or for this many replicas.
     pub fn of(level: Level, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
         let needed = Needed::of(level, Access::Read, &homes)?;
         Ok(match level {
@@ -96,7 +96,7 @@ impl ReadQuorum {
         })
     }
 
-    /// Distinct home replicas that must answer.
+    /// Distinct replicas that must answer.
     #[must_use]
     pub fn needed(&self) -> Needed {
         match self {
@@ -111,14 +111,14 @@ impl ReadQuorum {
         Tally::new(self.homes().clone(), self.needed(), options)
     }
 
-    /// How many of these nodes, the first ones, are enough; all if none are.
+    /// The length of the shortest prefix of `preferred` that is a quorum; its whole length if none is.
     #[must_use]
     pub fn fewest(&self, preferred: &[NodeId]) -> usize {
         let is_enough = |count: &usize| self.needed().is_met(self.homes(), |node| preferred[..*count].contains(&node));
         (1..preferred.len()).find(is_enough).unwrap_or(preferred.len())
     }
 
-    /// The home replicas, in ring order.
+    /// The replicas, in ring order.
     #[must_use]
     pub fn homes(&self) -> &PreferenceList {
         match self {
@@ -141,7 +141,7 @@ impl WriteQuorum {
     /// The quorum of a write at `level`.
     ///
     /// # Errors
-    /// [`InvalidLevel`] if the level does not exist for this many home replicas.
+    /// [`InvalidLevel`] if the level does not exist for this many replicas.
     pub fn of(level: Level, homes: PreferenceList, epoch: RingEpoch, options: Options) -> Result<Self, InvalidLevel> {
         let needed = Needed::of(level, Access::Write, &homes)?;
         Ok(match level {
@@ -168,7 +168,7 @@ impl WriteQuorum {
         Tally::new(self.homes().clone(), self.needed(), options)
     }
 
-    /// The home replicas, in ring order.
+    /// The replicas, in ring order.
     #[must_use]
     pub fn homes(&self) -> &PreferenceList {
         match self {

@@ -1,7 +1,7 @@
-//! Counting replicas toward a quorum, with a three-valued answer.
+//! Quorum tally: counts the answers of replicas, with a three-valued result.
 //!
-//! A replica counts once, however often it answers, and only if it is one of those entitled to. While a key moves from
-//! one preference list to another, each list is counted for itself.
+//! A replica counts once, however often it answers. Other nodes do not count. During rebalancing, the old and the new
+//! preference list each need a quorum.
 //!
 //! Source: etcd's raft quorum package takes the same shape: pending, won or lost.
 
@@ -12,10 +12,10 @@ use crate::defect::Defect;
 use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level, majority};
 
-/// Some home replicas of a key, as a rule without an allocation.
+/// Some replicas of a key, as a rule without an allocation.
 pub(crate) type Nodes = SmallVec<[NodeId; 4]>;
 
-/// How many replicas must take part: of the old and of the new preference list, which are mostly one.
+/// How many replicas must take part: of the old and of the new preference list, which are usually the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Needed([u8; 2]);
 
@@ -35,7 +35,7 @@ impl Needed {
     /// As many as a level says.
     ///
     /// # Errors
-    /// [`InvalidLevel`] if the level does not exist for this access or this many home replicas.
+    /// [`InvalidLevel`] if the level does not exist for this access or this many replicas.
     pub fn of(level: Level, access: Access, homes: &PreferenceList) -> Result<Self, InvalidLevel> {
         let [old, new] = homes.halves().map(|half| level.needed(access, half.count()));
         Ok(Self([old?, new?]))
@@ -58,7 +58,7 @@ impl Needed {
         self.0[0].max(self.0[1])
     }
 
-    /// Whether those home replicas are enough for which `takes_part` is true.
+    /// Whether those replicas are enough for which `takes_part` is true.
     pub fn is_met(self, homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> bool {
         self.is_met_by(homes, places(homes, takes_part), 0)
     }
@@ -77,7 +77,7 @@ fn places(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> Places
     places
 }
 
-/// How many home replicas take part, as shown to users: of the old or of the new preference list, whichever are fewer.
+/// How many replicas take part, as shown to users: of the old or of the new preference list, whichever are fewer.
 #[must_use]
 pub fn told(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
     fewer(homes, places(homes, takes_part))
@@ -99,7 +99,7 @@ pub enum Progress {
     Lost,
 }
 
-/// Who said yes and who never will, among a key's home replicas.
+/// Who said yes and who never will, among a key's replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Tally {
     homes: PreferenceList,
@@ -141,7 +141,7 @@ impl Tally {
         self.homes.position(node).is_some_and(|place| self.yes.contains(place))
     }
 
-    /// Home replicas that have said neither.
+    /// Replicas that have said neither.
     pub fn open(&self) -> impl Iterator<Item = NodeId> + '_ {
         let is_open = |place: usize| !self.yes.contains(place) && !self.no.contains(place);
         self.homes.iter().enumerate().filter(move |(place, _)| is_open(*place)).map(|(_, node)| node)

@@ -1,4 +1,4 @@
-//! A key on a few replicas without network or disk: tests run machines against it and choose what is delivered when.
+//! Quorum test fixture: one key on a few replicas, without network or disk. Tests choose what is delivered when.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

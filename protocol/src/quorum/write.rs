@@ -1,26 +1,26 @@
-//! One coordinated write: put or delete.
+//! Quorum write: the coordinator's state machine for a put, a delete or a command on a collection.
 //!
-//! **Promise.** The answer is given once. `Ok` means that as many distinct home replicas as the level needs hold the
-//! write durably (at `any`: that one durable copy exists). A failure is `NotApplied` only if the write got no dot and
-//! no earlier attempt may have been applied; everything else is `Unknown`.
+//! **Promise.** The answer is given once. `Ok` means that as many distinct replicas as the level needs hold the write
+//! durably (at `any`: that one durable copy exists). A failure is `NotApplied` only if the write got no dot and no
+//! earlier attempt may have been applied; everything else is `Unknown`.
 //!
 //! **Rules.**
-//! - *Upon start*: if fewer home replicas can be reached than the level needs, refuse at once; nothing is sent.
-//! - *Upon start of a first attempt*: mint the dot here, then spread.
+//! - *Upon start*: if fewer replicas can be reached than the level needs, refuse at once; nothing is sent.
+//! - *Upon start of a first attempt*: mint the dot here, then replicate.
 //! - *Upon start of a retry*: read from a majority first. If some replica holds the operation, send that merged state
 //!   again, under the dot it already has, and count acknowledgements by the level; a write that one replica holds is
-//!   not yet a write that the level promises. If none holds it, write it with what the first try had seen; a blind one
-//!   as having seen nothing, since what its first coordinator had seen is not known. So a retry can at worst bring a
-//!   replaced write back as a visible sibling; it never overwrites. A blind delete that has seen nothing deletes
+//!   not yet a write that the level promises. If none holds it, write it with what the first attempt had seen; a blind
+//!   one as having seen nothing, since what its first coordinator had seen is not known. So a retry can at worst bring
+//!   a replaced write back as a visible sibling; it never overwrites. A blind delete that has seen nothing deletes
 //!   nothing: if the key has a value, it fails.
 //! - *Upon start of a command on a collection*: at a strict level read from a majority first, and apply it to what they
 //!   hold. So it sees all that was acknowledged at such a level: a removal does not miss the add before it.
-//! - *Upon the dot*: send the delta to every home replica that can be reached, at once and in parallel with making it
+//! - *Upon the dot*: send the delta to every replica that can be reached, at once and in parallel with making it
 //!   durable here; if the dot is lost here, its key epoch is not used again.
 //! - *Upon `Stored`*: count the replica once. *Upon refusal or unreachability*: count it as failed and keep a hint for
 //!   it.
-//! - *Upon a refusal of the dot* (too many siblings, too long a context, no room, too late to begin): fail;
-//!   nothing is sent.
+//! - *Upon a refusal of the dot* (too many siblings, too long a context, no space, too late to begin): fail; nothing is
+//!   sent.
 //! - *Upon the hint timer*: keep a hint for every replica that has not answered; it may still answer.
 //! - *Upon the deadline*: answer what is known, keep the remaining hints, stop.
 //!
@@ -63,15 +63,15 @@ pub struct WritePlan {
     pub level: Level,
     /// The ring epoch this node acts under.
     pub epoch: RingEpoch,
-    /// The ring epoch at which the key's home replicas became what they are.
+    /// The ring epoch at which the key's replicas last changed.
     pub since: RingEpoch,
     /// Who must store it.
     pub quorum: WriteQuorum,
-    /// Home replicas known to be unreachable.
+    /// Replicas known to be unreachable.
     pub down: BTreeSet<NodeId>,
     /// What to write.
     pub mint: Mint,
-    /// Whether an earlier sending of the same operation may have been applied.
+    /// Whether an earlier attempt of the same operation may have been applied.
     pub attempt: Attempt,
     /// When to answer at the latest.
     pub deadline: Tick,
@@ -81,27 +81,27 @@ pub struct WritePlan {
     pub options: Options,
 }
 
-/// A write's good answer.
+/// The answer of a successful write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Written {
-    /// The version that it became; of a retry whose first try was found, the one that this had become.
+    /// The write's dot. A retry that found an earlier attempt has that attempt's dot.
     pub dot: Dot,
     /// What the write had seen, and its own dot.
     pub context: Context,
-    /// What its command tells.
+    /// The result of its command.
     pub result: Option<Bytes>,
-    /// What was reached.
+    /// Which replicas took part, and how.
     pub receipt: Receipt,
 }
 
-/// A write's bad answer.
+/// The answer of a failed write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WriteFailure {
     /// Why.
     pub cause: WriteFailureCause,
     /// What is known of its effect.
     pub outcome: Outcome,
-    /// Every home replica, in ring order.
+    /// Every replica, in ring order.
     pub replicas: Vec<ReplicaReport>,
 }
 
@@ -119,13 +119,13 @@ pub enum WriteFailureCause {
 enum Phase {
     /// Not started.
     Planned,
-    /// A retry reads from a majority before it writes.
+    /// A retry, or a command at a strict level, reads from a majority before it writes.
     Looking { replies: BTreeMap<NodeId, Siblings>, tally: Tally },
     /// The dot is asked for.
     Minting,
     /// Replicas are being sent the delta.
     Spreading { delta: Siblings, context: Context },
-    /// Refused before anything was spread.
+    /// Refused before the delta was sent.
     Refused,
 }
 
@@ -176,7 +176,7 @@ impl Write {
         self.plan.me
     }
 
-    /// The dot under which the write is spread, once it has one.
+    /// The write's dot, once it has one.
     #[must_use]
     pub fn dot(&self) -> Option<Dot> {
         self.dot
@@ -220,8 +220,8 @@ impl Write {
         if let Phase::Spreading { delta, .. } = &self.phase { Some(delta) } else { None }
     }
 
-    /// The key has other home replicas, or one of them has lost what it held: goes on with those, and asks also those
-    /// again that have stored the write.
+    /// The key has new replicas, or one has lost its data. Goes on with the new list, and sends the write again even to
+    /// replicas that have stored it.
     ///
     /// # Errors
     /// [`InvalidLevel`] if the level does not exist for them; the write goes on as it was.
@@ -297,7 +297,7 @@ impl Write {
         self.plan.hint_after_micros.min(latest)
     }
 
-    /// Reads from every home replica that can be reached: what became of the first try, or what a command is to change.
+    /// Reads from every replica that can be reached: what became of the first attempt, or what a command is to change.
     fn look(&mut self, now: Tick, out: &mut Out) {
         let homes = self.plan.quorum.homes().clone();
         let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), self.plan.options);
@@ -316,7 +316,7 @@ impl Write {
         self.looked(now, out);
     }
 
-    /// Decides what a retry does, once a majority has answered or cannot any more.
+    /// Goes on after the read, once a majority has answered or cannot any more.
     fn looked(&mut self, now: Tick, out: &mut Out) {
         let Phase::Looking { replies, tally } = &self.phase else { return };
         match tally.progress() {
@@ -346,7 +346,7 @@ impl Write {
         }
     }
 
-    /// The first try reached some replica: spread what was found until the level is met.
+    /// The first attempt reached some replica: replicates what the read found, until the level is met.
     fn send_again(&mut self, now: Tick, repair: Repair, dot: Dot, out: &mut Out) {
         out.sometimes(Mark::RetryFound);
         self.dot = Some(dot);
@@ -373,7 +373,7 @@ impl Write {
         is_blind_delete && !self.plan.options.has(Defect::RetryOverwrites) && !repair.merged.visible().is_empty()
     }
 
-    /// The first try reached nobody who answered: write it, so that it can overwrite nothing its client has not seen.
+    /// The read did not find the first attempt. Writes again, without replacing anything that the client has not seen.
     fn apply_again(&mut self, out: &mut Out) {
         out.sometimes(Mark::RetryReapplied);
         if self.plan.mint.seen == Seen::Blind && !self.plan.options.has(Defect::RetryOverwrites) {
@@ -459,7 +459,7 @@ impl Write {
             (ReplicaReply::State { siblings }, Phase::Looking { replies, tally }) => {
                 replies.insert(from, siblings);
                 tally.yes(from);
-                // It answered what was asked so far; whether it holds the write is another question.
+                // This answers the read. It does not acknowledge the write.
                 self.reports.not_asked(from);
                 self.looked(now, out);
             }

@@ -1,4 +1,4 @@
-//! Where a record lies in the store.
+//! Storage keys: where a record lies in the store.
 //!
 //! ```text
 //! | partition, u16 BE | bucket, u32 BE | key bytes |
@@ -27,12 +27,12 @@ const SHOWN_BYTES: usize = 16;
 /// Bytes that a key may have without an allocation: prefix, and a key of common length.
 const INLINE_BYTES: usize = 36;
 
-/// A record's place: partition, bucket, key. Cheap to clone and to compare unless it is long.
+/// A record's key in the store: partition, bucket, key. Cheap to clone and to compare unless it is long.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct StorageKey(SmallVec<[u8; INLINE_BYTES]>);
 
 impl StorageKey {
-    /// The place of `key` in `bucket`, in the partition it belongs to.
+    /// The storage key of `key` in `bucket`, in the partition it belongs to.
     #[must_use]
     #[inline]
     pub fn new(partition: PartitionId, bucket: BucketId, key: &[u8]) -> Self {
@@ -97,7 +97,7 @@ impl fmt::Debug for StorageKey {
     }
 }
 
-/// The key of a request, with its bucket and its place. Cheap to clone.
+/// The key of a request, with its bucket and its storage key. Cheap to clone.
 #[derive(Clone)]
 pub struct Key(Arc<Located>);
 

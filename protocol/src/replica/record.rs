@@ -1,4 +1,4 @@
-//! All that one replica durably keeps about one key, as one atomic record.
+//! Key record: all that one replica durably keeps about one key.
 //!
 //! **Promise.** A record changes only by the transitions in [`crate::replica`], one at a time per key, and is written
 //! as a whole: a crash leaves the record before a transition or after it, never half of it.
@@ -21,9 +21,9 @@ use crate::version::siblings::Siblings;
 /// The last dot this node gave out for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OwnDots {
-    /// The run of dots it belongs to.
+    /// Its key epoch.
     pub epoch: KeyEpoch,
-    /// The last number given out in that run.
+    /// The last number given out in that key epoch.
     pub n: u64,
 }
 
@@ -32,10 +32,10 @@ pub struct OwnDots {
 pub struct KeyRecord {
     /// Where this node's own dots for the key stand; absent when it never gave one out, or forgot.
     pub own: Option<OwnDots>,
-    /// The eventual view: what was written and not yet replaced. Holds the versions of chosen chain states, never of
+    /// The eventual view: what was written and not yet replaced. Holds the versions of chosen Paxos states, never of
     /// undecided ones.
     pub eventual: Siblings,
-    /// This replica's part in the key's linearizable chain.
+    /// The state of the key's Paxos acceptor.
     pub paxos: PaxosRecord,
 }
 
@@ -46,7 +46,7 @@ impl KeyRecord {
         self.own.is_none() && self.eventual.is_empty() && self.paxos == PaxosRecord::default()
     }
 
-    /// Whether the key was deleted, so that its record is to go as soon as it can. Its chain may still go on.
+    /// Whether the key was deleted, so that its record awaits a purge. Its Paxos register may not have ended yet.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.was_used() && !self.eventual.has_value() && !self.outlives_values()
@@ -63,7 +63,7 @@ impl KeyRecord {
         self.paxos.accepted.as_ref().is_some_and(|accepted| accepted.state.outlives_values())
     }
 
-    /// Whether somebody has still to come and finish something: a state that may not be chosen, or a transaction.
+    /// Whether the key needs recovery: it has a state that may not be chosen, or an open transaction.
     #[must_use]
     pub fn is_unfinished(&self) -> bool {
         self.paxos.accepted_at() > self.paxos.decided || self.has_open_votes()
@@ -95,8 +95,8 @@ impl KeyRecord {
         self.was_used() && !has_value && !self.outlives_values()
     }
 
-    /// The key's context, if the key is gone and has no chain, or one that is known to have ended. The ballot of that
-    /// end is added as a dot that no write has. So a replica with the same context has promised that ballot too.
+    /// The key's context, if the key is gone and has no register, or one that is known to have ended. The ballot of
+    /// that end is added as a dot that no write has. So a replica with the same context has promised that ballot too.
     #[must_use]
     pub fn deleted(&self, now_ms: u64, options: Options) -> Option<Context> {
         if !self.is_gone(now_ms) {
@@ -115,10 +115,10 @@ impl KeyRecord {
 pub enum Role {
     /// On the partition's preference list: its copies count.
     Home,
-    /// On the list, but it has lost what it held: it stores what it is sent, and neither shows nor promises anything
-    /// before it has taken everything from the others.
+    /// On the list, but it has lost its data. It stores writes, but answers no read and gives no promise until it has
+    /// pulled everything from the other replicas.
     Refilling,
-    /// It was on the list: it shows what it holds to those that are to take it over, and takes nothing.
+    /// It was on the list. The new replicas can read its data, but it accepts no writes.
     Leaving,
     /// Not on the list: it may keep hints for those that are, and never counts.
     Stranger,
@@ -137,13 +137,13 @@ impl Role {
 pub struct PartitionRecord {
     /// The ring epoch the replica acts under.
     pub epoch: RingEpoch,
-    /// The ring epoch at which the partition's home replicas became what they are.
+    /// The ring epoch at which the partition's replicas last changed.
     pub since: RingEpoch,
     /// What the replica is to the partition at that epoch.
     pub role: Role,
     /// Which writes the key's bucket takes.
     pub write_mode: WriteMode,
-    /// What the replica may have done in chains without a record of it.
+    /// Bounds on the Paxos state that the replica has forgotten.
     pub past: Past,
     /// The cluster version at that epoch.
     pub version: ProtocolVersion,

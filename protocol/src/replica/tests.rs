@@ -1,4 +1,4 @@
-//! What a replica does, and what each broken rule would let through.
+//! Replica: tests of its rules, and of what each broken rule would let through.
 
 use bytes::Bytes;
 use quorate_ring::NodeId;
@@ -215,7 +215,8 @@ fn a_replaced_version_comes_back_with_the_bug_merge_drops_actor() {
     }
 }
 
-/// The late write of the coordinator's neighbour is in the blind put's context although nobody here has seen it.
+/// The late write of the coordinator's neighbour is in the blind put's context although the coordinator has not seen
+/// it.
 #[test]
 fn a_write_nobody_saw_is_replaced_with_the_bug_blind_put_covers_unseen() {
     let mut neighbour = KeyRecord::default();

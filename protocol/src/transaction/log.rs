@@ -1,9 +1,9 @@
-//! A log: entries in one order, the same for everybody.
+//! Replicated log: entries in one order, the same for all readers.
 //!
 //! **Promise.** An entry has one position for ever, and positions have no gaps. It can be read until it is trimmed.
 //!
-//! One key holds the *tail*, and its chain orders all pushes. Full *chunks* are copied to keys of their own and then
-//! cut off, so that a round carries few entries.
+//! One key holds the *tail*, and its Paxos register orders all pushes. Full *chunks* are copied to keys of their own
+//! and then cut off, so that a round carries few entries.
 //!
 //! ```text
 //!   orders                   first = 70, start = 128, entries 128..150
@@ -14,11 +14,12 @@
 //! **Rules.**
 //! - *Push*: a function of the tail, applied once. Its result is the position of its first entry.
 //! - *Trim*: a function that raises `first`. Only then are chunks below it deleted.
-//! - *Tidy*, by any node: write the full chunks, delete the trimmed ones, and then say so to the tail, by positions.
-//!   Done twice, it is as if done once.
+//! - *Compact*, by any node: write the full chunks, delete the trimmed ones, and then record their positions in the
+//!   tail. This is idempotent.
 //! - *Read*: from the tail, or else from the chunk. A chunk never changes, so any replica that has it will do. If none
 //!   is found, look for it at `linearizable`, and after that at the tail: it was trimmed.
-//! - *Consume*: one transaction has the effects of some entries, and moves the consumer's position if nobody else has.
+//! - *Consume*: one transaction applies the effects of some entries, and advances the consumer's position if that is
+//!   unchanged.
 //!
 //! Source: DDIA chapter 9, total order broadcast from linearizable storage.
 
@@ -65,7 +66,7 @@ pub enum LogChange {
     Push(#[serde(deserialize_with = "at_most::<_, _, PUSH_MAX>")] Vec<Bytes>),
     /// Entries before this position cannot be read any more. Its result is how many of them still take space.
     Trim(u64),
-    /// What a node has done. Its result is the position of the first entry that is left in the tail.
+    /// Records a compaction. Its result is the position of the first entry that is left in the tail.
     Tidied {
         /// Which log: the key may hold another one by now.
         id: Token,
@@ -97,14 +98,14 @@ fn chunk_len(options: Options) -> u64 {
 }
 
 impl Tail {
-    /// The tail that a value is.
+    /// Decodes a tail; `None` if the value is no log.
     #[must_use]
     pub fn of(value: &[u8]) -> Option<Self> {
         let tail: Self = postcard::from_bytes(value.strip_prefix(MAGIC)?).ok()?;
         [tail.deleted, tail.first, tail.start].iter().all(|position| *position < POSITION_MAX).then_some(tail)
     }
 
-    /// As a value.
+    /// Encodes it as a value.
     #[must_use]
     pub fn value(&self) -> Bytes {
         postcard::to_extend(self, MAGIC.to_vec()).expect("numbers and bytes can be encoded").into()
@@ -190,7 +191,7 @@ impl LogChange {
         Ok((Some(&next) != value).then_some(next))
     }
 
-    /// What its caller is told, when it has made or left this value.
+    /// Its result, given the value after it.
     pub(crate) fn result(&self, value: &[u8]) -> u64 {
         let tail = Tail::of(value).unwrap_or_default();
         match self {
@@ -204,7 +205,7 @@ impl LogChange {
 /// The entries of a log from some position on, as far as one key has them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// They may be none only at the end of the log.
+    /// Empty only at the end of the log.
     pub entries: Vec<Bytes>,
     /// The position that the next push gets.
     pub end: u64,
@@ -222,7 +223,7 @@ pub enum Unreadable {
     /// The key holds something else.
     #[error("the key holds no log")]
     NotALog,
-    /// Somebody has deleted or overwritten a key of the log.
+    /// A client has deleted or overwritten a key of the log.
     #[error("the entries from position {start} on are missing: their key was deleted or overwritten")]
     Missing {
         /// Where the chunk begins.

@@ -1,4 +1,4 @@
-//! A key's part in transactions: it votes, in its own chain.
+//! Transaction votes: each key is a participant of the atomic commit, and stores its vote in its Paxos register.
 //!
 //! **Promise.** A transaction is committed exactly if each of its keys has voted yes. A vote never changes. From its
 //! yes to the outcome the transaction *holds* the key, whose versions then stay as they are.
@@ -6,14 +6,14 @@
 //! **Rules.**
 //! - *Upon a request to vote*: repeat the vote if there is one. If not, wait while others hold the key; several may
 //!   hold it that only read it. Then vote yes if the expectation holds and the update applies. Keep the update aside.
-//! - *Upon a poll*: tell the vote. If there is none, vote no: so anybody can end a transaction, at any time.
+//! - *Upon a poll*: return the vote. If there is none, vote no. So any node can end a transaction, at any time.
 //! - *Upon the outcome*: apply the update or drop it, and hold the key no more. If the key is not held, write nothing.
-//! - A no is kept in the [table of operations](crate::paxos::dedup). When that forgets it, its horizon refuses the transaction
-//!   for ever. So does it after a commit.
-//! - The yes of a committed transaction stays until all its keys have the outcome. Whoever polls this key for another
-//!   one would otherwise find no vote, and abort the other half.
+//! - A no is kept in the [deduplication table](crate::paxos::dedup). When the table forgets it, its horizon refuses the
+//!   transaction for ever. The same holds after a commit.
+//! - The yes of a committed transaction stays until all its keys have the outcome. Otherwise a recovery job would find
+//!   no vote here, and abort the transaction at the remaining keys.
 //! - Every other linearizable operation waits while the key is held. A read does so only for a writer.
-//! - No eventual version enters the chain of a held key, and no value expires. Whatever would have to see that waits.
+//! - A held key absorbs no eventual version, and no value expires. An operation that would have to see either waits.
 //!
 //! Sources: Gray and Lamport, *Consensus on Transaction Commit* (2006); Aguilera et al., *Sinfonia* (SOSP'07) §4.
 
@@ -50,7 +50,7 @@ pub struct KeyName {
 /// What each key of a transaction knows of it: enough to finish it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Transaction {
-    /// Its name.
+    /// Its operation id.
     pub id: OpId,
     /// When it was first tried, in milliseconds since 1970. An older one goes first.
     pub since_ms: u64,
@@ -99,7 +99,7 @@ impl Part {
         *self == Self::default()
     }
 
-    /// The values that it brings.
+    /// The values that it carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         let expected = if let Some(Expect::Value(value)) = &self.expect { Some(value) } else { None };
         expected.into_iter().chain(self.update.iter().flat_map(Update::values))
@@ -107,7 +107,7 @@ impl Part {
 }
 
 impl Update {
-    /// The values that it brings.
+    /// The values that it carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         self.body().and_then(Body::value).into_iter().chain(self.function().into_iter().flat_map(Function::values))
     }
@@ -131,7 +131,7 @@ impl Update {
 /// A key's yes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Vote {
-    /// To what.
+    /// The transaction that it is for.
     pub transaction: Arc<Transaction>,
     /// When it was given.
     pub hlc: Hlc,
@@ -170,7 +170,7 @@ impl Vote {
     }
 
     fn bytes(&self) -> usize {
-        /// A name, two times, a token and the length of a result.
+        /// An id, two times, a token and the length of a result.
         const VOTE_BYTES: usize = 160;
         let keys = self.transaction.keys.iter().map(|name| name.key.len() + 8);
         let update = if let Stage::Writes(update) = &self.stage { Some(update) } else { None };
@@ -207,7 +207,7 @@ impl Votes {
         self.iter().any(|vote| matches!(vote.stage, Stage::Writes(_)))
     }
 
-    /// Those that others may have to wait for.
+    /// The votes that may block other operations.
     pub(crate) fn in_the_way(&self) -> impl Iterator<Item = &Vote> {
         let is_full = self.is_full();
         self.iter().filter(move |vote| is_full || vote.holds())
@@ -219,7 +219,7 @@ impl Votes {
         self.iter().map(Vote::bytes).sum()
     }
 
-    /// Leaves out those of transactions whose keys all have the outcome.
+    /// Removes the votes of transactions whose keys all have the outcome.
     pub(crate) fn make_room(&mut self, confirmed: &Confirmed) {
         self.0.retain(|vote| vote.holds() || !confirmed.is_finished(&vote.transaction.id));
     }
@@ -300,12 +300,12 @@ pub(crate) fn step(
     Some(match (change, known(&state.once, state.once.look(id))) {
         (Change::Vote(_, part), Some(_)) if is_judged_again(state, part, options) => conflict(state),
         (Change::Vote(..) | Change::Poll, Some(decision @ Decision::TooOld { .. })) => {
-            // Its horizon is written, and only a chain that has begun is ended again.
+            // This round writes the horizon. Begin the register, so that it is ended again later.
             *state = state.begun(author.ballot);
             decision
         }
         (_, Some(decision)) => decision,
-        // Whoever polls has found a yes, so the time of the transaction was checked.
+        // The polling node has found a yes, so another key has checked the transaction's time.
         (Change::Vote(..) | Change::Outcome { .. }, None) if is_too_new(&state.once, id, author) => Decision::TooNew,
         (Change::Vote(transaction, part), None) => vote(state, transaction, part, author, options),
         (_, None) if options.has(Defect::NoNotRecorded) => Decision::Settled,
@@ -375,7 +375,7 @@ fn end(state: &mut PaxosState, vote: &Vote, is_committed: bool, author: Authorsh
         return Decision::Settled;
     }
     if let Stage::Writes(update) = &vote.stage {
-        // The key is as it was at the vote, so the same comes of it.
+        // The key has not changed since the vote, so the update has the same result.
         *state = update.applied(state, Authorship { hlc: vote.hlc, ..author }).0;
     }
     remember(state, Recorded::Applied { token: vote.token, result: vote.result.clone() }, author);
@@ -387,7 +387,7 @@ fn end(state: &mut PaxosState, vote: &Vote, is_committed: bool, author: Authorsh
     decision
 }
 
-/// Sees to it that the transaction never gets another vote here. This cannot fail.
+/// Ensures that the transaction never gets another vote here. This cannot fail.
 fn remember(state: &mut PaxosState, recorded: Recorded, author: Authorship) {
     let id = author.op.expect("a transaction has a name");
     *state = state.begun(author.ballot);

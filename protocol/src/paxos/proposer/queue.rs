@@ -1,17 +1,17 @@
-//! The operations that wait at a proposer: in which order a round takes them, and how they wait for transactions.
+//! Paxos proposer's queue: the order of operations, batching, and waiting for transactions.
 //!
-//! All of this is for progress. Clocks decide when somebody asks, never what is true.
+//! These rules only ensure progress. Safety never depends on a clock here.
 //!
 //! **Rules.**
 //! - *Upon a round that has answered many callers*: wait a moment for them to ask again. A round costs as much as
-//!   dozens of the operations in it, so one full round is faster than two half ones. But if many others keep coming
-//!   during the rounds, callers do not take turns, and only a few rounds wait.
-//! - What ends a transaction goes first. A request to vote goes before those of younger transactions.
+//!   dozens of the operations in it, so one full round is faster than two half ones. But if many operations arrive
+//!   during each round, waiting gains little, so only a few rounds wait.
+//! - Polls and outcomes go first. A request to vote goes before those of younger transactions.
 //! - *Upon a round after which all operations still wait for the key*: run no further one until something else comes,
 //!   or a while has passed: the outcome may have gone to another node.
-//! - *Upon a transaction that has held up operations for long*: have it settled. That is soon if an older one waits for
-//!   it, so two that wait for each other do not do so for long.
-//! - *Upon an old vote of a committed transaction*: have that settled too. Nobody has said that it is finished.
+//! - *Upon a transaction that has blocked operations for long*: ask for its recovery. The time-out is short if an older
+//!   transaction waits for it, so a deadlock ends soon.
+//! - *Upon an old vote of a committed transaction*: ask for recovery too. No node has reported it as finished.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ use crate::transaction::votes::{Transaction, Turn, Votes};
 /// After a round that has answered so many callers, the next one waits for them.
 const GATHER_FROM: usize = 16;
 
-/// How long it waits at most: so many rounds' time, and so many microseconds.
+/// The longest wait for a batch: in round durations, and in microseconds.
 const GATHER_ROUNDS_MAX: u64 = 2;
 const GATHER_MICROS_MAX: u64 = 10_000;
 
@@ -39,19 +39,19 @@ const GATHER_MICROS_MAX: u64 = 10_000;
 const CROWDED_TRIES: u8 = 3;
 const CROWDED_ROUNDS: u8 = 128;
 
-/// For how many rounds' time a transaction may hold up an older one, and anything else.
+/// For how many round durations a transaction may block an older transaction, and any other operation.
 const PATIENCE_OF_OLDER: u64 = 3;
 const PATIENCE: u64 = 30;
 
-/// Shortest that it may hold up anything else, and longest that it holds up anything, in microseconds. It may be
-/// waiting in the queue of a key that many want.
+/// Bounds of that time-out, in microseconds. The lower one does not apply if an older transaction waits. It gives the
+/// holder time to get through the queue of a busy key.
 const PATIENCE_MICROS_MIN: u64 = 250_000;
 const PATIENCE_MICROS_MAX: u64 = 500_000;
 
-/// After how many rounds' time a key that is held is looked at again.
+/// After how many round durations the proposer reads a held key again.
 const LOOK_AFTER: u64 = 8;
 
-/// What a proposer has come across, and cannot do itself because it takes other keys.
+/// Work that a proposer has found but cannot do, because it involves other keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RecoveryJob {
     /// Poll the keys of a transaction, and tell them the outcome.
@@ -65,7 +65,7 @@ pub enum RecoveryJob {
 pub(super) struct Holders {
     /// The votes after the last round.
     votes: Votes,
-    /// Since when each of them has held up an operation.
+    /// Since when each transaction has blocked an operation.
     met: Vec<(OpId, Tick)>,
     chores: Vec<RecoveryJob>,
 }
@@ -81,7 +81,7 @@ impl Waiting {
 }
 
 impl Proposer {
-    /// What it has come across since this was asked last.
+    /// Takes the recovery jobs found since the last call.
     pub fn take_recovery_jobs(&mut self) -> Vec<RecoveryJob> {
         std::mem::take(&mut self.holders.chores)
     }
@@ -95,16 +95,16 @@ impl Proposer {
         self.queue.insert(place.unwrap_or(self.queue.len()), new);
     }
 
-    /// Whether all are there that the next round has waited for. The end of a transaction waits for nobody.
+    /// Whether the batch is complete. The end of a transaction does not wait for a batch.
     pub(super) fn has_gathered(&self) -> bool {
         let is_urgent = || self.queue.front().is_some_and(Waiting::ends_transaction);
         matches!(self.phase, Phase::Gathering(callers) if self.queue.len() >= callers || is_urgent())
     }
 
-    /// The time is over for which the next round was put off.
+    /// The wait for a batch or a held key is over.
     pub(super) fn stop_waiting(&mut self, now: Tick, out: &mut Out) {
         match self.phase {
-            // Only a first phase shows what others have done.
+            // Only a first phase shows what other proposers have done.
             Phase::HeldUp => self.promised_next = None,
             Phase::Gathering(_) => {}
             _ => return,
@@ -118,12 +118,12 @@ impl Proposer {
         waiting.rounds > 0 || joins || waiting.ends_transaction()
     }
 
-    /// Whether no operation of the present round looks at the key's values.
+    /// Whether no operation of the present round reads the key's values.
     pub(super) fn only_ends_transactions(&self) -> bool {
         self.queue.iter().filter(|waiting| self.takes(waiting)).all(Waiting::ends_transaction)
     }
 
-    /// The state that operations are applied to, and whether it is behind. `fresh` has taken in what there is.
+    /// The state to apply operations to, and whether it is behind. `fresh` is `found` after absorption and expiry.
     pub(super) fn newest<'a>(&self, found: &'a PaxosState, fresh: &'a PaxosState) -> (&'a PaxosState, bool) {
         let has_vote = || self.queue.iter().any(|waiting| waiting.transaction().is_some());
         let is_held = match self.plan.options.defect {
@@ -135,8 +135,8 @@ impl Proposer {
         if is_held || self.only_ends_transactions() { (found, found.seq != fresh.seq) } else { (fresh, false) }
     }
 
-    /// Applies all that take part and need not wait, one after the other, and makes room for them in the table of
-    /// operations. `is_behind`: the state lacks an eventual version, or has a value that has expired at `now_ms`.
+    /// Prunes the deduplication table, and applies in order the round's operations that need not wait. `is_behind`: the
+    /// state lacks an eventual version, or has a value that has expired at `now_ms`.
     pub(super) fn evaluate(
         &mut self,
         (base, is_behind): (&PaxosState, bool),
@@ -160,8 +160,8 @@ impl Proposer {
                 continue;
             }
             let ends = matches!(waiting.operation.change, Change::End { .. });
-            // A chain that somebody uses goes on. The end and a chain that began in the same round would share their
-            // dots.
+            // A register that is in use does not end. Its end would share a dot with a register that began in the same
+            // round.
             let idle = (is_shared && ends).then(|| Operation { change: Change::Identity, ..waiting.operation.clone() });
             let mut step = idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options);
             state = step.next.clone();
@@ -193,8 +193,8 @@ impl Proposer {
         (state, steps)
     }
 
-    /// Whether a transaction is told that the key has forgotten it. That counts as a no, so the horizon that says it
-    /// must be chosen. Another proposer may forget other lanes, and would let the transaction vote.
+    /// Whether a transaction gets `TooOld`. That counts as a no, so the horizon must be chosen first. Another proposer
+    /// may forget other request slots, and would let the transaction vote.
     pub(super) fn refuses_for_ever(&self, steps: &[(Ticket, Step)]) -> bool {
         let asks =
             |waiting: &Waiting| matches!(waiting.operation.change, Change::Vote(..) | Change::Poll | Change::Settle);
@@ -202,7 +202,7 @@ impl Proposer {
         forgotten.any(|(ticket, _)| self.queue.iter().any(|waiting| waiting.ticket == *ticket && asks(waiting)))
     }
 
-    /// Notes that the key is a log with chunks to copy or delete, if these steps of clients have left it so.
+    /// Asks for log compaction if these steps of clients have left a log with chunks to copy or delete.
     pub(super) fn look_for_chunks(&mut self, steps: &[(Ticket, Step)]) {
         let may_push = |waiting: &Waiting| {
             let Operation { change, op, .. } = &waiting.operation;
@@ -216,7 +216,7 @@ impl Proposer {
         }
     }
 
-    /// After a round that answered so many and took so long: begins the next one, unless that is better put off.
+    /// After a round: begins the next one, or waits for a batch or for a transaction.
     pub(super) fn go_on(&mut self, now: Tick, (answered, round_micros): (usize, u64), out: &mut Out) {
         let is_held_up = |waiting: &Waiting| waiting.is_held_up;
         let Holders { votes, met, chores } = &mut self.holders;

@@ -1,4 +1,4 @@
-//! One proposer at a time, driven by hand: what each rule of a round gives, and what it refuses.
+//! Paxos proposer: tests of each rule of a round.
 
 use bytes::Bytes;
 
@@ -137,8 +137,8 @@ fn few_rounds_wait_while_many_callers_come_during_each() {
     assert!(waits_after(100), "few have come during this one");
 }
 
-/// Found by the simulator: a chain ended and another one began in the same round. The first value of that one had the
-/// dot of the end, and so was taken for replaced.
+/// Found by the simulator: a register ended and another one began in the same round. The new register's first value had
+/// the dot of the end, and so counted as replaced.
 #[test]
 fn a_chain_that_somebody_uses_in_the_same_round_does_not_end() {
     // There, a later operation joins the round.
@@ -166,7 +166,7 @@ fn a_failed_compare_and_set_shows_what_is_there_and_leaves_no_record() {
     assert_eq!(cluster.record(1).paxos.accepted, before);
 }
 
-/// X5: a retry's failure is final, and so is recorded.
+/// A retry's failure is final, and so is recorded.
 #[test]
 fn a_retried_compare_and_set_that_fails_is_recorded_and_answered_the_same_ever_after() {
     let mut cluster = Cluster::new();
@@ -179,7 +179,7 @@ fn a_retried_compare_and_set_that_fails_is_recorded_and_answered_the_same_ever_a
     assert_eq!(cluster.values(3), ["x"]);
 }
 
-/// T3: the reply was lost, somebody else went on; the retry gets the first answer and changes nothing.
+/// The reply was lost and another client wrote. The retry gets the first answer and changes nothing.
 #[test]
 fn a_retry_is_applied_once_and_answered_with_its_own_token() {
     let mut cluster = Cluster::new();
@@ -193,7 +193,7 @@ fn a_retry_is_applied_once_and_answered_with_its_own_token() {
     assert!(cluster.marks.contains(&Mark::OnceFound));
 }
 
-/// T21: a late copy arrives after the next operation of its lane.
+/// A late copy arrives after the next operation of its request slot.
 #[test]
 fn an_operation_behind_its_lane_is_superseded() {
     let mut cluster = Cluster::new();
@@ -206,7 +206,7 @@ fn an_operation_behind_its_lane_is_superseded() {
     assert_eq!(cluster.values(3), ["later"]);
 }
 
-/// X10: settling answers "never" only after it has blocked the operation.
+/// Resolving answers "never" only after it has blocked the operation.
 #[test]
 fn a_settled_operation_is_never_applied() {
     let mut cluster = Cluster::new();
@@ -227,8 +227,8 @@ fn an_operation_from_the_far_future_is_refused() {
     assert_eq!(cluster.run(1, early).expect("answered").decision, Decision::TooNew);
 }
 
-/// One key could once grow until every answer about it broke a connection between nodes: what its chain had taken in
-/// was never measured.
+/// One key could once grow until every answer about it broke a connection between nodes: the proposer did not measure
+/// the absorbed versions.
 #[test]
 fn siblings_that_no_answer_could_carry_are_not_taken_in_until_a_write_replaces_them() {
     let mut cluster = Cluster::new();
@@ -276,7 +276,7 @@ fn what_came_while_a_round_was_under_way_is_not_refused_with_it() {
     assert!(out.drain().iter().any(is_refused) && !proposer.is_idle(), "the put waits for the next round");
 }
 
-/// A proposer died after one replica had accepted. Whoever comes next finishes it, whether or not it knows.
+/// A proposer died after one replica had accepted. The next proposer finishes its operation.
 #[test]
 fn an_undecided_state_is_extended_if_the_majority_shows_it() {
     let mut cluster = Cluster::new();
@@ -297,7 +297,7 @@ fn an_undecided_state_is_extended_if_the_majority_shows_it() {
     assert_eq!(cluster.values(3), ["half"]);
 }
 
-/// T12, T36: an acknowledged eventual write is ordered before what comes after it, and is not lost silently.
+/// An acknowledged eventual write is ordered before what comes after it, and is not lost silently.
 #[test]
 fn eventual_versions_enter_the_chain_before_the_operation() {
     let mut cluster = Cluster::new();
@@ -327,14 +327,13 @@ fn a_steady_writer_of_a_linearizable_only_bucket_needs_one_round_trip() {
     cluster.run_at(&mut proposer, 1, put(1, 2, "b")).expect("a majority");
     assert!(cluster.sent.iter().all(|(_, request)| !matches!(request, PaxosRequest::Prepare { .. })));
     assert_eq!(cluster.values(2), ["b"]);
-    // Somebody else comes in between: the promise is gone, and the full round follows.
+    // Another proposer comes in between: the promise is gone, and the full round follows.
     cluster.run(2, put(2, 1, "c")).expect("a majority");
     cluster.run_at(&mut proposer, 1, put(1, 3, "d")).expect("a majority");
     assert_eq!(cluster.values(3), ["d"]);
 }
 
-/// A proposer is dropped when nothing is left to do; the one after it goes on from where it stood, unless somebody came
-/// in between.
+/// An idle proposer is dropped. Its successor uses its prepared ballot, unless another proposer came in between.
 #[test]
 fn a_later_proposer_goes_on_in_one_round_trip() {
     let mut cluster = Cluster::new();
@@ -352,7 +351,7 @@ fn a_later_proposer_goes_on_in_one_round_trip() {
     assert!(!later(&cluster).is_sticky(), "it was used");
 }
 
-/// T13: without this refusal a delete that one replica accepts could be followed by a version it never saw.
+/// Without this refusal a delete that one replica accepts could be followed by a version it never saw.
 #[test]
 fn a_one_round_trip_write_is_refused_where_an_eventual_version_came_in_between() {
     let mut cluster = Cluster::new();
@@ -424,7 +423,7 @@ fn a_rival_that_goes_on_during_each_wait_does_not_starve_a_proposer() {
     }
 }
 
-/// X6: whether a state with the operation left this node decides between "not applied" and "unknown".
+/// Whether a state with the operation left this node decides between "not applied" and "unknown".
 #[test]
 fn what_is_given_up_before_the_second_phase_is_not_applied_and_never_will_be() {
     let mut cluster = Cluster::new();
@@ -490,7 +489,7 @@ fn table(cluster: &mut Cluster) -> DedupTable {
     cluster.record(1).paxos.accepted.as_ref().expect("it was changed").state.once.clone()
 }
 
-/// What its client has confirmed takes no room from the next change on. No round is run to make room.
+/// The next change removes a confirmed operation from the table. No round runs only for that.
 #[test]
 fn a_confirmed_operation_leaves_the_table_with_the_next_change() {
     let mut cluster = Cluster::new();
@@ -511,8 +510,7 @@ fn a_confirmed_operation_leaves_the_table_with_the_next_change() {
     assert!(cluster.marks.contains(&Mark::OnceConfirmed));
 }
 
-/// Nothing that a client has confirmed is sent again. If somebody does so all the same, a node that knows better does
-/// not apply it twice.
+/// A client never resends a confirmed operation. If one does, a node that has the confirmation does not apply it twice.
 #[test]
 fn an_operation_that_comes_after_its_confirmation_is_superseded() {
     let mut cluster = Cluster::new();
@@ -523,8 +521,7 @@ fn an_operation_that_comes_after_its_confirmation_is_superseded() {
     assert_eq!((again.decision.clone(), again.outcome_of_nothing()), (Decision::Superseded, Outcome::Unknown));
 }
 
-/// A clock that was wrong has raised the horizon far into the future. Whoever issues right after it is served all the
-/// same.
+/// A wrong clock has raised the horizon far into the future. An operation issued right after it is still served.
 #[test]
 fn an_operation_issued_right_after_the_horizon_is_new_however_late_that_is() {
     let mut cluster = Cluster::new();

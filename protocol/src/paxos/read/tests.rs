@@ -1,4 +1,4 @@
-//! One linearizable read at a time: when one round trip is enough, and what it does when it is not.
+//! Linearizable read: tests of when one round trip is enough, and of what happens otherwise.
 
 use bytes::Bytes;
 
@@ -52,7 +52,7 @@ fn only_one_replica_sends_its_state() {
     assert_eq!((full.len(), cluster.sent.len()), (1, 2));
 }
 
-/// T1: the first read that meets the undecided state decides it; from then on every read returns it.
+/// The first read that meets the undecided state decides it; from then on every read returns it.
 #[test]
 fn an_undecided_state_is_brought_to_a_majority_before_it_is_returned() {
     let mut cluster = Cluster::new();
@@ -74,7 +74,7 @@ fn without_the_repair_two_readers_disagree_in_order() {
     assert_eq!((cluster.values(1), cluster.values(2)), (vec!["new".to_owned()], vec!["old".to_owned()]));
 }
 
-/// T2: the repair is too late; the read takes part in deciding instead.
+/// The repair is too late; the read takes part in deciding instead.
 #[test]
 fn a_read_whose_repair_is_rejected_gives_way_to_a_round() {
     let mut cluster = Cluster::new();
@@ -100,14 +100,14 @@ fn one_replica_that_knows_it_is_chosen_is_enough() {
     assert_eq!(cluster.record(2).paxos.decided, half.ballot, "and the other is told");
 }
 
-/// T14: the replica's own accepted state has seen the version, but that state lost.
+/// The replica's own accepted state has seen the version, but that state lost.
 #[test]
 fn what_is_missing_is_judged_against_the_newest_state_not_the_repliers_own() {
     let judge = |defect| {
         let mut cluster = Cluster::new();
         cluster.options.defect = defect;
         cluster.write_eventually(1, 1, "e");
-        // A proposer whose state took the version in got it accepted here only.
+        // Only this replica accepted a state that had absorbed the version.
         let drawn = cluster.draw(NodeId(2), Ballot::ZERO);
         let author = Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None };
         let absorbed = PaxosState::default().absorb(&cluster.records[&NodeId(1)].eventual, drawn.ballot);

@@ -1,4 +1,4 @@
-//! Stories of coordinated reads, and random ones held against what strict levels promise.
+//! Quorum read: scenarios, and random schedules that check the promises of strict levels.
 
 use std::collections::BTreeSet;
 
@@ -147,7 +147,7 @@ fn a_value_that_one_replica_holds_is_shown_with_the_bug_that_does_not_wait_for_r
     }
 }
 
-/// While the second replica is being repaired, a hedged reply of the third shows a further value that nobody else has.
+/// While the second replica is being repaired, a hedged reply of the third shows a further value that only it has.
 #[test]
 fn a_value_that_one_replica_holds_is_shown_with_the_bug_repair_enlarged_midway() {
     for (options, shown) in
@@ -168,8 +168,7 @@ fn a_value_that_one_replica_holds_is_shown_with_the_bug_repair_enlarged_midway()
     }
 }
 
-/// The third replica answers behind when the second is being repaired already: its repair is one before the answer,
-/// too.
+/// The third replica gives a stale reply while the second is being repaired. Its repair is a blocking one too.
 #[test]
 fn a_repair_of_a_further_reply_is_marked_like_those_before_it() {
     let mut replicas = partly_written(1);

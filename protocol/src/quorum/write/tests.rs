@@ -1,4 +1,4 @@
-//! Stories of coordinated writes, each named by what it claims.
+//! Quorum write: scenarios, each named by its claim.
 
 use std::collections::BTreeSet;
 
@@ -160,7 +160,7 @@ fn the_context_of_a_put_does_not_cover_a_concurrent_sibling() {
     assert_eq!(values(&replicas.records[&NodeId(1)].eventual), ["mine again", "other"]);
 }
 
-/// The story of a lost reply: the first try reached one replica only, and the client sends the operation again
+/// The story of a lost reply: the first attempt reached one replica only, and the client sends the operation again
 /// elsewhere.
 #[test]
 fn a_retry_that_finds_its_write_sends_it_again_until_the_level_is_met() {
@@ -182,7 +182,7 @@ fn a_retry_that_finds_its_write_sends_it_again_until_the_level_is_met() {
     );
 }
 
-/// Another client's write is on all replicas when this client's retry finds no trace of its first try.
+/// Another client's write is on all replicas when this client's retry finds no trace of its first attempt.
 fn retry_over_what_others_wrote(replicas: &mut Replicas) {
     let plan = replicas.put(1, Level::All, "theirs", Seen::Blind);
     replicas.write(plan).expect("stored");
