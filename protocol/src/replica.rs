@@ -109,7 +109,7 @@ impl ReplicaRequest {
     }
 
     /// Whether an answer says what the replica holds, or that it holds nothing.
-    fn speaks_of_the_past(&self) -> bool {
+    fn reads_state(&self) -> bool {
         match self {
             Self::Read { .. } => true,
             Self::Paxos { request, .. } => matches!(request, PaxosRequest::Read { .. } | PaxosRequest::Prepare { .. }),
@@ -307,9 +307,7 @@ fn guard(
     }
     match partition.role {
         Role::Home => Ok(()),
-        Role::Refilling if request.speaks_of_the_past() && !options.has(Defect::RefillingAnswers) => {
-            Err(Refusal::Damaged)
-        }
+        Role::Refilling if request.reads_state() && !options.has(Defect::RefillingAnswers) => Err(Refusal::Damaged),
         Role::Refilling => Ok(()),
         Role::Leaving if matches!(request, ReplicaRequest::Read { strict: None }) => Ok(()),
         Role::Leaving | Role::Stranger => Err(Refusal::Stranger),

@@ -57,6 +57,6 @@ pub(crate) fn after_waiting(held: &PaxosState, ended: PaxosState, options: Optio
 }
 
 /// What a register takes in of an eventual view: all, but for [`super::Defect::AbsorbedWithoutContext`].
-pub(crate) fn taken(eventual: &Siblings, options: Options) -> Siblings {
+pub(crate) fn to_absorb(eventual: &Siblings, options: Options) -> Siblings {
     if options.has(super::Defect::AbsorbedWithoutContext) { eventual.without_past() } else { eventual.clone() }
 }

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ClientId, OpId};
 
 /// Most request slots whose confirmations a node keeps: a few megabytes.
-pub const LANES_MAX: usize = 65_536;
+pub const SLOTS_MAX: usize = 65_536;
 
 /// A client's promise that no attempt in a request slot, up to this operation, can still be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub struct Confirmed {
 }
 
 impl Confirmed {
-    /// Notes what a client has confirmed. Beyond [`LANES_MAX`], the oldest request slot is forgotten.
+    /// Notes what a client has confirmed. Beyond [`SLOTS_MAX`], the oldest request slot is forgotten.
     pub fn hear(&mut self, client: ClientId, confirmations: &[Confirmation]) {
         for Confirmation { lane, seq } in confirmations {
             let lane = (client, *lane);
@@ -54,7 +54,7 @@ impl Confirmed {
                 *last = (*last).max(*seq);
                 continue;
             }
-            if self.order.len() >= LANES_MAX
+            if self.order.len() >= SLOTS_MAX
                 && let Some(first) = self.order.pop_front()
             {
                 self.last.remove(&first);
@@ -67,7 +67,7 @@ impl Confirmed {
     /// Notes that all keys of a transaction have its outcome. If the node forgets that, a recovery job polls them
     /// again.
     pub fn finish(&mut self, transaction: OpId) {
-        if self.finished[0].len() >= LANES_MAX {
+        if self.finished[0].len() >= SLOTS_MAX {
             self.finished = [BTreeSet::new(), std::mem::take(&mut self.finished[0])];
         }
         self.finished[0].insert(transaction);
@@ -116,10 +116,10 @@ mod tests {
     #[test]
     fn a_full_memory_forgets_what_it_heard_of_first() {
         let mut confirmed = Confirmed::default();
-        for client in 0..=LANES_MAX as u128 {
+        for client in 0..=SLOTS_MAX as u128 {
             confirmed.hear(ClientId(client), &[Confirmation { lane: 0, seq: 1 }]);
         }
-        assert_eq!((confirmed.last.len(), confirmed.order.len()), (LANES_MAX, LANES_MAX));
+        assert_eq!((confirmed.last.len(), confirmed.order.len()), (SLOTS_MAX, SLOTS_MAX));
         assert!(!confirmed.covers(&op(0, 0, 1)) && confirmed.covers(&op(1, 0, 1)));
     }
 }

@@ -15,12 +15,12 @@
 //! **Forgetting.** A proposer prunes the table before it adds operations:
 //! - An operation that its client has [confirmed](super::confirmed) leaves the table without a trace: no copy of it can
 //!   come any more.
-//! - Of the others the oldest go as soon as there are more than [`LANES_KEPT`], but none that is younger than
+//! - Of the others the oldest go as soon as there are more than [`SLOTS_KEPT`], but none that is younger than
 //!   [`YOUNG_MS`]. They raise the horizon to the latest issue time ever seen in their slots. That is safe because
 //!   clients make issue times strictly increasing within a slot: clocks can only cause refusals, never a second
 //!   application. A refused operation that was not applied gets a new id.
 //! - A finished transaction goes in the same way, as soon as there are more than [`TRANSACTIONS_KEPT`].
-//! - If [`LANES_MAX`] are left, further operations are refused as overload.
+//! - If [`SLOTS_MAX`] are left, further operations are refused as overload.
 //!
 //! A slot's age is the distance between its recorded time and this coordinator's clock, in either direction. So an
 //! entry that a wrong clock dated in the future does not stay young until then.
@@ -41,10 +41,10 @@ use crate::options::Options;
 use crate::version::sorted::SortedMap;
 
 /// Most request slots that a key remembers. It limits the unconfirmed writers within [`YOUNG_MS`].
-pub const LANES_MAX: usize = 1_024;
+pub const SLOTS_MAX: usize = 1_024;
 
 /// Request slots that a key keeps up to [`AGE_MS_MAX`]. Every round carries the table, so its size limits the speed.
-pub const LANES_KEPT: usize = 16;
+pub const SLOTS_KEPT: usize = 16;
 
 /// The same if the oldest is a finished transaction. Clients do not confirm those, so they would always fill the table.
 const TRANSACTIONS_KEPT: usize = 4;
@@ -102,12 +102,12 @@ pub enum Lookup {
 
 /// Every request slot is too young to be forgotten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{LANES_MAX} clients have changed the key within {} s and have not confirmed it", YOUNG_MS / 1000)]
+#[error("{SLOTS_MAX} clients have changed the key within {} s and have not confirmed it", YOUNG_MS / 1000)]
 pub struct TableFull;
 
 /// How many request slots have left a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Room {
+pub struct Pruned {
     /// Those whose clients had confirmed the operation.
     pub confirmed: usize,
     /// Those that were old. The horizon has risen for them.
@@ -120,7 +120,7 @@ type Entries = SortedMap<(ClientId, u16), Entry>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DedupTable {
     /// Shared between the copies of a state, of which every round makes several.
-    lanes: Arc<Entries>,
+    slots: Arc<Entries>,
     /// Latest issue time of anything forgotten.
     horizon_ms: u64,
 }
@@ -129,26 +129,26 @@ impl DedupTable {
     /// Number of request slots remembered.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.lanes.len()
+        self.slots.len()
     }
 
     /// True when no operation is contained.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.lanes.is_empty()
+        self.slots.is_empty()
     }
 
     /// Most bytes that it takes on disk and wire.
     #[must_use]
     pub fn bytes(&self) -> usize {
         /// A request slot with its operation, two times, a token and the length of a result.
-        const LANE_BYTES: usize = 110;
-        LANE_BYTES * (self.lanes.len() + 1) + self.results().map(Bytes::len).sum::<usize>()
+        const SLOT_BYTES: usize = 110;
+        SLOT_BYTES * (self.slots.len() + 1) + self.results().map(Bytes::len).sum::<usize>()
     }
 
     /// What functions have returned.
     pub fn results(&self) -> impl Iterator<Item = &Bytes> {
-        self.lanes.values().filter_map(|entry| match &entry.recorded {
+        self.slots.values().filter_map(|entry| match &entry.recorded {
             Recorded::Applied { result, .. } => result.as_ref(),
             Recorded::CasFailed { .. } | Recorded::Inapplicable(_) | Recorded::Settled => None,
         })
@@ -157,7 +157,7 @@ impl DedupTable {
     /// Looks an operation up.
     #[must_use]
     pub fn look(&self, op: &OpId) -> Lookup {
-        match self.lanes.get(&(op.client, op.lane)) {
+        match self.slots.get(&(op.client, op.lane)) {
             Some(entry) if op.seq == entry.seq => Lookup::Known(entry.recorded.clone()),
             Some(entry) if op.seq < entry.seq => Lookup::Superseded,
             Some(_) => Lookup::New,
@@ -175,7 +175,7 @@ impl DedupTable {
     /// The latest issue time of anything remembered or forgotten.
     #[must_use]
     pub fn latest_ms(&self) -> u64 {
-        self.lanes.values().map(|entry| entry.issued_ms).fold(self.horizon_ms, u64::max)
+        self.slots.values().map(|entry| entry.issued_ms).fold(self.horizon_ms, u64::max)
     }
 
     /// Raises the horizon: the table may lack operations issued up to this time.
@@ -184,8 +184,8 @@ impl DedupTable {
     }
 
     /// Removes the entries that are confirmed or old.
-    pub fn make_room(&mut self, now_ms: u64, confirmed: &Confirmed, options: Options) -> Room {
-        let (kept, young_ms) = if options.awkward.remember_little { (1, 0) } else { (LANES_KEPT, YOUNG_MS) };
+    pub fn make_room(&mut self, now_ms: u64, confirmed: &Confirmed, options: Options) -> Pruned {
+        let (kept, young_ms) = if options.awkward.remember_little { (1, 0) } else { (SLOTS_KEPT, YOUNG_MS) };
         let is_finished = |&(client, lane): &(ClientId, u16), entry: &Entry| {
             confirmed.is_finished(&OpId { client, lane, seq: entry.seq, issued_ms: entry.issued_ms })
         };
@@ -195,7 +195,7 @@ impl DedupTable {
         };
         // A clock that was wrong may have recorded it in the future. It is old then, too.
         let age = |entry: &Entry| now_ms.abs_diff(entry.at_ms);
-        let mut left: Vec<_> = self.lanes.iter().filter(|(lane, entry)| !is_confirmed(lane, entry)).collect();
+        let mut left: Vec<_> = self.slots.iter().filter(|(lane, entry)| !is_confirmed(lane, entry)).collect();
         left.sort_by_key(|(_, entry)| Reverse(age(entry)));
         let is_old = |(rank, (lane, entry)): &(usize, &(&(ClientId, u16), &Entry))| {
             let count = left.len() - rank;
@@ -203,15 +203,15 @@ impl DedupTable {
             age(entry) > AGE_MS_MAX || (age(entry) >= young_ms && is_surplus())
         };
         let old = left.iter().enumerate().take_while(is_old).count();
-        let room = Room { confirmed: self.lanes.len() - left.len(), forgotten: old };
-        if room == Room::default() {
-            return room;
+        let pruned = Pruned { confirmed: self.slots.len() - left.len(), forgotten: old };
+        if pruned == Pruned::default() {
+            return pruned;
         }
         if !options.has(Defect::ForgottenWithoutHorizon) {
             self.horizon_ms = left[..old].iter().map(|(_, entry)| entry.issued_ms).fold(self.horizon_ms, u64::max);
         }
-        self.lanes = Arc::new(left[old..].iter().map(|(lane, entry)| (**lane, (*entry).clone())).collect());
-        room
+        self.slots = Arc::new(left[old..].iter().map(|(lane, entry)| (**lane, (*entry).clone())).collect());
+        pruned
     }
 
     /// Records an operation, which [`DedupTable::look`] must have called new.
@@ -220,12 +220,12 @@ impl DedupTable {
     /// [`TableFull`], with nothing recorded.
     pub fn record(&mut self, op: &OpId, recorded: Recorded, now_ms: u64) -> Result<(), TableFull> {
         let lane = (op.client, op.lane);
-        let last = self.lanes.get(&lane).map(|entry| entry.issued_ms);
-        if last.is_none() && self.lanes.len() >= LANES_MAX {
+        let last = self.slots.get(&lane).map(|entry| entry.issued_ms);
+        if last.is_none() && self.slots.len() >= SLOTS_MAX {
             return Err(TableFull);
         }
         let issued_ms = op.issued_ms.max(last.unwrap_or_default());
-        Arc::make_mut(&mut self.lanes).insert(lane, Entry { seq: op.seq, issued_ms, recorded, at_ms: now_ms });
+        Arc::make_mut(&mut self.slots).insert(lane, Entry { seq: op.seq, issued_ms, recorded, at_ms: now_ms });
         Ok(())
     }
 }
@@ -308,10 +308,10 @@ mod tests {
         make_room(&mut table, YOUNG_MS - 1);
         assert_eq!(table.len(), 30, "all are young");
         make_room(&mut table, YOUNG_MS);
-        assert_eq!((table.len(), table.horizon_ms()), (LANES_KEPT, 100));
+        assert_eq!((table.len(), table.horizon_ms()), (SLOTS_KEPT, 100));
         assert_eq!(table.look(&op(100, 1, 300)), Lookup::Known(applied(1)));
         make_room(&mut table, 2 * YOUNG_MS);
-        assert_eq!(table.len(), LANES_KEPT, "so many are kept");
+        assert_eq!(table.len(), SLOTS_KEPT, "so many are kept");
     }
 
     #[test]
@@ -327,18 +327,18 @@ mod tests {
     /// A node whose clock was a minute ahead for a moment recorded operations that would have been young for a minute.
     #[test]
     fn lanes_recorded_in_the_future_are_old() {
-        let mut table = table(0..LANES_MAX as u128, 61_000);
+        let mut table = table(0..SLOTS_MAX as u128, 61_000);
         make_room(&mut table, 1_000);
-        assert_eq!(table.len(), LANES_KEPT);
+        assert_eq!(table.len(), SLOTS_KEPT);
     }
 
     #[test]
     fn a_table_full_of_young_lanes_takes_no_further_one() {
-        let mut table = table(0..LANES_MAX as u128, 1_000);
+        let mut table = table(0..SLOTS_MAX as u128, 1_000);
         make_room(&mut table, 1_500);
         assert_eq!(table.record(&op(5_000, 1, 200), applied(2), 1_500), Err(TableFull));
         table.record(&op(0, 2, 200), applied(2), 1_500).expect("its lane is there");
-        assert_eq!(table.len(), LANES_MAX);
+        assert_eq!(table.len(), SLOTS_MAX);
     }
 
     /// A clock that stepped back between two operations of a slot must not lower what is remembered of it.

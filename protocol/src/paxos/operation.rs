@@ -13,7 +13,7 @@ use crate::defect::Defect;
 use crate::ids::{OpId, Tick};
 use crate::options::Options;
 use crate::transaction::votes;
-use crate::transaction::votes::{Transaction, Turn};
+use crate::transaction::votes::{RoundStatus, Transaction};
 use crate::version::context::Context;
 
 /// How far ahead of a node's clock an operation may have been issued, in milliseconds. A later one would raise the
@@ -155,15 +155,15 @@ impl Operation {
         options: Options,
     ) -> Option<(PaxosState, Decision)> {
         let mut state = state.clone();
-        state.votes.make_room(confirmed);
-        let step = (!self.waits(&state, Turn::default(), options))
+        state.votes.prune(confirmed);
+        let step = (!self.waits(&state, RoundStatus::default(), options))
             .then(|| self.evaluate(state, author, confirmed, options))?;
         Some((step.next, step.decision))
     }
 
     /// Whether it has to wait for a transaction.
-    pub(super) fn waits(&self, state: &PaxosState, turn: Turn, options: Options) -> bool {
-        votes::waits(state, &self.change, self.op.as_ref(), turn, options)
+    pub(super) fn waits(&self, state: &PaxosState, round: RoundStatus, options: Options) -> bool {
+        votes::waits(state, &self.change, self.op.as_ref(), round, options)
     }
 
     /// Evaluates the operation. The caller has absorbed the eventual versions into the state, and pruned its table.
@@ -180,7 +180,7 @@ impl Operation {
         if let Some(decision) = votes::step(&mut state, (&self.change, op), author, options) {
             return nothing(decision, state);
         }
-        let lookup = look(&state.once, op, confirmed, options);
+        let lookup = look_up(&state.once, op, confirmed, options);
         let is_found = matches!(lookup, Lookup::Known(_));
         if let Some(decision) = known(&state.once, lookup) {
             return Step { is_found, ..nothing(decision, state) };
@@ -241,7 +241,7 @@ impl Operation {
     }
 }
 
-fn look(once: &DedupTable, op: &OpId, confirmed: &Confirmed, options: Options) -> Lookup {
+fn look_up(once: &DedupTable, op: &OpId, confirmed: &Confirmed, options: Options) -> Lookup {
     match once.look(op) {
         _ if options.has(Defect::RetryAppliedTwice) => Lookup::New,
         // Its client has confirmed it, so this copy must not be applied.

@@ -58,14 +58,14 @@ use super::state::{Authorship, PaxosState};
 use super::timers::Timers;
 use crate::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaStatus};
 use crate::defect::Defect;
-use crate::defect::mutations::taken;
+use crate::defect::mutations::to_absorb;
 use crate::ids::{OpId, Tick};
 use crate::machine::{Drawn, Effect, Input, Moved, Outbox, Timer};
 use crate::notes::Mark;
 use crate::options::Options;
 use crate::quorum::level::Level;
 use crate::quorum::report::Reports;
-use crate::quorum::tally::{Needed, Nodes, Progress, Tally, told};
+use crate::quorum::tally::{Needed, Nodes, Progress, Tally, shown_count};
 use crate::replica::record::WriteMode;
 use crate::replica::{ReplicaReply, ReplicaRequest};
 use crate::transaction::votes::as_if_committed;
@@ -114,7 +114,7 @@ struct Waiting {
     since: Tick,
     rounds: u16,
     /// The last round left it waiting for a transaction.
-    is_held_up: bool,
+    is_blocked: bool,
 }
 
 /// Where the round stands.
@@ -131,7 +131,7 @@ enum Phase {
     /// Rejected; waits for the next try.
     BackingOff,
     /// All operations wait for a transaction.
-    HeldUp,
+    Blocked,
     /// Batching: waits briefly until the queue has this many operations.
     Gathering(usize),
 }
@@ -257,8 +257,8 @@ impl Proposer {
     pub fn submit(&mut self, now: Tick, ticket: Ticket, operation: Operation, down: BTreeSet<NodeId>, out: &mut Out) {
         self.down = down;
         self.timers.deadline_at(operation.deadline, out);
-        self.enqueue(Waiting { ticket, operation, sent: false, since: now, rounds: 0, is_held_up: false });
-        if matches!(self.phase, Phase::Idle | Phase::HeldUp) || self.has_gathered() {
+        self.enqueue(Waiting { ticket, operation, sent: false, since: now, rounds: 0, is_blocked: false });
+        if matches!(self.phase, Phase::Idle | Phase::Blocked) || self.has_gathered() {
             self.begin(now, out);
         }
     }
@@ -285,7 +285,7 @@ impl Proposer {
             Input::Timer(Timer::Deadline) => self.deadline(now, out),
             Input::Timer(Timer::Resend) => self.resend(now, out),
             Input::Timer(Timer::Retry) if self.phase == Phase::BackingOff => self.begin(now, out),
-            Input::Timer(Timer::Hedge) if self.timers.look_fired(now, out) => self.stop_waiting(now, out),
+            Input::Timer(Timer::Hedge) if self.timers.wake_fired(now, out) => self.stop_waiting(now, out),
             _ => {}
         }
     }
@@ -313,7 +313,7 @@ impl Proposer {
         self.resends = 0;
         if self.tally(now).progress() == Progress::Lost {
             out.sometimes(Mark::Unreachable);
-            let alive = told(&self.plan.homes, |node| !self.down.contains(&node));
+            let alive = shown_count(&self.plan.homes, |node| !self.down.contains(&node));
             return self.give_up_all(&Reason::Unreachable { needed: self.needed(), alive: small(alive) }, out);
         }
         self.phase = Phase::Drawing;
@@ -354,7 +354,7 @@ impl Proposer {
                 return self.conclude(now, steps, out);
             }
             out.sometimes(Mark::StickyRound);
-            let next = self.asks_ahead(&state).then_some(drawn.ballot);
+            let next = self.prepares_next(&state).then_some(drawn.ballot);
             let proposal = Arc::new(Accepted { ballot, state });
             let accepting = Accepting { proposal, next, sticky: true, tally, rejected: BTreeSet::new(), steps };
             return self.accept(now, accepting, out);
@@ -369,7 +369,7 @@ impl Proposer {
     }
 
     /// Whether the round after the one that makes this state may do without a first phase.
-    fn asks_ahead(&self, state: &PaxosState) -> bool {
+    fn prepares_next(&self, state: &PaxosState) -> bool {
         self.is_lin_only() || (state.votes.is_held() && !self.plan.options.has(Defect::OutcomeReplacesLater))
     }
 
@@ -397,7 +397,7 @@ impl Proposer {
                 self.refused(from);
                 self.no(now, from, out);
             }
-            PaxosReply::Dirty { ballot } => self.teach(from, ballot, out),
+            PaxosReply::Dirty { ballot } => self.send_chosen(from, ballot, out),
             PaxosReply::Rejected(Rejected { ballot, limit }) => {
                 self.seen = self.seen.max(limit);
                 // A replica that has accepted at this ballot rejects the late copy of its `Prepare`: there is no rival.
@@ -408,7 +408,7 @@ impl Proposer {
                     self.refused(from);
                     self.no(now, from, out);
                 } else {
-                    self.teach(from, ballot, out);
+                    self.send_chosen(from, ballot, out);
                 }
             }
             PaxosReply::Promised { .. } | PaxosReply::View(_) | PaxosReply::Learned => {}
@@ -423,7 +423,7 @@ impl Proposer {
     }
 
     /// A replica rejected a state that was then chosen, so a `Learn` without the state did not help it.
-    fn teach(&self, node: NodeId, ballot: Ballot, out: &mut Out) {
+    fn send_chosen(&self, node: NodeId, ballot: Ballot, out: &mut Out) {
         // What this node had accepted before the proposer was made need not be chosen.
         if let Some(known) = self.known.as_ref().filter(|known| known.ballot == ballot && ballot == self.decided) {
             self.send(node, PaxosRequest::Learn { ballot, state: Some(Box::new(known.state.clone())) }, out);
@@ -480,7 +480,7 @@ impl Proposer {
             let absorbed = eventual
                 .iter()
                 .flatten()
-                .fold(state.clone(), |it, seen| it.absorb(&taken(seen, options), drawn.ballot));
+                .fold(state.clone(), |it, seen| it.absorb(&to_absorb(seen, options), drawn.ballot));
             absorbed.expire(drawn.now_ms, drawn.ballot, options).into_owned()
         };
         let late = self.plan.options.has(Defect::AbsorbedAfterChange);
@@ -519,7 +519,7 @@ impl Proposer {
             let ticket = *ticket;
             return self.conclude(now, vec![(ticket, step)], out);
         }
-        let next = self.asks_ahead(&state).then_some(drawn.next);
+        let next = self.prepares_next(&state).then_some(drawn.next);
         let proposal = Arc::new(Accepted { ballot: drawn.ballot, state });
         let tally = self.tally(now);
         self.accept(now, Accepting { proposal, next, sticky: false, tally, rejected: BTreeSet::new(), steps }, out);
@@ -581,7 +581,7 @@ impl Proposer {
         out.sometimes(Mark::StateTooLarge);
         let takes_part = |waiting: &Waiting| {
             !waiting.ends_transaction()
-                && (waiting.is_held_up || steps.iter().any(|(ticket, _)| *ticket == waiting.ticket))
+                && (waiting.is_blocked || steps.iter().any(|(ticket, _)| *ticket == waiting.ticket))
         };
         let (refused, others): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.queue).into_iter().partition(takes_part);
@@ -637,7 +637,7 @@ impl Proposer {
     fn conclude(&mut self, now: Tick, steps: Vec<(Ticket, Step)>, out: &mut Out) {
         self.defeats = 0;
         let answered = steps.len();
-        self.look_for_chunks(&steps);
+        self.request_log_compaction(&steps);
         for (ticket, step) in steps {
             let Some(at) = self.queue.iter().position(|waiting| waiting.ticket == ticket) else { continue };
             let waiting = self.queue.remove(at).expect("it was just found");
@@ -653,7 +653,7 @@ impl Proposer {
             }
             out.push(Effect::Finish((ticket, Ok(Done { decision, state, context, sent, receipt }))));
         }
-        self.go_on(now, (answered, self.reports.elapsed(now)), out);
+        self.schedule_next_round(now, (answered, self.reports.elapsed(now)), out);
     }
 
     fn receipt(&self, now: Tick, waiting: &Waiting) -> Receipt {
@@ -676,7 +676,7 @@ impl Proposer {
         let tally = match &mut self.phase {
             Phase::Preparing { tally, .. } => tally,
             Phase::Accepting(accepting) => &mut accepting.tally,
-            Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::HeldUp | Phase::Gathering(_) => return,
+            Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::Blocked | Phase::Gathering(_) => return,
         };
         tally.no(node);
         let (verdict, answered) = (tally.progress(), small(tally.count()));
@@ -718,7 +718,7 @@ impl Proposer {
         let (request, open): (_, Vec<NodeId>) = match &self.phase {
             Phase::Preparing { drawn, tally, .. } => (self.prepare(drawn.ballot), tally.open().collect()),
             Phase::Accepting(accepting) => (accepting.request(), accepting.tally.open().collect()),
-            Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::HeldUp | Phase::Gathering(_) => return,
+            Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::Blocked | Phase::Gathering(_) => return,
         };
         if !open.is_empty() {
             out.sometimes(Mark::RoundResent);
@@ -749,13 +749,13 @@ impl Proposer {
         let answered = match &self.phase {
             Phase::Preparing { tally, .. } => tally.count(),
             Phase::Accepting(accepting) => accepting.tally.count(),
-            Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::HeldUp | Phase::Gathering(_) => 0,
+            Phase::Idle | Phase::Drawing | Phase::BackingOff | Phase::Blocked | Phase::Gathering(_) => 0,
         };
         let mut reports = self.reports.clone();
         reports.deadline(now);
         let reason = Reason::TimedOut { needed: self.needed(), answered: small(answered) };
         for waiting in over {
-            let reason = if waiting.is_held_up { &Reason::Held } else { &reason };
+            let reason = if waiting.is_blocked { &Reason::Held } else { &reason };
             self.give_up(waiting, reason, &reports, out);
         }
         if self.queue.is_empty() {

@@ -42,7 +42,7 @@ use crate::machine::{Effect, Input, Outbox, Timer};
 use crate::notes::Mark;
 use crate::quorum::read::ReadPlan;
 use crate::quorum::report::Reports;
-use crate::quorum::tally::{Progress, Tally, told};
+use crate::quorum::tally::{Progress, Tally, shown_count};
 use crate::replica::{ReplicaReply, ReplicaRequest};
 
 /// Rejected repairs after which a read falls back to a round.
@@ -159,7 +159,7 @@ impl LinearizableRead {
         }
         if self.tally.progress() == Progress::Lost {
             out.sometimes(Mark::Unreachable);
-            let alive = small(told(self.plan.quorum.homes(), |node| !self.plan.down.contains(&node)));
+            let alive = small(shown_count(self.plan.quorum.homes(), |node| !self.plan.down.contains(&node)));
             return self.fail(Reason::Unreachable { needed: self.needed(), alive }, out);
         }
         out.push(Effect::SetTimer { timer: Timer::Deadline, at: self.plan.deadline });
@@ -454,7 +454,7 @@ impl LinearizableRead {
 
     fn succeed(&mut self, now: Tick, chosen: &Accepted, out: &mut Out) {
         let versions = self.views.values().map(|view| view.accepted).collect::<BTreeSet<_>>().len();
-        self.spread(chosen, out);
+        self.send_learn(chosen, out);
         let receipt = Receipt {
             level: self.plan.level,
             coordinator: self.plan.me,
@@ -474,7 +474,7 @@ impl LinearizableRead {
     }
 
     /// Sends `Learn` to the replicas that answered and do not know that the state is chosen.
-    fn spread(&self, chosen: &Accepted, out: &mut Out) {
+    fn send_learn(&self, chosen: &Accepted, out: &mut Out) {
         if chosen.ballot.is_zero() || self.plan.options.has(Defect::ChainReadUnrepaired) {
             return;
         }

@@ -15,8 +15,8 @@ pub(super) struct Timers {
     /// The earliest deadline timer under way.
     deadline_armed: Option<Tick>,
     /// When to stop waiting for a held key or a batch, and the earliest pending timer for that.
-    look_due: Tick,
-    look_armed: Option<Tick>,
+    wake_due: Tick,
+    wake_armed: Option<Tick>,
 }
 
 impl Timers {
@@ -40,21 +40,21 @@ impl Timers {
     }
 
     /// Wakes the proposer at `at`, unless a round begins before.
-    pub(super) fn look_at<A>(&mut self, at: Tick, out: &mut Outbox<A>) {
-        self.look_due = at;
-        if self.look_armed.is_none_or(|armed| at < armed) {
-            self.look_armed = Some(at);
+    pub(super) fn wake_at<A>(&mut self, at: Tick, out: &mut Outbox<A>) {
+        self.wake_due = at;
+        if self.wake_armed.is_none_or(|armed| at < armed) {
+            self.wake_armed = Some(at);
             out.push(Effect::SetTimer { timer: Timer::Hedge, at });
         }
     }
 
     /// Upon that timer: whether the wait is over. If not, it is set again.
-    pub(super) fn look_fired<A>(&mut self, now: Tick, out: &mut Outbox<A>) -> bool {
-        self.look_armed = self.look_armed.filter(|armed| now < *armed);
-        if now < self.look_due {
-            self.look_at(self.look_due, out);
+    pub(super) fn wake_fired<A>(&mut self, now: Tick, out: &mut Outbox<A>) -> bool {
+        self.wake_armed = self.wake_armed.filter(|armed| now < *armed);
+        if now < self.wake_due {
+            self.wake_at(self.wake_due, out);
         }
-        now >= self.look_due
+        now >= self.wake_due
     }
 
     /// Some operation must be answered by `at`.

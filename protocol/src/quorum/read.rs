@@ -34,7 +34,7 @@ use crate::notes::Mark;
 use crate::options::Options;
 use crate::quorum::level::Level;
 use crate::quorum::size::ReadQuorum;
-use crate::quorum::tally::{Nodes, Progress, Tally, told};
+use crate::quorum::tally::{Nodes, Progress, Tally, shown_count};
 use crate::replica::{ReplicaReply, ReplicaRequest};
 use crate::version::context::Context;
 use crate::version::siblings::Siblings;
@@ -172,7 +172,7 @@ impl Read {
         }
         if self.tally.progress() == Progress::Lost {
             out.sometimes(Mark::Unreachable);
-            let alive = told(self.plan.quorum.homes(), |node| !self.plan.down.contains(&node));
+            let alive = shown_count(self.plan.quorum.homes(), |node| !self.plan.down.contains(&node));
             let reason = Reason::Unreachable { needed: self.needed(), alive: small(alive) };
             return self.fail(reason, out);
         }

@@ -60,31 +60,31 @@ impl Needed {
 
     /// Whether those replicas are enough for which `takes_part` is true.
     pub fn is_met(self, homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> bool {
-        self.is_met_by(homes, places(homes, takes_part), 0)
+        self.is_met_by(homes, indexes(homes, takes_part), 0)
     }
 
-    fn is_met_by(self, homes: &PreferenceList, places: Places, more: usize) -> bool {
-        let met = |(half, needed): (Places, u8)| usize::from(places.and(half).count()) + more >= usize::from(needed);
+    fn is_met_by(self, homes: &PreferenceList, indexes: Places, more: usize) -> bool {
+        let met = |(half, needed): (Places, u8)| usize::from(indexes.and(half).count()) + more >= usize::from(needed);
         homes.halves().into_iter().zip(self.0).all(met)
     }
 }
 
-fn places(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> Places {
-    let mut places = Places::default();
-    homes.iter().enumerate().filter(|(_, node)| takes_part(*node)).for_each(|(place, _)| {
-        places.insert(place);
+fn indexes(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> Places {
+    let mut indexes = Places::default();
+    homes.iter().enumerate().filter(|(_, node)| takes_part(*node)).for_each(|(index, _)| {
+        indexes.insert(index);
     });
-    places
+    indexes
 }
 
 /// How many replicas take part, as shown to users: of the old or of the new preference list, whichever are fewer.
 #[must_use]
-pub fn told(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
-    fewer(homes, places(homes, takes_part))
+pub fn shown_count(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
+    fewer(homes, indexes(homes, takes_part))
 }
 
-fn fewer(homes: &PreferenceList, places: Places) -> usize {
-    let [old, new] = homes.halves().map(|half| places.and(half).count());
+fn fewer(homes: &PreferenceList, indexes: Places) -> usize {
+    let [old, new] = homes.halves().map(|half| indexes.and(half).count());
     usize::from(old.min(new))
 }
 
@@ -119,9 +119,9 @@ impl Tally {
 
     /// Counts a yes. A yes overrides an earlier no of the same replica; other nodes do not count.
     pub fn yes(&mut self, node: NodeId) {
-        if let Some(place) = self.homes.position(node) {
-            self.no.remove(place);
-            let repeats = !self.yes.insert(place);
+        if let Some(index) = self.homes.position(node) {
+            self.no.remove(index);
+            let repeats = !self.yes.insert(index);
             if repeats && self.options.has(Defect::QuorumCountedByMessages) {
                 self.repeated += 1;
             }
@@ -130,21 +130,21 @@ impl Tally {
 
     /// Counts a no, unless the replica has said yes.
     pub fn no(&mut self, node: NodeId) {
-        if let Some(place) = self.homes.position(node).filter(|place| !self.yes.contains(*place)) {
-            self.no.insert(place);
+        if let Some(index) = self.homes.position(node).filter(|index| !self.yes.contains(*index)) {
+            self.no.insert(index);
         }
     }
 
     /// True when the replica has said yes.
     #[must_use]
     pub fn has(&self, node: NodeId) -> bool {
-        self.homes.position(node).is_some_and(|place| self.yes.contains(place))
+        self.homes.position(node).is_some_and(|index| self.yes.contains(index))
     }
 
     /// Replicas that have said neither.
     pub fn open(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let is_open = |place: usize| !self.yes.contains(place) && !self.no.contains(place);
-        self.homes.iter().enumerate().filter(move |(place, _)| is_open(*place)).map(|(_, node)| node)
+        let is_open = |index: usize| !self.yes.contains(index) && !self.no.contains(index);
+        self.homes.iter().enumerate().filter(move |(index, _)| is_open(*index)).map(|(_, node)| node)
     }
 
     /// Number of replicas that said yes, as shown to users.
@@ -182,7 +182,7 @@ impl Tally {
     }
 
     fn has_refused(&self, node: NodeId) -> bool {
-        self.homes.position(node).is_some_and(|place| self.no.contains(place))
+        self.homes.position(node).is_some_and(|index| self.no.contains(index))
     }
 }
 
@@ -256,7 +256,7 @@ mod tests {
         [1, 2].map(NodeId).into_iter().for_each(|node| tally.yes(node));
         assert_eq!((tally.count(), tally.is_empty()), (0, false));
         tally.yes(NodeId(3));
-        assert_eq!((tally.count(), told(&homes, |node| tally.has(node))), (1, 1));
+        assert_eq!((tally.count(), shown_count(&homes, |node| tally.has(node))), (1, 1));
     }
 
     proptest! {

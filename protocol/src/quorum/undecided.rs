@@ -112,7 +112,7 @@ mod tests {
         let heard = replies.filter(undecided(1), true);
         assert!(matches!(heard, Some(Input::Reply { reply: ReplicaReply::Refused(_), .. })), "{heard:?}");
         let too_few = Failure::refused(Reason::Unavailable { needed: 2, answered: 1 });
-        let told = replies.explain(Failure { outcome: Outcome::Unknown, ..too_few });
-        assert_eq!((told.reason, told.outcome), (Reason::Overloaded, Outcome::Unknown));
+        let failure = replies.explain(Failure { outcome: Outcome::Unknown, ..too_few });
+        assert_eq!((failure.reason, failure.outcome), (Reason::Overloaded, Outcome::Unknown));
     }
 }

@@ -46,7 +46,7 @@ use crate::options::Options;
 use crate::quorum::level::{InvalidLevel, Level};
 use crate::quorum::read_repair::Repair;
 use crate::quorum::size::WriteQuorum;
-use crate::quorum::tally::{Needed, Nodes, Progress, Tally, told};
+use crate::quorum::tally::{Needed, Nodes, Progress, Tally, shown_count};
 use crate::replica::record::Role;
 use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, TooManySiblings};
 use crate::version::context::{Context, Dot};
@@ -120,11 +120,11 @@ enum Phase {
     /// Not started.
     Planned,
     /// A retry, or a command at a strict level, reads from a majority before it writes.
-    Looking { replies: BTreeMap<NodeId, Siblings>, tally: Tally },
+    Reading { replies: BTreeMap<NodeId, Siblings>, tally: Tally },
     /// The dot is asked for.
     Minting,
     /// Replicas are being sent the delta.
-    Spreading { delta: Siblings, context: Context },
+    Replicating { delta: Siblings, context: Context },
     /// Refused before the delta was sent.
     Refused,
 }
@@ -208,7 +208,7 @@ impl Write {
             }
             Input::HintKept(node) => self.hint_kept(now, node, out),
             Input::HintRefused(node) => self.hint_refused(now, node, out),
-            Input::Timer(Timer::Hint) => self.hint_everybody(out),
+            Input::Timer(Timer::Hint) => self.hint_unanswered(out),
             Input::Timer(Timer::Deadline) => self.deadline(now, out),
             Input::Timer(Timer::Hedge | Timer::Resend | Timer::Retry) | Input::Drawn(_) | Input::BallotRefused => {}
         }
@@ -217,7 +217,7 @@ impl Write {
     /// What it sends to replicas, once it has its dot.
     #[must_use]
     pub fn delta(&self) -> Option<&Siblings> {
-        if let Phase::Spreading { delta, .. } = &self.phase { Some(delta) } else { None }
+        if let Phase::Replicating { delta, .. } = &self.phase { Some(delta) } else { None }
     }
 
     /// The key has new replicas, or one has lost its data. Goes on with the new list, and sends the write again even to
@@ -236,8 +236,8 @@ impl Write {
         self.held_back.clear();
         self.plan = WritePlan { quorum, down, epoch, since, ..self.plan.clone() };
         match self.phase.clone() {
-            Phase::Looking { .. } => self.look(now, out),
-            Phase::Spreading { delta, context } => self.spread(now, delta, context, out),
+            Phase::Reading { .. } => self.read_first(now, out),
+            Phase::Replicating { delta, context } => self.replicate(now, delta, context, out),
             Phase::Planned | Phase::Minting | Phase::Refused => {}
         }
         Ok(())
@@ -250,7 +250,7 @@ impl Write {
         }
         let is_up = |node: NodeId| !self.plan.down.contains(&node);
         if !self.counts_hints() && !self.plan.quorum.needed().is_met(&homes, is_up) {
-            let alive = small(told(&homes, is_up));
+            let alive = small(shown_count(&homes, is_up));
             out.sometimes(Mark::Unreachable);
             self.phase = Phase::Refused;
             let reason = Reason::Unreachable { needed: self.needed(), alive };
@@ -260,18 +260,18 @@ impl Write {
         out.push(Effect::SetTimer { timer: Timer::Deadline, at: self.plan.deadline });
         let hint_at = now.after(self.hint_after(now));
         out.push(Effect::SetTimer { timer: Timer::Hint, at: hint_at });
-        let looks = match self.plan.mint.edit {
+        let reads_first = match self.plan.mint.edit {
             Some(_) => self.plan.level.is_strict() && !self.plan.options.has(Defect::CommandWithoutLook),
             None => self.plan.attempt.is_retry(),
         };
-        if looks { self.look(now, out) } else { self.mint(out) }
+        if reads_first { self.read_first(now, out) } else { self.mint(out) }
     }
 
     /// Whether it is a command that reads the key, which must not lack a chosen state. The retry of a put does not ask
     /// for those: it counts only replicas that show its write at every level.
     #[must_use]
     pub fn needs_chosen(&self) -> bool {
-        self.plan.mint.edit.is_some() && matches!(self.phase, Phase::Looking { .. })
+        self.plan.mint.edit.is_some() && matches!(self.phase, Phase::Reading { .. })
     }
 
     fn counts_hints(&self) -> bool {
@@ -298,7 +298,7 @@ impl Write {
     }
 
     /// Reads from every replica that can be reached: what became of the first attempt, or what a command is to change.
-    fn look(&mut self, now: Tick, out: &mut Out) {
+    fn read_first(&mut self, now: Tick, out: &mut Out) {
         let homes = self.plan.quorum.homes().clone();
         let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), self.plan.options);
         for node in homes.iter() {
@@ -312,13 +312,13 @@ impl Write {
                 });
             }
         }
-        self.phase = Phase::Looking { replies: BTreeMap::new(), tally };
-        self.looked(now, out);
+        self.phase = Phase::Reading { replies: BTreeMap::new(), tally };
+        self.after_read(now, out);
     }
 
     /// Goes on after the read, once a majority has answered or cannot any more.
-    fn looked(&mut self, now: Tick, out: &mut Out) {
-        let Phase::Looking { replies, tally } = &self.phase else { return };
+    fn after_read(&mut self, now: Tick, out: &mut Out) {
+        let Phase::Reading { replies, tally } = &self.phase else { return };
         match tally.progress() {
             Progress::Pending => {}
             Progress::Lost => {
@@ -360,10 +360,10 @@ impl Write {
             self.reports.answered(*node, now);
         }
         if self.plan.options.has(Defect::RetryAnsweredWithoutResend) {
-            self.phase = Phase::Spreading { delta: repair.merged, context: context.clone() };
+            self.phase = Phase::Replicating { delta: repair.merged, context: context.clone() };
             return self.succeed(now, context, false, out);
         }
-        self.spread(now, repair.merged, context, out);
+        self.replicate(now, repair.merged, context, out);
     }
 
     /// Whether the write, applied again, would be a delete beside the values that it was to delete.
@@ -419,12 +419,12 @@ impl Write {
             // Durable here a little later; the driver then reports `Stored` from this node.
             self.reports.asked(self.plan.me);
         }
-        self.spread(now, minted.delta, minted.context, out);
+        self.replicate(now, minted.delta, minted.context, out);
     }
 
-    fn spread(&mut self, now: Tick, delta: Siblings, context: Context, out: &mut Out) {
+    fn replicate(&mut self, now: Tick, delta: Siblings, context: Context, out: &mut Out) {
         let minted_here = self.phase == Phase::Minting;
-        self.phase = Phase::Spreading { delta, context };
+        self.phase = Phase::Replicating { delta, context };
         let homes = self.plan.quorum.homes().clone();
         let mut sent: Nodes = minted_here.then_some(self.plan.me).into_iter().collect();
         for node in homes.iter() {
@@ -448,7 +448,7 @@ impl Write {
     }
 
     fn send_delta(&mut self, node: NodeId, out: &mut Out) {
-        let Phase::Spreading { delta, .. } = &self.phase else { return };
+        let Phase::Replicating { delta, .. } = &self.phase else { return };
         let request = ReplicaRequest::Replicate { strict: self.plan.quorum.strict_epoch(), delta: delta.clone() };
         self.reports.asked(node);
         out.push(Effect::Send { to: node, request });
@@ -456,20 +456,20 @@ impl Write {
 
     fn reply(&mut self, now: Tick, from: NodeId, reply: ReplicaReply, out: &mut Out) {
         match (reply, &mut self.phase) {
-            (ReplicaReply::State { siblings }, Phase::Looking { replies, tally }) => {
+            (ReplicaReply::State { siblings }, Phase::Reading { replies, tally }) => {
                 replies.insert(from, siblings);
                 tally.yes(from);
                 // This answers the read. It does not acknowledge the write.
                 self.reports.not_asked(from);
-                self.looked(now, out);
+                self.after_read(now, out);
             }
-            (ReplicaReply::Stored, Phase::Spreading { .. }) => {
+            (ReplicaReply::Stored, Phase::Replicating { .. }) => {
                 self.acks.yes(from);
                 self.reports.answered(from, now);
                 self.advance(now, out);
             }
             (ReplicaReply::Refused(refusal), _) if Moved::is_past(self.plan.since, self.plan.epoch, &refusal) => {}
-            (ReplicaReply::Refused(refusal), Phase::Looking { .. } | Phase::Spreading { .. }) => {
+            (ReplicaReply::Refused(refusal), Phase::Reading { .. } | Phase::Replicating { .. }) => {
                 self.reports.refused(from, refusal, now);
                 self.lost(now, from, out);
             }
@@ -488,11 +488,11 @@ impl Write {
     /// A replica will not answer what it was asked.
     fn lost(&mut self, now: Tick, node: NodeId, out: &mut Out) {
         match &mut self.phase {
-            Phase::Looking { tally, .. } => {
+            Phase::Reading { tally, .. } => {
                 tally.no(node);
-                self.looked(now, out);
+                self.after_read(now, out);
             }
-            Phase::Spreading { .. } => {
+            Phase::Replicating { .. } => {
                 self.acks.no(node);
                 if !self.acks.has(node) {
                     self.keep_hint(node, out);
@@ -507,7 +507,7 @@ impl Write {
     }
 
     fn keep_hint(&mut self, node: NodeId, out: &mut Out) {
-        let Phase::Spreading { delta, .. } = &self.phase else { return };
+        let Phase::Replicating { delta, .. } = &self.phase else { return };
         let already =
             self.hints_asked.contains(&node) || self.hints_kept.contains(&node) || self.hints_refused.contains(&node);
         if already || node == self.plan.me {
@@ -518,7 +518,7 @@ impl Write {
         out.push(Effect::KeepHint { target: node, delta: delta.clone(), only_copy });
     }
 
-    fn hint_everybody(&mut self, out: &mut Out) {
+    fn hint_unanswered(&mut self, out: &mut Out) {
         self.held_back.clear();
         let silent: Vec<NodeId> = self.acks.open().collect();
         for node in silent {
@@ -543,7 +543,7 @@ impl Write {
 
     /// Answers as soon as the level is met or out of reach.
     fn advance(&mut self, now: Tick, out: &mut Out) {
-        let Phase::Spreading { context, .. } = &self.phase else { return };
+        let Phase::Replicating { context, .. } = &self.phase else { return };
         if self.answered {
             return;
         }
@@ -567,12 +567,12 @@ impl Write {
     }
 
     fn deadline(&mut self, now: Tick, out: &mut Out) {
-        self.hint_everybody(out);
+        self.hint_unanswered(out);
         self.reports.deadline(now);
         if !self.answered {
             let outcome = match self.phase {
-                Phase::Spreading { .. } | Phase::Minting => self.begun(),
-                Phase::Planned | Phase::Looking { .. } | Phase::Refused => self.untouched(),
+                Phase::Replicating { .. } | Phase::Minting => self.begun(),
+                Phase::Planned | Phase::Reading { .. } | Phase::Refused => self.untouched(),
             };
             let reason = Reason::TimedOut { needed: self.needed(), answered: small(self.acks.count()) };
             self.fail(WriteFailureCause::Reason(reason), outcome, out);

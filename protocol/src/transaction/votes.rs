@@ -208,7 +208,7 @@ impl Votes {
     }
 
     /// The votes that may block other operations.
-    pub(crate) fn in_the_way(&self) -> impl Iterator<Item = &Vote> {
+    pub(crate) fn blocking(&self) -> impl Iterator<Item = &Vote> {
         let is_full = self.is_full();
         self.iter().filter(move |vote| is_full || vote.holds())
     }
@@ -220,7 +220,7 @@ impl Votes {
     }
 
     /// Removes the votes of transactions whose keys all have the outcome.
-    pub(crate) fn make_room(&mut self, confirmed: &Confirmed) {
+    pub(crate) fn prune(&mut self, confirmed: &Confirmed) {
         self.0.retain(|vote| vote.holds() || !confirmed.is_finished(&vote.transaction.id));
     }
 
@@ -228,14 +228,14 @@ impl Votes {
         self.0.len() >= VOTES_MAX || self.bytes() >= VOTES_BYTES_MAX
     }
 
-    fn place_of(&self, id: &OpId) -> Option<usize> {
+    fn index_of(&self, id: &OpId) -> Option<usize> {
         self.iter().position(|vote| vote.transaction.id == *id)
     }
 }
 
 /// What an operation must know of its round to tell whether it waits.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Turn {
+pub struct RoundStatus {
     /// The state lacks an eventual version, or has a value that has expired, because the key is held or just was.
     pub is_behind: bool,
     /// An operation before this one waits. A further reader does not overtake it.
@@ -243,23 +243,29 @@ pub struct Turn {
 }
 
 /// Whether a change has to wait for a transaction.
-pub(crate) fn waits(state: &PaxosState, change: &Change, op: Option<&OpId>, turn: Turn, options: Options) -> bool {
+pub(crate) fn waits(
+    state: &PaxosState,
+    change: &Change,
+    op: Option<&OpId>,
+    round: RoundStatus,
+    options: Options,
+) -> bool {
     let votes = &state.votes;
-    if votes.is_empty() && !turn.is_behind {
+    if votes.is_empty() && !round.is_behind {
         return false;
     }
-    let is_answered = |op: &OpId| votes.place_of(op).is_some() || state.once.look(op) != Lookup::New;
+    let is_answered = |op: &OpId| votes.index_of(op).is_some() || state.once.look(op) != Lookup::New;
     let passes = if votes.has_writer() { Defect::WritePastWriter } else { Defect::WritePastReader };
     let writer_waits = votes.is_held() && !options.has(passes);
     match change {
         Change::Poll | Change::Outcome { .. } | Change::Settle | Change::End { .. } => false,
         _ if op.is_some_and(is_answered) => false,
-        _ if turn.is_behind => true,
+        _ if round.is_behind => true,
         Change::Identity if options.has(Defect::UndecidedUpdateShown) => false,
         Change::Identity => votes.has_writer() && !options.has(Defect::ReadPastWriter),
         Change::Vote(..) if options.has(Defect::HeldToldAsNo) => false,
         Change::Vote(..) if votes.is_full() => true,
-        Change::Vote(_, part) if part.update.is_none() => votes.has_writer() || turn.is_queued,
+        Change::Vote(_, part) if part.update.is_none() => votes.has_writer() || round.is_queued,
         Change::Vote(..) if options.has(Defect::ReadKeyNotHeld) => votes.has_writer(),
         Change::Vote(..) => votes.is_held(),
         Change::Write(_) | Change::Cas { .. } | Change::Modify(_) | Change::Fenced { .. } => writer_waits,
@@ -274,15 +280,15 @@ pub(crate) fn step(
     options: Options,
 ) -> Option<Decision> {
     let author = Authorship { op: Some(*id), ..author };
-    if let Some(place) = state.votes.place_of(id) {
-        let vote = Arc::clone(&state.votes.0[place]);
+    if let Some(index) = state.votes.index_of(id) {
+        let vote = Arc::clone(&state.votes.0[index]);
         return Some(match change {
             Change::Outcome { is_committed } if vote.holds() => {
-                state.votes.0.remove(place);
+                state.votes.0.remove(index);
                 end(state, &vote, *is_committed, author, options)
             }
             Change::Poll if vote.holds() && options.has(Defect::YesTakenBack) => {
-                state.votes.0.remove(place);
+                state.votes.0.remove(index);
                 end(state, &vote, false, author, options)
             }
             Change::Outcome { .. } if options.has(Defect::OutcomeWrittenTwice) => {

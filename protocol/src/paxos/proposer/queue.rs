@@ -26,7 +26,7 @@ use crate::paxos::operation::{Decision, Operation, Step, Ticket};
 use crate::paxos::state::{Authorship, Change, Function, PaxosState};
 use crate::replica::record::WriteMode;
 use crate::transaction::log::Tail;
-use crate::transaction::votes::{Transaction, Turn, Votes};
+use crate::transaction::votes::{RoundStatus, Transaction, Votes};
 
 /// After a round that has answered so many callers, the next one waits for them.
 const GATHER_FROM: usize = 16;
@@ -40,16 +40,16 @@ const CROWDED_TRIES: u8 = 3;
 const CROWDED_ROUNDS: u8 = 128;
 
 /// For how many round durations a transaction may block an older transaction, and any other operation.
-const PATIENCE_OF_OLDER: u64 = 3;
-const PATIENCE: u64 = 30;
+const TIMEOUT_ROUNDS_OF_OLDER: u64 = 3;
+const TIMEOUT_ROUNDS: u64 = 30;
 
 /// Bounds of that time-out, in microseconds. The lower one does not apply if an older transaction waits. It gives the
 /// holder time to get through the queue of a busy key.
-const PATIENCE_MICROS_MIN: u64 = 250_000;
-const PATIENCE_MICROS_MAX: u64 = 500_000;
+const TIMEOUT_MICROS_MIN: u64 = 250_000;
+const TIMEOUT_MICROS_MAX: u64 = 500_000;
 
 /// After how many round durations the proposer reads a held key again.
-const LOOK_AFTER: u64 = 8;
+const REREAD_AFTER_ROUNDS: u64 = 8;
 
 /// Work that a proposer has found but cannot do, because it involves other keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -66,8 +66,8 @@ pub(super) struct Holders {
     /// The votes after the last round.
     votes: Votes,
     /// Since when each transaction has blocked an operation.
-    met: Vec<(OpId, Tick)>,
-    chores: Vec<RecoveryJob>,
+    blocking_since: Vec<(OpId, Tick)>,
+    recovery_jobs: Vec<RecoveryJob>,
 }
 
 impl Waiting {
@@ -83,16 +83,16 @@ impl Waiting {
 impl Proposer {
     /// Takes the recovery jobs found since the last call.
     pub fn take_recovery_jobs(&mut self) -> Vec<RecoveryJob> {
-        std::mem::take(&mut self.holders.chores)
+        std::mem::take(&mut self.holders.recovery_jobs)
     }
 
     pub(super) fn enqueue(&mut self, new: Waiting) {
-        let place = match new.transaction() {
+        let index = match new.transaction() {
             _ if new.ends_transaction() => Some(0),
             Some(new) => self.queue.iter().position(|other| other.transaction().is_some_and(|it| new.is_older(it))),
             None => None,
         };
-        self.queue.insert(place.unwrap_or(self.queue.len()), new);
+        self.queue.insert(index.unwrap_or(self.queue.len()), new);
     }
 
     /// Whether the batch is complete. The end of a transaction does not wait for a batch.
@@ -105,7 +105,7 @@ impl Proposer {
     pub(super) fn stop_waiting(&mut self, now: Tick, out: &mut Out) {
         match self.phase {
             // Only a first phase shows what other proposers have done.
-            Phase::HeldUp => self.promised_next = None,
+            Phase::Blocked => self.promised_next = None,
             Phase::Gathering(_) => {}
             _ => return,
         }
@@ -145,18 +145,18 @@ impl Proposer {
         out: &mut Out,
     ) -> (PaxosState, Vec<(Ticket, Step)>) {
         let (mut state, options) = (base.clone(), self.plan.options);
-        let room = state.once.make_room(author.hlc.ms(), confirmed, options);
-        state.votes.make_room(confirmed);
-        let roomy = state.once.clone();
+        let pruned = state.once.make_room(author.hlc.ms(), confirmed, options);
+        state.votes.prune(confirmed);
+        let pruned_table = state.once.clone();
         let mut steps = Vec::with_capacity(self.queue.len());
         let is_shared = self.queue.iter().filter(|waiting| self.takes(waiting)).count() > 1;
-        let mut turn = Turn { is_behind, is_queued: false };
-        for place in 0..self.queue.len() {
-            let takes_part = self.takes(&self.queue[place]);
-            let waiting = &mut self.queue[place];
-            waiting.is_held_up = takes_part && waiting.operation.waits(&state, turn, options);
-            turn.is_queued |= waiting.is_held_up;
-            if !takes_part || waiting.is_held_up {
+        let mut round = RoundStatus { is_behind, is_queued: false };
+        for index in 0..self.queue.len() {
+            let takes_part = self.takes(&self.queue[index]);
+            let waiting = &mut self.queue[index];
+            waiting.is_blocked = takes_part && waiting.operation.waits(&state, round, options);
+            round.is_queued |= waiting.is_blocked;
+            if !takes_part || waiting.is_blocked {
                 continue;
             }
             let ends = matches!(waiting.operation.change, Change::End { .. });
@@ -165,7 +165,7 @@ impl Proposer {
             let idle = (is_shared && ends).then(|| Operation { change: Change::Identity, ..waiting.operation.clone() });
             let mut step = idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options);
             state = step.next.clone();
-            turn.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
+            round.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
             if waiting.operation.change == Change::Identity && base.votes.has_writer() {
                 step.next = after_waiting(base, step.next, options);
             }
@@ -173,12 +173,12 @@ impl Proposer {
             step.next.once = base.once.clone();
             steps.push((waiting.ticket, step));
         }
-        if state.once == roomy && !self.refuses_for_ever(&steps) {
+        if state.once == pruned_table && !self.refuses_for_ever(&steps) {
             // Run no round only to shrink the table.
             state.once = base.once.clone();
         } else {
-            for (lanes, mark) in [(room.confirmed, Mark::OnceConfirmed), (room.forgotten, Mark::OnceForgotten)] {
-                if lanes > 0 {
+            for (slots, mark) in [(pruned.confirmed, Mark::OnceConfirmed), (pruned.forgotten, Mark::OnceForgotten)] {
+                if slots > 0 {
                     out.sometimes(mark);
                 }
             }
@@ -188,7 +188,7 @@ impl Proposer {
         }
         let is_old = |since_ms: u64| author.hlc.ms().abs_diff(since_ms) > YOUNG_MS;
         let old = state.votes.iter().filter(|vote| !vote.holds() && is_old(vote.hlc.ms()));
-        self.holders.chores.extend(old.map(|vote| RecoveryJob::Settle(Arc::clone(&vote.transaction))));
+        self.holders.recovery_jobs.extend(old.map(|vote| RecoveryJob::Settle(Arc::clone(&vote.transaction))));
         self.holders.votes = state.votes.clone();
         (state, steps)
     }
@@ -203,7 +203,7 @@ impl Proposer {
     }
 
     /// Asks for log compaction if these steps of clients have left a log with chunks to copy or delete.
-    pub(super) fn look_for_chunks(&mut self, steps: &[(Ticket, Step)]) {
+    pub(super) fn request_log_compaction(&mut self, steps: &[(Ticket, Step)]) {
         let may_push = |waiting: &Waiting| {
             let Operation { change, op, .. } = &waiting.operation;
             let changes =
@@ -212,49 +212,49 @@ impl Proposer {
         };
         let tail = || Tail::of(&steps.last()?.1.next.values().next()?);
         if self.queue.iter().any(may_push) && tail().is_some_and(|tail| tail.is_untidy(self.plan.options)) {
-            self.holders.chores.push(RecoveryJob::TidyLog);
+            self.holders.recovery_jobs.push(RecoveryJob::TidyLog);
         }
     }
 
     /// After a round: begins the next one, or waits for a batch or for a transaction.
-    pub(super) fn go_on(&mut self, now: Tick, (answered, round_micros): (usize, u64), out: &mut Out) {
-        let is_held_up = |waiting: &Waiting| waiting.is_held_up;
-        let Holders { votes, met, chores } = &mut self.holders;
-        met.retain(|(id, _)| votes.in_the_way().any(|vote| vote.transaction.id == *id));
+    pub(super) fn schedule_next_round(&mut self, now: Tick, (answered, round_micros): (usize, u64), out: &mut Out) {
+        let is_blocked = |waiting: &Waiting| waiting.is_blocked;
+        let Holders { votes, blocking_since, recovery_jobs } = &mut self.holders;
+        blocking_since.retain(|(id, _)| votes.blocking().any(|vote| vote.transaction.id == *id));
         if answered >= GATHER_FROM {
             self.crowded = if self.queue.len() >= answered / 4 { (self.crowded + 1) % CROWDED_ROUNDS } else { 0 };
         }
         if answered >= GATHER_FROM
             && self.crowded <= CROWDED_TRIES
-            && votes.in_the_way().next().is_none()
+            && votes.blocking().next().is_none()
             && !self.queue.iter().any(Waiting::ends_transaction)
         {
             self.phase = Phase::Gathering(answered + self.queue.len());
-            return self.timers.look_at(now.after(GATHER_MICROS_MAX.min(GATHER_ROUNDS_MAX * round_micros)), out);
+            return self.timers.wake_at(now.after(GATHER_MICROS_MAX.min(GATHER_ROUNDS_MAX * round_micros)), out);
         }
-        if !self.queue.iter().any(is_held_up) || votes.in_the_way().next().is_none() {
+        if !self.queue.iter().any(is_blocked) || votes.blocking().next().is_none() {
             return self.begin(now, out);
         }
         let round = round_micros.max(self.plan.rtt_micros);
-        let mut look = now.after(PATIENCE_MICROS_MAX.min(LOOK_AFTER * round));
-        for holder in votes.in_the_way().map(|vote| &vote.transaction) {
-            let since = met.iter().find(|(id, _)| *id == holder.id).map(|(_, since)| *since);
-            met.extend(since.is_none().then_some((holder.id, now)));
+        let mut wake = now.after(TIMEOUT_MICROS_MAX.min(REREAD_AFTER_ROUNDS * round));
+        for holder in votes.blocking().map(|vote| &vote.transaction) {
+            let since = blocking_since.iter().find(|(id, _)| *id == holder.id).map(|(_, since)| *since);
+            blocking_since.extend(since.is_none().then_some((holder.id, now)));
             let is_older = |waiting: &Waiting| waiting.transaction().is_some_and(|it| it.is_older(holder));
-            let patience = match self.queue.iter().any(is_older) {
-                true => PATIENCE_OF_OLDER * round,
-                false => PATIENCE_MICROS_MIN.max(PATIENCE * round),
+            let timeout = match self.queue.iter().any(is_older) {
+                true => TIMEOUT_ROUNDS_OF_OLDER * round,
+                false => TIMEOUT_MICROS_MIN.max(TIMEOUT_ROUNDS * round),
             };
-            let due = since.unwrap_or(now).after(PATIENCE_MICROS_MAX.min(patience));
+            let due = since.unwrap_or(now).after(TIMEOUT_MICROS_MAX.min(timeout));
             if due <= now {
-                chores.push(RecoveryJob::Settle(Arc::clone(holder)));
+                recovery_jobs.push(RecoveryJob::Settle(Arc::clone(holder)));
             } else {
-                look = look.min(due);
+                wake = wake.min(due);
             }
         }
-        if self.queue.iter().all(is_held_up) {
-            self.phase = Phase::HeldUp;
-            self.timers.look_at(look, out);
+        if self.queue.iter().all(is_blocked) {
+            self.phase = Phase::Blocked;
+            self.timers.wake_at(wake, out);
         } else {
             self.begin(now, out);
         }

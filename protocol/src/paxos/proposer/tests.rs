@@ -128,7 +128,7 @@ fn few_rounds_wait_while_many_callers_come_during_each() {
         proposer.submit(Tick(0), Ticket(client), increment(client.into()), BTreeSet::new(), &mut Out::default());
     }
     let mut waits_after = |answered| {
-        proposer.go_on(Tick(0), (answered, 1_000), &mut Out::default());
+        proposer.schedule_next_round(Tick(0), (answered, 1_000), &mut Out::default());
         matches!(proposer.phase, Phase::Gathering(_))
     };
     assert!(waits_after(20), "the callers may be two groups that take turns");
