@@ -4,10 +4,11 @@ use quorate_ring::NodeId;
 
 use crate::ids::KeyEpoch;
 use crate::options::Options;
-use crate::paxos::PaxosState;
+use crate::paxos::state::{Authorship, PaxosState};
 use crate::replica::record::{KeyRecord, OwnDots};
+use crate::transaction::votes::{Stage, Update, Vote};
 use crate::version::context::{Actor, Context, Dot};
-use crate::version::siblings::{Siblings, Writer};
+use crate::version::siblings::{Body, Siblings, Writer};
 
 /// [`super::Defect::DotFromContext`]: the number after the highest one seen of this node, always in key epoch 0.
 pub(crate) fn own_from_context(record: &KeyRecord, node: NodeId) -> OwnDots {
@@ -43,8 +44,8 @@ pub(crate) fn drop_lone_tombstone(siblings: &mut Siblings) {
     }
 }
 
-/// What a read shows that has found a key `held`, and now sees `ended`: that, but for
-/// [`super::Defect::ReadNotRepeated`] and [`super::Defect::ContextLacksCommit`].
+/// The state that a read returns after it has waited for a transaction: `ended`, unless
+/// [`super::Defect::ReadNotRepeated`] or [`super::Defect::ContextLacksCommit`] is planted.
 pub(crate) fn after_waiting(held: &PaxosState, ended: PaxosState, options: Options) -> PaxosState {
     if options.has(super::Defect::ReadNotRepeated) {
         return held.clone();
@@ -56,7 +57,22 @@ pub(crate) fn after_waiting(held: &PaxosState, ended: PaxosState, options: Optio
     PaxosState { siblings: held.siblings.replaced(&version.body, writer), ..ended }
 }
 
-/// What a register takes in of an eventual view: all, but for [`super::Defect::AbsorbedWithoutContext`].
+/// What a register absorbs of an eventual view: all, but for [`super::Defect::AbsorbedWithoutContext`].
 pub(crate) fn to_absorb(eventual: &Siblings, options: Options) -> Siblings {
     if options.has(super::Defect::AbsorbedWithoutContext) { eventual.without_past() } else { eventual.clone() }
+}
+
+/// [`super::Defect::UndecidedUpdateShown`]: the state after the transactions that hold the key have committed.
+pub(crate) fn as_if_committed(state: &PaxosState) -> PaxosState {
+    state.votes.iter().fold(state.clone(), |state, vote| match &vote.stage {
+        Stage::Writes(update) => update.applied(&state, Authorship { ballot: state.inc, hlc: vote.hlc, op: None }).0,
+        Stage::Reads | Stage::Committed => state,
+    })
+}
+
+/// [`super::Defect::OutcomeWrittenTwice`]: writes the result of the vote's function as the key's value.
+pub(crate) fn write_result_again(state: &mut PaxosState, vote: &Vote, author: Authorship) {
+    if let Some(result) = vote.result.clone() {
+        *state = Update::Write(Body::Value(result)).applied(state, author).0;
+    }
 }

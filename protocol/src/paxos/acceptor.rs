@@ -140,13 +140,12 @@ impl PaxosRecord {
         floor: Ballot,
         options: Options,
     ) -> Result<Result<(), Rejected>, BallotUsedTwice> {
+        let is_preempted = proposal.ballot < self.promised || proposal.ballot <= floor;
         if self.accepted_at() == proposal.ballot && !proposal.ballot.is_zero() {
             if self.accepted.as_ref() != Some(proposal) {
                 return Err(BallotUsedTwice { ballot: proposal.ballot });
             }
-        } else if (proposal.ballot < self.promised || proposal.ballot <= floor)
-            && !options.has(Defect::AcceptWithoutPromiseCheck)
-        {
+        } else if is_preempted && !options.has(Defect::AcceptWithoutPromiseCheck) {
             return Ok(Err(Rejected { ballot: proposal.ballot, limit: self.promised.max(floor) }));
         } else {
             self.promised = self.promised.max(proposal.ballot);

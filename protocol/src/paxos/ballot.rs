@@ -69,10 +69,8 @@ pub(crate) fn is_proof(ballot: Ballot, since: RingEpoch, options: Options) -> bo
 
 /// The highest of some ballots; zero if there are none.
 pub(crate) fn highest(ballots: impl Iterator<Item = Ballot>, options: Options) -> Ballot {
-    if options.has(Defect::CounterBeforeEpoch) {
-        return ballots.max_by_key(|ballot| (ballot.counter, *ballot)).unwrap_or_default();
-    }
-    ballots.max().unwrap_or_default()
+    let compares_epoch = !options.has(Defect::CounterBeforeEpoch);
+    ballots.max_by_key(|ballot| (compares_epoch.then_some(ballot.epoch), ballot.counter, *ballot)).unwrap_or_default()
 }
 
 impl Default for Ballot {

@@ -58,7 +58,7 @@ use super::state::{Authorship, PaxosState};
 use super::timers::Timers;
 use crate::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaStatus};
 use crate::defect::Defect;
-use crate::defect::mutations::to_absorb;
+use crate::defect::mutations::{as_if_committed, to_absorb};
 use crate::ids::{OpId, Tick};
 use crate::machine::{Drawn, Effect, Input, Moved, Outbox, Timer};
 use crate::notes::Mark;
@@ -68,7 +68,6 @@ use crate::quorum::report::Reports;
 use crate::quorum::tally::{Needed, Nodes, Progress, Tally, shown_count};
 use crate::replica::record::WriteMode;
 use crate::replica::{ReplicaReply, ReplicaRequest};
-use crate::transaction::votes::as_if_committed;
 
 /// Everything that a proposer needs to know of its key and its node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -483,15 +482,15 @@ impl Proposer {
                 .fold(state.clone(), |it, seen| it.absorb(&to_absorb(seen, options), drawn.ballot));
             absorbed.expire(drawn.now_ms, drawn.ballot, options).into_owned()
         };
-        let late = self.plan.options.has(Defect::AbsorbedAfterChange);
-        let fresh = if late { base.clone() } else { absorb(&base) };
+        let absorbs_first = !options.has(Defect::AbsorbedAfterChange);
+        let fresh = if absorbs_first { absorb(&base) } else { base.clone() };
         let (absorbed, is_behind) = self.newest(&base, &fresh);
         let has_absorbed = *absorbed != base;
         if has_absorbed {
             out.sometimes(if base.siblings.has_expired(drawn.now_ms) { Mark::Expired } else { Mark::Absorbed });
         }
         let (mut state, steps) = self.evaluate((absorbed, is_behind), (author, drawn.now_ms), confirmed, out);
-        if late {
+        if !absorbs_first {
             state = absorb(&state);
         }
         if steps.len() > 1 {
@@ -593,9 +592,9 @@ impl Proposer {
     }
 
     fn accepted(&mut self, now: Tick, from: NodeId, ballot: Ballot, out: &mut Out) {
-        let late = self.plan.options.has(Defect::LateAcceptCounts);
         let Phase::Accepting(accepting) = &mut self.phase else { return };
-        if accepting.proposal.ballot != ballot && !late {
+        let is_late = accepting.proposal.ballot != ballot;
+        if is_late && !self.plan.options.has(Defect::LateAcceptCounts) {
             return;
         }
         self.reports.answered(from, now);

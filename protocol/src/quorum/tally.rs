@@ -60,11 +60,8 @@ impl Needed {
 
     /// Whether those replicas are enough for which `takes_part` is true.
     pub fn is_met(self, homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> bool {
-        self.is_met_by(homes, indexes(homes, takes_part), 0)
-    }
-
-    fn is_met_by(self, homes: &PreferenceList, indexes: Places, more: usize) -> bool {
-        let met = |(half, needed): (Places, u8)| usize::from(indexes.and(half).count()) + more >= usize::from(needed);
+        let indexes = indexes(homes, takes_part);
+        let met = |(half, needed): (Places, u8)| indexes.and(half).count() >= needed;
         homes.halves().into_iter().zip(self.0).all(met)
     }
 }
@@ -80,10 +77,7 @@ fn indexes(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> Place
 /// How many replicas take part, as shown to users: of the old or of the new preference list, whichever are fewer.
 #[must_use]
 pub fn shown_count(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
-    fewer(homes, indexes(homes, takes_part))
-}
-
-fn fewer(homes: &PreferenceList, indexes: Places) -> usize {
+    let indexes = indexes(homes, takes_part);
     let [old, new] = homes.halves().map(|half| indexes.and(half).count());
     usize::from(old.min(new))
 }
@@ -106,25 +100,29 @@ pub struct Tally {
     needed: Needed,
     yes: Places,
     no: Places,
+    /// The yeses from the old and from the new preference list.
+    counts: [u8; 2],
     options: Options,
-    repeated: usize,
 }
 
 impl Tally {
     /// Starts a count that `needed` of `homes` must meet.
     #[must_use]
     pub fn new(homes: PreferenceList, needed: Needed, options: Options) -> Self {
-        Self { homes, needed, yes: Places::default(), no: Places::default(), options, repeated: 0 }
+        Self { homes, needed, yes: Places::default(), no: Places::default(), counts: [0; 2], options }
     }
 
     /// Counts a yes. A yes overrides an earlier no of the same replica; other nodes do not count.
     pub fn yes(&mut self, node: NodeId) {
-        if let Some(index) = self.homes.position(node) {
-            self.no.remove(index);
-            let repeats = !self.yes.insert(index);
-            if repeats && self.options.has(Defect::QuorumCountedByMessages) {
-                self.repeated += 1;
-            }
+        let Some(index) = self.homes.position(node) else { return };
+        self.no.remove(index);
+        let is_repeat = !self.yes.insert(index);
+        if is_repeat && !self.options.has(Defect::QuorumCountedByMessages) {
+            return;
+        }
+        let is_listed_twice = self.options.has(Defect::NodeTwiceOnPreferenceList) && node == self.homes.first();
+        for (count, half) in self.counts.iter_mut().zip(self.homes.halves()) {
+            *count = count.saturating_add(u8::from(half.contains(index) || is_repeat) + u8::from(is_listed_twice));
         }
     }
 
@@ -150,7 +148,7 @@ impl Tally {
     /// Number of replicas that said yes, as shown to users.
     #[must_use]
     pub fn count(&self) -> usize {
-        fewer(&self.homes, self.yes) + self.overcount()
+        usize::from(self.counts[0].min(self.counts[1]))
     }
 
     /// True when no replica has said yes.
@@ -159,20 +157,13 @@ impl Tally {
         self.yes == Places::default()
     }
 
-    fn overcount(&self) -> usize {
-        let first_twice = self.options.has(Defect::NodeTwiceOnPreferenceList) && self.has(self.homes.first());
-        self.repeated + usize::from(first_twice)
-    }
-
     /// Where the count stands.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        let is_met_by_half = |half: usize| self.yes.and(self.homes.halves()[half]).count() >= self.needed.0[half];
-        if self.needed.is_met_by(&self.homes, self.yes, self.overcount())
-            || (self.options.has(Defect::OldMajorityCounts) && is_met_by_half(0))
-            || (self.options.has(Defect::LeftDuringMove) && self.needed.count() == 1 && !self.is_empty())
-            || (self.options.has(Defect::NewMajorityCounts) && is_met_by_half(1))
-        {
+        let has_old_quorum = self.counts[0] >= self.needed.0[0] || self.options.has(Defect::NewMajorityCounts);
+        let has_new_quorum = self.counts[1] >= self.needed.0[1] || self.options.has(Defect::OldMajorityCounts);
+        let one_list_suffices = self.options.has(Defect::LeftDuringMove) && self.needed.count() == 1;
+        if (has_old_quorum && has_new_quorum) || (one_list_suffices && !self.is_empty()) {
             Progress::Met
         } else if !self.needed.is_met(&self.homes, |node| !self.has_refused(node)) {
             Progress::Lost

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::bounded::at_most;
-use crate::defect::Defect;
+use crate::defect::{Defect, mutations};
 use crate::ids::{BucketId, OpId};
 use crate::limits::TRANSACTION_KEYS_MAX;
 use crate::options::Options;
@@ -120,7 +120,7 @@ impl Update {
         if let Self::Modify(function) = self { Some(function) } else { None }
     }
 
-    fn applied(&self, state: &PaxosState, author: Authorship) -> (PaxosState, Effect) {
+    pub(crate) fn applied(&self, state: &PaxosState, author: Authorship) -> (PaxosState, Effect) {
         match self {
             Self::Write(body) => state.apply(&Change::Write(body.clone()), author),
             Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author),
@@ -255,8 +255,8 @@ pub(crate) fn waits(
         return false;
     }
     let is_answered = |op: &OpId| votes.index_of(op).is_some() || state.once.look(op) != Lookup::New;
-    let passes = if votes.has_writer() { Defect::WritePastWriter } else { Defect::WritePastReader };
-    let writer_waits = votes.is_held() && !options.has(passes);
+    let writer_blocks = votes.has_writer() && !options.has(Defect::WritePastWriter);
+    let readers_block = votes.is_held() && !votes.has_writer() && !options.has(Defect::WritePastReader);
     match change {
         Change::Poll | Change::Outcome { .. } | Change::Settle | Change::End { .. } => false,
         _ if op.is_some_and(is_answered) => false,
@@ -266,9 +266,10 @@ pub(crate) fn waits(
         Change::Vote(..) if options.has(Defect::HeldToldAsNo) => false,
         Change::Vote(..) if votes.is_full() => true,
         Change::Vote(_, part) if part.update.is_none() => votes.has_writer() || round.is_queued,
-        Change::Vote(..) if options.has(Defect::ReadKeyNotHeld) => votes.has_writer(),
-        Change::Vote(..) => votes.is_held(),
-        Change::Write(_) | Change::Cas { .. } | Change::Modify(_) | Change::Fenced { .. } => writer_waits,
+        Change::Vote(..) => votes.has_writer() || (votes.is_held() && !options.has(Defect::ReadKeyNotHeld)),
+        Change::Write(_) | Change::Cas { .. } | Change::Modify(_) | Change::Fenced { .. } => {
+            writer_blocks || readers_block
+        }
     }
 }
 
@@ -292,8 +293,7 @@ pub(crate) fn step(
                 end(state, &vote, false, author, options)
             }
             Change::Outcome { .. } if options.has(Defect::OutcomeWrittenTwice) => {
-                let again = vote.result.clone().map(|result| Update::Write(Body::Value(result)));
-                again.inspect(|update| *state = update.applied(state, author).0);
+                mutations::write_result_again(state, &vote, author);
                 vote.decision()
             }
             Change::Vote(_, part) if is_judged_again(state, part, options) => conflict(state),
@@ -322,14 +322,6 @@ pub(crate) fn step(
     })
 }
 
-/// A state as it will be if those who hold it commit. Only a planted bug wants that.
-pub(crate) fn as_if_committed(state: &PaxosState) -> PaxosState {
-    state.votes.iter().fold(state.clone(), |state, vote| match &vote.stage {
-        Stage::Writes(update) => update.applied(&state, Authorship { ballot: state.inc, hlc: vote.hlc, op: None }).0,
-        Stage::Reads | Stage::Committed => state,
-    })
-}
-
 fn is_judged_again(state: &PaxosState, part: &Part, options: Options) -> bool {
     options.has(Defect::RepeatedVoteJudged) && part.expect.as_ref().is_some_and(|expect| !state.meets(expect))
 }
@@ -348,9 +340,9 @@ fn vote(
     if options.has(Defect::HeldToldAsNo) && state.votes.is_held() {
         return conflict(state);
     }
-    let is_trusted =
-        options.has(Defect::VoteNotCompared) || (options.has(Defect::ReadKeyNotCompared) && part.update.is_none());
-    if part.expect.as_ref().is_some_and(|expect| !state.meets(expect)) && !is_trusted {
+    let is_compared = part.update.is_some() || !options.has(Defect::ReadKeyNotCompared);
+    let has_conflict = is_compared && part.expect.as_ref().is_some_and(|expect| !state.meets(expect));
+    if has_conflict && !options.has(Defect::VoteNotCompared) {
         remember(state, Recorded::CasFailed { token: state.token() }, author);
         return conflict(state);
     }

@@ -126,13 +126,14 @@ impl Proposer {
     /// The state to apply operations to, and whether it is behind. `fresh` is `found` after absorption and expiry.
     pub(super) fn newest<'a>(&self, found: &'a PaxosState, fresh: &'a PaxosState) -> (&'a PaxosState, bool) {
         let has_vote = || self.queue.iter().any(|waiting| waiting.transaction().is_some());
-        let is_held = match self.plan.options.defect {
-            Some(Defect::VoteTakesNothingIn) if has_vote() => return (found, false),
-            Some(Defect::OutcomeReplacesLater) if self.only_ends_transactions() => return (fresh, false),
-            Some(Defect::AbsorbedWhileHeld) => false,
-            _ => found.votes.is_held(),
-        };
-        if is_held || self.only_ends_transactions() { (found, found.seq != fresh.seq) } else { (fresh, false) }
+        let options = self.plan.options;
+        if options.has(Defect::VoteTakesNothingIn) && has_vote() {
+            return (found, false);
+        }
+        let is_held = found.votes.is_held() && !options.has(Defect::AbsorbedWhileHeld);
+        let outcome_goes_first = !options.has(Defect::OutcomeReplacesLater);
+        let is_frozen = if self.only_ends_transactions() { outcome_goes_first } else { is_held };
+        if is_frozen { (found, found.seq != fresh.seq) } else { (fresh, false) }
     }
 
     /// Prunes the deduplication table, and applies in order the round's operations that need not wait. `is_behind`: the
