@@ -1,7 +1,7 @@
-//! Counting replicas toward a quorum, with a three-valued answer.
+//! Quorum tally: counts the answers of replicas, with a three-valued result.
 //!
-//! A replica counts once, however often it answers, and only if it is one of those entitled to. While a key moves from
-//! one preference list to another, each list is counted for itself.
+//! A replica counts once, however often it answers. Other nodes do not count. During rebalancing, the old and the new
+//! preference list each need a quorum.
 //!
 //! Source: etcd's raft quorum package takes the same shape: pending, won or lost.
 
@@ -12,10 +12,10 @@ use crate::defect::Defect;
 use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level, majority};
 
-/// Some home replicas of a key, as a rule without an allocation.
+/// Some replicas of a key, as a rule without an allocation.
 pub(crate) type Nodes = SmallVec<[NodeId; 4]>;
 
-/// How many replicas must take part: of the old and of the new preference list, which are mostly one.
+/// How many replicas must take part: of the old and of the new preference list, which are usually the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Needed([u8; 2]);
 
@@ -35,7 +35,7 @@ impl Needed {
     /// As many as a level says.
     ///
     /// # Errors
-    /// [`InvalidLevel`] if the level does not exist for this access or this many home replicas.
+    /// [`InvalidLevel`] if the level does not exist for this access or this many replicas.
     pub fn of(level: Level, access: Access, homes: &PreferenceList) -> Result<Self, InvalidLevel> {
         let [old, new] = homes.halves().map(|half| level.needed(access, half.count()));
         Ok(Self([old?, new?]))
@@ -58,33 +58,27 @@ impl Needed {
         self.0[0].max(self.0[1])
     }
 
-    /// Whether those home replicas are enough for which `takes_part` is true.
+    /// Whether those replicas are enough for which `takes_part` is true.
     pub fn is_met(self, homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> bool {
-        self.is_met_by(homes, places(homes, takes_part), 0)
-    }
-
-    fn is_met_by(self, homes: &PreferenceList, places: Places, more: usize) -> bool {
-        let met = |(half, needed): (Places, u8)| usize::from(places.and(half).count()) + more >= usize::from(needed);
+        let indexes = indexes(homes, takes_part);
+        let met = |(half, needed): (Places, u8)| indexes.and(half).count() >= needed;
         homes.halves().into_iter().zip(self.0).all(met)
     }
 }
 
-fn places(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> Places {
-    let mut places = Places::default();
-    homes.iter().enumerate().filter(|(_, node)| takes_part(*node)).for_each(|(place, _)| {
-        places.insert(place);
+fn indexes(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> Places {
+    let mut indexes = Places::default();
+    homes.iter().enumerate().filter(|(_, node)| takes_part(*node)).for_each(|(index, _)| {
+        indexes.insert(index);
     });
-    places
+    indexes
 }
 
-/// How many home replicas take part, as shown to users: of the old or of the new preference list, whichever are fewer.
+/// How many replicas take part, as shown to users: of the old or of the new preference list, whichever are fewer.
 #[must_use]
-pub fn told(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
-    fewer(homes, places(homes, takes_part))
-}
-
-fn fewer(homes: &PreferenceList, places: Places) -> usize {
-    let [old, new] = homes.halves().map(|half| places.and(half).count());
+pub fn shown_count(homes: &PreferenceList, takes_part: impl Fn(NodeId) -> bool) -> usize {
+    let indexes = indexes(homes, takes_part);
+    let [old, new] = homes.halves().map(|half| indexes.and(half).count());
     usize::from(old.min(new))
 }
 
@@ -99,58 +93,62 @@ pub enum Progress {
     Lost,
 }
 
-/// Who said yes and who never will, among a key's home replicas.
+/// Who said yes and who never will, among a key's replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Tally {
     homes: PreferenceList,
     needed: Needed,
     yes: Places,
     no: Places,
+    /// The yeses from the old and from the new preference list.
+    counts: [u8; 2],
     options: Options,
-    repeated: usize,
 }
 
 impl Tally {
     /// Starts a count that `needed` of `homes` must meet.
     #[must_use]
     pub fn new(homes: PreferenceList, needed: Needed, options: Options) -> Self {
-        Self { homes, needed, yes: Places::default(), no: Places::default(), options, repeated: 0 }
+        Self { homes, needed, yes: Places::default(), no: Places::default(), counts: [0; 2], options }
     }
 
     /// Counts a yes. A yes overrides an earlier no of the same replica; other nodes do not count.
     pub fn yes(&mut self, node: NodeId) {
-        if let Some(place) = self.homes.position(node) {
-            self.no.remove(place);
-            let repeats = !self.yes.insert(place);
-            if repeats && self.options.has(Defect::QuorumCountedByMessages) {
-                self.repeated += 1;
-            }
+        let Some(index) = self.homes.position(node) else { return };
+        self.no.remove(index);
+        let is_repeat = !self.yes.insert(index);
+        if is_repeat && !self.options.has(Defect::QuorumCountedByMessages) {
+            return;
+        }
+        let is_listed_twice = self.options.has(Defect::NodeTwiceOnPreferenceList) && node == self.homes.first();
+        for (count, half) in self.counts.iter_mut().zip(self.homes.halves()) {
+            *count = count.saturating_add(u8::from(half.contains(index) || is_repeat) + u8::from(is_listed_twice));
         }
     }
 
     /// Counts a no, unless the replica has said yes.
     pub fn no(&mut self, node: NodeId) {
-        if let Some(place) = self.homes.position(node).filter(|place| !self.yes.contains(*place)) {
-            self.no.insert(place);
+        if let Some(index) = self.homes.position(node).filter(|index| !self.yes.contains(*index)) {
+            self.no.insert(index);
         }
     }
 
     /// True when the replica has said yes.
     #[must_use]
     pub fn has(&self, node: NodeId) -> bool {
-        self.homes.position(node).is_some_and(|place| self.yes.contains(place))
+        self.homes.position(node).is_some_and(|index| self.yes.contains(index))
     }
 
-    /// Home replicas that have said neither.
+    /// Replicas that have said neither.
     pub fn open(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let is_open = |place: usize| !self.yes.contains(place) && !self.no.contains(place);
-        self.homes.iter().enumerate().filter(move |(place, _)| is_open(*place)).map(|(_, node)| node)
+        let is_open = |index: usize| !self.yes.contains(index) && !self.no.contains(index);
+        self.homes.iter().enumerate().filter(move |(index, _)| is_open(*index)).map(|(_, node)| node)
     }
 
     /// Number of replicas that said yes, as shown to users.
     #[must_use]
     pub fn count(&self) -> usize {
-        fewer(&self.homes, self.yes) + self.overcount()
+        usize::from(self.counts[0].min(self.counts[1]))
     }
 
     /// True when no replica has said yes.
@@ -159,20 +157,13 @@ impl Tally {
         self.yes == Places::default()
     }
 
-    fn overcount(&self) -> usize {
-        let first_twice = self.options.has(Defect::NodeTwiceOnPreferenceList) && self.has(self.homes.first());
-        self.repeated + usize::from(first_twice)
-    }
-
     /// Where the count stands.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        let is_met_by_half = |half: usize| self.yes.and(self.homes.halves()[half]).count() >= self.needed.0[half];
-        if self.needed.is_met_by(&self.homes, self.yes, self.overcount())
-            || (self.options.has(Defect::OldMajorityCounts) && is_met_by_half(0))
-            || (self.options.has(Defect::LeftDuringMove) && self.needed.count() == 1 && !self.is_empty())
-            || (self.options.has(Defect::NewMajorityCounts) && is_met_by_half(1))
-        {
+        let has_old_quorum = self.counts[0] >= self.needed.0[0] || self.options.has(Defect::NewMajorityCounts);
+        let has_new_quorum = self.counts[1] >= self.needed.0[1] || self.options.has(Defect::OldMajorityCounts);
+        let one_list_suffices = self.options.has(Defect::LeftDuringMove) && self.needed.count() == 1;
+        if (has_old_quorum && has_new_quorum) || (one_list_suffices && !self.is_empty()) {
             Progress::Met
         } else if !self.needed.is_met(&self.homes, |node| !self.has_refused(node)) {
             Progress::Lost
@@ -182,7 +173,7 @@ impl Tally {
     }
 
     fn has_refused(&self, node: NodeId) -> bool {
-        self.homes.position(node).is_some_and(|place| self.no.contains(place))
+        self.homes.position(node).is_some_and(|index| self.no.contains(index))
     }
 }
 
@@ -256,7 +247,7 @@ mod tests {
         [1, 2].map(NodeId).into_iter().for_each(|node| tally.yes(node));
         assert_eq!((tally.count(), tally.is_empty()), (0, false));
         tally.yes(NodeId(3));
-        assert_eq!((tally.count(), told(&homes, |node| tally.has(node))), (1, 1));
+        assert_eq!((tally.count(), shown_count(&homes, |node| tally.has(node))), (1, 1));
     }
 
     proptest! {

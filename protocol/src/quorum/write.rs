@@ -1,26 +1,26 @@
-//! One coordinated write: put or delete.
+//! Quorum write: the coordinator's state machine for a put, a delete or a command on a collection.
 //!
-//! **Promise.** The answer is given once. `Ok` means that as many distinct home replicas as the level needs hold the
-//! write durably (at `any`: that one durable copy exists). A failure is `NotApplied` only if the write got no dot and
-//! no earlier attempt may have been applied; everything else is `Unknown`.
+//! **Promise.** The answer is given once. `Ok` means that as many distinct replicas as the level needs hold the write
+//! durably (at `any`: that one durable copy exists). A failure is `NotApplied` only if the write got no dot and no
+//! earlier attempt may have been applied; everything else is `Unknown`.
 //!
 //! **Rules.**
-//! - *Upon start*: if fewer home replicas can be reached than the level needs, refuse at once; nothing is sent.
-//! - *Upon start of a first attempt*: mint the dot here, then spread.
+//! - *Upon start*: if fewer replicas can be reached than the level needs, refuse at once; nothing is sent.
+//! - *Upon start of a first attempt*: mint the dot here, then replicate.
 //! - *Upon start of a retry*: read from a majority first. If some replica holds the operation, send that merged state
 //!   again, under the dot it already has, and count acknowledgements by the level; a write that one replica holds is
-//!   not yet a write that the level promises. If none holds it, write it with what the first try had seen; a blind one
-//!   as having seen nothing, since what its first coordinator had seen is not known. So a retry can at worst bring a
-//!   replaced write back as a visible sibling; it never overwrites. A blind delete that has seen nothing deletes
+//!   not yet a write that the level promises. If none holds it, write it with what the first attempt had seen; a blind
+//!   one as having seen nothing, since what its first coordinator had seen is not known. So a retry can at worst bring
+//!   a replaced write back as a visible sibling; it never overwrites. A blind delete that has seen nothing deletes
 //!   nothing: if the key has a value, it fails.
 //! - *Upon start of a command on a collection*: at a strict level read from a majority first, and apply it to what they
 //!   hold. So it sees all that was acknowledged at such a level: a removal does not miss the add before it.
-//! - *Upon the dot*: send the delta to every home replica that can be reached, at once and in parallel with making it
+//! - *Upon the dot*: send the delta to every replica that can be reached, at once and in parallel with making it
 //!   durable here; if the dot is lost here, its key epoch is not used again.
 //! - *Upon `Stored`*: count the replica once. *Upon refusal or unreachability*: count it as failed and keep a hint for
 //!   it.
-//! - *Upon a refusal of the dot* (too many siblings, too long a context, no room, too late to begin): fail;
-//!   nothing is sent.
+//! - *Upon a refusal of the dot* (too many siblings, too long a context, no space, too late to begin): fail; nothing is
+//!   sent.
 //! - *Upon the hint timer*: keep a hint for every replica that has not answered; it may still answer.
 //! - *Upon the deadline*: answer what is known, keep the remaining hints, stop.
 //!
@@ -46,7 +46,7 @@ use crate::options::Options;
 use crate::quorum::level::{InvalidLevel, Level};
 use crate::quorum::read_repair::Repair;
 use crate::quorum::size::WriteQuorum;
-use crate::quorum::tally::{Needed, Nodes, Progress, Tally, told};
+use crate::quorum::tally::{Needed, Nodes, Progress, Tally, shown_count};
 use crate::replica::record::Role;
 use crate::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest, Seen, TooManySiblings};
 use crate::version::context::{Context, Dot};
@@ -63,15 +63,15 @@ pub struct WritePlan {
     pub level: Level,
     /// The ring epoch this node acts under.
     pub epoch: RingEpoch,
-    /// The ring epoch at which the key's home replicas became what they are.
+    /// The ring epoch at which the key's replicas last changed.
     pub since: RingEpoch,
     /// Who must store it.
     pub quorum: WriteQuorum,
-    /// Home replicas known to be unreachable.
+    /// Replicas known to be unreachable.
     pub down: BTreeSet<NodeId>,
     /// What to write.
     pub mint: Mint,
-    /// Whether an earlier sending of the same operation may have been applied.
+    /// Whether an earlier attempt of the same operation may have been applied.
     pub attempt: Attempt,
     /// When to answer at the latest.
     pub deadline: Tick,
@@ -81,27 +81,27 @@ pub struct WritePlan {
     pub options: Options,
 }
 
-/// A write's good answer.
+/// The answer of a successful write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Written {
-    /// The version that it became; of a retry whose first try was found, the one that this had become.
+    /// The write's dot. A retry that found an earlier attempt has that attempt's dot.
     pub dot: Dot,
     /// What the write had seen, and its own dot.
     pub context: Context,
-    /// What its command tells.
+    /// The result of its command.
     pub result: Option<Bytes>,
-    /// What was reached.
+    /// Which replicas took part, and how.
     pub receipt: Receipt,
 }
 
-/// A write's bad answer.
+/// The answer of a failed write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WriteFailure {
     /// Why.
     pub cause: WriteFailureCause,
     /// What is known of its effect.
     pub outcome: Outcome,
-    /// Every home replica, in ring order.
+    /// Every replica, in ring order.
     pub replicas: Vec<ReplicaReport>,
 }
 
@@ -119,13 +119,13 @@ pub enum WriteFailureCause {
 enum Phase {
     /// Not started.
     Planned,
-    /// A retry reads from a majority before it writes.
-    Looking { replies: BTreeMap<NodeId, Siblings>, tally: Tally },
+    /// A retry, or a command at a strict level, reads from a majority before it writes.
+    Reading { replies: BTreeMap<NodeId, Siblings>, tally: Tally },
     /// The dot is asked for.
     Minting,
     /// Replicas are being sent the delta.
-    Spreading { delta: Siblings, context: Context },
-    /// Refused before anything was spread.
+    Replicating { delta: Siblings, context: Context },
+    /// Refused before the delta was sent.
     Refused,
 }
 
@@ -176,7 +176,7 @@ impl Write {
         self.plan.me
     }
 
-    /// The dot under which the write is spread, once it has one.
+    /// The write's dot, once it has one.
     #[must_use]
     pub fn dot(&self) -> Option<Dot> {
         self.dot
@@ -208,7 +208,7 @@ impl Write {
             }
             Input::HintKept(node) => self.hint_kept(now, node, out),
             Input::HintRefused(node) => self.hint_refused(now, node, out),
-            Input::Timer(Timer::Hint) => self.hint_everybody(out),
+            Input::Timer(Timer::Hint) => self.hint_unanswered(out),
             Input::Timer(Timer::Deadline) => self.deadline(now, out),
             Input::Timer(Timer::Hedge | Timer::Resend | Timer::Retry) | Input::Drawn(_) | Input::BallotRefused => {}
         }
@@ -217,11 +217,11 @@ impl Write {
     /// What it sends to replicas, once it has its dot.
     #[must_use]
     pub fn delta(&self) -> Option<&Siblings> {
-        if let Phase::Spreading { delta, .. } = &self.phase { Some(delta) } else { None }
+        if let Phase::Replicating { delta, .. } = &self.phase { Some(delta) } else { None }
     }
 
-    /// The key has other home replicas, or one of them has lost what it held: goes on with those, and asks also those
-    /// again that have stored the write.
+    /// The key has new replicas, or one has lost its data. Goes on with the new list, and sends the write again even to
+    /// replicas that have stored it.
     ///
     /// # Errors
     /// [`InvalidLevel`] if the level does not exist for them; the write goes on as it was.
@@ -236,8 +236,8 @@ impl Write {
         self.held_back.clear();
         self.plan = WritePlan { quorum, down, epoch, since, ..self.plan.clone() };
         match self.phase.clone() {
-            Phase::Looking { .. } => self.look(now, out),
-            Phase::Spreading { delta, context } => self.spread(now, delta, context, out),
+            Phase::Reading { .. } => self.read_first(now, out),
+            Phase::Replicating { delta, context } => self.replicate(now, delta, context, out),
             Phase::Planned | Phase::Minting | Phase::Refused => {}
         }
         Ok(())
@@ -250,7 +250,7 @@ impl Write {
         }
         let is_up = |node: NodeId| !self.plan.down.contains(&node);
         if !self.counts_hints() && !self.plan.quorum.needed().is_met(&homes, is_up) {
-            let alive = small(told(&homes, is_up));
+            let alive = small(shown_count(&homes, is_up));
             out.sometimes(Mark::Unreachable);
             self.phase = Phase::Refused;
             let reason = Reason::Unreachable { needed: self.needed(), alive };
@@ -260,18 +260,18 @@ impl Write {
         out.push(Effect::SetTimer { timer: Timer::Deadline, at: self.plan.deadline });
         let hint_at = now.after(self.hint_after(now));
         out.push(Effect::SetTimer { timer: Timer::Hint, at: hint_at });
-        let looks = match self.plan.mint.edit {
+        let reads_first = match self.plan.mint.edit {
             Some(_) => self.plan.level.is_strict() && !self.plan.options.has(Defect::CommandWithoutLook),
             None => self.plan.attempt.is_retry(),
         };
-        if looks { self.look(now, out) } else { self.mint(out) }
+        if reads_first { self.read_first(now, out) } else { self.mint(out) }
     }
 
     /// Whether it is a command that reads the key, which must not lack a chosen state. The retry of a put does not ask
     /// for those: it counts only replicas that show its write at every level.
     #[must_use]
     pub fn needs_chosen(&self) -> bool {
-        self.plan.mint.edit.is_some() && matches!(self.phase, Phase::Looking { .. })
+        self.plan.mint.edit.is_some() && matches!(self.phase, Phase::Reading { .. })
     }
 
     fn counts_hints(&self) -> bool {
@@ -297,8 +297,8 @@ impl Write {
         self.plan.hint_after_micros.min(latest)
     }
 
-    /// Reads from every home replica that can be reached: what became of the first try, or what a command is to change.
-    fn look(&mut self, now: Tick, out: &mut Out) {
+    /// Reads from every replica that can be reached: what became of the first attempt, or what a command is to change.
+    fn read_first(&mut self, now: Tick, out: &mut Out) {
         let homes = self.plan.quorum.homes().clone();
         let mut tally = Tally::new(homes.clone(), Needed::majority(&homes), self.plan.options);
         for node in homes.iter() {
@@ -312,13 +312,13 @@ impl Write {
                 });
             }
         }
-        self.phase = Phase::Looking { replies: BTreeMap::new(), tally };
-        self.looked(now, out);
+        self.phase = Phase::Reading { replies: BTreeMap::new(), tally };
+        self.after_read(now, out);
     }
 
-    /// Decides what a retry does, once a majority has answered or cannot any more.
-    fn looked(&mut self, now: Tick, out: &mut Out) {
-        let Phase::Looking { replies, tally } = &self.phase else { return };
+    /// Goes on after the read, once a majority has answered or cannot any more.
+    fn after_read(&mut self, now: Tick, out: &mut Out) {
+        let Phase::Reading { replies, tally } = &self.phase else { return };
         match tally.progress() {
             Progress::Pending => {}
             Progress::Lost => {
@@ -346,7 +346,7 @@ impl Write {
         }
     }
 
-    /// The first try reached some replica: spread what was found until the level is met.
+    /// The first attempt reached some replica: replicates what the read found, until the level is met.
     fn send_again(&mut self, now: Tick, repair: Repair, dot: Dot, out: &mut Out) {
         out.sometimes(Mark::RetryFound);
         self.dot = Some(dot);
@@ -360,10 +360,10 @@ impl Write {
             self.reports.answered(*node, now);
         }
         if self.plan.options.has(Defect::RetryAnsweredWithoutResend) {
-            self.phase = Phase::Spreading { delta: repair.merged, context: context.clone() };
+            self.phase = Phase::Replicating { delta: repair.merged, context: context.clone() };
             return self.succeed(now, context, false, out);
         }
-        self.spread(now, repair.merged, context, out);
+        self.replicate(now, repair.merged, context, out);
     }
 
     /// Whether the write, applied again, would be a delete beside the values that it was to delete.
@@ -373,7 +373,7 @@ impl Write {
         is_blind_delete && !self.plan.options.has(Defect::RetryOverwrites) && !repair.merged.visible().is_empty()
     }
 
-    /// The first try reached nobody who answered: write it, so that it can overwrite nothing its client has not seen.
+    /// The read did not find the first attempt. Writes again, without replacing anything that the client has not seen.
     fn apply_again(&mut self, out: &mut Out) {
         out.sometimes(Mark::RetryReapplied);
         if self.plan.mint.seen == Seen::Blind && !self.plan.options.has(Defect::RetryOverwrites) {
@@ -419,12 +419,12 @@ impl Write {
             // Durable here a little later; the driver then reports `Stored` from this node.
             self.reports.asked(self.plan.me);
         }
-        self.spread(now, minted.delta, minted.context, out);
+        self.replicate(now, minted.delta, minted.context, out);
     }
 
-    fn spread(&mut self, now: Tick, delta: Siblings, context: Context, out: &mut Out) {
+    fn replicate(&mut self, now: Tick, delta: Siblings, context: Context, out: &mut Out) {
         let minted_here = self.phase == Phase::Minting;
-        self.phase = Phase::Spreading { delta, context };
+        self.phase = Phase::Replicating { delta, context };
         let homes = self.plan.quorum.homes().clone();
         let mut sent: Nodes = minted_here.then_some(self.plan.me).into_iter().collect();
         for node in homes.iter() {
@@ -448,7 +448,7 @@ impl Write {
     }
 
     fn send_delta(&mut self, node: NodeId, out: &mut Out) {
-        let Phase::Spreading { delta, .. } = &self.phase else { return };
+        let Phase::Replicating { delta, .. } = &self.phase else { return };
         let request = ReplicaRequest::Replicate { strict: self.plan.quorum.strict_epoch(), delta: delta.clone() };
         self.reports.asked(node);
         out.push(Effect::Send { to: node, request });
@@ -456,20 +456,20 @@ impl Write {
 
     fn reply(&mut self, now: Tick, from: NodeId, reply: ReplicaReply, out: &mut Out) {
         match (reply, &mut self.phase) {
-            (ReplicaReply::State { siblings }, Phase::Looking { replies, tally }) => {
+            (ReplicaReply::State { siblings }, Phase::Reading { replies, tally }) => {
                 replies.insert(from, siblings);
                 tally.yes(from);
-                // It answered what was asked so far; whether it holds the write is another question.
+                // This answers the read. It does not acknowledge the write.
                 self.reports.not_asked(from);
-                self.looked(now, out);
+                self.after_read(now, out);
             }
-            (ReplicaReply::Stored, Phase::Spreading { .. }) => {
+            (ReplicaReply::Stored, Phase::Replicating { .. }) => {
                 self.acks.yes(from);
                 self.reports.answered(from, now);
                 self.advance(now, out);
             }
             (ReplicaReply::Refused(refusal), _) if Moved::is_past(self.plan.since, self.plan.epoch, &refusal) => {}
-            (ReplicaReply::Refused(refusal), Phase::Looking { .. } | Phase::Spreading { .. }) => {
+            (ReplicaReply::Refused(refusal), Phase::Reading { .. } | Phase::Replicating { .. }) => {
                 self.reports.refused(from, refusal, now);
                 self.lost(now, from, out);
             }
@@ -488,11 +488,11 @@ impl Write {
     /// A replica will not answer what it was asked.
     fn lost(&mut self, now: Tick, node: NodeId, out: &mut Out) {
         match &mut self.phase {
-            Phase::Looking { tally, .. } => {
+            Phase::Reading { tally, .. } => {
                 tally.no(node);
-                self.looked(now, out);
+                self.after_read(now, out);
             }
-            Phase::Spreading { .. } => {
+            Phase::Replicating { .. } => {
                 self.acks.no(node);
                 if !self.acks.has(node) {
                     self.keep_hint(node, out);
@@ -507,7 +507,7 @@ impl Write {
     }
 
     fn keep_hint(&mut self, node: NodeId, out: &mut Out) {
-        let Phase::Spreading { delta, .. } = &self.phase else { return };
+        let Phase::Replicating { delta, .. } = &self.phase else { return };
         let already =
             self.hints_asked.contains(&node) || self.hints_kept.contains(&node) || self.hints_refused.contains(&node);
         if already || node == self.plan.me {
@@ -518,7 +518,7 @@ impl Write {
         out.push(Effect::KeepHint { target: node, delta: delta.clone(), only_copy });
     }
 
-    fn hint_everybody(&mut self, out: &mut Out) {
+    fn hint_unanswered(&mut self, out: &mut Out) {
         self.held_back.clear();
         let silent: Vec<NodeId> = self.acks.open().collect();
         for node in silent {
@@ -543,7 +543,7 @@ impl Write {
 
     /// Answers as soon as the level is met or out of reach.
     fn advance(&mut self, now: Tick, out: &mut Out) {
-        let Phase::Spreading { context, .. } = &self.phase else { return };
+        let Phase::Replicating { context, .. } = &self.phase else { return };
         if self.answered {
             return;
         }
@@ -567,12 +567,12 @@ impl Write {
     }
 
     fn deadline(&mut self, now: Tick, out: &mut Out) {
-        self.hint_everybody(out);
+        self.hint_unanswered(out);
         self.reports.deadline(now);
         if !self.answered {
             let outcome = match self.phase {
-                Phase::Spreading { .. } | Phase::Minting => self.begun(),
-                Phase::Planned | Phase::Looking { .. } | Phase::Refused => self.untouched(),
+                Phase::Replicating { .. } | Phase::Minting => self.begun(),
+                Phase::Planned | Phase::Reading { .. } | Phase::Refused => self.untouched(),
             };
             let reason = Reason::TimedOut { needed: self.needed(), answered: small(self.acks.count()) };
             self.fail(WriteFailureCause::Reason(reason), outcome, out);

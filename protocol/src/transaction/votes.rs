@@ -1,4 +1,4 @@
-//! A key's part in transactions: it votes, in its own chain.
+//! Transaction votes: each key is a participant of the atomic commit, and stores its vote in its Paxos register.
 //!
 //! **Promise.** A transaction is committed exactly if each of its keys has voted yes. A vote never changes. From its
 //! yes to the outcome the transaction *holds* the key, whose versions then stay as they are.
@@ -6,14 +6,14 @@
 //! **Rules.**
 //! - *Upon a request to vote*: repeat the vote if there is one. If not, wait while others hold the key; several may
 //!   hold it that only read it. Then vote yes if the expectation holds and the update applies. Keep the update aside.
-//! - *Upon a poll*: tell the vote. If there is none, vote no: so anybody can end a transaction, at any time.
+//! - *Upon a poll*: return the vote. If there is none, vote no. So any node can end a transaction, at any time.
 //! - *Upon the outcome*: apply the update or drop it, and hold the key no more. If the key is not held, write nothing.
-//! - A no is kept in the [table of operations](crate::paxos::dedup). When that forgets it, its horizon refuses the transaction
-//!   for ever. So does it after a commit.
-//! - The yes of a committed transaction stays until all its keys have the outcome. Whoever polls this key for another
-//!   one would otherwise find no vote, and abort the other half.
+//! - A no is kept in the [deduplication table](crate::paxos::dedup). When the table forgets it, its horizon refuses the
+//!   transaction for ever. The same holds after a commit.
+//! - The yes of a committed transaction stays until all its keys have the outcome. Otherwise a recovery job would find
+//!   no vote here, and abort the transaction at the remaining keys.
 //! - Every other linearizable operation waits while the key is held. A read does so only for a writer.
-//! - No eventual version enters the chain of a held key, and no value expires. Whatever would have to see that waits.
+//! - A held key absorbs no eventual version, and no value expires. An operation that would have to see either waits.
 //!
 //! Sources: Gray and Lamport, *Consensus on Transaction Commit* (2006); Aguilera et al., *Sinfonia* (SOSP'07) §4.
 
@@ -23,7 +23,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::bounded::at_most;
-use crate::defect::Defect;
+use crate::defect::{Defect, mutations};
 use crate::ids::{BucketId, OpId};
 use crate::limits::TRANSACTION_KEYS_MAX;
 use crate::options::Options;
@@ -50,7 +50,7 @@ pub struct KeyName {
 /// What each key of a transaction knows of it: enough to finish it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Transaction {
-    /// Its name.
+    /// Its operation id.
     pub id: OpId,
     /// When it was first tried, in milliseconds since 1970. An older one goes first.
     pub since_ms: u64,
@@ -99,7 +99,7 @@ impl Part {
         *self == Self::default()
     }
 
-    /// The values that it brings.
+    /// The values that it carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         let expected = if let Some(Expect::Value(value)) = &self.expect { Some(value) } else { None };
         expected.into_iter().chain(self.update.iter().flat_map(Update::values))
@@ -107,7 +107,7 @@ impl Part {
 }
 
 impl Update {
-    /// The values that it brings.
+    /// The values that it carries.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         self.body().and_then(Body::value).into_iter().chain(self.function().into_iter().flat_map(Function::values))
     }
@@ -120,7 +120,7 @@ impl Update {
         if let Self::Modify(function) = self { Some(function) } else { None }
     }
 
-    fn applied(&self, state: &PaxosState, author: Authorship) -> (PaxosState, Effect) {
+    pub(crate) fn applied(&self, state: &PaxosState, author: Authorship) -> (PaxosState, Effect) {
         match self {
             Self::Write(body) => state.apply(&Change::Write(body.clone()), author),
             Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author),
@@ -131,7 +131,7 @@ impl Update {
 /// A key's yes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Vote {
-    /// To what.
+    /// The transaction that it is for.
     pub transaction: Arc<Transaction>,
     /// When it was given.
     pub hlc: Hlc,
@@ -170,7 +170,7 @@ impl Vote {
     }
 
     fn bytes(&self) -> usize {
-        /// A name, two times, a token and the length of a result.
+        /// An id, two times, a token and the length of a result.
         const VOTE_BYTES: usize = 160;
         let keys = self.transaction.keys.iter().map(|name| name.key.len() + 8);
         let update = if let Stage::Writes(update) = &self.stage { Some(update) } else { None };
@@ -207,8 +207,8 @@ impl Votes {
         self.iter().any(|vote| matches!(vote.stage, Stage::Writes(_)))
     }
 
-    /// Those that others may have to wait for.
-    pub(crate) fn in_the_way(&self) -> impl Iterator<Item = &Vote> {
+    /// The votes that may block other operations.
+    pub(crate) fn blocking(&self) -> impl Iterator<Item = &Vote> {
         let is_full = self.is_full();
         self.iter().filter(move |vote| is_full || vote.holds())
     }
@@ -219,8 +219,8 @@ impl Votes {
         self.iter().map(Vote::bytes).sum()
     }
 
-    /// Leaves out those of transactions whose keys all have the outcome.
-    pub(crate) fn make_room(&mut self, confirmed: &Confirmed) {
+    /// Removes the votes of transactions whose keys all have the outcome.
+    pub(crate) fn prune(&mut self, confirmed: &Confirmed) {
         self.0.retain(|vote| vote.holds() || !confirmed.is_finished(&vote.transaction.id));
     }
 
@@ -228,14 +228,14 @@ impl Votes {
         self.0.len() >= VOTES_MAX || self.bytes() >= VOTES_BYTES_MAX
     }
 
-    fn place_of(&self, id: &OpId) -> Option<usize> {
+    fn index_of(&self, id: &OpId) -> Option<usize> {
         self.iter().position(|vote| vote.transaction.id == *id)
     }
 }
 
 /// What an operation must know of its round to tell whether it waits.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Turn {
+pub struct RoundStatus {
     /// The state lacks an eventual version, or has a value that has expired, because the key is held or just was.
     pub is_behind: bool,
     /// An operation before this one waits. A further reader does not overtake it.
@@ -243,26 +243,33 @@ pub struct Turn {
 }
 
 /// Whether a change has to wait for a transaction.
-pub(crate) fn waits(state: &PaxosState, change: &Change, op: Option<&OpId>, turn: Turn, options: Options) -> bool {
+pub(crate) fn waits(
+    state: &PaxosState,
+    change: &Change,
+    op: Option<&OpId>,
+    round: RoundStatus,
+    options: Options,
+) -> bool {
     let votes = &state.votes;
-    if votes.is_empty() && !turn.is_behind {
+    if votes.is_empty() && !round.is_behind {
         return false;
     }
-    let is_answered = |op: &OpId| votes.place_of(op).is_some() || state.once.look(op) != Lookup::New;
-    let passes = if votes.has_writer() { Defect::WritePastWriter } else { Defect::WritePastReader };
-    let writer_waits = votes.is_held() && !options.has(passes);
+    let is_answered = |op: &OpId| votes.index_of(op).is_some() || state.once.look(op) != Lookup::New;
+    let writer_blocks = votes.has_writer() && !options.has(Defect::WritePastWriter);
+    let readers_block = votes.is_held() && !votes.has_writer() && !options.has(Defect::WritePastReader);
     match change {
         Change::Poll | Change::Outcome { .. } | Change::Settle | Change::End { .. } => false,
         _ if op.is_some_and(is_answered) => false,
-        _ if turn.is_behind => true,
+        _ if round.is_behind => true,
         Change::Identity if options.has(Defect::UndecidedUpdateShown) => false,
         Change::Identity => votes.has_writer() && !options.has(Defect::ReadPastWriter),
         Change::Vote(..) if options.has(Defect::HeldToldAsNo) => false,
         Change::Vote(..) if votes.is_full() => true,
-        Change::Vote(_, part) if part.update.is_none() => votes.has_writer() || turn.is_queued,
-        Change::Vote(..) if options.has(Defect::ReadKeyNotHeld) => votes.has_writer(),
-        Change::Vote(..) => votes.is_held(),
-        Change::Write(_) | Change::Cas { .. } | Change::Modify(_) | Change::Fenced { .. } => writer_waits,
+        Change::Vote(_, part) if part.update.is_none() => votes.has_writer() || round.is_queued,
+        Change::Vote(..) => votes.has_writer() || (votes.is_held() && !options.has(Defect::ReadKeyNotHeld)),
+        Change::Write(_) | Change::Cas { .. } | Change::Modify(_) | Change::Fenced { .. } => {
+            writer_blocks || readers_block
+        }
     }
 }
 
@@ -274,20 +281,19 @@ pub(crate) fn step(
     options: Options,
 ) -> Option<Decision> {
     let author = Authorship { op: Some(*id), ..author };
-    if let Some(place) = state.votes.place_of(id) {
-        let vote = Arc::clone(&state.votes.0[place]);
+    if let Some(index) = state.votes.index_of(id) {
+        let vote = Arc::clone(&state.votes.0[index]);
         return Some(match change {
             Change::Outcome { is_committed } if vote.holds() => {
-                state.votes.0.remove(place);
+                state.votes.0.remove(index);
                 end(state, &vote, *is_committed, author, options)
             }
             Change::Poll if vote.holds() && options.has(Defect::YesTakenBack) => {
-                state.votes.0.remove(place);
+                state.votes.0.remove(index);
                 end(state, &vote, false, author, options)
             }
             Change::Outcome { .. } if options.has(Defect::OutcomeWrittenTwice) => {
-                let again = vote.result.clone().map(|result| Update::Write(Body::Value(result)));
-                again.inspect(|update| *state = update.applied(state, author).0);
+                mutations::write_result_again(state, &vote, author);
                 vote.decision()
             }
             Change::Vote(_, part) if is_judged_again(state, part, options) => conflict(state),
@@ -300,12 +306,12 @@ pub(crate) fn step(
     Some(match (change, known(&state.once, state.once.look(id))) {
         (Change::Vote(_, part), Some(_)) if is_judged_again(state, part, options) => conflict(state),
         (Change::Vote(..) | Change::Poll, Some(decision @ Decision::TooOld { .. })) => {
-            // Its horizon is written, and only a chain that has begun is ended again.
+            // This round writes the horizon. Begin the register, so that it is ended again later.
             *state = state.begun(author.ballot);
             decision
         }
         (_, Some(decision)) => decision,
-        // Whoever polls has found a yes, so the time of the transaction was checked.
+        // The polling node has found a yes, so another key has checked the transaction's time.
         (Change::Vote(..) | Change::Outcome { .. }, None) if is_too_new(&state.once, id, author) => Decision::TooNew,
         (Change::Vote(transaction, part), None) => vote(state, transaction, part, author, options),
         (_, None) if options.has(Defect::NoNotRecorded) => Decision::Settled,
@@ -313,14 +319,6 @@ pub(crate) fn step(
             remember(state, Recorded::Settled, author);
             Decision::Settled
         }
-    })
-}
-
-/// A state as it will be if those who hold it commit. Only a planted bug wants that.
-pub(crate) fn as_if_committed(state: &PaxosState) -> PaxosState {
-    state.votes.iter().fold(state.clone(), |state, vote| match &vote.stage {
-        Stage::Writes(update) => update.applied(&state, Authorship { ballot: state.inc, hlc: vote.hlc, op: None }).0,
-        Stage::Reads | Stage::Committed => state,
     })
 }
 
@@ -342,9 +340,9 @@ fn vote(
     if options.has(Defect::HeldToldAsNo) && state.votes.is_held() {
         return conflict(state);
     }
-    let is_trusted =
-        options.has(Defect::VoteNotCompared) || (options.has(Defect::ReadKeyNotCompared) && part.update.is_none());
-    if part.expect.as_ref().is_some_and(|expect| !state.meets(expect)) && !is_trusted {
+    let is_compared = part.update.is_some() || !options.has(Defect::ReadKeyNotCompared);
+    let has_conflict = is_compared && part.expect.as_ref().is_some_and(|expect| !state.meets(expect));
+    if has_conflict && !options.has(Defect::VoteNotCompared) {
         remember(state, Recorded::CasFailed { token: state.token() }, author);
         return conflict(state);
     }
@@ -375,7 +373,7 @@ fn end(state: &mut PaxosState, vote: &Vote, is_committed: bool, author: Authorsh
         return Decision::Settled;
     }
     if let Stage::Writes(update) = &vote.stage {
-        // The key is as it was at the vote, so the same comes of it.
+        // The key has not changed since the vote, so the update has the same result.
         *state = update.applied(state, Authorship { hlc: vote.hlc, ..author }).0;
     }
     remember(state, Recorded::Applied { token: vote.token, result: vote.result.clone() }, author);
@@ -387,7 +385,7 @@ fn end(state: &mut PaxosState, vote: &Vote, is_committed: bool, author: Authorsh
     decision
 }
 
-/// Sees to it that the transaction never gets another vote here. This cannot fail.
+/// Ensures that the transaction never gets another vote here. This cannot fail.
 fn remember(state: &mut PaxosState, recorded: Recorded, author: Authorship) {
     let id = author.op.expect("a transaction has a name");
     *state = state.begun(author.ballot);

@@ -1,17 +1,17 @@
-//! The operations that wait at a proposer: in which order a round takes them, and how they wait for transactions.
+//! Paxos proposer's queue: the order of operations, batching, and waiting for transactions.
 //!
-//! All of this is for progress. Clocks decide when somebody asks, never what is true.
+//! These rules only ensure progress. Safety never depends on a clock here.
 //!
 //! **Rules.**
 //! - *Upon a round that has answered many callers*: wait a moment for them to ask again. A round costs as much as
-//!   dozens of the operations in it, so one full round is faster than two half ones. But if many others keep coming
-//!   during the rounds, callers do not take turns, and only a few rounds wait.
-//! - What ends a transaction goes first. A request to vote goes before those of younger transactions.
+//!   dozens of the operations in it, so one full round is faster than two half ones. But if many operations arrive
+//!   during each round, waiting gains little, so only a few rounds wait.
+//! - Polls and outcomes go first. A request to vote goes before those of younger transactions.
 //! - *Upon a round after which all operations still wait for the key*: run no further one until something else comes,
 //!   or a while has passed: the outcome may have gone to another node.
-//! - *Upon a transaction that has held up operations for long*: have it settled. That is soon if an older one waits for
-//!   it, so two that wait for each other do not do so for long.
-//! - *Upon an old vote of a committed transaction*: have that settled too. Nobody has said that it is finished.
+//! - *Upon a transaction that has blocked operations for long*: ask for its recovery. The time-out is short if an older
+//!   transaction waits for it, so a deadlock ends soon.
+//! - *Upon an old vote of a committed transaction*: ask for recovery too. No node has reported it as finished.
 
 use std::sync::Arc;
 
@@ -26,12 +26,12 @@ use crate::paxos::operation::{Decision, Operation, Step, Ticket};
 use crate::paxos::state::{Authorship, Change, Function, PaxosState};
 use crate::replica::record::WriteMode;
 use crate::transaction::log::Tail;
-use crate::transaction::votes::{Transaction, Turn, Votes};
+use crate::transaction::votes::{RoundStatus, Transaction, Votes};
 
 /// After a round that has answered so many callers, the next one waits for them.
 const GATHER_FROM: usize = 16;
 
-/// How long it waits at most: so many rounds' time, and so many microseconds.
+/// The longest wait for a batch: in round durations, and in microseconds.
 const GATHER_ROUNDS_MAX: u64 = 2;
 const GATHER_MICROS_MAX: u64 = 10_000;
 
@@ -39,19 +39,19 @@ const GATHER_MICROS_MAX: u64 = 10_000;
 const CROWDED_TRIES: u8 = 3;
 const CROWDED_ROUNDS: u8 = 128;
 
-/// For how many rounds' time a transaction may hold up an older one, and anything else.
-const PATIENCE_OF_OLDER: u64 = 3;
-const PATIENCE: u64 = 30;
+/// For how many round durations a transaction may block an older transaction, and any other operation.
+const TIMEOUT_ROUNDS_OF_OLDER: u64 = 3;
+const TIMEOUT_ROUNDS: u64 = 30;
 
-/// Shortest that it may hold up anything else, and longest that it holds up anything, in microseconds. It may be
-/// waiting in the queue of a key that many want.
-const PATIENCE_MICROS_MIN: u64 = 250_000;
-const PATIENCE_MICROS_MAX: u64 = 500_000;
+/// Bounds of that time-out, in microseconds. The lower one does not apply if an older transaction waits. It gives the
+/// holder time to get through the queue of a busy key.
+const TIMEOUT_MICROS_MIN: u64 = 250_000;
+const TIMEOUT_MICROS_MAX: u64 = 500_000;
 
-/// After how many rounds' time a key that is held is looked at again.
-const LOOK_AFTER: u64 = 8;
+/// After how many round durations the proposer reads a held key again.
+const REREAD_AFTER_ROUNDS: u64 = 8;
 
-/// What a proposer has come across, and cannot do itself because it takes other keys.
+/// Work that a proposer has found but cannot do, because it involves other keys.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RecoveryJob {
     /// Poll the keys of a transaction, and tell them the outcome.
@@ -65,9 +65,9 @@ pub enum RecoveryJob {
 pub(super) struct Holders {
     /// The votes after the last round.
     votes: Votes,
-    /// Since when each of them has held up an operation.
-    met: Vec<(OpId, Tick)>,
-    chores: Vec<RecoveryJob>,
+    /// Since when each transaction has blocked an operation.
+    blocking_since: Vec<(OpId, Tick)>,
+    recovery_jobs: Vec<RecoveryJob>,
 }
 
 impl Waiting {
@@ -81,31 +81,31 @@ impl Waiting {
 }
 
 impl Proposer {
-    /// What it has come across since this was asked last.
+    /// Takes the recovery jobs found since the last call.
     pub fn take_recovery_jobs(&mut self) -> Vec<RecoveryJob> {
-        std::mem::take(&mut self.holders.chores)
+        std::mem::take(&mut self.holders.recovery_jobs)
     }
 
     pub(super) fn enqueue(&mut self, new: Waiting) {
-        let place = match new.transaction() {
+        let index = match new.transaction() {
             _ if new.ends_transaction() => Some(0),
             Some(new) => self.queue.iter().position(|other| other.transaction().is_some_and(|it| new.is_older(it))),
             None => None,
         };
-        self.queue.insert(place.unwrap_or(self.queue.len()), new);
+        self.queue.insert(index.unwrap_or(self.queue.len()), new);
     }
 
-    /// Whether all are there that the next round has waited for. The end of a transaction waits for nobody.
+    /// Whether the batch is complete. The end of a transaction does not wait for a batch.
     pub(super) fn has_gathered(&self) -> bool {
         let is_urgent = || self.queue.front().is_some_and(Waiting::ends_transaction);
         matches!(self.phase, Phase::Gathering(callers) if self.queue.len() >= callers || is_urgent())
     }
 
-    /// The time is over for which the next round was put off.
+    /// The wait for a batch or a held key is over.
     pub(super) fn stop_waiting(&mut self, now: Tick, out: &mut Out) {
         match self.phase {
-            // Only a first phase shows what others have done.
-            Phase::HeldUp => self.promised_next = None,
+            // Only a first phase shows what other proposers have done.
+            Phase::Blocked => self.promised_next = None,
             Phase::Gathering(_) => {}
             _ => return,
         }
@@ -118,25 +118,26 @@ impl Proposer {
         waiting.rounds > 0 || joins || waiting.ends_transaction()
     }
 
-    /// Whether no operation of the present round looks at the key's values.
+    /// Whether no operation of the present round reads the key's values.
     pub(super) fn only_ends_transactions(&self) -> bool {
         self.queue.iter().filter(|waiting| self.takes(waiting)).all(Waiting::ends_transaction)
     }
 
-    /// The state that operations are applied to, and whether it is behind. `fresh` has taken in what there is.
+    /// The state to apply operations to, and whether it is behind. `fresh` is `found` after absorption and expiry.
     pub(super) fn newest<'a>(&self, found: &'a PaxosState, fresh: &'a PaxosState) -> (&'a PaxosState, bool) {
         let has_vote = || self.queue.iter().any(|waiting| waiting.transaction().is_some());
-        let is_held = match self.plan.options.defect {
-            Some(Defect::VoteTakesNothingIn) if has_vote() => return (found, false),
-            Some(Defect::OutcomeReplacesLater) if self.only_ends_transactions() => return (fresh, false),
-            Some(Defect::AbsorbedWhileHeld) => false,
-            _ => found.votes.is_held(),
-        };
-        if is_held || self.only_ends_transactions() { (found, found.seq != fresh.seq) } else { (fresh, false) }
+        let options = self.plan.options;
+        if options.has(Defect::VoteTakesNothingIn) && has_vote() {
+            return (found, false);
+        }
+        let is_held = found.votes.is_held() && !options.has(Defect::AbsorbedWhileHeld);
+        let outcome_goes_first = !options.has(Defect::OutcomeReplacesLater);
+        let is_frozen = if self.only_ends_transactions() { outcome_goes_first } else { is_held };
+        if is_frozen { (found, found.seq != fresh.seq) } else { (fresh, false) }
     }
 
-    /// Applies all that take part and need not wait, one after the other, and makes room for them in the table of
-    /// operations. `is_behind`: the state lacks an eventual version, or has a value that has expired at `now_ms`.
+    /// Prunes the deduplication table, and applies in order the round's operations that need not wait. `is_behind`: the
+    /// state lacks an eventual version, or has a value that has expired at `now_ms`.
     pub(super) fn evaluate(
         &mut self,
         (base, is_behind): (&PaxosState, bool),
@@ -145,27 +146,27 @@ impl Proposer {
         out: &mut Out,
     ) -> (PaxosState, Vec<(Ticket, Step)>) {
         let (mut state, options) = (base.clone(), self.plan.options);
-        let room = state.once.make_room(author.hlc.ms(), confirmed, options);
-        state.votes.make_room(confirmed);
-        let roomy = state.once.clone();
+        let pruned = state.once.make_room(author.hlc.ms(), confirmed, options);
+        state.votes.prune(confirmed);
+        let pruned_table = state.once.clone();
         let mut steps = Vec::with_capacity(self.queue.len());
         let is_shared = self.queue.iter().filter(|waiting| self.takes(waiting)).count() > 1;
-        let mut turn = Turn { is_behind, is_queued: false };
-        for place in 0..self.queue.len() {
-            let takes_part = self.takes(&self.queue[place]);
-            let waiting = &mut self.queue[place];
-            waiting.is_held_up = takes_part && waiting.operation.waits(&state, turn, options);
-            turn.is_queued |= waiting.is_held_up;
-            if !takes_part || waiting.is_held_up {
+        let mut round = RoundStatus { is_behind, is_queued: false };
+        for index in 0..self.queue.len() {
+            let takes_part = self.takes(&self.queue[index]);
+            let waiting = &mut self.queue[index];
+            waiting.is_blocked = takes_part && waiting.operation.waits(&state, round, options);
+            round.is_queued |= waiting.is_blocked;
+            if !takes_part || waiting.is_blocked {
                 continue;
             }
             let ends = matches!(waiting.operation.change, Change::End { .. });
-            // A chain that somebody uses goes on. The end and a chain that began in the same round would share their
-            // dots.
+            // A register that is in use does not end. Its end would share a dot with a register that began in the same
+            // round.
             let idle = (is_shared && ends).then(|| Operation { change: Change::Identity, ..waiting.operation.clone() });
             let mut step = idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options);
             state = step.next.clone();
-            turn.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
+            round.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
             if waiting.operation.change == Change::Identity && base.votes.has_writer() {
                 step.next = after_waiting(base, step.next, options);
             }
@@ -173,12 +174,12 @@ impl Proposer {
             step.next.once = base.once.clone();
             steps.push((waiting.ticket, step));
         }
-        if state.once == roomy && !self.refuses_for_ever(&steps) {
+        if state.once == pruned_table && !self.refuses_for_ever(&steps) {
             // Run no round only to shrink the table.
             state.once = base.once.clone();
         } else {
-            for (lanes, mark) in [(room.confirmed, Mark::OnceConfirmed), (room.forgotten, Mark::OnceForgotten)] {
-                if lanes > 0 {
+            for (slots, mark) in [(pruned.confirmed, Mark::OnceConfirmed), (pruned.forgotten, Mark::OnceForgotten)] {
+                if slots > 0 {
                     out.sometimes(mark);
                 }
             }
@@ -188,13 +189,13 @@ impl Proposer {
         }
         let is_old = |since_ms: u64| author.hlc.ms().abs_diff(since_ms) > YOUNG_MS;
         let old = state.votes.iter().filter(|vote| !vote.holds() && is_old(vote.hlc.ms()));
-        self.holders.chores.extend(old.map(|vote| RecoveryJob::Settle(Arc::clone(&vote.transaction))));
+        self.holders.recovery_jobs.extend(old.map(|vote| RecoveryJob::Settle(Arc::clone(&vote.transaction))));
         self.holders.votes = state.votes.clone();
         (state, steps)
     }
 
-    /// Whether a transaction is told that the key has forgotten it. That counts as a no, so the horizon that says it
-    /// must be chosen. Another proposer may forget other lanes, and would let the transaction vote.
+    /// Whether a transaction gets `TooOld`. That counts as a no, so the horizon must be chosen first. Another proposer
+    /// may forget other request slots, and would let the transaction vote.
     pub(super) fn refuses_for_ever(&self, steps: &[(Ticket, Step)]) -> bool {
         let asks =
             |waiting: &Waiting| matches!(waiting.operation.change, Change::Vote(..) | Change::Poll | Change::Settle);
@@ -202,8 +203,8 @@ impl Proposer {
         forgotten.any(|(ticket, _)| self.queue.iter().any(|waiting| waiting.ticket == *ticket && asks(waiting)))
     }
 
-    /// Notes that the key is a log with chunks to copy or delete, if these steps of clients have left it so.
-    pub(super) fn look_for_chunks(&mut self, steps: &[(Ticket, Step)]) {
+    /// Asks for log compaction if these steps of clients have left a log with chunks to copy or delete.
+    pub(super) fn request_log_compaction(&mut self, steps: &[(Ticket, Step)]) {
         let may_push = |waiting: &Waiting| {
             let Operation { change, op, .. } = &waiting.operation;
             let changes =
@@ -212,49 +213,49 @@ impl Proposer {
         };
         let tail = || Tail::of(&steps.last()?.1.next.values().next()?);
         if self.queue.iter().any(may_push) && tail().is_some_and(|tail| tail.is_untidy(self.plan.options)) {
-            self.holders.chores.push(RecoveryJob::TidyLog);
+            self.holders.recovery_jobs.push(RecoveryJob::TidyLog);
         }
     }
 
-    /// After a round that answered so many and took so long: begins the next one, unless that is better put off.
-    pub(super) fn go_on(&mut self, now: Tick, (answered, round_micros): (usize, u64), out: &mut Out) {
-        let is_held_up = |waiting: &Waiting| waiting.is_held_up;
-        let Holders { votes, met, chores } = &mut self.holders;
-        met.retain(|(id, _)| votes.in_the_way().any(|vote| vote.transaction.id == *id));
+    /// After a round: begins the next one, or waits for a batch or for a transaction.
+    pub(super) fn schedule_next_round(&mut self, now: Tick, (answered, round_micros): (usize, u64), out: &mut Out) {
+        let is_blocked = |waiting: &Waiting| waiting.is_blocked;
+        let Holders { votes, blocking_since, recovery_jobs } = &mut self.holders;
+        blocking_since.retain(|(id, _)| votes.blocking().any(|vote| vote.transaction.id == *id));
         if answered >= GATHER_FROM {
             self.crowded = if self.queue.len() >= answered / 4 { (self.crowded + 1) % CROWDED_ROUNDS } else { 0 };
         }
         if answered >= GATHER_FROM
             && self.crowded <= CROWDED_TRIES
-            && votes.in_the_way().next().is_none()
+            && votes.blocking().next().is_none()
             && !self.queue.iter().any(Waiting::ends_transaction)
         {
             self.phase = Phase::Gathering(answered + self.queue.len());
-            return self.timers.look_at(now.after(GATHER_MICROS_MAX.min(GATHER_ROUNDS_MAX * round_micros)), out);
+            return self.timers.wake_at(now.after(GATHER_MICROS_MAX.min(GATHER_ROUNDS_MAX * round_micros)), out);
         }
-        if !self.queue.iter().any(is_held_up) || votes.in_the_way().next().is_none() {
+        if !self.queue.iter().any(is_blocked) || votes.blocking().next().is_none() {
             return self.begin(now, out);
         }
         let round = round_micros.max(self.plan.rtt_micros);
-        let mut look = now.after(PATIENCE_MICROS_MAX.min(LOOK_AFTER * round));
-        for holder in votes.in_the_way().map(|vote| &vote.transaction) {
-            let since = met.iter().find(|(id, _)| *id == holder.id).map(|(_, since)| *since);
-            met.extend(since.is_none().then_some((holder.id, now)));
+        let mut wake = now.after(TIMEOUT_MICROS_MAX.min(REREAD_AFTER_ROUNDS * round));
+        for holder in votes.blocking().map(|vote| &vote.transaction) {
+            let since = blocking_since.iter().find(|(id, _)| *id == holder.id).map(|(_, since)| *since);
+            blocking_since.extend(since.is_none().then_some((holder.id, now)));
             let is_older = |waiting: &Waiting| waiting.transaction().is_some_and(|it| it.is_older(holder));
-            let patience = match self.queue.iter().any(is_older) {
-                true => PATIENCE_OF_OLDER * round,
-                false => PATIENCE_MICROS_MIN.max(PATIENCE * round),
+            let timeout = match self.queue.iter().any(is_older) {
+                true => TIMEOUT_ROUNDS_OF_OLDER * round,
+                false => TIMEOUT_MICROS_MIN.max(TIMEOUT_ROUNDS * round),
             };
-            let due = since.unwrap_or(now).after(PATIENCE_MICROS_MAX.min(patience));
+            let due = since.unwrap_or(now).after(TIMEOUT_MICROS_MAX.min(timeout));
             if due <= now {
-                chores.push(RecoveryJob::Settle(Arc::clone(holder)));
+                recovery_jobs.push(RecoveryJob::Settle(Arc::clone(holder)));
             } else {
-                look = look.min(due);
+                wake = wake.min(due);
             }
         }
-        if self.queue.iter().all(is_held_up) {
-            self.phase = Phase::HeldUp;
-            self.timers.look_at(look, out);
+        if self.queue.iter().all(is_blocked) {
+            self.phase = Phase::Blocked;
+            self.timers.wake_at(wake, out);
         } else {
             self.begin(now, out);
         }
