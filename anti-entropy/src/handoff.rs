@@ -1,4 +1,4 @@
-//! Delivering the hints kept for one replica.
+//! Hinted handoff: a node delivers the hints that it keeps for one replica.
 //!
 //! **Promise.** A hint is removed only after the replica has acknowledged it durably, or because its age allows it.
 //! Delivery is in the order in which the hints were kept, a bounded number at a time, and backs off while the replica
@@ -8,8 +8,8 @@
 //! - *Upon the replica being up, or a hint being kept for it while it is*: load a batch, send it.
 //! - *Upon every hint of a batch having been answered*: remove what was stored, load the next batch.
 //! - *Upon a refusal or a lost answer*: the hint stays; after the batch wait, twice as long every time.
-//! - *Upon a refusal for good* (the replica is no home of the key any more, or can never take the write): the hint is
-//!   given up, or it would hold up all that come after it; unless it may be the only copy.
+//! - *Upon a permanent refusal* (the target is no longer a replica of the key, or can never store the write): drop the
+//!   hint, or it would block all later ones. Keep it if it may be the only copy.
 //! - *Upon the replica going down*: stop. What was in flight stays kept; delivering it again changes nothing.
 //!
 //! ```text
@@ -35,7 +35,7 @@ use crate::hint::Hint;
 pub struct HandoffOptions {
     /// Hints in flight at a time. Larger ones deliver faster and disturb the replica more.
     pub batch_max: usize,
-    /// First wait after a batch that was not taken whole, in microseconds.
+    /// First wait after a batch in which a hint failed, in microseconds.
     pub backoff_micros_min: u64,
     /// Longest wait, in microseconds.
     pub backoff_micros_max: u64,
@@ -65,7 +65,7 @@ pub enum HandoffInput {
     Answered {
         /// The hint's number.
         seq: u64,
-        /// What the replica said.
+        /// The replica's response.
         reply: Option<ReplicaReply>,
     },
     /// The timer went off.
@@ -77,7 +77,7 @@ pub enum HandoffInput {
 pub enum Found {
     /// The hint.
     Hint(Hint),
-    /// Nothing that can be read. It is given up: it was one of several ways for the replica to catch up.
+    /// An unreadable hint. The node drops it: the replica has other ways to catch up.
     Damaged,
 }
 
@@ -114,7 +114,7 @@ pub enum HandoffEffect {
         /// The hint.
         hint: Hint,
     },
-    /// Forget hints, now or as soon as the store takes that. Until then they may be found again.
+    /// Delete hints, now or as soon as the store can. Until then `Load` may return them again.
     Remove {
         /// Their numbers.
         seqs: Vec<u64>,
@@ -132,7 +132,7 @@ pub enum Removed {
     Delivered,
     /// It became too old.
     Expired,
-    /// The replica will never take it, or it cannot be read.
+    /// The replica refuses it permanently, or it is unreadable.
     GivenUp,
 }
 
@@ -158,9 +158,9 @@ pub struct Handoff {
     options: HandoffOptions,
     phase: Phase,
     failures: u32,
-    /// There is nothing up to this number that the replica can take before it is started again.
+    /// `Load` skips the hints up to this number. Reset when the replica comes up.
     after: u64,
-    /// Hints above it that were removed, which may be found once more.
+    /// Removed hints that `Load` may still return.
     gone: BTreeSet<u64>,
 }
 
@@ -407,7 +407,7 @@ mod tests {
         assert_eq!((keeper.in_flight.as_slice(), keeper.removed), ([2, 3].as_slice(), [(1, Removed::Expired)].into()));
     }
 
-    /// Pages of hints that nobody can read, and one that can be.
+    /// Pages of unreadable hints, and one readable hint.
     #[test]
     fn what_cannot_be_delivered_holds_up_nothing() {
         let mut keeper = Keeper::new(0);
@@ -418,7 +418,7 @@ mod tests {
         assert_eq!((keeper.in_flight.as_slice(), &keeper.removed), ([6].as_slice(), &given_up));
     }
 
-    /// Removals take effect later than the next look.
+    /// Removals take effect only after the next load.
     #[test]
     fn what_was_removed_and_is_still_found_is_not_sent_again() {
         let mut machine = Handoff::new(with(Options::default()));

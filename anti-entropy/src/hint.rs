@@ -1,11 +1,11 @@
-//! A hint: a write that some home replica may lack, kept for it by the node that coordinated.
+//! Hints: a coordinator keeps a write for a replica that may lack it.
 //!
 //! **Promise.** A hint is not a replica: it answers no read and counts toward no quorum but `any`. Hints are bounded
 //! per replica; beyond the bound they are refused, and the replica catches up by read repair instead.
 //!
 //! **Age.** A hint older than the limit is dropped: keeping it saves work, nothing depends on it. The exception is a
-//! hint whose write no home replica is known to hold. It may be the only copy of a write at `any`, and stays until it
-//! is delivered.
+//! hint whose write no replica is known to hold. It may be the only copy of a write at `any`, and stays until it is
+//! delivered.
 //!
 //! Source: Dynamo (SOSP'07) §4.6.
 
@@ -23,11 +23,11 @@ pub struct Hint {
     pub key: Bytes,
     /// The write.
     pub delta: Siblings,
-    /// The ring epoch under which the replica was a home of the key.
+    /// The ring epoch under which its target was a replica of the key.
     pub epoch: RingEpoch,
     /// Wall clock of the keeper when it was kept, in milliseconds since 1970.
     pub kept_ms: u64,
-    /// No home replica is known to hold the write.
+    /// No replica is known to hold the write.
     pub only_copy: bool,
 }
 

@@ -1,11 +1,10 @@
-//! How replicas that missed something get it later, without clock, network or disk.
+//! Anti-entropy: the rules by which replicas catch up on missed writes. They use no clock, network or disk.
 //!
-//! - [`hint`]: what is kept for a replica that did not acknowledge a write, and how much of it;
-//! - [`handoff`]: delivering it once the replica is back;
-//! - [`merkle`]: what a replica holds, in a few numbers;
-//! - [`sync`]: finding out by them what another replica has and this one lacks, and taking it.
-//!
-//! Tombstone collection belongs here too.
+//! - [`hint`]: the writes that a node keeps for a replica that did not acknowledge them, and their limits;
+//! - [`handoff`]: hinted handoff, which delivers them once the replica is back;
+//! - [`merkle`]: Merkle trees, which summarise what a replica holds;
+//! - [`sync`]: anti-entropy sync, in which a replica compares trees with a peer and pulls what it lacks;
+//! - [`tombstones`]: tombstone garbage collection.
 
 pub mod handoff;
 pub mod hint;

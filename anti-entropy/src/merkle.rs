@@ -1,22 +1,20 @@
-//! Hash trees: what a replica holds of a partition, in a few numbers.
+//! Merkle trees: a summary of what a replica holds of each partition.
 //!
-//! **Promise.** Two replicas whose trees of a partition have the same sum hold the same of every key in it: the same
-//! eventual versions, and the same state of its chain. Where the sums differ, those of the parts say where.
+//! **Promise.** If two replicas' trees of a partition have the same sum, each key in it has the same eventual versions
+//! and the same Paxos state on both. If the sums differ, the sums of the subtrees show where.
 //!
-//! A key's [`print`](fn@print) belongs to one of [`LEAVES`] leaves, and a leaf is the sum of its keys' prints. So a
-//! change of a record changes two numbers, its leaf and the sum of them all, and nothing has to be read for it. Sums
-//! between the two are added up when somebody asks, which is seldom: only if two replicas differ.
+//! A key's [fingerprint](fn@print) belongs to one of [`LEAVES`] leaves, and a leaf is the sum of its fingerprints. So a
+//! write changes two numbers, its leaf and the root, and needs no read. Inner nodes are computed on demand, which
+//! happens only if two replicas differ.
 //!
-//! **What a print covers.** The versions that a record shows once the state that it has accepted is known to be chosen,
-//! and the ballot of that state. So a replica's print does not change when it learns that a state was chosen, which it
-//! may keep in memory. If such a state has seen eventual writes that the replica itself has not, the print differs:
-//! until it learns that the state was chosen, the replica cannot show them. A state that is accepted somewhere and
-//! undecided makes a difference until it is finished; see `quorate_node::replica::undecided`. Promises and the dots that a node
-//! gives out are its own and not covered.
+//! **What a fingerprint covers.** The ballot of the accepted state, and the versions that the record shows once that
+//! state is known to be chosen. So the fingerprint stays the same when the replica learns of the choice, which it may
+//! keep in memory. If the state has seen eventual writes that the replica has not, the fingerprint differs: the replica
+//! cannot show them until it learns of the choice. An undecided state makes trees differ until Paxos finishes it; see
+//! `quorate_node::replica::undecided`. Promises and a node's own dot counter are local and not covered.
 //!
-//! Sources: Merkle (1987); Dynamo (SOSP'07) §4.7. Sums in place of hashes of hashes are those of Bellare and
-//! Micciancio's *AdHash* (1997): a client that finds colliding keys and values hides only its own writes from the
-//! comparison.
+//! Sources: Merkle (1987); Dynamo (SOSP'07) §4.7. Sums instead of hashes of hashes come from Bellare and Micciancio's
+//! *AdHash* (1997): a client that finds colliding keys and values hides only its own writes from the sync.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -28,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Parts of a part.
+/// Children of an inner node.
 const FAN_OUT: u16 = 16;
 
 /// Levels below a partition.
@@ -37,13 +35,13 @@ const DEPTH: u8 = 3;
 /// Leaves of one partition's tree. With a hundred million keys in 256 partitions, a leaf has a hundred.
 pub const LEAVES: u16 = FAN_OUT.pow(DEPTH as u32);
 
-/// Room for what is printed of a record with a few versions, so that it needs no allocation.
+/// Size of the stack buffer for a fingerprint's input. A record with a few versions needs no allocation.
 const TYPICAL_BYTES: usize = 512;
 
 /// Results up to this size, such as counts, do not count among the bytes of a key.
 const SHORT_RESULT_BYTES: usize = 256;
 
-/// A part of what a replica holds.
+/// A subtree, or the trees of a whole bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Part {
     /// All of a bucket that the two replicas have in common.
@@ -56,7 +54,7 @@ pub enum Part {
         partition: PartitionId,
         /// The level: 0 is the whole partition, 3 a leaf.
         depth: u8,
-        /// The place among all parts of its level.
+        /// The index among all parts of its level.
         index: u16,
     },
 }
@@ -81,7 +79,7 @@ impl Part {
         }
     }
 
-    /// What it consists of; nothing if it is a leaf. `partitions` are those that the replicas have in common.
+    /// Its children; none for a leaf. `partitions` are those that the replicas have in common.
     pub(crate) fn parts(self, partitions: &[PartitionId]) -> Vec<Self> {
         match self {
             Self::Bucket(bucket) => partitions.iter().map(|partition| Self::whole(bucket, *partition)).collect(),
@@ -100,7 +98,7 @@ pub fn leaf(key: &[u8]) -> u16 {
     (xxh3_64(key) & u64::from(LEAVES - 1)) as u16
 }
 
-/// A key's record as a number, 0 if it holds nothing that others should have too.
+/// The fingerprint of a key's record; 0 if it holds nothing that other replicas need.
 #[must_use]
 pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     let accepted = record.paxos.accepted.as_ref();
@@ -115,7 +113,7 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     if accepted.is_none() && versions.is_empty() {
         return 0;
     }
-    // A dot names a version: its value need not be looked at. One that expires may be gone on some replicas already.
+    // A dot identifies a version, so the value is not hashed. Some replicas may have dropped an expiring one already.
     let stays = |(dot, version): (Dot, &Version)| version.body.expires_ms().is_none().then_some(dot);
     let live: SmallVec<[Dot; 4]> = versions.live().filter_map(stays).collect();
     let items = versions.item_dots().fold(0, |sum: u64, dot| sum.wrapping_add(dot.n));
@@ -130,7 +128,7 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     print ^ missed
 }
 
-/// What a replica has seen of the eventual writes to a key, as a number; 0 if that is all that its chain has seen.
+/// A hash of the eventual writes that a replica has seen of a key; 0 if its Paxos state has seen no others.
 fn print_missed(seen: &Context, by_chain: &Context) -> u64 {
     let is_of_node = |(first, _): &(Dot, u64)| !matches!(first.actor, Actor::Chain(_));
     if seen.spans().filter(is_of_node).eq(by_chain.spans().filter(is_of_node)) {
@@ -144,13 +142,13 @@ fn print_missed(seen: &Context, by_chain: &Context) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub struct Difference {
     leaf: u16,
-    /// The prints before and after.
+    /// The fingerprints before and after.
     prints: [u64; 2],
-    /// What it counted as, and counts as.
+    /// The counts before and after.
     counts: [KeyCounts; 2],
 }
 
-/// How many keys there are of some kinds: a task need not read a partition that has none of those that it looks for.
+/// Numbers of keys by kind. A task skips a partition that has no key of the kind that it needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyCounts {
     /// Deleted ones that still have a record.
@@ -189,7 +187,7 @@ impl KeyCounts {
         }
     }
 
-    /// Of two sets of keys.
+    /// The counts of two sets of keys together.
     #[must_use]
     pub fn and(self, more: Self) -> Self {
         self.each(more, u64::wrapping_add)
@@ -320,7 +318,7 @@ impl MerkleTrees {
         *self.tree((bucket, partition)) = Tree { is_counted: true, ..Tree::default() };
     }
 
-    /// These are the prints of all keys, by leaf, and their counts, as of [`MerkleTrees::begin`].
+    /// Adds the fingerprints of all keys, by leaf, and their counts, as of [`MerkleTrees::begin`].
     pub fn counted(
         &mut self,
         (bucket, partition): (BucketId, PartitionId),
@@ -329,7 +327,7 @@ impl MerkleTrees {
     ) {
         let tree = self.tree((bucket, partition));
         if tree.is_counted {
-            // Everything has gone meanwhile.
+            // The partition was emptied during the count.
             return;
         }
         prints.for_each(|(leaf, print)| tree.change(leaf, 0, print));
@@ -337,7 +335,7 @@ impl MerkleTrees {
         tree.is_counted = true;
     }
 
-    /// Those of a partition; none until it is counted.
+    /// The key counts of a partition; zero until it is counted.
     #[must_use]
     pub fn counts(&self, bucket: BucketId, partition: PartitionId) -> KeyCounts {
         self.counted_keys(bucket, partition).unwrap_or_default()
@@ -418,7 +416,7 @@ mod tests {
         trees
     }
 
-    /// A new home replica once counted as full without a write that only an undecided state of its had seen.
+    /// A new replica once counted as bootstrapped, but lacked a write that only its undecided state had seen.
     #[test]
     fn who_has_missed_a_write_that_its_accepted_state_has_seen_differs_until_it_learns_that_this_was_chosen() {
         let ballot = Ballot { epoch: RingEpoch(1), counter: 1, node: NodeId(1), boot: BootId(1) };

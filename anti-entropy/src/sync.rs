@@ -1,20 +1,19 @@
-//! Taking from another replica what this one lacks.
+//! Anti-entropy sync: a replica pulls from a peer what it lacks.
 //!
-//! **Promise.** When a pull has ended, this replica holds everything that the other one held when it began, except what
-//! nobody has decided yet. It takes only; the other replica pulls for itself.
+//! **Promise.** When a pull ends, this replica holds all that the peer held when it began, except undecided Paxos
+//! states. A pull goes one way: the peer runs its own.
 //!
 //! **Rules.**
 //! - *Upon start*: compare the sums of all buckets that both have in common, then of the partitions of those that
 //!   differ. Nothing more is sent if all are the same.
-//! - *Upon a partition that differs*: compare smaller and smaller parts, down to its leaves. One partition is looked
-//!   into at a time, so that a pull takes little memory however much differs.
-//! - *Upon leaves that differ*: have the other replica list its keys in them, and ask for the record of each whose
-//!   print differs here.
-//! - *Upon a record*: take its eventual versions as any write, and the state of its chain if that replica knows that it
-//!   was chosen. What is undecided is never copied: it is finished by consensus, see `quorate_node::replica::undecided`, and is
-//!   taken next time.
+//! - *Upon a partition that differs*: descend its Merkle tree to the leaves. Handle one partition at a time, so that a
+//!   pull needs little memory however much differs.
+//! - *Upon leaves that differ*: ask the peer to list its keys in them. Fetch each record whose fingerprint differs.
+//! - *Upon a record*: merge its eventual versions like any write. Learn its Paxos state if the peer knows that it was
+//!   chosen. Never copy an undecided state: Paxos finishes it (`quorate_node::replica::undecided`), and the next pull
+//!   gets it.
 //!
-//! A part that is not counted yet, here or there, is left out.
+//! A pull skips a part that either replica has not counted yet.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +55,7 @@ pub struct Listed {
     pub key: Bytes,
     /// See [`crate::merkle::print`].
     pub print: u64,
-    /// Whether it has accepted a state of the key's chain.
+    /// Whether that replica has accepted a Paxos state of the key.
     pub has_chain: bool,
     /// Roughly how many bytes its record takes on the wire.
     pub bytes: u64,
@@ -65,11 +64,11 @@ pub struct Listed {
 /// One pull from one other replica.
 #[derive(Clone, Debug)]
 pub struct Pull {
-    /// Which the two replicas have in common.
+    /// The partitions that the two replicas have in common.
     partitions: Vec<(BucketId, Vec<PartitionId>)>,
-    /// What is being compared.
+    /// The parts whose sums the last request asked for.
     asked: Vec<Part>,
-    /// Buckets and partitions that differ and are to be looked into.
+    /// Buckets and partitions that differ, and that the pull has yet to descend.
     differing: Vec<Part>,
     /// Partitions with a skipped part or key.
     left_out: BTreeSet<(BucketId, PartitionId)>,
@@ -98,17 +97,17 @@ impl Pull {
         self.left_out.contains(&(bucket, partition))
     }
 
-    /// Something in a partition differs, but could not be taken.
+    /// Notes that the pull has skipped a difference in a partition.
     pub fn leave_out(&mut self, bucket: BucketId, partition: PartitionId) {
         self.left_out.insert((bucket, partition));
     }
 
-    /// The first question.
+    /// The first peer request.
     pub fn start(&mut self) -> Ask {
         self.sums(self.partitions.iter().map(|(bucket, _)| Part::Bucket(*bucket)).collect())
     }
 
-    /// The next question, after the keys of some leaves.
+    /// The next peer request, after the keys of some leaves.
     pub fn go_on(&mut self) -> Ask {
         match self.differing.pop() {
             Some(part) => self.sums(self.parts(part)),
@@ -116,7 +115,7 @@ impl Pull {
         }
     }
 
-    /// The next question, after an answer to the last.
+    /// Compares the peer's sums with this replica's. Returns the next peer request.
     pub fn compare(&mut self, theirs: &[Option<u64>], ours: &MerkleTrees) -> Ask {
         let mut differing = Vec::new();
         let theirs = theirs.iter().copied().chain(std::iter::repeat(None));
@@ -177,7 +176,7 @@ impl Listed {
         }
     }
 
-    /// How to ask for what the other replica has of the key. The state of a chain contains versions, so it comes first.
+    /// The request that fetches the key from the peer. A Paxos state contains versions, so it comes first.
     #[must_use]
     pub fn request(&self, epoch: RingEpoch) -> ReplicaRequest {
         if self.has_chain {
@@ -187,7 +186,7 @@ impl Listed {
         }
     }
 
-    /// What to ask for after that, if the key still differs: the versions that its chain has not seen.
+    /// What to fetch next if the key still differs: the versions that its Paxos state has not seen.
     #[must_use]
     pub fn rest(self) -> Option<Self> {
         self.has_chain.then_some(Self { has_chain: false, ..self })
@@ -197,11 +196,11 @@ impl Listed {
 /// What to do with another replica's answer about a key.
 #[derive(Debug)]
 pub enum Taking {
-    /// This replica takes it by this request.
+    /// This replica applies this request to its own record.
     Apply(ReplicaRequest),
     /// It is undecided, and this replica has accepted as much or more.
     Nothing,
-    /// It cannot be taken now, and this replica may lack it.
+    /// This replica may lack it, but cannot copy it now.
     LeftOut,
 }
 
@@ -238,7 +237,7 @@ mod tests {
 
     const BUCKET: BucketId = BucketId(1);
 
-    /// Trees of partitions, whose keys have these prints.
+    /// Trees of partitions, whose keys have these fingerprints.
     fn trees(partitions: &[PartitionId], keys: &BTreeMap<(PartitionId, u32), u64>) -> MerkleTrees {
         let mut trees = MerkleTrees::default();
         for partition in partitions {

@@ -1,42 +1,41 @@
-//! Deleted keys whose records are gone.
+//! Tombstone garbage collection without a grace period.
 //!
-//! **Promise.** A key that was deleted stays deleted, however late an old value of it arrives, and however long its
-//! sender was away. No clock is part of that.
+//! **Promise.** A deleted key stays deleted, however late an old value arrives, and however long its sender was
+//! unreachable. This depends on no clock.
 //!
-//! **How.** All dots that a node gives out for a key belong to runs of their own, which no other key has
-//! ([`KeyEpoch`](quorate_protocol::KeyEpoch)). So a few bits for each run say for ever that its key was deleted, and
-//! the record can go. Runs follow each other, and so do most keys that are deleted: a hundred thousand of them take
-//! some ten kilobytes.
+//! **How.** A node issues the dots of a key under [key epochs](quorate_protocol::KeyEpoch) that no other key has. So a
+//! few bits per key epoch record for ever that its key was deleted, and the tombstone can go. Key epochs are
+//! consecutive, and so are most deleted keys: a hundred thousand of them take some ten kilobytes.
 //!
 //! **Rules.**
-//! - *Upon a key of which nothing but its deletion is left*: ask all other home replicas whether they hold exactly the
-//!   same ([`Records::retire`](quorate_node::replica::records::Records::retire)). Whoever says yes has ended its own run of dots for the key
-//!   first, durably. So nobody ever gives out another dot of these runs.
-//! - *Upon that question after a restart*: say no until all other home replicas have accepted this run of the node.
-//!   Then they take no write any more that an earlier one sent and has lost.
-//! - *Upon yes from all, twice* ([`Purging`]): note the runs, then remove the record. Each replica does so for
-//!   itself. One that has may tell another one, which then need not ask those that are away.
-//! - *Upon a value whose dot belongs to a noted run*: it was deleted. It is acknowledged and not taken.
-//! - *Upon a session that has seen such dots*: they are not waited for.
+//! - *Upon a key of which only a tombstone is left*: ask all other replicas whether they hold exactly the same
+//!   (`Records::retire` in `quorate_node`). A replica ends its key epoch durably before it says yes. So it never issues
+//!   another dot in it.
+//! - *Upon that request after a restart*: say no until all other replicas have accepted this incarnation. From then on
+//!   they refuse the writes that an earlier incarnation sent and lost.
+//! - *Upon yes from all, twice* ([`Purging`]): note the key epochs, then remove the record. Each replica purges for
+//!   itself. It may then tell another replica, which need not ask the unreachable ones.
+//! - *Upon a value with a dot of a noted key epoch*: it was deleted. Acknowledge it, and do not store it.
+//! - *Upon a session that has seen such dots*: do not wait for them.
 //!
-//! **Open runs.** The homes cannot end the run of a former home or of a fallback. It may have more dots than they have
-//! seen: in hints, under way, or still to be given out. Its node is not asked, and may be gone for good.
-//! - *Upon such a run*: note only those of its dots that the deleted record held. Any other is a write like all others.
-//! - *Upon a fallback that has become a home*: the run stays open. Its yes speaks of its record, not of its hints.
-//! - *Upon telling another replica that a key was purged*: say which runs are open. The homes may be others by now.
+//! **Open key epochs.** Home replicas cannot end the key epoch of a former replica or a fallback. It may have dots that
+//! they have not seen: in hints, in flight, or not yet issued. They do not ask its node, which may be gone for good.
+//! - *Upon such a key epoch*: note only the dots that the tombstone covered. Any other dot is an ordinary write.
+//! - *Upon a fallback that is now a home replica*: the key epoch stays open. Its yes covers its record, not its hints.
+//! - *Upon telling another replica of a purge*: say which key epochs are open. The replicas may have changed.
 //!
-//! What has expired is as good as deleted, here too, once it has by the clock of every node. Until its record goes it
-//! stays as it is: without it, what it had replaced would be taken for the newest by a chain that has not seen it.
+//! An expired value counts as deleted once it has expired by every node's clock. It stays in the record until the
+//! purge. Otherwise a Paxos register that has not seen it would treat the value that it replaced as the newest.
 //!
-//! **Keys with a chain.** A chain must be remembered: by what was promised in it, and by the operations that it
-//! contains. So it is ended first, by an agreement like every other one ([`to_end`]). Then nothing continues it, and
-//! what its replicas must know fits into two numbers for all keys, a [`Past`].
-//! - *Upon a deleted key whose operations are all so old that nobody repeats them*: end its chain.
-//! - *Upon a chain that ended at the same place on all home replicas*: they have all promised as much. Note the past
-//!   with the runs, then remove the record.
+//! **Paxos registers.** A replica must remember a register's promises and operation ids. So the replicas first end the
+//! register, in an ordinary Paxos round ([`to_end`]). Then no state continues it, and what a replica must remember fits
+//! into two numbers for all keys, a [`Past`].
+//! - *Upon a deleted key whose operations are too old for clients to retry*: end its register.
+//! - *Upon a register that ended in the same state on all replicas*: all have promised that much. Note the past with
+//!   the key epochs, then remove the record.
 //! - *From then on*: promise nothing below that, for any key, and tell proposers which operations may be forgotten.
-//! - *Upon a state of a chain that was purged*: it is not taken. Its end is if the key was written anew: then those
-//!   that have not removed their records keep them, and all are to hold the same.
+//! - *Upon a state of a purged register*: do not store it. Its final state is an exception if the key was written
+//!   again: replicas that have not purged then keep their records, and all must hold the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,43 +47,43 @@ use quorate_protocol::{Actor, BootId, Context, Defect, Dot, KeyRecord, Options, 
 use quorate_ring::{NodeId, PreferenceList};
 use roaring::RoaringBitmap;
 
-/// Runs whose bits are stored together.
+/// How many key epochs share one stored part.
 const RUNS_OF_PART: u64 = 1 << 16;
 
-/// The numbers of the first and the last of some dots that follow each other.
+/// The first and last number of consecutive dots.
 type Span = (u64, u64);
 
-/// All dots of a run that has ended.
+/// All dots of a key epoch that has ended.
 const WHOLE: Span = (1, u64::MAX);
 
 /// Comes before each other span in a stored part. No bitmap begins with it.
 const SPAN_FOLLOWS: u8 = 0;
 
-/// What is to be noted of a key whose record goes.
+/// What a replica notes when it purges a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Purge {
     /// What the record held.
     pub deleted: Context,
-    /// Those of its runs that may have more dots.
+    /// Its key epochs that may have more dots.
     pub open: Vec<Actor>,
 }
 
 impl Purge {
-    /// Of a key whose runs have all ended.
+    /// The purge of a key whose key epochs have all ended.
     #[must_use]
     pub fn whole(deleted: Context) -> Self {
         Self { deleted, open: Vec::new() }
     }
 }
 
-/// Which runs of a node are stored together.
+/// Which key epochs of a node are stored together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartId {
     /// The node that gave out the dots.
     pub node: NodeId,
-    /// The start of that node which began the chains that gave them out; zero for eventual writes.
+    /// The incarnation that began the Paxos registers of these dots; zero for eventual writes.
     pub boot: BootId,
-    /// Counts the parts of its runs.
+    /// The index of the part.
     pub number: u64,
 }
 
@@ -99,29 +98,29 @@ impl PartId {
     }
 }
 
-/// What is remembered of deleted keys whose records are gone.
+/// What a replica remembers of purged keys.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Purged {
-    /// For each span, the runs in which these dots were deleted. Most runs have ended or are short, so spans are few.
+    /// For each span, the key epochs in which these dots were deleted. Most have ended or are short, so spans are few.
     runs: BTreeMap<PartId, BTreeMap<Span, RoaringBitmap>>,
     past: Past,
 }
 
 impl Purged {
-    /// Whether the run of `actor` has ended, and all its dots belong to such a key.
+    /// Whether the key epoch of `actor` has ended, and all its dots are purged.
     #[must_use]
     pub fn has(&self, actor: Actor) -> bool {
         let (part, bit) = PartId::of(actor);
         self.runs.get(&part).and_then(|spans| spans.get(&WHOLE)).is_some_and(|runs| runs.contains(bit))
     }
 
-    /// Whether a dot belongs to such a key.
+    /// Whether a dot is purged.
     #[must_use]
     pub fn covers(&self, dot: Dot) -> bool {
         self.first_left(dot) > dot.n
     }
 
-    /// The number of the first dot of a run, from this one on, that does not belong to such a key.
+    /// The number of the actor's first dot, from this one on, that is not purged.
     fn first_left(&self, from: Dot) -> u64 {
         let (part, bit) = PartId::of(from.actor);
         self.runs.get(&part).into_iter().flatten().fold(from.n, |n, (&(first, last), runs)| {
@@ -129,20 +128,20 @@ impl Purged {
         })
     }
 
-    /// Whether everything in a context belongs to such a key.
+    /// Whether a context has dots, and all are purged.
     #[must_use]
     pub fn has_all(&self, context: &Context) -> bool {
         !context.is_empty() && context.spans().all(|(first, last)| self.first_left(first) > last)
     }
 
-    /// Whether all dots of `actor` in a context do.
+    /// Whether all dots of `actor` in a context are purged.
     #[must_use]
     pub fn has_all_of(&self, actor: Actor, context: &Context) -> bool {
         context.spans().all(|(first, last)| first.actor != actor || self.first_left(first) > last)
     }
 
-    /// A context without the dots that do. Each that is left of an open run takes an entry of its own, so only as many
-    /// of the newest stay as a context may have.
+    /// A context without its purged dots. Each remaining dot of an open key epoch needs its own entry, so only the
+    /// newest stay, up to the limit of a context.
     #[must_use]
     pub fn left_in(&self, context: &Context) -> Context {
         let is_noted = |actor| {
@@ -172,24 +171,24 @@ impl Purged {
         !self.runs.is_empty() && versions.value_dots().any(|dot| self.covers(dot))
     }
 
-    /// Whether a state is one of a chain that was purged, and not its end.
+    /// Whether a state belongs to a purged Paxos register, and is not its final state.
     #[must_use]
     pub fn has_state(&self, state: &PaxosState) -> bool {
         self.has(Actor::Chain(state.inc)) || self.has_value_of(&state.siblings)
     }
 
-    /// What this replica has done in the chains of these keys.
+    /// What this replica remembers of purged Paxos registers.
     #[must_use]
     pub fn past(&self) -> Past {
         self.past
     }
 
-    /// Notes what it has done in a chain whose record is to go, and must store before.
+    /// Notes the past of a Paxos register. The caller must store it before it removes the record.
     pub fn add_past(&mut self, past: Past) {
         self.past = self.past.and(past);
     }
 
-    /// What there is to take of versions that arrive, if that is not all.
+    /// Incoming versions without the purged ones. None if there is nothing to remove.
     #[must_use]
     pub fn left_of(&self, versions: &Siblings) -> Option<Siblings> {
         if self.runs.is_empty() {
@@ -201,8 +200,8 @@ impl Purged {
         }
     }
 
-    /// Notes the runs of keys that all home replicas have seen deleted. Returns the parts that must be stored before a
-    /// record goes, also if they were noted before: what was to store them may have failed.
+    /// Notes the key epochs of keys that all replicas have seen deleted. Returns the parts that the caller must store
+    /// before it removes a record. They include parts noted before, since that write may have failed.
     pub fn add<'a>(&mut self, purges: impl IntoIterator<Item = &'a Purge>) -> BTreeSet<PartId> {
         let mut parts = BTreeSet::new();
         for Purge { deleted, open } in purges {
@@ -216,7 +215,7 @@ impl Purged {
         parts
     }
 
-    /// Takes in what another replica remembers, before any record of it is taken.
+    /// Merges what a peer remembers. Call it before pulling any record from that peer.
     pub fn merge(&mut self, other: &Self) {
         for (part, spans) in &other.runs {
             let here = self.runs.entry(*part).or_default();
@@ -230,7 +229,7 @@ impl Purged {
         self.runs.keys().copied()
     }
 
-    /// A part as it is stored: its bitmaps, each after its span unless that is the whole run.
+    /// A part as it is stored: its bitmaps, each after its span unless that is the whole key epoch.
     #[must_use]
     pub fn part(&self, part: PartId) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -244,7 +243,7 @@ impl Purged {
         bytes
     }
 
-    /// Takes in a part as it was stored. False if the bytes are invalid.
+    /// Loads a stored part. False if the bytes are invalid.
     pub fn load(&mut self, part: PartId, bytes: &[u8]) -> bool {
         parse_part(bytes).is_some_and(|spans| self.runs.insert(part, spans).is_none())
     }
@@ -264,27 +263,26 @@ fn parse_part(mut bytes: &[u8]) -> Option<BTreeMap<Span, RoaringBitmap>> {
     Some(spans)
 }
 
-/// The time before which all operations on a deleted key must have been issued for its chain to end now; nothing if
-/// there is no chain to end.
+/// If a deleted key's Paxos register can end now: the time before which all its operations must have been issued.
 #[must_use]
 pub fn to_end(record: &KeyRecord, now_ms: u64, options: Options) -> Option<u64> {
     let accepted = record.paxos.accepted.as_ref().filter(|accepted| accepted.ballot == record.paxos.decided)?;
-    // Nobody who repeats an operation is to be refused because it was forgotten.
+    // A client's retry must not be refused because the key has forgotten the operation.
     let before_ms = if options.awkward.remember_little { u64::MAX } else { now_ms.saturating_sub(AGE_MS_MAX) };
     let goes_on = record.is_gone(now_ms) && record.deleted(now_ms, options).is_none();
     (goes_on && accepted.state.once.latest_ms() < before_ms).then_some(before_ms)
 }
 
-/// Whether it is up to this node to end the chains of some keys: to the first of their homes that is there.
+/// Whether this node ends the Paxos registers of some keys. Their first replica that is up does so.
 #[must_use]
 pub fn ends_chains(homes: &PreferenceList, down: &BTreeSet<NodeId>, me: NodeId) -> bool {
     homes.iter().find(|home| !down.contains(home)) == Some(me)
 }
 
-/// A deleted key whose record is to go, and who has still to say that it has seen it deleted.
+/// A purge in progress: a deleted key, and the replicas that have yet to confirm its tombstone.
 ///
-/// All home replicas are asked twice. With its first yes, each ends its run of dots for the key. But one that crashed
-/// may say yes although it had given out another dot, which it has lost and others hold. They say no the second time.
+/// The node asks all replicas twice. With its first yes, each ends its key epoch. But a replica that crashed may say
+/// yes although it has issued and lost another dot. The replicas that hold that dot say no the second time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Purging {
     purge: Purge,
@@ -294,10 +292,10 @@ pub struct Purging {
 }
 
 impl Purging {
-    /// How often each home replica is asked.
+    /// How often each replica is asked.
     pub const ROUNDS: usize = 2;
 
-    /// Only the homes are asked. The runs that they cannot end stay open.
+    /// Begins a purge that asks only the home replicas. Key epochs that they cannot end stay open.
     #[must_use]
     pub fn begin(deleted: Context, homes: &PreferenceList, me: NodeId, options: Options) -> Self {
         let is_open = |actor: &Actor| match *actor {
@@ -323,19 +321,19 @@ impl Purging {
         self.purge
     }
 
-    /// Whom to ask now.
+    /// The replicas to ask now.
     #[must_use]
     pub fn missing(&self) -> &BTreeSet<NodeId> {
         &self.missing
     }
 
-    /// Whether all have said yes once. Answers to earlier questions do not count any more.
+    /// Whether all have said yes once. Responses from the first round no longer count.
     #[must_use]
     pub fn is_second(&self) -> bool {
         self.is_second
     }
 
-    /// A home replica, perhaps this one, says what it knows, asked in the present round.
+    /// Counts the response of a replica, perhaps this one, to a request of the current round.
     pub fn hear(&mut self, from: NodeId, answer: Retired) {
         match answer {
             Retired::No => {}

@@ -1,4 +1,4 @@
-//! The client API: requests, replies and failures, and the checks that a request must pass.
+//! Client API: requests, replies and failures, buckets and collections, and the checks that a request must pass.
 
 pub mod bucket;
 pub mod collection;

@@ -1,11 +1,11 @@
-//! The client's side of an operation: whom to ask, how often, and what a retry may do.
+//! Client protocol: which node a client asks, how often, and what a retry may do.
 //!
 //! What a retry may do is part of the protocol: a wrong retry applies a write twice or reports a failure for something
 //! that happened. So the decisions are a pure machine, driven by the client and by tests alike.
 //!
 //! - [`retry`]: coordinators, attempts, back-off, the total deadline;
-//! - [`op_ids`]: operation ids;
-//! - [`watch`]: following keys.
+//! - [`op_ids`]: operation ids, request slots and confirmations;
+//! - [`watch`]: watches on keys.
 
 pub mod op_ids;
 pub mod retry;

@@ -1,4 +1,5 @@
-//! Membership: the layout of a cluster, rebalancing, and the identity of its nodes.
+//! Membership: the layout and its register, bootstrapping, rebalancing, identity checks, protocol versions, and bounds
+//! on remote clocks.
 
 pub mod bootstrap;
 pub mod generation;

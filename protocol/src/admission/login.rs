@@ -19,7 +19,7 @@ pub enum Login {
         /// The password or token.
         secret: String,
     },
-    /// A node asks for somebody who has logged in at one of its doors.
+    /// A node acts for a caller that has logged in at one of its gateways.
     For(Principal),
 }
 
@@ -48,10 +48,10 @@ impl fmt::Debug for Login {
     }
 }
 
-/// Why a caller is not let in.
+/// Why a node denies a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denied {
-    /// It says nothing of itself.
+    /// The caller gave no credentials.
     NoLogin,
     /// The name, the password or the token is wrong.
     Wrong,
@@ -60,8 +60,8 @@ pub enum Denied {
         /// For how long it is blocked.
         retry_after_ms: u64,
     },
-    /// Its certificate counts for nothing.
+    /// Its certificate is no longer valid.
     Revoked,
-    /// Only a node may ask for somebody else.
+    /// Only a node may act for another caller.
     NotThatNode,
 }

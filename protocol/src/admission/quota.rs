@@ -4,7 +4,7 @@
 //! request. What is over a quota is not applied.
 //!
 //! **Rules.**
-//! - *Upon a request that is a little early*: it waits for its turn. So a client at its limit is served evenly.
+//! - *Upon a request that is a little early*: delay it. So a client at its limit is served evenly.
 //! - *Upon one that would wait longer*: refuse it, and say when to try again. It costs nothing.
 //! - A request may cost more than is left. Those after it pay for that.
 //! - *Upon the answer to a read, while more than a second of bytes is owed*: refuse it. Many reads may begin at once,
@@ -24,10 +24,10 @@ use crate::{BucketName, Tick};
 
 const SECOND_NANOS: u64 = 1_000_000_000;
 
-/// Longest wait of a request for its turn, in microseconds: well below the time within which a write must begin.
+/// Longest delay of a request, in microseconds: well below the time within which a write must begin.
 const WAIT_MICROS_MAX: u64 = 50_000;
 
-/// When to try again after a size was reached, in milliseconds: nodes count it anew within that time.
+/// When to retry after a size limit was reached, in milliseconds: nodes recount sizes within that time.
 const RECOUNTED_MS: u64 = 1_000;
 
 /// How much one node does in a second. None stands for no limit.
@@ -83,17 +83,17 @@ pub struct Meters(BTreeMap<Payer, Meter>);
 
 #[derive(Debug, Default)]
 struct Meter {
-    /// It begins anew with other rates.
+    /// The meter is reset when these change.
     rates: Rates,
     /// For operations and for bytes: up to when the rate is used up, in nanoseconds of the node's clock.
     used_until: [u64; 2],
 }
 
 impl Meters {
-    /// Lets a request in and has it paid for. Returns for how many microseconds it must wait.
+    /// Admits a request and charges its payers. Returns for how many microseconds it must wait.
     ///
     /// # Errors
-    /// It is over a quota. Nobody has paid.
+    /// It is over a quota. No payer is charged.
     pub fn admit(&mut self, now: Tick, payers: &[(Payer, Rates)], cost: Cost) -> Result<u64, Reason> {
         let mut wait = 0;
         for (payer, rates) in payers {
@@ -115,10 +115,10 @@ impl Meters {
         Ok(wait)
     }
 
-    /// Has the answer to a read paid for.
+    /// Charges the payers for the answer to a read.
     ///
     /// # Errors
-    /// Too many bytes are owed. Nobody has paid.
+    /// A payer owes too many bytes. No payer is charged.
     pub fn hand_out(&mut self, now: Tick, payers: &[(Payer, Rates)], cost: Cost) -> Result<(), Reason> {
         for (payer, rates) in payers {
             let Some(meter) = self.0.get(payer).filter(|meter| meter.rates == *rates) else { continue };
@@ -135,7 +135,7 @@ impl Meters {
         Ok(())
     }
 
-    /// Has something paid for that was done already.
+    /// Charges the payers without checking their limits.
     pub fn charge(&mut self, now: Tick, payers: &[(Payer, Rates)], cost: Cost) {
         for (payer, rates) in payers {
             let meter = self.0.entry(payer.clone()).or_default();
@@ -166,10 +166,10 @@ impl Quota {
         self.keys.is_some() || self.bytes.is_some()
     }
 
-    /// Whether one who holds so much may add a key, or bytes.
+    /// Checks that a payer with this usage may add a key, or bytes.
     ///
     /// # Errors
-    /// It is full.
+    /// The payer has reached a size limit.
     pub fn takes(&self, payer: &Payer, held: Usage, (adds_key, adds_bytes): (bool, bool)) -> Result<(), Reason> {
         let keys = self.keys.filter(|most| adds_key && held.keys >= most.get()).map(Limit::Keys);
         let bytes = self.bytes.filter(|most| adds_bytes && held.bytes >= most.get()).map(Limit::Bytes);

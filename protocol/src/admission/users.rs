@@ -1,10 +1,10 @@
-//! Users, their rights, and quotas. All of it is part of the [layout](crate::membership::layout), so all nodes agree on it.
+//! Access control: users, rights and quotas. All nodes agree on them in the [layout](crate::membership::layout).
 //!
 //! **Promise.** A caller gets nothing that the layout in force does not allow. That is checked for each request, so a
 //! change also applies to connections that are open.
 //!
 //! **Rules.**
-//! - A cluster without TLS has no users: anybody may do anything.
+//! - A cluster without TLS has no users: every caller may do anything.
 //! - A node may do anything, until it is given up or has left.
 //! - The user `admin` is always there, and may do anything.
 //! - A login counts as long as its password, token or certificate does.
@@ -25,7 +25,7 @@ use crate::api::failure::Reason;
 use crate::membership::layout::{Layout, Membership};
 use crate::{BucketName, ClientId};
 
-/// Most users. All nodes tell each other all of them with every layout.
+/// Most users. Every layout that nodes exchange contains all of them.
 pub const USERS_MAX: usize = 1_000;
 /// Most rights of one user.
 const GRANTS_MAX: usize = 32;
@@ -33,7 +33,7 @@ const GRANTS_MAX: usize = 32;
 const TOKENS_MAX: usize = 8;
 /// Longest hash of a password, as text.
 const HASH_BYTES_MAX: usize = 256;
-/// How many of the 128 bits of a client's name say whose client it is.
+/// How many of the 128 bits of a client id identify its user.
 const OWNER_BITS: u32 = 48;
 
 /// The name of a user: 1 to 64 of `a-z 0-9 _ - . @`, with a letter or digit first.
@@ -73,12 +73,12 @@ pub struct Access {
     pub quotas: BTreeMap<BucketName, Quota>,
 }
 
-/// Who asks.
+/// The identity of a caller.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Principal {
-    /// Whoever has connected to a node without TLS.
+    /// Any caller of a node without TLS.
     Anybody,
-    /// Somebody who has not logged in yet.
+    /// A caller that has not logged in yet.
     Nobody,
     /// The holder of a node's certificate.
     Node(NodeId),
@@ -105,7 +105,7 @@ pub enum Credential {
 /// A change of users or quotas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum AccessChange {
-    /// A user is like this from now on.
+    /// Creates or replaces a user.
     SetUser(UserName, User),
     /// A user's tokens do not count any more, nor its certificates that were issued up to this second.
     Revoke(UserName, u64),
@@ -124,7 +124,7 @@ pub enum AccessRefusal {
     /// The name is taken.
     #[error("there is a user {0} already; `quorate user set` changes it")]
     Exists(UserName),
-    /// Nobody could manage the cluster then.
+    /// The cluster must keep its administrator.
     #[error("the user admin cannot be removed, and keeps the right admin:*")]
     AdminStays,
     /// A limit is reached.
@@ -143,7 +143,7 @@ impl Access {
     /// The same after a change.
     ///
     /// # Errors
-    /// It must not be.
+    /// The user is unknown, a limit is exceeded, or `admin` would lose its right.
     pub fn changed(&self, change: &AccessChange) -> Result<Self, AccessRefusal> {
         let mut next = self.clone();
         match change {
@@ -171,7 +171,7 @@ impl Access {
         if has_admin { Ok(next) } else { Err(AccessRefusal::AdminStays) }
     }
 
-    /// The user, if what it has logged in with counts at this second.
+    /// The user, if its credential is valid at this second.
     #[must_use]
     pub fn user(&self, name: &UserName, credential: Credential, now_s: u64) -> Option<&User> {
         self.users.get(name).filter(|user| match credential {
@@ -198,10 +198,10 @@ impl User {
 }
 
 impl Principal {
-    /// Whether its login counts at this second. Returns the user, or none for one who may do anything.
+    /// Checks the login at this second. Returns the user, or none for a caller that may do anything.
     ///
     /// # Errors
-    /// It does not.
+    /// The login is missing or no longer valid.
     pub fn logged_in<'a>(&self, layout: &'a Layout, now_s: u64) -> Result<Option<&'a User>, Reason> {
         let is_gone = |node| {
             layout.is_former_member(node)
@@ -220,7 +220,7 @@ impl Principal {
     /// Whether it has a right over all keys that begin with `prefix`, in one bucket or in all.
     ///
     /// # Errors
-    /// It has not.
+    /// It is not logged in, or lacks the right.
     pub fn may(
         &self,
         layout: &Layout,
@@ -260,8 +260,8 @@ impl UserName {
         &self.0
     }
 
-    /// The name that a client of this user has in place of a random one. Nodes take no others from it: whoever can use
-    /// the name of an operation can have it refused, or forgotten.
+    /// Turns a random client id into one of this user. Nodes accept no other ids from the user: a caller that can use
+    /// an operation's id can have the operation refused or forgotten.
     #[must_use]
     pub fn client(&self, random: ClientId) -> ClientId {
         let digest = digest(&self.0);

@@ -50,7 +50,7 @@ pub struct BucketProperties {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Counts {
-    /// As at `linearizable`: no sum is told twice, so they can serve as ids.
+    /// As at `linearizable`: no sum is returned twice, so sums can serve as ids.
     #[default]
     Linearizable,
     /// Each node counts by itself, and the counts are added up.
@@ -161,7 +161,7 @@ impl BucketProperties {
         ]
     }
 
-    /// Refuses properties that contradict each other or a limit. Whether there are enough nodes is another question.
+    /// Refuses properties that contradict each other or a limit. It does not check that there are enough nodes.
     ///
     /// # Errors
     /// [`InvalidBucket`].

@@ -1,4 +1,4 @@
-//! Hashes, sets, sorted sets and lists, as clients see them.
+//! Collections: hashes, sets, sorted sets and lists, as clients see them.
 //!
 //! A client changes a collection by a [`Command`]. It reads one *whole*: as one value, whose media type names the
 //! [`Kind`]. Such a value can be written too. So scans, watches, transactions and backups need not know collections.
@@ -106,7 +106,7 @@ impl Collection {
         value.into()
     }
 
-    /// As it is shown, and written in place of all that a key holds.
+    /// The body that a read shows, and that a write uses to replace the whole key.
     #[must_use]
     pub fn body(&self) -> Body {
         Body::Value(self.value()).typed(MediaType::try_from(format!("{MEDIA_TYPE}{}", self.kind.name())).ok())
@@ -134,7 +134,7 @@ impl Collection {
     }
 }
 
-/// The score that a text is.
+/// Parses a score.
 #[must_use]
 pub fn score(text: &[u8]) -> Option<f64> {
     // Minus zero is zero.

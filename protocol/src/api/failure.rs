@@ -1,8 +1,8 @@
-//! What may be concluded from an answer: done, not applied, or unknown; and who said what.
+//! Failures and receipts: whether an operation was applied, and what each replica did.
 //!
 //! **Promise.** An operation that fails says which of two things is true: [`Outcome::NotApplied`], nothing happened and
-//! nothing will; or [`Outcome::Unknown`], it may have happened or may happen yet. A failure names every home replica
-//! with what became of it.
+//! nothing will; or [`Outcome::Unknown`], it may have happened or may happen yet. A failure names every replica with
+//! what became of it.
 //!
 //! Sources: DDIA chapter 8, "the outcome is unknown"; Jepsen's Aerospike 3.99 analysis, where writes reported as failed
 //! had succeeded.
@@ -42,7 +42,7 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// What became of one home replica's part in an operation.
+/// What became of one replica's part in an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaStatus {
     /// It was not needed and not asked.
@@ -59,10 +59,10 @@ pub enum ReplicaStatus {
     Refused(Refusal),
 }
 
-/// One home replica's part in an operation.
+/// One replica's part in an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// The home replica.
+    /// The replica.
     pub node: NodeId,
     /// What became of it.
     pub status: ReplicaStatus,
@@ -130,7 +130,7 @@ pub struct Receipt {
     pub epoch: RingEpoch,
     /// Replicas the level needs.
     pub needed: u8,
-    /// Every home replica, in ring order.
+    /// Every replica, in ring order.
     pub replicas: Vec<ReplicaReport>,
     /// Different states seen among the replies of a read; 1 when all agreed.
     pub versions: u8,
@@ -153,7 +153,7 @@ impl Receipt {
 /// Why a coordinator did not do what it was asked to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Reason {
-    /// Too few home replicas could be reached for the level.
+    /// Too few replicas could be reached for the level.
     #[error("{answered} of {needed} needed replicas answered")]
     Unavailable {
         /// Replicas the level needs.
@@ -161,7 +161,7 @@ pub enum Reason {
         /// Replicas that answered.
         answered: u8,
     },
-    /// Fewer home replicas were reachable than the level needs; nothing was sent.
+    /// Fewer replicas were reachable than the level needs; nothing was sent.
     #[error("{alive} of {needed} needed replicas are reachable")]
     Unreachable {
         /// Replicas the level needs.
@@ -245,23 +245,23 @@ pub enum Reason {
         /// The bucket.
         bucket: String,
     },
-    /// The client has sent a later operation on the lane, or has confirmed that it knows what became of the operation:
-    /// this sending did nothing.
+    /// The client has sent a later operation on the request slot, or has confirmed that it knows what became of the
+    /// operation: this attempt did nothing.
     #[error("the client has confirmed this operation or gone on to a later one; this sending did nothing")]
     Superseded,
-    /// The operation is older than what the key remembers of its clients: this sending did nothing.
+    /// The operation is older than what the key remembers of its clients: this attempt did nothing.
     #[error("the operation is older than what the key remembers; this sending did nothing")]
     OpIdTooOld {
         /// The key has forgotten operations that were issued up to then, in milliseconds since 1970.
         horizon_ms: u64,
     },
-    /// The operation's name says that it was issued in the future. Another node's clock may agree with the client's.
+    /// The operation id has an issue time in the future. Another node's clock may agree with the client's.
     #[error(
         "the operation was issued more than {} s ahead of this node's clock; one of the two clocks is wrong",
         crate::paxos::operation::ISSUED_AHEAD_MS_MAX / 1000
     )]
     OpIdTooNew,
-    /// Somebody settled the operation as never to be applied.
+    /// A caller has resolved the operation as never to be applied.
     #[error("the operation was settled as never to be applied")]
     Settled,
     /// The function does not apply to what the key holds.
@@ -276,8 +276,7 @@ pub enum Reason {
         /// The bucket.
         bucket: String,
     },
-    /// A linearizable write replaces everything that was ordered before it, and cannot be told to replace something
-    /// else.
+    /// A linearizable write came with a context. It always replaces everything that was ordered before it.
     #[error(
         "a linearizable write takes no context: it replaces all that comes before it; use compare-and-set with the \
          token of a read"
@@ -303,7 +302,7 @@ pub enum Reason {
         /// The most allowed.
         bytes_max: u64,
     },
-    /// A delete was sent again, and no replica that answered has its first sending: what the key holds may be newer
+    /// A delete was sent again, and no replica that answered has its first attempt: what the key holds may be newer
     /// than that.
     #[error("this delete has left no trace, and the key has a value that may be newer than it")]
     NotDeleted,
@@ -340,7 +339,7 @@ pub enum Reason {
     /// A transaction has held the key until the deadline.
     #[error("a transaction holds the key; it ends as soon as most replicas of each of its keys answer")]
     Held,
-    /// The name is that of a transaction over other keys.
+    /// The id belongs to a transaction over other keys.
     #[error("a transaction of this name has other keys; name the same ones, in the same order")]
     OtherKeys,
     /// A transaction, a push to a log or a command is beyond a limit.
@@ -375,7 +374,7 @@ pub enum Excess {
     /// It pushes no entry, too many or too long ones.
     #[error("a push has 1 to {} entries of at most {} bytes each", log::PUSH_MAX, log::ENTRY_BYTES_MAX)]
     Entries,
-    /// The name leaves no room for those of the log's chunks.
+    /// The name is too long to form the keys of the log's chunks.
     #[error("the name of a log has at most {} bytes", log::NAME_BYTES_MAX)]
     LogName,
     /// It names too many entries of a collection.
@@ -478,7 +477,7 @@ impl Reason {
         }
     }
 
-    /// True when it is about who asks.
+    /// True when the caller's identity or rights are the cause.
     #[must_use]
     pub fn is_denial(&self) -> bool {
         matches!(self, Self::NotLoggedIn | Self::Denied { .. } | Self::ForeignOperation)
@@ -504,7 +503,7 @@ pub struct Failure {
     pub reason: Reason,
     /// What is known of the operation's effect. A read has none: always `NotApplied`.
     pub outcome: Outcome,
-    /// Every home replica, in ring order; empty when the request was refused before replicas were chosen.
+    /// Every replica, in ring order; empty when the request was refused before replicas were chosen.
     pub replicas: Vec<ReplicaReport>,
 }
 
@@ -533,7 +532,7 @@ impl Failure {
         if attempt.is_retry() { Self { outcome: Outcome::Unknown, ..self } } else { self }
     }
 
-    /// Home replicas that answered or stored, if it failed because others did not.
+    /// Replicas that answered or stored, if it failed because others did not.
     pub fn answered(&self) -> impl Iterator<Item = NodeId> + '_ {
         let too_few_answered = self.reason.is_for_want_of_answers();
         let answered = move |report: &&ReplicaReport| too_few_answered && report.status == ReplicaStatus::Answered;

@@ -1,4 +1,4 @@
-//! What kind a value is, as HTTP's `Content-Type` says it. It is stored with the value, and nodes do not look into it.
+//! Media types, as in HTTP's `Content-Type`. A node stores one with its value.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! What clients ask of a node, and what it replies. The wire, the doors and the simulator all bring these requests, and
-//! [`service`](quorate_node::service) serves them.
+//! Client messages: the requests that a node serves, and its replies. Requests come from the wire, the gateways and the
+//! simulator. `quorate_node::service` serves them.
 
 use bytes::Bytes;
 use quorate_ring::{NodeId, PartitionId};
@@ -120,10 +120,9 @@ pub struct WriteRequest {
     pub key: Bytes,
     /// The value, or that there shall be none.
     pub body: Body,
-    /// The value expires so many milliseconds after the node has taken the request; nothing if it stays.
+    /// The value expires so many milliseconds after the node receives the request; nothing if it stays.
     pub ttl_ms: Option<u64>,
-    /// The version of a lock at which the client took it. The write is refused if the key was written with a greater
-    /// one.
+    /// The fencing token of the client's lock. The write is refused if the key was written with a greater one.
     pub fence: Option<Token>,
     /// What it replaces.
     pub context: WriteContext,
@@ -131,16 +130,15 @@ pub struct WriteRequest {
     pub level: Option<Level>,
     /// The operation, the same in every attempt.
     pub op: OpId,
-    /// Whether an earlier sending may have been applied.
+    /// Whether an earlier attempt may have been applied.
     pub attempt: Attempt,
     /// What the session has seen of this key, to be returned with this write added.
     pub session: Option<SealedContext>,
     /// Microseconds until the client stops waiting.
     pub micros_left: u64,
-    /// Of a first attempt to write blindly: the last tick of the receiving node's clock at which it may look at what
-    /// the write replaces. Later it must refuse, because its client may have sent the write again and others may have
-    /// replaced it since. Without it, whoever sends must not send again. Senders translate it by a
-    /// [`RemoteClock`](crate::membership::remote_clock::RemoteClock).
+    /// For an eventual write: the last tick of the receiver's clock at which it may load what the write replaces. Later
+    /// it must refuse: the client may have retried, and other writes may have replaced the retry. A sender that omits
+    /// it must not retry. Senders translate it with a [`RemoteClock`](crate::membership::remote_clock::RemoteClock).
     pub begin_by: Option<u64>,
     /// What is to happen instead of a put or delete: `body`, `ttl_ms` and `context` say nothing then.
     pub edit: Option<Box<Edit>>,
@@ -166,7 +164,7 @@ pub struct WriteReply {
     pub context: SealedContext,
     /// What the session has seen now. Absent if the request named none, and `context` says it all.
     pub session: Option<SealedContext>,
-    /// What its command tells.
+    /// The result of its command.
     pub result: Option<Bytes>,
     /// At `linearizable`, the key's version right after the write.
     pub token: Option<Token>,
@@ -183,13 +181,13 @@ pub struct ChangeRequest {
     pub key: Bytes,
     /// What is to happen. Clients may ask for [`Change::Write`], [`Change::Cas`] and [`Change::Modify`].
     pub change: Change,
-    /// The value that it puts expires so many milliseconds after the node has taken the request.
+    /// The value that it puts expires so many milliseconds after the node receives the request.
     pub ttl_ms: Option<u64>,
     /// As for a write.
     pub fence: Option<Token>,
     /// The operation, the same in every attempt.
     pub op: OpId,
-    /// Whether an earlier sending may have been applied.
+    /// Whether an earlier attempt may have been applied.
     pub attempt: Attempt,
     /// What the session has seen of this key, to be returned with this change added.
     pub session: Option<SealedContext>,
@@ -227,12 +225,12 @@ pub enum Changed {
         /// The values at the version it was compared with; absent if the answer was recorded for an earlier attempt.
         current: Option<Vec<Bytes>>,
         /// True if every attempt is answered so. Otherwise it is final only if it answers the operation's newest
-        /// sending.
+        /// attempt.
         recorded: bool,
     },
 }
 
-/// A question about an operation whose outcome its client does not know.
+/// A request for the outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OutcomeRequest {
     /// The bucket.
@@ -247,12 +245,12 @@ pub struct OutcomeRequest {
     pub micros_left: u64,
 }
 
-/// Operations that need not be remembered any more, told without a request that could take them along.
+/// Confirmations that no other request has carried: keys may forget these operations.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ConfirmRequest {
     /// Whose operations.
     pub client: ClientId,
-    /// The last one of each lane, at most [`CONFIRMATIONS_MAX`].
+    /// The last one of each request slot, at most [`CONFIRMATIONS_MAX`].
     #[serde(deserialize_with = "at_most::<_, _, CONFIRMATIONS_MAX>")]
     pub confirmed: Vec<Confirmation>,
 }
@@ -328,18 +326,18 @@ pub struct NewsRequest {
     pub followed: Followed,
     /// Since when; absent to get the current position.
     pub since: Option<Position>,
-    /// Microseconds until the client stops waiting. If nothing changes, it is told so a little earlier.
+    /// Microseconds until the client stops waiting. If nothing changes, the node answers a little earlier.
     pub micros_left: u64,
 }
 
 /// A transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CommitRequest {
-    /// Its name, the same in every attempt. Its client never confirms it, nor anything else on its lane.
+    /// Its id, the same in every attempt. Its client never confirms it, nor anything else in its request slot.
     pub id: OpId,
-    /// Whether an earlier sending may have been applied.
+    /// Whether an earlier attempt may have been applied.
     pub attempt: Attempt,
-    /// When it was first tried, under whatever name, in milliseconds since 1970.
+    /// When it was first tried, under any id, in milliseconds since 1970.
     pub since_ms: u64,
     /// Its keys, the same in every attempt and in the same order.
     #[serde(deserialize_with = "at_most::<_, _, TRANSACTION_KEYS_MAX>")]
@@ -357,7 +355,7 @@ pub struct KeyPart {
     pub key: KeyName,
     /// What it checks and changes.
     pub part: Part,
-    /// The value that it puts expires so many milliseconds after the node has taken the request.
+    /// The value that it puts expires so many milliseconds after the node receives the request.
     pub ttl_ms: Option<u64>,
 }
 
@@ -381,10 +379,10 @@ pub struct KeyReply {
     pub siblings: Option<Vec<Sibling>>,
 }
 
-/// A question about a transaction whose outcome its client does not know.
+/// A request to resolve a transaction whose outcome its client does not know.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SettleRequest {
-    /// Its name.
+    /// Its id.
     pub id: OpId,
     /// Its keys, in the same order.
     #[serde(deserialize_with = "at_most::<_, _, TRANSACTION_KEYS_MAX>")]
@@ -394,7 +392,7 @@ pub struct SettleRequest {
 }
 
 impl CommitReply {
-    /// Makes an answer small that finds no memory on its way out.
+    /// Shrinks an answer for which the node cannot reserve memory.
     pub fn shed(answer: &mut Result<Self, Failure>) {
         if let Ok(Self::Committed(_)) = answer {
             *answer = Err(ask_again());
@@ -410,14 +408,14 @@ impl CommitReply {
     }
 }
 
-/// What is said in place of the reply to a write that finds no memory on its way out. Its client asks again, and is
-/// told what was applied.
+/// The failure that replaces a write's reply if the node cannot reserve memory for it. The client retries, and learns
+/// what was applied.
 pub fn ask_again() -> Failure {
     Failure { outcome: Outcome::Unknown, ..Reason::Overloaded.into() }
 }
 
 impl WriteReply {
-    /// Makes an answer small that finds no memory on its way out. Only a linearizable write can be asked for again.
+    /// Shrinks an answer for which the node cannot reserve memory. Only a linearizable write can repeat its result.
     pub fn shed(answer: &mut Result<Self, Failure>) {
         if let Ok(Self { result: Some(_), token: Some(_), .. }) = answer {
             *answer = Err(ask_again());
@@ -426,7 +424,7 @@ impl WriteReply {
 }
 
 impl ChangeReply {
-    /// Makes an answer small that finds no memory on its way out. What a conflict has found need not be said.
+    /// Shrinks an answer for which the node cannot reserve memory. A conflict omits the current values.
     pub fn shed(answer: &mut Result<Self, Failure>) {
         match answer {
             Ok(Self { changed: Changed::Conflict { current, .. }, .. }) => *current = None,
@@ -460,12 +458,12 @@ pub enum NotChanged {
         /// In words.
         why: String,
     },
-    /// A member is not where it is said to be.
+    /// A member does not answer at the given address.
     #[error("{node} does not answer at {address}: start it there first")]
     NotThere {
         /// The member.
         node: NodeId,
-        /// Where it was looked for.
+        /// That address.
         address: String,
     },
     /// The caller may not ask for it.
@@ -476,10 +474,10 @@ pub enum NotChanged {
 /// Why a transaction was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Aborted {
-    /// What it expected of the key at this place did not hold.
+    /// What it expected of the key at this index did not hold.
     Conflict(usize),
-    /// Its function did not apply to the key at this place.
+    /// Its function did not apply to the key at this index.
     Inapplicable(usize, Inapplicable),
-    /// Somebody did not wait for it. Under a new name it may succeed.
+    /// It was resolved as aborted before it could commit. Under a new id it may succeed.
     Settled,
 }

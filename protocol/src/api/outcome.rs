@@ -1,8 +1,7 @@
-//! What became of an operation whose client does not know.
+//! Outcome queries: a client finds out whether its operation was applied.
 //!
-//! **Promise.** Asking changes nothing about the operation. Settling it makes *not applied* true for good, unless it
-//! was applied. Of an eventual write that no version bears nobody can say more: it may have been replaced, or may
-//! arrive yet.
+//! **Promise.** A query does not affect the operation. Resolving it makes *not applied* final, unless it was applied.
+//! An eventual write whose id is on no live version stays unknown: it may have been replaced, or may still arrive.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -28,14 +27,14 @@ pub enum OutcomeReply {
     },
     /// It had no effect and never will.
     NotApplied(NotAppliedWhy),
-    /// Nobody can say yet, or any more.
+    /// The node cannot tell yet, or any more.
     Unknown(UnknownWhy),
 }
 
 /// Why an operation had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum NotAppliedWhy {
-    /// It was settled as never to be applied.
+    /// It was resolved as never to be applied.
     #[error("it was settled as never to be applied")]
     Settled,
     /// Its expectation did not hold.
@@ -49,13 +48,13 @@ pub enum NotAppliedWhy {
 /// Why an operation's outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum UnknownWhy {
-    /// The key does not contain it. A sending of it may still be under way.
+    /// The key does not contain it. An attempt of it may still be under way.
     #[error(
         "the key does not contain it, and a sending of it may still be under way; settle it, or retry it under the \
          same name"
     )]
     NotContained,
-    /// A later operation of its lane has been applied: it happened before that, or never will.
+    /// A later operation of its request slot has been applied: it happened before that, or never will.
     #[error("a later operation of the same client has been applied: it happened before that one, or never will")]
     Superseded,
     /// It is older than what the key remembers.
@@ -70,8 +69,8 @@ pub enum UnknownWhy {
 }
 
 impl OutcomeReply {
-    /// What the key's newest chosen state says about an operation. An eventual write is known by the version that
-    /// bears its name, while that lives.
+    /// What the key's newest chosen state says about an operation. An eventual write is found only while a live version
+    /// has its id.
     #[must_use]
     pub fn found(state: &PaxosState, op: &OpId, confirmed: &Confirmed) -> Self {
         match state.once.look(op) {
@@ -81,7 +80,7 @@ impl OutcomeReply {
             Lookup::Known(Recorded::Settled) => Self::NotApplied(NotAppliedWhy::Settled),
             _ if state.siblings.dot_of(op).is_some() => APPLIED_EVENTUALLY,
             _ if op.is_eventual() => Self::Unknown(UnknownWhy::Eventual),
-            // Whoever took it for not applied might ask for it again.
+            // A caller that took it for not applied might repeat it.
             Lookup::New if confirmed.covers(op) => Self::Unknown(UnknownWhy::Superseded),
             Lookup::New => Self::Unknown(UnknownWhy::NotContained),
             Lookup::Superseded => Self::Unknown(UnknownWhy::Superseded),
@@ -95,17 +94,17 @@ impl OutcomeReply {
         matches!(self, Self::Unknown(why) if *why != UnknownWhy::Eventual)
     }
 
-    /// What the round says that was to settle an operation.
+    /// The outcome after the Paxos round that was to resolve an operation.
     ///
     /// # Errors
-    /// Why it was not settled. That harms nobody, and it can be asked for again.
+    /// The round did not resolve it. The caller can safely ask again.
     pub fn settled(done: &Done, op: &OpId) -> Result<Self, Reason> {
         Ok(match &done.decision {
             Decision::Applied { token, result } => Self::Applied { token: Some(*token), result: result.clone() },
             Decision::Conflict { .. } => Self::NotApplied(NotAppliedWhy::Conflict),
             Decision::Voted { .. } => return Err(Reason::OtherKeys),
             Decision::Inapplicable { why, .. } => Self::NotApplied(NotAppliedWhy::Inapplicable(*why)),
-            // An eventual write that came in with the very round that was to forbid it.
+            // An eventual write that arrived in the same round that was to abort it.
             _ if done.state.siblings.dot_of(op).is_some() => APPLIED_EVENTUALLY,
             Decision::Settled => Self::NotApplied(NotAppliedWhy::Settled),
             Decision::Superseded => Self::Unknown(UnknownWhy::Superseded),

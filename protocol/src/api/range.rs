@@ -22,7 +22,7 @@ impl Range {
     /// Refuses a range that no key can be in.
     ///
     /// # Errors
-    /// The prefix is longer than a key, or what it is to begin behind is.
+    /// The prefix or `after` is longer than a key may be.
     pub fn check(&self) -> Result<(), Reason> {
         check_length(Sized::Prefix, self.prefix.len())?;
         check_length(Sized::Key, self.after.as_ref().map_or(0, Bytes::len))
@@ -43,7 +43,7 @@ impl Range {
     }
 }
 
-/// Which keys somebody follows.
+/// The keys that a watch follows.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Followed {
     /// The bucket that they are in.

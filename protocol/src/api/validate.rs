@@ -1,6 +1,6 @@
-//! Which requests are invalid, whatever the key holds.
+//! Request validation: the checks that do not depend on what a key holds.
 //!
-//! A client asks before it sends, so that its caller need not wait for the refusal. A node asks again, because it
+//! A client checks before it sends, so that its caller need not wait for the refusal. A node checks again, because it
 //! trusts no client. Both give the same reason.
 
 use bytes::Bytes;
@@ -93,8 +93,8 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
     Ok(())
 }
 
-/// Refuses the name of a transaction that is far ahead of the clock. A key allows more if its horizon is ahead. But a
-/// transaction would take that horizon to its other keys, and could push it on without the right to write.
+/// Refuses a transaction id that is far ahead of the clock. A key allows more if its horizon is ahead. But a
+/// transaction would carry that horizon to its other keys, and could advance it without the right to write.
 ///
 /// # Errors
 /// [`Reason::OpIdTooNew`].

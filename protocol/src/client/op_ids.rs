@@ -1,24 +1,23 @@
-//! Operation ids: a client has at most one linearizable operation in flight per lane, and ids grow along a lane.
+//! Operation ids: a client has at most one linearizable operation in flight per request slot ([`OpId::lane`]).
 //!
-//! **Promise.** No id is given out twice. Along a lane both `seq` and `issued_ms` grow strictly, even when the client's
+//! **Promise.** No id is issued twice. Within a slot both `seq` and `issued_ms` grow strictly, even when the client's
 //! clock stands still or steps back: a replica that has forgotten old operations tells an ancient retry from a new
 //! operation by `issued_ms`.
 //!
-//! A key is written along the same lane whenever that is free, because a key remembers the last operation of every
-//! lane: the writes of one client, one after the other, take one place in its table, whatever else the client has in
-//! flight.
+//! A key remembers the last operation of every slot. So the client uses the same slot for a key whenever it is free.
+//! Its sequential writes then need one entry in the key's table, whatever else it has in flight.
 //!
-//! A lane that was used while the client's clock was ahead is left alone until its last issue time has come: what is
-//! issued along it must lie later still, and would be refused as issued in the future.
+//! The client avoids a slot that it used while its clock was ahead, until the clock nears the slot's last issue time.
+//! The next id would have a still later time, and nodes would refuse it as issued in the future.
 //!
 //! **Confirmations.** A client tells nodes which operations they need [not remember any more](crate::paxos::confirmed).
-//! - *Upon the end of a linearizable operation, with every sending of it answered*: confirm it to the node that has
+//! - *Upon the end of a linearizable operation, with every attempt of it answered*: confirm it to the node that has
 //!   answered, with the next request to that node, or alone after [`CONFIRM_MICROS`].
-//! - *Upon an end with a sending outstanding* (silence, a broken connection, an unknown outcome): a copy of the
-//!   operation may arrive at any time, and only the key's table keeps it from being applied again. The lane is never
-//!   confirmed again, whatever comes later on it. It takes one more operation, whose record keeps the outstanding one
-//!   from being applied after it. Then it is given up.
-//! - *When so many lanes are given up that none is left*: go on under another client id.
+//! - *Upon an end with an attempt outstanding* (silence, a broken connection, an unknown outcome): a copy of the
+//!   operation may arrive at any time, and only the key's table keeps it from being applied again. Never confirm the
+//!   slot again. Use it for one more operation, whose record keeps the outstanding one from being applied after it.
+//!   Then give the slot up.
+//! - *When so many slots are given up that none is left*: go on under another client id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,56 +29,56 @@ use crate::options::Options;
 use crate::paxos::Confirmation;
 use crate::paxos::operation::ISSUED_AHEAD_MS_MAX;
 
-/// Most lanes of one client, and so most linearizable mutations it has in flight. One number less than there are: see
+/// Most slots of one client, and so most linearizable mutations it has in flight. One number less than there are: see
 /// [`OpId::EVENTUAL`].
 pub const LANES_MAX: usize = u16::MAX as usize;
 
-/// Longest time that a confirmation waits for a request that takes it along, in microseconds.
+/// Longest time that a confirmation waits for a request to carry it, in microseconds.
 pub const CONFIRM_MICROS: u64 = 50_000;
 
-/// Most confirmations that wait for one node. A further one is dropped: it would only have saved room.
+/// Most confirmations that wait for one node. The client drops further ones: they only save space.
 pub const CONFIRMATIONS_MAX: usize = 1_024;
 
-/// Lanes that keys are spread over: so many that the few dozen writes a client has in flight seldom want the same one.
+/// Slots that keys are spread over: so many that the few dozen writes a client has in flight seldom want the same one.
 const SPREAD: u16 = 1_024;
 
-/// How many lanes after a busy one are tried before a spare lane is taken.
+/// How many slots after a busy one are tried before a spare slot is taken.
 const PROBES: u16 = 8;
 
-/// How far a lane's last issue time may be ahead of the clock for it to be used, in milliseconds. The rest of what
+/// How far a slot's last issue time may be ahead of the clock for it to be used, in milliseconds. The rest of what
 /// coordinators allow is for their own clocks.
 const AHEAD_MS_MAX: u64 = ISSUED_AHEAD_MS_MAX / 2;
 
-/// All lanes of one client.
+/// All slots of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RequestSlots {
     client: ClientId,
     options: Options,
-    /// Last `(seq, issued_ms)` of every lane ever used.
+    /// Last `(seq, issued_ms)` of every slot ever used.
     last: BTreeMap<u16, (u64, u64)>,
-    /// Lanes that keys map to and that are in use or given up.
+    /// Slots that keys map to and that are in use or given up.
     busy: BTreeSet<u16>,
     /// Of the others, those that were used and are free.
     spare: BTreeSet<u16>,
-    /// The first lane that no key maps to and that was never used.
+    /// The first slot that no key maps to and that was never used.
     unused: u16,
     /// Eventual writes so far.
     eventual: u64,
-    /// Lanes with an outstanding sending.
+    /// Slots with an outstanding attempt.
     outstanding: BTreeSet<u16>,
-    /// How many lanes are given up.
+    /// How many slots are given up.
     given_up: usize,
-    /// What is to be confirmed to each node that has a timer running: the last operation of each lane.
+    /// What is to be confirmed to each node that has a timer running: the last operation of each slot.
     unconfirmed: BTreeMap<NodeId, BTreeMap<u16, u64>>,
 }
 
-/// Every lane has an operation in flight.
+/// Every slot has an operation in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client has {LANES_MAX} linearizable writes in flight, the most it may have")]
 pub struct LanesExhausted;
 
 impl RequestSlots {
-    /// Lanes of a client whose id was never used before.
+    /// Slots of a client whose id was never used before.
     #[must_use]
     pub fn new(client: ClientId, options: Options) -> Self {
         Self {
@@ -96,17 +95,17 @@ impl RequestSlots {
         }
     }
 
-    /// Names an eventual write. It occupies no lane.
+    /// Issues the id of an eventual write. It occupies no slot.
     pub fn name_eventual(&mut self, now_ms: u64) -> OpId {
         self.eventual += 1;
         OpId { client: self.client, lane: OpId::EVENTUAL, seq: self.eventual, issued_ms: now_ms }
     }
 
-    /// Names the next linearizable operation, on `key`, and occupies its lane until it is released, confirmed or
+    /// Issues the id of a linearizable operation on `key`. Its slot is busy until it is released, confirmed or
     /// abandoned.
     ///
     /// # Errors
-    /// [`LanesExhausted`] when every lane is occupied.
+    /// [`LanesExhausted`] when every slot is occupied.
     pub fn issue(&mut self, key: &[u8], now_ms: u64) -> Result<OpId, LanesExhausted> {
         let [low, high, ..] = *blake3::hash(key).as_bytes();
         let wanted = u16::from_le_bytes([low, high]) % SPREAD;
@@ -122,7 +121,7 @@ impl RequestSlots {
         Ok(OpId { client: self.client, lane, seq: *seq, issued_ms: *issued_ms })
     }
 
-    /// Occupies the wanted lane, or the next that is free and not ahead of the clock.
+    /// Occupies the wanted slot, or the next that is free and not ahead of the clock.
     fn take(&mut self, wanted: u16, now_ms: u64) -> Option<u16> {
         let latest_ms = now_ms.saturating_add(AHEAD_MS_MAX);
         let goes_on = self.options.has(Defect::TimeNeverStepsBack);
@@ -148,7 +147,7 @@ impl RequestSlots {
 
     /// The operation is over for the client, and no key remembers it: it was never sent, or did nothing.
     pub fn release(&mut self, op: &OpId) {
-        // After so many lanes were given up that the client has another id, nobody waits for this one.
+        // The client has changed its id since, and no longer tracks this slot.
         if op.client != self.client {
             return;
         }
@@ -159,7 +158,7 @@ impl RequestSlots {
         }
     }
 
-    /// A linearizable operation is over, and the end of every sending of it was heard: of the last one from `node`.
+    /// A linearizable operation has ended with no attempt outstanding. `node` answered the last one.
     ///
     /// Returns true if the caller must start a timer for that node: call [`RequestSlots::unconfirmed`] after
     /// [`CONFIRM_MICROS`].
@@ -181,7 +180,7 @@ impl RequestSlots {
         !is_looked_after
     }
 
-    /// A linearizable operation is over for the client, and some sending of it is outstanding.
+    /// A linearizable operation is over for the client, and some attempt of it is outstanding.
     pub fn abandon(&mut self, op: &OpId) {
         if op.client == self.client {
             self.outstanding.insert(op.lane);
@@ -189,7 +188,7 @@ impl RequestSlots {
         }
     }
 
-    /// Nothing more is issued along the lane of this operation, so that its keys go on remembering it.
+    /// Stops using the slot of this operation, so that its keys keep remembering it.
     pub fn give_up(&mut self, op: &OpId) {
         self.given_up += usize::from(op.client == self.client);
     }
@@ -240,8 +239,7 @@ mod tests {
         assert!(second.seq > first.seq && second.issued_ms > first.issued_ms);
     }
 
-    /// A clock was an hour ahead for a moment. What was issued along the same lane for the next hour was refused
-    /// everywhere.
+    /// A clock was an hour ahead for a moment. For the next hour all nodes refused the ids of that slot.
     #[test]
     fn a_lane_used_by_a_clock_that_was_ahead_is_left_alone() {
         let mut lanes = lanes();
@@ -265,7 +263,7 @@ mod tests {
         assert_eq!(issue(&mut lanes).lane, first.lane);
     }
 
-    /// All on one key: first those near to its lane, then those that no key maps to, and in the end all there are.
+    /// All on one key: first those near to its slot, then those that no key maps to, and in the end all there are.
     #[test]
     fn every_lane_is_used_once_and_more_operations_are_refused() {
         let mut lanes = lanes();
@@ -299,8 +297,8 @@ mod tests {
         assert!(lanes.confirm(&fourth, NODE));
     }
 
-    /// T62: the first operation was sent twice and answered once. If the later one were confirmed, its entry would
-    /// leave the table, and the copy of the first that is still under way would be applied.
+    /// The first operation was sent twice and answered once. If the later one were confirmed, its entry would leave the
+    /// table, and the copy of the first that is still under way would be applied.
     #[test]
     fn a_lane_with_an_outstanding_sending_is_never_confirmed_again() {
         let mut lanes = lanes();

@@ -1,44 +1,39 @@
-//! One operation of a client: which coordinator gets it, when it is sent again, and what its failure means.
+//! Client retries: which coordinator gets an operation, when the client sends it again, and what a failure means.
 //!
-//! **Promise.** The operation ends once, by its deadline at the latest. It ends `NotApplied` only if no sending can
-//! have had an effect; as long as one may have had or may yet have, it ends `Unknown`. A good answer ends it from
-//! whichever sending it comes.
+//! **Promise.** The operation ends once, by its deadline at the latest. It ends `NotApplied` only if no attempt can
+//! have had an effect. If one may have had or may still have an effect, it ends `Unknown`. A success of any attempt
+//! ends it.
 //!
 //! **Rules.**
 //! - *Upon start*: send to the first candidate.
 //! - *Upon a failure that another coordinator or a little time may fix*: send to the next candidate; after the last
 //!   one wait a while (doubling, jittered) and begin again. Permanent failures end the operation.
-//! - *Upon a whole round* in which coordinators only said that too few replicas can be reached, that the operation was
-//!   issued in the future, or that the bucket is not in order, or were out of reach themselves: end at once. Nothing
-//!   was sent; the caller decides when to try again.
-//! - *Upon a quota that is reached*: end. The caller is told when to try again; other nodes are not asked in its place.
-//! - *Upon silence* for the attempt time-out: send to the next candidate as well; the earlier sending stays valid.
-//!   Nobody is sent the operation again while an earlier sending to the same node is unanswered: it would only compete
-//!   with itself.
-//! - *A sending's attempt number* grows exactly when some earlier sending of a mutation may have been applied. Such a
-//!   retry makes its coordinator look for the operation before it writes; a sending after nothing but definite failures
-//!   is as good as the first.
-//! - *An eventual write begins in time or not at all*. A sending that began late, after another had been answered,
-//!   would bring back what was replaced or deleted since; a blind one would even replace what others wrote since. So
-//!   each sending says by when its coordinator must have begun, before the deadline in any case, and none is sent while
-//!   an earlier one may still begin. A coordinator looks at its clock after it has loaded what the write will replace:
-//!   a pause before that look refuses the sending, one after it changes nothing.
+//! - *Upon a whole round* in which coordinators only said that too few replicas can be reached or that the operation
+//!   was issued in the future, or were unreachable themselves: end at once. Nothing was sent; the caller decides when
+//!   to try again.
+//! - *Upon a quota that is reached*: end, and tell the caller when to try again. Ask no other node.
+//! - *Upon silence* for the attempt time-out: send to the next candidate as well; the earlier attempt stays valid. Skip
+//!   a node that has an unanswered attempt: the operation would only compete with itself.
+//! - *The [`Attempt`] number* grows exactly when an earlier attempt of a mutation may have been applied. The
+//!   coordinator of such a retry searches for the operation before it writes. An attempt that follows only definite
+//!   failures counts as a first one.
+//! - *An eventual write begins in time or not at all*. An attempt that began after another was answered would bring
+//!   back what was replaced or deleted since; a blind one would even replace newer writes. So each attempt says by when
+//!   its coordinator must begin, always before the deadline. The client sends none while an earlier one may still
+//!   begin. A coordinator reads its clock after it has loaded what the write will replace: a pause before that makes it
+//!   refuse the attempt, and a later pause changes nothing.
 //! - *A count, a push or a removal below `linearizable`* is not sent again once it may have been applied.
-//! - *A failure is told* only when no sending can begin any more. Whoever retries the operation under its id, in this
-//!   process or another, need not wait for it.
-//! - *A coordinator that does not know what became of the operation* may have handed it on: what it handed on may still
-//!   begin.
-//! - *Upon a definite failure of an older sending while a newer one is out*: nothing; it says nothing about the newer
-//!   one.
+//! - *The client reports a failure* only when no attempt can begin any more. So a caller can retry under the same id at
+//!   once, in this process or another.
+//! - *A coordinator that reports an unknown outcome* may have forwarded the operation. That copy may still begin.
+//! - *Upon a definite failure of an older attempt while a newer one is in flight*: wait for the newer one.
 //! - *Upon an answer that no replica has recorded*, as a failed compare-and-set may be: it ends the operation only if
-//!   no other sending can have had an effect or may have one yet. Otherwise that other one may still succeed, and the
+//!   no other attempt can have had an effect or may have one yet. Otherwise that other one may still succeed, and the
 //!   answer counts for nothing. The same goes for the failure that a function does not apply.
-//! - *Upon a failure that is recorded under the operation's name*: end, whatever became of other sendings; all are
-//!   answered so.
+//! - *Upon a failure that is recorded under the operation id*: end. All other attempts get the same answer.
 //! - *Upon a write that has failed in a batch that was answered*: it goes on [`Alone`].
 //! - *Upon the deadline*: end with the last failure heard of, if any.
-//! - *Upon a refusal for age of an operation that was not applied*: end. Its client gives it a newer id and begins
-//!   anew.
+//! - *Upon a refusal for age of an operation that was not applied*: end. The client starts again with a newer id.
 //!
 //! The rule on eventual writes rests on clocks that run about equally fast, not on clocks that agree: nodes and clients
 //! compare their monotonic clocks when they connect. With [`AttemptOptions::begin_micros`] well below
@@ -61,15 +56,15 @@ pub struct AttemptOptions {
     /// Silence after which a further coordinator is asked, in microseconds. Choose above the slowest healthy answer: a
     /// retried write costs its coordinator a read.
     pub silence_micros: u64,
-    /// Time from sending an eventual write within which its coordinator must begin, in microseconds; the deadline ends
-    /// it sooner. Choose above the usual way to a node, or every write is refused once first; and low, because a retry
+    /// Time from the send of an eventual write until its coordinator must begin, in microseconds; the deadline ends it
+    /// sooner. Choose above the usual network delay, or every write is refused once first; and low, because a retry
     /// waits this long when a coordinator dies.
     pub begin_micros: u64,
     /// First wait after all candidates failed, in microseconds.
     pub backoff_micros_min: u64,
     /// Longest wait between rounds, in microseconds.
     pub backoff_micros_max: u64,
-    /// Most sendings of one operation.
+    /// Most attempts of one operation.
     pub sendings_max: u32,
     /// How to behave.
     pub options: Options,
@@ -93,11 +88,11 @@ impl Default for AttemptOptions {
 pub enum Nature {
     /// It has no effect.
     Read,
-    /// A write below linearizable. It must not begin once another sending of it may have been answered and replaced.
+    /// A write below linearizable. It must not begin once another attempt of it may have been answered and replaced.
     Write,
     /// A write below linearizable that must not be applied twice. It is not sent again once it may have been.
     Once,
-    /// A change by consensus. It is applied once, in its place in the key's order, whenever it begins.
+    /// A Paxos write. It is applied once, in the key's order, whenever it begins.
     Change,
 }
 
@@ -107,11 +102,11 @@ impl Nature {
     }
 }
 
-/// Which sending of an operation, counted from 0. Unlike the attempt number it tells two sendings apart always.
+/// The index of an attempt, from 0. Unlike the [`Attempt`] number, it differs for any two attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Sending(pub u32);
 
-/// Why a sending brought no good answer.
+/// Why an attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Trouble {
     /// No connection: the request did not leave the client.
@@ -129,10 +124,10 @@ pub enum ClientInput<A> {
     Start,
     /// A coordinator gave a good answer.
     Answered(Sending, A),
-    /// A coordinator answered that this sending did nothing, without having recorded that: another sending may be
+    /// A coordinator answered that this attempt did nothing, without having recorded that: another attempt may be
     /// answered otherwise.
     Provisional(Sending, A),
-    /// A sending failed.
+    /// An attempt failed.
     Troubled(Sending, Trouble),
     /// A timer went off.
     Timer(ClientTimer),
@@ -141,7 +136,7 @@ pub enum ClientInput<A> {
 /// The timers of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ClientTimer {
-    /// This sending has been silent for long.
+    /// This attempt has been silent for long.
     Silence(Sending),
     /// Begin another round.
     Backoff,
@@ -154,7 +149,7 @@ pub enum ClientTimer {
 pub enum ClientEffect<A> {
     /// Send the operation to a coordinator.
     Send {
-        /// Which sending this is.
+        /// Which attempt this is.
         sending: Sending,
         /// The coordinator.
         to: NodeId,
@@ -183,8 +178,8 @@ pub struct GaveUp {
 }
 
 impl GaveUp {
-    /// Upon an operation that did nothing because its key has forgotten operations as late as it: the latest issue time
-    /// that the key takes for old, in milliseconds since 1970. Its client gives it a newer id, and begins anew.
+    /// If the key refused the operation as too old and it was not applied: the latest issue time that the key refuses,
+    /// in milliseconds since 1970. The client starts again with a newer id.
     #[must_use]
     pub fn forgotten_until_ms(&self) -> Option<u64> {
         match &self.last {
@@ -196,18 +191,18 @@ impl GaveUp {
     }
 }
 
-/// One sending's outcome.
+/// One attempt's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Fate {
     Out,
     /// A good answer: the operation is over.
     Answered,
     NotApplied,
-    /// Nobody has answered, or not the one who may have begun it.
+    /// No answer came, or none from the node that may have begun it.
     Unknown,
 }
 
-/// One sending.
+/// One attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Sent {
     to: NodeId,
@@ -216,7 +211,7 @@ struct Sent {
     begin_by: Option<Tick>,
 }
 
-/// What the sendings of one round through the candidates brought.
+/// What the attempts of one round through the candidates brought.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Round {
     /// Some coordinator said that too few replicas can be reached for the level, or that its clock and the client's
@@ -260,15 +255,15 @@ pub struct Attempts {
     /// What the current round has brought.
     round: Round,
     waiting: bool,
-    /// Where to go on after the wait; nowhere if it has failed, and waits only until no sending can begin.
+    /// Where to go on after the wait; nowhere if it has failed, and waits only until no attempt can begin.
     resume_at: Option<usize>,
     last: Option<(NodeId, Trouble)>,
     over: bool,
 }
 
 impl Attempts {
-    /// Prepares an operation. `candidates` are the coordinators in order of preference; `first` is the number of its
-    /// first sending, above 0 when somebody has sent it before; `seed` spreads the back-off.
+    /// Prepares an operation. `candidates` are the coordinators in order of preference; `first` is its first attempt
+    /// number, above 0 if a caller has sent it before; `seed` spreads the back-off.
     ///
     /// # Panics
     /// If there is no candidate.
@@ -412,7 +407,7 @@ impl Attempts {
         }
     }
 
-    /// Whether the last failure is an unrecorded "did nothing". Another sending may get a different answer; a further
+    /// Whether the last failure is an unrecorded "did nothing". Another attempt may get a different answer; a further
     /// one gets a recorded answer.
     fn wants_record(&self) -> bool {
         let unrecorded =
@@ -431,7 +426,7 @@ impl Attempts {
         self.send_from(self.next_candidate + 1, now, out);
     }
 
-    /// Sends to the first candidate from `first` on that has no sending out, or waits for another round.
+    /// Sends to the first candidate from `first` on that has no attempt in flight, or waits for another round.
     fn send_from<A>(&mut self, first: usize, now: Tick, out: &mut Vec<ClientEffect<A>>) {
         let is_out = |node: &NodeId| self.sent.iter().any(|sent| sent.to == *node && sent.fate == Fate::Out);
         let free = self.candidates.iter().skip(first).position(|node| !is_out(node));
@@ -457,7 +452,7 @@ impl Attempts {
         out.push(ClientEffect::SetTimer(ClientTimer::Backoff, at));
     }
 
-    /// The last tick at which some earlier sending may still begin.
+    /// The last tick at which some earlier attempt may still begin.
     fn may_begin_until(&self) -> Option<Tick> {
         if self.options.options.has(Defect::RetryOvertakesWrite) {
             return None;
@@ -482,7 +477,7 @@ impl Attempts {
         }
     }
 
-    /// Ends without a good answer, as soon as no sending can begin any more.
+    /// Ends without a good answer, as soon as no attempt can begin any more.
     fn fail<A>(&mut self, now: Tick, out: &mut Vec<ClientEffect<A>>) {
         match self.may_begin_until().filter(|begin_by| now <= *begin_by) {
             Some(begin_by) => self.wait_until(begin_by.after(1), None, out),
@@ -510,7 +505,7 @@ impl Attempts {
         whole / 2 + (mixed >> 32) % (whole / 2 + 1)
     }
 
-    /// Whether a copy of the operation may still be under way: some sending has no answer, or its coordinator may have
+    /// Whether a copy of the operation may still be under way: some attempt has no answer, or its coordinator may have
     /// forwarded it with an unknown result. Asked when the operation is over.
     #[must_use]
     pub fn has_outstanding(&self) -> bool {
@@ -518,7 +513,7 @@ impl Attempts {
         !self.options.options.has(Defect::ConfirmedWhileOutstanding) && self.sent.iter().any(is_outstanding)
     }
 
-    /// What its sendings may still do. Asked when the operation is over.
+    /// What its attempts may still do. Asked when the operation is over.
     #[must_use]
     pub fn leftover(&self) -> Leftover {
         let over_at = self.may_begin_until().unwrap_or(Tick(0)).after(1);
@@ -533,7 +528,7 @@ impl Attempts {
         self.sent.get(sending.0 as usize).map(|sent| sent.fate)
     }
 
-    /// Whether some sending, of whoever sent the operation, may have had an effect or may have one yet.
+    /// Whether an attempt, also one of an earlier caller, may have had an effect or may still have one.
     fn may_be_applied(&self) -> bool {
         self.first.is_retry() || self.sent.iter().any(|sent| sent.fate != Fate::NotApplied)
     }
@@ -543,7 +538,7 @@ impl Attempts {
     }
 }
 
-/// What the sendings of an operation that is over may still do.
+/// What the attempts of an operation that is over may still do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leftover {
     /// See [`Attempts::has_outstanding`].
@@ -558,12 +553,12 @@ pub struct Leftover {
 pub enum Alone {
     /// It was not applied. It may be sent as a new write at once.
     Anew,
-    /// It may have been applied. From this tick on, its caller may be told so, or it may be sent again under its name.
+    /// It may have been applied. From this tick on, the client may report that, or retry under the same id.
     Again(Tick),
 }
 
 impl Leftover {
-    /// Of a write of which the answer to its batch says this.
+    /// How a write goes on, given its outcome in the batch's answer.
     #[must_use]
     pub fn alone(self, told: Outcome) -> Alone {
         let is_unknown = match self.defect {
@@ -583,8 +578,8 @@ impl Alone {
     }
 }
 
-/// Whether every sending of the operation is answered so. A function that does not apply is recorded only if the
-/// coordinator had to expect other sendings.
+/// Whether every attempt of the operation gets this failure. A function that does not apply is recorded only if the
+/// coordinator had to expect other attempts.
 fn is_recorded(failure: &Failure, attempt: Attempt) -> bool {
     match failure.reason {
         Reason::Settled => true,

@@ -1,38 +1,37 @@
-//! Following some keys: what a client asks of which node, and what it tells its program.
+//! Watches: how a client follows keys, and which states it reports to its program.
 //!
-//! **Promise.** The last state of every key is told. States in between may be skipped. Reads within one session ensure
-//! that no state is told after a newer one.
+//! **Promise.** The client reports the last state of every key. It may skip states in between. It reads within one
+//! session, so it never reports a state after a newer one.
 //!
-//! **How.** Nodes say only *that* a key has changed; a read gets what it holds now, at whatever level is wanted. So
-//! nothing is lost with a node or a connection that breaks, and nobody keeps a log of states.
+//! **How.** Nodes say only *that* a key has changed. The client then reads the key, at the level that it wants. So a
+//! failed node or connection loses nothing, and no node keeps a log of states.
 //!
 //! **Rules.**
-//! - Every member is asked which keys have changed at its own replica since it was asked last, and answers when some
-//!   have. One home replica of a key that can be reached is enough.
-//! - *Upon a key that has changed*: read it, and tell it if the answer has seen more than the session had.
-//! - *Upon an answer that does not know all changes*, because it is the node's first, or the node was started anew, or
-//!   homes have moved: list all keys. Whatever differs from what was told is read.
-//! - *Upon a list*: a key of which nothing was told is told as it was found, unless it was read since the list began,
-//!   or is being read.
+//! - The client asks every member which of its keys have changed since the last request. The member answers when some
+//!   have. One reachable replica of a key is enough.
+//! - *Upon a key that has changed*: read it, and report it if the answer has seen more than the session had.
+//! - *Upon an answer that may lack changes*, because it is the node's first, the node has restarted, or partitions have
+//!   moved: list all keys. Read each that differs from what was reported.
+//! - *Upon a list*: report a new key as listed, unless it was read since the list began, or is being read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Where a node's changes stand.
+/// A position in a node's sequence of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// Which start of the node counts them.
+    /// The incarnation that counts them.
     pub run: u64,
     /// How many there were.
     pub changes: u64,
 }
 
-/// What a node says to whoever follows some of its keys.
+/// A node's response to a watch: the keys that have changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct News<K> {
-    /// From where to ask on.
+    /// The position for the next request.
     pub position: Position,
     /// Keys that have changed.
     pub keys: Vec<K>,
@@ -40,7 +39,7 @@ pub struct News<K> {
     pub is_all: bool,
 }
 
-/// What is to be done for somebody who follows keys.
+/// What a watch asks of its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEffect<K> {
     /// Ask a node for news.
@@ -51,7 +50,7 @@ pub enum WatchEffect<K> {
     List,
 }
 
-/// What is known of keys `K` that somebody follows, which show states `S`.
+/// A client's watch on keys `K`, which have states `S`.
 #[derive(Clone, Debug)]
 pub struct Watch<K, S> {
     nodes: BTreeMap<NodeId, Option<Position>>,
@@ -82,7 +81,7 @@ impl<K: Clone + Ord, S: PartialEq> Default for Watch<K, S> {
 }
 
 impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
-    /// One that goes on with a session which has seen something of these keys, with whether they had a value then.
+    /// Resumes the watch of a session that has seen these keys. The flag says whether a key had a value then.
     pub fn of(seen: impl IntoIterator<Item = (K, bool)>) -> Self {
         Self { known: seen.into_iter().map(|(key, is_there)| (key, (None, is_there))).collect(), ..Self::default() }
     }
@@ -146,7 +145,7 @@ impl<K: Clone + Ord, S: PartialEq> Watch<K, S> {
         }
     }
 
-    /// A list has found a key. Returns whether that is to be told as it was found.
+    /// A list has found a key. Returns whether the caller must report it as listed.
     pub fn found(&mut self, key: K, state: S, out: &mut Out<K>) -> bool {
         let Some(list) = &mut self.list else { return false };
         list.found.insert(key.clone());
@@ -202,7 +201,7 @@ mod tests {
         News { position: Position { run: 1, changes }, keys: keys.to_vec(), is_all }
     }
 
-    /// Lists these. Returns what is told as it was found.
+    /// Lists these keys. Returns those to report as listed.
     fn listed(
         watch: &mut Watch<&'static str, u32>,
         found: &[(&'static str, u32)],
@@ -231,7 +230,7 @@ mod tests {
         watch
     }
 
-    /// Once both the list and the read told the key: twice the same, or the older state last.
+    /// Once both the list and the read reported the key: twice the same, or the older state last.
     #[test]
     fn a_list_does_not_tell_a_key_that_is_being_read() {
         let (mut watch, mut out) = (Watch::<u8, u8>::default(), Vec::new());
@@ -279,7 +278,7 @@ mod tests {
         assert!(watch.is_up_to_date() && !watch.known.contains_key("a"));
     }
 
-    /// Nobody knows what the keys showed to the program that has kept its session.
+    /// A resumed watch does not know which states its program has seen.
     #[test]
     fn who_goes_on_with_a_session_reads_all_that_it_has_seen() {
         let mut watch = Watch::<_, u32>::of([("a", true), ("b", true), ("gone", false)]);

@@ -26,11 +26,11 @@ use crate::{Defect, Options, ProtocolVersion};
 pub struct Presence {
     /// How far it has come.
     pub stage: Stage,
-    /// Of its layout, or of the one that it would found.
+    /// The cluster version of its layout, or of the one that it would found.
     pub version: ProtocolVersion,
-    /// The same.
+    /// The origin of that layout.
     pub origin: u64,
-    /// The same.
+    /// The ring epoch of that layout.
     pub epoch: RingEpoch,
 }
 
@@ -46,7 +46,7 @@ pub enum Stage {
 }
 
 impl Presence {
-    /// Of a node that answers in version 18, which has no such question.
+    /// The presence of a node of version 18, which lacks this request.
     pub const OF_V18: Self =
         Self { stage: Stage::Member, version: ProtocolVersion::V18, origin: 0, epoch: RingEpoch(0) };
 
@@ -85,7 +85,7 @@ pub enum Step {
     },
 }
 
-/// What to do after one round of questions. `first` is the layout that the configuration would found.
+/// What to do after one round of peer requests. `first` is the layout that the configuration would found.
 #[must_use]
 pub fn step(first: &Layout, me: NodeId, answers: &BTreeMap<NodeId, Presence>, options: Options) -> Step {
     let strangers = answers.iter().filter(|(_, presence)| !presence.is_founder_of(first));
@@ -101,7 +101,7 @@ pub fn step(first: &Layout, me: NodeId, answers: &BTreeMap<NodeId, Presence>, op
     Step::Wait { silent, differing }
 }
 
-/// The first layout at the newest cluster version that all who have answered can take part in.
+/// The first layout, at the newest cluster version that all responding nodes support.
 #[must_use]
 pub fn founded_with(first: &Layout, answers: &BTreeMap<NodeId, Presence>) -> Layout {
     first.founded_at(answers.values().map(|presence| presence.version).fold(first.version(), Ord::min))

@@ -28,7 +28,7 @@ const POSITION_BITS: u32 = 52;
 pub struct Generation(u16);
 
 impl Generation {
-    /// The last one for which the counters have room.
+    /// The last one that fits into the counters.
     pub const MAX: Self = Self(1_023);
 
     /// The one after this, unless this is the last.

@@ -1,8 +1,8 @@
-//! Whether a node listens to a peer that says hello.
+//! Peer handshake: whether a node accepts a peer's hello.
 //!
-//! It asks three things, in this order: whether the peer is a member ([`welcome`]), whether it comes with the data
-//! directory that it had ([`is_current`], [`meet`]), and whether its run could be written down ([`vouches`]). What the
-//! peer makes of the answers is in [`crate::membership::identity`].
+//! The node checks, in this order, that the peer is a member ([`welcome`]), that it has its current data directory
+//! ([`is_current`], [`meet`]), and that its incarnation was stored ([`vouches`]). The peer counts the responses in
+//! [`crate::membership::identity`].
 
 use quorate_ring::NodeId;
 
@@ -14,7 +14,7 @@ use crate::replica::Refusal;
 /// Most peers that are remembered. Far above any cluster; it bounds what forged hellos can make a node store.
 const PEERS_MAX: usize = 4_096;
 
-/// Why a node does not listen to another one.
+/// Why a node refuses a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unwelcome {
     /// Its cluster was founded with other members, partitions or buckets.
@@ -23,21 +23,21 @@ pub enum Unwelcome {
     Unknown,
     /// It is no member any more.
     Former,
-    /// Its data directory lacks what this node was told it holds.
+    /// Its data directory lacks writes that it has reported to this node.
     Copied,
-    /// Its run cannot be remembered now, or another one was accepted meanwhile. It may come again.
+    /// This node cannot store its incarnation now, or has accepted another one meanwhile. It may try again.
     NotRemembered,
 }
 
 impl Unwelcome {
-    /// A node that is told one of these stops serving.
+    /// A node that receives one of these stops serving.
     pub const QUARANTINING: [Self; 2] = [Self::Former, Self::Copied];
 }
 
-/// Whether to listen to a peer whose layouts have this [`Layout::origin`].
+/// Checks the membership of a peer whose layouts have this [`Layout::origin`].
 ///
 /// # Errors
-/// Why not.
+/// The peer is not another member of this cluster.
 pub fn welcome(layout: &Layout, (me, peer): (NodeId, NodeId), origin: u64) -> Result<(), Unwelcome> {
     if origin != layout.origin() {
         Err(Unwelcome::OtherCluster)
@@ -56,7 +56,7 @@ pub fn is_current(layout: &Layout, peer: NodeId, position: Position) -> Result<(
     (Generation::of_position(position) >= layout.generation(peer)).then_some(()).ok_or(Unwelcome::Copied)
 }
 
-/// Whether the run of a peer is new, and has to be written down. So many `others` are remembered beside this peer.
+/// Whether a peer's incarnation is new, so that the node must store it. `others` counts the other remembered peers.
 ///
 /// # Errors
 /// Why it is not accepted.
@@ -71,8 +71,8 @@ pub fn meet(meeting: Meeting, others: impl FnOnce() -> usize) -> Result<bool, Un
     }
 }
 
-/// Whether to tell a peer that its run is remembered, after the attempt to write it down. A node whose disk is full
-/// listens without that: it takes no writes, so it acknowledges nothing that rests on this memory.
+/// Whether the node confirms a peer's incarnation, after trying to store it. With a full disk it accepts the peer
+/// without confirming: it stores no writes, so it acknowledges nothing that depends on this record.
 ///
 /// # Errors
 /// The disk has failed otherwise.

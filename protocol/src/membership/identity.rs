@@ -1,19 +1,18 @@
-//! When a node may serve after a start: its peers say that they know its data directory.
+//! Identity check: after a start, a node serves only when its peers have recognised its data directory.
 //!
 //! **Promise.** Of all data directories ever made or copied under one node's id, at most one serves. A node that forgot
 //! what it has promised or acknowledged would give out dots a second time, and help to choose two states side by side.
 //!
 //! **Rules.**
 //! - *Upon a start*: serve no client and be no replica. Ask every other member ([`crate::membership::incarnation`]).
-//! - *When all others say that they accept and remember this run*: serve.
+//! - *When all others say that they accept and remember this incarnation*: serve.
 //! - *Upon some of them being silent for [`PATIENCE_MICROS`]*: fewer answers are enough, so that a node can start
 //!   while another is down:
 //!   - of a directory that served before: a majority of the members, this node included;
 //!   - of a *new* one: a majority of the others. Any two such majorities share a member, which accepts one new
 //!     directory and refuses another;
-//!   - of one that was *moved*, as every copy made file by file was: all others. Somebody may remember more than the
-//!     rest.
-//! - *Upon other members*: ask them, and stop waiting for those that left or were given up as lost.
+//!   - of one that was *moved*, as every file-by-file copy was: all others. One peer may remember more than the rest.
+//! - *Upon a change of members*: ask the new ones. Stop waiting for those that left or were given up as lost.
 //! - *Upon a refusal by one peer*: serve nothing, also later, unless that same peer takes it back.
 //!
 //! **What can still be missed.** A copy made block by block looks as if it had never moved. If it returns while the
@@ -41,12 +40,12 @@ pub enum Directory {
     Moved,
 }
 
-/// Who has said what of a node's data directory since the node started.
+/// Which peers have accepted or refused a node's data directory since the node started.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IdentityCheck {
     others: BTreeSet<NodeId>,
     directory: Directory,
-    /// Whether each that was heard accepts it.
+    /// For each peer that has responded, whether it accepts the directory.
     words: BTreeMap<NodeId, bool>,
     is_patient: bool,
     /// Enough have accepted it. That stays so.
@@ -64,7 +63,7 @@ impl IdentityCheck {
         vouching
     }
 
-    /// A member says whether it accepts and durably remembers this run.
+    /// A member says whether it accepts and durably remembers this incarnation.
     pub fn heard(&mut self, from: NodeId, accepts: bool) {
         if self.words.get(&from) != Some(&accepts) && self.others.contains(&from) {
             self.words.insert(from, accepts);
@@ -72,8 +71,8 @@ impl IdentityCheck {
         }
     }
 
-    /// Whether all of these members that are to be asked have accepted this run. Then none of them takes anything any
-    /// more that an earlier run sent.
+    /// Whether all of these members that the node must ask have accepted this incarnation. They then refuse all that an
+    /// earlier one sent.
     #[must_use]
     pub fn is_accepted_by(&self, members: impl IntoIterator<Item = NodeId>) -> bool {
         let has_accepted = |member| !self.others.contains(&member) || self.words.get(&member) == Some(&true);

@@ -1,28 +1,27 @@
-//! Whether a data directory is the one that a node's peers know, or a copy of it.
+//! Incarnations: how peers tell a node's data directory from a copy of it.
 //!
-//! **Promise.** A peer that was told of a synced write of a node refuses every process of that node whose data
-//! directory lacks the write: one that was restored from a copy, made anew after the disk was lost, or copied and
+//! **Promise.** Once a node has reported a synced write to a peer, the peer refuses every process of that node whose
+//! data directory lacks the write: one that was restored from a copy, recreated after the disk was lost, or copied and
 //! started twice. It never refuses a node that merely crashed.
 //!
 //! **Rules.**
-//! - *Upon each start* a node draws a random number for this *run*, and writes it down with the *position* that it
-//!   finds, synced, before it sends anything. The position says how much the directory holds; it grows with each synced
-//!   write.
-//! - *With each message to a peer* a node states its position as of the last sync. The peer remembers the run and the
-//!   highest position.
-//! - *Upon a hello* the peer says which run it remembers, and the node says where the run *after* that one began
-//!   ([`Since`]). If that is below what the peer was told, the directory lacks something: it is a copy from before, and
-//!   is refused. So is one that knows nothing of the run.
-//! - *Upon a run that a rebuilt directory does not know*: it says that the next one began where its [`Generation`]
-//!   does. That is above every position of earlier directories, and below all of its own.
-//! - *Upon accepting a new run* a peer refuses the runs before it. So of two processes on copies of one directory at
-//!   most one is accepted.
+//! - *Upon each start* a node draws a random id for this *incarnation*. Before it sends anything, it syncs the id and
+//!   the *position* that it finds. The position says how much the directory holds; it grows with each synced write.
+//! - *With each message to a peer* a node states its position as of the last sync. The peer remembers the incarnation
+//!   and the highest position.
+//! - *Upon a hello* the peer names the incarnation that it remembers, and the node says where the *next* one began
+//!   ([`Since`]). If that is below the remembered position, the directory is an old copy, and the peer refuses it. It
+//!   also refuses a directory that does not know the incarnation.
+//! - *Upon an incarnation that a rebuilt directory does not know*: it says that the next one began where its
+//!   [`Generation`] does. That is above every position of earlier directories, and below all of its own.
+//! - *Upon accepting a new incarnation* a peer refuses the incarnations before it. So of two processes on copies of one
+//!   directory at most one is accepted.
 //!
-//! **Why the position at the start**, and not the present one: a copy grows after its start, too. **Why the run after
-//! the remembered one**, and not the present one: a copy that was refused nowhere, restarted, has grown by then.
+//! **Why the position at the start**, and not the present one: a copy grows after its start, too. **Why the incarnation
+//! after the remembered one**, and not the present one: a copy that was refused nowhere, restarted, has grown by then.
 //!
-//! **What can still be missed.** A write that a node told nobody about before it died. A copy that returns while all
-//! who remember are away: [`crate::membership::identity`] says who is waited for.
+//! **What can still be missed.** A write that a node reported to no peer before it died. A copy that returns while all
+//! peers that remember are unreachable: [`crate::membership::identity`] says which peers a node waits for.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +39,7 @@ pub struct IncarnationId(pub u64);
 #[serde(transparent)]
 pub struct Position(pub u64);
 
-/// One start of a node on a data directory.
+/// An incarnation: one start of a node on a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Run {
     /// Its number.
@@ -53,7 +52,7 @@ pub struct Run {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Incarnations(pub Vec<Run>);
 
-/// What became of a run that a peer remembers, by the node's own data directory.
+/// What became of an incarnation that a peer remembers, by the node's own data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Since {
     /// The directory knows nothing of it.
@@ -65,7 +64,7 @@ pub enum Since {
 }
 
 impl Incarnations {
-    /// The run that is under way.
+    /// The incarnation that is under way.
     ///
     /// # Panics
     /// Before the first start.
@@ -75,7 +74,7 @@ impl Incarnations {
         self.0.last().expect("a node that runs was started").id
     }
 
-    /// What became of a run.
+    /// What became of an incarnation.
     #[must_use]
     pub fn since(&self, run: IncarnationId) -> Since {
         match self.0.iter().rposition(|known| known.id == run) {
@@ -91,36 +90,36 @@ impl Incarnations {
 /// What a node remembers of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sighting {
-    /// The last run that it accepted.
+    /// The last incarnation that it accepted.
     pub run: IncarnationId,
-    /// The highest position that it was told in that run.
+    /// The highest position that this incarnation has reported.
     pub position: Position,
 }
 
-/// What a peer was asked about its past, and what it answered.
+/// A node's request about a peer's earlier incarnation, and the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
-    /// The run that was remembered then.
+    /// The incarnation that was remembered then.
     pub run: Option<IncarnationId>,
     /// What became of it.
     pub since: Since,
 }
 
-/// What a node makes of a peer's hello.
+/// A node's verdict on a peer's hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meeting {
-    /// Its run is the one that was accepted last.
+    /// Its incarnation is the one that was accepted last.
     Known,
-    /// Its run is accepted. That must be remembered before the peer is told so.
+    /// Its incarnation is accepted. The node must store that before it confirms it.
     New,
-    /// Another run was accepted since it was asked for its past. It must be asked again.
+    /// The node has accepted another incarnation since its request. It must ask again.
     Overtaken,
-    /// Its data directory lacks what this node was told it holds.
+    /// Its data directory lacks writes that it has reported to this node.
     Copied,
 }
 
 impl Meeting {
-    /// A run of a peer has said hello. `known` is what is remembered of the peer now.
+    /// An incarnation of a peer has said hello. `known` is what is remembered of the peer now.
     #[must_use]
     pub fn with(run: IncarnationId, asked: Asked, known: Option<Sighting>, options: Options) -> Self {
         match known {
@@ -134,7 +133,7 @@ impl Meeting {
 }
 
 impl Sighting {
-    /// A run of the peer says what it holds. Only the accepted one is listened to.
+    /// Notes a position that the peer reports. Only the accepted incarnation counts.
     #[inline]
     pub fn told(&mut self, said: Self) {
         if said.run == self.run {
@@ -142,7 +141,7 @@ impl Sighting {
         }
     }
 
-    /// Whether the peer comes with a directory that holds all that this node was told of.
+    /// Whether the peer's directory holds all that the peer has reported to this node.
     #[must_use]
     pub fn accepts(&self, since: Since, options: Options) -> bool {
         match since {
@@ -173,7 +172,7 @@ mod tests {
         assert!(accepts(12, 55, &crashed) && accepts(13, 1_000, &crashed));
     }
 
-    /// The copy was taken in run 12, at 50; the node went on to 70, and told so.
+    /// The copy was made in incarnation 12, at 50; the node went on to 70, and reported that.
     #[test]
     fn a_copy_is_refused_also_after_it_has_grown_and_started_again() {
         assert!(!accepts(12, 70, &runs(&[(11, 0), (12, 40), (20, 50)])));

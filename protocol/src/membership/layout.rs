@@ -1,8 +1,8 @@
-//! The homes of all keys while members change, and the buckets.
+//! Cluster layout: the members, the buckets, and the replicas of every key, also during rebalancing.
 //!
-//! **Promise.** All nodes agree on one layout after the other, and so on the properties of each bucket. A group of keys
-//! whose homes change has both the old and the new ones until the new ones have taken over what the old ones hold, so
-//! that at any time any two majorities overlap.
+//! **Promise.** All nodes agree on one sequence of layouts, and so on the properties of each bucket. A group of keys
+//! that moves has both its old and its new replicas until the new ones have pulled what the old ones hold. So at any
+//! time any two majorities overlap.
 //!
 //! ```text
 //!   [n1 n2 n3] --begin--> [n1 n2 n3] and [n1 n2 n4] --finish--> [n1 n2 n4]
@@ -10,12 +10,12 @@
 //! ```
 //!
 //! **Rules.**
-//! - A layout never changes: what changes is the one after it, with the next ring epoch.
+//! - A layout is immutable. A change makes a new one, with the next ring epoch.
 //! - A group has one change at a time.
-//! - A former home is *leaving* until the others have taken what it alone may hold. It takes no new writes.
+//! - A former replica is *leaving* until the others have pulled what it alone may hold. It accepts no new writes.
 //! - A bucket that is to keep more copies, or fewer, moves by itself, and joins the others again when it is there.
-//! - A home that has lost what it held is *refilling* until it has taken everything from the others. Nobody counts on
-//!   what it said before that began.
+//! - A replica that has lost its data is *refilling* until it has pulled everything from the others. Its responses from
+//!   before the refill no longer count.
 //!
 //! Sources: Ongaro, *Consensus: Bridging Theory and Practice* (2014) §4.3, joint consensus.
 
@@ -52,9 +52,10 @@ pub use upgrade::UpgradeBlocker;
 /// Buckets whose keys live together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Buckets {
-    /// All that keep so many copies of each key. None does for the layout itself, which has as many as are of use.
+    /// All that keep so many copies of each key. 0 stands for the layout itself, whose copies depend on the cluster's
+    /// size.
     Keeping(u8),
-    /// One that is getting more copies, or fewer, until all its keys live where those of others do that keep as many.
+    /// One whose number of copies is changing, until it has the same replicas as other buckets with the new number.
     Changing(BucketId),
 }
 
@@ -78,7 +79,7 @@ impl Group {
     }
 }
 
-/// Who takes part, who is home to what, and which buckets there are, as of one ring epoch. The default one is empty.
+/// The members, replicas and buckets of one ring epoch. The default one is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Layout {
     /// The cluster version.
@@ -87,10 +88,10 @@ pub struct Layout {
     origin: u64,
     epoch: RingEpoch,
     members: BTreeMap<NodeId, Site>,
-    /// That of the ring of those who are to stay.
+    /// The headroom of the ring of the members that stay.
     headroom: Headroom,
-    /// Former members. Nobody takes part under such an id again: others remember what that node has promised, and which
-    /// of its dots were deleted. They would take the writes of a new one for these.
+    /// Former members. No node may use such an id again: peers remember its promises and its purged dots, and would
+    /// mistake a new node's writes for those.
     gone: BTreeSet<NodeId>,
     /// By partition.
     groups: BTreeMap<Buckets, Vec<Placed>>,
@@ -138,7 +139,7 @@ pub enum Membership {
     Drained,
     /// It is to give away all that it holds.
     Leaves,
-    /// It is gone for good, with what it alone held: nobody waits for it.
+    /// It is gone for good, with what it alone held. No node waits for it.
     Lost,
 }
 
@@ -146,19 +147,19 @@ pub enum Membership {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Written", into = "Written")]
 pub struct Placed {
-    /// The ring epoch at which its homes became what they are.
+    /// The ring epoch at which its replicas became what they are.
     pub since: RingEpoch,
-    /// Its homes: the old and the new ones joined, if it moves.
+    /// Its replicas: the old and the new ones joined, if it moves.
     pub homes: PreferenceList,
     /// The new ones, if it moves.
     pub next: Option<PreferenceList>,
-    /// Former homes that may still hold the only copy of a write.
+    /// Former replicas that may still hold the only copy of a write.
     pub leaving: BTreeSet<NodeId>,
-    /// Homes that have lost what they held.
+    /// Replicas that have lost what they held.
     pub refilling: BTreeSet<NodeId>,
 }
 
-/// The same as it is written.
+/// The serialised form of [`Placed`].
 #[derive(Serialize, Deserialize)]
 struct Written(RingEpoch, Vec<NodeId>, Option<Vec<NodeId>>, BTreeSet<NodeId>, BTreeSet<NodeId>);
 
@@ -186,20 +187,20 @@ impl Placed {
         Placed { since, homes, next: None, leaving: BTreeSet::new(), refilling: BTreeSet::new() }
     }
 
-    /// Whether nothing of it is anywhere but with its homes, and all of them hold what they must.
+    /// Whether the group is at rest: it does not move, and no node is leaving or refilling.
     pub fn is_settled(&self) -> bool {
         self.next.is_none() && self.leaving.is_empty() && self.refilling.is_empty()
     }
 
-    /// Whether one of its homes may have begun with nothing.
+    /// Whether one of its replicas may have begun with nothing.
     pub fn has_newcomers(&self) -> bool {
         self.next.is_some() || !self.refilling.is_empty()
     }
 
-    /// Whether homes can be refilled although some have lost what they held: the others know everything that a majority
-    /// has acknowledged. They must be a majority, too: without one nothing is decided that was left undecided, and so a
-    /// home could never count again. Of two homes only one can be left. That is enough unless a key is undecided, but
-    /// not for the layout itself: no other one could follow.
+    /// Whether the other replicas can refill those that have lost their data. They must know all that a majority has
+    /// acknowledged. They must also be a majority, or undecided states would stay undecided and the refill would never
+    /// end. Of two replicas only one can be left. That is enough unless a key is undecided, but not for the layout
+    /// itself: no further layout could be chosen.
     fn can_refill(&self, group: Group, has_lost: impl Fn(NodeId) -> bool) -> bool {
         let is_left = |home: NodeId| !has_lost(home) && !self.refilling.contains(&home);
         self.homes.halves().into_iter().all(|half| {
@@ -209,7 +210,7 @@ impl Placed {
         })
     }
 
-    /// Gives it other homes. Former homes are leaving.
+    /// Gives it other replicas. Former replicas are leaving.
     fn live_at(&mut self, homes: PreferenceList, next: Option<PreferenceList>, since: RingEpoch) {
         self.leaving.extend(&self.homes);
         self.leaving.retain(|node| !homes.contains(*node));
@@ -295,14 +296,14 @@ impl Layout {
         &self.access
     }
 
-    /// The same for somebody who may not see the users.
+    /// The same for a caller that may not see the users.
     #[must_use]
     pub fn without_users(&self) -> Self {
         let access = Access { quotas: self.access.quotas.clone(), users: BTreeMap::new(), revoked: BTreeMap::new() };
         Self { access: Arc::new(access), ..self.clone() }
     }
 
-    /// Everybody who takes part.
+    /// All members.
     pub fn members(&self) -> &BTreeMap<NodeId, Site> {
         &self.members
     }
@@ -312,7 +313,7 @@ impl Layout {
         self.gone.contains(&node)
     }
 
-    /// Whether a node is to go, or has gone. Nobody may count on a hint that it keeps from now on.
+    /// Whether a node is leaving, lost or gone. No write may rely on a hint that it keeps from now on.
     pub fn is_going(&self, node: NodeId) -> bool {
         let goes = |site: &Site| matches!(site.membership, Membership::Leaves | Membership::Lost);
         self.members.get(&node).is_some_and(goes) || self.is_former_member(node)
@@ -329,7 +330,7 @@ impl Layout {
         self.members.iter().filter(is_there).map(|(node, _)| *node).collect()
     }
 
-    /// The nodes that are home to some group in use.
+    /// The nodes that are replicas of some group in use.
     pub fn replica_nodes(&self) -> BTreeSet<NodeId> {
         self.iter().filter(|(group, _)| self.is_used(*group)).flat_map(|(_, placed)| placed.homes.iter()).collect()
     }
@@ -454,7 +455,7 @@ impl Layout {
         count.ok().and_then(|count| Partitions::new(count).ok()).expect("no more groups than a ring can have")
     }
 
-    /// The ring of those who are to stay. The groups are where it places them, or on the way there.
+    /// The ring of the members that stay. The groups are where it places them, or on the way there.
     pub fn ring(&self) -> RingSpec {
         let stays = self.members.iter().filter(|(_, site)| site.membership == Membership::Stays);
         RingSpec {
@@ -481,7 +482,7 @@ impl Layout {
         })
     }
 
-    /// Ends the move of a group, whose new homes hold all that they must. False if it does not move.
+    /// Ends the move of a group, whose new replicas hold all that they must. False if it does not move.
     pub fn finish(&mut self, group: Group) -> bool {
         self.change(group, |placed| Some((placed.next.clone()?, None)))
     }
@@ -491,7 +492,7 @@ impl Layout {
         self.change(group, |Placed { homes, next, .. }| next.as_ref().map(|_| (homes.old(), None)))
     }
 
-    /// Gives an empty group other homes at once. False if it has them.
+    /// Gives an empty group other replicas at once. False if it has them.
     pub fn place(&mut self, group: Group, to: &PreferenceList) -> bool {
         let since = self.epoch;
         let Some(placed) = self.placed(group) else { return false };
@@ -507,7 +508,8 @@ impl Layout {
         self.placed(group).is_some_and(|placed| placed.leaving.remove(&node))
     }
 
-    /// A home has lost what it held of a group, or some of it. False if it is none, or too few others are whole.
+    /// Marks a replica that has lost data of a group as refilling. False if it is no replica, or too few others are
+    /// intact.
     pub fn refill(&mut self, group: Group, node: NodeId) -> bool {
         let since = self.epoch;
         let Some(placed) = self.placed(group) else { return false };
@@ -519,21 +521,20 @@ impl Layout {
         may_refill
     }
 
-    /// A home has taken everything from the others. False if that was known.
+    /// Ends the refill of a replica that has pulled everything from the others. False if it was not refilling.
     pub fn refilled(&mut self, group: Group, node: NodeId) -> bool {
         self.placed(group).is_some_and(|placed| placed.refilling.remove(&node))
     }
 
-    /// Has a bucket's keys move by themselves from now on, beginning where they are: how many copies it keeps has
-    /// changed.
+    /// Gives a bucket its own groups, on its current replicas, because its number of copies has changed.
     fn set_apart(&mut self, bucket: &BucketProperties) {
         let Group { buckets, .. } = self.group(bucket, PartitionId(0));
         let placed = self.groups.get(&buckets).cloned().unwrap_or_default();
         self.groups.insert(Buckets::Changing(bucket.id), placed);
     }
 
-    /// Has a bucket's keys live with those of others again that keep as many copies, if all of them are at the same
-    /// places. False if they are not.
+    /// Merges a bucket's own groups into those of the buckets with as many copies. False unless all of them are at rest
+    /// on the same replicas.
     pub fn rejoin<'a>(&mut self, bucket: BucketId, aim: impl Fn(Group) -> Option<&'a PreferenceList>) -> bool {
         let since = self.epoch;
         let Some(replicas) = self.buckets.get(&bucket).map(|bucket| bucket.replicas) else { return false };
@@ -546,7 +547,7 @@ impl Layout {
             return false;
         }
         self.groups.remove(&alone);
-        // Whoever acts by an earlier layout may not know where this bucket lives now.
+        // A node with an earlier layout may not know where this bucket lives now.
         self.groups.get_mut(&others).into_iter().flatten().for_each(|placed| placed.since = since);
         true
     }
@@ -557,8 +558,8 @@ impl Layout {
         before.as_ref() != self.members.get(&node)
     }
 
-    /// Forgets a member that is home to nothing and holds nothing that others lack. False if it does. Groups that are
-    /// not used hold nothing; those of more replicas than members stay cannot live elsewhere.
+    /// Forgets a member. False if it is a replica of a group in use, or is still leaving one. Unused groups do not
+    /// count: they hold nothing, and cannot move if they have more replicas than members stay.
     pub fn forget_member(&mut self, node: NodeId, is_used: impl Fn(Group) -> bool) -> bool {
         let holds = |(group, placed): (Group, &Placed)| {
             is_used(group) && (placed.homes.contains(node) || placed.leaving.contains(&node))
@@ -606,7 +607,7 @@ fn origin(ring: &Ring, buckets: &BTreeMap<BucketId, BucketProperties>) -> u64 {
 /// A ring with a table for each replica count that its members can carry.
 ///
 /// # Errors
-/// [`PlacementError`] if the description breaks a limit, or there is nobody.
+/// [`PlacementError`] if the description breaks a limit, or has no member.
 pub fn possible(spec: RingSpec) -> Result<Ring, PlacementError> {
     let most = u8::try_from(spec.members.len()).unwrap_or(u8::MAX).clamp(1, REPLICAS_MAX);
     Ring::new(spec, 1..=most)

@@ -1,35 +1,35 @@
-//! When a partition that moves may go on to its new homes, and a former home may drop what it holds.
+//! Rebalancing: when a partition may switch to its new replicas, and when a former replica may drop its copy.
 //!
-//! **Promise.** A move ends only when every majority of the new homes holds, for each key, everything that was
-//! acknowledged by a majority of the old ones, or agreed on. Nobody drops anything that others lack.
+//! **Promise.** A move ends only when every majority of the new replicas holds, for each key, everything that a
+//! majority of the old ones has acknowledged or chosen. No node drops anything that others lack.
 //!
-//! There is no transfer protocol. Whoever is home to a partition compares what it holds with what others hold, as
-//! always, and takes what it lacks. What is new here is the count of who has done so since the homes changed.
+//! There is no transfer protocol: replicas pull what they lack by the usual anti-entropy sync. This module tracks which
+//! pulls have finished since the replicas changed.
 //!
 //! **Rules.**
-//! - *Upon a group that belongs elsewhere*: it begins to move when all added homes and a majority of the new homes can
-//!   be reached. From then on its operations need them. So a home that is being refilled does not count.
-//! - *Upon the end of a comparison that left nothing out, and of the sync of all that it took*: tell everybody. It
-//!   counts from the ring epoch at which both nodes knew of the change when it began.
-//! - A new home is *full* once it has taken everything from a majority of the old homes. If it was one itself, it
-//!   counts among them.
-//! - *Upon a majority of the new homes being full, and all others that can be reached*: the move ends. Waiting for the
-//!   others is not for safety: until then the partition would bear fewer failures than it seems to, and a blind write
-//!   at a home that has nothing yet would replace nothing.
-//! - *Upon too few of the new homes being up*, while enough old ones are: give the move up. That is safe at any time.
-//! - *Upon a majority of the homes having taken everything from a former one, with no move under way*: that one has
-//!   left, and may drop what it holds.
-//! - *Upon a member that leaves holding nothing that others lack, and no hint*: it asks to be forgotten. Nobody else
-//!   can know that. A hint that it keeps after it has heard that it leaves does not count for a write at `any`.
-//! - *Upon a layout that makes a node a home once more*: it drops what it still holds, before it acts by that layout.
-//!   The others may have removed their records of deleted keys meanwhile, and its old values would come back.
-//! - *Upon a home having lost what it held*, because its disk is damaged: all agree that it has, so that nothing is
-//!   acknowledged any more that counts on it. Then it begins with nothing, and takes everything from the others.
+//! - *Upon a group that belongs elsewhere*: it begins to move when all added replicas and a majority of the new
+//!   replicas can be reached. From then on its operations need them. So a replica that is being refilled does not
+//!   count.
+//! - *Upon a pull that skipped nothing, once all that it brought is durable*: tell all members. It counts only if both
+//!   nodes knew of the change when it began.
+//! - A new replica is *bootstrapped* once it has pulled everything from a majority of the old ones. If it was one
+//!   itself, it counts among them.
+//! - *Upon a majority of the new replicas, and all reachable ones, being bootstrapped*: the move ends. Safety needs
+//!   only the majority. But without the others the partition would survive fewer failures than it seems to, and a blind
+//!   write at an empty replica would replace nothing.
+//! - *Upon too few of the new replicas being up*, while enough old ones are: abort the move. That is always safe.
+//! - *Upon a majority of the replicas having pulled everything from a former one, with no move under way*: that one has
+//!   left, and may drop its copy.
+//! - *Upon a leaving member holding no hint, and nothing that others lack*: it asks to be forgotten. No other node can
+//!   know that. A hint that it keeps after it has heard that it leaves does not count for a write at `any`.
+//! - *Upon a layout that makes a node a replica again*: it wipes its old copy before it acts by that layout. The others
+//!   may have purged tombstones meanwhile, and its old values would come back.
+//! - *Upon a replica losing data* to a damaged disk: the nodes record that in the layout, so that no further
+//!   acknowledgement relies on it. Then it wipes its copy, and pulls everything from the others.
 //!
-//! **Why comparing is enough.** A node that answers a comparison has taken over the new layout before, durably, and
-//! from then on refuses whoever acts by the old one. So nothing can be acknowledged by an old majority any more that
-//! the comparison did not see. States that are accepted and undecided count as left out, whatever their ballot: one of
-//! them may have replaced a chosen one.
+//! **Why anti-entropy is enough.** A node has durably adopted the new layout before it answers a pull that counts. From
+//! then on it refuses requests under the old one. So an old majority can acknowledge nothing that the pull did not see.
+//! Accepted but undecided states count as skipped, whatever their ballot: one may have replaced a chosen state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,7 @@ use crate::quorum::tally::Needed;
 use crate::replica::record::{PartitionRecord, Role, WriteMode};
 use crate::{Options, ProtocolVersion};
 
-/// What a node is to a partition.
+/// A node's role in a partition.
 #[must_use]
 pub fn role(placed: &Placed, node: NodeId) -> Role {
     if placed.refilling.contains(&node) {
@@ -69,19 +69,19 @@ pub fn partition_record(
     PartitionRecord { epoch, since: placed.since.min(epoch), role, write_mode, past: Past::of(promise_floor), version }
 }
 
-/// Whether a node is to take what another one holds of a partition. Nobody takes from a new home while the move
-/// lasts: nearly all of it differs, and an old home has every write that was acknowledged.
+/// Whether `by` pulls a partition from `from`. No node pulls from a new replica during the move: nearly all of its data
+/// differs, and some old replica has each acknowledged write.
 #[must_use]
 pub fn takes(placed: &Placed, by: NodeId, from: NodeId) -> bool {
     let is_filling = placed.next.is_some() && placed.homes.contains(from) && !placed.homes.old().contains(from);
     by != from && !is_filling && placed.homes.contains(by) && matches!(role(placed, from), Role::Home | Role::Leaving)
 }
 
-/// Whether a node that learns a newer layout must first drop what it holds of a partition: it comes back, and the
-/// others have removed since what was deleted; or it has lost some of it, and nobody counts on the rest.
+/// Whether a node that learns a newer layout must first wipe its copy of a partition. Either it returns as a replica,
+/// and the others may have purged tombstones since; or it has lost some data, and no node relies on the rest.
 ///
-/// No move ends without a home that every majority needs. So a node that finds itself such a home was put there by a
-/// recovery, and its copy is what is left.
+/// No move ends without a replica that every majority needs. So a node that finds itself such a replica was put there
+/// by a recovery, and its copy is what is left.
 #[must_use]
 pub fn begins_anew(before: &Placed, after: &Placed, node: NodeId) -> bool {
     let old = after.homes.old();
@@ -92,14 +92,14 @@ pub fn begins_anew(before: &Placed, after: &Placed, node: NodeId) -> bool {
     }
 }
 
-/// Whether a node may remove records of deleted keys, and tell others that it has seen them deleted. While keys move,
-/// another node may hold an old value, and nobody asks that one.
+/// Whether a node may purge tombstones, and confirm them to peers. During rebalancing, a node that the purge does not
+/// ask may hold an old value.
 #[must_use]
 pub fn may_purge(placed: &Placed, node: NodeId) -> bool {
     placed.homes.contains(node) && placed.is_settled()
 }
 
-/// The layout without this node, if it leaves and may go. It must have looked for hints after it knew that it leaves.
+/// The layout without this node, if it leaves and may go. It must check for hints after it learns that it leaves.
 #[must_use]
 pub fn without(layout: &Layout, me: NodeId, has_hints: impl FnOnce() -> bool, options: Options) -> Option<Layout> {
     let leaves = layout.members().get(&me)?.membership == Membership::Leaves;
@@ -109,7 +109,7 @@ pub fn without(layout: &Layout, me: NodeId, has_hints: impl FnOnce() -> bool, op
     layout.after(|next| next.forget_member(me, |group| layout.is_used(group)))
 }
 
-/// Whether a move keeps its keys from being served, which the old homes alone could do.
+/// Whether a move keeps its keys from being served, which the old replicas alone could do.
 fn is_stuck(placed: &Placed, to: &PreferenceList, is_up: impl Fn(NodeId) -> bool) -> bool {
     let has_majority = |homes: &PreferenceList| Needed::majority(homes).is_met(homes, &is_up);
     !has_majority(to) && has_majority(&placed.homes.old())
@@ -119,20 +119,20 @@ fn is_stuck(placed: &Placed, to: &PreferenceList, is_up: impl Fn(NodeId) -> bool
 /// majority twice.
 pub const MOVING_MAX: usize = 32;
 
-/// Who has taken everything from whom, of groups that are moving.
+/// The progress of rebalancing: for each group, which node has finished a pull from which.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Rebalancer(BTreeMap<Group, Taken>);
 
-/// Of one group.
+/// The finished pulls of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Taken {
-    /// Since its homes changed last.
+    /// The ring epoch at which its replicas last changed.
     since: RingEpoch,
     by: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
 impl Rebalancer {
-    /// A node has taken all that another one holds of a group. Both knew the layout of `epoch` when that began.
+    /// Notes that `by` has pulled all of a group from `from`. Both knew the layout of `epoch` when the pull began.
     pub fn taken(
         &mut self,
         layout: &Layout,
@@ -164,7 +164,7 @@ impl Rebalancer {
         self.next_among(layout, aim, is_used, (is_up, |_| true), options)
     }
 
-    /// The same, where only the nodes for which `may_take` holds become new homes.
+    /// The same, where only the nodes for which `may_take` holds become new replicas.
     #[must_use]
     pub fn next_among<'a>(
         &self,
@@ -222,7 +222,7 @@ impl Rebalancer {
         })
     }
 
-    /// Whether a partition that moves waits until a node has taken what another one holds.
+    /// Whether some group waits for `by` to pull from `from`.
     #[must_use]
     pub fn wait_for(&self, layout: &Layout, by: NodeId, from: NodeId) -> bool {
         layout.iter().any(|(group, placed)| {
@@ -230,14 +230,14 @@ impl Rebalancer {
         })
     }
 
-    /// Whether a node has taken all that another one holds of a group, since its homes became what they are.
+    /// Whether `by` has pulled all of a group from `from` since the group's replicas last changed.
     #[must_use]
     pub fn has_taken(&self, layout: &Layout, group: Group, (by, from): (NodeId, NodeId)) -> bool {
         let sources = layout.get(group).and_then(|placed| self.sources(group, placed, by, Options::default()));
         sources.is_some_and(|sources| sources.contains(&from))
     }
 
-    /// Those from whom a node has taken everything since the homes became what they are.
+    /// The nodes from which `by` has pulled everything since the group's replicas last changed.
     fn sources(&self, group: Group, placed: &Placed, by: NodeId, options: Options) -> Option<&BTreeSet<NodeId>> {
         let counts_again =
             options.has(Defect::TakenCountsAgain) || (options.has(Defect::LeftDuringMove) && !placed.has_newcomers());
@@ -245,8 +245,8 @@ impl Rebalancer {
         self.0.get(&group).filter(counts).and_then(|taken| taken.by.get(&by))
     }
 
-    /// Whether a home has taken everything that the old ones, or those that are left, have agreed on or acknowledged by
-    /// a majority: there is no majority of them without one that it has taken from.
+    /// Whether a replica has pulled all that a majority of the old replicas has chosen or acknowledged: every such
+    /// majority contains one of its sources.
     fn is_full(&self, group: Group, placed: &Placed, node: NodeId, options: Options) -> bool {
         let old = placed.homes.old();
         let sources = self.sources(group, placed, node, options);
@@ -350,7 +350,7 @@ mod tests {
         assert_eq!(next(&moves, 0), finished(&layout));
     }
 
-    /// Two nodes that died while they joined once blocked keys whose three old homes were all up.
+    /// Two nodes that died while they joined once blocked keys whose three old replicas were all up.
     #[test]
     fn a_move_is_given_up_while_only_its_old_homes_have_a_majority() {
         let layout = moving(&layout(&[1, 2, 3]), &[3, 4, 5]);

@@ -1,20 +1,19 @@
-//! The register by which all nodes agree on one layout after the other.
+//! Layout register: the Paxos register by which all nodes agree on one sequence of layouts.
 //!
 //! **Promise.** No two layouts have the same ring epoch. Each was chosen by nodes that act by the one before it.
 //!
-//! The newest layout is the value of one key, which lives, moves and is compared like any other. No client reaches its
-//! bucket. Whoever wants another layout makes it of the newest one that it knows, then looks at the register at
-//! `linearizable`, and does what [`step`] says. Each node looks now and then although it wants nothing: whoever wrote
-//! the last one may have died before it could tell.
+//! The newest layout is the value of one key, which is placed, moved and synced like any other. No client reaches its
+//! bucket. A node derives its proposal from the newest layout that it knows, reads the register at `linearizable`, and
+//! does what [`step`] says. Each node also reads it now and then without a proposal: the last writer may have died
+//! before it announced its layout.
 //!
 //! **Rules.**
-//! - *Upon a newer layout in the register*: learn it, durably, and write nothing. What was wanted may make no sense any
-//!   more.
-//! - *Upon an older one than this node knows*: that one was made without the register ([`Loss`](crate::membership::layout::Loss)).
-//!   Write it, if the register is still what was looked at.
-//! - *Upon the layout that this node knows, or none*: write the next one, if the register is still what was looked at.
-//! - *Upon the answer*: the layout in the state that comes with it was chosen, whoever wrote it. Learn it.
-//! - *Upon no answer*: look again. A member that leaves [backs off](backoff_micros) first.
+//! - *Upon a newer layout in the register*: learn it, durably, and write nothing. The proposal may be obsolete.
+//! - *Upon an older one than this node knows*: a [recovery](crate::membership::layout::Loss) made the known one without
+//!   the register. Write it by compare-and-set.
+//! - *Upon the layout that this node knows, or none*: write the next one by compare-and-set.
+//! - *Upon the answer*: learn the layout in its state. It was chosen, even if another node wrote it.
+//! - *Upon no answer*: read again. A member that leaves [backs off](backoff_micros) first.
 //!
 //! A second try can do no harm: a version of the register has one successor.
 
@@ -47,12 +46,11 @@ pub enum Step {
     Learn(Layout),
     /// Change the register so.
     Write(Change),
-    /// Nothing. If another layout was wanted, this node has heard of a newer one since.
+    /// Nothing. If this node had a proposal, it has learned a newer layout since.
     Rest,
 }
 
-/// What a node does that knows one layout, has made `next` of it if it wants another one, and has then found the
-/// register to hold this state.
+/// What a node does after it has read `held` from the register. `next` is its proposal, derived from `known`.
 ///
 /// # Errors
 /// The register holds something that this build cannot read.
@@ -66,7 +64,7 @@ pub fn step(
     let ignores_it = next.is_some() && options.has(Defect::NewerLayoutIgnored);
     let next = match layout(held)?.filter(|found| found != known && !ignores_it) {
         Some(found) if found.epoch() > known.epoch() => return Ok(Step::Learn(found)),
-        // If it is only older because this node has heard of a newer one since, it is not there any more.
+        // If the register has changed since the read, the compare-and-set fails.
         Some(found) if found.epoch() < known.epoch() => Some(known),
         Some(_another_of_the_same_epoch) => None,
         None => next,
@@ -95,12 +93,12 @@ pub fn layout(state: &PaxosState) -> Result<Option<Layout>, postcard::Error> {
     state.values().next().map(|value| postcard::from_bytes(&value)).transpose()
 }
 
-/// Each member acts at least once in this many turns, whoever else is up.
+/// Each member acts at least once in this many rounds, whichever other members are up.
 const TURNS: u64 = 16;
 
-/// Whether it is up to this node to want the next layout: to the first member that is up.
-/// That one may be unable to, because its disk is full or it reaches few others. So each member does it now and then,
-/// as its `turn` counts up. Two at a time do no harm, they only compete.
+/// Whether this node proposes the next layout. The first member that is up does so. But its disk may be full, or it may
+/// reach few peers. So each member also proposes now and then, as its `round` counts up. Two proposers at a time only
+/// compete.
 #[must_use]
 pub fn is_to_propose(known: &Layout, me: NodeId, is_up: impl Fn(NodeId) -> bool, turn: u64) -> bool {
     let is_there =
@@ -109,7 +107,7 @@ pub fn is_to_propose(known: &Layout, me: NodeId, is_up: impl Fn(NodeId) -> bool,
     first == Some(me) || is_to_look(known, me, turn)
 }
 
-/// Whether this turn is a member's own. Then it looks at the register, also if it wants nothing.
+/// Whether a member reads the register in this round, even without a proposal.
 #[must_use]
 pub fn is_to_look(known: &Layout, me: NodeId, turn: u64) -> bool {
     turn % TURNS == me.0 % TURNS && known.members().contains_key(&me)

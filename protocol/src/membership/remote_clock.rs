@@ -1,11 +1,11 @@
-//! Another process's monotonic clock, as far as it can be known from here.
+//! Remote clock bound: a lower bound on another process's monotonic clock.
 //!
 //! **Promise.** [`RemoteClock::at_least`] is never above what the other clock shows at that moment. A time limit
 //! translated by it may fall due early, never late.
 //!
-//! **How.** A process says what its clock shows; whoever hears it notes what its own clock shows then. The message took
-//! some time, so the other clock showed at least that much at that moment, and has gone on since. The delay need not be
-//! known: a long one only makes the bound lower.
+//! **How.** A process sends its clock reading, and the receiver notes its own clock on arrival. The message took some
+//! time, so the sender's clock showed at least that reading then, and has advanced since. The delay need not be known:
+//! a long one only makes the bound lower.
 //!
 //! **Assumptions.** Clocks whose rates differ by less than 1 in 100, and that do not stand still while their
 //! process is there. Clocks that a time service adjusts differ by 1 in 1000 at most. A stopped process is no trouble
@@ -26,9 +26,9 @@ const AGE_FACTOR: u64 = 10;
 /// What is known of another process's clock. It holds for that process only, so for one connection to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoteClock {
-    /// What it showed,
+    /// A reading of the remote clock.
     shown: Tick,
-    /// at some moment before the clock here showed this.
+    /// The local time at which that reading arrived.
     heard: Tick,
 }
 
@@ -46,7 +46,7 @@ impl RemoteClock {
         Tick(self.shown.0.saturating_add(later - drift(later)).saturating_sub(earlier.saturating_add(drift(earlier))))
     }
 
-    /// Takes in that it showed `shown` at some moment before `heard`, if that tells more than what was known.
+    /// Adopts the reading `shown`, which arrived at `heard`, unless it lowers the bound.
     pub fn hear(&mut self, shown: Tick, heard: Tick) {
         if shown >= self.at_least(heard) {
             *self = Self { shown, heard };
@@ -87,8 +87,7 @@ mod tests {
         assert_eq!(far.at_least(Tick(SECOND)), Tick(0));
     }
 
-    /// The far clock runs as fast as it may, or as slowly, and the delay is arbitrary: the bound is below what it
-    /// shows.
+    /// The remote clock runs as fast or as slowly as it may, with any delay: the bound is never above it.
     #[test]
     fn the_bound_is_never_above_what_the_clock_shows() {
         for permille in [991_u64, 1_000, 1_009] {

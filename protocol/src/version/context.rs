@@ -1,4 +1,4 @@
-//! Dots and causal contexts: which writes somebody has seen.
+//! Version vectors: dots, and the causal contexts that say which writes a client or replica has seen.
 //!
 //! **Promise.** A [`Context`] is a set of [`Dot`]s, kept small: a version vector for the contiguous part of each actor
 //! and a *cloud* of exceptions above it. Its representation is canonical, so equal sets are equal values.
@@ -22,17 +22,17 @@ use crate::ids::KeyEpoch;
 use crate::paxos::Ballot;
 use crate::version::sorted::SortedMap;
 
-/// Who gave out a dot.
+/// The issuer of a dot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Actor {
     /// A node that coordinated an eventual write, in one of its key epochs.
     Node {
         /// The node.
         node: NodeId,
-        /// Which run of dots of that node.
+        /// Its key epoch.
         epoch: KeyEpoch,
     },
-    /// A key's linearizable chain, by the ballot at which it began: a chain that begins again gives out other dots.
+    /// A key's Paxos register, by the ballot at which it began: a register that begins again issues other dots.
     Chain(Ballot),
 }
 
@@ -48,7 +48,7 @@ impl fmt::Display for Actor {
 /// The name of one eventual write: the `n`th that its actor gave out for the key. Never given out twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dot {
-    /// Who gave it out.
+    /// Its issuer.
     pub actor: Actor,
     /// Counts from 1.
     pub n: u64,
@@ -110,7 +110,7 @@ impl TryFrom<Claimed> for Context {
 }
 
 impl Context {
-    /// The context of somebody who has seen nothing.
+    /// The context without any dot.
     #[must_use]
     pub fn empty() -> Self {
         Self::default()

@@ -1,5 +1,5 @@
-//! A hybrid logical clock: the time of day plus a counter per millisecond. It does not run backwards when it is set
-//! back a little. Its "wall clock" is the median of the members' clocks.
+//! Hybrid logical clock: the time of day plus a counter per millisecond. It does not run backwards when it is set back
+//! a little. Its "wall clock" is the median of the members' clocks.
 //!
 //! **Promise.** A stamp is never more than [`AHEAD_MS_MAX`] ahead of the wall clock. While the wall clock runs, or is
 //! set back by less than that, stamps grow strictly, and past every stamp that was followed. No safety argument rests

@@ -1,4 +1,4 @@
-//! Contexts as clients hold them: opaque, bound to one key, and authenticated.
+//! Sealed contexts, as clients hold them: opaque, bound to one key, and authenticated.
 //!
 //! **Promise.** A context that [`ContextSeal::open`] accepts was given out by this cluster for this very bucket and
 //! key. A forged or misapplied context would delete data, so it is refused instead.
@@ -43,7 +43,7 @@ impl SealedContext {
         &self.0
     }
 
-    /// The context inside, unchecked: for traces and judges. A node must use [`ContextSeal::open`].
+    /// The context inside, unchecked: for traces and checkers. A node must use [`ContextSeal::open`].
     #[must_use]
     pub fn peek(&self) -> Option<Context> {
         postcard::from_bytes(self.0.get(HEADER_BYTES..)?).ok()

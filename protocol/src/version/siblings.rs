@@ -1,4 +1,4 @@
-//! The versions of one key that nobody has replaced: a dotted version vector set.
+//! Siblings: the versions of one key that no write has replaced, as a dotted version vector set.
 //!
 //! **Promise.** [`Siblings`] is a join semilattice: [`Siblings::merge`] is idempotent, commutative and associative, so
 //! replicas that have merged the same writes hold the same value in whatever order they came. A version disappears only
@@ -11,15 +11,15 @@
 //!   not covered by the other's context.
 //!
 //! **Invariants.** Every live dot is covered by the context. A tombstone is a live version whose body is absent: it
-//! must travel like any other write, or a deleted value would come back from a replica that missed the delete. A value
-//! that has expired needs no tombstone: it stays in the context, and whoever has missed it takes it from there.
+//! must travel like any other write, or a deleted value would come back from a replica that missed the delete. An
+//! expired value needs no tombstone: its dot stays in the context, from which other replicas learn that it is gone.
 //!
-//! **Deviation from the source.** The literal DVVSet triple `{id, counter, [values]}` assumes that whoever holds `(i,
-//! 5)` also knows `(i, 1..4)`; it can never ship a delta, and a coordinator that forgot its past silently deletes data.
+//! **Deviation from the source.** The literal DVVSet triple `{id, counter, [values]}` assumes that a node with `(i, 5)`
+//! also knows `(i, 1..4)`; it can never ship a delta, and a coordinator that forgot its past silently deletes data.
 //! Dots with a causal context and a cloud of exceptions carry the same meaning without that assumption.
 //!
-//! Hashes, sets, sorted sets, lists and counters lie beside the versions, under the same context: `places` says how
-//! they merge, `edit` how they change. A reader is shown each as one more version.
+//! Hashes, sets, sorted sets, lists and counters lie beside the versions, under the same context: `crdt.rs` says how
+//! they merge, `edit.rs` how they change. A reader sees each as one more version.
 //!
 //! Two live versions with one operation id are one write, applied twice by a retry. They are *shown* as one
 //! ([`Siblings::visible`]) but stored as two: dropping one inside `merge` would break associativity.
@@ -225,7 +225,7 @@ impl Siblings {
         &self.0.known.seen
     }
 
-    /// The same, and what single places know beyond that.
+    /// The context, and what single CRDT fields have seen beyond it.
     #[must_use]
     pub fn known(&self) -> &Known {
         &self.0.known
@@ -242,13 +242,13 @@ impl Siblings {
         self.0.places.iter().map(|(_, (dot, _), _)| *dot)
     }
 
-    /// The dots of its values, entries, counts and expiry dates: of all but what tells of a removal.
+    /// The dots of its values, entries, counts and expiry dates: of everything except removals.
     pub fn value_dots(&self) -> impl Iterator<Item = Dot> {
         let versions = self.live().filter(|(_, version)| version.value().is_some()).map(|(dot, _)| dot);
         versions.chain(self.0.places.iter().filter_map(|(_, (dot, _), item)| item.hlc().map(|_| *dot)))
     }
 
-    /// The dots of what it holds at one place.
+    /// The dots of what it holds in one field.
     fn dots_at(&self, place: &Place) -> impl Iterator<Item = Dot> {
         let versions = self.0.live.keys().copied().filter(move |_| *place == Place::Value);
         versions.chain(self.0.places.0.get(place).into_iter().flat_map(|items| items.keys().map(|(dot, _)| *dot)))
@@ -318,7 +318,7 @@ impl Siblings {
         Self(Arc::new(Content { known: dots.fold(Context::empty(), Context::with).into(), ..Content::clone(&self.0) }))
     }
 
-    /// Forgets what places know beyond the key. Only a planted bug wants that.
+    /// Forgets what fields know beyond the key. Only a planted bug wants that.
     pub(crate) fn forget_ahead(&mut self) {
         let Content { known, live, places } = Arc::make_mut(&mut self.0);
         known.ahead.retain(|place, _| places.0.contains_key(place) || (*place == Place::Value && !live.is_empty()));
@@ -350,8 +350,8 @@ impl Siblings {
         self.expires_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }
 
-    /// Takes out the values that have expired, as if something had replaced them: whoever merges this loses them too,
-    /// and nothing that they had replaced comes back.
+    /// Removes expired values as if a write had replaced them. A replica that merges this state drops them too, and
+    /// nothing that they had replaced comes back.
     pub fn expire(&mut self, now_ms: u64) {
         if self.has_expired(now_ms) {
             let (has_expired, content) = (self.0.expired(now_ms), Arc::make_mut(&mut self.0));
@@ -372,7 +372,7 @@ impl Siblings {
         self.0.live.keys().filter(|dot| !context.covers(**dot)).count()
     }
 
-    /// True when all that is live was made by a chain.
+    /// True when Paxos wrote all that is live.
     #[must_use]
     pub fn is_of_chain(&self) -> bool {
         self.0.live.keys().copied().chain(self.item_dots()).all(|dot| matches!(dot.actor, Actor::Chain(_)))
@@ -412,7 +412,7 @@ impl Siblings {
         for (kind, mut stamp) in places.newest() {
             let body = match kind {
                 Some(kind) => collection(kind, places.entries(kind)).body().expiring(self.0.collection_expires_ms()),
-                // It comes first.
+                // The counter comes first, so `shown` holds only plain versions so far.
                 None => {
                     let newest = shown.pop().inspect(|(dot, version)| stamp = stamp.max((version.hlc, *dot)));
                     let body = newest.as_ref().map_or(&Body::Tombstone, |(_, version)| &version.body);
@@ -532,7 +532,7 @@ impl Content {
             .expires_ms(self.live.values().map(|version| version.hlc).filter(is_followed).max().unwrap_or(Hlc(0)))
     }
 
-    /// Tells the places whose items have expired. Counts do so with the value that they are added to.
+    /// Returns a test for the fields whose items have expired. Counts expire with the value that they are added to.
     fn expired(&self, now_ms: u64) -> impl Fn(&Place) -> bool + use<> {
         let is_counted = self.places.0.contains_key(&Place::Value);
         let counter = is_counted && self.versions().pop().is_some_and(|(_, newest)| newest.has_expired(now_ms));

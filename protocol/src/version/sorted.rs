@@ -1,4 +1,4 @@
-//! Maps of a few entries, kept as one sorted array.
+//! Sorted maps: a few entries in one sorted array.
 //!
 //! Contexts, sibling sets and tables of operations mostly hold one to three entries and are made, copied and compared
 //! with every message: a tree would take a kilobyte or two for the first entry. Here that one needs no allocation.

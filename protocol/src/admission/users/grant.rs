@@ -1,4 +1,4 @@
-//! One right of a user, written `RIGHT:BUCKET` or `RIGHT:BUCKET/PREFIX`. The bucket `*` stands for all.
+//! Grants: one right of a user, written `RIGHT:BUCKET` or `RIGHT:BUCKET/PREFIX`. The bucket `*` stands for all.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! What can be done to a collection or a counter, and at which levels.
+//! Collection commands: the changes of a collection or a counter, and the levels that allow them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ const WORDS_MAX: usize = 2 * COMMAND_ENTRIES_MAX;
 /// A change of a collection or a counter. Its result is a decimal number, unless it says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
-    /// Puts entries into a hash, a set or a sorted set. Tells how many are new.
+    /// Puts entries into a hash, a set or a sorted set. Returns how many are new.
     Put {
         /// Into what.
         kind: Kind,
@@ -24,7 +24,7 @@ pub enum Command {
         /// Whether those count as new whose value changes.
         counts_changed: bool,
     },
-    /// Removes fields or members. Tells how many were there.
+    /// Removes fields or members. Returns how many were there.
     Remove {
         /// From what.
         kind: Kind,
@@ -32,9 +32,9 @@ pub enum Command {
         #[serde(deserialize_with = "at_most::<_, _, COMMAND_ENTRIES_MAX>")]
         names: Vec<Bytes>,
     },
-    /// Adds a whole number. Tells the sum.
+    /// Adds a whole number. Returns the sum.
     Add(Counter, i64),
-    /// Adds to the score of a member. Tells the sum, or nothing if it was not to be put.
+    /// Adds to the score of a member. Returns the sum, or nothing if it was not to be put.
     AddScore {
         /// The member.
         member: Bytes,
@@ -43,9 +43,9 @@ pub enum Command {
         /// When.
         only: Only,
     },
-    /// Pushes values onto a list, one after the other. Tells its length.
+    /// Pushes values onto a list, one after the other. Returns its length.
     Push(End, #[serde(deserialize_with = "at_most::<_, _, COMMAND_ENTRIES_MAX>")] Vec<Bytes>),
-    /// Takes entries out. Tells them as a [`Collection`](super::Collection), in the order in which they were taken.
+    /// Removes entries. Returns them as a [`Collection`](super::Collection), in the order of removal.
     Pop {
         /// Of what.
         kind: Kind,
@@ -56,16 +56,16 @@ pub enum Command {
         /// Decides which members of a set.
         seed: u64,
     },
-    /// Keeps of a list what [`span`](super::span) says. Tells nothing.
+    /// Keeps of a list what [`span`](super::span) says. Returns nothing.
     Trim(i64, i64),
-    /// Replaces the value at an index of a list. Tells nothing.
+    /// Replaces the value at an index of a list. Returns nothing.
     Set(i64, Bytes),
-    /// Has the key expire at this time, in milliseconds since 1970, or never. Tells whether it is there. Below
+    /// Has the key expire at this time, in milliseconds since 1970, or never. Returns whether it is there. Below
     /// `linearizable` it must be a collection.
     Expire(Option<u64>),
-    /// Deletes the key. Tells whether it was there.
+    /// Deletes the key. Returns whether it was there.
     Delete,
-    /// Deletes a plain value. Tells it as a list of one value, or of none.
+    /// Deletes a plain value. Returns it as a list of one value, or of none.
     Take,
 }
 
@@ -136,7 +136,7 @@ impl Command {
         }
     }
 
-    /// Whether it may be sent again below `linearizable` if nobody knows what became of it.
+    /// Whether a client may retry it below `linearizable` after an unknown outcome.
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
         matches!(self, Self::Put { .. })

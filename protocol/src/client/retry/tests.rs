@@ -1,4 +1,4 @@
-//! One operation's sendings, driven by hand: what each answer lets its client conclude.
+//! Client retries, driven step by step: what a client may conclude from each answer.
 
 use super::*;
 use crate::api::failure::Reason;
@@ -161,7 +161,7 @@ fn a_level_that_every_coordinator_calls_unreachable_fails_at_once() {
     assert_eq!(ended(&story.fails(2, Trouble::NotSent)), Some(Outcome::NotApplied));
 }
 
-/// One node's clock was two minutes slow. It refused what it took for the future, and clients asked nobody else.
+/// One node's clock was two minutes slow. It refused ids as issued in the future, and clients asked no other node.
 #[test]
 fn an_operation_from_the_future_of_one_coordinator_goes_to_the_next_and_fails_at_once_where_all_agree() {
     let mut story = Story::begin(Nature::Change);
@@ -180,7 +180,7 @@ fn an_overloaded_coordinator_among_unreachable_ones_is_worth_another_round() {
     assert!(matches!(effects[..], [ClientEffect::SetTimer(ClientTimer::Backoff, _)]), "{effects:?}");
 }
 
-/// Found by simulation: a first sending that began late replaced what another client had written after the retry was
+/// Found by simulation: a first attempt that began late replaced what another client had written after the retry was
 /// answered.
 #[test]
 fn an_eventual_write_is_sent_again_only_when_its_first_sending_can_begin_no_more() {
@@ -192,7 +192,7 @@ fn an_eventual_write_is_sent_again_only_when_its_first_sending_can_begin_no_more
     assert_eq!(sent(&story.out), Some((NodeId(2), Attempt(1))));
 }
 
-/// A coordinator that is no home replica forwards the write, and may then lose that connection.
+/// A coordinator that is no replica forwards the write, and may then lose that connection.
 #[test]
 fn what_a_coordinator_may_have_handed_on_may_still_begin() {
     let mut story = Story::begin(Nature::Write);
@@ -211,7 +211,7 @@ fn an_eventual_write_can_begin_no_more_when_its_deadline_has_come() {
     assert_eq!(begin_by(&out), Some(Tick(deadline.0 - 1)));
 }
 
-/// The earlier user of that id got its failure only after no sending could begin any more.
+/// The earlier user of that id got its failure only after no attempt could begin any more.
 #[test]
 fn a_write_under_a_known_name_begins_in_time_as_well() {
     let mut machine = Attempts::new(AttemptOptions::default(), vec![NodeId(1)], Nature::Write, Attempt(1), DEADLINE, 7);
@@ -247,7 +247,7 @@ fn a_failure_is_told_only_when_no_sending_can_begin_any_more() {
     }
 }
 
-/// With a delay longer than the time to begin, every sending would come too late.
+/// With a delay longer than the time to begin, every attempt would come too late.
 #[test]
 fn an_eventual_write_that_came_too_late_is_given_more_time() {
     let mut story = Story::begin(Nature::Write);
@@ -268,8 +268,7 @@ fn an_unrecorded_answer_to_the_only_sending_is_final() {
     assert_eq!(answered(&story.step(ClientInput::Provisional(Sending(0), "conflict"))), Some("conflict"));
 }
 
-/// T5: the second sending is under way when the first says that the expectation did not hold; the second then applies
-/// the operation.
+/// The second attempt is in flight when the first reports a conflict. The second then applies the operation.
 #[test]
 fn an_unrecorded_answer_to_an_older_sending_is_ignored() {
     let mut story = Story::begin(Nature::Change);
@@ -288,7 +287,7 @@ fn an_unrecorded_answer_counts_once_no_other_sending_can_have_an_effect() {
     assert_eq!(answered(&story.step(ClientInput::Provisional(Sending(0), "conflict"))), Some("conflict"));
 }
 
-/// An earlier sending was lost and may have been applied, so the operation goes on until something is recorded.
+/// An earlier attempt was lost and may have been applied, so the operation goes on until something is recorded.
 #[test]
 fn an_unrecorded_answer_after_a_lost_sending_makes_the_operation_go_on() {
     let mut story = Story::begin(Nature::Change);
@@ -327,7 +326,7 @@ fn a_function_that_does_not_apply_is_final_when_it_is_recorded() {
     );
 }
 
-/// The second sending may have been applied, or may be yet: what the first one says counts for nothing, and ends
+/// The second attempt may have been applied, or may be yet: what the first one says counts for nothing, and ends
 /// nothing.
 #[test]
 fn an_unrecorded_function_that_does_not_apply_makes_the_operation_go_on() {
@@ -353,7 +352,7 @@ fn an_unrecorded_function_that_does_not_apply_makes_the_operation_go_on() {
     );
 }
 
-/// Whether an earlier sending was applied before a later operation of the lane nobody can say.
+/// The key cannot tell whether an earlier attempt was applied before a later operation of the request slot.
 #[test]
 fn a_superseded_retry_leaves_the_outcome_open() {
     let mut story = Story::begin(Nature::Change);
@@ -375,7 +374,7 @@ fn sendings_are_bounded() {
     panic!("never gave up");
 }
 
-/// A client with no open sending may let the nodes forget the operation.
+/// A client with no open attempt may let the nodes forget the operation.
 #[test]
 fn a_sending_is_outstanding_until_its_end_is_heard() {
     let mut story = Story::begin(Nature::Change);

@@ -1,4 +1,4 @@
-//! What can be changed about a layout at somebody's wish: members, buckets, users and quotas.
+//! Layout changes that a caller can request: of members, buckets, users and quotas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::admission::users::{AccessChange, AccessRefusal};
 use crate::api::bucket::{BucketName, BucketProperties, InvalidBucket};
 use crate::{Options, ProtocolVersion};
 
-/// Most buckets of a cluster to which others can be added. All nodes tell each other all of them.
+/// Most buckets up to which a caller can create more. Every layout that nodes exchange contains all of them.
 pub const BUCKETS_MAX: usize = 256;
 
 /// The highest ring epoch that can be asked for. Enough others are left above it.
@@ -27,7 +27,7 @@ pub enum LayoutChange {
     CreateBucket(BucketProperties),
     /// A bucket has these properties from now on.
     SetBucket(BucketProperties),
-    /// Whether moves are paused. Those that have begun continue.
+    /// Whether rebalancing is paused. Moves that have begun continue.
     Pause(bool),
     /// The cluster goes on without these members, although most copies of some keys are gone with them.
     Recover {
@@ -46,7 +46,7 @@ pub enum LayoutChange {
     RaiseEpoch(RingEpoch),
     /// The cluster version rises to this one.
     Finalize(ProtocolVersion),
-    /// A member begins anew, on an empty data directory.
+    /// A member is rebuilt on an empty data directory.
     Rebuild(Rebuild),
 }
 
@@ -88,7 +88,7 @@ pub enum LayoutRefusal {
     Rebuild(#[from] RebuildRefusal),
 }
 
-/// What somebody wants of the members.
+/// A requested change of the members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MemberChange {
     /// A new member takes its share of the keys.
@@ -136,7 +136,7 @@ pub enum MemberChange {
 }
 
 impl MemberChange {
-    /// Whom it is about.
+    /// The node that it concerns.
     #[must_use]
     pub fn node(&self) -> NodeId {
         match self {
@@ -156,7 +156,7 @@ pub enum MemberRefusal {
     /// There is no such member.
     #[error("{node} is no member")]
     NoMember {
-        /// Who was named.
+        /// The node in the request.
         node: NodeId,
     },
     /// The name is taken.
@@ -170,7 +170,7 @@ pub enum MemberRefusal {
         /// Where its owner is.
         address: String,
     },
-    /// Keys could not be kept as often as they must.
+    /// Too few nodes would stay for a bucket's copies.
     #[error("{stay} nodes would stay, and a bucket keeps {replicas} copies of each key: add a node first")]
     TooFew {
         /// How many nodes would stay.
@@ -184,7 +184,7 @@ pub enum MemberRefusal {
         /// The member.
         node: NodeId,
     },
-    /// So many homes of some keys are lost that the others do not know what was acknowledged.
+    /// So many replicas of some keys are lost that the others do not know what was acknowledged.
     #[error(
         "with {node} most copies of some keys would be lost: bring it back, or another one that was given up; only for \
          disks that are gone for good, see `quorate node recover` and its --lost"
@@ -199,7 +199,7 @@ pub enum MemberRefusal {
          one whose disk is gone"
     )]
     MostAreLeft,
-    /// There is nobody to go on.
+    /// No member would be left.
     #[error("no member would be left")]
     NobodyIsLeft,
     /// There is nothing to abort.
@@ -239,7 +239,7 @@ pub enum BucketRefusal {
         /// The name.
         bucket: BucketName,
     },
-    /// What is fixed was to change.
+    /// The change would alter the write mode, which is fixed.
     #[error(
         "write_mode of bucket {bucket} is fixed: create another bucket, and copy the keys with `quorate dump` and \
          `quorate load`"
@@ -248,7 +248,7 @@ pub enum BucketRefusal {
         /// The bucket.
         bucket: BucketName,
     },
-    /// Keys could not be kept as often as they must.
+    /// There are too few nodes for the bucket's copies.
     #[error("bucket {bucket} would keep {replicas} copies of each key on different nodes, and there are {nodes}")]
     TooFewNodes {
         /// The bucket.
@@ -267,7 +267,7 @@ impl Layout {
     /// The layout with this change. The same one if it has the change already.
     ///
     /// # Errors
-    /// [`LayoutRefusal`]: it must not be.
+    /// [`LayoutRefusal`] if the change is not allowed.
     pub fn changed(&self, change: &LayoutChange) -> Result<Self, LayoutRefusal> {
         self.changed_by(change, Options::default())
     }
@@ -323,7 +323,7 @@ impl Layout {
         let first_ring = self.ring_of_replicas(bucket.replicas);
         let add = |next: &mut Self| {
             next.add_groups(&ring);
-            // Nobody has moved groups that hold nothing: some may be with nodes that are gone.
+            // Unused groups may not have moved: some may still be on nodes that are gone.
             for partition in ring.partitions().iter() {
                 let group = Group::keeping(bucket.replicas, partition);
                 if !self.is_used(group)
@@ -347,7 +347,7 @@ impl Layout {
         possible(spec).ok().filter(|ring| ring.table(copies).is_some())
     }
 
-    /// The ring of those who are to stay, if they can keep as many copies as a bucket wants.
+    /// The ring of the members that stay, if they can keep as many copies as a bucket wants.
     fn ring_for(&self, bucket: &BucketProperties) -> Result<Ring, BucketRefusal> {
         let (replicas, spec) = (bucket.replicas, self.ring());
         let nodes = spec.members.len();
@@ -597,7 +597,7 @@ mod tests {
         assert!(matches!(set(&created, &impossible), Err(BucketRefusal::Invalid(_))));
     }
 
-    /// Takes all steps of moves until there are none left, as if every comparison ended at once.
+    /// Runs rebalancing to its end, as if every anti-entropy sync finished at once.
     fn settled(mut layout: Layout) -> Layout {
         let ring = possible(layout.ring()).expect("a ring");
         let everybody: Vec<NodeId> = layout.members().keys().copied().collect();

@@ -1,7 +1,7 @@
-//! Which groups a node drops and refills when its disk is damaged.
+//! Damage repair: which groups a node drops and refills when its disk is damaged.
 //!
-//! **Promise.** It gives up a group only if enough other homes have shown a sum of all that they hold of it: of three
-//! homes, both others. While one of those is away, or is damaged too, they need each other.
+//! **Promise.** It drops a group only if enough other replicas have sent a Merkle sum of their whole copy: with three
+//! replicas, both others. While one of those is unreachable or damaged too, the node keeps its copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ use super::{Group, Layout, Membership, Placed};
 pub struct Damage<'a> {
     layout: &'a Layout,
     me: NodeId,
-    /// For each, the homes that have shown no sum of it.
+    /// For each, the replicas that have sent no sum of it.
     groups: BTreeMap<Group, BTreeSet<NodeId>>,
 }
 
 impl<'a> Damage<'a> {
-    /// Begins with all damaged groups that the node is home to.
+    /// Begins with all damaged groups of which the node is a replica.
     pub fn new(layout: &'a Layout, me: NodeId, is_damaged: impl Fn(Group) -> bool) -> Self {
         let damaged = layout.iter().filter(|(group, placed)| placed.homes.contains(me) && is_damaged(*group));
         Self { layout, me, groups: damaged.map(|(group, _)| (group, BTreeSet::from([me]))).collect() }
@@ -39,7 +39,7 @@ impl<'a> Damage<'a> {
         }
     }
 
-    /// The layout in which the node begins anew with the groups that are left, if there are any.
+    /// The layout in which the node wipes and rebuilds the groups that it can safely drop, if there are any.
     #[must_use]
     pub fn next(self) -> Option<Layout> {
         let Self { layout, me, groups } = self;
@@ -51,7 +51,7 @@ impl<'a> Damage<'a> {
 }
 
 impl Layout {
-    /// The groups that cannot heal, because too few of their copies are whole; each with the homes that cannot read
+    /// The groups that cannot heal, because too few of their copies are whole; each with the replicas that cannot read
     /// theirs, or have dropped it. Only an operator may give up what those alone have acknowledged.
     pub fn beyond_healing(&self, is_unreadable: impl Fn(NodeId, Group) -> bool) -> BTreeMap<Group, BTreeSet<NodeId>> {
         let is_lost = |node| self.members.get(&node).is_some_and(|site| site.membership == Membership::Lost);

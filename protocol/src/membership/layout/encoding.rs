@@ -1,4 +1,4 @@
-//! The bytes of a layout, the same in the register, on the disk and on the wire.
+//! Layout encoding: the same bytes in the register, on the disk and on the wire.
 //!
 //! ```text
 //! cluster version 18:                      origin | epoch | .. | epoch_floor

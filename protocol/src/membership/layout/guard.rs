@@ -1,4 +1,4 @@
-//! What a node checks when it is asked for a change, beside what [`Layout::changed`] refuses.
+//! Layout change guards: what a node checks before a change, beside what [`Layout::changed`] refuses.
 
 use std::fmt;
 
@@ -43,7 +43,7 @@ impl LayoutChange {
         if let Self::CreateBucket(bucket) | Self::SetBucket(bucket) = self { Some(&bucket.name) } else { None }
     }
 
-    /// Whether the register must choose it first. Not a recovery: most of those who would have to agree may be gone.
+    /// Whether the register must choose it first. False for a recovery: most of the register's replicas may be gone.
     #[must_use]
     pub fn needs_agreement(&self) -> bool {
         !matches!(self, Self::Recover { .. })

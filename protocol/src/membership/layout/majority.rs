@@ -1,4 +1,4 @@
-//! Whether every partition keeps its majority without some members.
+//! Majority check: whether every partition keeps its majority if a member stops.
 
 use quorate_ring::NodeId;
 

@@ -1,12 +1,12 @@
-//! Rebuilding a member under its name, after it has lost its data directory.
+//! Node rebuild: a member that has lost its data directory returns under its id.
 //!
 //! **Promise.** The member never votes with what it has forgotten, and its lost directory never serves by this layout
 //! or a later one.
 //!
 //! **Rules.**
 //! - *Upon a rebuild*: the member gets the next [`Generation`], for one new directory. It is refilling in every group
-//!   that it is a replica of, as after damage: nobody counts on what it said before, and it answers nothing until it
-//!   has taken everything from the others.
+//!   that it is a replica of, as after damage: its earlier responses no longer count, and it answers nothing until it
+//!   has pulled everything from the others.
 //! - *Upon a group whose other replicas are no majority*: refuse. They may not know all that was acknowledged.
 //! - *Upon a layout that gives a node another generation than its directory has*: the node does not act by it.
 
@@ -92,7 +92,7 @@ impl Layout {
         self.members.contains_key(&node) && self.rebuilt.get(&node).is_none_or(|rebuilt| rebuilt.claim == claim)
     }
 
-    /// Whether a member has yet to take some keys from the others, because it has lost its copies.
+    /// Whether a member has yet to pull some keys from the others, because it has lost its copies.
     pub fn is_refilling(&self, node: NodeId) -> bool {
         self.iter().any(|(group, placed)| placed.refilling.contains(&node) && self.is_used(group))
     }

@@ -1,14 +1,14 @@
-//! Going on after most copies of some keys are gone for good.
+//! Disaster recovery: a cluster goes on after most copies of some keys are gone for good.
 //!
-//! Any other layout is chosen by the homes of the register. Most of those may be gone too, and then no layout can
-//! follow. So at an operator's wish one node makes this layout alone, and tells the others that are left.
+//! The register's replicas choose every other layout. Most of them may be gone too, and then no layout can follow. So
+//! on an operator's request one node makes this layout alone, and sends it to the surviving nodes.
 //!
 //! **Promise.** Every key is served again, by what is left of it. What was acknowledged may be missing.
 //!
 //! **Rules.**
-//! - Keys of which a majority is left keep their homes, and lose nothing. They move as when one node is given up.
-//! - Elsewhere lost nodes are no longer homes. Those that are left are enough, whatever they hold.
-//! - If no home is left, former homes that still hold the keys are their homes again. That undoes the move.
+//! - Keys of which a majority is left keep their replicas, and lose nothing. They move as when one node is given up.
+//! - Elsewhere lost nodes are no longer replicas. Those that are left are enough, whatever they hold.
+//! - If no replica is left, former replicas that still hold the keys take over again. That undoes the move.
 //! - Keys of which no copy is left begin empty.
 //! - The ring epoch jumps by a random number. So two nodes that make such a layout without knowing of each other do not
 //!   have the same one, and all go on by the higher one.
@@ -46,22 +46,21 @@ impl Layout {
         lost.contains(&node) || self.is_given_up(node)
     }
 
-    /// Whether a majority of the homes is left and holds all that it must. During a move the old homes count: they have
-    /// all that was acknowledged.
+    /// Whether a majority of the replicas is left and holds all that it must. During a move the old replicas count:
+    /// they have all that was acknowledged.
     fn has_majority(&self, placed: &Placed, lost: &BTreeSet<NodeId>) -> bool {
         let old = placed.homes.old();
         Needed::majority(&old).is_met(&old, |node| !self.is_lost(node, lost) && !placed.refilling.contains(&node))
     }
 
-    /// Those who are left of its homes; else of those who were to become its homes, or were some and may hold
-    /// something.
+    /// The surviving old replicas of a group; else its surviving new ones; else former ones that may still hold data.
     fn left_of(&self, placed: &Placed, lost: &BTreeSet<NodeId>) -> Option<PreferenceList> {
         let left = |nodes: Vec<NodeId>| {
             let left: Vec<NodeId> = nodes.into_iter().filter(|node| !self.is_lost(*node, lost)).collect();
             PreferenceList::new(left).ok()
         };
         let old = left(placed.homes.old().iter().collect());
-        // Two at most, so that each keeps its copy (`moves::begins_anew`). They take what further ones hold.
+        // Two at most, so that each keeps its copy (`rebalance::begins_anew`). They pull what further ones hold.
         let former = placed.leaving.iter().copied().filter(|node| !self.is_lost(*node, lost)).take(2);
         old.or_else(|| left(placed.homes.iter().collect())).or_else(|| left(former.collect()))
     }
@@ -71,7 +70,7 @@ impl Layout {
         if let Some(node) = lost.iter().copied().find(|node| !self.members.contains_key(node)) {
             return Err(MemberRefusal::NoMember { node });
         }
-        // A move of the register cannot be given up without its new homes.
+        // A move of the register cannot be given up without its new replicas.
         let register = &self.of(Group::OF_LAYOUT).homes;
         let can_agree = Needed::majority(register).is_met(register, |node| !self.is_lost(node, lost));
         // After a start a node waits for a majority of the members, also of those that hold nothing.
@@ -151,7 +150,7 @@ mod tests {
         let left = six.recovered(&lost, JUMP).expect("three are left");
         for (group, placed) in left.iter() {
             if six.is_used(group) && six.has_majority(six.of(group), &lost) {
-                // Shrunk to two homes, such a group once was moved from the stale one alone.
+                // Shrunk to two replicas, such a group once was moved from the stale one alone.
                 assert_eq!(placed.homes, six.of(group).homes);
                 continue;
             }

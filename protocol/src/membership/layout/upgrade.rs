@@ -1,4 +1,4 @@
-//! The cluster version in the layout, and what keeps it from rising. [`quorate_node::reconfiguration::upgrade`] raises it.
+//! Cluster version: its field in the layout, and what blocks an upgrade. `quorate_node` raises it.
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,14 @@
-//! What a key holds beside plain versions: the entries of a collection, and counts.
+//! CRDTs: the collection entries and counts that a key holds beside plain versions.
 //!
-//! A key is a map of *places*: a field, a member, or the plain value. Each place is a sibling set of its own, and all
-//! share one context. So a removed field needs no tombstone. Siblings at a place are not shown: they merge by rule.
+//! A key is a map of *fields* ([`Place`]): a hash field, a member, or the plain value. Each is a sibling set, and all
+//! share one context. So a removed field needs no tombstone. Readers do not see a field's siblings: they merge by rule.
 //!
 //! **Rules.**
-//! - *Upon merging*: an item stays if both have it, or one has it and the other does not know its dot at that place.
-//! - A place may know of more than the key: a delta tells all that its coordinator knew of the places that it touched.
-//!   The place is *ahead* until the key has seen all of that.
-//! - *Shown at a place*: the newest text, by clock, then dot. If that is a number, or there is none, the counts are
-//!   added.
-//! - A node adds to its own count only. Of that, what was removed last since it began does not count.
+//! - *Upon merging*: an item stays if both have it, or one has it and the other has not seen its dot in that field.
+//! - A field may have seen more than the key: a delta carries its coordinator's whole context of each touched field.
+//!   The field is *ahead* until the key has seen all of that.
+//! - *A field shows* its newest text, by clock, then dot. If that is a number, or there is none, the counts are added.
+//! - A node adds only to its own count. The latest removal since that count began is subtracted from it.
 //! - Of several expiry dates the latest holds, and *never* is later than all.
 //!
 //! Sources: Almeida, Shoker, Baquero, *Delta State Replicated Data Types* (2018); Baquero, Almeida, Lerche, *The
@@ -29,7 +28,7 @@ use crate::version::sorted::SortedMap;
 /// The longest text of a sum.
 const SUM_BYTES: usize = 24;
 
-/// Where in a key something is.
+/// A CRDT field: the part of a key that an item belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Place {
     /// The plain value. Its texts are the key's versions.
@@ -81,12 +80,12 @@ impl Place {
     }
 }
 
-/// Which operations somebody knows of.
+/// The operations that a state has seen, for the whole key and for single fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Known {
     /// Those whose whole effect is known.
     pub(super) seen: Context,
-    /// What places know beyond that. Empty at rest.
+    /// What fields know beyond that. Empty at rest.
     pub(super) ahead: BTreeMap<Place, Context>,
 }
 
@@ -97,7 +96,7 @@ impl From<Context> for Known {
 }
 
 impl Known {
-    /// Whether the effect of an operation on a place is known.
+    /// Whether the effect of an operation on a field is known.
     #[must_use]
     pub fn covers(&self, place: &Place, dot: Dot) -> bool {
         self.seen.covers(dot) || self.ahead.get(place).is_some_and(|ahead| ahead.covers(dot))
@@ -109,7 +108,7 @@ impl Known {
         self.seen.includes(&other.seen) && other.ahead.iter().all(|(place, ahead)| self.at(place).includes(ahead))
     }
 
-    /// All that is known at any place.
+    /// The union of the contexts of all fields.
     #[must_use]
     pub fn anywhere(&self) -> Context {
         self.ahead.values().fold(self.seen.clone(), Context::merged)
@@ -147,7 +146,7 @@ impl Known {
     }
 }
 
-/// What an operation has left at a place.
+/// What an operation has left in a field.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Item {
     Put {
@@ -168,7 +167,7 @@ pub(super) enum Item {
 }
 
 impl Item {
-    /// None of one that is never shown.
+    /// When it was written. None for a removal, which is never shown.
     pub(super) fn hlc(&self) -> Option<Hlc> {
         if let Self::Put { hlc, .. } | Self::Count { hlc, .. } = self { Some(*hlc) } else { None }
     }
@@ -178,16 +177,16 @@ impl Item {
     }
 }
 
-/// The operation that has left an item, and of a `Gone` whose count it was.
+/// The dot that wrote an item and, for a `Gone`, the owner of the removed count.
 pub(super) type Slot = (Dot, Option<Actor>);
 
-/// The items at one place.
+/// The items in one field.
 pub(super) type Items = SortedMap<Slot, Item>;
 
 /// When something was written, in the order in which that is shown.
 pub(super) type Stamp = (Hlc, Dot);
 
-/// The items at all places that have any.
+/// The items in all fields that have any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "Vec<(Place, Items)>")]
 pub(super) struct Places(pub(super) BTreeMap<Place, Items>);
@@ -262,7 +261,7 @@ impl Places {
         self.iter().map(bytes).sum()
     }
 
-    /// Of some items, as the limit of a collection counts.
+    /// The size of some items, as the limit of a collection counts it.
     pub(super) fn size(&self, counts: fn(&Item) -> bool) -> usize {
         let items = self.iter().filter(|(place, _, item)| **place != Place::Expiry && counts(item));
         items.map(|(place, _, item)| place.name().map_or(0, Bytes::len) + item.text_bytes() + ENTRY_BYTES).sum()
@@ -290,7 +289,7 @@ impl Places {
         newest
     }
 
-    /// What is shown at a place. That of the plain value needs its newest version.
+    /// The text that a field shows. For the plain value, pass its newest version.
     pub(super) fn text(&self, place: &Place, version: Option<&Bytes>) -> Option<Bytes> {
         self.0.get(place).map_or(version.cloned(), |items| text(place, items, version))
     }

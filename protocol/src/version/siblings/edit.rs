@@ -1,17 +1,17 @@
-//! What an operation does to the [places](super::crdt) of a key, and what it tells the other replicas.
+//! CRDT operations: how a command changes the [fields](super::crdt) of a key, and its delta for the other replicas.
 //!
-//! **Promise.** An operation replaces at each place what its coordinator had there, and nothing else. So concurrent
+//! **Promise.** An operation replaces in each field what its coordinator had there, and nothing else. So concurrent
 //! ones are all kept, and an add wins over a removal that had not seen it. Counts are exact, also while they are reset.
 //!
 //! **Rules.**
 //! - Every operation takes one dot: also a removal, and also an add of a member that is there.
-//! - Its *delta* has that dot, and of each place that it touched all items and all that was known there.
-//! - A put or delete of the key touches all places. Its delta is the whole state afterwards.
-//! - *Upon removing another node's count*: leave how far it was removed. That node may be adding to it right now.
+//! - Its *delta* has that dot, and the items and the context of each field that it touched.
+//! - A put or delete of the key touches all fields. Its delta is the whole state afterwards.
+//! - *Upon removing another node's count*: note how much was removed. That node may be adding to it right now.
 //! - Only that node drops such a note, once it has no count there. After a crash it is another node in this sense.
-//! - A chain never counts. It puts the sum.
-//! - What has expired is removed first. Only a chain does so with entries and counts: a node may have missed a later
-//!   date. A collection without entries has no expiry.
+//! - A Paxos write keeps no count. It puts the sum.
+//! - An operation first removes what has expired. Only Paxos does so with entries and counts: a single node may have
+//!   missed a later date. A collection without entries has no expiry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
 
-/// A replica that has missed an operation keeps what later deltas know of their places, until it has caught up. So that
-/// this stays small, every so many deltas are the whole state, and all that know more than so many bytes.
+/// A replica that has missed an operation keeps the field contexts of later deltas until it has caught up. To keep them
+/// small, every 64th delta is the whole state, and so is each whose contexts exceed `AHEAD_BYTES_MAX`.
 const WHOLE_EVERY: u64 = 64;
 const AHEAD_BYTES_MAX: usize = 4_096;
 
@@ -42,7 +42,7 @@ pub struct Writer {
     pub dot: Dot,
     /// Its time.
     pub hlc: Hlc,
-    /// The client's name for it.
+    /// Its operation id.
     pub op: Option<OpId>,
     /// It may have been applied before, at that time. So it replaces nothing newer.
     pub is_retry: bool,
@@ -51,7 +51,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A first try.
+    /// A first attempt.
     #[must_use]
     pub fn new(dot: Dot, hlc: Hlc, op: Option<OpId>) -> Self {
         Self { dot, hlc, op, is_retry: false, options: Options::default() }
@@ -67,9 +67,9 @@ impl Writer {
 pub struct Edited {
     /// The key afterwards.
     pub after: Siblings,
-    /// What the last command tells.
+    /// The result of the last command.
     pub result: Bytes,
-    /// The places that they have changed; none if it may be all.
+    /// The fields that they have changed; none if it may be all.
     touched: Option<BTreeSet<Place>>,
 }
 
@@ -136,7 +136,7 @@ impl Siblings {
         if !(only_removes && writer.options.has(Defect::RemovalWithoutDot)) {
             editor.content.known.insert(writer.dot);
         }
-        // A trim also speaks of entries that were removed before, whose places nobody knows any more.
+        // A trim also covers entries that were removed before, whose fields this replica no longer knows.
         let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && !writer.is_chain());
         Ok(Edited { after: Self(Arc::new(editor.content)), result, touched: (!touches_all).then_some(editor.touched) })
     }
@@ -150,7 +150,7 @@ impl Siblings {
     /// The delta of a put or delete that has seen so much.
     ///
     /// # Errors
-    /// It has seen a count that has grown since. Nobody knows any more how much of that it is to replace.
+    /// It has seen a count that has grown since. The replica cannot tell how much of the count to replace.
     pub(crate) fn replacing(&self, seen: Context, body: &Body, writer: Writer) -> Result<Self, Inapplicable> {
         let mut places = Places::default();
         for (place, slot @ (dot, _), item) in self.0.places.iter() {
@@ -183,7 +183,7 @@ fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblin
     if options.has(Defect::DeleteDropsAhead) {
         editor.content.known.ahead.clear();
     }
-    // A collection leaves a tombstone beside its entries: a retry finds its first try by that.
+    // A collection leaves a tombstone beside its entries, by which a retry finds its first attempt.
     let whole = Collection::of(body).inspect(|whole| editor.fill(whole, body.expires_ms()));
     let body = if whole.is_some() { Body::Tombstone } else { body.clone() };
     editor.content.live = SortedMap::of(dot, Version { body, hlc, op });
@@ -326,7 +326,7 @@ impl Editor {
         self.content.versions().pop().map_or(&Body::Tombstone, |(_, version)| &version.body)
     }
 
-    /// Puts a version in place of all others, and of their counts.
+    /// Replaces all versions and their counts by one version.
     fn put_value(&mut self, body: &Body) {
         let Writer { dot, hlc, op, .. } = self.writer;
         self.erase(&Place::Value);
@@ -352,7 +352,7 @@ impl Editor {
         let places = self.list();
         let (last, step) = if end == End::Front { (places.first(), -1) } else { (places.last(), 1) };
         let mut rank = if let Some(Place::Entry(rank, _)) = last { *rank } else { 0 };
-        // The same for every try of an operation.
+        // The same for every attempt of an operation.
         let name = postcard::to_stdvec(&self.writer.op.ok_or(self.writer.dot)).expect("numbers can be encoded");
         let id = u64::from_le_bytes(*blake3::hash(&name).as_bytes().first_chunk().expect("a digest has 32 bytes"));
         for value in values {
@@ -384,7 +384,7 @@ impl Editor {
     /// Whether there was something to remove.
     fn remove(&mut self, place: &Place) -> bool {
         let is_there = self.text(place).is_some();
-        // Other replicas may not have heard of the removal that came before. A chain tells them all in any case.
+        // Other replicas may have missed the earlier removal. Paxos sends them the whole state in any case.
         if is_there || !self.writer.is_chain() {
             self.erase(place);
         }
@@ -396,7 +396,7 @@ impl Editor {
         self.content.places.insert(place, (self.writer.dot, None), Item::Put { text, hlc: self.writer.hlc });
     }
 
-    /// Removes what is at a place.
+    /// Removes what is in a field.
     fn erase(&mut self, place: &Place) {
         self.touched.insert(place.clone());
         let Writer { dot, hlc, is_retry, options, .. } = self.writer;

@@ -1,4 +1,4 @@
-//! The scenarios of the design, and the laws of merging. The simulator judges what is shown in random runs.
+//! CRDT operations: the scenarios of the design, and the merge laws. The simulator checks random runs.
 
 use proptest::prelude::*;
 use quorate_ring::NodeId;
@@ -8,7 +8,7 @@ use crate::ids::KeyEpoch;
 use crate::paxos::state::{Authorship, Change, Effect, Function};
 use crate::paxos::{Ballot, PaxosState};
 
-/// Three replicas of one key that hear nothing of each other unless they are told.
+/// Three replicas of one key that exchange only what the test delivers.
 #[derive(Default)]
 struct Cluster {
     held: [Siblings; 3],
