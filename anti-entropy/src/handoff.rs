@@ -82,7 +82,7 @@ pub enum Found {
 }
 
 /// True when asking again will be refused again.
-fn is_for_good(refusal: &Refusal) -> bool {
+fn is_permanent(refusal: &Refusal) -> bool {
     match refusal {
         Refusal::Stranger | Refusal::Malformed | Refusal::TooLarge | Refusal::LinOnly | Refusal::Damaged => true,
         Refusal::OtherEpoch { .. }
@@ -199,7 +199,7 @@ impl Handoff {
                         notes.sometimes(Mark::HintReplayed);
                         delivered.extend((!is_deleted).then_some(seq));
                     }
-                    Some(ReplicaReply::Refused(refusal)) if !only_copy && is_for_good(&refusal) => {
+                    Some(ReplicaReply::Refused(refusal)) if !only_copy && is_permanent(&refusal) => {
                         given_up.extend((!is_deleted).then_some(seq));
                     }
                     _ if self.options.options.has(Defect::OnlyCopyGivenUp) => delivered.push(seq),

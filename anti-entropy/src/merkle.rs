@@ -105,7 +105,7 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     let (versions, missed) = match accepted {
         Some(accepted) if accepted.state.siblings != record.eventual => {
             let versions = record.eventual.clone().merged(&accepted.state.siblings);
-            let missed = print_missed(record.eventual.context(), versions.context());
+            let missed = missed_writes_hash(record.eventual.context(), versions.context());
             (Cow::Owned(versions), missed)
         }
         _ => (Cow::Borrowed(&record.eventual), 0),
@@ -117,21 +117,21 @@ pub fn print(key: &[u8], record: &KeyRecord) -> u64 {
     let stays = |(dot, version): (Dot, &Version)| version.body.expires_ms().is_none().then_some(dot);
     let live: SmallVec<[Dot; 4]> = versions.live().filter_map(stays).collect();
     let items = versions.item_dots().fold(0, |sum: u64, dot| sum.wrapping_add(dot.n));
-    let printed = (key, record.paxos.accepted_at(), versions.known(), &live[..], items);
-    let mut room = [0; TYPICAL_BYTES];
-    let print = match postcard::to_slice(&printed, &mut room) {
+    let input = (key, record.paxos.accepted_at(), versions.known(), &live[..], items);
+    let mut buffer = [0; TYPICAL_BYTES];
+    let print = match postcard::to_slice(&input, &mut buffer) {
         Ok(bytes) => xxh3_64(bytes),
         Err(_more_than_typical) => {
-            xxh3_64(&postcard::to_stdvec(&printed).expect("a record holds no sequence of unknown length"))
+            xxh3_64(&postcard::to_stdvec(&input).expect("a record holds no sequence of unknown length"))
         }
     };
     print ^ missed
 }
 
 /// A hash of the eventual writes that a replica has seen of a key; 0 if its Paxos state has seen no others.
-fn print_missed(seen: &Context, by_chain: &Context) -> u64 {
+fn missed_writes_hash(seen: &Context, seen_by_paxos: &Context) -> u64 {
     let is_of_node = |(first, _): &(Dot, u64)| !matches!(first.actor, Actor::Chain(_));
-    if seen.spans().filter(is_of_node).eq(by_chain.spans().filter(is_of_node)) {
+    if seen.spans().filter(is_of_node).eq(seen_by_paxos.spans().filter(is_of_node)) {
         return 0;
     }
     let seen = seen.without_actors(|actor| matches!(actor, Actor::Chain(_)));
@@ -143,7 +143,7 @@ fn print_missed(seen: &Context, by_chain: &Context) -> u64 {
 pub struct Difference {
     leaf: u16,
     /// The fingerprints before and after.
-    prints: [u64; 2],
+    fingerprints: [u64; 2],
     /// The counts before and after.
     counts: [KeyCounts; 2],
 }
@@ -213,12 +213,16 @@ impl Difference {
     /// Between a key's record before and after a change. None if trees do not show it.
     #[must_use]
     pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {
-        let mut prints = [before, after].map(|record| print(key, record));
+        let mut fingerprints = [before, after].map(|record| print(key, record));
         let counts = [before, after].map(|record| KeyCounts::of(key, record));
         if options.has(Defect::LeafNotUpdated) && after.eventual.live().all(|(_, version)| version.value().is_none()) {
-            prints[1] = prints[0];
+            fingerprints[1] = fingerprints[0];
         }
-        (prints[0] != prints[1] || counts[0] != counts[1]).then(|| Self { leaf: leaf(key), prints, counts })
+        (fingerprints[0] != fingerprints[1] || counts[0] != counts[1]).then(|| Self {
+            leaf: leaf(key),
+            fingerprints,
+            counts,
+        })
     }
 }
 
@@ -301,9 +305,9 @@ impl PartialEq for LeafSums {
 
 impl MerkleTrees {
     /// A key's record changed.
-    pub fn change(&mut self, place: (BucketId, PartitionId), difference: Difference) {
-        let Difference { leaf, prints: [less, more], counts: [before, after] } = difference;
-        let tree = self.tree(place);
+    pub fn change(&mut self, tree_id: (BucketId, PartitionId), difference: Difference) {
+        let Difference { leaf, fingerprints: [less, more], counts: [before, after] } = difference;
+        let tree = self.tree(tree_id);
         tree.counts = tree.counts.less(before).and(after);
         tree.change(leaf, less, more);
     }
@@ -322,7 +326,7 @@ impl MerkleTrees {
     pub fn counted(
         &mut self,
         (bucket, partition): (BucketId, PartitionId),
-        prints: impl Iterator<Item = (u16, u64)>,
+        fingerprints: impl Iterator<Item = (u16, u64)>,
         counts: KeyCounts,
     ) {
         let tree = self.tree((bucket, partition));
@@ -330,7 +334,7 @@ impl MerkleTrees {
             // The partition was emptied during the count.
             return;
         }
-        prints.for_each(|(leaf, print)| tree.change(leaf, 0, print));
+        fingerprints.for_each(|(leaf, print)| tree.change(leaf, 0, print));
         tree.counts = tree.counts.and(counts);
         tree.is_counted = true;
     }

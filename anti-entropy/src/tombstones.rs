@@ -48,7 +48,7 @@ use quorate_ring::{NodeId, PreferenceList};
 use roaring::RoaringBitmap;
 
 /// How many key epochs share one stored part.
-const RUNS_OF_PART: u64 = 1 << 16;
+const EPOCHS_PER_PART: u64 = 1 << 16;
 
 /// The first and last number of consecutive dots.
 type Span = (u64, u64);
@@ -89,12 +89,12 @@ pub struct PartId {
 
 impl PartId {
     fn of(actor: Actor) -> (Self, u32) {
-        let (node, boot, run) = match actor {
+        let (node, boot, epoch) = match actor {
             Actor::Node { node, epoch } => (node, BootId(0), epoch.0),
             Actor::Chain(Ballot { node, boot, counter, .. }) => (node, boot, counter),
         };
-        let bit = u32::try_from(run % RUNS_OF_PART).expect("below 2^16");
-        (Self { node, boot, number: run / RUNS_OF_PART }, bit)
+        let bit = u32::try_from(epoch % EPOCHS_PER_PART).expect("below 2^16");
+        (Self { node, boot, number: epoch / EPOCHS_PER_PART }, bit)
     }
 }
 
@@ -102,7 +102,7 @@ impl PartId {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Purged {
     /// For each span, the key epochs in which these dots were deleted. Most have ended or are short, so spans are few.
-    runs: BTreeMap<PartId, BTreeMap<Span, RoaringBitmap>>,
+    epochs: BTreeMap<PartId, BTreeMap<Span, RoaringBitmap>>,
     past: Past,
 }
 
@@ -111,7 +111,7 @@ impl Purged {
     #[must_use]
     pub fn has(&self, actor: Actor) -> bool {
         let (part, bit) = PartId::of(actor);
-        self.runs.get(&part).and_then(|spans| spans.get(&WHOLE)).is_some_and(|runs| runs.contains(bit))
+        self.epochs.get(&part).and_then(|spans| spans.get(&WHOLE)).is_some_and(|epochs| epochs.contains(bit))
     }
 
     /// Whether a dot is purged.
@@ -123,8 +123,8 @@ impl Purged {
     /// The number of the actor's first dot, from this one on, that is not purged.
     fn first_left(&self, from: Dot) -> u64 {
         let (part, bit) = PartId::of(from.actor);
-        self.runs.get(&part).into_iter().flatten().fold(from.n, |n, (&(first, last), runs)| {
-            if (first..=last).contains(&n) && runs.contains(bit) { last.saturating_add(1) } else { n }
+        self.epochs.get(&part).into_iter().flatten().fold(from.n, |n, (&(first, last), epochs)| {
+            if (first..=last).contains(&n) && epochs.contains(bit) { last.saturating_add(1) } else { n }
         })
     }
 
@@ -146,7 +146,7 @@ impl Purged {
     pub fn left_in(&self, context: &Context) -> Context {
         let is_noted = |actor| {
             let (part, bit) = PartId::of(actor);
-            self.runs.get(&part).is_some_and(|spans| spans.values().any(|runs| runs.contains(bit)))
+            self.epochs.get(&part).is_some_and(|spans| spans.values().any(|epochs| epochs.contains(bit)))
         };
         let noted = context.spans().filter(|(first, _)| is_noted(first.actor));
         let each_max = CONTEXT_LEN_MAX.div_ceil(context.len().max(1));
@@ -168,7 +168,7 @@ impl Purged {
     /// Whether one of these versions is a value that was deleted.
     #[must_use]
     pub fn has_value_of(&self, versions: &Siblings) -> bool {
-        !self.runs.is_empty() && versions.value_dots().any(|dot| self.covers(dot))
+        !self.epochs.is_empty() && versions.value_dots().any(|dot| self.covers(dot))
     }
 
     /// Whether a state belongs to a purged Paxos register, and is not its final state.
@@ -191,7 +191,7 @@ impl Purged {
     /// Incoming versions without the purged ones. None if there is nothing to remove.
     #[must_use]
     pub fn left_of(&self, versions: &Siblings) -> Option<Siblings> {
-        if self.runs.is_empty() {
+        if self.epochs.is_empty() {
             None
         } else if self.has_all(versions.context()) {
             Some(Siblings::empty())
@@ -208,7 +208,7 @@ impl Purged {
             for (first, last) in deleted.spans() {
                 let (part, bit) = PartId::of(first.actor);
                 let span = if open.contains(&first.actor) { (first.n, last) } else { WHOLE };
-                self.runs.entry(part).or_default().entry(span).or_default().insert(bit);
+                self.epochs.entry(part).or_default().entry(span).or_default().insert(bit);
                 parts.insert(part);
             }
         }
@@ -217,35 +217,35 @@ impl Purged {
 
     /// Merges what a peer remembers. Call it before pulling any record from that peer.
     pub fn merge(&mut self, other: &Self) {
-        for (part, spans) in &other.runs {
-            let here = self.runs.entry(*part).or_default();
-            spans.iter().for_each(|(span, runs)| *here.entry(*span).or_default() |= runs);
+        for (part, spans) in &other.epochs {
+            let here = self.epochs.entry(*part).or_default();
+            spans.iter().for_each(|(span, epochs)| *here.entry(*span).or_default() |= epochs);
         }
         self.add_past(other.past);
     }
 
     /// All parts.
     pub fn parts(&self) -> impl Iterator<Item = PartId> {
-        self.runs.keys().copied()
+        self.epochs.keys().copied()
     }
 
     /// A part as it is stored: its bitmaps, each after its span unless that is the whole key epoch.
     #[must_use]
     pub fn part(&self, part: PartId) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for (span, runs) in self.runs.get(&part).into_iter().flatten() {
+        for (span, epochs) in self.epochs.get(&part).into_iter().flatten() {
             if *span != WHOLE {
                 bytes.push(SPAN_FOLLOWS);
                 bytes.extend([span.0, span.1].into_iter().flat_map(u64::to_be_bytes));
             }
-            runs.serialize_into(&mut bytes).expect("memory takes bytes");
+            epochs.serialize_into(&mut bytes).expect("memory takes bytes");
         }
         bytes
     }
 
     /// Loads a stored part. False if the bytes are invalid.
     pub fn load(&mut self, part: PartId, bytes: &[u8]) -> bool {
-        parse_part(bytes).is_some_and(|spans| self.runs.insert(part, spans).is_none())
+        parse_part(bytes).is_some_and(|spans| self.epochs.insert(part, spans).is_none())
     }
 }
 
@@ -275,8 +275,8 @@ pub fn to_end(record: &KeyRecord, now_ms: u64, options: Options) -> Option<u64> 
 
 /// Whether this node ends the Paxos registers of some keys. Their first replica that is up does so.
 #[must_use]
-pub fn ends_chains(homes: &PreferenceList, down: &BTreeSet<NodeId>, me: NodeId) -> bool {
-    homes.iter().find(|home| !down.contains(home)) == Some(me)
+pub fn ends_chains(replicas: &PreferenceList, down: &BTreeSet<NodeId>, me: NodeId) -> bool {
+    replicas.iter().find(|replica| !down.contains(replica)) == Some(me)
 }
 
 /// A purge in progress: a deleted key, and the replicas that have yet to confirm its tombstone.
@@ -297,15 +297,15 @@ impl Purging {
 
     /// Begins a purge that asks only the home replicas. Key epochs that they cannot end stay open.
     #[must_use]
-    pub fn begin(deleted: Context, homes: &PreferenceList, me: NodeId, options: Options) -> Self {
+    pub fn begin(deleted: Context, replicas: &PreferenceList, me: NodeId, options: Options) -> Self {
         let is_open = |actor: &Actor| match *actor {
-            Actor::Node { node, .. } if !homes.contains(node) => !options.has(Defect::PurgedOpenRunWhole),
+            Actor::Node { node, .. } if !replicas.contains(node) => !options.has(Defect::PurgedOpenRunWhole),
             Actor::Node { epoch, .. } => epoch.is_of_fallback() && !options.has(Defect::PurgedFallbackTrusted),
             Actor::Chain(_) => false,
         };
         let purge = Purge { open: deleted.each_actor().filter(is_open).collect(), deleted };
-        let homes = homes.iter().filter(|home| *home == me || !options.has(Defect::PurgedUnasked));
-        let asked: BTreeSet<NodeId> = homes.collect();
+        let replicas = replicas.iter().filter(|replica| *replica == me || !options.has(Defect::PurgedUnasked));
+        let asked: BTreeSet<NodeId> = replicas.collect();
         Self { purge, missing: asked.clone(), asked, is_second: options.has(Defect::PurgedAskedOnce) }
     }
 
@@ -428,9 +428,9 @@ mod tests {
     #[test]
     fn what_is_stored_is_found_again_and_takes_little() {
         let mut purged = Purged::default();
-        let runs: Vec<Purge> = (1..=300_000).map(|run| Purge::whole(Context::empty().with(dot(1, run, 1)))).collect();
-        let parts = purged.add(&runs);
-        assert_eq!(purged.add(&runs), parts);
+        let epochs: Vec<Purge> = (1..=300_000).map(|run| Purge::whole(Context::empty().with(dot(1, run, 1)))).collect();
+        let parts = purged.add(&epochs);
+        assert_eq!(purged.add(&epochs), parts);
         let stored: Vec<(PartId, Vec<u8>)> = parts.into_iter().map(|part| (part, purged.part(part))).collect();
         assert!(stored.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() < 50_000);
         let mut found = Purged::default();
@@ -469,22 +469,22 @@ mod tests {
 
     #[test]
     fn a_record_goes_once_all_homes_have_seen_it_deleted() {
-        let homes = PreferenceList::new([1, 2, 3].map(NodeId)).expect("distinct");
+        let replicas = PreferenceList::new([1, 2, 3].map(NodeId)).expect("distinct");
         let of = |node| Context::empty().with(dot(node, 1, 1));
-        let begun = |deleted| Purging::begin(deleted, &homes, NodeId(2), Options::default());
+        let begun = |deleted| Purging::begin(deleted, &replicas, NodeId(2), Options::default());
         let mut purging = begun(of(1));
         for is_second in [false, true] {
-            for home in [1, 1, 2, 3] {
+            for replica in [1, 1, 2, 3] {
                 assert!(purging.is_second() == is_second && !purging.is_seen_by_all());
                 purging.hear(NodeId(3), Retired::No);
-                purging.hear(NodeId(home), Retired::Here);
+                purging.hear(NodeId(replica), Retired::Here);
             }
         }
         assert!(purging.is_seen_by_all(), "all have said so twice");
         assert_eq!(purging.into_purge(), Purge::whole(of(1)));
         let fallback = dot(1, KeyEpoch(2).of_fallback().0, 1);
         let mut purging = begun(of(4).with(fallback));
-        assert!(purging.missing().iter().copied().eq(homes.iter()));
+        assert!(purging.missing().iter().copied().eq(replicas.iter()));
         assert_eq!(purging.clone().into_purge().open, [fallback.actor, dot(4, 1, 1).actor]);
         purging.hear(NodeId(3), Retired::Everywhere);
         assert!(purging.is_seen_by_all(), "one that has purged it knows that all have seen it deleted");

@@ -95,8 +95,8 @@ impl fmt::Display for ReplicaReport {
             ReplicaStatus::TimedOut => write!(f, "{node} timed out after {}", Micros(self.micros))?,
             ReplicaStatus::Refused(refusal) => write!(f, "{node} {refusal}")?,
         }
-        for (said, word) in [(self.stale, "stale"), (self.repaired, "repaired"), (self.hinted, "hint kept")] {
-            if said {
+        for (is_set, word) in [(self.stale, "stale"), (self.repaired, "repaired"), (self.hinted, "hint kept")] {
+            if is_set {
                 write!(f, " ({word})")?;
             }
         }

@@ -79,9 +79,9 @@ pub fn check_transaction(keys: &[KeyName], parts: &[Part]) -> Result<(), Reason>
     if values > VALUE_BYTES_MAX {
         return Err(Reason::Excess(Excess::Values));
     }
-    for (place, (name, part)) in keys.iter().zip(parts).enumerate() {
+    for (index, (name, part)) in keys.iter().zip(parts).enumerate() {
         check_key(&name.key)?;
-        if keys[..place].contains(name) {
+        if keys[..index].contains(name) {
             return Err(Reason::Excess(Excess::KeyTwice));
         }
         match &part.update {

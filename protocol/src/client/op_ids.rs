@@ -109,10 +109,10 @@ impl RequestSlots {
     pub fn issue(&mut self, key: &[u8], now_ms: u64) -> Result<OpId, LanesExhausted> {
         let [low, high, ..] = *blake3::hash(key).as_bytes();
         let wanted = u16::from_le_bytes([low, high]) % SPREAD;
-        let mut lane = self.take(wanted, now_ms);
+        let mut lane = self.occupy(wanted, now_ms);
         if lane.is_none() && self.given_up > 0 {
             *self = Self::new(ClientId(self.client.0.wrapping_add(1)), self.options);
-            lane = self.take(wanted, now_ms);
+            lane = self.occupy(wanted, now_ms);
         }
         let lane = lane.ok_or(LanesExhausted)?;
         let (seq, issued_ms) = self.last.entry(lane).or_default();
@@ -122,16 +122,16 @@ impl RequestSlots {
     }
 
     /// Occupies the wanted slot, or the next that is free and not ahead of the clock.
-    fn take(&mut self, wanted: u16, now_ms: u64) -> Option<u16> {
+    fn occupy(&mut self, wanted: u16, now_ms: u64) -> Option<u16> {
         let latest_ms = now_ms.saturating_add(AHEAD_MS_MAX);
         let goes_on = self.options.has(Defect::TimeNeverStepsBack);
         let is_ahead =
             |lane: &u16| self.last.get(lane).is_some_and(|(_, issued_ms)| *issued_ms > latest_ms) && !goes_on;
-        let mut take_near = |count| {
+        let mut occupy_near = |count| {
             let mut near = (wanted..wanted + count).map(|lane| lane % SPREAD);
             near.find(|lane| !self.busy.contains(lane) && !is_ahead(lane) && self.busy.insert(*lane))
         };
-        if let Some(lane) = take_near(PROBES) {
+        if let Some(lane) = occupy_near(PROBES) {
             return Some(lane);
         }
         if let Some(lane) = self.spare.iter().copied().find(|lane| !is_ahead(lane)) {
@@ -142,7 +142,7 @@ impl RequestSlots {
             self.unused += 1;
             return Some(self.unused - 1);
         }
-        take_near(SPREAD)
+        occupy_near(SPREAD)
     }
 
     /// The operation is over for the client, and no key remembers it: it was never sent, or did nothing.
@@ -172,12 +172,12 @@ impl RequestSlots {
             return false;
         }
         self.release(op);
-        let is_looked_after = self.unconfirmed.contains_key(&node);
-        let lanes = self.unconfirmed.entry(node).or_default();
-        if lanes.len() < CONFIRMATIONS_MAX || lanes.contains_key(&op.lane) {
-            lanes.insert(op.lane, op.seq);
+        let has_timer = self.unconfirmed.contains_key(&node);
+        let slots = self.unconfirmed.entry(node).or_default();
+        if slots.len() < CONFIRMATIONS_MAX || slots.contains_key(&op.lane) {
+            slots.insert(op.lane, op.seq);
         }
-        !is_looked_after
+        !has_timer
     }
 
     /// A linearizable operation is over for the client, and some attempt of it is outstanding.
@@ -195,14 +195,14 @@ impl RequestSlots {
 
     /// The confirmation to send to `node` with this operation. One is enough: there is a request for each.
     pub fn taken_along(&mut self, op: &OpId, node: NodeId) -> Option<Confirmation> {
-        let lanes = self.unconfirmed.get_mut(&node).filter(|_| op.client == self.client)?;
-        lanes.pop_first().map(confirmation)
+        let slots = self.unconfirmed.get_mut(&node).filter(|_| op.client == self.client)?;
+        slots.pop_first().map(confirmation)
     }
 
     /// What is left to confirm to `node`, and under which client id. The node then has no timer.
     pub fn unconfirmed(&mut self, node: NodeId) -> (ClientId, Vec<Confirmation>) {
-        let lanes = self.unconfirmed.remove(&node).unwrap_or_default();
-        (self.client, lanes.into_iter().map(confirmation).collect())
+        let slots = self.unconfirmed.remove(&node).unwrap_or_default();
+        (self.client, slots.into_iter().map(confirmation).collect())
     }
 
     /// The nodes to which something may be left to confirm.
@@ -221,20 +221,20 @@ mod tests {
 
     const NODE: NodeId = NodeId(1);
 
-    fn lanes() -> RequestSlots {
+    fn slots() -> RequestSlots {
         RequestSlots::new(ClientId(1), Options::default())
     }
 
-    fn issue(lanes: &mut RequestSlots) -> OpId {
-        lanes.issue(b"k", 1).expect("a lane")
+    fn issue(slots: &mut RequestSlots) -> OpId {
+        slots.issue(b"k", 1).expect("a lane")
     }
 
     #[test]
     fn ids_grow_along_a_lane_when_the_clock_steps_back() {
-        let mut lanes = lanes();
-        let first = lanes.issue(b"k", 1_000).expect("a lane");
-        lanes.release(&first);
-        let second = lanes.issue(b"k", 10).expect("a lane");
+        let mut slots = slots();
+        let first = slots.issue(b"k", 1_000).expect("a lane");
+        slots.release(&first);
+        let second = slots.issue(b"k", 10).expect("a lane");
         assert_eq!(second.lane, first.lane);
         assert!(second.seq > first.seq && second.issued_ms > first.issued_ms);
     }
@@ -242,91 +242,91 @@ mod tests {
     /// A clock was an hour ahead for a moment. For the next hour all nodes refused the ids of that slot.
     #[test]
     fn a_lane_used_by_a_clock_that_was_ahead_is_left_alone() {
-        let mut lanes = lanes();
-        let ahead = lanes.issue(b"k", 3_600_000).expect("a lane");
-        lanes.release(&ahead);
-        let right = lanes.issue(b"k", 1_000).expect("a lane");
+        let mut slots = slots();
+        let ahead = slots.issue(b"k", 3_600_000).expect("a lane");
+        slots.release(&ahead);
+        let right = slots.issue(b"k", 1_000).expect("a lane");
         assert_eq!((right.lane, right.issued_ms), ((ahead.lane + 1) % SPREAD, 1_000));
-        lanes.release(&right);
-        assert_eq!(lanes.issue(b"k", 3_600_000).expect("a lane").lane, ahead.lane, "its time has come");
+        slots.release(&right);
+        assert_eq!(slots.issue(b"k", 3_600_000).expect("a lane").lane, ahead.lane, "its time has come");
     }
 
     #[test]
     fn a_key_keeps_its_lane_whatever_else_is_in_flight() {
-        let mut lanes = lanes();
-        let first = issue(&mut lanes);
-        let same = issue(&mut lanes);
-        let other = lanes.issue(b"other", 1).expect("a lane");
+        let mut slots = slots();
+        let first = issue(&mut slots);
+        let same = issue(&mut slots);
+        let other = slots.issue(b"other", 1).expect("a lane");
         assert_eq!((same.lane, same.seq), ((first.lane + 1) % SPREAD, 1), "the next free one");
         assert!(other.lane != first.lane && other.lane != same.lane);
-        lanes.release(&first);
-        assert_eq!(issue(&mut lanes).lane, first.lane);
+        slots.release(&first);
+        assert_eq!(issue(&mut slots).lane, first.lane);
     }
 
     /// All on one key: first those near to its slot, then those that no key maps to, and in the end all there are.
     #[test]
     fn every_lane_is_used_once_and_more_operations_are_refused() {
-        let mut lanes = lanes();
-        let ops: Vec<_> = (0..LANES_MAX).map(|_| issue(&mut lanes)).collect();
+        let mut slots = slots();
+        let ops: Vec<_> = (0..LANES_MAX).map(|_| issue(&mut slots)).collect();
         assert_eq!(ops.iter().map(|op| op.lane).collect::<BTreeSet<_>>().len(), LANES_MAX);
-        assert_eq!(lanes.issue(b"k", 1), Err(LanesExhausted));
-        assert!(lanes.name_eventual(1).is_eventual() && !ops.iter().any(OpId::is_eventual), "those need none");
-        lanes.release(&ops[20]);
-        assert_eq!(lanes.issue(b"k", 1).map(|op| (op.lane, op.seq)), Ok((ops[20].lane, 2)));
+        assert_eq!(slots.issue(b"k", 1), Err(LanesExhausted));
+        assert!(slots.name_eventual(1).is_eventual() && !ops.iter().any(OpId::is_eventual), "those need none");
+        slots.release(&ops[20]);
+        assert_eq!(slots.issue(b"k", 1).map(|op| (op.lane, op.seq)), Ok((ops[20].lane, 2)));
     }
 
     #[test]
     fn an_operation_is_confirmed_once_with_the_next_request_or_alone() {
-        let mut lanes = lanes();
-        let first = issue(&mut lanes);
-        assert!(lanes.confirm(&first, NODE), "somebody must look after it");
-        let second = issue(&mut lanes);
-        assert_eq!(lanes.taken_along(&second, NodeId(2)), None, "another node");
-        assert_eq!(lanes.taken_along(&second, NODE), Some(Confirmation { lane: first.lane, seq: 1 }));
-        assert_eq!(lanes.taken_along(&second, NODE), None);
-        assert!(!lanes.confirm(&second, NODE), "somebody does");
-        let third = issue(&mut lanes);
-        assert!(!lanes.confirm(&third, NODE));
+        let mut slots = slots();
+        let first = issue(&mut slots);
+        assert!(slots.confirm(&first, NODE), "somebody must look after it");
+        let second = issue(&mut slots);
+        assert_eq!(slots.taken_along(&second, NodeId(2)), None, "another node");
+        assert_eq!(slots.taken_along(&second, NODE), Some(Confirmation { lane: first.lane, seq: 1 }));
+        assert_eq!(slots.taken_along(&second, NODE), None);
+        assert!(!slots.confirm(&second, NODE), "somebody does");
+        let third = issue(&mut slots);
+        assert!(!slots.confirm(&third, NODE));
         assert_eq!(
-            lanes.unconfirmed(NODE),
+            slots.unconfirmed(NODE),
             (ClientId(1), vec![Confirmation { lane: first.lane, seq: 3 }]),
             "the last one speaks for all"
         );
-        assert_eq!(lanes.unconfirmed(NODE).1, []);
-        let fourth = issue(&mut lanes);
-        assert!(lanes.confirm(&fourth, NODE));
+        assert_eq!(slots.unconfirmed(NODE).1, []);
+        let fourth = issue(&mut slots);
+        assert!(slots.confirm(&fourth, NODE));
     }
 
     /// The first operation was sent twice and answered once. If the later one were confirmed, its entry would leave the
     /// table, and the copy of the first that is still under way would be applied.
     #[test]
     fn a_lane_with_an_outstanding_sending_is_never_confirmed_again() {
-        let mut lanes = lanes();
-        let first = issue(&mut lanes);
-        lanes.abandon(&first);
-        let second = issue(&mut lanes);
+        let mut slots = slots();
+        let first = issue(&mut slots);
+        slots.abandon(&first);
+        let second = issue(&mut slots);
         assert_eq!(second.lane, first.lane, "its record keeps the first from being applied after it");
-        assert!(!lanes.confirm(&second, NODE));
-        assert_eq!(lanes.looked_after().count(), 0);
-        let third = issue(&mut lanes);
+        assert!(!slots.confirm(&second, NODE));
+        assert_eq!(slots.looked_after().count(), 0);
+        let third = issue(&mut slots);
         assert_ne!(third.lane, first.lane, "the lane is given up");
-        assert!(lanes.confirm(&third, NODE));
+        assert!(slots.confirm(&third, NODE));
     }
 
     #[test]
     fn a_client_that_has_given_up_all_its_lanes_goes_on_under_another_id() {
-        let mut lanes = lanes();
+        let mut slots = slots();
         let last = (0..LANES_MAX).map(|_| {
-            let first = issue(&mut lanes);
-            lanes.abandon(&first);
-            let second = issue(&mut lanes);
-            assert!(!lanes.confirm(&second, NODE));
+            let first = issue(&mut slots);
+            slots.abandon(&first);
+            let second = issue(&mut slots);
+            assert!(!slots.confirm(&second, NODE));
             second
         });
         let last = last.last().expect("many");
-        let fresh = issue(&mut lanes);
+        let fresh = issue(&mut slots);
         assert_eq!((last.client, fresh.client, fresh.seq), (ClientId(1), ClientId(2), 1));
-        lanes.release(&last);
-        assert!(lanes.confirm(&fresh, NODE));
+        slots.release(&last);
+        assert!(slots.confirm(&fresh, NODE));
     }
 }

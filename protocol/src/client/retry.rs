@@ -193,8 +193,8 @@ impl GaveUp {
 
 /// One attempt's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Fate {
-    Out,
+enum Status {
+    InFlight,
     /// A good answer: the operation is over.
     Answered,
     NotApplied,
@@ -207,7 +207,7 @@ enum Fate {
 struct Sent {
     to: NodeId,
     attempt: Attempt,
-    fate: Fate,
+    status: Status,
     begin_by: Option<Tick>,
 }
 
@@ -216,9 +216,9 @@ struct Sent {
 struct Round {
     /// Some coordinator said that too few replicas can be reached for the level, or that its clock and the client's
     /// disagree.
-    hopeless: bool,
+    has_lasting_failure: bool,
     /// Something went wrong that a little time may fix.
-    hopeful: bool,
+    has_transient_failure: bool,
 }
 
 impl Round {
@@ -226,14 +226,14 @@ impl Round {
         match trouble {
             Trouble::NotSent => {}
             Trouble::Failed(Failure { reason: Reason::Unreachable { .. } | Reason::OpIdTooNew, .. }) => {
-                self.hopeless = true
+                self.has_lasting_failure = true
             }
-            Trouble::Lost | Trouble::Failed(_) => self.hopeful = true,
+            Trouble::Lost | Trouble::Failed(_) => self.has_transient_failure = true,
         }
     }
 
-    fn is_settled(self) -> bool {
-        self.hopeless && !self.hopeful
+    fn is_final(self) -> bool {
+        self.has_lasting_failure && !self.has_transient_failure
     }
 }
 
@@ -309,14 +309,18 @@ impl Attempts {
             }
             ClientInput::Answered(sending, answer) => {
                 self.over = true;
-                self.sent[sending.0 as usize].fate = Fate::Answered;
+                self.sent[sending.0 as usize].status = Status::Answered;
                 out.push(ClientEffect::Finish(Ok(answer)));
             }
             ClientInput::Provisional(sending, answer) => self.provisional(now, sending, answer, out, notes),
             ClientInput::Troubled(sending, trouble) => self.troubled(now, sending, trouble, out, notes),
             ClientInput::Timer(ClientTimer::Silence(sending)) => {
                 let is_latest = sending.0 + 1 == self.sendings();
-                if is_latest && self.fate(sending) == Some(Fate::Out) && !self.waiting && self.candidates.len() > 1 {
+                if is_latest
+                    && self.status(sending) == Some(Status::InFlight)
+                    && !self.waiting
+                    && self.candidates.len() > 1
+                {
                     notes.sometimes(Mark::CoordinatorChanged);
                     self.send_next(now, out);
                 }
@@ -341,15 +345,15 @@ impl Attempts {
         out: &mut Vec<ClientEffect<A>>,
         notes: &mut Notes,
     ) {
-        if self.fate(sending) != Some(Fate::Out) {
+        if self.status(sending) != Some(Status::InFlight) {
             return;
         }
-        self.sent[sending.0 as usize].fate = Fate::NotApplied;
+        self.sent[sending.0 as usize].status = Status::NotApplied;
         let is_final = !self.may_be_applied() || self.options.options.has(Defect::UnrecordedFailureTrusted);
         if is_final {
             self.over = true;
             out.push(ClientEffect::Finish(Ok(answer)));
-        } else if !self.any_out() && !self.waiting {
+        } else if !self.any_in_flight() && !self.waiting {
             notes.sometimes(Mark::CoordinatorChanged);
             self.send_next(now, out);
         }
@@ -363,23 +367,23 @@ impl Attempts {
         out: &mut Vec<ClientEffect<A>>,
         notes: &mut Notes,
     ) {
-        if self.fate(sending) != Some(Fate::Out) {
+        if self.status(sending) != Some(Status::InFlight) {
             return;
         }
         let index = sending.0 as usize;
         let node = self.sent[index].to;
-        let (fate, mendable) = match &trouble {
-            Trouble::NotSent => (Fate::NotApplied, true),
-            Trouble::Lost => (Fate::Unknown, true),
+        let (status, is_retryable) = match &trouble {
+            Trouble::NotSent => (Status::NotApplied, true),
+            Trouble::Lost => (Status::Unknown, true),
             Trouble::Failed(failure) => {
                 if failure.reason == (Reason::Refused { refusal: Refusal::Expired }) {
                     self.begin_micros = self.begin_micros.saturating_mul(2);
                 }
-                let fate = if failure.outcome == Outcome::Unknown { Fate::Unknown } else { Fate::NotApplied };
-                (fate, failure.reason.is_retryable() && !matches!(failure.reason, Reason::OverQuota { .. }))
+                let status = if failure.outcome == Outcome::Unknown { Status::Unknown } else { Status::NotApplied };
+                (status, failure.reason.is_retryable() && !matches!(failure.reason, Reason::OverQuota { .. }))
             }
         };
-        self.sent[index].fate = if self.nature.is_mutation() { fate } else { Fate::NotApplied };
+        self.sent[index].status = if self.nature.is_mutation() { status } else { Status::NotApplied };
         if let Trouble::Failed(failure) = &trouble
             && is_recorded(failure, self.sent[index].attempt)
         {
@@ -392,13 +396,13 @@ impl Attempts {
             };
             return out.push(ClientEffect::Finish(Err(gave_up)));
         }
-        let newer_is_out = self.sent[index + 1..].iter().any(|sent| sent.fate == Fate::Out);
-        if newer_is_out {
+        let newer_is_in_flight = self.sent[index + 1..].iter().any(|sent| sent.status == Status::InFlight);
+        if newer_is_in_flight {
             return;
         }
         self.round.note(&trouble);
         self.last = Some((node, trouble));
-        if !mendable && !self.wants_record() {
+        if !is_retryable && !self.wants_record() {
             return self.fail(now, out);
         }
         if !self.waiting {
@@ -418,7 +422,7 @@ impl Attempts {
     /// Goes to the next candidate, or waits when all have been asked in this round.
     fn send_next<A>(&mut self, now: Tick, out: &mut Vec<ClientEffect<A>>) {
         if self.sendings() >= self.options.sendings_max || (self.nature == Nature::Once && self.may_be_applied()) {
-            if !self.any_out() {
+            if !self.any_in_flight() {
                 self.fail(now, out);
             }
             return;
@@ -428,8 +432,9 @@ impl Attempts {
 
     /// Sends to the first candidate from `first` on that has no attempt in flight, or waits for another round.
     fn send_from<A>(&mut self, first: usize, now: Tick, out: &mut Vec<ClientEffect<A>>) {
-        let is_out = |node: &NodeId| self.sent.iter().any(|sent| sent.to == *node && sent.fate == Fate::Out);
-        let free = self.candidates.iter().skip(first).position(|node| !is_out(node));
+        let is_in_flight =
+            |node: &NodeId| self.sent.iter().any(|sent| sent.to == *node && sent.status == Status::InFlight);
+        let free = self.candidates.iter().skip(first).position(|node| !is_in_flight(node));
         if let Some(position) = free {
             if let Some(begin_by) = self.may_begin_until().filter(|begin_by| now <= *begin_by) {
                 return self.wait_until(begin_by.after(1), Some(first), out);
@@ -437,7 +442,7 @@ impl Attempts {
             self.next_candidate = first + position;
             return self.send(now, out);
         }
-        if self.round.is_settled() && !self.any_out() {
+        if self.round.is_final() && !self.any_in_flight() {
             return self.fail(now, out);
         }
         self.round = Round::default();
@@ -457,11 +462,11 @@ impl Attempts {
         if self.options.options.has(Defect::RetryOvertakesWrite) {
             return None;
         }
-        self.sent.iter().filter(|sent| sent.fate != Fate::NotApplied).filter_map(|sent| sent.begin_by).max()
+        self.sent.iter().filter(|sent| sent.status != Status::NotApplied).filter_map(|sent| sent.begin_by).max()
     }
 
     fn send<A>(&mut self, now: Tick, out: &mut Vec<ClientEffect<A>>) {
-        let may_have_been_applied = self.sent.iter().any(|sent| sent.fate != Fate::NotApplied);
+        let may_have_been_applied = self.sent.iter().any(|sent| sent.status != Status::NotApplied);
         if self.nature.is_mutation() && may_have_been_applied {
             self.attempt = self.attempt.next();
         }
@@ -469,7 +474,7 @@ impl Attempts {
         let to = self.candidates[self.next_candidate];
         let before_deadline = Tick(self.deadline.0.saturating_sub(1));
         let begin_by = (self.nature == Nature::Write).then(|| now.after(self.begin_micros).min(before_deadline));
-        self.sent.push(Sent { to, attempt: self.attempt, fate: Fate::Out, begin_by });
+        self.sent.push(Sent { to, attempt: self.attempt, status: Status::InFlight, begin_by });
         out.push(ClientEffect::Send { sending, to, attempt: self.attempt, begin_by });
         let silence = now.after(self.options.silence_micros);
         if silence < self.deadline {
@@ -509,7 +514,7 @@ impl Attempts {
     /// forwarded it with an unknown result. Asked when the operation is over.
     #[must_use]
     pub fn has_outstanding(&self) -> bool {
-        let is_outstanding = |sent: &Sent| matches!(sent.fate, Fate::Out | Fate::Unknown);
+        let is_outstanding = |sent: &Sent| matches!(sent.status, Status::InFlight | Status::Unknown);
         !self.options.options.has(Defect::ConfirmedWhileOutstanding) && self.sent.iter().any(is_outstanding)
     }
 
@@ -524,17 +529,17 @@ impl Attempts {
         u32::try_from(self.sent.len()).expect("sendings are bounded by sendings_max")
     }
 
-    fn fate(&self, sending: Sending) -> Option<Fate> {
-        self.sent.get(sending.0 as usize).map(|sent| sent.fate)
+    fn status(&self, sending: Sending) -> Option<Status> {
+        self.sent.get(sending.0 as usize).map(|sent| sent.status)
     }
 
     /// Whether an attempt, also one of an earlier caller, may have had an effect or may still have one.
     fn may_be_applied(&self) -> bool {
-        self.first.is_retry() || self.sent.iter().any(|sent| sent.fate != Fate::NotApplied)
+        self.first.is_retry() || self.sent.iter().any(|sent| sent.status != Status::NotApplied)
     }
 
-    fn any_out(&self) -> bool {
-        self.sent.iter().any(|sent| sent.fate == Fate::Out)
+    fn any_in_flight(&self) -> bool {
+        self.sent.iter().any(|sent| sent.status == Status::InFlight)
     }
 }
 
@@ -560,11 +565,11 @@ pub enum Alone {
 impl Leftover {
     /// How a write goes on, given its outcome in the batch's answer.
     #[must_use]
-    pub fn alone(self, told: Outcome) -> Alone {
+    pub fn alone(self, outcome: Outcome) -> Alone {
         let is_unknown = match self.defect {
             Some(Defect::BatchRenamesWrite) => false,
-            Some(Defect::BatchForgetsSending) => told == Outcome::Unknown,
-            _ => told == Outcome::Unknown || self.has_outstanding,
+            Some(Defect::BatchForgetsSending) => outcome == Outcome::Unknown,
+            _ => outcome == Outcome::Unknown || self.has_outstanding,
         };
         if is_unknown { Alone::Again(self.over_at) } else { Alone::Anew }
     }

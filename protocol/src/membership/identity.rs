@@ -46,8 +46,8 @@ pub struct IdentityCheck {
     others: BTreeSet<NodeId>,
     directory: Directory,
     /// For each peer that has responded, whether it accepts the directory.
-    words: BTreeMap<NodeId, bool>,
-    is_patient: bool,
+    responses: BTreeMap<NodeId, bool>,
+    waits_for_all: bool,
     /// Enough have accepted it. That stays so.
     is_accepted: bool,
     options: Options,
@@ -57,16 +57,16 @@ impl IdentityCheck {
     /// Of a node that has just started; `others` are the other members of its cluster.
     #[must_use]
     pub fn new(others: BTreeSet<NodeId>, directory: Directory, options: Options) -> Self {
-        let mut vouching =
-            Self { others, directory, words: BTreeMap::new(), is_patient: true, is_accepted: false, options };
-        vouching.count();
-        vouching
+        let mut check =
+            Self { others, directory, responses: BTreeMap::new(), waits_for_all: true, is_accepted: false, options };
+        check.count();
+        check
     }
 
     /// A member says whether it accepts and durably remembers this incarnation.
     pub fn heard(&mut self, from: NodeId, accepts: bool) {
-        if self.words.get(&from) != Some(&accepts) && self.others.contains(&from) {
-            self.words.insert(from, accepts);
+        if self.responses.get(&from) != Some(&accepts) && self.others.contains(&from) {
+            self.responses.insert(from, accepts);
             self.count();
         }
     }
@@ -75,26 +75,26 @@ impl IdentityCheck {
     /// earlier one sent.
     #[must_use]
     pub fn is_accepted_by(&self, members: impl IntoIterator<Item = NodeId>) -> bool {
-        let has_accepted = |member| !self.others.contains(&member) || self.words.get(&member) == Some(&true);
+        let has_accepted = |member| !self.others.contains(&member) || self.responses.get(&member) == Some(&true);
         members.into_iter().all(has_accepted)
     }
 
     /// These are the other members from now on. A former member is not waited for; what it refused stays
     /// refused.
     pub fn members(&mut self, others: BTreeSet<NodeId>) {
-        self.words.retain(|member, accepts| !*accepts || others.contains(member));
+        self.responses.retain(|member, accepts| !*accepts || others.contains(member));
         self.others = others;
         self.count();
     }
 
     /// [`PATIENCE_MICROS`] have passed since the start.
     pub fn patience_is_over(&mut self) {
-        self.is_patient = false;
+        self.waits_for_all = false;
         self.count();
     }
 
     fn count(&mut self) {
-        let accepting = self.words.values().filter(|accepts| **accepts).count();
+        let accepting = self.responses.values().filter(|accepts| **accepts).count();
         self.is_accepted |= accepting >= self.needed();
     }
 
@@ -106,9 +106,9 @@ impl IdentityCheck {
             return others.min(1);
         }
         match self.directory {
-            Directory::New if !self.is_patient && others > 0 => others / 2 + 1,
+            Directory::New if !self.waits_for_all && others > 0 => others / 2 + 1,
             // A majority of all, less this node.
-            Directory::Known if !self.is_patient => others.div_ceil(2),
+            Directory::Known if !self.waits_for_all => others.div_ceil(2),
             Directory::New | Directory::Known | Directory::Moved => others,
         }
     }
@@ -116,7 +116,7 @@ impl IdentityCheck {
     /// Why the node serves nothing at present, if so.
     #[must_use]
     pub fn refusal(&self) -> Option<Refusal> {
-        if self.words.values().any(|accepts| !accepts) {
+        if self.responses.values().any(|accepts| !accepts) {
             Some(Refusal::Quarantined)
         } else if self.is_accepted {
             None
@@ -130,28 +130,28 @@ impl IdentityCheck {
 mod tests {
     use super::*;
 
-    fn vouching(others: u64, directory: Directory) -> IdentityCheck {
+    fn check(others: u64, directory: Directory) -> IdentityCheck {
         IdentityCheck::new((2..2 + others).map(NodeId).collect(), directory, Options::default())
     }
 
     /// How many of so many others are needed after the time-out.
     fn needed(others: u64, directory: Directory) -> usize {
-        let mut vouching = vouching(others, directory);
-        assert_eq!(vouching.needed(), usize::try_from(others).expect("few"), "all, at first");
-        vouching.patience_is_over();
-        vouching.needed()
+        let mut check = check(others, directory);
+        assert_eq!(check.needed(), usize::try_from(others).expect("few"), "all, at first");
+        check.patience_is_over();
+        check.needed()
     }
 
     #[test]
     fn nobody_waits_for_who_is_no_member_but_what_it_refused_stays_refused() {
-        let mut waiting = vouching(2, Directory::Known);
+        let mut waiting = check(2, Directory::Known);
         waiting.members([NodeId(3)].into());
         assert_eq!(waiting.refusal(), Some(Refusal::NotVouched), "n3 has not answered");
         waiting.members([NodeId(4)].into());
         assert_eq!(waiting.refusal(), Some(Refusal::NotVouched), "n4 is asked in its place");
         waiting.members(BTreeSet::new());
         assert_eq!(waiting.refusal(), None);
-        let mut refused = vouching(2, Directory::Known);
+        let mut refused = check(2, Directory::Known);
         refused.heard(NodeId(2), false);
         refused.members(BTreeSet::new());
         assert_eq!(refused.refusal(), Some(Refusal::Quarantined));
@@ -179,24 +179,24 @@ mod tests {
     #[test]
     fn a_cluster_of_one_serves_at_once() {
         for directory in [Directory::New, Directory::Known, Directory::Moved] {
-            assert_eq!(vouching(0, directory).refusal(), None);
+            assert_eq!(check(0, directory).refusal(), None);
         }
     }
 
     #[test]
     fn all_others_end_the_wait_and_one_that_refuses_ends_the_service() {
-        let mut vouching = vouching(2, Directory::Known);
-        vouching.heard(NodeId(2), true);
-        vouching.heard(NodeId(2), true);
-        vouching.heard(NodeId(9), true);
-        assert_eq!(vouching.refusal(), Some(Refusal::NotVouched), "one counts once, a stranger never");
-        assert!(!vouching.is_accepted_by([2, 3].map(NodeId)));
-        vouching.heard(NodeId(3), true);
-        assert_eq!(vouching.refusal(), None);
-        assert!(vouching.is_accepted_by([2, 3].map(NodeId)));
-        vouching.heard(NodeId(3), false);
-        assert_eq!(vouching.refusal(), Some(Refusal::Quarantined));
-        vouching.heard(NodeId(3), true);
-        assert_eq!(vouching.refusal(), None, "it has taken that back");
+        let mut check = check(2, Directory::Known);
+        check.heard(NodeId(2), true);
+        check.heard(NodeId(2), true);
+        check.heard(NodeId(9), true);
+        assert_eq!(check.refusal(), Some(Refusal::NotVouched), "one counts once, a stranger never");
+        assert!(!check.is_accepted_by([2, 3].map(NodeId)));
+        check.heard(NodeId(3), true);
+        assert_eq!(check.refusal(), None);
+        assert!(check.is_accepted_by([2, 3].map(NodeId)));
+        check.heard(NodeId(3), false);
+        assert_eq!(check.refusal(), Some(Refusal::Quarantined));
+        check.heard(NodeId(3), true);
+        assert_eq!(check.refusal(), None, "it has taken that back");
     }
 }

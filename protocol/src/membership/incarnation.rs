@@ -135,9 +135,9 @@ impl Meeting {
 impl Sighting {
     /// Notes a position that the peer reports. Only the accepted incarnation counts.
     #[inline]
-    pub fn told(&mut self, said: Self) {
-        if said.run == self.run {
-            self.position = self.position.max(said.position);
+    pub fn told(&mut self, reported: Self) {
+        if reported.run == self.run {
+            self.position = self.position.max(reported.position);
         }
     }
 

@@ -202,9 +202,10 @@ impl Placed {
     /// end. Of two replicas only one can be left. That is enough unless a key is undecided, but not for the layout
     /// itself: no further layout could be chosen.
     fn can_refill(&self, group: Group, has_lost: impl Fn(NodeId) -> bool) -> bool {
-        let is_left = |home: NodeId| !has_lost(home) && !self.refilling.contains(&home);
+        let is_left = |replica: NodeId| !has_lost(replica) && !self.refilling.contains(&replica);
         self.homes.halves().into_iter().all(|half| {
-            let left = self.homes.iter().enumerate().filter(|(at, home)| half.contains(*at) && is_left(*home)).count();
+            let left =
+                self.homes.iter().enumerate().filter(|(at, replica)| half.contains(*at) && is_left(*replica)).count();
             let homes = usize::from(half.count());
             if homes == 2 && group != Group::OF_LAYOUT { left > 0 } else { 2 * left > homes }
         })
@@ -513,7 +514,7 @@ impl Layout {
     pub fn refill(&mut self, group: Group, node: NodeId) -> bool {
         let since = self.epoch;
         let Some(placed) = self.placed(group) else { return false };
-        let may_refill = placed.homes.contains(node) && placed.can_refill(group, |home| home == node);
+        let may_refill = placed.homes.contains(node) && placed.can_refill(group, |replica| replica == node);
         if may_refill {
             placed.refilling.insert(node);
             placed.since = since;

@@ -86,7 +86,7 @@ pub fn takes(placed: &Placed, by: NodeId, from: NodeId) -> bool {
 pub fn begins_anew(before: &Placed, after: &Placed, node: NodeId) -> bool {
     let old = after.homes.old();
     match role(after, node) {
-        Role::Home => !before.homes.contains(node) && Needed::majority(&old).is_met(&old, |home| home != node),
+        Role::Home => !before.homes.contains(node) && Needed::majority(&old).is_met(&old, |replica| replica != node),
         Role::Refilling => before.since != after.since,
         Role::Leaving | Role::Stranger => false,
     }
@@ -121,11 +121,11 @@ pub const MOVING_MAX: usize = 32;
 
 /// The progress of rebalancing: for each group, which node has finished a pull from which.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Rebalancer(BTreeMap<Group, Taken>);
+pub struct Rebalancer(BTreeMap<Group, Pulls>);
 
 /// The finished pulls of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Taken {
+struct Pulls {
     /// The ring epoch at which its replicas last changed.
     since: RingEpoch,
     by: BTreeMap<NodeId, BTreeSet<NodeId>>,
@@ -143,9 +143,9 @@ impl Rebalancer {
     ) {
         let counts = |since: &RingEpoch| epoch >= *since || options.has(Defect::EarlyComparisonCounts);
         let Some(since) = layout.get(group).map(|placed| placed.since).filter(counts) else { return };
-        let taken = self.0.entry(group).or_insert_with(|| Taken { since, by: BTreeMap::new() });
+        let taken = self.0.entry(group).or_insert_with(|| Pulls { since, by: BTreeMap::new() });
         if taken.since != since {
-            *taken = Taken { since, by: BTreeMap::new() };
+            *taken = Pulls { since, by: BTreeMap::new() };
         }
         taken.by.entry(by).or_default().insert(from);
     }
@@ -194,7 +194,7 @@ impl Rebalancer {
                     continue;
                 }
                 for node in &placed.refilling {
-                    has_changed |= self.is_full(group, placed, *node, options) && next.refilled(group, *node);
+                    has_changed |= self.is_bootstrapped(group, placed, *node, options) && next.refilled(group, *node);
                 }
                 for node in &placed.leaving {
                     let has_left = is_lost(*node) || self.has_left(group, placed, *node, options);
@@ -241,13 +241,13 @@ impl Rebalancer {
     fn sources(&self, group: Group, placed: &Placed, by: NodeId, options: Options) -> Option<&BTreeSet<NodeId>> {
         let counts_again =
             options.has(Defect::TakenCountsAgain) || (options.has(Defect::LeftDuringMove) && !placed.has_newcomers());
-        let counts = |taken: &&Taken| taken.since == placed.since || counts_again;
+        let counts = |taken: &&Pulls| taken.since == placed.since || counts_again;
         self.0.get(&group).filter(counts).and_then(|taken| taken.by.get(&by))
     }
 
     /// Whether a replica has pulled all that a majority of the old replicas has chosen or acknowledged: every such
     /// majority contains one of its sources.
-    fn is_full(&self, group: Group, placed: &Placed, node: NodeId, options: Options) -> bool {
+    fn is_bootstrapped(&self, group: Group, placed: &Placed, node: NodeId, options: Options) -> bool {
         let old = placed.homes.old();
         let sources = self.sources(group, placed, node, options);
         let is_source = |from| {
@@ -260,7 +260,7 @@ impl Rebalancer {
         if options.has(Defect::OldHomeCountsAsFull) && old.contains(node) {
             return true;
         }
-        !Needed::majority(&old).is_met(&old, |home| !is_source(home))
+        !Needed::majority(&old).is_met(&old, |replica| !is_source(replica))
     }
 
     fn is_over(
@@ -271,11 +271,12 @@ impl Rebalancer {
         is_up: impl Fn(NodeId) -> bool,
         options: Options,
     ) -> bool {
-        let is_full = |node| self.is_full(group, placed, node, options);
+        let is_bootstrapped = |node| self.is_bootstrapped(group, placed, node, options);
         if options.has(Defect::OneFullHomeEnough) {
-            return next.iter().any(is_full);
+            return next.iter().any(is_bootstrapped);
         }
-        Needed::majority(next).is_met(next, is_full) && next.iter().all(|node| is_full(node) || !is_up(node))
+        Needed::majority(next).is_met(next, is_bootstrapped)
+            && next.iter().all(|node| is_bootstrapped(node) || !is_up(node))
     }
 
     fn has_left(&self, group: Group, placed: &Placed, leaver: NodeId, options: Options) -> bool {

@@ -94,23 +94,23 @@ pub fn layout(state: &PaxosState) -> Result<Option<Layout>, postcard::Error> {
 }
 
 /// Each member acts at least once in this many rounds, whichever other members are up.
-const TURNS: u64 = 16;
+const ROUNDS: u64 = 16;
 
 /// Whether this node proposes the next layout. The first member that is up does so. But its disk may be full, or it may
 /// reach few peers. So each member also proposes now and then, as its `round` counts up. Two proposers at a time only
 /// compete.
 #[must_use]
-pub fn is_to_propose(known: &Layout, me: NodeId, is_up: impl Fn(NodeId) -> bool, turn: u64) -> bool {
+pub fn is_to_propose(known: &Layout, me: NodeId, is_up: impl Fn(NodeId) -> bool, round: u64) -> bool {
     let is_there =
         |(node, site): &(&NodeId, &Site)| site.membership != Membership::Lost && (**node == me || is_up(**node));
     let first = known.members().iter().find(is_there).map(|(node, _)| *node);
-    first == Some(me) || is_to_look(known, me, turn)
+    first == Some(me) || is_to_look(known, me, round)
 }
 
 /// Whether a member reads the register in this round, even without a proposal.
 #[must_use]
-pub fn is_to_look(known: &Layout, me: NodeId, turn: u64) -> bool {
-    turn % TURNS == me.0 % TURNS && known.members().contains_key(&me)
+pub fn is_to_look(known: &Layout, me: NodeId, round: u64) -> bool {
+    round % ROUNDS == me.0 % ROUNDS && known.members().contains_key(&me)
 }
 
 /// How long a node stays away from the register after an attempt that has failed, in microseconds.
@@ -191,14 +191,14 @@ mod tests {
     fn the_first_member_that_is_up_proposes() {
         let layout =
             [1, 2, 3].iter().fold(Layout::of_groups(RingEpoch(1), []), |layout, member| after(&layout, *member));
-        let proposing = |down: &[u64], turn| {
+        let proposing = |down: &[u64], round| {
             let is_up = |node: NodeId| !down.contains(&node.0);
             [1, 2, 3]
                 .into_iter()
-                .filter(|node| is_up(NodeId(*node)) && is_to_propose(&layout, NodeId(*node), is_up, turn))
+                .filter(|node| is_up(NodeId(*node)) && is_to_propose(&layout, NodeId(*node), is_up, round))
                 .collect::<Vec<_>>()
         };
         assert_eq!((proposing(&[], 0), proposing(&[1], 0), proposing(&[1, 2], 0)), (vec![1], vec![2], vec![3]));
-        assert_eq!((proposing(&[], 3), proposing(&[], TURNS + 3)), (vec![1, 3], vec![1, 3]), "n1 may be unable to");
+        assert_eq!((proposing(&[], 3), proposing(&[], ROUNDS + 3)), (vec![1, 3], vec![1, 3]), "n1 may be unable to");
     }
 }

@@ -394,12 +394,12 @@ impl Siblings {
     #[must_use]
     pub fn context_of(&self, dot: Dot) -> Context {
         let mut others = self.0.live.keys().filter(|other| **other != dot);
-        let told = others.try_fold(self.context().clone(), |context, other| {
+        let without_others = others.try_fold(self.context().clone(), |context, other| {
             let exceptions = context.highest(other.actor).saturating_sub(other.n);
             let is_short = exceptions.saturating_add(context.len() as u64) <= CONTEXT_LEN_MAX as u64;
             is_short.then(|| context.without(*other))
         });
-        told.filter(|_| self.is_plain()).unwrap_or_else(|| Context::empty().with(dot))
+        without_others.filter(|_| self.is_plain()).unwrap_or_else(|| Context::empty().with(dot))
     }
 
     /// The values to show, in the order of their clocks: tombstones hidden, one version per operation (its lowest dot).

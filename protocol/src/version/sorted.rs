@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 use smallvec::SmallVec;
 
 /// Most entries to allocate in advance: the input may claim any length.
-const ROOM_MAX: usize = 64;
+const PREALLOCATED_MAX: usize = 64;
 
 /// A map in the order of its keys.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -119,7 +119,7 @@ impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>> Visitor<'de> for Entri
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
-        let mut map = SmallVec::<[(K, V); 1]>::with_capacity(entries.size_hint().unwrap_or(0).min(ROOM_MAX));
+        let mut map = SmallVec::<[(K, V); 1]>::with_capacity(entries.size_hint().unwrap_or(0).min(PREALLOCATED_MAX));
         while let Some((key, value)) = entries.next_entry()? {
             if map.last().is_some_and(|(last, _)| *last >= key) {
                 return Err(A::Error::custom("a map is not in the order of its keys"));

@@ -45,7 +45,7 @@ impl<'a> Damage<'a> {
         let Self { layout, me, groups } = self;
         let safe = groups
             .iter()
-            .filter(|(group, without)| layout.of(**group).can_refill(**group, |home| without.contains(&home)));
+            .filter(|(group, without)| layout.of(**group).can_refill(**group, |replica| without.contains(&replica)));
         layout.after(|next| safe.filter(|(group, _)| next.refill(**group, me)).count() > 0)
     }
 }
@@ -56,8 +56,9 @@ impl Layout {
     pub fn beyond_healing(&self, is_unreadable: impl Fn(NodeId, Group) -> bool) -> BTreeMap<Group, BTreeSet<NodeId>> {
         let is_lost = |node| self.members.get(&node).is_some_and(|site| site.membership == Membership::Lost);
         let damaged = |(group, placed): (Group, &Placed)| {
-            let unreadable: BTreeSet<NodeId> = placed.homes.iter().filter(|home| is_unreadable(*home, group)).collect();
-            let heals = placed.can_refill(group, |home| is_lost(home) || unreadable.contains(&home));
+            let unreadable: BTreeSet<NodeId> =
+                placed.homes.iter().filter(|replica| is_unreadable(*replica, group)).collect();
+            let heals = placed.can_refill(group, |replica| is_lost(replica) || unreadable.contains(&replica));
             (!unreadable.is_empty() && !heals).then(|| (group, &unreadable | &placed.refilling))
         };
         self.iter().filter_map(damaged).collect()

@@ -10,7 +10,7 @@ impl Layout {
     /// serve and are not refilling. A group that moves needs a majority of its old replicas and of its new ones.
     pub fn without_majority_if_stopped(&self, node: NodeId, serves: impl Fn(NodeId) -> bool) -> Vec<Group> {
         let needs_node = |(group, placed): &(Group, &Placed)| {
-            let counts = |home| home != node && serves(home) && !placed.refilling.contains(&home);
+            let counts = |replica| replica != node && serves(replica) && !placed.refilling.contains(&replica);
             self.is_used(*group)
                 && placed.homes.contains(node)
                 && !Needed::majority(&placed.homes).is_met(&placed.homes, counts)

@@ -119,7 +119,7 @@ impl Layout {
         for (group, placed) in self.iter().filter(|(group, _)| self.is_used(*group)) {
             next.left(group, node);
             if placed.homes.contains(node) && !options.has(Defect::RebuiltVotesAtOnce) {
-                let is_whole = placed.can_refill(group, |home| home == node || self.is_given_up(home));
+                let is_whole = placed.can_refill(group, |replica| replica == node || self.is_given_up(replica));
                 if !(is_whole && next.refill(group, node)) {
                     return Err(RebuildRefusal::NoMajority { node }.into());
                 }

@@ -57,7 +57,7 @@ impl Writer {
         Self { dot, hlc, op, is_retry: false, options: Options::default() }
     }
 
-    fn is_chain(&self) -> bool {
+    fn is_paxos(&self) -> bool {
         matches!(self.dot.actor, Actor::Chain(_))
     }
 }
@@ -119,7 +119,7 @@ impl Siblings {
         let has_expired = self.has_expired(now_ms);
         if has_expired {
             let is_over = self.0.expired(now_ms);
-            let may_remove = writer.is_chain() || commands == [Command::Delete];
+            let may_remove = writer.is_paxos() || commands == [Command::Delete];
             if !may_remove && self.0.places.shown().any(|(place, _)| is_over(place)) {
                 return Err(Inapplicable::Expired);
             }
@@ -137,7 +137,7 @@ impl Siblings {
             editor.content.known.insert(writer.dot);
         }
         // A trim also covers entries that were removed before, whose fields this replica no longer knows.
-        let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && !writer.is_chain());
+        let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && !writer.is_paxos());
         Ok(Edited { after: Self(Arc::new(editor.content)), result, touched: (!touches_all).then_some(editor.touched) })
     }
 
@@ -193,7 +193,7 @@ fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblin
 
 type EditResult = Result<Bytes, Inapplicable>;
 
-fn told(number: impl ToString) -> Bytes {
+fn decimal(number: impl ToString) -> Bytes {
     number.to_string().into()
 }
 
@@ -215,7 +215,7 @@ impl Editor {
     fn run(&mut self, command: &Command) -> EditResult {
         let found = self.content.kind();
         let is_expected = |kind: Option<Kind>| match command {
-            Command::Expire(_) => kind.is_some() || self.writer.is_chain(),
+            Command::Expire(_) => kind.is_some() || self.writer.is_paxos(),
             Command::Delete => true,
             _ => kind == command.kind(),
         };
@@ -226,7 +226,7 @@ impl Editor {
         let result = match command {
             Command::Put { kind, words, only, counts_changed } => self.put_all(*kind, words, *only, *counts_changed),
             Command::Remove { kind, names } => {
-                told(names.iter().filter(|name| self.remove(&Place::named(*kind, (*name).clone()))).count())
+                decimal(names.iter().filter(|name| self.remove(&Place::named(*kind, (*name).clone()))).count())
             }
             Command::Add(counter, by) => self.add(counter, *by)?,
             Command::AddScore { member, by, only } => self.add_score(member, score(by).unwrap_or_default(), *only)?,
@@ -247,10 +247,10 @@ impl Editor {
             Command::Expire(at_ms) => {
                 match (found, self.text(&Place::Value)) {
                     (Some(None), Some(value)) => self.put_value(&self.newest().holding(value).expiring(*at_ms)),
-                    (Some(_), _) => self.put(&Place::Expiry, at_ms.map(told).unwrap_or_default()),
+                    (Some(_), _) => self.put(&Place::Expiry, at_ms.map(decimal).unwrap_or_default()),
                     (None, _) => {}
                 }
-                told(u8::from(found.is_some()))
+                decimal(u8::from(found.is_some()))
             }
             Command::Delete | Command::Take => {
                 let taken = Collection { kind: Kind::List, words: Vec::from_iter(self.text(&Place::Value)) };
@@ -258,7 +258,7 @@ impl Editor {
                     self.erase_all(|_| true);
                     self.put_value(&Body::Tombstone);
                 }
-                if *command == Command::Take { taken.value() } else { told(u8::from(found.is_some())) }
+                if *command == Command::Take { taken.value() } else { decimal(u8::from(found.is_some())) }
             }
         };
         self.drop_lone_expiry();
@@ -279,7 +279,7 @@ impl Editor {
             Kind::List => self.push(End::Back, &whole.words),
             kind => self.put_all(kind, &whole.words, Only::default(), false),
         };
-        expires_ms.inspect(|at_ms| self.put(&Place::Expiry, told(at_ms)));
+        expires_ms.inspect(|at_ms| self.put(&Place::Expiry, decimal(at_ms)));
         self.drop_lone_expiry();
     }
 
@@ -295,21 +295,21 @@ impl Editor {
                 self.put(&place, text);
             }
         }
-        told(count)
+        decimal(count)
     }
 
     fn add(&mut self, counter: &Counter, by: i64) -> EditResult {
-        let is_chain = self.writer.is_chain();
+        let is_paxos = self.writer.is_paxos();
         let place = match counter {
             Counter::Value => Place::Value,
             Counter::Field(field) => Place::Field(field.clone()),
-            Counter::Score(member) if is_chain => return self.add_score(member, by as f64, Only::default()),
+            Counter::Score(member) if is_paxos => return self.add_score(member, by as f64, Only::default()),
             Counter::Score(member) => Place::Scored(member.clone()),
         };
         if !matches!(counter, Counter::Score(_)) {
             let old = self.text(&place).map_or(Ok(0), |text| number(&text))?;
-            let sum = told(old.checked_add(by).ok_or(Inapplicable::Overflow)?);
-            if is_chain {
+            let sum = decimal(old.checked_add(by).ok_or(Inapplicable::Overflow)?);
+            if is_paxos {
                 match place {
                     Place::Value => self.put_value(&self.newest().holding(sum.clone())),
                     _ => self.put(&place, sum.clone()),
@@ -359,7 +359,7 @@ impl Editor {
             rank = rank.saturating_add(step);
             self.put(&Place::Entry(rank, id), value.clone());
         }
-        told(places.len() + values.len())
+        decimal(places.len() + values.len())
     }
 
     fn pop(&mut self, kind: Kind, end: End, count: u64, mut seed: u64) -> Bytes {
@@ -385,7 +385,7 @@ impl Editor {
     fn remove(&mut self, place: &Place) -> bool {
         let is_there = self.text(place).is_some();
         // Other replicas may have missed the earlier removal. Paxos sends them the whole state in any case.
-        if is_there || !self.writer.is_chain() {
+        if is_there || !self.writer.is_paxos() {
             self.erase(place);
         }
         is_there
