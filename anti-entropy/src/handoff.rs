@@ -193,14 +193,13 @@ impl Handoff {
             (HandoffInput::Loaded { hints, now_ms }, Phase::Loading) => self.loaded(hints, now_ms, out, notes),
             (HandoffInput::Answered { seq, reply }, Phase::Delivering { waiting, delivered, given_up, failed }) => {
                 let Some(only_copy) = waiting.remove(&seq) else { return };
-                let is_deleted = self.options.options.has(Defect::HintDeletedBeforeAck);
                 match reply {
                     Some(ReplicaReply::Stored) => {
                         notes.sometimes(Mark::HintReplayed);
-                        delivered.extend((!is_deleted).then_some(seq));
+                        delivered.push(seq);
                     }
                     Some(ReplicaReply::Refused(refusal)) if !only_copy && is_permanent(&refusal) => {
-                        given_up.extend((!is_deleted).then_some(seq));
+                        given_up.push(seq);
                     }
                     _ if self.options.options.has(Defect::OnlyCopyGivenUp) => delivered.push(seq),
                     _ => *failed = true,
@@ -279,9 +278,9 @@ impl Handoff {
         }
     }
 
-    fn remove(&mut self, seqs: Vec<u64>, why: Removed, out: &mut Vec<HandoffEffect>) {
+    fn remove(&mut self, mut seqs: Vec<u64>, why: Removed, out: &mut Vec<HandoffEffect>) {
+        seqs.retain(|seq| self.gone.insert(*seq));
         if !seqs.is_empty() {
-            self.gone.extend(&seqs);
             out.push(HandoffEffect::Remove { seqs, why });
         }
     }

@@ -213,11 +213,10 @@ impl Difference {
     /// Between a key's record before and after a change. None if trees do not show it.
     #[must_use]
     pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {
-        let mut fingerprints = [before, after].map(|record| print(key, record));
+        let has_value = || after.eventual.live().any(|(_, version)| version.value().is_some());
+        let updates_leaf = !options.has(Defect::LeafNotUpdated) || has_value();
+        let fingerprints = [before, if updates_leaf { after } else { before }].map(|record| print(key, record));
         let counts = [before, after].map(|record| KeyCounts::of(key, record));
-        if options.has(Defect::LeafNotUpdated) && after.eventual.live().all(|(_, version)| version.value().is_none()) {
-            fingerprints[1] = fingerprints[0];
-        }
         (fingerprints[0] != fingerprints[1] || counts[0] != counts[1]).then(|| Self {
             leaf: leaf(key),
             fingerprints,

@@ -124,9 +124,8 @@ impl RequestSlots {
     /// Occupies the wanted slot, or the next that is free and not ahead of the clock.
     fn occupy(&mut self, wanted: u16, now_ms: u64) -> Option<u16> {
         let latest_ms = now_ms.saturating_add(AHEAD_MS_MAX);
-        let goes_on = self.options.has(Defect::TimeNeverStepsBack);
-        let is_ahead =
-            |lane: &u16| self.last.get(lane).is_some_and(|(_, issued_ms)| *issued_ms > latest_ms) && !goes_on;
+        let issued_ms = |lane: &u16| self.last.get(lane).map_or(0, |(_, issued_ms)| *issued_ms);
+        let is_ahead = |lane: &u16| issued_ms(lane) > latest_ms && !self.options.has(Defect::TimeNeverStepsBack);
         let mut occupy_near = |count| {
             let mut near = (wanted..wanted + count).map(|lane| lane % SPREAD);
             near.find(|lane| !self.busy.contains(lane) && !is_ahead(lane) && self.busy.insert(*lane))

@@ -459,10 +459,9 @@ impl Attempts {
 
     /// The last tick at which some earlier attempt may still begin.
     fn may_begin_until(&self) -> Option<Tick> {
-        if self.options.options.has(Defect::RetryOvertakesWrite) {
-            return None;
-        }
-        self.sent.iter().filter(|sent| sent.status != Status::NotApplied).filter_map(|sent| sent.begin_by).max()
+        let options = self.options.options;
+        let may_begin = |sent: &&Sent| sent.status != Status::NotApplied && !options.has(Defect::RetryOvertakesWrite);
+        self.sent.iter().filter(may_begin).filter_map(|sent| sent.begin_by).max()
     }
 
     fn send<A>(&mut self, now: Tick, out: &mut Vec<ClientEffect<A>>) {
@@ -522,7 +521,7 @@ impl Attempts {
     #[must_use]
     pub fn leftover(&self) -> Leftover {
         let over_at = self.may_begin_until().unwrap_or(Tick(0)).after(1);
-        Leftover { has_outstanding: self.has_outstanding(), over_at, defect: self.options.options.defect }
+        Leftover { has_outstanding: self.has_outstanding(), over_at, options: self.options.options }
     }
 
     fn sendings(&self) -> u32 {
@@ -550,7 +549,7 @@ pub struct Leftover {
     pub has_outstanding: bool,
     /// From then on none of them begins.
     over_at: Tick,
-    defect: Option<Defect>,
+    options: Options,
 }
 
 /// How a write goes on that has failed in a batch.
@@ -566,12 +565,10 @@ impl Leftover {
     /// How a write goes on, given its outcome in the batch's answer.
     #[must_use]
     pub fn alone(self, outcome: Outcome) -> Alone {
-        let is_unknown = match self.defect {
-            Some(Defect::BatchRenamesWrite) => false,
-            Some(Defect::BatchForgetsSending) => outcome == Outcome::Unknown,
-            _ => outcome == Outcome::Unknown || self.has_outstanding,
-        };
-        if is_unknown { Alone::Again(self.over_at) } else { Alone::Anew }
+        let has_outstanding = self.has_outstanding && !self.options.has(Defect::BatchForgetsSending);
+        let may_be_applied = outcome == Outcome::Unknown || has_outstanding;
+        let keeps_id = may_be_applied && !self.options.has(Defect::BatchRenamesWrite);
+        if keeps_id { Alone::Again(self.over_at) } else { Alone::Anew }
     }
 }
 

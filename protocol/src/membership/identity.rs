@@ -102,10 +102,8 @@ impl IdentityCheck {
     #[must_use]
     pub fn needed(&self) -> usize {
         let others = self.others.len();
-        if self.options.has(Defect::FirstWordTrusted) {
-            return others.min(1);
-        }
         match self.directory {
+            _ if self.options.has(Defect::FirstWordTrusted) => others.min(1),
             Directory::New if !self.waits_for_all && others > 0 => others / 2 + 1,
             // A majority of all, less this node.
             Directory::Known if !self.waits_for_all => others.div_ceil(2),

@@ -239,9 +239,12 @@ impl Rebalancer {
 
     /// The nodes from which `by` has pulled everything since the group's replicas last changed.
     fn sources(&self, group: Group, placed: &Placed, by: NodeId, options: Options) -> Option<&BTreeSet<NodeId>> {
-        let counts_again =
-            options.has(Defect::TakenCountsAgain) || (options.has(Defect::LeftDuringMove) && !placed.has_newcomers());
-        let counts = |taken: &&Pulls| taken.since == placed.since || counts_again;
+        let counts = |pulls: &&Pulls| {
+            let is_current = pulls.since == placed.since;
+            is_current
+                || options.has(Defect::TakenCountsAgain)
+                || (options.has(Defect::LeftDuringMove) && !placed.has_newcomers())
+        };
         self.0.get(&group).filter(counts).and_then(|taken| taken.by.get(&by))
     }
 
@@ -254,13 +257,10 @@ impl Rebalancer {
             let is_itself = from == node && !placed.refilling.contains(&node);
             is_itself || sources.is_some_and(|sources| sources.contains(&from))
         };
-        if options.has(Defect::FilledFromOne) {
-            return old.iter().any(is_source);
-        }
-        if options.has(Defect::OldHomeCountsAsFull) && old.contains(node) {
-            return true;
-        }
-        !Needed::majority(&old).is_met(&old, |replica| !is_source(replica))
+        let meets_every_majority = !Needed::majority(&old).is_met(&old, |replica| !is_source(replica));
+        meets_every_majority
+            || (options.has(Defect::FilledFromOne) && old.iter().any(is_source))
+            || (options.has(Defect::OldHomeCountsAsFull) && old.contains(node))
     }
 
     fn is_over(
@@ -272,21 +272,19 @@ impl Rebalancer {
         options: Options,
     ) -> bool {
         let is_bootstrapped = |node| self.is_bootstrapped(group, placed, node, options);
-        if options.has(Defect::OneFullHomeEnough) {
-            return next.iter().any(is_bootstrapped);
-        }
-        Needed::majority(next).is_met(next, is_bootstrapped)
-            && next.iter().all(|node| is_bootstrapped(node) || !is_up(node))
+        let enough_are_bootstrapped = Needed::majority(next).is_met(next, is_bootstrapped)
+            && next.iter().all(|node| is_bootstrapped(node) || !is_up(node));
+        enough_are_bootstrapped || (options.has(Defect::OneFullHomeEnough) && next.iter().any(is_bootstrapped))
     }
 
     fn has_left(&self, group: Group, placed: &Placed, leaver: NodeId, options: Options) -> bool {
         let has_taken =
             |node| self.sources(group, placed, node, options).is_some_and(|sources| sources.contains(&leaver));
         let homes = &placed.homes;
-        if options.has(Defect::LeftToOneHome) {
-            return homes.iter().any(has_taken);
-        }
-        Needed::majority(homes).is_met(homes, has_taken) || options.has(Defect::LeftUntaken)
+        let majority_has_pulled = Needed::majority(homes).is_met(homes, has_taken);
+        majority_has_pulled
+            || options.has(Defect::LeftUntaken)
+            || (options.has(Defect::LeftToOneHome) && homes.iter().any(has_taken))
     }
 }
 

@@ -77,12 +77,10 @@ pub fn step(
     if options.has(Defect::RegisterMovedAtOnce) {
         next.finish(Group::OF_LAYOUT);
     }
-    let value = postcard::to_stdvec(&next).expect("a layout can be written").into();
-    Ok(Step::Write(if options.has(Defect::RegisterNotCompared) {
-        Change::Write(Body::Value(value))
-    } else {
-        Change::Cas { expect: Expect::Token(held.token()), body: Body::Value(value) }
-    }))
+    let body = Body::Value(postcard::to_stdvec(&next).expect("a layout can be written").into());
+    let expect = Expect::Token(held.token());
+    let is_conditional = !options.has(Defect::RegisterNotCompared);
+    Ok(Step::Write(if is_conditional { Change::Cas { expect, body } } else { Change::Write(body) }))
 }
 
 /// The layout that a state of the register holds; none before the first change.

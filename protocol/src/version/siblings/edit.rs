@@ -132,8 +132,7 @@ impl Siblings {
         if after > COLLECTION_BYTES_MAX && after > size(&self.0) {
             return Err(Inapplicable::CollectionFull);
         }
-        let only_removes = matches!(commands, [Command::Remove { .. }]);
-        if !(only_removes && writer.options.has(Defect::RemovalWithoutDot)) {
+        if !(writer.options.has(Defect::RemovalWithoutDot) && matches!(commands, [Command::Remove { .. }])) {
             editor.content.known.insert(writer.dot);
         }
         // A trim also covers entries that were removed before, whose fields this replica no longer knows.
@@ -449,10 +448,10 @@ impl Editor {
 
     /// Drops the notes about this node's counts where it has none any more. Only it knows that none is under way.
     fn drop_own_gone(&mut self) {
-        let is_own = |owner: Actor| match self.writer.options.defect {
-            Some(Defect::GoneDroppedByAnybody) => true,
-            Some(Defect::GoneDroppedAfterCrash) => self.is_my_node(owner),
-            _ => owner == self.writer.dot.actor,
+        let is_own = |owner: Actor| {
+            owner == self.writer.dot.actor
+                || self.has(Defect::GoneDroppedByAnybody)
+                || (self.has(Defect::GoneDroppedAfterCrash) && self.is_my_node(owner))
         };
         let places = &self.content.places;
         let counts = |place, owner| {
