@@ -1,19 +1,18 @@
-//! When a node may serve after a start: its peers say that they know its data directory.
+//! Identity check: after a start, a node serves only when its peers have recognised its data directory.
 //!
 //! **Promise.** Of all data directories ever made or copied under one node's id, at most one serves. A node that forgot
 //! what it has promised or acknowledged would give out dots a second time, and help to choose two states side by side.
 //!
 //! **Rules.**
 //! - *Upon a start*: serve no client and be no replica. Ask every other member ([`crate::membership::incarnation`]).
-//! - *When all others say that they accept and remember this run*: serve.
+//! - *When all others say that they accept and remember this incarnation*: serve.
 //! - *Upon some of them being silent for [`PATIENCE_MICROS`]*: fewer answers are enough, so that a node can start
 //!   while another is down:
 //!   - of a directory that served before: a majority of the members, this node included;
 //!   - of a *new* one: a majority of the others. Any two such majorities share a member, which accepts one new
 //!     directory and refuses another;
-//!   - of one that was *moved*, as every copy made file by file was: all others. Somebody may remember more than the
-//!     rest.
-//! - *Upon other members*: ask them, and stop waiting for those that left or were given up as lost.
+//!   - of one that was *moved*, as every file-by-file copy was: all others. One peer may remember more than the rest.
+//! - *Upon a change of members*: ask the new ones. Stop waiting for those that left or were given up as lost.
 //! - *Upon a refusal by one peer*: serve nothing, also later, unless that same peer takes it back.
 //!
 //! **What can still be missed.** A copy made block by block looks as if it had never moved. If it returns while the
@@ -41,14 +40,14 @@ pub enum Directory {
     Moved,
 }
 
-/// Who has said what of a node's data directory since the node started.
+/// Which peers have accepted or refused a node's data directory since the node started.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IdentityCheck {
     others: BTreeSet<NodeId>,
     directory: Directory,
-    /// Whether each that was heard accepts it.
-    words: BTreeMap<NodeId, bool>,
-    is_patient: bool,
+    /// For each peer that has responded, whether it accepts the directory.
+    responses: BTreeMap<NodeId, bool>,
+    waits_for_all: bool,
     /// Enough have accepted it. That stays so.
     is_accepted: bool,
     options: Options,
@@ -58,44 +57,44 @@ impl IdentityCheck {
     /// Of a node that has just started; `others` are the other members of its cluster.
     #[must_use]
     pub fn new(others: BTreeSet<NodeId>, directory: Directory, options: Options) -> Self {
-        let mut vouching =
-            Self { others, directory, words: BTreeMap::new(), is_patient: true, is_accepted: false, options };
-        vouching.count();
-        vouching
+        let mut check =
+            Self { others, directory, responses: BTreeMap::new(), waits_for_all: true, is_accepted: false, options };
+        check.count();
+        check
     }
 
-    /// A member says whether it accepts and durably remembers this run.
+    /// A member says whether it accepts and durably remembers this incarnation.
     pub fn heard(&mut self, from: NodeId, accepts: bool) {
-        if self.words.get(&from) != Some(&accepts) && self.others.contains(&from) {
-            self.words.insert(from, accepts);
+        if self.responses.get(&from) != Some(&accepts) && self.others.contains(&from) {
+            self.responses.insert(from, accepts);
             self.count();
         }
     }
 
-    /// Whether all of these members that are to be asked have accepted this run. Then none of them takes anything any
-    /// more that an earlier run sent.
+    /// Whether all of these members that the node must ask have accepted this incarnation. They then refuse all that an
+    /// earlier one sent.
     #[must_use]
     pub fn is_accepted_by(&self, members: impl IntoIterator<Item = NodeId>) -> bool {
-        let has_accepted = |member| !self.others.contains(&member) || self.words.get(&member) == Some(&true);
+        let has_accepted = |member| !self.others.contains(&member) || self.responses.get(&member) == Some(&true);
         members.into_iter().all(has_accepted)
     }
 
     /// These are the other members from now on. A former member is not waited for; what it refused stays
     /// refused.
     pub fn members(&mut self, others: BTreeSet<NodeId>) {
-        self.words.retain(|member, accepts| !*accepts || others.contains(member));
+        self.responses.retain(|member, accepts| !*accepts || others.contains(member));
         self.others = others;
         self.count();
     }
 
     /// [`PATIENCE_MICROS`] have passed since the start.
     pub fn patience_is_over(&mut self) {
-        self.is_patient = false;
+        self.waits_for_all = false;
         self.count();
     }
 
     fn count(&mut self) {
-        let accepting = self.words.values().filter(|accepts| **accepts).count();
+        let accepting = self.responses.values().filter(|accepts| **accepts).count();
         self.is_accepted |= accepting >= self.needed();
     }
 
@@ -103,13 +102,11 @@ impl IdentityCheck {
     #[must_use]
     pub fn needed(&self) -> usize {
         let others = self.others.len();
-        if self.options.has(Defect::FirstWordTrusted) {
-            return others.min(1);
-        }
         match self.directory {
-            Directory::New if !self.is_patient && others > 0 => others / 2 + 1,
+            _ if self.options.has(Defect::FirstWordTrusted) => others.min(1),
+            Directory::New if !self.waits_for_all && others > 0 => others / 2 + 1,
             // A majority of all, less this node.
-            Directory::Known if !self.is_patient => others.div_ceil(2),
+            Directory::Known if !self.waits_for_all => others.div_ceil(2),
             Directory::New | Directory::Known | Directory::Moved => others,
         }
     }
@@ -117,7 +114,7 @@ impl IdentityCheck {
     /// Why the node serves nothing at present, if so.
     #[must_use]
     pub fn refusal(&self) -> Option<Refusal> {
-        if self.words.values().any(|accepts| !accepts) {
+        if self.responses.values().any(|accepts| !accepts) {
             Some(Refusal::Quarantined)
         } else if self.is_accepted {
             None
@@ -131,28 +128,28 @@ impl IdentityCheck {
 mod tests {
     use super::*;
 
-    fn vouching(others: u64, directory: Directory) -> IdentityCheck {
+    fn check(others: u64, directory: Directory) -> IdentityCheck {
         IdentityCheck::new((2..2 + others).map(NodeId).collect(), directory, Options::default())
     }
 
     /// How many of so many others are needed after the time-out.
     fn needed(others: u64, directory: Directory) -> usize {
-        let mut vouching = vouching(others, directory);
-        assert_eq!(vouching.needed(), usize::try_from(others).expect("few"), "all, at first");
-        vouching.patience_is_over();
-        vouching.needed()
+        let mut check = check(others, directory);
+        assert_eq!(check.needed(), usize::try_from(others).expect("few"), "all, at first");
+        check.patience_is_over();
+        check.needed()
     }
 
     #[test]
     fn nobody_waits_for_who_is_no_member_but_what_it_refused_stays_refused() {
-        let mut waiting = vouching(2, Directory::Known);
+        let mut waiting = check(2, Directory::Known);
         waiting.members([NodeId(3)].into());
         assert_eq!(waiting.refusal(), Some(Refusal::NotVouched), "n3 has not answered");
         waiting.members([NodeId(4)].into());
         assert_eq!(waiting.refusal(), Some(Refusal::NotVouched), "n4 is asked in its place");
         waiting.members(BTreeSet::new());
         assert_eq!(waiting.refusal(), None);
-        let mut refused = vouching(2, Directory::Known);
+        let mut refused = check(2, Directory::Known);
         refused.heard(NodeId(2), false);
         refused.members(BTreeSet::new());
         assert_eq!(refused.refusal(), Some(Refusal::Quarantined));
@@ -180,24 +177,24 @@ mod tests {
     #[test]
     fn a_cluster_of_one_serves_at_once() {
         for directory in [Directory::New, Directory::Known, Directory::Moved] {
-            assert_eq!(vouching(0, directory).refusal(), None);
+            assert_eq!(check(0, directory).refusal(), None);
         }
     }
 
     #[test]
     fn all_others_end_the_wait_and_one_that_refuses_ends_the_service() {
-        let mut vouching = vouching(2, Directory::Known);
-        vouching.heard(NodeId(2), true);
-        vouching.heard(NodeId(2), true);
-        vouching.heard(NodeId(9), true);
-        assert_eq!(vouching.refusal(), Some(Refusal::NotVouched), "one counts once, a stranger never");
-        assert!(!vouching.is_accepted_by([2, 3].map(NodeId)));
-        vouching.heard(NodeId(3), true);
-        assert_eq!(vouching.refusal(), None);
-        assert!(vouching.is_accepted_by([2, 3].map(NodeId)));
-        vouching.heard(NodeId(3), false);
-        assert_eq!(vouching.refusal(), Some(Refusal::Quarantined));
-        vouching.heard(NodeId(3), true);
-        assert_eq!(vouching.refusal(), None, "it has taken that back");
+        let mut check = check(2, Directory::Known);
+        check.heard(NodeId(2), true);
+        check.heard(NodeId(2), true);
+        check.heard(NodeId(9), true);
+        assert_eq!(check.refusal(), Some(Refusal::NotVouched), "one counts once, a stranger never");
+        assert!(!check.is_accepted_by([2, 3].map(NodeId)));
+        check.heard(NodeId(3), true);
+        assert_eq!(check.refusal(), None);
+        assert!(check.is_accepted_by([2, 3].map(NodeId)));
+        check.heard(NodeId(3), false);
+        assert_eq!(check.refusal(), Some(Refusal::Quarantined));
+        check.heard(NodeId(3), true);
+        assert_eq!(check.refusal(), None, "it has taken that back");
     }
 }

@@ -1,17 +1,17 @@
-//! What an operation does to the [places](super::crdt) of a key, and what it tells the other replicas.
+//! CRDT operations: how a command changes the [fields](super::crdt) of a key, and its delta for the other replicas.
 //!
-//! **Promise.** An operation replaces at each place what its coordinator had there, and nothing else. So concurrent
+//! **Promise.** An operation replaces in each field what its coordinator had there, and nothing else. So concurrent
 //! ones are all kept, and an add wins over a removal that had not seen it. Counts are exact, also while they are reset.
 //!
 //! **Rules.**
 //! - Every operation takes one dot: also a removal, and also an add of a member that is there.
-//! - Its *delta* has that dot, and of each place that it touched all items and all that was known there.
-//! - A put or delete of the key touches all places. Its delta is the whole state afterwards.
-//! - *Upon removing another node's count*: leave how far it was removed. That node may be adding to it right now.
+//! - Its *delta* has that dot, and the items and the context of each field that it touched.
+//! - A put or delete of the key touches all fields. Its delta is the whole state afterwards.
+//! - *Upon removing another node's count*: note how much was removed. That node may be adding to it right now.
 //! - Only that node drops such a note, once it has no count there. After a crash it is another node in this sense.
-//! - A chain never counts. It puts the sum.
-//! - What has expired is removed first. Only a chain does so with entries and counts: a node may have missed a later
-//!   date. A collection without entries has no expiry.
+//! - A Paxos write keeps no count. It puts the sum.
+//! - An operation first removes what has expired. Only Paxos does so with entries and counts: a single node may have
+//!   missed a later date. A collection without entries has no expiry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use crate::version::context::{Actor, Context, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
 
-/// A replica that has missed an operation keeps what later deltas know of their places, until it has caught up. So that
-/// this stays small, every so many deltas are the whole state, and all that know more than so many bytes.
+/// A replica that has missed an operation keeps the field contexts of later deltas until it has caught up. To keep them
+/// small, every 64th delta is the whole state, and so is each whose contexts exceed `AHEAD_BYTES_MAX`.
 const WHOLE_EVERY: u64 = 64;
 const AHEAD_BYTES_MAX: usize = 4_096;
 
@@ -42,7 +42,7 @@ pub struct Writer {
     pub dot: Dot,
     /// Its time.
     pub hlc: Hlc,
-    /// The client's name for it.
+    /// Its operation id.
     pub op: Option<OpId>,
     /// It may have been applied before, at that time. So it replaces nothing newer.
     pub is_retry: bool,
@@ -51,13 +51,13 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A first try.
+    /// A first attempt.
     #[must_use]
     pub fn new(dot: Dot, hlc: Hlc, op: Option<OpId>) -> Self {
         Self { dot, hlc, op, is_retry: false, options: Options::default() }
     }
 
-    fn is_chain(&self) -> bool {
+    fn is_paxos(&self) -> bool {
         matches!(self.dot.actor, Actor::Chain(_))
     }
 }
@@ -67,9 +67,9 @@ impl Writer {
 pub struct Edited {
     /// The key afterwards.
     pub after: Siblings,
-    /// What the last command tells.
+    /// The result of the last command.
     pub result: Bytes,
-    /// The places that they have changed; none if it may be all.
+    /// The fields that they have changed; none if it may be all.
     touched: Option<BTreeSet<Place>>,
 }
 
@@ -119,7 +119,7 @@ impl Siblings {
         let has_expired = self.has_expired(now_ms);
         if has_expired {
             let is_over = self.0.expired(now_ms);
-            let may_remove = writer.is_chain() || commands == [Command::Delete];
+            let may_remove = writer.is_paxos() || commands == [Command::Delete];
             if !may_remove && self.0.places.shown().any(|(place, _)| is_over(place)) {
                 return Err(Inapplicable::Expired);
             }
@@ -132,12 +132,11 @@ impl Siblings {
         if after > COLLECTION_BYTES_MAX && after > size(&self.0) {
             return Err(Inapplicable::CollectionFull);
         }
-        let only_removes = matches!(commands, [Command::Remove { .. }]);
-        if !(only_removes && writer.options.has(Defect::RemovalWithoutDot)) {
+        if !(writer.options.has(Defect::RemovalWithoutDot) && matches!(commands, [Command::Remove { .. }])) {
             editor.content.known.insert(writer.dot);
         }
-        // A trim also speaks of entries that were removed before, whose places nobody knows any more.
-        let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && !writer.is_chain());
+        // A trim also covers entries that were removed before, whose fields this replica no longer knows.
+        let touches_all = has_expired || (matches!(commands, [Command::Trim(..)]) && !writer.is_paxos());
         Ok(Edited { after: Self(Arc::new(editor.content)), result, touched: (!touches_all).then_some(editor.touched) })
     }
 
@@ -150,7 +149,7 @@ impl Siblings {
     /// The delta of a put or delete that has seen so much.
     ///
     /// # Errors
-    /// It has seen a count that has grown since. Nobody knows any more how much of that it is to replace.
+    /// It has seen a count that has grown since. The replica cannot tell how much of the count to replace.
     pub(crate) fn replacing(&self, seen: Context, body: &Body, writer: Writer) -> Result<Self, Inapplicable> {
         let mut places = Places::default();
         for (place, slot @ (dot, _), item) in self.0.places.iter() {
@@ -183,7 +182,7 @@ fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblin
     if options.has(Defect::DeleteDropsAhead) {
         editor.content.known.ahead.clear();
     }
-    // A collection leaves a tombstone beside its entries: a retry finds its first try by that.
+    // A collection leaves a tombstone beside its entries, by which a retry finds its first attempt.
     let whole = Collection::of(body).inspect(|whole| editor.fill(whole, body.expires_ms()));
     let body = if whole.is_some() { Body::Tombstone } else { body.clone() };
     editor.content.live = SortedMap::of(dot, Version { body, hlc, op });
@@ -193,7 +192,7 @@ fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblin
 
 type EditResult = Result<Bytes, Inapplicable>;
 
-fn told(number: impl ToString) -> Bytes {
+fn decimal(number: impl ToString) -> Bytes {
     number.to_string().into()
 }
 
@@ -215,7 +214,7 @@ impl Editor {
     fn run(&mut self, command: &Command) -> EditResult {
         let found = self.content.kind();
         let is_expected = |kind: Option<Kind>| match command {
-            Command::Expire(_) => kind.is_some() || self.writer.is_chain(),
+            Command::Expire(_) => kind.is_some() || self.writer.is_paxos(),
             Command::Delete => true,
             _ => kind == command.kind(),
         };
@@ -226,7 +225,7 @@ impl Editor {
         let result = match command {
             Command::Put { kind, words, only, counts_changed } => self.put_all(*kind, words, *only, *counts_changed),
             Command::Remove { kind, names } => {
-                told(names.iter().filter(|name| self.remove(&Place::named(*kind, (*name).clone()))).count())
+                decimal(names.iter().filter(|name| self.remove(&Place::named(*kind, (*name).clone()))).count())
             }
             Command::Add(counter, by) => self.add(counter, *by)?,
             Command::AddScore { member, by, only } => self.add_score(member, score(by).unwrap_or_default(), *only)?,
@@ -247,10 +246,10 @@ impl Editor {
             Command::Expire(at_ms) => {
                 match (found, self.text(&Place::Value)) {
                     (Some(None), Some(value)) => self.put_value(&self.newest().holding(value).expiring(*at_ms)),
-                    (Some(_), _) => self.put(&Place::Expiry, at_ms.map(told).unwrap_or_default()),
+                    (Some(_), _) => self.put(&Place::Expiry, at_ms.map(decimal).unwrap_or_default()),
                     (None, _) => {}
                 }
-                told(u8::from(found.is_some()))
+                decimal(u8::from(found.is_some()))
             }
             Command::Delete | Command::Take => {
                 let taken = Collection { kind: Kind::List, words: Vec::from_iter(self.text(&Place::Value)) };
@@ -258,7 +257,7 @@ impl Editor {
                     self.erase_all(|_| true);
                     self.put_value(&Body::Tombstone);
                 }
-                if *command == Command::Take { taken.value() } else { told(u8::from(found.is_some())) }
+                if *command == Command::Take { taken.value() } else { decimal(u8::from(found.is_some())) }
             }
         };
         self.drop_lone_expiry();
@@ -279,7 +278,7 @@ impl Editor {
             Kind::List => self.push(End::Back, &whole.words),
             kind => self.put_all(kind, &whole.words, Only::default(), false),
         };
-        expires_ms.inspect(|at_ms| self.put(&Place::Expiry, told(at_ms)));
+        expires_ms.inspect(|at_ms| self.put(&Place::Expiry, decimal(at_ms)));
         self.drop_lone_expiry();
     }
 
@@ -295,21 +294,21 @@ impl Editor {
                 self.put(&place, text);
             }
         }
-        told(count)
+        decimal(count)
     }
 
     fn add(&mut self, counter: &Counter, by: i64) -> EditResult {
-        let is_chain = self.writer.is_chain();
+        let is_paxos = self.writer.is_paxos();
         let place = match counter {
             Counter::Value => Place::Value,
             Counter::Field(field) => Place::Field(field.clone()),
-            Counter::Score(member) if is_chain => return self.add_score(member, by as f64, Only::default()),
+            Counter::Score(member) if is_paxos => return self.add_score(member, by as f64, Only::default()),
             Counter::Score(member) => Place::Scored(member.clone()),
         };
         if !matches!(counter, Counter::Score(_)) {
             let old = self.text(&place).map_or(Ok(0), |text| number(&text))?;
-            let sum = told(old.checked_add(by).ok_or(Inapplicable::Overflow)?);
-            if is_chain {
+            let sum = decimal(old.checked_add(by).ok_or(Inapplicable::Overflow)?);
+            if is_paxos {
                 match place {
                     Place::Value => self.put_value(&self.newest().holding(sum.clone())),
                     _ => self.put(&place, sum.clone()),
@@ -326,7 +325,7 @@ impl Editor {
         self.content.versions().pop().map_or(&Body::Tombstone, |(_, version)| &version.body)
     }
 
-    /// Puts a version in place of all others, and of their counts.
+    /// Replaces all versions and their counts by one version.
     fn put_value(&mut self, body: &Body) {
         let Writer { dot, hlc, op, .. } = self.writer;
         self.erase(&Place::Value);
@@ -352,14 +351,14 @@ impl Editor {
         let places = self.list();
         let (last, step) = if end == End::Front { (places.first(), -1) } else { (places.last(), 1) };
         let mut rank = if let Some(Place::Entry(rank, _)) = last { *rank } else { 0 };
-        // The same for every try of an operation.
+        // The same for every attempt of an operation.
         let name = postcard::to_stdvec(&self.writer.op.ok_or(self.writer.dot)).expect("numbers can be encoded");
         let id = u64::from_le_bytes(*blake3::hash(&name).as_bytes().first_chunk().expect("a digest has 32 bytes"));
         for value in values {
             rank = rank.saturating_add(step);
             self.put(&Place::Entry(rank, id), value.clone());
         }
-        told(places.len() + values.len())
+        decimal(places.len() + values.len())
     }
 
     fn pop(&mut self, kind: Kind, end: End, count: u64, mut seed: u64) -> Bytes {
@@ -384,8 +383,8 @@ impl Editor {
     /// Whether there was something to remove.
     fn remove(&mut self, place: &Place) -> bool {
         let is_there = self.text(place).is_some();
-        // Other replicas may not have heard of the removal that came before. A chain tells them all in any case.
-        if is_there || !self.writer.is_chain() {
+        // Other replicas may have missed the earlier removal. Paxos sends them the whole state in any case.
+        if is_there || !self.writer.is_paxos() {
             self.erase(place);
         }
         is_there
@@ -396,7 +395,7 @@ impl Editor {
         self.content.places.insert(place, (self.writer.dot, None), Item::Put { text, hlc: self.writer.hlc });
     }
 
-    /// Removes what is at a place.
+    /// Removes what is in a field.
     fn erase(&mut self, place: &Place) {
         self.touched.insert(place.clone());
         let Writer { dot, hlc, is_retry, options, .. } = self.writer;
@@ -449,10 +448,10 @@ impl Editor {
 
     /// Drops the notes about this node's counts where it has none any more. Only it knows that none is under way.
     fn drop_own_gone(&mut self) {
-        let is_own = |owner: Actor| match self.writer.options.defect {
-            Some(Defect::GoneDroppedByAnybody) => true,
-            Some(Defect::GoneDroppedAfterCrash) => self.is_my_node(owner),
-            _ => owner == self.writer.dot.actor,
+        let is_own = |owner: Actor| {
+            owner == self.writer.dot.actor
+                || self.has(Defect::GoneDroppedByAnybody)
+                || (self.has(Defect::GoneDroppedAfterCrash) && self.is_my_node(owner))
         };
         let places = &self.content.places;
         let counts = |place, owner| {
