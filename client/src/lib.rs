@@ -12,21 +12,21 @@
 //! # }
 //! ```
 //!
-//! **Promise.** Every operation ends by its total deadline, says what it reached, and if it failed, whether it may have
-//! happened all the same. A write is never applied twice unseen because the client sent it twice: what a retry cannot
-//! rule out stays visible as a sibling.
+//! **Promise.** Every operation ends by its total deadline and says what it reached. A failed one says whether it may
+//! have been applied. A retry never applies a write twice unnoticed: a duplicate that it cannot rule out stays visible
+//! as a sibling.
 //!
 //! **Who takes part.** The machine [`quorate_protocol::client::retry`] decides about coordinators and retries; this
 //! crate connects, sends, keeps time and remembers:
 //!
 //! ```text
-//!  get, write, change, fate,   operations as builders: `.await` sends them
-//!  scan, typed, lock, watch
-//!  operation                   checks, session's turn, routing, the error at the end
-//!  driver                      one operation's sendings and timers, as the machine says
-//!  routing, health             which coordinator first
-//!  link                        one connection per node, made when needed, watched when it failed
-//!  topology, client, builder   what is known of the cluster, swapped as a whole
+//!  client, builder, bucket   connecting, settings, and the methods that begin an operation
+//!  kv/                       operations on keys, as builders: `.await` sends them
+//!  types/                    collections, JSON values and locks
+//!  transaction/              transactions and logs
+//!  session                   what a client has seen of each key
+//!  operation/                checks, attempts, deadlines and the final error
+//!  net/                      topology, one connection per node, the choice of a coordinator
 //! ```
 //!
 //! **Deliberately missing.** Sending one operation to two coordinators at once: a second one is asked

@@ -1,5 +1,6 @@
-//! What all operations share: settings, checks before anything is sent, routing, and turning the end of a failed one
-//! into an error.
+//! Operations: the settings, checks, routing and errors that all requests share.
+//!
+//! `driver` sends the attempts, `clock` keeps the deadline, and `cluster_time` dates operation ids.
 
 pub(crate) mod clock;
 pub(crate) mod cluster_time;
@@ -43,7 +44,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Has writes come with a fencing token. Only a linearizable one can be refused for it.
+    /// Attaches a fencing token to writes. Only linearizable writes check it, so this sets the level.
     pub(crate) fn fence(&mut self, fence: Token) {
         (self.fence, self.level) = (Some(fence), Some(Level::Linearizable));
     }
@@ -51,7 +52,7 @@ impl Settings {
 
 /// A mutation that was answered.
 pub(crate) struct Mutated<A> {
-    /// The name under which it was.
+    /// The operation id under which it succeeded.
     pub(crate) op: OpId,
     pub(crate) reply: A,
     pub(crate) sendings: u32,
@@ -64,7 +65,7 @@ pub(crate) struct Target {
     pub(crate) bucket: Arc<str>,
     pub(crate) key: Bytes,
     pub(crate) settings: Settings,
-    /// The operation that an earlier call has sent, if this one goes on with it or asks about it.
+    /// The operation id of an earlier call that this one retries or asks about.
     pub(crate) sent_before: Option<OpId>,
 }
 
@@ -86,15 +87,14 @@ impl Target {
         self.settings.level.unwrap_or(info.level)
     }
 
-    /// The level as requests carry it. A linearizable operation says so in any case: what a retry of it may do depends
-    /// on that.
+    /// The level to put in a request. `linearizable` is always explicit, because retries depend on it.
     pub(crate) fn level_sent(&self, info: &BucketProperties) -> Option<Level> {
         let is_linearizable = self.level(info) == Level::Linearizable;
         if is_linearizable { Some(Level::Linearizable) } else { self.settings.level }
     }
 
-    /// Names a mutation and sends it, or sends it again under the name that an earlier call gave it. If the key refuses
-    /// the name as too old and has not applied it, the mutation gets a later name.
+    /// Sends a mutation under a new operation id, or retries it under that of an earlier call. If the key refuses a new
+    /// id as too old and has not applied it, the mutation gets a later id.
     pub(crate) async fn mutate<R: Request>(
         &self,
         verb: Verb,
@@ -145,7 +145,7 @@ impl Target {
         Ok((snapshot, info))
     }
 
-    /// Waits for the session's turn on the key, if there is a session.
+    /// Takes the session's lock on the key, if there is a session.
     pub(crate) async fn turn(
         &self,
         verb: Verb,
@@ -179,15 +179,15 @@ pub(crate) fn ttl_ms(ttl: Duration) -> Result<u64, Reason> {
     check_ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Refuses a level that the bucket's number of home replicas cannot give.
+/// Refuses a level that the bucket has too few replicas for, or that does not fit the access.
 pub(crate) fn check_level(level: Option<Level>, access: Access, info: &BucketProperties) -> Result<(), Reason> {
     let level = level.unwrap_or(info.level);
     level.needed(access, info.replicas).map(drop).map_err(Reason::InvalidLevel)
 }
 
 impl Inner {
-    /// The first try of a read that the node in this process coordinates. That node answers by the deadline, and a read
-    /// has no effect, so it needs neither timers nor an account of its sendings. Nothing if it is to be sent as usual.
+    /// Fast path for a read that the node in this process coordinates. That node answers by the deadline, and a read
+    /// has no effect, so it needs no timers and no record of attempts. On `None`, the caller sends it as usual.
     pub(crate) async fn read_here(
         self: &Arc<Self>,
         request: &ReadRequest,
@@ -231,7 +231,7 @@ impl Inner {
         self.send(request, (snapshot, info), partition, via, budget).await.result
     }
 
-    /// The same, and what the way to the answer was.
+    /// Like [`Self::run`], and also reports on the attempts.
     ///
     /// # Panics
     /// If the cluster has no node `via`.
@@ -245,19 +245,19 @@ impl Inner {
     ) -> Driven<R::Reply> {
         let draw = rand::random();
         let candidates = via.map(|node| vec![snapshot.link(node)]).unwrap_or_else(|| {
-            let (homes, others) = snapshot.placed(info, partition);
+            let (replicas, others) = snapshot.placed(info, partition);
             let now = budget.clock.now();
-            let homes: SmallVec<[_; 4]> = homes.iter().map(|node| snapshot.link(node)).collect();
+            let replicas: SmallVec<[_; 4]> = replicas.iter().map(|node| snapshot.link(node)).collect();
             let others = others.iter().map(|node| snapshot.link(*node));
             if request.wants_ring_order() {
-                routing::in_ring_order(&homes, others, |link| link.health.standing(now))
+                routing::in_ring_order(&replicas, others, |link| link.health.standing(now))
             } else {
-                routing::order(&homes, others, |link| link.health.standing(now), draw)
+                routing::order(&replicas, others, |link| link.health.standing(now), draw)
             }
         });
         let driven = drive(request, &candidates, self, budget, draw).await;
         let receipt = driven.result.as_ref().ok().and_then(R::receipt);
-        // A failure does not tell the ring epoch, and may come of an old ring.
+        // A failure carries no ring epoch, and a stale ring may have caused it.
         let has_failed = driven
             .result
             .as_ref()
@@ -271,7 +271,7 @@ impl Inner {
 }
 
 impl Ended {
-    /// The error that tells this end.
+    /// Converts the failure into the caller's error.
     pub(crate) fn into_error(self, operation: Box<Operation>, budget: Budget) -> Error {
         let Self { outcome, failure, unreached, silent, timed_out, .. } = self;
         if let Some((coordinator, failure)) = failure {

@@ -1,7 +1,7 @@
-//! A transaction that reads, decides and writes.
+//! Transactions: optimistic ones here, single requests in `commit`, and logs with their consumers in `log`.
 //!
-//! Its reads are single linearizable reads, and its writes are collected. The commit checks that nothing that it has
-//! read has changed: only that shows that the reads fit together. So it is checked also before an error is returned.
+//! A [`Transaction`] reads each key at `linearizable`, and buffers its writes. The commit checks that no key it read
+//! has changed. Only that proves the reads consistent, so the check also runs before the caller's error is returned.
 
 pub(crate) mod commit;
 pub(crate) mod log;
@@ -27,7 +27,7 @@ use crate::kv::value::IntoBytes;
 use crate::operation::clock::Budget;
 use crate::transaction::commit::{Commit, Name, TransactionError, incremented};
 
-/// After a conflict it waits for a part of the time that the try took. The part doubles so many times at most.
+/// After a conflict the client backs off in proportion to the time of the try. The factor doubles at most this often.
 const DOUBLINGS_MAX: u32 = 6;
 
 /// One try of a transaction.
@@ -113,7 +113,7 @@ impl Transaction {
         self
     }
 
-    /// Adds to a number. If the key is not read, what others do to it is no conflict.
+    /// Adds to a number. Concurrent changes of the key conflict only if this transaction reads it.
     pub fn incr(&mut self, key: impl AsRef<[u8]>, by: i64) -> &mut Self {
         self.modify(key, Function::Increment(by))
     }
@@ -141,7 +141,7 @@ impl Transaction {
         if self.commit.parts.is_empty() && self.read.len() <= 1 {
             return Ok(());
         }
-        // What only reads is not to look old: it would hold its keys, and so write.
+        // A read-only commit must not seem old: the coordinator would lock its keys, which costs writes.
         self.commit.since_ms = self.commit.since_ms.filter(|_| !self.commit.parts.is_empty());
         for (name, read) in self.read {
             let (Part { expect, .. }, _) = self.commit.parts.entry(name).or_default();

@@ -1,13 +1,13 @@
-//! Many eventual writes in one call.
+//! Batched writes: many eventual writes in one call.
 //!
-//! **Promise.** Each write has the name, the outcome and the guarantees that it would have alone.
+//! **Promise.** Each write has the operation id, the outcome and the guarantees that it would have alone.
 //!
 //! **Rules.**
-//! - Writes whose keys have the same first home replica share a call. To [`Attempts`] that call is one eventual write:
-//!   it begins in time or not at all, and is sent again as a whole if no answer comes.
-//! - *Upon a write that failed in a call that was answered*: send it again alone, if that may help. If it may have been
-//!   applied, do so under its name, and only when no sending of the call can begin any more.
-//! - Whatever cannot share a call goes alone: a write of a session, a linearizable one, one that is refused anyway.
+//! - Writes whose keys have the same first replica share a call. [`Attempts`] treats that call as one eventual write:
+//!   it begins in time or not at all, and is retried as a whole if no answer comes.
+//! - *Upon a failed write in an answered call*: retry it alone, if that may help. If it may have been applied, keep its
+//!   operation id, and wait until no attempt of the call can begin any more.
+//! - These writes are sent alone: those of a session, linearizable ones, and invalid ones.
 //!
 //! [`Attempts`]: quorate_protocol::client::retry::Attempts
 
@@ -44,8 +44,8 @@ const CALLS_MAX: usize = 4;
 /// Keys with their values.
 type Pairs = [(Bytes, Bytes)];
 
-/// The position of a pair, and its outcome.
-type Placed = (usize, Result<Written, Error>);
+/// The index of a pair, and its outcome.
+type Indexed = (usize, Result<Written, Error>);
 
 /// Writes all pairs, and returns their outcomes in the same order.
 pub(crate) async fn write_many(bucket: &Bucket, pairs: Vec<(Bytes, Bytes)>) -> Vec<Result<Written, Error>> {
@@ -61,13 +61,13 @@ pub(crate) async fn write_many(bucket: &Bucket, pairs: Vec<(Bytes, Bytes)>) -> V
         && check_write(level, true, info.write_mode, info.name.as_str()).is_ok()
     {
         let batch = &Batch { bucket, snapshot, info, level, pairs };
-        let mut calls = iter(batch.calls()).map(|places| batch.send(places)).buffer_unordered(CALLS_MAX);
-        while let Some(placed) = calls.next().await {
-            placed.into_iter().for_each(|(place, result)| results[place] = Some(result));
+        let mut calls = iter(batch.calls()).map(|indexes| batch.send(indexes)).buffer_unordered(CALLS_MAX);
+        while let Some(outcomes) = calls.next().await {
+            outcomes.into_iter().for_each(|(index, result)| results[index] = Some(result));
         }
     }
-    let alone: Vec<usize> = (0..pairs.len()).filter(|place| results[*place].is_none()).collect();
-    let put = |place: usize| bucket.put(&pairs[place].0, pairs[place].1.clone());
+    let alone: Vec<usize> = (0..pairs.len()).filter(|index| results[*index].is_none()).collect();
+    let put = |index: usize| bucket.put(&pairs[index].0, pairs[index].1.clone());
     let mut alone = at_once(alone.into_iter().map(put)).await.into_iter();
     results.into_iter().filter_map(|result| result.or_else(|| alone.next())).collect()
 }
@@ -82,65 +82,65 @@ struct Batch<'a> {
 }
 
 impl Batch<'_> {
-    /// The places of the pairs of each call.
+    /// Groups the indexes of the pairs into calls.
     fn calls(&self) -> Vec<Vec<usize>> {
         let (mut calls, mut open) = (Vec::new(), BTreeMap::<NodeId, (Vec<usize>, usize)>::new());
         let now = self.bucket.inner.clock.now();
-        for (place, (key, value)) in self.pairs.iter().enumerate() {
+        for (index, (key, value)) in self.pairs.iter().enumerate() {
             if check_key(key).is_err() || value.len() > CALL_BYTES_MAX {
                 continue;
             }
-            let (homes, _) = self.snapshot.placed(self.info, self.snapshot.ring.partitions().of_key(key));
-            let answers = |home: &NodeId| self.snapshot.link(*home).health.standing(now).answers();
-            let (places, bytes) = open.entry(homes.iter().find(answers).unwrap_or(homes.first())).or_default();
-            if places.len() == WRITES_MAX || *bytes + value.len() > CALL_BYTES_MAX {
-                calls.push(std::mem::take(places));
+            let (replicas, _) = self.snapshot.placed(self.info, self.snapshot.ring.partitions().of_key(key));
+            let answers = |replica: &NodeId| self.snapshot.link(*replica).health.standing(now).answers();
+            let (indexes, bytes) = open.entry(replicas.iter().find(answers).unwrap_or(replicas.first())).or_default();
+            if indexes.len() == WRITES_MAX || *bytes + value.len() > CALL_BYTES_MAX {
+                calls.push(std::mem::take(indexes));
                 *bytes = 0;
             }
-            places.push(place);
+            indexes.push(index);
             *bytes += value.len();
         }
-        calls.extend(open.into_values().map(|(places, _)| places));
+        calls.extend(open.into_values().map(|(indexes, _)| indexes));
         calls
     }
 
-    async fn send(&self, places: Vec<usize>) -> Vec<Placed> {
+    async fn send(&self, indexes: Vec<usize>) -> Vec<Indexed> {
         let Bucket { inner, settings, .. } = self.bucket;
-        let (budget, writes) = (inner.clock.budget(settings.deadline), self.named(&places));
+        let (budget, writes) = (inner.clock.budget(settings.deadline), self.requests(&indexes));
         let partition = self.snapshot.ring.partitions().of_key(&writes.0[0].key);
         let driven = inner.send(&writes, (self.snapshot, self.info), partition, settings.via, budget).await;
         let operation = |write: &WriteRequest| {
             self.bucket.target_of(write.key.clone()).operation(Verb::Put, Some(self.info), Some(write.op))
         };
-        let writes = places.into_iter().zip(&writes.0);
+        let writes = indexes.into_iter().zip(&writes.0);
         let answers = match driven.result {
             Ok(answers) => answers,
             Err(ended) => {
                 return writes
-                    .map(|(place, write)| (place, Err(ended.clone().into_error(operation(write), budget))))
+                    .map(|(index, write)| (index, Err(ended.clone().into_error(operation(write), budget))))
                     .collect();
             }
         };
         let coordinator = driven.answered_by.expect("somebody has answered");
-        let (mut placed, mut failed) = (Vec::with_capacity(answers.len()), Vec::new());
-        for ((place, write), answer) in writes.zip(answers) {
+        let (mut outcomes, mut failed) = (Vec::with_capacity(answers.len()), Vec::new());
+        for ((index, write), answer) in writes.zip(answers) {
             match answer {
-                Ok(reply) => placed.push((place, Ok(Written::new(write.op, reply, driven.sendings)))),
+                Ok(reply) => outcomes.push((index, Ok(Written::new(write.op, reply, driven.sendings)))),
                 Err(failure) => {
                     let alone = driven.leftover.alone(failure.outcome);
                     let outcome = alone.outcome();
                     let error =
                         Error::Failed { operation: operation(write), coordinator, failure: Box::new(failure), outcome };
-                    failed.push(self.again(place, error, alone, budget));
+                    failed.push(self.retry_alone(index, error, alone, budget));
                 }
             }
         }
-        placed.extend(join_all(failed).await);
-        placed
+        outcomes.extend(join_all(failed).await);
+        outcomes
     }
 
-    /// The writes of some pairs, each under a name of its own.
-    fn named(&self, places: &[usize]) -> Writes {
+    /// Builds the requests for these pairs, each with its own operation id.
+    fn requests(&self, indexes: &[usize]) -> Writes {
         let (now_ms, mut lanes) = (self.bucket.inner.now_ms(), self.bucket.inner.lanes.lock());
         let write = |(key, value): &(Bytes, Bytes)| WriteRequest {
             bucket: self.info.id,
@@ -158,19 +158,19 @@ impl Batch<'_> {
             edit: None,
             confirmed: None,
         };
-        Writes(places.iter().map(|place| &self.pairs[*place]).map(write).collect())
+        Writes(indexes.iter().map(|index| &self.pairs[*index]).map(write).collect())
     }
 
-    /// Goes on alone with a write that has failed in its call.
-    async fn again(&self, place: usize, error: Error, alone: Alone, budget: Budget) -> Placed {
-        let (key, value) = &self.pairs[place];
+    /// Retries alone a write that failed in its batch, if that may help.
+    async fn retry_alone(&self, index: usize, error: Error, alone: Alone, budget: Budget) -> Indexed {
+        let (key, value) = &self.pairs[index];
         let mut put = self.bucket.put(key, value.clone());
         if let (Alone::Again(from), Some(op)) = (alone, error.op()) {
             sleep_until(budget.clock.instant(from)).await;
             put = put.op_id(op);
         }
         let may_help = error.is_retryable() && error.retry_after().is_none() && budget.micros_left() > 0;
-        (place, if may_help { put.deadline(budget.total_left()).await } else { Err(error) })
+        (index, if may_help { put.deadline(budget.total_left()).await } else { Err(error) })
     }
 }
 
@@ -188,7 +188,7 @@ impl Request for Writes {
     async fn call(self, channel: &Channel, left: Duration) -> Result<Result<Self::Reply, Failure>, RpcError> {
         let count = self.0.len();
         match channel.calls.write_many(call_context(left), self).await? {
-            // Nobody can say which write an answer belongs to.
+            // The client cannot match these answers to the writes.
             Ok(answers) if answers.len() != count => Err(RpcError::Shutdown),
             answers => Ok(answers),
         }
@@ -198,7 +198,7 @@ impl Request for Writes {
         answers.iter().flatten().map(|reply| &reply.receipt).next()
     }
 
-    /// The first home replica is the one that all of them have.
+    /// The keys of a batch may share only their first replica.
     fn wants_ring_order(&self) -> bool {
         true
     }

@@ -1,7 +1,7 @@
-//! Compare-and-set and the functions that every node knows: changes of one key that depend on what is there.
+//! Compare-and-set and built-in functions: atomic changes of one key that depend on its value.
 //!
-//! All of them are linearizable and take no other level. **Promise.** Each is applied at most once, however often it is
-//! sent and whatever breaks: nodes remember what they have applied under the operation's name, and what they answered.
+//! All of them are linearizable and take no other level. **Promise.** Each is applied at most once, despite retries and
+//! faults: the nodes remember the operation id and the result.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::session::Session;
 /// What a compare-and-set expects of the key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Expect {
-    /// Nothing has changed since the answer that told this token.
+    /// The key has not changed since the answer that returned this token.
     Token(Token),
     /// The key is absent or deleted.
     Absent,
@@ -34,7 +34,7 @@ pub enum Expect {
 }
 
 impl Expect {
-    /// That the key has exactly one value, and it is this.
+    /// Expects that the key has exactly this one value.
     pub fn value(value: impl IntoBytes) -> Self {
         Self::Value(value.into_bytes())
     }
@@ -56,12 +56,12 @@ impl From<Expect> for paxos::Expect {
     }
 }
 
-/// What became of a compare-and-set.
+/// The result of a compare-and-set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Cas<V = Bytes> {
-    /// What was expected held, and the value was set.
+    /// The key was as expected, and the value was set.
     Applied {
-        /// The key's version since: a fencing token for what the value stands for, such as a lock.
+        /// The key's new version. It can serve as a fencing token, for example of a lock.
         token: Token,
     },
     /// Something else was there. Nothing was changed, and nothing will be.
@@ -74,8 +74,8 @@ pub enum Cas<V = Bytes> {
 /// What a compare-and-set found instead of what it expected.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Current<V = Bytes> {
-    /// The values; none if the key is absent. Not told if the conflict was remembered from an earlier sending of the
-    /// operation: what was there then is not what is there now.
+    /// The values; empty if the key is absent. `None` if a retry found the recorded conflict of an earlier attempt: the
+    /// values may have changed since.
     pub values: Option<Vec<V>>,
     /// The version that was compared with. A further compare-and-set may expect it.
     pub token: Token,
@@ -89,7 +89,7 @@ impl<V> Cas<V> {
 }
 
 impl<V> Current<V> {
-    /// The only value, if it is told and there is exactly one.
+    /// The only value, if the values are known and there is exactly one.
     pub fn single(&self) -> Option<&V> {
         match self.values.as_deref() {
             Some([only]) => Some(only),
@@ -150,7 +150,7 @@ impl Expecting {
     }
 }
 
-/// A change to be sent by `.await`, which gives what the change returns; by [`Change::in_full`] also how it came about.
+/// A change to be sent by `.await`, which returns its result. [`Change::in_full`] adds the details.
 #[derive(Clone, Debug)]
 #[must_use = "a change is sent by `.await`"]
 pub struct Change<T> {
@@ -185,14 +185,14 @@ impl<T> Change<T> {
         self
     }
 
-    /// Sends the change under the name that an earlier call gave it ([`Error::op`]), whose outcome is unknown: it is
-    /// applied now unless it had been, and answered as it was then.
+    /// Retries an earlier call whose outcome is unknown, under its operation id ([`Error::op`]). If the change was
+    /// already applied, the node returns the original result. Otherwise it applies the change now.
     pub fn op_id(mut self, op: OpId) -> Self {
         self.target.sent_before = Some(op);
         self
     }
 
-    /// Gives the receipt, the operation's name, the token and a context too.
+    /// Also returns the receipt, the operation id, the token and a context.
     pub fn in_full(self) -> InFull<T> {
         InFull { change: self }
     }
@@ -206,8 +206,8 @@ impl<T> Change<T> {
             .and_then(|()| ttl.map(ttl_ms).transpose())
             .map_err(|reason| target.invalid(verb, None, reason))?;
         let (snapshot, info) = target.prepare(verb, Access::Write, budget).await?;
-        let turn = target.turn(verb, &info, budget).await?;
-        let session = turn.as_ref().and_then(|turn| turn.seen());
+        let guard = target.turn(verb, &info, budget).await?;
+        let session = guard.as_ref().and_then(|guard| guard.seen());
         let request = |op, attempt| ChangeRequest {
             bucket: info.id,
             key: target.key.clone(),
@@ -225,15 +225,15 @@ impl<T> Change<T> {
             let operation = target.operation(verb, Some(&info), Some(op));
             Error::Unreadable { operation, coordinator: reply.receipt.coordinator }
         })?;
-        if let Some(turn) = turn {
-            turn.remember(reply.session.unwrap_or_else(|| reply.context.clone()), true);
+        if let Some(guard) = guard {
+            guard.remember(reply.session.unwrap_or_else(|| reply.context.clone()), true);
         }
         Ok(Changed { value, op, token: reply.token.into(), context: reply.context.into(), receipt: reply.receipt })
     }
 }
 
 impl Change<Cas> {
-    /// Has the value that it sets expire after this time, see [`Write::ttl`](crate::Write::ttl).
+    /// The new value expires after this time, see [`Write::ttl`](crate::Write::ttl).
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -241,7 +241,7 @@ impl Change<Cas> {
 }
 
 impl Change<bool> {
-    /// Changes when the value of a key expires; whether it has one.
+    /// Changes when the value of a key expires. Returns whether the key has a value.
     pub(crate) fn expire(target: Target, ttl: Option<Duration>) -> Self {
         let verb = if ttl.is_some() { Verb::Expire } else { Verb::Persist };
         let change = paxos::Change::Modify(Function::Expire(None));
@@ -295,7 +295,7 @@ impl<T: Send + 'static> IntoFuture for Change<T> {
     }
 }
 
-/// A change to be sent by `.await`, which gives all that is known of how it came about.
+/// A change to be sent by `.await`, which returns its result with all details.
 #[derive(Clone, Debug)]
 #[must_use = "a change is sent by `.await`"]
 pub struct InFull<T> {
@@ -311,7 +311,7 @@ impl<T: Send + 'static> IntoFuture for InFull<T> {
     }
 }
 
-/// What a change returned and left behind.
+/// The result of a change, with its details.
 #[derive(Clone, Debug)]
 pub struct Changed<T> {
     /// What it returned.
@@ -323,19 +323,18 @@ pub struct Changed<T> {
 }
 
 impl<T> Changed<T> {
-    /// The name of the operation, the same in every sending of it. It is for records: now that the change is answered,
-    /// nodes forget the name, and would take the change for a new one if it were sent again.
+    /// The operation id, the same in every attempt. Do not retry with it: nodes forget the id of an answered change,
+    /// and would apply the change again.
     pub fn op(&self) -> OpId {
         self.op
     }
 
-    /// The key's version right after it; of a conflict, the version that was compared with.
+    /// The key's version right after the change. After a conflict, the version that was checked.
     pub fn token(&self) -> Token {
         self.token
     }
 
-    /// What the change had seen, and itself. It covers nothing if the change was found to have been applied by an
-    /// earlier sending.
+    /// Covers the change and all that it had seen. It covers nothing if an earlier attempt had applied the change.
     pub fn context(&self) -> &Context {
         &self.context
     }

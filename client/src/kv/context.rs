@@ -1,7 +1,7 @@
 //! Contexts: what an answer has seen of a key, given back with the write that replaces it.
 //!
-//! A context means nothing to its holder. It can be kept as text (`c1.` and base64url) and handed to another program;
-//! the nodes refuse it for any other key, bucket or cluster, and when it is damaged.
+//! A context is opaque. A program can keep it as text (`c1.` and base64url) and hand it to another program. The nodes
+//! refuse it for any other key, bucket or cluster, and when it is damaged.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,7 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use quorate_protocol::SealedContext;
 
-/// Tells a context from any other text that the command line takes, and its versions from each other.
+/// Marks a text as a context, and gives the version of its format.
 const PREFIX: &str = "c1.";
 
 /// What an answer has seen of one key. Written as text that needs no quoting in a shell, a URL or a file.
@@ -22,16 +22,16 @@ pub struct Context(SealedContext);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ContextTextError {
-    /// It does not begin as contexts do.
+    /// The prefix is missing.
     #[error("this is no context; a context begins with {PREFIX:?} and comes from an answer about the same key")]
     NotAContext,
-    /// It begins as a context and goes on otherwise.
+    /// The text after the prefix is not base64url.
     #[error("the context is damaged")]
     Damaged {
         /// Where and how.
         source: base64::DecodeError,
     },
-    /// It ends after the beginning.
+    /// Nothing follows the prefix.
     #[error("the context is cut off")]
     Empty,
 }

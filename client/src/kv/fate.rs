@@ -1,10 +1,10 @@
-//! Asking what became of an operation whose outcome its client does not know.
+//! Outcome queries: finding out whether an operation was applied.
 //!
-//! To ask changes nothing. To *settle* makes sure: if the operation was not applied so far, it never will be, under its
-//! own name, so that a sending of it which is still under way comes too late for good.
+//! A plain query changes nothing. [`AskFate::settle`] also resolves the operation: if it was not applied so far, the
+//! key refuses its operation id from then on, even from an attempt that is still in flight.
 //!
-//! That binds linearizable sendings, which all have to get past the same place. An eventual write does not: a replica
-//! or a hint that has it brings it in whatever was settled, and the answer to it says only that it had not arrived.
+//! This stops only linearizable attempts, which all pass through the key's Paxos register. A replica or a hint may
+//! still deliver an eventual write, so for such a write the answer says only that it had not arrived.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::error::{Error, Verb};
 use crate::kv::token::Token;
 use crate::operation::Target;
 
-/// A question about an operation on a key, to be sent by `.await`.
+/// A query for the outcome of an operation on a key, to be sent by `.await`.
 #[derive(Clone, Debug)]
 #[must_use = "a question is sent by `.await`"]
 pub struct AskFate {
@@ -40,7 +40,7 @@ pub enum Fate {
     },
     /// It had no effect and never will.
     NotApplied(NotAppliedWhy),
-    /// Nobody can say yet, or any more.
+    /// The nodes do not know yet, or no longer know.
     Unknown(UnknownWhy),
 }
 
@@ -61,7 +61,7 @@ impl AskFate {
         Self { target, op, settle: false }
     }
 
-    /// If the operation was not applied so far, sees to it that it never is. An eventual write may arrive all the same.
+    /// Aborts the operation if it was not applied so far. An eventual write may still arrive.
     pub fn settle(mut self) -> Self {
         self.settle = true;
         self

@@ -1,4 +1,4 @@
-//! Reading one key.
+//! Reads: the request for one key, and its result.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -51,12 +51,12 @@ impl Get {
         let target = self.target;
         let budget = target.inner.clock.budget(target.settings.deadline);
         let (snapshot, info) = target.prepare(Verb::Get, Access::Read, budget).await?;
-        let turn = target.turn(Verb::Get, &info, budget).await?;
+        let guard = target.turn(Verb::Get, &info, budget).await?;
         let request = ReadRequest {
             bucket: info.id,
             key: target.key.clone(),
             level: target.level_sent(&info),
-            seen: turn.as_ref().and_then(|turn| turn.seen()),
+            seen: guard.as_ref().and_then(|guard| guard.seen()),
             micros_left: 0,
         };
         let result = match target.inner.read_here(&request, target.settings.via, &snapshot, budget).await {
@@ -67,8 +67,8 @@ impl Get {
             }
         };
         let reply = result.map_err(|ended| ended.into_error(target.operation(Verb::Get, Some(&info), None), budget))?;
-        if let Some(turn) = turn {
-            turn.remember(reply.context.clone(), !reply.siblings.is_empty());
+        if let Some(guard) = guard {
+            guard.remember(reply.context.clone(), !reply.siblings.is_empty());
         }
         Ok(Read::new(target.key, reply))
     }
@@ -101,7 +101,7 @@ impl Read {
         Self { key, siblings, context: context.into(), token, unseen, receipt }
     }
 
-    /// The same, found by a scan: the receipt is that of the page.
+    /// A key that a scan found. It carries the receipt of its page.
     pub(crate) fn scanned(key: Bytes, found: ScannedValue, receipt: &Receipt) -> Self {
         let context = found.context.unwrap_or_else(|| SealedContext::from_bytes(Bytes::new()));
         let (siblings, token) = (found.siblings, found.token);
@@ -134,8 +134,8 @@ impl Read {
         self.siblings.iter().map(|sibling| &sibling.value)
     }
 
-    /// How long the value is still there, by the clock of the node that answered; `None` if it stays, or there is none.
-    /// Of several the one that expires first counts.
+    /// The value's remaining time to live, by the clock of the node that answered. `None` if there is no value, or it
+    /// does not expire. Among siblings, the first to expire counts.
     pub fn ttl(&self) -> Option<Duration> {
         let left = self.siblings.iter().filter_map(|sibling| Some(sibling.expiry?.left_ms));
         left.min().map(Duration::from_millis)

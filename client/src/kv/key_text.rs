@@ -1,8 +1,8 @@
-//! Keys as people read them in errors and logs: short, on one line, and never raw bytes.
+//! Key formatting for errors and logs: short, on one line, and never raw bytes.
 
 use std::fmt;
 
-/// Longest text of a key, in characters; the rest is cut and its length told.
+/// Most characters shown of a key. A longer key is cut, and its length is added.
 const TEXT_CHARS_MAX: usize = 48;
 const BYTES_SHOWN_MAX: usize = 16;
 

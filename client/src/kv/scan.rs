@@ -1,8 +1,8 @@
-//! Going through the keys of a bucket in byte order.
+//! Scans: reading the keys of a bucket in byte order.
 //!
-//! **Promise.** Every key that was there all along is found once, and in order. What is found is what a read of that
-//! key at the level finds when its page is made: a scan is no snapshot. A key that is written or deleted meanwhile may
-//! be found or not.
+//! **Promise.** A scan returns every key that exists throughout, once and in order. It is not a snapshot: each key
+//! shows what a read at the same level would find when its page is built. A key that is written or deleted meanwhile
+//! may or may not appear.
 //!
 //! **Rules.**
 //! - *Page by page*: each is an operation of its own with its own deadline, sent to any node. No node remembers a scan.
@@ -28,7 +28,7 @@ use crate::error::{Error, Subject, Verb};
 use crate::kv::get::Read;
 use crate::operation::{check_level, operation};
 
-/// Keys of a page unless told otherwise.
+/// Default number of keys in a page.
 const PAGE_KEYS: u32 = 1_000;
 
 /// A scan builder: of keys with what they hold ([`Read`]), or of keys alone ([`Bytes`]).
@@ -94,7 +94,7 @@ impl<T: Send + 'static> Scan<T> {
         Self { bucket, range, partition, limit, page_keys: PAGE_KEYS, with_values, finishes: false, item }
     }
 
-    /// Only keys that begin so. If the prefix contains a whole `{tag}`, all of them live in one partition, and only its
+    /// Only keys with this prefix. If it contains a whole `{tag}`, all of them live in one partition, and only its
     /// replicas are asked.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> Self {
         self.range.prefix = Bytes::copy_from_slice(prefix.as_ref());
@@ -113,7 +113,7 @@ impl<T: Send + 'static> Scan<T> {
         self
     }
 
-    /// Only the keys of one partition: for whoever wants what there is although others cannot be read.
+    /// Only the keys of one partition. This works even while other partitions cannot be read.
     pub fn partition(mut self, partition: PartitionId) -> Self {
         self.partition = Some(partition);
         self
@@ -201,7 +201,7 @@ impl<T: Send + 'static> Scan<T> {
             finishes: self.finishes,
             micros_left: 0,
         };
-        // Keys with one tag are best read where they live. Others live everywhere: nodes take turns.
+        // A scan of one partition goes to its replicas. Other scans spread their pages over the nodes.
         let partitions = snapshot.ring.partitions();
         let from = self.range.after.as_ref().unwrap_or(&self.range.prefix);
         let of_one = self.partition.or_else(|| partitions.of_prefix(&self.range.prefix));
@@ -211,7 +211,7 @@ impl<T: Send + 'static> Scan<T> {
     }
 }
 
-/// What a scan finds, one by one. A stream, for those who like combinators.
+/// The items of a scan or a watch, one by one. It is also a [`Stream`].
 #[must_use = "nothing happens until it is polled"]
 pub struct Items<T>(BoxStream<'static, Result<T, Error>>);
 

@@ -11,9 +11,9 @@ use quorate_protocol::paxos::Ballot;
 use quorate_protocol::{BootId, paxos};
 use quorate_ring::{NodeId, RingEpoch};
 
-/// A key's version. It grows with every change of the key, also across delete and re-creation, so that it can serve as
-/// a *fencing token*: a resource that remembers the highest token it has seen, and refuses lower ones, cannot be
-/// reached by a lock holder whose lock has been given to somebody else meanwhile.
+/// A key's version. It grows with every change of the key, also across delete and re-creation, so it can serve as a
+/// *fencing token*. A resource that remembers the highest token it has seen, and refuses lower ones, is safe from a
+/// holder that has lost its lock.
 ///
 /// Tokens of one key compare; those of different keys say nothing of each other. Written as five numbers, the last of
 /// which counts the changes since the key's history began: `1.7.2.3.12`. A key that was never written has the lowest of

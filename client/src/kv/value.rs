@@ -1,4 +1,4 @@
-//! What a program may pass as a value.
+//! Value conversion: the types that a program may pass as a value.
 
 use std::borrow::Cow;
 
@@ -116,7 +116,7 @@ impl<T: IntoBytes + Clone> IntoBytes for &T {
 mod tests {
     use super::*;
 
-    /// The same bytes must arrive whatever they came in, and large values must not be copied on their way.
+    /// Every input type must give the same bytes, and large values must not be copied.
     #[test]
     fn owned_bytes_are_taken_over_and_borrowed_ones_copied() {
         let owned = vec![b'x'; 100];

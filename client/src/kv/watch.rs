@@ -1,8 +1,8 @@
-//! Following keys: being told what they hold whenever that changes.
+//! Watches: a stream that reports the state of keys whenever they change.
 //!
-//! **Promise.** The last state of every key is told, and none after a newer one that any replica still has. If states
-//! were skipped, [`Read::unseen`] is above 1. Broken connections, nodes that die and members that change are not
-//! noticed.
+//! **Promise.** A watch reports the last state of every key. It never reports a state after a newer one that any
+//! replica still has. If it skipped states, [`Read::unseen`] is above 1. It hides broken connections, node failures and
+//! membership changes from the caller.
 //!
 //! ```no_run
 //! # async fn example(kv: quorate_client::Client) -> Result<(), quorate_client::Error> {
@@ -19,10 +19,9 @@
 //! # }
 //! ```
 //!
-//! **How.** The machine [`quorate_protocol::client::watch`] decides whom to ask and what to read. Nodes answer a
-//! question only once a key has changed, so nothing is asked again and again. What was told is remembered by a
-//! [`Session`]: a program that writes its session down, and goes on with it days later, is told exactly what has
-//! changed.
+//! **How.** The machine [`quorate_protocol::client::watch`] decides which nodes to ask and which keys to read. It uses
+//! long polling: a node holds a request until a key changes. A [`Session`] remembers what the watch has reported. A
+//! program that saves its session, and resumes with it days later, gets exactly what has changed.
 
 mod host;
 
@@ -57,25 +56,25 @@ use crate::operation::clock::micros;
 use crate::operation::operation;
 use crate::session::{SESSION_KEYS_MAX, Session};
 
-/// Keys and prefixes that a client can follow at a time: each takes the place of a request on every connection.
+/// Most keys and prefixes that a client can watch at a time. Each keeps one request open on every connection.
 pub const WATCHES_MAX: usize = 512;
 
 /// Keys that one watch reads at a time. It holds their values for as long as its program takes no update.
 const READS_MAX: usize = 32;
 
-/// How long a node lets a question wait.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// How long a node may hold a long poll.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How long to wait before something that failed is tried again.
-const AGAIN: Duration = Duration::from_millis(300);
-const AGAIN_OVERLOADED_MAX: Duration = Duration::from_secs(5);
+/// The pause before a retry.
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
+const OVERLOADED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// After so many reads in a row at which no replica had what the session has seen of a key, forget that. It was purged,
-/// or lost with a disk.
+/// If no replica has the session's state of a key in this many reads in a row, the watch forgets that state. It was
+/// purged, or lost with a disk.
 const BEHIND_MAX: u32 = 30;
 
-/// Deleted keys that are remembered, so that a replica which has not heard of it brings nothing back.
-const GONE_MAX: usize = SESSION_KEYS_MAX / 2;
+/// Most deleted keys that a watch remembers, so that a stale replica cannot bring them back.
+const DELETED_MAX: usize = SESSION_KEYS_MAX / 2;
 
 /// Keys to be followed, by [`Watch::stream`].
 #[derive(Clone, Debug)]
@@ -88,13 +87,12 @@ pub struct Watch {
     host: Host,
 }
 
-/// What a watcher is told.
+/// What a watch reports.
 #[derive(Clone, Debug)]
 pub enum Update {
     /// What a key holds now; no value if it was deleted or has expired.
     Key(Read),
-    /// All that there was has been told. Comes after the first state of every key, and again after all were looked at
-    /// anew.
+    /// The watch has caught up. This follows the first state of every key, and each later rescan of all keys.
     UpToDate,
 }
 
@@ -103,15 +101,15 @@ impl Watch {
         Self { bucket, name, is_key, session: None, host: Host::default() }
     }
 
-    /// The level at which keys are read, instead of the bucket's. At `linearizable` every state that is told was the
-    /// latest at some time after its key had changed.
+    /// The level at which keys are read, instead of the bucket's. At `linearizable` every reported state was the latest
+    /// at some time after its key had changed.
     pub fn level(mut self, level: Level) -> Self {
         self.bucket.settings.level = Some(level);
         self
     }
 
-    /// Tells only what this session has not seen, and has it see each state that is told: to go on where an earlier
-    /// watch has ended. The session is for this alone. If it is full, the watch ends.
+    /// Resumes an earlier watch: reports only what this session has not seen, and records each reported state in it.
+    /// Use the session for nothing else. If it is full, the watch ends.
     pub fn session(mut self, session: &Session) -> Self {
         self.session = Some(session.clone());
         self
@@ -123,20 +121,19 @@ impl Watch {
         self
     }
 
-    /// Begins to follow the keys when polled. The stream ends after an error only, which says that what is wanted
-    /// cannot be had.
+    /// Begins to watch the keys when polled. The stream ends only after an error that a retry cannot fix.
     pub fn stream(self) -> Items<Update> {
-        let next = |following: Option<Result<Following, Error>>| async {
-            let mut following = match following? {
-                Ok(following) => following,
+        let next = |running: Option<Result<RunningWatch, Error>>| async {
+            let mut running = match running? {
+                Ok(running) => running,
                 Err(error) => return Some((Err(error), None)),
             };
-            match following.next().await {
-                Ok(update) => Some((Ok(update), Some(Ok(following)))),
+            match running.next().await {
+                Ok(update) => Some((Ok(update), Some(Ok(running)))),
                 Err(error) => Some((Err(error), None)),
             }
         };
-        Items::new(unfold(Some(Following::begin(self)), next).boxed())
+        Items::new(unfold(Some(RunningWatch::begin(self)), next).boxed())
     }
 
     fn subject(&self) -> Subject {
@@ -170,10 +167,10 @@ impl Watch {
     }
 }
 
-/// Keys that are being followed.
-struct Following {
+/// The state of a running watch.
+struct RunningWatch {
     watch: Watch,
-    /// What was read. The session of `watch` has seen what was told of it.
+    /// What the watch has read. The session in `watch` holds only what it has reported.
     session: Session,
     machine: Machine<Bytes, Vec<(Dot, u64)>>,
     effects: Vec<WatchEffect<Bytes>>,
@@ -185,37 +182,37 @@ struct Following {
     expiries: BTreeMap<Bytes, Instant>,
     next_expiries: BTreeSet<(Instant, Bytes)>,
     /// Deleted keys, the oldest first.
-    gone: VecDeque<Bytes>,
+    deleted: VecDeque<Bytes>,
     is_up_to_date: bool,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// What was waited for.
+/// The result of a request or a timer of the watch.
 enum Event {
-    /// A node has answered, or has not.
+    /// A long poll has ended; `None` if it failed.
     News(NodeId, Option<News<Bytes>>),
     /// There is no such bucket, or the user may not read these keys.
-    Impossible(Error),
-    /// What is known of the cluster may be newer.
+    Fatal(Error),
+    /// The topology may have changed.
     Topology,
     Read(Bytes, u32, Result<Read, Error>),
     /// The next key of a list, or its end.
     Found(Items<Read>, Option<Result<Read, Error>>),
-    /// It is time to read a key again, which has seemed lost so many times in a row.
+    /// Retry the read of a key. The number counts the reads in a row in which it seemed lost.
     Again(Bytes, u32),
     ListAgain,
 }
 
-impl Following {
+impl RunningWatch {
     fn begin(watch: Watch) -> Result<Self, Error> {
         let Bucket { inner, name, settings } = &watch.bucket;
-        let place = Arc::clone(&inner.watches).try_acquire_owned().map_err(|_full| Error::TooManyWatches {
+        let permit = Arc::clone(&inner.watches).try_acquire_owned().map_err(|_full| Error::TooManyWatches {
             operation: Box::new(operation(Verb::Watch, watch.subject(), name, settings.level)),
         })?;
         let session = watch.session.clone().unwrap_or_default().copied(name);
         let is_followed = |key: &Bytes| if watch.is_key { *key == watch.name } else { key.starts_with(&watch.name) };
         let machine = Machine::of(session.keys(name).into_iter().filter(|(key, _)| is_followed(key)));
-        let mut following = Self {
+        let mut running = Self {
             watch,
             session,
             machine,
@@ -225,12 +222,12 @@ impl Following {
             ready: VecDeque::new(),
             expiries: BTreeMap::new(),
             next_expiries: BTreeSet::new(),
-            gone: VecDeque::new(),
+            deleted: VecDeque::new(),
             is_up_to_date: false,
-            _place: place,
+            _permit: permit,
         };
-        following.look_for_members();
-        Ok(following)
+        running.update_members();
+        Ok(running)
     }
 
     async fn next(&mut self) -> Result<Update, Error> {
@@ -240,7 +237,7 @@ impl Following {
                 self.work.push(work);
             }
             if let Some(update) = self.ready.pop_front() {
-                self.has_told(&update)?;
+                self.record_reported(&update)?;
                 return Ok(update);
             }
             if !self.is_up_to_date && self.machine.is_up_to_date() {
@@ -250,7 +247,7 @@ impl Following {
             let due = self.next_expiries.first().map(|(at, _)| *at);
             let is_due = async { if let Some(at) = due { sleep_until(at).await } else { pending().await } };
             tokio::select! {
-                came = self.work.next() => self.take(came.expect("a cluster has a node that can be asked"))?,
+                event = self.work.next() => self.handle(event.expect("a cluster has a node that can be asked"))?,
                 () = is_due => {
                     let (_, key) = self.next_expiries.pop_first().expect("the one that is due");
                     self.expiries.remove(&key);
@@ -260,7 +257,7 @@ impl Following {
         }
     }
 
-    fn look_for_members(&mut self) {
+    fn update_members(&mut self) {
         let members: BTreeSet<NodeId> = self.watch.bucket.inner.members();
         self.machine.members(&members, &mut self.effects);
     }
@@ -268,8 +265,8 @@ impl Following {
     fn work_of(&mut self, effect: WatchEffect<Bytes>) -> BoxFuture<'static, Event> {
         match effect {
             WatchEffect::Ask(node, since) => {
-                let asked = ask(self.watch.clone(), node, since);
-                async move { asked.await.map_or_else(Event::Impossible, |news| Event::News(node, news)) }.boxed()
+                let asked = long_poll(self.watch.clone(), node, since);
+                async move { asked.await.map_or_else(Event::Fatal, |news| Event::News(node, news)) }.boxed()
             }
             WatchEffect::Read(key) => self.read(key, 0),
             WatchEffect::List => {
@@ -279,7 +276,7 @@ impl Following {
         }
     }
 
-    /// Reads a key that has seemed lost so many times in a row.
+    /// Reads a key. `tries` counts the reads in a row in which it seemed lost.
     fn read(&self, key: Bytes, tries: u32) -> BoxFuture<'static, Event> {
         let get = self.watch.bucket.get(&key).session(&self.session);
         let (reads, host) = (Arc::clone(&self.reads), self.watch.host.clone());
@@ -293,9 +290,9 @@ impl Following {
         .boxed()
     }
 
-    fn take(&mut self, came: Event) -> Result<(), Error> {
+    fn handle(&mut self, event: Event) -> Result<(), Error> {
         let Self { watch, machine, effects, work, .. } = self;
-        match came {
+        match event {
             Event::News(node, Some(news)) => {
                 if !news.is_all {
                     // Nodes may have come or gone.
@@ -305,8 +302,8 @@ impl Following {
                 machine.heard(node, news, effects);
             }
             Event::News(node, None) => machine.ask_again(node, effects),
-            Event::Impossible(error) => return Err(error),
-            Event::Topology => self.look_for_members(),
+            Event::Fatal(error) => return Err(error),
+            Event::Topology => self.update_members(),
             Event::Read(_, _, Ok(read)) => self.has_read(read),
             Event::Read(key, tries, Err(error)) if error.is_retryable() => {
                 let tries = if seems_lost(&error) { tries + 1 } else { 0 };
@@ -321,10 +318,10 @@ impl Following {
             }
             Event::Found(list, Some(Ok(read))) => {
                 work.push(watch.next_of(list));
-                if machine.found(read.key().clone(), shown(&read), effects) {
+                if machine.found(read.key().clone(), fingerprint(&read), effects) {
                     let (name, seen) = (&self.watch.bucket.name, read.context().sealed().clone());
                     self.session.remember(name, read.key(), seen, true).expect("it has no bound");
-                    self.tell(read);
+                    self.report(read);
                 }
             }
             Event::Found(_, None) => machine.has_listed(true, effects),
@@ -339,79 +336,79 @@ impl Following {
 
     fn has_read(&mut self, read: Read) {
         let (key, is_there) = (read.key().clone(), !read.siblings().is_empty());
-        let was_there = self.machine.has_read(key.clone(), shown(&read), is_there, &mut self.effects);
+        let was_there = self.machine.has_read(key.clone(), fingerprint(&read), is_there, &mut self.effects);
         if !is_there && was_there {
-            self.gone.push_back(key);
+            self.deleted.push_back(key);
         }
-        if self.gone.len() > GONE_MAX
-            && let Some(key) = self.gone.pop_front().filter(|key| !self.machine.is_there(key))
+        if self.deleted.len() > DELETED_MAX
+            && let Some(key) = self.deleted.pop_front().filter(|key| !self.machine.is_there(key))
         {
             self.session.forget(&self.watch.bucket.name, &key);
-            self.watch.session.iter().for_each(|told| told.forget(&self.watch.bucket.name, &key));
+            self.watch.session.iter().for_each(|reported| reported.forget(&self.watch.bucket.name, &key));
         }
         // Absence is not reported for a key that never existed. A value can expire without a write.
         if is_there != was_there || (is_there && read.unseen() > 0) {
-            self.tell(read);
+            self.report(read);
         } else {
             self.expect_expiry(&read);
         }
     }
 
-    /// Whoever goes on with the session is not told this again.
-    fn has_told(&self, update: &Update) -> Result<(), Error> {
-        let (Update::Key(read), Some(told)) = (update, &self.watch.session) else { return Ok(()) };
+    /// Records an update in the caller's session, so that a resumed watch skips it.
+    fn record_reported(&self, update: &Update) -> Result<(), Error> {
+        let (Update::Key(read), Some(reported)) = (update, &self.watch.session) else { return Ok(()) };
         let (Bucket { name, settings, .. }, seen) = (&self.watch.bucket, read.context().sealed().clone());
-        told.remember(name, read.key(), seen, !read.siblings().is_empty()).map_err(|_full| {
+        reported.remember(name, read.key(), seen, !read.siblings().is_empty()).map_err(|_full| {
             let operation = operation(Verb::Watch, self.watch.subject(), name, settings.level);
             Error::SessionFull { operation: Box::new(operation) }
         })
     }
 
-    fn tell(&mut self, read: Read) {
+    fn report(&mut self, read: Read) {
         self.expect_expiry(&read);
         self.ready.push_back(Update::Key(read));
     }
 
-    /// Has a key read again once its first value may have expired, if any does.
+    /// Schedules a read of the key for when its first value expires, if any does.
     fn expect_expiry(&mut self, read: &Read) {
         let key = read.key();
         if let Some(at) = self.expiries.remove(key) {
             self.next_expiries.remove(&(at, key.clone()));
         }
-        if let Some(at) = read.ttl().and_then(|left| Instant::now().checked_add(left.max(AGAIN))) {
+        if let Some(at) = read.ttl().and_then(|left| Instant::now().checked_add(left.max(RETRY_PAUSE))) {
             self.expiries.insert(key.clone(), at);
             self.next_expiries.insert((at, key.clone()));
         }
     }
 }
 
-/// Whether no replica has what was told of a key. One that does not answer may have it.
+/// True if no replica has the reported state of a key. A replica that does not answer may have it.
 fn seems_lost(error: &Error) -> bool {
     use ReplicaStatus::{Down, Refused, TimedOut};
     error.reason() == Some(&Reason::Behind)
         && !error.replicas().iter().any(|report| matches!(report.status, Down | Refused(_) | TimedOut))
 }
 
-/// What a key shows: two reads that show the same show the same writes.
-fn shown(read: &Read) -> Vec<(Dot, u64)> {
+/// Identifies the state of a key: two reads with equal fingerprints show the same writes.
+fn fingerprint(read: &Read) -> Vec<(Dot, u64)> {
     // A collection is the work of many operations. A removal does not change its dot.
     let digest = |sibling: &Sibling| BuildHasherDefault::<DefaultHasher>::default().hash_one(sibling.body());
     read.siblings().iter().map(|it| (it.dot, if it.op.is_none() { digest(it) } else { 0 })).collect()
 }
 
-fn later(pause: Duration, came: Event) -> BoxFuture<'static, Event> {
-    sleep(pause).map(|()| came).boxed()
+fn later(pause: Duration, event: Event) -> BoxFuture<'static, Event> {
+    sleep(pause).map(|()| event).boxed()
 }
 
 /// How long to wait after a failure. Many watches that all come back at once would keep a node overloaded.
 fn pause_after(error: &Error) -> Duration {
     let is_overloaded = error.reason() == Some(&Reason::Overloaded)
         || error.replicas().iter().any(|report| report.status == ReplicaStatus::Refused(Refusal::Overloaded));
-    if is_overloaded { rand::random_range(AGAIN..AGAIN_OVERLOADED_MAX) } else { AGAIN }
+    if is_overloaded { rand::random_range(RETRY_PAUSE..OVERLOADED_PAUSE_MAX) } else { RETRY_PAUSE }
 }
 
-/// Asks a node for news. Waits a little if it has none to give.
-async fn ask(watch: Watch, node: NodeId, since: Option<Position>) -> Result<Option<News<Bytes>>, Error> {
+/// Long-polls a node for changed keys. If that fails, pauses and returns `None`.
+async fn long_poll(watch: Watch, node: NodeId, since: Option<Position>) -> Result<Option<News<Bytes>>, Error> {
     let Bucket { inner, name, settings } = &watch.bucket;
     let bucket = inner.bucket(name, inner.clock.budget(settings.deadline)).await;
     let (snapshot, info) = bucket.map_err(|reason| Error::Invalid {
@@ -421,8 +418,8 @@ async fn ask(watch: Watch, node: NodeId, since: Option<Position>) -> Result<Opti
     let news = async {
         let channel = snapshot.links.get(&node)?.channel().await.ok()?;
         let followed = Followed { bucket: info.id, name: watch.name.clone(), is_key: watch.is_key };
-        let request = NewsRequest { followed, since, micros_left: micros(PATIENCE) };
-        channel.calls.news(call_context(PATIENCE), request).await.ok()
+        let request = NewsRequest { followed, since, micros_left: micros(LONG_POLL_TIMEOUT) };
+        channel.calls.news(call_context(LONG_POLL_TIMEOUT), request).await.ok()
     };
     match news.await {
         Some(Ok(news)) => Ok(Some(news)),
@@ -433,7 +430,7 @@ async fn ask(watch: Watch, node: NodeId, since: Option<Position>) -> Result<Opti
             failure: Box::new(failure),
         }),
         _ => {
-            sleep(AGAIN).await;
+            sleep(RETRY_PAUSE).await;
             Ok(None)
         }
     }

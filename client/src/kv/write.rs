@@ -1,4 +1,4 @@
-//! Writing and deleting one key.
+//! Writes: putting and deleting one key.
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -21,8 +21,7 @@ use crate::kv::token::Token;
 use crate::operation::{Mutated, Target, check_value, ttl_ms};
 use crate::session::Session;
 
-/// A put or delete to be sent by `.await`. A delete is a write too: it replaces values with the fact that there is
-/// none.
+/// A put or delete to be sent by `.await`. A delete writes a tombstone.
 #[derive(Clone, Debug)]
 #[must_use = "a write is sent by `.await`"]
 pub struct Write {
@@ -31,7 +30,7 @@ pub struct Write {
     body: Body,
     ttl: Option<Duration>,
     context: WriteContext,
-    /// What it does instead.
+    /// An edit to apply instead of writing `body`.
     command: Option<Command>,
 }
 
@@ -57,9 +56,8 @@ impl Write {
         self
     }
 
-    /// Has the value expire after this time, a millisecond to a hundred years: the key is then as if it had been
-    /// deleted. Nodes go by their clocks, not by this one's. A later put replaces the value together with its time to
-    /// live.
+    /// The value expires after this time, from a millisecond to a hundred years. The key then counts as deleted. The
+    /// nodes' clocks decide, not the client's. A later put replaces both the value and its time to live.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -73,7 +71,7 @@ impl Write {
     }
 
     /// Replaces what this context has seen, and nothing else. Not at `linearizable`, where a write replaces all that
-    /// was ordered before it: [`crate::Bucket::cas`] with a token compares.
+    /// was ordered before it: there, use [`crate::Bucket::cas`] with a token.
     pub fn context(mut self, context: &Context) -> Self {
         self.context = WriteContext::Seen(context.sealed().clone());
         self
@@ -91,11 +89,11 @@ impl Write {
         self
     }
 
-    /// Sends the write under the name that an earlier call gave it ([`Error::op`]), with the same value and context, to
-    /// find out whether that took effect and to make it so if not.
+    /// Retries an earlier call under its operation id ([`Error::op`]). Pass the same value and context. The write takes
+    /// effect now, unless it already has.
     ///
-    /// It counts as a retry from its first sending: the coordinator looks for the operation before it writes. It goes
-    /// out at once: a failure is told only when nothing that was sent before can begin any more.
+    /// Even the first attempt counts as a retry: the coordinator searches for the operation before it writes. The
+    /// client sends it at once, because a call fails only when none of its attempts can begin any more.
     pub fn op_id(mut self, op: OpId) -> Self {
         self.target.sent_before = Some(op);
         self
@@ -104,7 +102,7 @@ impl Write {
     async fn run(self) -> Result<Written, Error> {
         let again = self.command.is_some().then(|| Box::new(self.clone()));
         let sent = self.send().await;
-        // Only consensus ends a collection: this node may have missed a later date.
+        // Only Paxos may expire a collection: the coordinator may have missed a later expiry.
         let has_expired = |error: &Error| {
             error.outcome() == Outcome::NotApplied
                 && error.reason() == Some(&Reason::Inapplicable { why: Inapplicable::Expired })
@@ -128,8 +126,8 @@ impl Write {
         }
         check_write(target.level(&info), context == WriteContext::Blind, info.write_mode, info.name.as_str())
             .map_err(|reason| target.invalid(verb, Some(&info), reason))?;
-        let turn = target.turn(verb, &info, budget).await?;
-        let session = turn.as_ref().and_then(|turn| turn.seen());
+        let guard = target.turn(verb, &info, budget).await?;
+        let session = guard.as_ref().and_then(|guard| guard.seen());
         let request = |op, attempt| WriteRequest {
             bucket: info.id,
             key: target.key.clone(),
@@ -137,7 +135,7 @@ impl Write {
             ttl_ms,
             fence: target.settings.fence.map(Token::into),
             context: context.clone(),
-            // Said in any case: whether nodes remember the write under its name depends on it.
+            // Always sent: the level decides whether nodes remember the operation id.
             level: Some(target.level(&info)),
             op,
             attempt,
@@ -148,9 +146,9 @@ impl Write {
             confirmed: None,
         };
         let Mutated { op, reply, sendings } = target.mutate(verb, (&snapshot, &info), budget, request).await?;
-        if let Some(turn) = turn {
+        if let Some(guard) = guard {
             let seen = reply.session.clone().unwrap_or_else(|| reply.context.clone());
-            turn.remember(seen, body.value().is_some() || command.is_some());
+            guard.remember(seen, body.value().is_some() || command.is_some());
         }
         Ok(Written::new(op, reply, sendings))
     }
@@ -165,7 +163,7 @@ impl IntoFuture for Write {
     }
 }
 
-/// What a write left behind.
+/// The result of a write.
 #[derive(Clone, Debug)]
 pub struct Written {
     op: OpId,
@@ -184,36 +182,35 @@ impl Written {
         Self { op, dot, context: context.into(), token, result, receipt, sendings }
     }
 
-    /// What a change left behind that set a value.
+    /// The result of a change that set a value.
     pub(crate) fn by_change<T>(changed: &Changed<T>) -> Self {
         let (context, receipt) = (changed.context().clone(), changed.receipt().clone());
         Self { op: changed.op(), dot: None, context, token: Some(changed.token()), result: None, receipt, sendings: 1 }
     }
 
-    /// The name of the operation, the same in every sending of it. It is for records: a linearizable write that was
-    /// answered is forgotten under its name, and would be taken for a new one if it were sent again.
+    /// The operation id, the same in every attempt. Do not retry with it: nodes forget the id of an answered
+    /// linearizable write, and would apply the write again.
     pub fn op(&self) -> OpId {
         self.op
     }
 
-    /// The version that it became, as [`Sibling::dot`](crate::Sibling::dot) names it to whoever reads it. Absent at
-    /// `linearizable`, which has a token instead.
+    /// The write's dot, which readers see as [`Sibling::dot`](crate::Sibling::dot). Absent at `linearizable`, which has
+    /// a token instead.
     pub fn dot(&self) -> Option<Dot> {
         self.dot
     }
 
-    /// What the write had seen, and itself: for the write that replaces it. A sibling that it had not seen is not in
-    /// it.
+    /// Covers this write and what it had seen, but no other sibling. Pass it to the write that replaces this one.
     pub fn context(&self) -> &Context {
         &self.context
     }
 
-    /// At `linearizable`, the key's version since: a fencing token. Other levels have none.
+    /// At `linearizable`, the key's new version: a fencing token. Other levels have none.
     pub fn token(&self) -> Option<Token> {
         self.token
     }
 
-    /// What its [`Command`] tells.
+    /// The result of its [`Command`].
     pub fn result(&self) -> Option<&Bytes> {
         self.result.as_ref()
     }
@@ -223,8 +220,8 @@ impl Written {
         &self.receipt
     }
 
-    /// How often this call sent it, to whichever node, until it was answered. More than one sending of an eventual
-    /// write may have been applied: each is a version then, with the same value.
+    /// How many attempts this call made, over all nodes. Several attempts of an eventual write may have been applied:
+    /// each is then a version with the same value.
     pub fn sendings(&self) -> u32 {
         self.sendings
     }

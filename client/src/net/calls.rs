@@ -1,4 +1,4 @@
-//! How a call gets to its node: over a connection, or straight to the node in this process.
+//! Call transport: over a connection, or straight to the node in this process.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What operations have learned of a node: how fast it answers, and whether to avoid it for now.
+//! Node health: how fast a node answers, and whether to avoid it for now.
 //!
 //! Lock-free, because every operation reads and writes it; a lost update costs an estimate, nothing else.
 
@@ -8,10 +8,10 @@ use quorate_protocol::Tick;
 
 use crate::net::routing::Standing;
 
-/// How long a node is passed over after it could not do what it was asked, in microseconds.
+/// How long the client avoids a node after it failed a request, in microseconds.
 const AVOID_MICROS: u64 = 1_000_000;
 
-/// An answer moves the estimate by one part in so many.
+/// A new sample has the weight `1 / INERTIA` in the moving average.
 const INERTIA: u64 = 8;
 
 /// One node's record.
@@ -19,9 +19,9 @@ const INERTIA: u64 = 8;
 pub(crate) struct Health {
     /// Moving average; zero while unknown.
     latency_micros: AtomicU64,
-    /// It is silent or cannot be reached, until it shows otherwise.
+    /// The node is silent or unreachable. Its next answer clears this.
     suspected: AtomicBool,
-    /// It answers, but cannot help until then.
+    /// The node failed a request, and is avoided until this tick.
     avoid_until: AtomicU64,
 }
 
@@ -38,7 +38,7 @@ impl Health {
         self.suspected.load(Ordering::Relaxed)
     }
 
-    /// It did what it was asked, after so long.
+    /// Records a successful request and its latency.
     pub(crate) fn succeeded(&self, micros: u64) {
         let before = self.latency_micros.load(Ordering::Relaxed);
         let after = if before == 0 { micros } else { (before * (INERTIA - 1) + micros) / INERTIA };
@@ -46,20 +46,20 @@ impl Health {
         self.trust();
     }
 
-    /// It answers, but could not do it.
+    /// Records that the node answered with a failure.
     pub(crate) fn avoid(&self, now: Tick) {
         self.avoid_until.store(now.after(AVOID_MICROS).0, Ordering::Relaxed);
         self.trust();
     }
 
-    /// It answers.
+    /// Records that the node answers.
     pub(crate) fn trust(&self) {
         if self.is_suspected() {
             self.suspected.store(false, Ordering::Relaxed);
         }
     }
 
-    /// It does not answer.
+    /// Records that the node does not answer.
     pub(crate) fn suspect(&self) {
         self.suspected.store(true, Ordering::Relaxed);
     }

@@ -1,17 +1,14 @@
-//! The client's connection to one node: made when first needed, shared by all operations, made again when it broke.
+//! Links: one connection per node, opened on first use, shared by all operations, and reopened when it breaks.
 //!
 //! **Rules.**
 //! - *Upon an operation without a connection*: connect, once for all operations that wait; within the connect time-out.
-//! - *Upon a failed connect, a broken connection, or silence*: suspect the node. Operations then go elsewhere, and one
-//!   that comes here all the same uses the connection if it lives and fails at once if not: nobody waits for a node
-//!   that has just failed.
-//! - *While the node is suspected*: a task asks it, less and less often, until it answers. It ends with the client.
+//! - *Upon a failed connect, a broken connection, or silence*: suspect the node. Operations then prefer other nodes.
+//!   One that still comes here uses the connection if it is open, and otherwise fails at once.
+//! - *While the node is suspected*: a task probes it, with backoff, until it answers or the client is dropped.
+//! - *Upon an eventual write*: say by when it must begin, by the node's clock. The client samples that clock when it
+//!   connects, before a write that would lose much of its time to an old sample, and after a write that came too late.
 //!
-//! - *Upon an eventual write*: say by when it must begin, by the node's clock, which is compared with the one here when
-//!   the connection is made, again before one that would lose much of its time by an old comparison, and after one that
-//!   came too late.
-//!
-//! **Invariants.** A connection is used only after its node said that it is the node meant, of the cluster meant.
+//! **Invariants.** The client uses a connection only after the handshake has shown the expected node and cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -52,7 +49,7 @@ const PROBE_WAIT_MAX: Duration = Duration::from_millis(500);
 #[non_exhaustive]
 pub enum LinkError {
     /// The address does not resolve, or nothing accepts connections there.
-    #[error("cannot connect: {}", Words(source))]
+    #[error("cannot connect: {}", IoErrorText(source))]
     Unreachable {
         /// What the system says.
         source: io::Error,
@@ -60,10 +57,10 @@ pub enum LinkError {
     /// The node did not accept, or did not introduce itself, in time.
     #[error("no answer to the connection within {}", Micros(micros(*after)))]
     TimedOut {
-        /// How long was waited.
+        /// How long the client waited.
         after: Duration,
     },
-    /// The introduction failed, or the node refused.
+    /// The handshake failed, or the node refused.
     #[error(transparent)]
     Hello(#[from] HelloError),
     /// The address belongs to another cluster.
@@ -88,10 +85,10 @@ pub enum LinkError {
     Broken,
 }
 
-/// What is wrong, without the system's error numbers.
-struct Words<'a>(&'a io::Error);
+/// Displays an I/O error without the system's error number.
+struct IoErrorText<'a>(&'a io::Error);
 
-impl fmt::Display for Words<'_> {
+impl fmt::Display for IoErrorText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.get_ref() {
             Some(cause) => write!(f, "{cause}"),
@@ -118,23 +115,22 @@ impl LinkError {
 #[derive(Debug)]
 pub(crate) struct Channel {
     pub(crate) calls: KeyValueClient<Calls>,
-    /// The same for frequent calls, each of which then takes half the memory.
+    /// Bypasses the generated client, so that frequent calls need half the memory.
     pub(crate) direct: Calls,
     /// No call of a later version may be made.
     pub(crate) version: ProtocolVersion,
     open: Arc<AtomicBool>,
-    here: Clock,
-    /// The node's clock.
-    there: parking_lot::Mutex<RemoteClock>,
-    /// Held while it is asked.
-    comparing: Mutex<()>,
-    /// A write came too late, perhaps because little was known of the clock: the way that the welcome took is
-    /// held back too.
+    local_clock: Clock,
+    /// A lower bound on the node's clock.
+    remote_clock: parking_lot::Mutex<RemoteClock>,
+    /// Held while a task samples the node's clock.
+    sampling: Mutex<()>,
+    /// A write came too late. The bound may be too loose: it lags by the time that the welcome took to arrive.
     came_late: AtomicBool,
 }
 
 impl Channel {
-    /// Connects and introduces the client, which means to reach `cluster` if it knows one.
+    /// Connects and runs the handshake. If `cluster` is given, the node must belong to it.
     pub(crate) async fn open(
         address: &str,
         cluster: Option<&str>,
@@ -169,16 +165,16 @@ impl Channel {
         Ok((channel, welcome))
     }
 
-    /// To a node whose clock has just shown `tick`.
-    fn new(calls: Calls, tick: u64, here: Clock) -> Self {
+    /// A channel to a node whose clock has just shown `tick`.
+    fn new(calls: Calls, tick: u64, local_clock: Clock) -> Self {
         Self {
             calls: calls.clone().into(),
             direct: calls,
             version: ProtocolVersion::NEWEST,
             open: Arc::new(AtomicBool::new(true)),
-            here,
-            there: parking_lot::Mutex::new(RemoteClock::new(Tick(tick), here.now())),
-            comparing: Mutex::default(),
+            local_clock,
+            remote_clock: parking_lot::Mutex::new(RemoteClock::new(Tick(tick), local_clock.now())),
+            sampling: Mutex::default(),
             came_late: AtomicBool::new(false),
         }
     }
@@ -187,17 +183,17 @@ impl Channel {
         self.open.load(Ordering::Acquire)
     }
 
-    /// What the node's clock shows at least at `at`; asks the node if too little is known of its clock.
+    /// A lower bound on the node's clock at `at`. Samples that clock first if the bound is too loose.
     pub(crate) async fn tick_at(&self, at: Tick, left: Duration) -> Result<u64, RpcError> {
-        if self.must_compare(at) {
-            let _turn = self.comparing.lock().await;
-            if self.must_compare(at) {
+        if self.must_sample(at) {
+            let _guard = self.sampling.lock().await;
+            if self.must_sample(at) {
                 let tick = Box::pin(self.calls.tick(call_context(left))).await?;
-                self.there.lock().hear(Tick(tick), self.here.now());
+                self.remote_clock.lock().hear(Tick(tick), self.local_clock.now());
                 self.came_late.store(false, Ordering::Relaxed);
             }
         }
-        Ok(self.there.lock().at_least(at).0)
+        Ok(self.remote_clock.lock().at_least(at).0)
     }
 
     /// The node refused a write because it came too late.
@@ -205,12 +201,12 @@ impl Channel {
         self.came_late.store(true, Ordering::Relaxed);
     }
 
-    fn must_compare(&self, at: Tick) -> bool {
-        self.came_late.load(Ordering::Relaxed) || self.there.lock().is_too_old_for(at, self.here.now())
+    fn must_sample(&self, at: Tick) -> bool {
+        self.came_late.load(Ordering::Relaxed) || self.remote_clock.lock().is_too_old_for(at, self.local_clock.now())
     }
 }
 
-/// Marks a connection closed when its task ends, be it because its runtime does.
+/// Marks a connection closed when its task ends, also if the runtime shuts down.
 struct ClosesOnDrop(Arc<AtomicBool>);
 
 impl Drop for ClosesOnDrop {
@@ -219,7 +215,7 @@ impl Drop for ClosesOnDrop {
     }
 }
 
-/// The envelope of a call that may take `left`.
+/// The tarpc context of a call that may take `left`.
 pub(crate) fn call_context(left: Duration) -> tarpc::context::Context {
     let mut context = tarpc::context::current();
     context.deadline = std::time::Instant::now() + left + CALL_SLACK;
@@ -272,7 +268,7 @@ impl Link {
         if let Some(known) = self.known() {
             return known;
         }
-        let _turn = self.connecting.lock().await;
+        let _guard = self.connecting.lock().await;
         if let Some(known) = self.known() {
             return known;
         }
@@ -283,7 +279,7 @@ impl Link {
         made
     }
 
-    /// What there is to say without connecting.
+    /// The open connection, or else the last error of a suspected node.
     fn known(&self) -> Option<Result<Arc<Channel>, Arc<LinkError>>> {
         if let Some(channel) = self.live() {
             return Some(Ok(channel));
@@ -294,7 +290,7 @@ impl Link {
 
     /// The connection, made if need be, suspected or not.
     pub(crate) async fn channel_now(&self) -> Result<Arc<Channel>, Arc<LinkError>> {
-        let _turn = self.connecting.lock().await;
+        let _guard = self.connecting.lock().await;
         match self.live() {
             Some(channel) => Ok(channel),
             None => self.make().await,
@@ -312,7 +308,7 @@ impl Link {
         Ok(channel)
     }
 
-    /// The node does not answer: passes it over until it does.
+    /// Marks the node as suspected, and probes it until it answers.
     pub(crate) fn suspect(self: &Arc<Self>, error: Arc<LinkError>) {
         debug!(node = %self.node, %error, "node suspected");
         self.last_error.store(Some(error));
@@ -322,12 +318,12 @@ impl Link {
 
     fn start_probe(self: &Arc<Self>) {
         if !self.probing.swap(true, Ordering::AcqRel) {
-            tokio::spawn(probe(ProbeTurn(Arc::downgrade(self))));
+            tokio::spawn(probe(ProbeGuard(Arc::downgrade(self))));
         }
     }
 
-    /// Asks the node for the topology, by which it also shows that it answers. A connection that stays silent is given
-    /// up: after a partition it may stay silent for longer than a new one takes.
+    /// Asks the node for the topology; an answer clears the suspicion. Drops a silent connection: after a network
+    /// partition, it may need longer to recover than a new one needs to open.
     pub(crate) async fn topology(&self) -> Result<Topology, TopologyError> {
         let channel = self.channel_now().await?;
         let within = self.settings.connect_timeout;
@@ -350,11 +346,11 @@ pub(crate) enum TopologyError {
     Call(#[from] RpcError),
 }
 
-/// At most one task asks a suspected node. Its end is a swap, so that a suspicion which saw it running is seen after
-/// it.
-struct ProbeTurn(Weak<Link>);
+/// Held by the one task that probes a node. `drop` swaps the flag, so that the task then sees any suspicion that found
+/// the flag set.
+struct ProbeGuard(Weak<Link>);
 
-impl Drop for ProbeTurn {
+impl Drop for ProbeGuard {
     fn drop(&mut self) {
         if let Some(link) = self.0.upgrade() {
             link.probing.swap(false, Ordering::AcqRel);
@@ -362,13 +358,13 @@ impl Drop for ProbeTurn {
     }
 }
 
-/// Asks a suspected node until it answers.
-async fn probe(turn: ProbeTurn) {
+/// Probes a suspected node until it answers.
+async fn probe(guard: ProbeGuard) {
     let mut wait = PROBE_WAIT_MIN;
     loop {
         sleep(wait).await;
         wait = (wait * 2).min(PROBE_WAIT_MAX);
-        let Some(link) = turn.0.upgrade() else { return };
+        let Some(link) = guard.0.upgrade() else { return };
         if link.health.is_suspected() {
             match link.topology().await {
                 Ok(_) => {}
@@ -377,7 +373,7 @@ async fn probe(turn: ProbeTurn) {
             }
         }
         if !link.health.is_suspected() {
-            drop(turn);
+            drop(guard);
             if link.health.is_suspected() {
                 link.start_probe();
             }

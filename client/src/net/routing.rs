@@ -1,23 +1,22 @@
-//! Which coordinators an operation goes to, in which order.
+//! Routing: which coordinators an operation tries, in which order.
 //!
-//! **Promise.** Every home replica of the key is a candidate, and a few other nodes are, because any node can
-//! coordinate. A node that failed lately comes last, it is never left out.
+//! **Promise.** Every replica of the key is a candidate. So are a few other nodes, because any node can coordinate. A
+//! node that failed lately comes last, but stays a candidate.
 //!
 //! **Rules.**
-//! - *Among home replicas that answer*: draw two, ask the one that is clearly faster first. Two that are about equally
-//!   fast share the load by the draw. Once in a while the draw alone decides, or a node that was slow once would never
-//!   be measured again.
-//! - *For linearizable operations* instead: the home replicas that answer, in ring order. All clients then go to the
-//!   same coordinator, which batches what it gets for a key; two of them would only compete. Any
-//!   other one does as well, only slower.
+//! - *Among replicas that answer*: draw two, and ask the clearly faster one first. If they are about equally fast, the
+//!   draw decides. Once in a while the draw alone decides, so that a node that was slow once is measured again.
+//! - *For linearizable operations* instead: the replicas that answer, in ring order. All clients then use the same
+//!   coordinator, which batches the operations on a key. Two proposers would compete. Any other node works too, only
+//!   slower.
 //! - *Then* other nodes that answer, in ring order.
-//! - *Then* home replicas that failed lately, then other nodes that did.
+//! - *Then* replicas that failed lately, then other nodes that did.
 //!
 //! Sources: Mitzenmacher, *The Power of Two Choices in Randomized Load Balancing* (2001).
 
 use smallvec::SmallVec;
 
-/// Nodes beside the home replicas that an operation may go to. They only forward, so more than a few help nobody.
+/// Most candidates that are not replicas. They only forward, so a few are enough.
 const OTHERS_MAX: usize = 4;
 
 /// How many times slower a node must be to be passed over.
@@ -50,20 +49,19 @@ impl Standing {
     }
 }
 
-/// Home replicas, and their health when they were looked at: other operations may change that at any time, so each is
-/// looked at once.
+/// Replicas with their health. Other operations may change it at any time, so it is read only once.
 type Seen<T> = SmallVec<[(T, Standing); 4]>;
 
 /// Orders the candidates of one operation; `draw` is a fresh random number.
 pub(crate) fn order<T: Copy>(
-    homes: &[T],
+    replicas: &[T],
     others: impl IntoIterator<Item = T>,
     standing: impl Fn(T) -> Standing,
     draw: u64,
 ) -> Vec<T> {
     let (spread, explore) = (draw >> 32, draw & 0xffff_ffff);
-    let start = usize::try_from(spread % homes.len().max(1) as u64).expect("less than the number of homes");
-    let (mut answering, failing) = homes_from(start, homes, &standing);
+    let start = usize::try_from(spread % replicas.len().max(1) as u64).expect("less than the number of homes");
+    let (mut answering, failing) = replicas_from(start, replicas, &standing);
     if let [(_, first), (_, second), ..] = answering[..]
         && first.is_clearly_slower_than(second)
         && !explore.is_multiple_of(EXPLORE_ONE_IN)
@@ -75,21 +73,21 @@ pub(crate) fn order<T: Copy>(
 
 /// Orders the candidates of one linearizable operation.
 pub(crate) fn in_ring_order<T: Copy>(
-    homes: &[T],
+    replicas: &[T],
     others: impl IntoIterator<Item = T>,
     standing: impl Fn(T) -> Standing,
 ) -> Vec<T> {
-    let (answering, failing) = homes_from(0, homes, &standing);
+    let (answering, failing) = replicas_from(0, replicas, &standing);
     ranked(answering, failing, others, standing)
 }
 
-/// The home replicas from `start` on: those that answer, and those that failed lately.
-fn homes_from<T: Copy>(start: usize, homes: &[T], standing: impl Fn(T) -> Standing) -> (Seen<T>, Seen<T>) {
-    let drawn = homes[start..].iter().chain(&homes[..start]);
+/// The replicas from `start` on: those that answer, and those that failed lately.
+fn replicas_from<T: Copy>(start: usize, replicas: &[T], standing: impl Fn(T) -> Standing) -> (Seen<T>, Seen<T>) {
+    let drawn = replicas[start..].iter().chain(&replicas[..start]);
     drawn.map(|node| (*node, standing(*node))).partition(|(_, standing)| standing.answers())
 }
 
-/// Home replicas and other nodes, those that failed lately behind those that answer.
+/// Orders replicas and other nodes. Those that failed lately come last.
 fn ranked<T: Copy>(
     answering: Seen<T>,
     failing: Seen<T>,
@@ -114,7 +112,7 @@ mod tests {
         Standing::Answers { micros: 500 }
     }
 
-    /// How often each of the homes comes first, over draws that visit every start and explore or not.
+    /// How often each replica comes first, over draws that cover every start, with and without exploring.
     fn firsts(standing: impl Fn(u8) -> Standing) -> [usize; 4] {
         let mut counts = [0; 4];
         for spread in 0..30u64 {
@@ -131,8 +129,7 @@ mod tests {
         assert!(a == b && b == c, "{a} {b} {c}");
     }
 
-    /// What other operations find out changes a node's health while it is being looked at. That once ended the
-    /// program.
+    /// Other operations change a node's health while the router reads it. That once caused a panic.
     #[test]
     fn every_home_is_a_candidate_once_however_nodes_stand_from_look_to_look() {
         for pattern in 0..1_u32 << 12 {

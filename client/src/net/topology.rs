@@ -1,8 +1,8 @@
-//! What the client knows of the cluster, as one immutable snapshot that every operation reads without a lock.
+//! Topology: the client's view of the cluster, as an immutable snapshot that operations read without a lock.
 //!
 //! **Rules.**
-//! - *Upon a node's answer that names a later ring epoch, an unknown bucket, or trouble with a node*: learn the
-//!   topology anew, from the first node that tells it; at most once per [`REFRESH_WAIT`] and one at a time.
+//! - *Upon an answer with a later ring epoch, an unknown bucket, or trouble with a node*: refresh the topology from the
+//!   first node that answers; at most once per [`REFRESH_WAIT`] and one at a time.
 //! - *Upon a new topology*: make a new snapshot and swap it in. Links to nodes whose address did not change are kept.
 //!
 //! **Invariants.** A snapshot's ring has a table for the replica count of every bucket in it, and a link for every
@@ -39,7 +39,7 @@ pub(crate) struct LinkSettings {
     pub(crate) local: Option<Arc<dyn Local>>,
 }
 
-/// One version of the client's knowledge.
+/// One version of the topology, with its ring and links.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) topology: Arc<Topology>,
@@ -65,7 +65,7 @@ pub enum InvalidTopology {
         /// The member.
         node: NodeId,
     },
-    /// The node that told it belongs to another cluster than the client.
+    /// The node that sent it belongs to another cluster than the client.
     #[error("it is of cluster {found:?}, not {expected:?}")]
     OtherCluster {
         /// The cluster that was meant.
@@ -91,7 +91,7 @@ impl Snapshot {
         let members = u8::try_from(topology.ring.members.len()).unwrap_or(u8::MAX);
         let replicas = topology.buckets.iter().map(|bucket| bucket.replicas.min(members));
         let ring = Ring::new(topology.ring.clone(), replicas)?;
-        // Also to nodes that hold no keys: somebody may ask how they are.
+        // Nodes without keys get a link too: a caller may ask for their status.
         let link = |(node, address): &(NodeId, String)| {
             let kept = before.and_then(|before| before.links.get(node)).filter(|link| link.address == *address);
             let new = || Link::new(*node, address.clone(), topology.cluster.clone(), settings.clone());
@@ -109,7 +109,7 @@ impl Snapshot {
         self.buckets.iter().find(|bucket| bucket.name.as_str() == name).cloned()
     }
 
-    /// The home replicas of a partition for a bucket, and the other nodes in ring order.
+    /// The replicas of a partition for a bucket, and the other nodes in ring order.
     pub(crate) fn placed(&self, bucket: &BucketProperties, partition: PartitionId) -> (&PreferenceList, &[NodeId]) {
         let table = self.ring.nearest_table(bucket.replicas).expect("the ring was made for every bucket");
         (table.preference_list(partition), table.walk(partition))

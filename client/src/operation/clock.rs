@@ -1,4 +1,4 @@
-//! The client's monotonic clock, for deadlines.
+//! Deadlines: the client's monotonic clock, and an operation's time budget.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// overflow.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Time kept back from the coordinator's deadline, so that its account of a failure still arrives within the client's.
+/// Most time cut from the coordinator's deadline, so that its failure report arrives before the client's deadline.
 const RETURN_MICROS_MAX: u64 = 25_000;
 
 /// Ticks since the client was made.

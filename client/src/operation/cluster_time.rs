@@ -1,12 +1,12 @@
-//! The time of day by the clocks of most nodes. Operations are named by it, so this machine's clock may be wrong.
+//! Cluster time: the time of day by most nodes' clocks. Operation ids use it, so the local clock may be wrong.
 //!
 //! **Rules.**
-//! - *Upon connecting, and upon a look at the time after [`ASK_EVERY_MS`]*: ask a node between which bounds the time
-//!   lies. The monotonic clock advances them.
+//! - *Upon connecting, and upon reading the time after [`ASK_EVERY_MS`]*: ask a node for bounds on the time. The
+//!   monotonic clock advances them.
 //! - *While the wall clock is near these bounds*: use it as it is. Otherwise add a correction. That stays the same for
 //!   as long as it fits, so that the difference of two times is exact.
 //!
-//! No safety rests on this. Nodes of version 18 do not tell the time; then the wall clock counts.
+//! Safety does not depend on this. Nodes of version 18 do not report the time; then the wall clock counts.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -44,7 +44,7 @@ impl ClusterTime {
         Self { clock, known: Mutex::default() }
     }
 
-    /// Milliseconds since 1970. `local` is what the node in this process has just told.
+    /// Milliseconds since 1970. `local` holds the current bounds of the node in this process.
     pub(crate) fn now_ms(&self, local: Option<TimeBounds>) -> u64 {
         let mut known = self.known.lock();
         let (tick_ms, wall) = (self.tick_ms(), UNIX_EPOCH.elapsed().unwrap_or_default());
@@ -54,7 +54,7 @@ impl ClusterTime {
         known.now_ms(tick_ms, i64::try_from(wall.as_millis()).unwrap_or(i64::MAX)).max(0).cast_unsigned()
     }
 
-    /// Whether the caller should ask a node now. Only one caller is told so.
+    /// True if the caller should ask a node now. Only one caller per interval gets true.
     pub(crate) fn take_turn(&self) -> bool {
         let (mut known, tick_ms) = (self.known.lock(), self.tick_ms());
         let is_due = tick_ms - known.asked_ms >= ASK_EVERY_MS;
@@ -64,7 +64,7 @@ impl ClusterTime {
         is_due
     }
 
-    /// Asks a node. Without an answer, what was known stays.
+    /// Asks a node for new bounds. Without an answer, the old ones stay.
     pub(crate) async fn ask(&self, channel: &Channel, within: Duration) {
         let sent_ms = self.tick_ms();
         if channel.version >= ProtocolVersion::V19
@@ -80,7 +80,7 @@ impl ClusterTime {
 }
 
 impl Known {
-    /// The node has looked at its clock between the two ticks.
+    /// Stores bounds that the node read between the two ticks.
     fn hear(&mut self, TimeBounds { earliest_ms, latest_ms }: TimeBounds, [sent_ms, heard_ms]: [i64; 2]) {
         let origin_ms = |shown_ms: u64, tick_ms| shown_ms.cast_signed().saturating_sub(tick_ms);
         self.origin_ms = Some([origin_ms(earliest_ms, heard_ms), origin_ms(latest_ms, sent_ms)]);

@@ -1,12 +1,11 @@
-//! Runs one operation: the machine [`Attempts`] decides, this file sends, waits and keeps time for it.
+//! Retry driver: sends the requests and runs the timers that the machine [`Attempts`] asks for.
 //!
-//! **Promise.** The operation ends by its deadline. It is sent only as the machine says, with the attempt number the
-//! machine says; what went wrong is told to the machine as exactly as it is known: *not sent*, *lost*, or the
-//! coordinator's own words.
+//! **Promise.** The operation ends by its deadline. The machine alone decides when it is sent, and with which attempt
+//! number. The driver reports each failure as exactly as it can: *not sent*, *lost*, or the coordinator's error.
 //!
 //! **Rules.**
-//! - *Upon `Send`*: connect if need be and call; too little time left to get an answer is told as *not sent*. The time
-//!   by which an eventual write must begin travels as the node's clock shows it.
+//! - *Upon `Send`*: connect if need be, and call. If too little time is left for an answer, report *not sent*. Convert
+//!   the time by which an eventual write must begin to the node's clock.
 //! - *Upon an answer*: measure its node. *Upon silence, a broken connection or a failed connect*: suspect its node.
 //! - *Upon the end*: drop the calls that are still out, which cancels them as far as that is possible.
 
@@ -42,18 +41,18 @@ use crate::operation::clock::{Budget, micros};
 /// The coordinator's reply or failure, unless the call itself failed.
 pub(crate) type CallResult<R> = Result<Result<R, Failure>, RpcError>;
 
-/// A request as it travels.
+/// A request that the driver can send.
 pub(crate) trait Request: Clone + Send + Sync {
     type Reply: Send;
     /// The kind of operation, which decides when it may be sent again.
     fn nature(&self) -> Nature;
 
-    /// The number of its first sending.
+    /// The number of its first attempt.
     fn first_attempt(&self) -> Attempt {
         Attempt(0)
     }
 
-    /// The request with what differs from sending to sending; `begin_by` is in the ticks of the node it goes to.
+    /// A copy of the request for one attempt. `begin_by` is in the ticks of the receiving node.
     fn sent_as(&self, attempt: Attempt, begin_by: Option<u64>, micros_left: u64) -> Self;
 
     fn call(self, channel: &Channel, left: Duration) -> impl Future<Output = CallResult<Self::Reply>> + Send;
@@ -65,17 +64,17 @@ pub(crate) trait Request: Clone + Send + Sync {
         false
     }
 
-    /// The request, with the time since it was named if the node needs that.
+    /// Adds the age of the operation id, if the node needs it.
     fn with_age(self, _: &Inner) -> Self {
         self
     }
 
-    /// The request, with what it takes along to this node.
-    fn taking_along(self, _: &Mutex<RequestSlots>, _: NodeId) -> Self {
+    /// Piggybacks the confirmation of an earlier operation, if one is due for this node.
+    fn with_confirmation(self, _: &Mutex<RequestSlots>, _: NodeId) -> Self {
         self
     }
 
-    /// Whether the answer holds only if no other sending is answered otherwise.
+    /// True if the answer holds only when no other attempt gets a different one.
     fn is_provisional(_: &Self::Reply) -> bool {
         false
     }
@@ -111,7 +110,7 @@ impl Request for ReadRequest {
 impl Request for WriteRequest {
     type Reply = WriteReply;
 
-    /// A linearizable write is applied once, in its place in the order, whenever a sending of it begins.
+    /// A linearizable write is applied once and in order, however late an attempt begins.
     fn nature(&self) -> Nature {
         match &self.edit {
             _ if self.level == Some(Level::Linearizable) => Nature::Change,
@@ -120,7 +119,7 @@ impl Request for WriteRequest {
         }
     }
 
-    /// A write under a name that was sent before begins as a retry.
+    /// A write that reuses an operation id begins as a retry.
     fn first_attempt(&self) -> Attempt {
         self.attempt
     }
@@ -147,8 +146,8 @@ impl Request for WriteRequest {
         Some(&reply.receipt)
     }
 
-    fn taking_along(self, lanes: &Mutex<RequestSlots>, node: NodeId) -> Self {
-        let confirmed = lanes.lock().taken_along(&self.op, node);
+    fn with_confirmation(self, slots: &Mutex<RequestSlots>, node: NodeId) -> Self {
+        let confirmed = slots.lock().taken_along(&self.op, node);
         Self { confirmed, ..self }
     }
 
@@ -183,8 +182,8 @@ impl Request for ChangeRequest {
         Some(&reply.receipt)
     }
 
-    fn taking_along(self, lanes: &Mutex<RequestSlots>, node: NodeId) -> Self {
-        let confirmed = lanes.lock().taken_along(&self.op, node);
+    fn with_confirmation(self, slots: &Mutex<RequestSlots>, node: NodeId) -> Self {
+        let confirmed = slots.lock().taken_along(&self.op, node);
         Self { confirmed, ..self }
     }
 
@@ -200,7 +199,7 @@ impl Request for ChangeRequest {
 impl Request for OutcomeRequest {
     type Reply = OutcomeReply;
 
-    /// What failed is to find out what became of a write: that stays unknown.
+    /// If the query fails, the outcome of the write stays unknown.
     fn nature(&self) -> Nature {
         Nature::Change
     }
@@ -298,21 +297,21 @@ impl Request for ScanRequest {
     }
 }
 
-/// How an operation failed, with what is known from all its sendings.
+/// How an operation failed, over all its attempts.
 #[derive(Clone, Debug)]
 pub(crate) struct Ended {
     pub(crate) outcome: Outcome,
-    /// What a coordinator said last, even if other trouble came after it, or earlier if that told who holds the write.
+    /// The last failure from a coordinator. An earlier one stays if only it names replicas that hold the write.
     pub(crate) failure: Option<(NodeId, Failure)>,
     pub(crate) unreached: Vec<Unreached>,
     /// Nodes that it was sent to and that did not answer.
     pub(crate) silent: Vec<NodeId>,
     pub(crate) timed_out: bool,
-    /// The key refuses names issued up to this time as too old. Nothing was applied; a later name helps.
+    /// The key refuses operation ids issued up to this time as too old. Nothing was applied; a later id helps.
     pub(crate) forgotten_until_ms: Option<u64>,
 }
 
-/// What one sending brought.
+/// The result of one attempt.
 enum SendResult<R> {
     Answer(R),
     Failure(Failure),
@@ -321,14 +320,14 @@ enum SendResult<R> {
     Lost,
 }
 
-/// What came of an operation.
+/// The result of an operation, and how its attempts went.
 pub(crate) struct Driven<R> {
     pub(crate) result: Result<R, Ended>,
     /// Whether some node could not be reached or broke off, even if another one answered.
     pub(crate) had_link_trouble: bool,
-    /// How often it was sent to a node, connected or not.
+    /// The number of attempts, including those that could not connect.
     pub(crate) sendings: u32,
-    /// Who gave the good answer.
+    /// The node that answered with success.
     pub(crate) answered_by: Option<NodeId>,
     pub(crate) leftover: Leftover,
 }
@@ -349,8 +348,8 @@ pub(crate) async fn drive<R: Request>(
         Attempts::new(inner.options, nodes, request.nature(), request.first_attempt(), budget.deadline, seed);
     let (mut notes, mut effects) = (Notes::default(), Vec::with_capacity(4));
     let mut timers = Timers::new(budget);
-    let mut out = SmallVec::new();
-    let mut story = Story::default();
+    let mut in_flight = SmallVec::new();
+    let mut log = AttemptLog::default();
     let sleep = sleep_until(budget.end());
     tokio::pin!(sleep);
     machine.step(budget.started, ClientInput::Start, &mut effects, &mut notes);
@@ -360,18 +359,18 @@ pub(crate) async fn drive<R: Request>(
                 ClientEffect::Send { sending, to, attempt, begin_by } => {
                     let link =
                         *candidates.iter().find(|link| link.node == to).expect("the machine sends to candidates");
-                    story.sent.push(Sent { link, is_out: true });
+                    log.sent.push(Sent { link, is_in_flight: true });
                     let sent = Box::pin(send(link, request, inner, (attempt, begin_by), budget));
-                    out.push(sent.map(move |brought| (sending, brought)));
+                    in_flight.push(sent.map(move |result| (sending, result)));
                 }
                 ClientEffect::SetTimer(timer, at) => timers.set(timer, at),
                 ClientEffect::Finish(end) => {
                     return Driven {
-                        had_link_trouble: story.had_link_trouble(),
-                        sendings: u32::try_from(story.sent.len()).unwrap_or(u32::MAX),
-                        answered_by: story.answered_by.filter(|_| end.is_ok()),
+                        had_link_trouble: log.had_link_trouble(),
+                        sendings: u32::try_from(log.sent.len()).unwrap_or(u32::MAX),
+                        answered_by: log.answered_by.filter(|_| end.is_ok()),
                         leftover: machine.leftover(),
-                        result: end.map_err(|gave_up| story.ended(gave_up)),
+                        result: end.map_err(|gave_up| log.ended(gave_up)),
                     };
                 }
             }
@@ -379,24 +378,24 @@ pub(crate) async fn drive<R: Request>(
         timers.arm(sleep.as_mut());
         let input = tokio::select! {
             biased;
-            (sending, brought) = first(&mut out) => story.input::<R>(sending, brought, budget),
+            (sending, result) = first(&mut in_flight) => log.input::<R>(sending, result, budget),
             () = sleep.as_mut() => ClientInput::Timer(timers.due()),
         };
         if let ClientInput::Timer(ClientTimer::Silence(sending)) = &input {
-            story.silence(*sending);
+            log.silence(*sending);
         }
         machine.step(budget.clock.now(), input, &mut effects, &mut notes);
     }
 }
 
-/// Waits for the first of a few sendings to end, and takes it out. `FuturesUnordered` would wake its task at once, and
-/// a caller that joins many operations takes that as a reason to yield: its requests would leave two by two.
-async fn first<F: Future + Unpin>(out: &mut SmallVec<[F; 1]>) -> F::Output {
+/// Waits for the first attempt to end, and removes it. `FuturesUnordered` would wake its task at once. A caller that
+/// joins many operations would then yield, and its requests would leave two by two.
+async fn first<F: Future + Unpin>(in_flight: &mut SmallVec<[F; 1]>) -> F::Output {
     poll_fn(|cx| {
-        for place in 0..out.len() {
-            if let Poll::Ready(brought) = out[place].poll_unpin(cx) {
-                out.remove(place);
-                return Poll::Ready(brought);
+        for index in 0..in_flight.len() {
+            if let Poll::Ready(result) = in_flight[index].poll_unpin(cx) {
+                in_flight.remove(index);
+                return Poll::Ready(result);
             }
         }
         Poll::Pending
@@ -404,7 +403,7 @@ async fn first<F: Future + Unpin>(out: &mut SmallVec<[F; 1]>) -> F::Output {
     .await
 }
 
-/// One sending to one node, connecting if need be. What is seldom needed is boxed: each sending would have room for it.
+/// Makes one attempt on one node, connecting if need be. Rare paths are boxed to keep the future small.
 async fn send<R: Request>(
     link: &Arc<Link>,
     request: &R,
@@ -424,7 +423,7 @@ async fn send<R: Request>(
     let begin_by = match begin_by {
         Some(tick) => match channel.tick_at(tick, budget.time_left()).await {
             Ok(tick) => Some(tick),
-            // Only the time was asked for so far.
+            // Only the clock request was sent, not the operation.
             Err(RpcError::Server(_)) => return SendResult::Failure(Failure::refused(Reason::Overloaded)),
             Err(RpcError::Send(_) | RpcError::Shutdown | RpcError::Channel(_) | RpcError::DeadlineExceeded) => {
                 return SendResult::Unreached(Arc::new(LinkError::Broken));
@@ -438,7 +437,8 @@ async fn send<R: Request>(
     }
     let started = Instant::now();
     let left = Duration::from_micros(micros_left);
-    let sent = || request.sent_as(attempt, begin_by, micros_left).with_age(inner).taking_along(&inner.lanes, link.node);
+    let sent =
+        || request.sent_as(attempt, begin_by, micros_left).with_age(inner).with_confirmation(&inner.lanes, link.node);
     match sent().call(&channel, left).await {
         Ok(Ok(reply)) => {
             link.health.succeeded(micros(started.elapsed()));
@@ -450,8 +450,7 @@ async fn send<R: Request>(
             }
             SendResult::Failure(failure)
         }
-        // So the node refuses requests above the number that one connection may have under way, before it looks at
-        // them.
+        // The connection has too many requests in flight. The node refused this one before handling it.
         Err(RpcError::Server(_)) => SendResult::Failure(Failure::refused(Reason::Overloaded)),
         // The frame was never begun.
         Err(RpcError::Send(_)) => SendResult::Unreached(Arc::new(LinkError::Broken)),
@@ -461,31 +460,31 @@ async fn send<R: Request>(
 
 struct Sent<'a> {
     link: &'a Arc<Link>,
-    is_out: bool,
+    is_in_flight: bool,
 }
 
-/// What the sendings brought so far, for the error's text and the nodes' standing; the machine decides without it.
+/// The results of the attempts so far, for the error text and node health. The machine does not use them.
 #[derive(Default)]
-struct Story<'a> {
+struct AttemptLog<'a> {
     sent: SmallVec<[Sent<'a>; 1]>,
-    /// Who gave a good answer last.
+    /// The last node that answered with success.
     answered_by: Option<NodeId>,
     failure: Option<(NodeId, Failure)>,
     unreached: Vec<Unreached>,
     silent: Vec<NodeId>,
 }
 
-impl Story<'_> {
+impl AttemptLog<'_> {
     fn input<R: Request>(
         &mut self,
         sending: Sending,
-        brought: SendResult<R::Reply>,
+        result: SendResult<R::Reply>,
         budget: Budget,
     ) -> ClientInput<R::Reply> {
         let sent = &mut self.sent[sending.0 as usize];
-        sent.is_out = false;
+        sent.is_in_flight = false;
         let (link, node) = (sent.link, sent.link.node);
-        let trouble = match brought {
+        let trouble = match result {
             SendResult::Answer(reply) => {
                 self.answered_by = Some(node);
                 let is_provisional = R::is_provisional(&reply);
@@ -502,7 +501,7 @@ impl Story<'_> {
                 {
                     link.health.avoid(budget.clock.now());
                 }
-                if self.failure.as_ref().is_none_or(|(_, told)| !tells_more(told, &failure)) {
+                if self.failure.as_ref().is_none_or(|(_, earlier)| !is_more_informative(earlier, &failure)) {
                     self.failure = Some((node, failure.clone()));
                 }
                 Trouble::Failed(failure)
@@ -522,10 +521,10 @@ impl Story<'_> {
         ClientInput::Troubled(sending, trouble)
     }
 
-    /// A sending has been silent for long.
+    /// Suspects the node of an attempt that is still unanswered.
     fn silence(&mut self, sending: Sending) {
         let sent = &self.sent[sending.0 as usize];
-        if sent.is_out {
+        if sent.is_in_flight {
             sent.link.suspect(Arc::new(LinkError::Silent));
         }
     }
@@ -541,8 +540,9 @@ impl Story<'_> {
     }
 
     fn ended(mut self, gave_up: GaveUp) -> Ended {
-        let out: Vec<NodeId> = self.sent.iter().filter(|sent| sent.is_out).map(|sent| sent.link.node).collect();
-        for node in out {
+        let in_flight: Vec<NodeId> =
+            self.sent.iter().filter(|sent| sent.is_in_flight).map(|sent| sent.link.node).collect();
+        for node in in_flight {
             self.silence_of(node);
         }
         let Self { failure, unreached, silent, .. } = self;
@@ -551,9 +551,8 @@ impl Story<'_> {
     }
 }
 
-/// Whether an earlier failure says who holds the write and a later one does not, as a retry that could not even look
-/// does not.
-fn tells_more(earlier: &Failure, later: &Failure) -> bool {
+/// True if only the earlier failure names replicas that hold the write, as when a retry reached no replica.
+fn is_more_informative(earlier: &Failure, later: &Failure) -> bool {
     earlier.outcome == Outcome::Unknown && earlier.answered().next().is_some() && later.answered().next().is_none()
 }
 

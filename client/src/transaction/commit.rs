@@ -1,4 +1,4 @@
-//! A transaction in one request: checks and changes of several keys, of any buckets.
+//! Transaction commit: checks and changes of several keys, of any buckets, in one request.
 //!
 //! **Promise.** All of it is applied or nothing, once, however often it is sent. Transactions and linearizable
 //! operations have one order that keeps to real time.
@@ -50,13 +50,13 @@ const LOG_FULL_PAUSE: Duration = Duration::from_millis(5);
 #[derive(Clone, Debug)]
 #[must_use = "a transaction is sent by `.await`"]
 pub struct Commit {
-    /// Its name is that of the keys that come next.
+    /// The bucket of the keys that are added next.
     pub(crate) bucket: Bucket,
-    /// The name that it began with.
+    /// The bucket that the transaction began with.
     home: Arc<str>,
     pub(crate) parts: BTreeMap<Name, (Part, Option<Duration>)>,
     /// Some key was used in two ways that do not go together.
-    is_muddled: bool,
+    has_key_clash: bool,
     sent_before: Option<TransactionId>,
     pub(crate) since_ms: Option<u64>,
     until_written: bool,
@@ -65,7 +65,7 @@ pub struct Commit {
 impl Commit {
     pub(crate) fn new(bucket: Bucket) -> Self {
         let (home, parts) = (Arc::clone(&bucket.name), BTreeMap::new());
-        Self { bucket, home, parts, is_muddled: false, sent_before: None, since_ms: None, until_written: false }
+        Self { bucket, home, parts, has_key_clash: false, sent_before: None, since_ms: None, until_written: false }
     }
 
     /// The keys that follow are of this bucket.
@@ -77,11 +77,11 @@ impl Commit {
     /// Nothing is applied unless this holds of the key.
     pub fn check(mut self, key: impl AsRef<[u8]>, expect: impl Into<Expect>) -> Self {
         let (expect, name) = (expect.into().into(), self.name(key));
-        self.is_muddled |= self.parts.get(&name).is_some_and(|(part, _)| part.is_get());
+        self.has_key_clash |= self.parts.get(&name).is_some_and(|(part, _)| part.is_get());
         let (part, _) = self.parts.entry(name).or_default();
         let is_other = part.expect.as_ref().is_some_and(|earlier| *earlier != expect);
-        // It would be checked before the change, and is written after it.
-        self.is_muddled |= is_other || part.update.is_some();
+        // Checks run before changes, but the caller put this check after a change.
+        self.has_key_clash |= is_other || part.update.is_some();
         part.expect = Some(expect);
         self
     }
@@ -89,7 +89,7 @@ impl Commit {
     /// Reads a key, see [`Committed::siblings`]. It can be neither checked nor changed then.
     pub fn get(mut self, key: impl AsRef<[u8]>) -> Self {
         let name = self.name(key);
-        self.is_muddled |= !self.parts.entry(name).or_default().0.is_get();
+        self.has_key_clash |= !self.parts.entry(name).or_default().0.is_get();
         self
     }
 
@@ -118,8 +118,7 @@ impl Commit {
         self.with(key, Update::Write(body), None)
     }
 
-    /// Adds to a number, see [`Committed::number`]. On a key that many want, this is much faster than to read it and
-    /// put the sum.
+    /// Adds to a number, see [`Committed::number`]. On a contended key, this is much faster than a read and a put.
     pub fn incr(self, key: impl AsRef<[u8]>, by: i64) -> Self {
         self.with(key, Update::Modify(Function::Increment(by)), None)
     }
@@ -145,8 +144,8 @@ impl Commit {
         self
     }
 
-    /// Waits for one round more, until the keys have the outcome. Reads from `quorum` up see a transaction in any
-    /// case. This is for those who go on at a lower level.
+    /// Waits one more round, until the keys have the outcome. Use it if later reads are below `quorum`. Reads from
+    /// `quorum` up see a transaction in any case.
     pub fn until_written(mut self) -> Self {
         self.until_written = true;
         self
@@ -158,7 +157,7 @@ impl Commit {
         self
     }
 
-    /// Says what became of the transaction `id`, which had the keys of this one. If that was open, it is ended.
+    /// Returns the outcome of the transaction `id`, which must have the same keys. Resolves it if it is still open.
     ///
     /// # Errors
     /// It had other keys, or too few replicas have answered.
@@ -182,16 +181,16 @@ impl Commit {
 
     pub(crate) fn update(&mut self, key: impl AsRef<[u8]>, update: Update, ttl: Option<Duration>) {
         let name = self.name(key);
-        self.is_muddled |= self.parts.get(&name).is_some_and(|(part, _)| part.is_get());
+        self.has_key_clash |= self.parts.get(&name).is_some_and(|(part, _)| part.is_get());
         let (part, expires) = self.parts.entry(name).or_default();
         if matches!(update, Update::Write(_)) {
             *expires = ttl;
         }
         part.update = match part.update.take() {
-            Some(earlier) => both(earlier, update),
+            Some(earlier) => combined(earlier, update),
             None => Some(update),
         };
-        self.is_muddled |= part.update.is_none();
+        self.has_key_clash |= part.update.is_none();
     }
 
     fn verb(&self) -> Verb {
@@ -211,7 +210,7 @@ impl Commit {
         Error::Invalid { operation: self.operation(verb, None), reason: Box::new(reason) }
     }
 
-    /// Its keys as nodes name them, if it can be sent.
+    /// Validates the transaction, and returns its keys with their bucket ids.
     async fn keys(&self, verb: Verb, budget: Budget) -> Result<Vec<KeyName>, Error> {
         let mut keys = Vec::with_capacity(self.parts.len());
         for (bucket, key) in self.parts.keys() {
@@ -220,7 +219,7 @@ impl Commit {
         }
         let parts: Vec<Part> = self.parts.values().map(|(part, _)| part.clone()).collect();
         check_transaction(&keys, &parts).map_err(|reason| self.invalid(verb, reason))?;
-        if self.is_muddled {
+        if self.has_key_clash {
             return Err(self.invalid(verb, Reason::Excess(Excess::KeyTwice)));
         }
         if self.sent_before.is_some_and(|id| id.digest != digest(&keys)) {
@@ -229,7 +228,7 @@ impl Commit {
         Ok(keys)
     }
 
-    /// Sends a request to the homes of the first key.
+    /// Sends a request to the replicas of the first key.
     async fn send<R: Request>(
         &self,
         request: &R,
@@ -246,7 +245,7 @@ impl Commit {
         Ok(inner.run(request, (&snapshot, &info), partition, settings.via, budget).await)
     }
 
-    /// Sends it, under further names if others do not wait for it.
+    /// Sends the transaction. Retries under a new id if a competing operation aborts it.
     pub(crate) async fn run(&self, budget: Budget) -> Result<Committed, TransactionError> {
         let verb = self.verb();
         let keys = self.keys(verb, budget).await?;
@@ -259,31 +258,31 @@ impl Commit {
         let (since_ms, until_written) =
             (self.since_ms.unwrap_or_else(|| self.bucket.inner.now_ms()), self.until_written);
         loop {
-            let mut lane = self.lane(verb, after_ms)?;
-            let (op, attempt) = (lane.op, Attempt(self.sent_before.is_some().into()));
+            let mut slot = self.slot(verb, after_ms)?;
+            let (op, attempt) = (slot.op, Attempt(self.sent_before.is_some().into()));
             let request =
                 CommitRequest { id: op, attempt, since_ms, parts: parts.clone(), until_written, micros_left: 0 };
             let sent = self.send(&request, verb, budget).await?;
-            lane.is_known = !sent.as_ref().is_err_and(|ended| ended.outcome == Outcome::Unknown);
-            let key = |place: usize| self.parts.keys().nth(place).map(|(_, key)| key.clone()).unwrap_or_default();
-            let may_rename = self.sent_before.is_none() && budget.micros_left() > 0;
+            slot.is_known = !sent.as_ref().is_err_and(|ended| ended.outcome == Outcome::Unknown);
+            let key = |index: usize| self.parts.keys().nth(index).map(|(_, key)| key.clone()).unwrap_or_default();
+            let may_reissue = self.sent_before.is_none() && budget.micros_left() > 0;
             match sent {
                 Ok(CommitReply::Committed(replies)) => {
                     let keys = self.parts.keys().cloned().zip(replies).collect();
                     return Ok(Committed { id: TransactionId { op, digest }, home: Arc::clone(&self.home), keys });
                 }
-                Ok(CommitReply::Aborted(Aborted::Conflict(place))) => {
-                    return Err(TransactionError::Conflict { key: key(place) });
+                Ok(CommitReply::Aborted(Aborted::Conflict(index))) => {
+                    return Err(TransactionError::Conflict { key: key(index) });
                 }
-                Ok(CommitReply::Aborted(Aborted::Inapplicable(_, Inapplicable::LogFull))) if may_rename => {
+                Ok(CommitReply::Aborted(Aborted::Inapplicable(_, Inapplicable::LogFull))) if may_reissue => {
                     sleep(LOG_FULL_PAUSE).await;
                 }
-                Ok(CommitReply::Aborted(Aborted::Inapplicable(place, why))) => {
-                    return Err(TransactionError::Inapplicable { key: key(place), why });
+                Ok(CommitReply::Aborted(Aborted::Inapplicable(index, why))) => {
+                    return Err(TransactionError::Inapplicable { key: key(index), why });
                 }
-                Ok(CommitReply::Aborted(Aborted::Settled)) if may_rename => {}
+                Ok(CommitReply::Aborted(Aborted::Settled)) if may_reissue => {}
                 Ok(CommitReply::Aborted(Aborted::Settled)) => return Err(TransactionError::Aborted),
-                Err(Ended { forgotten_until_ms: Some(until_ms), .. }) if may_rename => after_ms = until_ms,
+                Err(Ended { forgotten_until_ms: Some(until_ms), .. }) if may_reissue => after_ms = until_ms,
                 Err(ended) => {
                     let error = ended.into_error(self.operation(verb, Some(op)), budget);
                     let id = (error.outcome() == Outcome::Unknown).then_some(TransactionId { op, digest });
@@ -293,20 +292,20 @@ impl Commit {
         }
     }
 
-    fn lane(&self, verb: Verb, after_ms: u64) -> Result<Lane<'_>, Error> {
+    fn slot(&self, verb: Verb, after_ms: u64) -> Result<SlotGuard<'_>, Error> {
         if let Some(id) = self.sent_before {
-            return Ok(Lane { op: id.op, inner: None, is_known: false });
+            return Ok(SlotGuard { op: id.op, inner: None, is_known: false });
         }
         let inner = &*self.bucket.inner;
-        // Few lanes, whatever the keys: each key remembers one operation of every lane.
+        // Use few request slots, whatever the keys: each key remembers one operation per slot.
         let issued = inner.transaction_lanes.lock().issue(b"", inner.now_ms().max(after_ms.saturating_add(1)));
         let op = issued.map_err(|source| Error::TooManyWrites { operation: self.operation(verb, None), source })?;
-        Ok(Lane { op, inner: Some(inner), is_known: false })
+        Ok(SlotGuard { op, inner: Some(inner), is_known: false })
     }
 }
 
 /// One update that does what two do after each other, if there is one.
-fn both(earlier: Update, later: Update) -> Option<Update> {
+fn combined(earlier: Update, later: Update) -> Option<Update> {
     use Function as F;
     use Update::{Modify, Write};
     Some(match (earlier, later) {
@@ -340,20 +339,20 @@ pub(crate) fn incremented(value: Option<&Bytes>, by: i64) -> Option<Bytes> {
     Some(value.map_or(Ok(0), |value| number(value)).ok()?.checked_add(by)?.to_string().into())
 }
 
-/// The name of a transaction under way.
-struct Lane<'a> {
+/// Holds the request slot of a running transaction.
+struct SlotGuard<'a> {
     op: OpId,
-    /// Whose lane it occupies.
+    /// The client that owns the slot. `None` in a retry, which holds no slot.
     inner: Option<&'a Inner>,
-    /// Whether its outcome is known. If not, its keys are to remember it: the lane takes no further one.
+    /// Whether the outcome is known. If not, the slot is retired, so that the keys remember the transaction.
     is_known: bool,
 }
 
-impl Drop for Lane<'_> {
+impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
         match self.inner.map(|inner| inner.transaction_lanes.lock()) {
-            Some(mut lanes) if self.is_known => lanes.release(&self.op),
-            Some(mut lanes) => lanes.give_up(&self.op),
+            Some(mut slots) if self.is_known => slots.release(&self.op),
+            Some(mut slots) => slots.give_up(&self.op),
             None => {}
         }
     }
@@ -379,12 +378,12 @@ pub struct Committed {
 }
 
 impl Committed {
-    /// Its name.
+    /// The transaction id.
     pub fn id(&self) -> TransactionId {
         self.id
     }
 
-    /// The same, for asking about the keys of another bucket than the one that the transaction began with.
+    /// Selects the bucket whose keys the other methods refer to. The default is the one the transaction began with.
     #[must_use]
     pub fn bucket(self, name: &str) -> Self {
         Self { home: Arc::from(name), ..self }
@@ -433,7 +432,7 @@ pub enum TransactionError {
         /// Why.
         why: Inapplicable,
     },
-    /// Others that wanted its keys did not wait for it.
+    /// A competing operation on its keys aborted it.
     #[error("the transaction was aborted by others that wanted its keys. not applied")]
     Aborted,
     /// A key that was read as one value has several.
@@ -444,7 +443,7 @@ pub enum TransactionError {
     Failed {
         /// What happened.
         error: Error,
-        /// Its name, if it may have been applied: for [`Commit::retry`] and [`Commit::outcome`].
+        /// Its id, if it may have been applied: for [`Commit::retry`] and [`Commit::outcome`].
         id: Option<TransactionId>,
     },
 }
@@ -462,15 +461,14 @@ impl From<Error> for TransactionError {
     }
 }
 
-/// The name of a transaction. It ends with a digest of its keys: a key that is none of them would say that it was
-/// aborted.
+/// The id of a transaction. It ends with a digest of the keys, because any other key would report it as aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TransactionId {
     op: OpId,
     digest: u32,
 }
 
-/// The text is no name of a transaction.
+/// The text is not a transaction id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is no transaction id; write the one that an error or --output json told, in its five parts")]
 pub struct TransactionIdTextError {

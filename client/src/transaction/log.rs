@@ -1,4 +1,4 @@
-//! A log: entries in one order that everybody sees. Its rules are in [`quorate_protocol::transaction::log`].
+//! Logs: entries in one order that all readers see. The rules are in [`quorate_protocol::transaction::log`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::kv::watch::Update;
 use crate::transaction::Transaction;
 use crate::transaction::commit::TransactionError;
 
-/// Pause before a push to a full tail is tried again, and between two looks whether trimmed chunks are gone.
+/// Pause before retrying a push to a full tail, and between polls for the deletion of trimmed chunks.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Pause of a reader after the cluster has not answered.
@@ -40,7 +40,7 @@ pub struct Log {
 /// An entry of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place, from 0 on.
+    /// Its index in the log, from 0.
     pub position: u64,
     /// What was pushed.
     pub value: Bytes,
@@ -67,8 +67,8 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// Whether it may go well a little later.
-    fn passes(&self) -> bool {
+    /// True if a later retry may succeed.
+    fn is_transient(&self) -> bool {
         match self {
             Self::Failed(error) | Self::NotCommitted(TransactionError::Failed { error, .. }) => {
                 error.is_retryable() || error.outcome() == Outcome::Unknown
@@ -123,7 +123,7 @@ impl Log {
     pub async fn trim(&self, before: u64) -> Result<(), Error> {
         let trim = |before| Change::of_log(self.bucket.target_of(self.name.clone()), LogChange::Trim(before));
         let (mut left, mut since) = (trim(before).await?, Instant::now());
-        // Each request has some chunks deleted. If none goes, the next push or trim tries again.
+        // Each request deletes some chunks. If that stalls, the next push or trim continues.
         while left > 0 && since.elapsed() < self.bucket.settings.deadline {
             sleep(PAUSE).await;
             let now_left = trim(0).await?;
@@ -189,15 +189,15 @@ impl Follow {
             match self.log.read(self.next).await {
                 Ok(entries) if entries.is_empty() => self.log.changed(&mut self.changes).await?,
                 Ok(entries) => (self.next, self.entries) = (self.next + entries.len() as u64, entries.into()),
-                Err(error) if error.passes() => sleep(AFTER_FAILURE).await,
+                Err(error) if error.is_transient() => sleep(AFTER_FAILURE).await,
                 Err(error) => return Err(error),
             }
         }
     }
 }
 
-/// Somebody who processes each entry of a log exactly once: the effects and the step to the next entry are one
-/// transaction. It may be killed at any moment, and several of one name may run.
+/// Processes each entry of a log exactly once: one transaction applies the effects and advances the position. A
+/// consumer may be killed at any moment, and several with one name may run.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Consumer {
@@ -217,7 +217,7 @@ impl Consumer {
     /// committed.
     ///
     /// # Errors
-    /// What `effect` returns, or what waiting does not mend.
+    /// An error of `effect`, or a failure that a retry cannot fix.
     pub async fn each<E: From<LogError> + From<TransactionError>>(
         &self,
         mut effect: impl AsyncFnMut(&mut Transaction, &Entry) -> Result<(), E>,
@@ -243,7 +243,7 @@ impl Consumer {
                 Ok(Some(end)) => return Ok(end),
                 Ok(None) => {}
                 // If it was committed after all, the position shows it.
-                Err(Stop::Log(error)) if error.passes() => sleep(AFTER_FAILURE).await,
+                Err(Stop::Log(error)) if error.is_transient() => sleep(AFTER_FAILURE).await,
                 Err(Stop::Log(error)) => return Err(error.into()),
                 Err(Stop::Effect(error)) => return Err(error),
             }

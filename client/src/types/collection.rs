@@ -1,8 +1,8 @@
-//! Hashes, sets, sorted sets and lists.
+//! Collections (CRDTs): hashes, sets, sorted sets and lists.
 //!
-//! **Promise.** At `linearizable` they behave as on one server. Below it, changes that have not seen each other are all
-//! kept, and nobody is left with siblings. What a change returns is then what its coordinator knew. A removal, a push
-//! or a count is not sent again there if it may have been applied: its outcome is unknown.
+//! **Promise.** At `linearizable` they behave as on one server. Below it, concurrent changes merge and leave no
+//! siblings, and a change returns what its coordinator knew. There the client does not retry a removal, a push or an
+//! increment that may have been applied: it reports the outcome as unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Locks: keys that one program at a time holds, for as long as it shows that it lives.
+//! Locks: leases on keys, each held by one program for as long as that program renews it.
 //!
 //! **Promise.** At most one program holds a lock by the cluster's clocks. A program that was paused may go on as if it
 //! held a lock that it has lost: no lock can prevent that. So each holder has a greater *fencing token* than the one
@@ -9,16 +9,15 @@
 //! # async fn example(kv: quorate_client::Client) -> Result<(), Box<dyn std::error::Error>> {
 //! use std::time::Duration;
 //!
-//! let lease = kv.lock("report").ttl(Duration::from_secs(10)).await?; // waits until nobody else has it
-//! kv.put("report:today", "..").fence(&lease).await?; // refused if somebody else has taken the lock and written
+//! let lease = kv.lock("report").ttl(Duration::from_secs(10)).await?; // waits until the lock is free
+//! kv.put("report:today", "..").fence(&lease).await?; // refused if a later holder has written
 //! lease.release().await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! **How.** The lock is a key that is set by compare-and-set if it is absent, and expires unless its holder renews it.
-//! So its value says who holds it, and the key is there as long as its holder lives: to elect a leader is to take a
-//! lock, and to find the leader is to read it.
+//! **How.** A compare-and-set creates the lock's key if it is absent. The key names its holder, and expires unless the
+//! holder renews it. For leader election, candidates take the lock, and other programs read it to find the leader.
 //!
 //! Sources: Burrows, *Chubby* (OSDI'06) §2.4 (sequencers); DDIA chapter 8, "fencing tokens".
 
@@ -46,13 +45,13 @@ use crate::kv::value::IntoBytes;
 /// How long a lock is held without renewal, by default.
 const TTL: Duration = Duration::from_secs(10);
 
-/// The shortest and the longest wait before a lock that somebody else holds is looked at again.
-const LOOK_AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The shortest and the longest pause between polls of a held lock.
+const POLL_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// How long a caller waits for a lock while the cluster does not answer.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
-/// A lock to be taken by `.await`, which waits while somebody else holds it.
+/// A lock to be taken by `.await`, which waits until it is free.
 #[derive(Clone, Debug)]
 #[must_use = "a lock is taken by `.await`"]
 pub struct Lock {
@@ -72,12 +71,12 @@ pub enum LockError {
     /// been held without renewal.
     #[error(transparent)]
     Operation(#[from] Error),
-    /// Somebody else still holds it.
+    /// Another holder still has it.
     #[error("{} is held by {}", KeyText(name), KeyText(holder))]
     Taken {
         /// The lock.
         name: Bytes,
-        /// Who holds it, in the holder's own words.
+        /// The holder's name, see [`Lock::holder`].
         holder: Bytes,
     },
     /// The key holds data.
@@ -94,27 +93,27 @@ impl Lock {
         Self { bucket: bucket.level(Level::Linearizable), name, permits: None, holder, ttl: TTL, wait: None }
     }
 
-    /// How long the lock is held without renewal by its holder, which renews it three times as often: for so long
-    /// nobody can take it after its holder has died.
+    /// How long the lock lasts without renewal, and so how long a dead holder can block it. The holder renews it three
+    /// times in this period.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// Says who holds the lock, to whoever reads its key: an address, say, if a leader is elected.
+    /// Names the holder to readers of the lock's key: for example, the address of an elected leader.
     pub fn holder(mut self, holder: impl IntoBytes) -> Self {
         self.holder = holder.into_bytes();
         self
     }
 
-    /// Gives up after this time. Without it, waits until nobody else holds the lock.
+    /// Gives up after this time. Without it, waits until the lock is free.
     pub fn wait_at_most(mut self, wait: Duration) -> Self {
         self.wait = Some(wait);
         self
     }
 
-    /// Lets so many hold the lock at the same time: a semaphore. Each has one of the keys `NAME/1`, `NAME/2` and so on,
-    /// and its token orders only those who have had the same one.
+    /// Makes the lock a semaphore with this many holders. Each has one of the keys `NAME/1`, `NAME/2` and so on. A
+    /// token orders only the holders of the same key.
     pub fn permits(mut self, permits: NonZeroU16) -> Self {
         self.permits = Some(permits);
         self
@@ -123,14 +122,14 @@ impl Lock {
     async fn run(self) -> Result<Lease, LockError> {
         let names = self.names();
         let end = self.wait.and_then(|wait| Instant::now().checked_add(wait));
-        let mut pause = LOOK_AGAIN.0;
-        // When a node was heard last.
+        let mut pause = POLL_PAUSE.0;
+        // When a node last answered.
         let mut heard = None;
         loop {
             let first = rand::rng().random_range(0..names.len());
-            let (mut taken, mut left) = (None, LOOK_AGAIN.1);
+            let (mut taken, mut left) = (None, POLL_PAUSE.1);
             for name in names[first..].iter().chain(&names[..first]) {
-                let took = match self.take(name).await {
+                let acquired = match self.acquire(name).await {
                     Err(LockError::Operation(error))
                         if error.is_retryable()
                             && error.outcome() == Outcome::NotApplied
@@ -138,10 +137,10 @@ impl Lock {
                     {
                         continue;
                     }
-                    took => took?,
+                    acquired => acquired?,
                 };
                 heard = Some(Instant::now());
-                match took {
+                match acquired {
                     Ok(lease) => return Ok(lease),
                     Err(held) => {
                         left = left.min(held.left);
@@ -150,7 +149,7 @@ impl Lock {
                 }
             }
             let pause_now = pause.mul_f64(rand::rng().random_range(0.5..1.0)).min(left);
-            pause = (pause * 2).min(LOOK_AGAIN.1);
+            pause = (pause * 2).min(POLL_PAUSE.1);
             if let (Some(taken), true) = (taken, end.is_some_and(|end| Instant::now() + pause_now > end)) {
                 return Err(taken);
             }
@@ -165,8 +164,8 @@ impl Lock {
         self.permits.map_or_else(|| vec![self.name.clone()], numbered)
     }
 
-    /// Takes one key, if nobody holds it.
-    async fn take(&self, name: &Bytes) -> Result<Result<Lease, Held>, LockError> {
+    /// Acquires one key, if it is free.
+    async fn acquire(&self, name: &Bytes) -> Result<Result<Lease, Held>, LockError> {
         let read = self.bucket.get(name).await?;
         if let Some(by) = read.values().next().cloned() {
             let left = read.ttl().ok_or_else(|| LockError::NoLock { name: name.clone() })?;
@@ -174,20 +173,20 @@ impl Lock {
         }
         let asked = Instant::now();
         let expect = read.token().map_or(Expect::Absent, Expect::Token);
-        let take = || self.bucket.cas(name).expect(expect.clone()).set(self.holder.clone()).ttl(self.ttl);
-        let took = match take().await {
-            // It may be taken by now: the same operation again says so.
+        let acquire = || self.bucket.cas(name).expect(expect.clone()).set(self.holder.clone()).ttl(self.ttl);
+        let acquired = match acquire().await {
+            // The attempt may have succeeded. A retry under the same id finds out.
             Err(error) if error.outcome() == Outcome::Unknown => match error.op() {
-                Some(op) => take().op_id(op).await,
+                Some(op) => acquire().op_id(op).await,
                 None => Err(error),
             },
-            took => took,
+            acquired => acquired,
         };
-        match took? {
+        match acquired? {
             Cas::Applied { token } => Ok(Ok(Lease::new(self, name, token, asked))),
-            // Somebody was faster, and may be gone again.
+            // Another client was faster, and may have released the lock already.
             Cas::Conflict { current } => {
-                Ok(Err(Held { by: current.single().cloned().unwrap_or_default(), left: LOOK_AGAIN.0 }))
+                Ok(Err(Held { by: current.single().cloned().unwrap_or_default(), left: POLL_PAUSE.0 }))
             }
         }
     }
@@ -202,7 +201,7 @@ impl IntoFuture for Lock {
     }
 }
 
-/// What is known of a lock that somebody else holds.
+/// The current holder of a lock, and its remaining time.
 struct Held {
     by: Bytes,
     left: Duration,
@@ -215,7 +214,7 @@ pub struct Lease {
     token: Token,
     until: watch::Receiver<Instant>,
     renewal: JoinHandle<Result<(), Error>>,
-    /// The renewal ends, and the lock is released, when this goes.
+    /// Dropping this ends the renewal and releases the lock.
     _kept: oneshot::Sender<Infallible>,
 }
 
@@ -244,13 +243,13 @@ impl Lease {
         self.until.borrow().saturating_duration_since(Instant::now())
     }
 
-    /// Waits until the lock is lost: somebody has taken or deleted its key, or it could not be renewed in time.
+    /// Waits until the lock is lost: another client has changed or deleted its key, or renewal failed for too long.
     pub async fn lost(&self) {
         self.ends_within(Duration::ZERO).await;
     }
 
-    /// Waits until the lock would be lost after this time at the latest, unless it can be renewed after all: time to
-    /// stop in an orderly way. It is renewed when two thirds of its time are left.
+    /// Waits until at most `left` remains of the lease, so that the holder can stop in an orderly way. A late renewal
+    /// may still succeed. Renewal begins when two thirds of the time are left.
     pub async fn ends_within(&self, left: Duration) {
         let mut until = self.until.clone();
         loop {
@@ -262,10 +261,10 @@ impl Lease {
         }
     }
 
-    /// Lets the next one have the lock. Does nothing to a lock that was lost.
+    /// Releases the lock. Does nothing to a lock that was lost.
     ///
     /// # Errors
-    /// [`Error`] if that could not be told: the lock then ends by itself.
+    /// [`Error`] if the release failed. The lock then expires by itself.
     pub async fn release(self) -> Result<(), Error> {
         let Self { renewal, _kept, .. } = self;
         drop(_kept);
@@ -283,7 +282,7 @@ impl From<&Lease> for Token {
 struct Renewal {
     lock: Lock,
     name: Bytes,
-    /// That of the lock's key after the last renewal.
+    /// The token of the lock's key after the last renewal.
     version: Token,
     until: watch::Sender<Instant>,
 }
@@ -307,7 +306,7 @@ impl Renewal {
         }
     }
 
-    /// Sets the key anew, so that it expires later. Tries until the lease is over; false if it is lost.
+    /// Rewrites the key, so that it expires later. Tries until the lease is over; false if it is lost.
     async fn renew(&mut self) -> bool {
         let (asked, end) = (Instant::now(), *self.until.borrow());
         let mut sent = None;
@@ -323,9 +322,9 @@ impl Renewal {
                 }
                 Ok(Cas::Conflict { .. }) => return false,
                 Err(error) => {
-                    // It goes on under its name: it is done once, and its time counts from the first sending.
+                    // Retry under the same id: the renewal applies once, and counts from the first attempt.
                     sent = error.op().filter(|_| error.outcome() == Outcome::Unknown);
-                    sleep(LOOK_AGAIN.0).await;
+                    sleep(POLL_PAUSE.0).await;
                 }
             }
         }

@@ -1,15 +1,15 @@
-//! Values of one type, as JSON, with the merging of concurrent ones decided once.
+//! Typed buckets: JSON values of one type, with one resolver for siblings.
 //!
 //! **Promise.** What a program stored is what it gets back, or a typed error. Siblings are merged by the bucket's
 //! resolver, in memory by a `get`, and for good by an `update`.
 //!
-//! **`update` at `linearizable` is a transaction on its key**: it reads, changes, and sets the result if nothing has
-//! happened in between, else it goes on from what it finds, until its deadline. Of all that set a key at the same time
-//! one succeeds, so that many updates come to their turn one after the other; those of one client wait for each other.
-//! At every other level it is none: it reads, merges, changes and writes with the context of its read, so it replaces
-//! what it has seen and nothing else. Two updates at the same time leave two siblings, which the next one merges.
-//! Choose a resolver under which that loses nothing: a union, a maximum, a sum of parts kept apart; not "the later
-//! one".
+//! **`update` at `linearizable` is a transaction on its key**: it reads, changes, and writes by compare-and-set. After
+//! a conflict it retries with the new value, until its deadline. Among concurrent tries one always succeeds. The
+//! updates of one client wait for each other.
+//!
+//! At other levels it reads, merges, changes and writes with the context of its read, so it replaces only what it has
+//! seen. Two concurrent updates leave two siblings, which the next one merges. Choose a resolver that loses nothing
+//! then: a union, a maximum, or a sum of separate parts; not "the later one".
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -81,8 +81,7 @@ pub enum TypedError {
     /// There are siblings and nothing that merges them. Nothing was written.
     #[error(transparent)]
     Conflict(#[from] Box<Conflict>),
-    /// Until its deadline an update at `linearizable` was overtaken by others each time, or waited for them. Nothing
-    /// was written.
+    /// An update at `linearizable` lost to other updates, or waited for them, until its deadline. Nothing was written.
     #[error("others were updating {} until the deadline; nothing was written, after {tries} tries", KeyText(key))]
     Overtaken {
         /// The key.
@@ -109,7 +108,7 @@ pub enum TypedError {
 }
 
 impl TypedError {
-    /// Did it happen?
+    /// Whether the operation may have been applied.
     pub fn outcome(&self) -> Outcome {
         match self {
             Self::Operation(error) => error.outcome(),
@@ -133,7 +132,7 @@ pub struct TypedRead<T> {
     pub token: Option<Token>,
 }
 
-/// What an update left behind.
+/// The result of an update.
 #[derive(Clone, Debug)]
 pub struct Updated<T> {
     /// The new value.
@@ -242,12 +241,11 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     /// Reads, merges, changes and writes with the context of the read; at `linearizable`, sets the result if nothing
     /// has changed since.
     ///
-    /// `change` is given `None` for an absent key. It may be called again when the write was refused and a new read may
-    /// help: up to [`UPDATE_TRIES_MAX`] times, at `linearizable` until the deadline, which is that of all of it
-    /// together.
+    /// `change` gets `None` for an absent key. It runs again if the write was refused and a new read may help: up to
+    /// [`UPDATE_TRIES_MAX`] times, or at `linearizable` until the deadline. One deadline covers all tries.
     ///
     /// # Errors
-    /// [`TypedError`]. Once the outcome of a write is unknown, it is told and not tried again.
+    /// [`TypedError`]. If the outcome of a write is unknown, the update returns that error and does not retry.
     pub async fn update(
         &self,
         key: impl AsRef<[u8]>,
@@ -284,7 +282,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
     ) -> Result<Updated<T>, TypedError> {
         let name = Bytes::copy_from_slice(key);
         let updates = self.bucket.inner.updates.clone();
-        let Ok(_turn) = timeout_at(budget.end(), updates.turn(&self.bucket.name, &name)).await else {
+        let Ok(_guard) = timeout_at(budget.end(), updates.turn(&self.bucket.name, &name)).await else {
             return Err(TypedError::Overtaken { key: name, tries: 0 });
         };
         let (mut found, mut tries) = (None, 0);
@@ -312,7 +310,7 @@ impl<T: Serialize + DeserializeOwned> JsonBucket<T> {
             found = match current.values.as_deref() {
                 Some([]) => Some((None, current.token)),
                 Some([value]) => Some((Some(decode(key, value)?), current.token)),
-                // Siblings are merged in the order that a read tells.
+                // Read again: the resolver needs siblings in the order of a read.
                 Some(_) | None => None,
             };
         }

@@ -1,7 +1,7 @@
-//! A watch within a server, whose client may stop reading at any time. Nobody polls the watch then.
+//! Hosted watches: a server runs the watch, and stops polling it whenever its client stops reading.
 //!
-//! **Promise.** A request that has begun runs to its end, since within a node it holds memory that others need. What it
-//! has found counts at its real size until the watch takes it.
+//! **Promise.** A request that has begun runs to its end, because it holds node memory that other requests need. Its
+//! result counts at its real size until the watch consumes it.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub trait WatchHost: Debug + Send + Sync {
     /// Runs a request in a task of its own.
     fn spawn(&self, request: BoxFuture<'static, ()>);
 
-    /// Counts so many bytes, until what it returns is dropped.
+    /// Counts `bytes` as used until the returned guard is dropped.
     fn hold(&self, bytes: usize) -> Box<dyn Send>;
 }
 
