@@ -1,4 +1,4 @@
-//! Who may do what: `quorate cert`, `user`, `quota` and `audit`.
+//! Admission commands: `quorate cert`, `user`, `quota` and `audit`.
 
 mod audit;
 mod cert;

@@ -1,4 +1,4 @@
-//! The command line as a type. Help, completions and manual pages follow from it.
+//! Arguments: commands, global options and parse errors. Help, completions and manual pages derive from them.
 
 pub(crate) mod completions;
 pub(crate) mod globals;

@@ -1,4 +1,4 @@
-//! Why a command failed, as one type that carries its exit code.
+//! Errors: why a command failed, as one type that carries its exit code (`exit`).
 //!
 //! Commands return `Result<Exit, CliError>`; only [`crate::main`] reports an error and ends the process. Text for
 //! people goes to stderr; with `--output json` the error is an object on stdout, so that a script reads one stream in
@@ -29,7 +29,7 @@ use crate::server::diagnostics;
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CliError {
-    /// The arguments are no command. Nothing was done.
+    /// The arguments do not parse. Nothing was done.
     #[error(transparent)]
     Arguments(#[from] Refusal),
 
@@ -156,7 +156,7 @@ impl From<&ConfigError> for FindingFields {
     }
 }
 
-/// Notes what a person needs to go on after a failed operation of the command that was written so.
+/// Prints advice after a failed operation. `arguments` is the original command line.
 fn note_operation(error: &quorate_client::Error, arguments: &[OsString]) {
     if matches!(error.operation().verb, Verb::Outcome | Verb::Settle) {
         output::note("  it may have been applied: ask again when more nodes can be reached");
@@ -191,7 +191,7 @@ impl From<quorate_client::Error> for CliError {
 }
 
 impl From<ConnectError> for CliError {
-    /// Of a command that would have read.
+    /// For a command that has no write outcome to report.
     fn from(source: ConnectError) -> Self {
         Self::Connect { source, outcome: None }
     }
@@ -278,12 +278,12 @@ impl CliError {
         }
     }
 
-    /// True when whoever reads stdout has stopped reading, which is no failure of ours.
+    /// True if the reader of stdout has closed the pipe. The command has not failed then.
     pub(crate) fn is_closed_pipe(&self) -> bool {
         matches!(self, Self::Stdout { source } if source.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// Tells the user who wrote `arguments`, on the stream that `output` calls for.
+    /// Prints the error in the format of `output`. `arguments` is the original command line.
     pub(crate) fn report(&self, output: Output, arguments: &[OsString]) {
         match output {
             Output::Json => {
@@ -330,14 +330,14 @@ impl CliError {
     /// The errors beneath this one whose text its own does not repeat.
     pub(crate) fn causes(&self) -> Vec<String> {
         let mut causes: Vec<String> = Vec::new();
-        let mut said = self.to_string();
+        let mut printed = self.to_string();
         let mut next = self.source();
         while let Some(cause) = next {
             let text = cause.to_string();
-            if !said.contains(&text) {
+            if !printed.contains(&text) {
                 causes.push(text.clone());
             }
-            said.push_str(&text);
+            printed.push_str(&text);
             next = cause.source();
         }
         causes

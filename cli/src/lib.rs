@@ -1,26 +1,23 @@
 //! The command line of Quorate, as a library: the binary only calls [`main`].
 //!
-//! **Promise.** A command does what its arguments say or changes nothing: whatever is wrong with a key, a level, a
-//! context or a file is found before anything is sent. How it ended is told three times, alike: by the exit code
-//! (`exit.rs`), by text for people, and with `--output json` by one object (`json.rs`).
+//! **Promise.** A command does what its arguments say or changes nothing: it checks keys, levels, contexts and files
+//! before it sends anything. The exit code (`error/exit.rs`), the text and the object of `--output json`
+//! (`output/json.rs`) report the same outcome.
 //!
-//! - the arguments; what all commands share: `args.rs`, `globals.rs`, `level.rs`.
-//! - why a command failed and how the process ends: `error.rs`, `exit.rs`, `refusal.rs`, `elsewhere.rs`,
-//!   `diagnostics.rs`, `retry.rs`.
-//! - stdout and stderr; bytes as text; JSON; `--explain`; what work costs: `output.rs`, `text.rs`, `json.rs`,
-//!   `explain.rs`, `process.rs`.
-//! - `get`, `put`, `del`, `siblings`, `cas`, `incr`, `expire`, `persist`, `ttl`, `outcome`; `mget`, `mput`, `scan`,
-//!   `keys`, `count`; `watch`, `lock`: `kv/`.
-//! - `load`, `dump`: `bulk/`. `backup`: `backup/`.
-//! - `cert`, `user`, `quota`, `audit`: `access/`.
-//! - `server`, `config`, `status`, `sync` and `scrub`, `ring`: a file each; `planted.rs` for nodes that break a rule on
-//!   purpose.
-//! - `demo`, `bench`: `demo`, `bench`.
-//! - `story`: `story.rs`, `story/`.
-//! - `sim`; `check`: `sim/`; `check/`.
+//! - `args/`: arguments, global options, parse errors, `completions` and `man`.
+//! - `error/`: why a command failed, and its exit code.
+//! - `output/`: tables, JSON, `--explain`, progress, and bytes as text.
+//! - `process.rs`: this process's executable, signals and CPU time.
+//! - `kv/`: commands on keys, including scans, watches, locks, transactions and logs.
+//! - `bulk/`: `load` and `dump`.
+//! - `admission/`: `cert`, `user`, `quota` and `audit`.
+//! - `membership/`: `node`, `bucket`, `ring`, `status` and `upgrade`.
+//! - `repair.rs`: `sync` and `scrub`.
+//! - `server/`: `server` and `config`.
+//! - `backup/`, `bank.rs`, `bench/`, `check/`, `compare/`, `demo/`, `sim/`, `story/`: the command of that name.
 //!
 //! **Invariants**
-//! - Results go to stdout, everything said about them to stderr.
+//! - Results go to stdout; notes, progress and logs go to stderr.
 //! - No command ends the process; [`main`] does, with the code that the command or its error names.
 //! - A reader that closes the pipe early is no failure.
 
@@ -65,7 +62,7 @@ use error::exit::Exit;
 /// Runs the command that the process's arguments name, and says how the process shall end.
 #[must_use]
 pub fn main() -> ExitCode {
-    // The client of S3 finds its cryptography here.
+    // The S3 client uses the default crypto provider.
     let _the_only_one = quorate_rpc::tls::provider().install_default();
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let line = match CommandLine::try_parse_from(&arguments) {
@@ -139,7 +136,7 @@ fn run_boxed<T>(command: LocalBoxFuture<'_, Result<T, CliError>>) -> Result<T, C
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
     let runtime = Runtime::new().map_err(|source| CliError::Runtime { source })?;
     let result = runtime.block_on(command);
-    // A thread may still read a file or stdin for a command that was stopped: nobody waits for it.
+    // A thread of a stopped command may still be reading a file or stdin. Do not wait for it.
     runtime.shutdown_background();
     result
 }

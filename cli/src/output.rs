@@ -1,8 +1,7 @@
-//! Writing results to stdout, and remarks to stderr.
+//! Output: tables, JSON, `--explain`, progress, retry advice, and bytes as text.
 //!
-//! Results go to stdout and nowhere else; everything said about them (notes, progress, logs) goes to stderr. A reader
-//! that closes the pipe early, such as `head`, is no failure: [`CliError::is_closed_pipe`] tells, and the process ends
-//! quietly.
+//! Results go only to stdout; notes, progress and logs go to stderr. If a reader such as `head` closes the pipe early,
+//! the process ends quietly: see [`CliError::is_closed_pipe`].
 
 pub(crate) mod explain;
 pub(crate) mod json;
@@ -33,9 +32,8 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     out.write_all(bytes).and_then(|()| out.flush()).map_err(|source| CliError::Stdout { source })
 }
 
-/// Prints values. People at a terminal see each in a line of its own, with what could command the terminal escaped. A
-/// file or a program gets a single value byte for byte, without a line feed behind it; several, which nothing would
-/// tell apart, as people do.
+/// Prints values, one per line, with control characters escaped. Exception: a single value goes to a file or pipe byte
+/// for byte, without a line feed. Several raw values could not be separated.
 pub(crate) fn print_values<'a>(values: impl IntoIterator<Item = &'a Bytes>) -> Result<(), CliError> {
     let values: Vec<&Bytes> = values.into_iter().collect();
     if let ([only], false) = (&values[..], io::stdout().is_terminal()) {
@@ -49,7 +47,7 @@ pub(crate) fn print_values<'a>(values: impl IntoIterator<Item = &'a Bytes>) -> R
     Ok(())
 }
 
-/// Says so if values were shown otherwise than they are.
+/// Prints a note if any value was escaped.
 pub(crate) fn note_escaped<'a>(values: impl IntoIterator<Item = &'a Bytes>) {
     if values.into_iter().any(|value| Shown(value).is_escaped()) {
         note("bytes that are no text are shown escaped; --output json has them as they are");
@@ -77,7 +75,7 @@ pub(crate) fn error(text: impl fmt::Display) {
     note(format_args!("{red}error:{red:#} {text}"));
 }
 
-/// Says something about the results, on stderr. That nobody may listen is no failure.
+/// Prints a note to stderr. Ignores write errors.
 pub(crate) fn note(text: impl fmt::Display) {
     let _unheard = writeln!(anstream::stderr(), "{text}");
 }
@@ -101,7 +99,7 @@ pub(crate) struct Columns {
 }
 
 impl Columns {
-    /// An empty table. A heading that begins with `#` is that of a column of numbers, which end at one line.
+    /// An empty table. A heading that begins with `#` marks a right-aligned column of numbers.
     pub(crate) fn new(headings: &[&str]) -> Self {
         let mut table = Table::new();
         table.load_preset(comfy_table::presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);

@@ -1,4 +1,4 @@
-//! `quorate sync` and `quorate scrub`: have all nodes do at once what they do now and then by themselves, and wait.
+//! Repair commands: `quorate sync` and `quorate scrub` start an anti-entropy sync or a scrub on all nodes, and wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::membership::layout::{DamageWatch, LayoutError, newest};
 use crate::output;
 use crate::output::progress::Display;
 
-/// How often to look.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The pause between status polls.
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// Waits until everything acknowledged so far is on all its replicas that are up.
 ///
@@ -40,10 +40,10 @@ pub(crate) struct SyncCommand {}
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ScrubCommand {}
 
-/// What nodes are to do at once.
+/// The repair that the nodes are asked to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Job {
-    /// Take from each other what they lack.
+    /// Anti-entropy sync: each node pulls what it lacks.
     Sync,
     /// Read everything.
     Scrub,
@@ -57,7 +57,7 @@ impl Job {
         }
     }
 
-    /// Whether a node has done it since the command began, so long before it was asked, and before it had answered.
+    /// True if the node has done the job since the command began. `asked` and `answered` count from then to this poll.
     fn is_done(
         self,
         status: &Status,
@@ -67,7 +67,7 @@ impl Job {
     ) -> bool {
         match self {
             Self::Sync => is_synced(status, all, down, asked),
-            // It began at once, and does not do it again.
+            // The scrub began at once and is not requested again, so use the wider bound.
             Self::Scrub => status.damaged_files.is_empty() && is_since(status.scrubbed_ms, answered),
         }
     }
@@ -101,10 +101,10 @@ struct SyncedNode {
     seconds: f64,
 }
 
-/// Shows how many nodes are done, and how many records all have taken meanwhile.
+/// Shows how many nodes are done, and how many records they have pulled meanwhile.
 struct Progress {
     display: Display,
-    /// How many each had taken at its first answer, and at its last.
+    /// Each node's count of pulled records, at its first answer and at its last.
     pulled: BTreeMap<NodeId, (u64, u64)>,
 }
 
@@ -145,9 +145,9 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
         damage.check(&client).await?;
         let waiting: Vec<NodeId> =
             all.iter().copied().filter(|node| !synced.contains_key(node) && !down.contains(node)).collect();
-        let looked = begun.elapsed();
+        let polled = begun.elapsed();
         let answers = join_all(waiting.iter().map(|node| client.status_of(*node))).await;
-        let times = (looked, begun.elapsed());
+        let times = (polled, begun.elapsed());
         progress.show(synced.len() + down.len(), answers.iter().flatten());
         for (node, answer) in waiting.into_iter().zip(answers) {
             match answer {
@@ -162,8 +162,7 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
                 }
                 Ok(status) => {
                     if job == Job::Sync {
-                        // It may have begun to compare within the moment that this answer took, and would not again
-                        // soon.
+                        // A sync that began right at the start may seem too old, and the next is not due soon.
                         let _unanswered = job.ask(&client, node).await;
                     }
                     for file in status.damaged_files.into_iter().filter(|_| job == Job::Scrub) {
@@ -176,7 +175,7 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
                 }
             }
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
     }
     progress.display.end();
     if job == Job::Scrub && down.is_empty() {
@@ -191,22 +190,22 @@ pub(crate) async fn run(job: Job, globals: &Globals) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// Waits until no node lacks any more what a damaged file held: only then can another one bear damage.
+/// Waits until all nodes have restored what damaged files held. Only then is damage on another node safe.
 async fn until_refilled(client: &Client, mut damage: DamageWatch) -> Result<(), LayoutError> {
-    let mut is_told = false;
+    let mut is_noted = false;
     let refills = |layout: &Layout| layout.iter().any(|(_, placed)| !placed.refilling.is_empty());
     while newest(client).await.is_ok_and(|(_, layout)| refills(&layout)) {
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut is_noted, true) {
             output::note("what was lost is taken from the other replicas");
         }
         damage.check(client).await?;
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
     }
     Ok(())
 }
 
-/// Whether a node holds everything that the others, but for those that are `down`, held when the command began, so long
-/// before it was asked, and keeps nothing for them. One that cannot reach them does not.
+/// True if the node has synced with every peer that is not `down` since the command began, and has no hints for them.
+/// The command began `began_before` ahead of this poll. False if the node cannot reach such a peer.
 fn is_synced(status: &Status, all: &[NodeId], down: &[NodeId], began_before: Duration) -> bool {
     let is_recent = |peer: &PeerStatus| peer.hints == 0 && is_since(peer.compared_ms, began_before);
     status.peers.iter().filter(|peer| all.contains(&peer.node) && !down.contains(&peer.node)).all(is_recent)

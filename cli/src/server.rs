@@ -1,4 +1,4 @@
-//! `quorate server`: one node, from its configuration to its last breath.
+//! `quorate server`: runs one node. The folder reads and checks its configuration, and has the option `--bug`.
 //!
 //! - *Upon SIGTERM or SIGINT*: the node turns unready, tells its peers, finishes what it is doing, marks its store as
 //!   closed cleanly, and the process ends with 0.
@@ -154,7 +154,7 @@ pub(crate) fn run(command: &Server) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// Refuses to listen beyond loopback without TLS, unless told to; then says so.
+/// Refuses to listen beyond loopback without TLS. With `--insecure` it only warns.
 fn check_exposure(config: &Config, is_allowed: bool) -> Result<(), CliError> {
     // A name that does not resolve cannot be listened on either.
     let is_exposed = |address: &String| {
@@ -205,15 +205,15 @@ async fn serve(config: Config, command: &Server) -> Result<(), CliError> {
         () = while_waiting(&mut shutdown, &listeners), if auto => return Ok(()),
     };
     listeners.serve(&node);
-    // Not only when its peers have accepted it: a service manager may start them one after the other.
+    // Do not wait for the peers to accept the node: a service manager may start them one by one.
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
     shutdown.await;
     let _nobody_may_listen = sd_notify::notify(&[NotifyState::Stopping]);
     Ok(node.stop().await?)
 }
 
-/// Ends when a node that waits for its peers shall stop. It tells the service manager that the node has started: that
-/// may start the peers only afterwards.
+/// Returns when a node that waits for its peers must stop. Meanwhile it reports the node as started, because the
+/// service manager may start the peers only afterwards.
 async fn while_waiting(mut shutdown: impl Future<Output = ()> + Unpin, listeners: &quorate_gateway::Listeners) {
     if timeout(STARTED_AFTER, &mut shutdown).await.is_err() {
         let _nobody_may_listen = sd_notify::notify(&[NotifyState::Ready]);
@@ -249,7 +249,7 @@ fn shutdown(exit_with_stdin: bool) -> io::Result<impl Future<Output = ()> + Send
     })
 }
 
-/// Reads stdin to its end on a thread of its own, which nobody waits for: a blocked read must not hold up the shutdown.
+/// Reads stdin to its end on a detached thread: a blocked read must not hold up the shutdown.
 fn end_of_stdin() -> oneshot::Receiver<()> {
     let (ended, receiver) = oneshot::channel();
     std::thread::spawn(move || {

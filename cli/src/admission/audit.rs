@@ -20,12 +20,12 @@ pub(crate) struct AuditCommand {}
 /// Runs the command.
 ///
 /// # Errors
-/// Exit 10 without the right; 6 if a node does not answer, after the acts of the others.
+/// Exit 10 without the right; 6 if a node does not answer, after printing the entries of the others.
 pub(crate) async fn run(globals: &Globals) -> Result<Exit, CliError> {
     let client = operator(globals).await?;
     let (nodes, mut acts, mut exit) = (client.nodes(), Vec::<(String, Act)>::new(), Exit::Ok);
-    for (node, told) in nodes.iter().zip(join_all(nodes.iter().map(|node| client.audit_of(*node))).await) {
-        let trouble = match told {
+    for (node, response) in nodes.iter().zip(join_all(nodes.iter().map(|node| client.audit_of(*node))).await) {
+        let trouble = match response {
             Ok(Ok(lines)) => {
                 acts.extend(lines.into_iter().map(|act| (node.to_string(), act)));
                 continue;
@@ -37,7 +37,7 @@ pub(crate) async fn run(globals: &Globals) -> Result<Exit, CliError> {
         output::error(format_args!("the acts at {node} are missing: {trouble}"));
         exit = Exit::Unavailable;
     }
-    // Of the two lines of an act, the later one.
+    // Each action is logged twice. Keep the later line.
     acts.reverse();
     let name = |(node, act): &(String, Act)| (act.at.clone(), node.clone(), act.from.clone(), act.what.clone());
     acts.sort_by_cached_key(name);

@@ -128,7 +128,7 @@ pub(crate) fn run(command: &CertCommand, globals: &Globals) -> Result<Exit, CliE
     Ok(Exit::Ok)
 }
 
-/// What every certificate says.
+/// The parameters that all certificates share.
 fn named(name: &str, life: Duration, hosts: Vec<String>) -> Result<CertificateParams, rcgen::Error> {
     let (mut params, now) = (CertificateParams::new(hosts)?, OffsetDateTime::now_utc());
     params.distinguished_name = DistinguishedName::new();
@@ -137,7 +137,7 @@ fn named(name: &str, life: Duration, hosts: Vec<String>) -> Result<CertificatePa
     Ok(params)
 }
 
-/// Its key and its certificate.
+/// Makes an authority. Returns its key and its certificate.
 fn new_authority() -> Result<(String, String), CertError> {
     // Two authorities are trusted side by side while one replaces the other.
     let name = format!("Quorate authority {:08x}", rand::random::<u32>());
@@ -147,7 +147,7 @@ fn new_authority() -> Result<(String, String), CertError> {
     Ok((key.serialize_pem(), params.self_signed(&key)?.pem()))
 }
 
-/// The first one in its file.
+/// Loads the first authority in the authority file.
 fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, CliError> {
     if !directory.join(AUTHORITY_KEY_FILE).exists() {
         return Err(CliError::usage(CertError::NoKey(directory.to_owned())));
@@ -176,7 +176,7 @@ fn issue(holder: &Holder, life: Duration, issuer: &Issuer<'_, KeyPair>) -> Resul
     Ok(key.serialize_pem() + &params.signed_by(&key, issuer)?.pem())
 }
 
-/// Puts a file in place in one step. It keeps the owner and the mode of the one that it replaces.
+/// Writes a file atomically. It keeps the owner and the mode of the file that it replaces.
 fn replace(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(path.parent().expect("it is in a directory"))?;
     let before = fs::metadata(path).ok();

@@ -1,4 +1,4 @@
-//! `quorate quota`: how much buckets and users hold, and how much they may.
+//! `quorate quota`: the usage and limits of buckets and users.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -25,11 +25,11 @@ use crate::output::{self, Columns};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct QuotaCommand {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum What {
+enum Action {
     /// Shows all buckets, and the users that have a size.
     List,
     /// Sets limits of a bucket. What is not named stays as it is.
@@ -62,7 +62,7 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// This quota, but for what is named.
+    /// Overrides a quota with the limits that were given.
     pub(super) fn over(&self, Quota { rates, keys, bytes }: Quota) -> Quota {
         let size = |size: ByteSize| NonZeroU64::new(size.as_u64());
         let operations = self.operations_per_second.map_or(rates.operations, NonZeroU64::new);
@@ -82,10 +82,10 @@ pub(super) fn shown(limit: Option<NonZeroU64>) -> String {
 /// Runs the command.
 ///
 /// # Errors
-/// Exit 2 for what must not be, 6 if no node answers, 10 without the right.
+/// Exit 2 for a refused change, 6 if no node answers, 10 without the right.
 pub(crate) async fn run(command: &QuotaCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = operator(globals).await?;
-    if let What::Set { bucket, limits, secret } = &command.what {
+    if let Action::Set { bucket, limits, secret } = &command.action {
         let change = |layout: &Layout| {
             let quota = limits.over(layout.access().quotas.get(bucket).copied().unwrap_or_default());
             Ok(LayoutChange::Access(AccessChange::SetQuota(bucket.clone(), quota)))
@@ -114,7 +114,7 @@ fn print(layout: &Layout, usage: &BTreeMap<Payer, Usage>, output: Output) -> Res
     }
 }
 
-/// As objects and as a table.
+/// Formats quotas and usage, as JSON objects and as a table.
 fn listed(
     kind: &str,
     quotas: impl Iterator<Item = (Payer, Quota)>,

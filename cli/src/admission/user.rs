@@ -1,4 +1,4 @@
-//! `quorate user`: who may log in, and what each may do. Passwords are hashed here: no node is told one but at a login.
+//! `quorate user`: users and their rights. This command hashes passwords, so a node sees one only at login.
 
 use std::io::{self, IsTerminal};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -28,11 +28,11 @@ const PASSWORD_BYTES_MIN: usize = 8;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UserCommand {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum What {
+enum Action {
     /// Shows all users.
     List,
     /// Makes a user. It logs in with a password, a token, or a certificate of `quorate cert NAME`.
@@ -87,7 +87,7 @@ enum UserError {
 /// Runs the command.
 ///
 /// # Errors
-/// Exit 2 for what must not be, 6 if no node answers, 10 without the right.
+/// Exit 2 for a refused change, 6 if no node answers, 10 without the right.
 pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = operator(globals).await?;
     let (_, before) = newest(&client).await?;
@@ -97,16 +97,16 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<Exit,
     if before.access().users.is_empty() {
         return Err(CliError::new(Exit::Denied, UserError::NoAdmin));
     }
-    match command.what {
-        What::List => print(&before, None, globals.output),
-        What::Add(wanted) if before.access().users.contains_key(&wanted.name) => {
+    match command.action {
+        Action::List => print(&before, None, globals.output),
+        Action::Add(wanted) if before.access().users.contains_key(&wanted.name) => {
             Err(CliError::usage(AccessRefusal::Exists(wanted.name)))
         }
-        What::Add(wanted) => set(&client, &before, &wanted, Some(User::default()), globals.output).await,
-        What::Set(wanted) => set(&client, &before, &wanted, None, globals.output).await,
-        What::Token { name } => token(&client, &name, globals.output).await,
-        What::Revoke { name } => end(&client, |at_s| AccessChange::Revoke(name.clone(), at_s), globals.output).await,
-        What::Remove { name } => {
+        Action::Add(wanted) => set(&client, &before, &wanted, Some(User::default()), globals.output).await,
+        Action::Set(wanted) => set(&client, &before, &wanted, None, globals.output).await,
+        Action::Token { name } => token(&client, &name, globals.output).await,
+        Action::Revoke { name } => end(&client, |at_s| AccessChange::Revoke(name.clone(), at_s), globals.output).await,
+        Action::Remove { name } => {
             end(&client, |at_s| AccessChange::RemoveUser(name.clone(), at_s), globals.output).await
         }
     }?;
@@ -178,13 +178,13 @@ async fn token(client: &Client, name: &UserName, output: Output) -> Result<(), C
     }
 }
 
-/// Makes a change that ends the certificates issued up to now.
+/// Makes a change that revokes the certificates issued up to now.
 async fn end(client: &Client, change: impl Fn(u64) -> AccessChange, output: Output) -> Result<(), CliError> {
     // A slow clock here must not spare a certificate.
     let now = || client.now().max(SystemTime::now()).duration_since(UNIX_EPOCH).unwrap_or_default();
     let at_s = now().as_secs();
     let layout = layout::change(client, None, |_| Ok(LayoutChange::Access(change(at_s)))).await?;
-    // Certificates tell whole seconds. One that is made right after this command must count.
+    // Certificates are dated in whole seconds. One that is issued right after this command must be valid.
     tokio::time::sleep(Duration::from_secs(at_s + 1).saturating_sub(now())).await;
     print(&layout, None, output)
 }

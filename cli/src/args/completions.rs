@@ -1,6 +1,6 @@
-//! `quorate completions` and `quorate man`: what shells and manual readers are told about the command line.
+//! `quorate completions` and `quorate man`: shell completions and manual pages.
 //!
-//! Both follow from the very definition that arguments are parsed by, so neither can lag behind it.
+//! Both are generated from the parser's definition, so they always match it.
 
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
@@ -26,7 +26,7 @@ pub(crate) struct Manual {
     command: Vec<String>,
 }
 
-/// No command is called so.
+/// No command has this name.
 #[derive(Debug, thiserror::Error)]
 #[error("there is no command {name:?}")]
 struct UnknownCommand {

@@ -1,4 +1,4 @@
-//! What every command shares: which cluster, how long to wait, how to print.
+//! Global options: the cluster, the login, the time-out and the output format.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -82,8 +82,8 @@ impl Globals {
     }
 }
 
-/// Connects to the cluster that the options name, and learns its ring. `outcome` is that of the command's write, if it
-/// has one, should nobody answer.
+/// Connects to the cluster that the options name, and learns its ring. If that fails, the error reports `outcome` for
+/// the command's write, if it has one.
 ///
 /// # Errors
 /// [`CliError::Connect`] if a seed is no address, or none answers. Nothing was sent.
@@ -91,7 +91,7 @@ pub(crate) async fn connect(globals: &Globals, outcome: Option<Outcome>) -> Resu
     client(globals)?.connect().await.map_err(|source| CliError::Connect { source, outcome })
 }
 
-/// A client of the cluster that the options name, to be.
+/// A client builder for the cluster that the options name.
 pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
     let mut builder = logged_in(globals)?.seeds(&globals.seeds());
     if let Some(timeout) = globals.timeout {
@@ -100,7 +100,7 @@ pub(crate) fn client(globals: &Globals) -> Result<ClientBuilder, CliError> {
     Ok(builder)
 }
 
-/// Connects as one who looks after the cluster.
+/// Connects as an operator.
 pub(crate) async fn operator(globals: &Globals) -> Result<Client, CliError> {
     Ok(client(globals)?.operator().connect().await?)
 }
@@ -130,7 +130,7 @@ fn timeout(text: &str) -> Result<Duration, InvalidTimeout> {
     if duration.is_zero() { Err(InvalidTimeout::Zero) } else { Ok(duration) }
 }
 
-/// The text is no time to wait.
+/// The text is not a valid time-out.
 #[derive(Clone, Debug, thiserror::Error)]
 enum InvalidTimeout {
     #[error("not a duration such as 300ms or 5s")]

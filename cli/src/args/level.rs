@@ -1,11 +1,11 @@
-//! What help says of each level.
+//! Consistency levels: their help text.
 
 use quorate_protocol::Level;
 
 /// The default of most commands.
 pub(crate) const BUCKETS_OWN: &str = "the bucket's own level";
 
-/// What each level promises, with the usual three home replicas, and which one is the default.
+/// What each level promises with the usual three replicas, and which one is the default.
 pub(crate) fn help(default: &str) -> String {
     const REPLICAS: u8 = 3;
     let levels = [Level::Any, Level::One, Level::Quorum, Level::All, Level::Counts { r: 2, w: 1 }, Level::Linearizable];

@@ -1,8 +1,8 @@
-//! Arguments that could not be parsed, told as people and as programs read it.
+//! Parse errors of arguments, as text and as JSON.
 //!
 //! The parser writes paragraphs for a terminal: what is wrong, tips, usage, a pointer to `--help`. In JSON the first is
-//! the error and the tips are its help. To a misspelt command that the parser has no tip for, one is added; to one of
-//! another store, what it is called here.
+//! the error and the tips are its help. This module suggests the right name for a misspelt command, or for a command of
+//! another store.
 
 use std::fmt;
 
@@ -15,12 +15,12 @@ use crate::args::synonyms::called_here;
 /// Most edits between a misspelt command and the one that was meant: two letters swapped are one.
 const EDITS_MAX: usize = 2;
 
-/// Why the arguments are no command. Nothing was done.
+/// Why the arguments do not parse. Nothing was done.
 #[derive(Debug)]
 pub(crate) struct Refusal(clap::Error);
 
 impl Refusal {
-    /// Takes the parser's refusal.
+    /// Wraps the parser's error, and adds a suggestion.
     pub(crate) fn new(mut refusal: clap::Error) -> Self {
         let names = || {
             CommandLine::command().get_subcommands().map(|command| command.get_name().to_owned()).collect::<Vec<_>>()
@@ -54,10 +54,10 @@ impl Refusal {
     /// What is wrong, then tips, each in one line.
     fn paragraphs(&self) -> Vec<String> {
         let text = self.0.render().to_string();
-        let told = text
+        let paragraphs = text
             .split("\n\n")
             .take_while(|paragraph| !paragraph.starts_with("Usage:") && !paragraph.starts_with("For more"));
-        told.map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+        paragraphs.map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     }
 }
 
@@ -71,7 +71,7 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
-/// The name that is spelt most like `word`, in whatever case, if one is at all.
+/// The name closest to `word`, ignoring case, if any is close enough.
 pub(crate) fn nearest<N: AsRef<str>>(word: &str, names: impl IntoIterator<Item = N>) -> Option<N> {
     let (word, edits_max) = (word.to_ascii_lowercase(), EDITS_MAX.min(word.chars().count() / 2));
     let edits = |name: &N| strsim::damerau_levenshtein(&word, name.as_ref());

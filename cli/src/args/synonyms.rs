@@ -1,6 +1,6 @@
-//! Words that other stores and shells have for what commands here do, for those whose fingers know them.
+//! Command synonyms: what other stores and shells call Quorate's commands.
 
-/// The command that does here what `word` does elsewhere, as it is written.
+/// The usage of the command that does what `word` does elsewhere.
 pub(crate) fn called_here(word: &str) -> Option<&'static str> {
     Some(match word.to_ascii_lowercase().as_str() {
         "set" | "insert" | "write" | "store" => "put KEY VALUE",

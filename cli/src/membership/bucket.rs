@@ -1,4 +1,4 @@
-//! `quorate bucket`: which buckets there are, making more, and changing them, while the cluster runs.
+//! `quorate bucket`: lists, creates and changes buckets while the cluster runs.
 
 use clap::{Args, Subcommand};
 use quorate_protocol::api::bucket::{BucketName, BucketProperties, Counts};
@@ -21,11 +21,11 @@ use crate::output::{self, Columns};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BucketCommand {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum What {
+enum Action {
     /// Shows all buckets.
     List,
     /// Makes a bucket.
@@ -89,7 +89,7 @@ struct BucketFields {
 }
 
 impl Wanted {
-    /// A bucket like this, but for what is named.
+    /// Overrides a bucket's properties with those that were given.
     fn over(&self, bucket: BucketProperties) -> BucketProperties {
         BucketProperties {
             replicas: self.replicas.unwrap_or(bucket.replicas),
@@ -120,16 +120,16 @@ impl Wanted {
 /// Runs the command.
 ///
 /// # Errors
-/// Exit 2 for what must not be, 6 if no node answers; [`CliError::Stdout`].
+/// Exit 2 for a refused change, 6 if no node answers; [`CliError::Stdout`].
 pub(crate) async fn run(command: &BucketCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = operator(globals).await?;
-    let (layout, only) = match &command.what {
-        What::List => (newest(&client).await?.1, None),
-        What::Create(wanted) => {
+    let (layout, only) = match &command.action {
+        Action::List => (newest(&client).await?.1, None),
+        Action::Create(wanted) => {
             let change = |layout: &Layout| Ok(wanted.created(layout));
             (layout::change(&client, wanted.secret.key()?.as_ref(), change).await?, Some(&wanted.name))
         }
-        What::Set(wanted) => {
+        Action::Set(wanted) => {
             let change = |layout: &Layout| wanted.set(layout);
             (layout::change(&client, wanted.secret.key()?.as_ref(), change).await?, Some(&wanted.name))
         }

@@ -1,5 +1,4 @@
-//! Looking at the layout, changing members or buckets, and waiting until keys have moved: for `quorate node`,
-//! `quorate bucket` and the demo.
+//! Layout changes: reading the layout, changing it, and waiting for rebalancing. Several commands share this.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -24,12 +23,12 @@ use crate::output::json;
 use crate::output::progress::Display;
 use crate::server::settings::Settings;
 
-/// How often to look how far keys have moved, or to ask again.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// After how long without progress to ask who is missing.
+/// The pause between polls of rebalancing, and between retries.
+const POLL_EVERY: Duration = Duration::from_millis(300);
+/// After this time without progress, the command checks for nodes that are down.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
-/// For how long to ask again when somebody else has changed the layout meanwhile, or members did not agree.
+/// How long to retry after a concurrent layout change, or when the members did not agree.
 const AGREE_WITHIN: Duration = Duration::from_secs(20);
 
 /// The way to prove that who asks may change the cluster.
@@ -43,7 +42,7 @@ pub(crate) struct Secret {
     overrides: Vec<String>,
 }
 
-/// The layout is not known, or stays as it is, or not all keys have moved.
+/// The layout is unknown, a change was refused, or rebalancing or repair is stuck.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LayoutError {
     #[error(transparent)]
@@ -106,11 +105,11 @@ impl Secret {
     }
 }
 
-/// The newest layout that any node tells, and who.
+/// The newest layout that any node reports, and that node.
 pub(crate) async fn newest(client: &Client) -> Result<(NodeId, Arc<Layout>), LayoutError> {
     let nodes: Vec<NodeId> = client.topology().addresses.iter().map(|(node, _)| *node).collect();
-    let told = join_all(nodes.iter().map(|node| client.layout_of(*node))).await;
-    let newest = nodes.into_iter().zip(told).filter_map(|(node, told)| Some((node, told.ok()??)));
+    let reported = join_all(nodes.iter().map(|node| client.layout_of(*node))).await;
+    let newest = nodes.into_iter().zip(reported).filter_map(|(node, reported)| Some((node, reported.ok()??)));
     newest.max_by_key(|(_, layout)| layout.epoch()).ok_or(LayoutError::Untold)
 }
 
@@ -130,7 +129,7 @@ pub(crate) async fn change(
         };
         let may_change = match refusal {
             NotChanged::Changed | NotChanged::Disagreed { .. } => true,
-            // The others may not have noticed yet that it is gone.
+            // Its peers may not have noticed yet that the node is down.
             NotChanged::Answers { node } => client.status_of(node).await.is_err(),
             // A node that was just restarted answers this command before its peers see it up.
             NotChanged::Refused(LayoutRefusal::Upgrade(UpgradeBlocker::Down { node })) => {
@@ -143,11 +142,11 @@ pub(crate) async fn change(
         if !may_change || Instant::now() >= until {
             return Err(refusal.into());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
     }
 }
 
-/// Shows how far keys have moved, until all have and nobody is leaving any more.
+/// Shows the progress of rebalancing, until it is done and no node is still leaving.
 pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
     let all = left(&newest(client).await?.1);
     let mut display = Display::new("partitions have moved", Some(all as u64));
@@ -157,7 +156,7 @@ pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
         let (_, layout) = newest(client).await?;
         let left = left(&layout);
         let last = match (left, layout.members().keys().find(|node| layout.is_going(**node))) {
-            (0, None) if is_known_to_most(client, &layout).await => {
+            (0, None) if is_known_to_majority(client, &layout).await => {
                 display.end();
                 return Ok(());
             }
@@ -174,34 +173,36 @@ pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
         {
             return Err(last.map_or(LayoutError::Waits { left, down }, |node| LayoutError::Stays { node, down }));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
     }
 }
 
-/// Until then a node that has left must stay: members that start without knowing it wait for it to accept them.
-async fn is_known_to_most(client: &Client, layout: &Layout) -> bool {
+/// True if a majority knows `layout`. Until then a removed node must run: a member that starts with an older layout
+/// waits for its identity check.
+async fn is_known_to_majority(client: &Client, layout: &Layout) -> bool {
     // A member may have a new address.
     client.refresh().await;
     let members = layout.members().iter().filter(|(_, site)| site.membership != Membership::Lost);
-    let told = join_all(members.map(|(node, _)| client.layout_of(*node))).await;
-    2 * told.iter().flatten().flatten().filter(|known| known.epoch() >= layout.epoch()).count() > told.len()
+    let reported = join_all(members.map(|(node, _)| client.layout_of(*node))).await;
+    2 * reported.iter().flatten().flatten().filter(|known| known.epoch() >= layout.epoch()).count() > reported.len()
 }
 
-/// Ends a wait for the cluster that cannot end by itself, because too many copies of some keys are damaged.
+/// Detects that waiting is futile, because too many copies of some keys are damaged.
 pub(crate) struct DamageWatch {
-    looked: Instant,
-    /// What could not heal at that look. Once is not enough: a node shows no sum of what it is just reading.
+    checked_at: Instant,
+    /// The groups that were stuck at the last check. One check is not enough: a group seems unreadable while
+    /// its node hashes it.
     found: BTreeSet<Group>,
 }
 
 impl DamageWatch {
     pub(crate) fn new() -> Self {
-        Self { looked: Instant::now(), found: BTreeSet::new() }
+        Self { checked_at: Instant::now(), found: BTreeSet::new() }
     }
 
     /// Asks the nodes now and then.
     pub(crate) async fn check(&mut self, client: &Client) -> Result<(), LayoutError> {
-        if self.looked.elapsed() < STALLED_AFTER {
+        if self.checked_at.elapsed() < STALLED_AFTER {
             return Ok(());
         }
         let (_, layout) = newest(client).await?;
@@ -213,7 +214,8 @@ impl DamageWatch {
         let is_damaged = |group| layout.members().keys().any(|node| is_unreadable(*node, group));
         let mut stuck =
             layout.beyond_healing(|node, group| is_unreadable(node, group) || (is_silent(node) && is_damaged(group)));
-        let before = std::mem::replace(self, Self { looked: Instant::now(), found: stuck.keys().copied().collect() });
+        let before =
+            std::mem::replace(self, Self { checked_at: Instant::now(), found: stuck.keys().copied().collect() });
         stuck.retain(|group, _| before.found.contains(group));
         if stuck.is_empty() {
             return Ok(());
@@ -238,14 +240,14 @@ pub(crate) fn ranges(partitions: impl IntoIterator<Item = PartitionId>) -> Strin
     Vec::from_iter(numbers).chunk_by(|one, next| one + 1 == *next).map(range).collect::<Vec<_>>().join(" ")
 }
 
-/// A member that another one does not reach, and that was not given up; and that other one.
+/// A member that is unreachable and not given up, and the node that reports it.
 async fn first_down(client: &Client, layout: &Layout) -> Option<(NodeId, NodeId)> {
     let answers = join_all(layout.members().keys().map(|node| client.status_of(*node))).await;
     let peers = answers.iter().flatten().flat_map(|status| status.peers.iter().map(|peer| (peer, status.node)));
     peers.filter(|(peer, _)| !peer.up && !layout.is_given_up(peer.node)).map(|(peer, by)| (peer.node, by)).next()
 }
 
-/// While keys are to move, names a member that is not reached.
+/// Prints a note if a member is unreachable during rebalancing.
 pub(crate) async fn note_unreached(client: &Client, layout: &Layout) {
     if left(layout) > 0
         && let Some((node, by)) = first_down(client, layout).await
@@ -263,13 +265,13 @@ pub(crate) fn holds_keys(layout: &Layout, group: Group) -> bool {
     group != Group::OF_LAYOUT && layout.is_used(group)
 }
 
-/// Groups that are not yet where they belong.
+/// The number of groups that still have to move.
 pub(crate) fn left(layout: &Layout) -> usize {
     let ring = possible(layout.ring()).ok();
     layout.misplaced(|group| layout.aim(group, ring.as_ref()?)).filter(|group| *group != Group::OF_LAYOUT).count()
 }
 
-/// Says how many groups are not yet where they belong, if there are any.
+/// Prints how many groups still have to move, if any.
 pub(crate) fn note_left(layout: &Layout) {
     let left = left(layout);
     if left > 0 {

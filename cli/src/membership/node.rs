@@ -1,6 +1,6 @@
-//! `quorate node`: who takes part, and letting nodes go. A node comes by itself, with `quorate server --join`.
+//! `quorate node`: lists, changes and removes members. A new node joins with `quorate server --join`.
 //!
-//! Each change shows first what it means, and asks. Then keys move by themselves: the command only watches.
+//! Each change shows its plan and asks for confirmation. The nodes then rebalance; the command only watches.
 
 mod ok_to_stop;
 mod plan;
@@ -33,11 +33,11 @@ use crate::output::{self, Columns};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct NodeCommand {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum What {
+enum Action {
     /// Shows who takes part, and how far keys have moved.
     List,
     /// Says whether every partition keeps its majority without a member. Ends with 0 if so, and with 6 if not.
@@ -178,7 +178,7 @@ struct MemberFields {
     membership: &'static str,
     /// Partitions of which it holds a copy, over all replica counts that buckets have.
     partitions: usize,
-    /// Those that it is to hold once all keys have moved.
+    /// Partitions that it will hold after rebalancing.
     partitions_in_the_end: usize,
 }
 
@@ -200,12 +200,12 @@ enum NotMade {
 /// Runs the command.
 ///
 /// # Errors
-/// Exit 2 for what must not be, 6 if no node answers; [`CliError::Stdout`].
+/// Exit 2 for a refused change, 6 if no node answers; [`CliError::Stdout`].
 pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = operator(globals).await?;
     let goes = |node, is_lost| if is_lost { MemberChange::Lose { node } } else { MemberChange::Leave { node } };
-    let (wanted, how) = match &command.what {
-        What::List => {
+    let (wanted, how) = match &command.action {
+        Action::List => {
             let (_, layout) = newest(&client).await?;
             print_list(&layout, globals.output)?;
             if globals.output != Output::Json {
@@ -213,29 +213,29 @@ pub(crate) async fn run(command: &NodeCommand, globals: &Globals) -> Result<Exit
             }
             return Ok(Exit::Ok);
         }
-        What::OkToStop { node } => return ok_to_stop::run(&client, *node, globals.output).await,
-        What::Recover { lost, confirm, secret, .. } => {
+        Action::OkToStop { node } => return ok_to_stop::run(&client, *node, globals.output).await,
+        Action::Recover { lost, confirm, secret, .. } => {
             return recover(&client, lost, confirm.as_deref(), secret, globals).await;
         }
-        What::Pause { secret } | What::Resume { secret } => {
-            let pause = LayoutChange::Pause(matches!(command.what, What::Pause { .. }));
+        Action::Pause { secret } | Action::Resume { secret } => {
+            let pause = LayoutChange::Pause(matches!(command.action, Action::Pause { .. }));
             let layout = layout::change(&client, secret.key()?.as_ref(), |_| Ok(pause.clone())).await?;
             print_list(&layout, globals.output)?;
             return Ok(Exit::Ok);
         }
-        What::Abort { how } => return change(&client, LayoutChange::Abort, how, globals).await,
-        What::Drain { node, how } => (MemberChange::Drain { node: *node }, how),
-        What::Keep { node, how } => (MemberChange::Stay { node: *node }, how),
-        What::MoveZone { node, zone, how } => {
+        Action::Abort { how } => return change(&client, LayoutChange::Abort, how, globals).await,
+        Action::Drain { node, how } => (MemberChange::Drain { node: *node }, how),
+        Action::Keep { node, how } => (MemberChange::Stay { node: *node }, how),
+        Action::MoveZone { node, zone, how } => {
             (MemberChange::Set { node: *node, address: None, zone: Some(Some(zone.clone())), weight: None }, how)
         }
-        What::Set { node, address, zone, no_zone, weight, how } => {
+        Action::Set { node, address, zone, no_zone, weight, how } => {
             let address = address.as_ref().map(Address::to_string);
             let zone = if *no_zone { Some(None) } else { zone.clone().map(Some) };
             (MemberChange::Set { node: *node, address, zone, weight: *weight }, how)
         }
-        What::Remove { node, lost, how } => (goes(*node, *lost), how),
-        What::Replace { node, with, how } => {
+        Action::Remove { node, lost, how } => (goes(*node, *lost), how),
+        Action::Replace { node, with, how } => {
             let (_, layout) = newest(&client).await?;
             if with == node {
                 return Err(CliError::usage(NotMade::SameNode { node: *node }));
@@ -273,7 +273,7 @@ async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Glob
     Ok(Exit::Ok)
 }
 
-/// What it means if the node of this configuration joins the cluster of `member`. None if it is a member already.
+/// The plan for this node to join the cluster of `member`. `None` if it is a member already.
 pub(crate) async fn plan_of_join(config: &Config, member: &str) -> Result<Option<String>, CliError> {
     let own = config.tls.directory.iter().filter_map(|directory| Files::of_node(directory, config.node.id).certificate);
     let client = own.fold(Client::builder(), ClientBuilder::certificate);
@@ -283,7 +283,7 @@ pub(crate) async fn plan_of_join(config: &Config, member: &str) -> Result<Option
     Ok(if next == *layout { None } else { Some(plan::describe(&client, &layout, &next).await) })
 }
 
-/// Has those who are left go on without the others.
+/// Makes the surviving nodes continue without the lost ones.
 async fn recover(
     client: &Client,
     lost: &[NodeId],
@@ -306,7 +306,7 @@ async fn recover(
     layout.changed(&wanted).map_err(LayoutError::from)?;
     output::note(plan::of_recovery(&layout, &gone));
     let cluster = client.topology().cluster.clone();
-    if confirm.map_or_else(|| asked("Type the cluster's name to go on: "), |name| Some(name.to_owned())).as_ref()
+    if confirm.map_or_else(|| prompt("Type the cluster's name to go on: "), |name| Some(name.to_owned())).as_ref()
         != Some(&cluster)
     {
         return Err(CliError::usage(NotMade::OtherName { cluster }));
@@ -317,8 +317,8 @@ async fn recover(
     Ok(Exit::Ok)
 }
 
-/// What somebody at a terminal answers.
-fn asked(question: &str) -> Option<String> {
+/// Prompts the user for a line. `None` without a terminal.
+fn prompt(question: &str) -> Option<String> {
     if !io::stdin().is_terminal() {
         return None;
     }
@@ -330,7 +330,7 @@ fn asked(question: &str) -> Option<String> {
 
 /// Asks whether to go on. Anything but yes is an error.
 pub(crate) fn confirm() -> Result<(), CliError> {
-    let is_yes = asked("Go on? [y/N] ").is_some_and(|answer| matches!(answer.as_str(), "y" | "Y" | "yes"));
+    let is_yes = prompt("Go on? [y/N] ").is_some_and(|answer| matches!(answer.as_str(), "y" | "Y" | "yes"));
     if is_yes { Ok(()) } else { Err(CliError::usage(NotMade::NotConfirmed)) }
 }
 

@@ -1,7 +1,7 @@
 //! `quorate ring`: where a key lives, or where all keys live.
 //!
-//! The answer is computed here, from the ring description that the cluster tells, by the same function that nodes
-//! use: a key's slot, the slot's partition, the partition's preference list.
+//! The command computes this from the cluster's ring description, with the same function as the nodes: a key's slot,
+//! the slot's partition, the partition's preference list.
 
 use clap::Args;
 use quorate_protocol::BucketProperties;
@@ -52,7 +52,7 @@ struct RingFields {
 }
 
 #[derive(Serialize)]
-struct KeyPlace {
+struct KeyPlacement {
     #[serde(flatten)]
     ring: RingFields,
     #[serde(flatten)]
@@ -107,11 +107,11 @@ pub(crate) async fn run(command: &RingCommand, globals: &Globals) -> Result<Exit
         bucket: info.name.to_string(),
         replicas: info.replicas,
     };
-    // What is printed is where keys belong, and where they are unless they move.
+    // The ring gives the target placement. During rebalancing, the layout gives the current one.
     let layout = newest(&client).await.ok().map(|(_, layout)| layout);
     match key {
         Some(key) => {
-            print_place(fields, table, &key, globals.output)?;
+            print_placement(fields, table, &key, globals.output)?;
             let partition = table.partitions().of(slot_of(&key));
             let placed = layout.as_ref().and_then(|layout| layout.get(layout.group(info, partition)));
             if let Some(placed) = placed.filter(|placed| placed.homes != *table.preference_list(partition)) {
@@ -135,12 +135,12 @@ fn bucket<'a>(topology: &'a Topology, name: &BucketName) -> Result<&'a BucketPro
     })
 }
 
-fn print_place(ring: RingFields, table: &PlacementTable, key: &[u8], output: Output) -> Result<(), CliError> {
+fn print_placement(ring: RingFields, table: &PlacementTable, key: &[u8], output: Output) -> Result<(), CliError> {
     let slot = slot_of(key);
     let partition = table.partitions().of(slot);
     let preference_list = nodes(table.preference_list(partition));
     match output {
-        Output::Json => output::print_json(&KeyPlace {
+        Output::Json => output::print_json(&KeyPlacement {
             ring,
             key: KeyFields::new(key),
             slot: slot.number(),

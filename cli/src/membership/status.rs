@@ -1,4 +1,4 @@
-//! `quorate status`: how the nodes are, each by its own word, and how they see each other.
+//! `quorate status`: what each node reports about itself and its peers.
 //!
 //! A node that does not answer is a line of the answer, not a failure of the command, unless it was asked for by name.
 //!
@@ -52,12 +52,12 @@ struct StatusFields {
     cluster: String,
     epoch: u64,
     #[serde(flatten)]
-    moves: MoveFields,
+    moves: RebalanceFields,
     nodes: Vec<NodeAnswer<NodeFields>>,
 }
 
 #[derive(Default, Serialize)]
-struct MoveFields {
+struct RebalanceFields {
     /// Partitions that are not yet where they belong.
     partitions_moving: u64,
     partitions_moved: u64,
@@ -66,7 +66,7 @@ struct MoveFields {
     paused: bool,
 }
 
-impl MoveFields {
+impl RebalanceFields {
     fn new(layout: &Layout, (moved, in_ms): (u64, u64)) -> Self {
         let left = layout::left(layout) as u64;
         let seconds_left = (left * in_ms).checked_div(moved).map(|ms| ms.div_ceil(1_000));
@@ -117,7 +117,7 @@ struct NodeFields {
     partitions: u64,
     /// As the storage engine estimates.
     records_estimated: u64,
-    /// Those of deleted keys: they go once all home replicas have seen the delete.
+    /// Tombstones. They are purged once all replicas have seen the delete.
     records_deleted: u64,
     disk_bytes: u64,
     requests_in_flight: u64,
@@ -140,12 +140,12 @@ struct PeerFields {
     rtt_micros: Option<u64>,
     hints: u64,
     hint_bytes: u64,
-    /// How long the oldest has been kept.
+    /// The age of the oldest hint.
     hint_ms: Option<u64>,
-    /// How many milliseconds ago this peer held nothing that the node does not hold now, if it has compared since it
-    /// started.
+    /// Milliseconds since the node last held all that this peer held. `None` before the first anti-entropy sync since
+    /// it started.
     compared_ms: Option<u64>,
-    /// Records that the node lacked and has taken from this peer since it was started.
+    /// Records that the node has pulled from this peer since it started.
     pulled: u64,
     pulled_bytes: u64,
     /// How long ago a hint for it was last dropped.
@@ -177,7 +177,7 @@ pub(crate) async fn run(command: &StatusCommand, globals: &Globals) -> Result<Ex
         let pace = answers.iter().flatten().map(|status| (status.moved, status.moved_in_ms)).max().unwrap_or_default();
         let nodes = collect(&topology, &asked, answers, must_answer, NodeFields::from)?;
         let moving =
-            layout::newest(&client).await.map(|(_, layout)| MoveFields::new(&layout, pace)).unwrap_or_default();
+            layout::newest(&client).await.map(|(_, layout)| RebalanceFields::new(&layout, pace)).unwrap_or_default();
         print_status(&topology, moving, nodes, globals.output)?;
     }
     Ok(Exit::Ok)
@@ -262,7 +262,7 @@ fn print_metrics(nodes: Vec<NodeAnswer<MetricsText>>, output: Output) -> Result<
 
 fn print_status(
     topology: &Topology,
-    moves: MoveFields,
+    moves: RebalanceFields,
     nodes: Vec<NodeAnswer<NodeFields>>,
     output: Output,
 ) -> Result<(), CliError> {
@@ -298,7 +298,7 @@ fn print_status(
     }
 }
 
-/// What the others keep for each member that is down.
+/// A line for each member that is down: the hints and tombstones kept for it.
 fn awaited(nodes: &[NodeAnswer<NodeFields>]) -> Vec<String> {
     let answers = nodes.iter().filter_map(|node| node.answer.as_ref());
     let mut waiting = BTreeMap::<&str, Vec<(&NodeFields, &PeerFields)>>::new();
@@ -322,7 +322,7 @@ fn awaited(nodes: &[NodeAnswer<NodeFields>]) -> Vec<String> {
     waiting.into_iter().map(line).collect()
 }
 
-/// For whom hints were dropped, unless it is known to have compared with all others since.
+/// A line for each node whose hints were dropped, unless it has synced with all live peers since.
 fn out_of_hints(nodes: &[NodeAnswer<NodeFields>]) -> Vec<String> {
     let answers = || nodes.iter().filter_map(|node| Some((&node.node, node.answer.as_ref()?)));
     let line = |keeper: &String, peer: &PeerFields| {
@@ -381,7 +381,7 @@ fn status_table(nodes: &[NodeAnswer<NodeFields>]) -> Columns {
 }
 
 impl NodeFields {
-    /// When the node last had all that its peers held, those that are down left out.
+    /// When the node last had all that its live peers held.
     fn compared(&self) -> String {
         let up = self.peers.iter().filter(|peer| peer.up);
         match up.map(|peer| peer.compared_ms).collect::<Option<Vec<u64>>>() {

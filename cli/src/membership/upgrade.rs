@@ -26,11 +26,11 @@ use crate::output::{self, Columns};
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UpgradeCommand {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 #[derive(Clone, Debug, Subcommand)]
-enum What {
+enum Action {
     /// Shows the cluster version, the version of each node, and what blocks the next step.
     Status,
     /// Raises the cluster version to the newest that this binary knows. Older binaries cannot come back afterwards;
@@ -47,7 +47,7 @@ enum What {
 #[error("the upgrade is not finalised: {}", words(.0).join("; "))]
 struct Blocked(Vec<UpgradeBlocker>);
 
-/// What the members say of themselves.
+/// The versions that the members report.
 struct Progress {
     cluster: ProtocolVersion,
     /// The release and the versions of each member; none if it does not answer.
@@ -84,7 +84,7 @@ const TARGET: ProtocolVersion = ProtocolVersion::NEWEST;
 pub(crate) async fn run(command: &UpgradeCommand, globals: &Globals) -> Result<Exit, CliError> {
     let client = operator(globals).await?;
     let mut progress = Progress::of(&client, &newest(&client).await?.1).await;
-    if let What::Finalize { secret } = &command.what
+    if let Action::Finalize { secret } = &command.action
         && progress.cluster < TARGET
     {
         if !progress.blockers.is_empty() {
@@ -117,12 +117,12 @@ impl Progress {
     }
 
     fn fields(&self) -> StatusFields {
-        let node = |(node, said): (&NodeId, &Option<(String, Versions)>)| NodeFields {
+        let node = |(node, reported): (&NodeId, &Option<(String, Versions)>)| NodeFields {
             node: node.to_string(),
-            up: said.is_some(),
-            release: said.as_ref().map(|(release, _)| release.clone()),
-            protocol: said.as_ref().map(|(_, versions)| versions.binary),
-            data_format: said.as_ref().and_then(|(_, versions)| format_of(versions.directory)),
+            up: reported.is_some(),
+            release: reported.as_ref().map(|(release, _)| release.clone()),
+            protocol: reported.as_ref().map(|(_, versions)| versions.binary),
+            data_format: reported.as_ref().and_then(|(_, versions)| format_of(versions.directory)),
         };
         StatusFields {
             outcome: "ok",

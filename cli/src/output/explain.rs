@@ -1,4 +1,4 @@
-//! `--explain`: the story of one request, told from what the replicas were reported to have done.
+//! `--explain`: a trace of one request, built from the coordinator's report on each replica.
 //!
 //! ```text
 //! get "cart:7" at quorum, bucket default: answered after 1.2ms
@@ -10,15 +10,15 @@
 //!   quorum: 2 of 3 home replicas answer: ..
 //! ```
 //!
-//! Replicas are told in the order in which their part was settled, then those that nothing was heard of. Times are
-//! those of the coordinator; the way between it and the client is not in them.
+//! Replicas appear in the order in which they answered or failed; the rest follow. The coordinator measures the times,
+//! so they exclude the trip to and from the client.
 
 use quorate_client::KeyText;
 use quorate_protocol::api::failure::{Micros, Receipt, ReplicaReport, ReplicaStatus};
 use quorate_protocol::{Access, Level, Outcome};
 use quorate_ring::{Partitions, slot_of};
 
-/// Which request the story is about.
+/// The request to explain.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request<'a> {
     /// `get`, `put`, `del`, `siblings`.
@@ -26,16 +26,16 @@ pub(crate) struct Request<'a> {
     pub(crate) access: Access,
     pub(crate) bucket: &'a str,
     pub(crate) key: &'a [u8],
-    /// How the cluster cuts its slots.
+    /// How the cluster groups slots into partitions.
     pub(crate) partitions: Partitions,
 }
 
-/// Tells of a request that was answered.
+/// Explains a request that was answered.
 pub(crate) fn answered(request: &Request<'_>, receipt: &Receipt) -> String {
     let Receipt { level, coordinator, epoch, replicas, micros, .. } = receipt;
     let mut lines = vec![
         format!("{} at {level}, bucket {}: answered after {}", request.name(), request.bucket, Micros(*micros)),
-        format!("{} at ring epoch {epoch}; {coordinator} coordinated", request.place(replicas)),
+        format!("{} at ring epoch {epoch}; {coordinator} coordinated", request.placement(replicas)),
     ];
     lines.extend(parts(request.access, replicas));
     lines.push(reached(request.access, receipt));
@@ -48,7 +48,7 @@ pub(crate) fn answered(request: &Request<'_>, receipt: &Receipt) -> String {
     lines.join("\n  ") + "\n"
 }
 
-/// Tells of a request that failed. Why it failed is for its error to say.
+/// Explains a request that failed. Its error gives the reason.
 pub(crate) fn failed(
     request: &Request<'_>,
     level: Option<Level>,
@@ -57,7 +57,7 @@ pub(crate) fn failed(
 ) -> String {
     let at_level = level.map_or_else(String::new, |level| format!(" at {level}"));
     let first = format!("{}{at_level}, bucket {}: failed, {outcome}", request.name(), request.bucket);
-    let mut lines = vec![first, request.place(replicas)];
+    let mut lines = vec![first, request.placement(replicas)];
     lines.extend(parts(request.access, replicas));
     lines.join("\n  ") + "\n"
 }
@@ -67,7 +67,7 @@ impl Request<'_> {
         format!("{} {}", self.operation, KeyText(self.key))
     }
 
-    fn place(&self, replicas: &[ReplicaReport]) -> String {
+    fn placement(&self, replicas: &[ReplicaReport]) -> String {
         let slot = slot_of(self.key);
         let homes: String = replicas.iter().map(|report| format!(" {}", report.node)).collect();
         let homes = if homes.is_empty() { homes } else { format!(", home replicas{homes}") };
@@ -75,13 +75,13 @@ impl Request<'_> {
     }
 }
 
-/// What each replica did, those first of which something became.
+/// A line for each replica. Those that answered or failed come first.
 fn parts(access: Access, replicas: &[ReplicaReport]) -> Vec<String> {
     let mut reports: Vec<&ReplicaReport> = replicas.iter().collect();
-    reports.sort_by_key(|report| (!is_settled(report), report.micros));
+    reports.sort_by_key(|report| (!has_result(report), report.micros));
     let part = |report: &ReplicaReport| {
         let when =
-            if is_settled(report) { format!("after {:>6}", Micros(report.micros).to_string()) } else { String::new() };
+            if has_result(report) { format!("after {:>6}", Micros(report.micros).to_string()) } else { String::new() };
         let ReplicaReport { node, status, stale, repaired, hinted, .. } = report;
         let did = match (status, access) {
             (ReplicaStatus::NotAsked, _) => "was not asked".to_owned(),
@@ -103,8 +103,8 @@ fn parts(access: Access, replicas: &[ReplicaReport]) -> Vec<String> {
     reports.into_iter().map(part).collect()
 }
 
-/// True when the report's time says when something became of the replica.
-fn is_settled(report: &ReplicaReport) -> bool {
+/// True if the replica answered or failed, so that the report has a time.
+fn has_result(report: &ReplicaReport) -> bool {
     !matches!(report.status, ReplicaStatus::NotAsked | ReplicaStatus::Waiting)
 }
 

@@ -1,5 +1,5 @@
-//! What `--output json` prints: one object on one line, with these field names. They are part of the interface: fields
-//! may be added, never renamed.
+//! JSON output: `--output json` prints one object on one line, with these field names. They are part of the interface:
+//! fields may be added, never renamed.
 //!
 //! ```text
 #![doc = include_str!("json-fields.txt")]
@@ -27,7 +27,7 @@ pub(crate) struct ReadFields {
     found: bool,
     #[serde(flatten)]
     value: Option<ValueFields>,
-    /// How long the value is still there.
+    /// The value's remaining time to live.
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u128>,
     siblings: Vec<SiblingFields>,
@@ -50,7 +50,7 @@ pub(crate) struct ScanFields {
     token: Option<String>,
 }
 
-/// What a key that is followed holds now.
+/// The current state of a watched key.
 #[derive(Debug, Serialize)]
 pub(crate) struct WatchFields {
     #[serde(flatten)]
@@ -76,7 +76,7 @@ pub(crate) struct ErrorOfKey {
     operation_id: Option<String>,
 }
 
-/// What a write, a compare-and-set or an increment left behind.
+/// The result of a write, a compare-and-set or an increment.
 #[derive(Debug, Serialize)]
 pub(crate) struct ChangeFields {
     outcome: &'static str,
@@ -85,14 +85,14 @@ pub(crate) struct ChangeFields {
     bucket: String,
     #[serde(flatten)]
     key: KeyFields,
-    /// What was there instead; absent if that is not told.
+    /// Whether the key had a value; absent if the reply does not say.
     #[serde(skip_serializing_if = "Option::is_none")]
     found: Option<bool>,
     #[serde(flatten)]
     value: Option<ValueFields>,
     #[serde(skip_serializing_if = "Option::is_none")]
     values: Option<Vec<ValueFields>>,
-    /// What an increment made of the number.
+    /// The number after an increment.
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<i64>,
     operation_id: String,
@@ -165,7 +165,7 @@ pub(crate) struct ReceiptFields {
     replicas: Vec<ReplicaFields>,
 }
 
-/// One home replica's part in an operation.
+/// One replica's part in an operation.
 #[derive(Debug, Serialize)]
 pub(crate) struct ReplicaFields {
     node: String,

@@ -1,4 +1,4 @@
-//! How far long work has come, on stderr: a bar on a terminal, else a line every few seconds.
+//! Progress display on stderr: a bar on a terminal, else a line every few seconds.
 
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
@@ -20,13 +20,13 @@ pub(crate) struct Display {
 }
 
 impl Display {
-    /// Begins to show work on `goal` things, if that many are known, called `what`.
+    /// Starts the display. `what` labels the items, and `goal` is their number, if known.
     pub(crate) fn new(what: &'static str, goal: Option<u64>) -> Self {
         let bar = io::stderr().is_terminal().then(|| bar(what, goal));
         Self { what, goal, bar, line_due: Instant::now() + LINE_EVERY }
     }
 
-    /// `done` things are done; `remark` says what else there is to say.
+    /// Shows that `done` items are finished, followed by `remark`.
     pub(crate) fn at(&mut self, done: u64, remark: &str) {
         if let Some(bar) = &self.bar {
             bar.set_position(done);

@@ -1,8 +1,7 @@
-//! The commands with which somebody goes on with a write whose outcome is unknown: the same again, under the same
-//! operation id, or the question what became of it.
+//! Retry advice for a write with an unknown outcome: the commands that retry it under its operation id, or query its
+//! outcome.
 //!
-//! Under its id a retried write finds what an earlier sending of it left, instead of leaving a second value beside
-//! that.
+//! With the same id, a retry finds the value of an earlier attempt and adds no sibling.
 
 use std::ffi::OsString;
 
@@ -13,7 +12,7 @@ const OPTION: &str = "--op-id";
 /// Longest command that is printed; a longer one is referred to.
 const CHARS_MAX: usize = 1_000;
 
-/// What to write to a shell, given what was written the first time.
+/// The shell command that retries the original `arguments` under `op`.
 pub(crate) fn command(arguments: &[OsString], op: OpId) -> String {
     let words: Vec<String> = arguments.iter().map(|argument| quoted(&argument.to_string_lossy())).collect();
     let option = format!("{OPTION} {op}");
@@ -26,14 +25,14 @@ pub(crate) fn command(arguments: &[OsString], op: OpId) -> String {
     if command.chars().count() <= CHARS_MAX { command } else { format!("the same command with {option}") }
 }
 
-/// Whether an operation can be settled: every sending of it that may still be under way goes through the key's order,
-/// and is stopped there. An eventual write does not.
+/// True if the operation can be resolved: the key's Paxos register stops every attempt that is still in flight. An
+/// eventual write bypasses that register.
 pub(crate) fn can_be_settled(operation: &Operation) -> bool {
     operation.level == Some(Level::Linearizable)
 }
 
-/// What to write to a shell to ask what became of an operation, and to settle it if that binds it, given what was
-/// written the first time; nothing if the key cannot be written.
+/// The shell command that queries the outcome of an operation, and resolves it if possible. `None` unless the operation
+/// has one key, in UTF-8.
 pub(crate) fn asking(arguments: &[OsString], operation: &Operation, op: OpId) -> Option<String> {
     let Subject::Key(key) = &operation.subject else { return None };
     let key = std::str::from_utf8(key).ok()?;
@@ -51,7 +50,7 @@ fn cluster(arguments: &[OsString]) -> Option<String> {
     behind.or_else(|| words().find_map(|word| word.strip_prefix("--cluster=").map(quoted)))
 }
 
-/// A word as a shell reads it back.
+/// Quotes a word for a shell.
 pub(crate) fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {

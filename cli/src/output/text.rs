@@ -1,10 +1,9 @@
-//! Keys and values are bytes; this is how the command line writes them as text and reads them back.
+//! Text encoding: how the command line prints and parses the bytes of keys and values.
 //!
 //! - *Upon a key or value in an argument*: its UTF-8 bytes, or with `--key-base64`, `--value-base64` the bytes decoded.
 //! - *Upon bytes in JSON*: a field `key` or `value` if they are UTF-8, else `key_base64` or `value_base64`; never both.
 //! - *Upon a value for people*: control characters and bytes that are not UTF-8 are escaped, so that stored data cannot
-//!   command the terminal. Whoever reads a file or a pipe gets the bytes as they are, see
-//!   [`crate::output::print_values`].
+//!   control the terminal. A file or a pipe gets a single value unchanged, see [`crate::output::print_values`].
 //!
 //! Sizes are checked here too, so that a wrong key costs no round trip.
 
@@ -123,7 +122,7 @@ impl fmt::Display for OneLine<'_> {
     }
 }
 
-/// The lines of standard input, however they were saved.
+/// The lines of standard input, with encoding and line ends detected.
 pub(crate) fn stdin_lines(limits: Limits) -> Lines<io::Stdin> {
     Lines::new(Decoded::new(io::stdin(), None), limits)
 }

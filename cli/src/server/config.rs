@@ -1,7 +1,7 @@
-//! `quorate config`: is this configuration right, and what does it amount to?
+//! `quorate config`: checks a configuration, or shows the effective one.
 //!
-//! `check` reports every error with file, line, column and what to write instead, and remarks on what is allowed but
-//! probably not meant. `show` prints the configuration that is in force, each key with who decided it.
+//! `check` reports every error with file, line, column and what to write instead, and warns of what is allowed but
+//! probably not meant. `show` prints each key with the origin of its value.
 
 use clap::{Args, Subcommand};
 use quorate_config::Warning;

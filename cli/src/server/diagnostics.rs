@@ -1,5 +1,4 @@
-//! Errors of a configuration file as people read them: the line itself, the culprit underlined, and what to write
-//! instead.
+//! Configuration diagnostics: the faulty line, with the error underlined and what to write instead.
 
 use std::fmt;
 use std::io::{self, IsTerminal};

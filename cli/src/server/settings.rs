@@ -1,4 +1,4 @@
-//! Reading a node's configuration from file, environment and `--set`, for every command that needs one.
+//! Configuration sources: the file, the environment and `--set`, for every command that needs them.
 
 use std::path::PathBuf;
 

@@ -60,7 +60,7 @@ pub(super) async fn run(client: &Client, node: NodeId, output: Output) -> Result
     Ok(fields.exit)
 }
 
-/// Why a member would not count for a majority, by what the members that stay say.
+/// Why a member would not count for a majority, according to the remaining members.
 fn trouble(node: NodeId, statuses: &[Status]) -> Option<String> {
     let Some(own) = statuses.iter().find(|status| status.node == node) else {
         return Some("does not answer".to_owned());

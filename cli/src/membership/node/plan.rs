@@ -1,4 +1,4 @@
-//! What a change of members means: what moves, how long that takes, which levels are at risk, and what is lost.
+//! Rebalancing plan: what a change of members moves, how long that takes, which levels are at risk, and what is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use quorate_ring::{NodeId, PartitionId, PreferenceList};
 use crate::membership::layout::{holds_keys, ranges};
 use crate::output::json;
 
-/// What a node on a small machine is assumed to take in a second. `quorate status` goes by the real pace later.
+/// The assumed pull rate of a node on a small machine. `quorate status` later uses the measured rate.
 const RECORDS_A_SECOND: u64 = 4_000;
 const BYTES_A_SECOND: u64 = 10 << 20;
 
@@ -58,27 +58,28 @@ pub(super) async fn describe(client: &Client, now: &Layout, next: &Layout) -> St
     lines.join("\n")
 }
 
-/// Who takes which partitions, and what that costs.
+/// Which node pulls which partitions, and what that costs.
 fn transfer(routes: &[Route], serving: &[Status]) -> Vec<String> {
-    let mut taken = BTreeMap::<NodeId, Vec<PartitionId>>::new();
+    let mut pulled = BTreeMap::<NodeId, Vec<PartitionId>>::new();
     for route in routes {
         for node in route.to.iter().filter(|node| !route.from.contains(*node)) {
-            taken.entry(node).or_default().push(route.partition);
+            pulled.entry(node).or_default().push(route.partition);
         }
     }
-    let counts = || taken.values().map(|partitions| partitions.len() as u64);
+    let counts = || pulled.values().map(|partitions| partitions.len() as u64);
     let (copies, Some(most)) = (counts().sum::<u64>(), counts().max()) else {
         return vec!["no keys have to move".to_owned()];
     };
     let sum = |of: fn(&Status) -> u64| serving.iter().map(of).sum::<u64>();
     let held = sum(|status| status.partitions).max(1);
     let (bytes, records) = (sum(|status| status.disk_bytes) / held, sum(|status| status.records) / held);
-    // Nodes take at the same time. Each step of the move adds about a second.
+    // Nodes pull in parallel. Each step of rebalancing adds about a second.
     let copying = (most * records / RECORDS_A_SECOND).max(most * bytes / BYTES_A_SECOND);
     let time = format_duration(Duration::from_secs(copying + copies.div_ceil(MOVING_MAX as u64)));
     let all = format!("{copies} copies of partitions move, about {} MiB in roughly {time}", (copies * bytes) >> 20);
-    let each =
-        taken.iter().map(|(node, taken)| format!("  {node} takes {}: {}", taken.len(), ranges(taken.iter().copied())));
+    let each = pulled
+        .iter()
+        .map(|(node, pulled)| format!("  {node} takes {}: {}", pulled.len(), ranges(pulled.iter().copied())));
     [all].into_iter().chain(each).collect()
 }
 
@@ -114,7 +115,7 @@ pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
 /// Which levels can be reached meanwhile, and which if one more node dies.
 fn levels(routes: &[Route], up: &BTreeSet<NodeId>, down: impl Iterator<Item = NodeId>) -> [String; 2] {
     let failing = |needed: fn(&PreferenceList) -> Needed, dies: Option<NodeId>| {
-        let is_met = |homes| needed(homes).is_met(homes, |node| up.contains(&node) && Some(node) != dies);
+        let is_met = |replicas| needed(replicas).is_met(replicas, |node| up.contains(&node) && Some(node) != dies);
         routes.iter().filter(|route| !is_met(route.from) || !is_met(route.to)).count()
     };
     let down = json::nodes(down).join(", ");
@@ -132,13 +133,13 @@ fn levels(routes: &[Route], up: &BTreeSet<NodeId>, down: impl Iterator<Item = No
     [meanwhile, format!("if another node dies meanwhile, {then}")]
 }
 
-/// What only a lost node held. Nobody else has heard of it, but all that it held at its last comparison is safe.
+/// Describes the writes that only a lost node held. All that it held at its last anti-entropy sync is safe.
 async fn loss(client: &Client, routes: &[Route<'_>], up: &BTreeSet<NodeId>, lost: NodeId) -> String {
-    let mut compared = BTreeMap::new();
-    for (node, told) in up.iter().zip(join_all(up.iter().map(|node| client.partitions_of(*node))).await) {
-        compared.extend(told.into_iter().flatten().filter_map(|of| Some(((*node, of.partition), of.compared_ms?))));
+    let mut synced = BTreeMap::new();
+    for (node, response) in up.iter().zip(join_all(up.iter().map(|node| client.partitions_of(*node))).await) {
+        synced.extend(response.into_iter().flatten().filter_map(|of| Some(((*node, of.partition), of.compared_ms?))));
     }
-    let last = |route: &Route| route.from.iter().filter_map(|home| compared.get(&(home, route.partition))).min();
+    let last = |route: &Route| route.from.iter().filter_map(|replica| synced.get(&(replica, route.partition))).min();
     let ages: Option<Vec<&u64>> = routes.iter().filter(|route| route.from.contains(lost)).map(last).collect();
     let oldest = ages.and_then(|ages| ages.into_iter().max()).map(|ms| Duration::from_secs(ms.div_ceil(1_000)));
     let bound = oldest.map_or_else(String::new, |age| format!("; none is older than {}", format_duration(age)));
