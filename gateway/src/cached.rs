@@ -1,4 +1,4 @@
-//! Caches an answer that needs all nodes. They are asked about once a second, however many callers there are.
+//! Response cache: the gateway asks all nodes about once a second, however many callers there are.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ impl<T> Cached<T> {
     }
 }
 
-/// What a node answers, if it does so soon.
-pub(crate) async fn soon<T>(answer: impl Future<Output = Result<T, Error>>) -> Option<T> {
+/// A node's response. None if it fails or takes longer than [`ASK_WITHIN`].
+pub(crate) async fn with_timeout<T>(answer: impl Future<Output = Result<T, Error>>) -> Option<T> {
     timeout(ASK_WITHIN, answer).await.ok()?.ok()
 }

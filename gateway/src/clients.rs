@@ -1,6 +1,6 @@
-//! The clients through which doors ask their node: one for each login, with that login's rights.
+//! Client pool: the gateways call their node through one client for each login, with that login's rights.
 //!
-//! So a door checks no right over keys itself. The node does, as for any other client.
+//! So a gateway checks no right over keys itself. The node does, as for any other client.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use quorate_client::Client;
 use quorate_protocol::admission::users::Principal;
 use quorate_server::Running;
 
-/// Logins whose clients are kept. Beyond, all are made anew as they are needed.
+/// Most clients in the pool. A full pool is emptied, and refills on demand.
 const KEPT_MAX: usize = 1_024;
 
 pub(crate) struct Clients {
@@ -28,8 +28,8 @@ impl Clients {
         if let Some(client) = kept.get(principal) {
             return client.clone();
         }
-        let has_room = kept.len() < KEPT_MAX;
-        kept.retain(|principal, _| has_room && (*principal == Principal::Nobody || self.node.knows(principal)));
+        let has_space = kept.len() < KEPT_MAX;
+        kept.retain(|principal, _| has_space && (*principal == Principal::Nobody || self.node.knows(principal)));
         let builder = Client::builder().network(Arc::clone(self.node.network()));
         let client = builder.inside(Arc::new(self.node.serving(principal.clone())));
         kept.entry(principal.clone()).or_insert(client.expect("a running node has a possible topology")).clone()

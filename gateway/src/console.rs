@@ -1,4 +1,4 @@
-//! The console: static files in `console/`, part of the binary. All that they show comes from the HTTP API.
+//! Web console: static files in `console/`, part of the binary. All that they show comes from the HTTP API.
 //!
 //! **Deliberately missing.** A build step, and a framework.
 

@@ -1,4 +1,4 @@
-//! The kinds of failure that programs tell apart: by the first word of a Redis error, or by an HTTP status.
+//! Failure classes: programs tell them apart by the first word of a Redis error, or by an HTTP status.
 
 use quorate_client::{Error, Outcome, Reason};
 

@@ -1,4 +1,4 @@
-//! The HTTP API. `/openapi.json` describes it, and is made from the attributes of its handlers.
+//! HTTP gateway: `/openapi.json` describes its API, and is made from the attributes of its handlers.
 //!
 //! ```text
 //!   connection: limits, memory --> origin: no other web site --> login --> kv, many, watch        keys and values
@@ -50,7 +50,7 @@ const WHEN_FULL: &str =
 const WHEN_PLAIN: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nthis node speaks TLS only: use https\n";
 
 /// What all HTTP connections of a node share.
-struct Door {
+struct Gateway {
     node: Running,
     /// With the rights of the node itself: to ask about the cluster.
     client: Client,
@@ -59,7 +59,7 @@ struct Door {
     cluster: Cached<cluster::Cluster>,
     repair: Cached<ring::Repair>,
     /// Allows one change of faults at a time.
-    breaking: Mutex<()>,
+    faults_lock: Mutex<()>,
     /// Limits the workloads of the console.
     workloads: Arc<Semaphore>,
 }
@@ -85,21 +85,21 @@ struct Api;
 
 /// Serves in the background until the node stops.
 pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound>) {
-    let door = Arc::new(Door {
+    let gateway = Arc::new(Gateway {
         node: node.clone(),
         client: clients.of(&node.principal()),
         clients: Arc::clone(clients),
         pace: Arc::default(),
         cluster: Cached::default(),
         repair: Cached::default(),
-        breaking: Mutex::default(),
+        faults_lock: Mutex::default(),
         workloads: Arc::new(Semaphore::new(workload::WORKLOADS_MAX)),
     });
     for Bound { socket, level, .. } in listeners {
-        let (door, routes) = (Arc::clone(&door), routes());
+        let (gateway, routes) = (Arc::clone(&gateway), routes());
         let serve = move |Visitor { stream, visit, shown }| {
-            let logins = login::Logins::new(&door, level, visit, shown);
-            Arc::clone(&door.pace).run(connection::serve(stream, routes.clone(), logins))
+            let logins = login::Logins::new(&gateway, level, visit, shown);
+            Arc::clone(&gateway.pace).run(connection::serve(stream, routes.clone(), logins))
         };
         tokio::spawn(node.clone().accept(socket, [WHEN_FULL, WHEN_PLAIN], serve));
     }

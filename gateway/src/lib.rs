@@ -1,8 +1,7 @@
-//! Doors: ways into a node for programs in any language. There are two, the Redis protocol and HTTP. The console is a
-//! page that uses the second.
+//! Gateways: the Redis protocol and HTTP, for programs in any language. The web console uses the HTTP gateway.
 //!
-//! **Promise.** A door translates. It makes the requests that the Rust client makes, by using that client, so every
-//! level means the same through every door.
+//! **Promise.** A gateway only translates. It sends its requests through the Rust client, so a level means the same
+//! through every gateway.
 //!
 //! ```text
 //!   Redis client --> redis/ --+
@@ -11,7 +10,7 @@
 //! ```
 //!
 //! The level of a request is its own, else that of its connection, else that of its listener, else that of its bucket.
-//! A door's connections share the connection and memory limits of the node's other clients ([`Running::accept`]).
+//! A gateway's connections share the connection and memory limits of the node's other clients ([`Running::accept`]).
 //! They are encrypted if those are, and the same users log in.
 
 mod cached;
@@ -37,7 +36,7 @@ pub use redis::{CallError, Said, call, is_collection_command, run_any_commands};
 /// Pause after a connection could not be accepted, as when descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The addresses of all doors. They are bound before the node starts: if one is in use, nothing changes on disk.
+/// The listeners of all gateways. They bind before the node starts, so an address in use changes nothing on disk.
 #[derive(Debug)]
 pub struct Listeners {
     redis: Vec<Bound>,
@@ -48,7 +47,7 @@ pub struct Listeners {
 struct Bound {
     socket: TcpListener,
     level: Option<Level>,
-    /// Where others reach it.
+    /// The address that the node advertises for it.
     address: String,
 }
 
@@ -64,7 +63,7 @@ impl Listeners {
         })
     }
 
-    /// The addresses that the node reports for its doors.
+    /// The addresses that the node reports for its gateways.
     pub fn addresses(&self) -> Doors {
         Doors {
             redis: self.redis.iter().map(|bound| (bound.level, bound.address.clone())).collect(),
@@ -72,16 +71,16 @@ impl Listeners {
         }
     }
 
-    /// Closes every connection that comes, until it is dropped. Clients of a node that waits can then try another.
+    /// Closes every new connection, until the future is dropped. Clients of a waiting node can then try another.
     pub async fn turn_away(&self) {
-        let doors = self.redis.iter().chain(&self.http).map(|bound| async {
+        let refusing = self.redis.iter().chain(&self.http).map(|bound| async {
             loop {
                 if bound.socket.accept().await.is_err() {
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
         });
-        join_all(doors).await;
+        join_all(refusing).await;
     }
 
     /// Serves in the background until the node stops.

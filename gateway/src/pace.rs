@@ -1,8 +1,8 @@
-//! Expensive requests must not keep the node from its other work.
+//! Pacing: expensive requests must not starve the node's other tasks.
 //!
-//! Tasks take turns. Hundreds of connections that each work for a tenth of a second would make heartbeats wait so long
-//! that the node counts as down. And a connection that was closed for its memory would keep it until its turn. So the
-//! long turns of a door's tasks are added up, and after [`WORK_MAX`] all of them rest for a moment.
+//! Scheduling is cooperative. Hundreds of connections that each work for 100 ms would delay heartbeats until the node
+//! counts as down. A connection that was closed for its memory would also keep it until its next poll. So a gateway
+//! adds up the long polls of its tasks, and pauses them all briefly after [`WORK_MAX`].
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,17 +16,17 @@ use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-/// A turn that is shorter is not counted.
+/// Shorter polls are not counted.
 const LONG: Duration = Duration::from_millis(1);
 
 const WORK_MAX: Duration = Duration::from_millis(50);
-const REST: Duration = Duration::from_millis(2);
+const PAUSE: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
-    /// Of long turns since the last rest.
+    /// The time in long polls since the last pause.
     worked_micros: AtomicU64,
-    /// After a rest, tasks go on in the order in which they came.
+    /// After a pause, tasks resume in arrival order.
     queue: Mutex<()>,
 }
 
@@ -34,11 +34,11 @@ impl Pace {
     pub(crate) async fn run<F: Future>(self: Arc<Self>, work: F) -> F::Output {
         let mut work = pin!(work);
         loop {
-            let first_in_queue = if self.must_rest() { Some(self.rest().await) } else { None };
+            let first_in_queue = if self.must_pause() { Some(self.pause().await) } else { None };
             let begun = Instant::now();
             let done = poll!(&mut work);
-            if let Some(turn) = Some(begun.elapsed()).filter(|turn| *turn >= LONG) {
-                self.worked_micros.fetch_add(turn.as_micros() as u64, Ordering::Relaxed);
+            if let Some(took) = Some(begun.elapsed()).filter(|took| *took >= LONG) {
+                self.worked_micros.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
             }
             drop(first_in_queue);
             match done {
@@ -48,14 +48,14 @@ impl Pace {
         }
     }
 
-    fn must_rest(&self) -> bool {
+    fn must_pause(&self) -> bool {
         Duration::from_micros(self.worked_micros.load(Ordering::Relaxed)) >= WORK_MAX
     }
 
-    async fn rest(&self) -> MutexGuard<'_, ()> {
+    async fn pause(&self) -> MutexGuard<'_, ()> {
         let first_in_queue = self.queue.lock().await;
-        if self.must_rest() {
-            sleep(REST).await;
+        if self.must_pause() {
+            sleep(PAUSE).await;
             self.worked_micros.store(0, Ordering::Relaxed);
         }
         first_in_queue
@@ -63,7 +63,7 @@ impl Pace {
 }
 
 /// Yields to other tasks if that is due. `begun` is when the last piece of work began.
-pub(crate) async fn give_way(begun: Instant) {
+pub(crate) async fn yield_if_due(begun: Instant) {
     if begun.elapsed() > LONG / 10 { yield_now().await } else { consume_budget().await }
 }
 

@@ -1,4 +1,4 @@
-//! The Redis protocol, RESP2 and RESP3.
+//! Redis gateway: RESP2 and RESP3.
 //!
 //! **Promise.** A command of the [`table`] answers as Redis does, byte for byte, unless its row says otherwise. One
 //! that only reads or only writes runs at the connection's level. So does one that merges. Any other that reads and
@@ -58,7 +58,7 @@ const WHEN_FULL: &str = "-ERR max number of clients reached\r\n";
 const WHEN_PLAIN: &str = "-ERR this node speaks TLS only\r\n";
 
 /// What all Redis connections of a node share.
-struct Door {
+struct Gateway {
     node: Running,
     /// With the rights of the node itself: to ask about the cluster, never about keys.
     client: Client,
@@ -78,7 +78,7 @@ struct Door {
 
 /// Serves in the background until the node stops.
 pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound>) {
-    let door = Arc::new(Door {
+    let gateway = Arc::new(Gateway {
         node: node.clone(),
         client: clients.of(&node.principal()),
         clients: Arc::clone(clients),
@@ -93,13 +93,13 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
         connections: AtomicI64::new(0),
     });
     if !listeners.is_empty() {
-        let door = Arc::clone(&door);
-        tokio::spawn(async move { door.node.until_stopped(door.watch_members()).await });
+        let gateway = Arc::clone(&gateway);
+        tokio::spawn(async move { gateway.node.until_stopped(gateway.watch_members()).await });
     }
     for Bound { socket, level, .. } in listeners {
-        let door = Arc::clone(&door);
+        let gateway = Arc::clone(&gateway);
         let serve = move |Visitor { stream, visit, shown }| {
-            door.pace.clone().run(connection::serve(stream, session::Session::new(&door, level, visit, shown)))
+            gateway.pace.clone().run(connection::serve(stream, session::Session::new(&gateway, level, visit, shown)))
         };
         tokio::spawn(node.clone().accept(socket, [WHEN_FULL, WHEN_PLAIN], serve));
     }

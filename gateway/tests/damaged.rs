@@ -1,4 +1,4 @@
-//! Each parser gets a million damaged inputs. They are made of the seeds of its fuzz target.
+//! Mutation fuzzing: each parser gets a million damaged copies of the seeds of its fuzz target.
 
 use std::path::Path;
 

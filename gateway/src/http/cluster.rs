@@ -1,4 +1,4 @@
-//! How the cluster is, as this node sees it: health for each level, nodes, load.
+//! Cluster status, as this node sees it: availability at each level, members and load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use serde::Serialize;
 use tokio::time::sleep;
 use utoipa::ToSchema;
 
-use super::Door;
+use super::Gateway;
 use super::json::{self, event};
 use super::load::{self, Load};
 use super::problem::Problem;
-use super::request::Asked;
-use crate::cached::soon;
+use super::request::ApiRequest;
+use crate::cached::with_timeout;
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct Cluster {
@@ -90,26 +90,26 @@ struct Report {
 /// Nodes, their load, and what each level can do
 #[utoipa::path(get, path = "/v1/cluster", tag = "Cluster",
     responses((status = 200, description = "At most a second old.", body = Cluster)))]
-pub(super) async fn cluster(asked: Asked) -> Json<Arc<Cluster>> {
-    Json(asked.door().cluster.or(asked.door().look()).await)
+pub(super) async fn cluster(request: ApiRequest) -> Json<Arc<Cluster>> {
+    Json(request.gateway().cluster.or(request.gateway().cluster_status()).await)
 }
 
 /// The same, every second
 #[utoipa::path(get, path = "/v1/cluster/events", tag = "Cluster", responses(
     (status = 200, description = "The data of `cluster` is a Cluster.", content_type = "text/event-stream")))]
-pub(super) async fn events(asked: Asked) -> Response {
-    json::events(unfold((asked, Duration::ZERO), |(asked, wait)| async move {
+pub(super) async fn events(request: ApiRequest) -> Response {
+    json::events(unfold((request, Duration::ZERO), |(request, wait)| async move {
         sleep(wait).await;
-        let cluster = asked.door().cluster.or(asked.door().look()).await;
-        asked.caller.is_logged_in().then(|| (event("cluster", cluster), (asked, Duration::from_secs(1))))
+        let cluster = request.gateway().cluster.or(request.gateway().cluster_status()).await;
+        request.caller.is_logged_in().then(|| (event("cluster", cluster), (request, Duration::from_secs(1))))
     }))
 }
 
 /// This node's metrics, for Prometheus
 #[utoipa::path(get, path = "/metrics", tag = "Node",
     responses((status = 200, description = "Text.", body = String, content_type = "application/openmetrics-text")))]
-pub(super) async fn metrics(asked: Asked) -> Result<Response, Problem> {
-    let text = asked.door().client.metrics_of(asked.door().node.id()).await?;
+pub(super) async fn metrics(request: ApiRequest) -> Result<Response, Problem> {
+    let text = request.gateway().client.metrics_of(request.gateway().node.id()).await?;
     Ok(([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], text).into_response())
 }
 
@@ -127,30 +127,30 @@ pub(super) async fn healthz() -> &'static str {
         ("bucket" = Option<String>, Query, example = "default"),
     ),
 )]
-pub(super) async fn readyz(asked: Asked) -> Result<&'static str, Problem> {
-    asked.head.takes(&["bucket"])?;
-    let (door, not_ready) = (asked.door(), |why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why));
-    let bucket = door.properties(&asked.bucket_name()?)?;
-    if let Some(level) = asked.head.query::<Level>("level")?.filter(|level| *level != Level::Any) {
+pub(super) async fn readyz(request: ApiRequest) -> Result<&'static str, Problem> {
+    request.head.takes(&["bucket"])?;
+    let (gateway, not_ready) = (request.gateway(), |why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why));
+    let bucket = gateway.properties(&request.bucket_name()?)?;
+    if let Some(level) = request.head.query::<Level>("level")?.filter(|level| *level != Level::Any) {
         for access in [Access::Read, Access::Write] {
             level.needed(access, bucket.replicas).map_err(Problem::invalid)?;
         }
-        let (available, all) = (door.available(&bucket, level), door.client.ring().partitions().count());
+        let (available, all) = (gateway.available(&bucket, level), gateway.client.ring().partitions().count());
         if available < all.into() {
             return Err(not_ready(format!(
                 "at {level}, {available} of {all} partitions have enough replicas in reach"
             )));
         }
     }
-    door.node.why_not_ready().map_or(Ok("ready\n"), |why| Err(not_ready(why)))
+    gateway.node.why_not_ready().map_or(Ok("ready\n"), |why| Err(not_ready(why)))
 }
 
 pub(super) fn names(nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
     nodes.into_iter().map(|node| node.to_string()).collect()
 }
 
-impl Door {
-    async fn look(&self) -> Cluster {
+impl Gateway {
+    async fn cluster_status(&self) -> Cluster {
         self.client.refresh().await;
         let layout = self.node.layout();
         let health = |bucket: &BucketProperties| BucketHealth {
@@ -187,7 +187,7 @@ impl Door {
     async fn member(&self, node: NodeId, site: &Site) -> Member {
         let report = async { Ok(report(self.client.status_of(node).await?, &self.client.metrics_of(node).await?)) };
         let up = self.node.reaches(node);
-        let (report, doors) = join(soon(report), soon(self.client.doors_of(node))).await;
+        let (report, doors) = join(with_timeout(report), with_timeout(self.client.doors_of(node))).await;
         Member {
             node: node.to_string(),
             address: site.address.clone(),

@@ -1,4 +1,4 @@
-//! Hashes, sets, sorted sets, lists and counters: their Redis commands, as JSON.
+//! Collections over HTTP: Redis commands on hashes, sets, sorted sets, lists and counters, as JSON.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use super::json::one_of;
 use super::problem::Problem;
-use super::request::{Asked, Named};
+use super::request::{ApiRequest, Named};
 use crate::redis::{CallError, Said, call};
 
 /// A name, a key, options, and entries of two words.
@@ -50,10 +50,10 @@ pub(super) struct Answered {
     responses((status = 200, description = "Its answer.", body = Answered),
         (status = 409, description = "The key holds another type. Nothing was applied.", body = Problem),
         (status = 504, description = "It may have been applied.", body = Problem)))]
-pub(super) async fn run(asked: Asked, body: axum::body::Body) -> Result<Json<Answered>, Problem> {
-    let (Words(words), _held) = asked.json(body, BYTES_MAX).await?;
-    asked.head.takes(&["bucket"])?;
-    if asked.head.header::<String>("idempotency-key")?.is_some() {
+pub(super) async fn run(request: ApiRequest, body: axum::body::Body) -> Result<Json<Answered>, Problem> {
+    let (Words(words), _held) = request.json(body, BYTES_MAX).await?;
+    request.head.takes(&["bucket"])?;
+    if request.head.header::<String>("idempotency-key")?.is_some() {
         return Err(Problem::invalid("a command takes no Idempotency-Key: sent again, it is applied again"));
     }
     let bytes = |word| match word {
@@ -63,7 +63,7 @@ pub(super) async fn run(asked: Asked, body: axum::body::Body) -> Result<Json<Ans
         Word::Bytes { base64 } => one_of("word", None, Some(base64)),
     };
     let words = words.into_iter().map(bytes).collect::<Result<_, _>>()?;
-    Ok(Json(Answered { result: call(&asked.bucket(&asked.bucket_name()?)?, words).await? }))
+    Ok(Json(Answered { result: call(&request.bucket(&request.bucket_name()?)?, words).await? }))
 }
 
 impl From<CallError> for Problem {

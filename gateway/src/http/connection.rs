@@ -1,4 +1,4 @@
-//! One HTTP connection, and what it may cost.
+//! HTTP connection: its time-outs and memory limits.
 //!
 //! **Promise.** A head has [`HEAD_BYTES_MAX`] at most. A head or a body that takes longer than [`TRANSFER_MAX`] ends
 //! the connection, and so does a pause of [`IDLE_MAX`] between requests. Every byte of an answer counts as the
@@ -29,7 +29,7 @@ use super::kv::Reading;
 use super::login::Logins;
 use super::origin;
 use super::problem::Problem;
-use super::request::Asked;
+use super::request::ApiRequest;
 use super::runtime::{Joining, SharedTimer};
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -39,10 +39,10 @@ pub(super) const TRANSFER_MAX: Duration = Duration::from_secs(30);
 /// Longer than load balancers keep an idle connection. If the node closed it first, a request on its way would fail.
 const IDLE_MAX: Duration = Duration::from_secs(65 * 60);
 
-/// A piece of an answer that is no larger is not counted: hyper keeps only a few.
+/// Chunks up to this size do not count as memory: hyper keeps only a few.
 const SMALL_BYTES: usize = 1 << 10;
 
-/// A piece of an answer that waits for its reader.
+/// A chunk of a response that the client has not read yet.
 struct Counted {
     bytes: Bytes,
     _held: Unread,
@@ -54,14 +54,14 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-/// Any request, on its way through the router.
+/// Checks the origin and the login of a request, then routes it.
 async fn route(mut request: Request<Incoming>, routes: &Router, logins: &Logins) -> Result<Response, Problem> {
-    origin::check(&request, logins.unknown.door.node.config())?;
+    origin::check(&request, logins.anonymous.gateway.node.config())?;
     let caller = match logins.known(request.uri().path(), request.headers()) {
         Some(caller) => caller,
         None => Box::pin(logins.log_in(request.headers().get(AUTHORIZATION).cloned())).await?,
     };
-    // Who has not logged in is the first to lose its place. So is a stream of events, once it has begun.
+    // The node first evicts connections that have no login, or only an open event stream.
     let _busy = (caller.principal != Principal::Nobody).then(|| caller.visit.asks());
     request.extensions_mut().insert(caller);
     let Ok(response) = routes.clone().call(request).await;
@@ -79,21 +79,21 @@ fn answer(
     let path = request.uri().path();
     let reader = (request.method() == Method::GET && names_key(path)).then(|| logins.known(path, request.headers()));
     let Some(caller) = reader.flatten() else { return Box::pin(route(request, routes, logins)).left_future() };
-    let reading = origin::check(&request, caller.door.node.config())
-        .and_then(|()| Reading::of(Asked::new(&mut request.into_parts().0, caller)));
+    let reading = origin::check(&request, caller.gateway.node.config())
+        .and_then(|()| Reading::of(ApiRequest::new(&mut request.into_parts().0, caller)));
     let read = async move {
-        let _busy = logins.unknown.visit.asks();
+        let _busy = logins.anonymous.visit.asks();
         reading?.answer().await
     };
     read.right_future()
 }
 
 fn names_key(path: &str) -> bool {
-    let place = path.strip_prefix("/v1/kv/").and_then(|place| place.split_once('/'));
-    place.is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
+    let rest = path.strip_prefix("/v1/kv/").and_then(|rest| rest.split_once('/'));
+    rest.is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
 }
 
-/// Lets the pieces of an answer count as the connection's memory.
+/// Counts the chunks of a response as the connection's memory.
 fn count(response: &mut Response, visit: &Arc<Visit>) {
     match response.body().size_hint().exact() {
         Some(length) if length <= SMALL_BYTES as u64 => return,
@@ -116,7 +116,7 @@ pub(super) async fn serve(stream: Stream, routes: Router, logins: Logins) -> hyp
         answer(request, routes, logins).map(|answer| {
             let mut response = answer.unwrap_or_else(Problem::into_response);
             origin::mark(response.headers_mut());
-            count(&mut response, &logins.unknown.visit);
+            count(&mut response, &logins.anonymous.visit);
             Ok::<_, Infallible>(response)
         })
     });

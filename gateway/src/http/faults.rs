@@ -1,4 +1,4 @@
-//! Breaking things on purpose. Only a node with `--enable-faults` does so, and only to nodes that have it too.
+//! Fault injection. Both this node and the target node must run with `--enable-faults`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-use super::Door;
+use super::Gateway;
 use super::problem::Problem;
-use super::request::{Asked, parsed};
+use super::request::{ApiRequest, parsed};
 
 const BODY_BYTES_MAX: usize = 128 << 10;
 
-/// How long a node may take to tell its faults and take new ones.
-const TOLD_WITHIN: Duration = Duration::from_secs(2);
+/// How long a node may take to report and replace its faults.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default, Serialize, ToSchema)]
 pub(super) struct Broken {
@@ -51,8 +51,8 @@ struct Link {
 /// The faults in force
 #[utoipa::path(get, path = "/v1/faults", tag = "Faults",
     responses((status = 200, description = "Of all nodes.", body = Broken)))]
-pub(super) async fn list(asked: Asked) -> Result<Json<Broken>, Problem> {
-    asked.breaking()?.change_links(|_, _| ()).await
+pub(super) async fn list(request: ApiRequest) -> Result<Json<Broken>, Problem> {
+    request.gateway_for_faults()?.change_links(|_, _| ()).await
 }
 
 /// Cut, slow or mend links
@@ -60,29 +60,31 @@ pub(super) async fn list(asked: Asked) -> Result<Json<Broken>, Problem> {
 /// Links that are not named stay as they are.
 #[utoipa::path(put, path = "/v1/faults", tag = "Faults", request_body = Vec<Link>,
     responses((status = 200, description = "The faults in force now.", body = Broken)))]
-pub(super) async fn set(asked: Asked, body: Body) -> Result<Json<Broken>, Problem> {
-    let (door, (links, _held)) = (asked.breaking()?, asked.json::<Vec<Link>>(body, BODY_BYTES_MAX).await?);
+pub(super) async fn set(request: ApiRequest, body: Body) -> Result<Json<Broken>, Problem> {
+    let (gateway, (links, _held)) =
+        (request.gateway_for_faults()?, request.json::<Vec<Link>>(body, BODY_BYTES_MAX).await?);
     let checked = |Link { from, to, cut, delay_ms }| {
         Ok((
-            door.member_named(&from)?.0,
-            door.member_named(&to)?.0,
+            gateway.member_named(&from)?.0,
+            gateway.member_named(&to)?.0,
             LinkFault { cut, delay_micros: u64::from(delay_ms) * 1_000 },
         ))
     };
     let wanted = links.into_iter().map(checked).collect::<Result<Vec<_>, Problem>>()?;
-    door.change_links(|node, links| {
-        links.extend(
-            wanted.iter().filter(|(from, to, _)| *from == node && *to != node).map(|(_, to, fault)| (*to, *fault)),
-        );
-    })
-    .await
+    gateway
+        .change_links(|node, links| {
+            links.extend(
+                wanted.iter().filter(|(from, to, _)| *from == node && *to != node).map(|(_, to, fault)| (*to, *fault)),
+            );
+        })
+        .await
 }
 
 /// Mend all links
 #[utoipa::path(delete, path = "/v1/faults", tag = "Faults",
     responses((status = 200, description = "The faults in force now.", body = Broken)))]
-pub(super) async fn heal(asked: Asked) -> Result<Json<Broken>, Problem> {
-    asked.breaking()?.change_links(|_, links| links.clear()).await
+pub(super) async fn heal(request: ApiRequest) -> Result<Json<Broken>, Problem> {
+    request.gateway_for_faults()?.change_links(|_, links| links.clear()).await
 }
 
 /// Have a node stand still
@@ -90,17 +92,17 @@ pub(super) async fn heal(asked: Asked) -> Result<Json<Broken>, Problem> {
 /// It does nothing at all for that time, like a process that collects garbage.
 #[utoipa::path(post, path = "/v1/faults/pause", tag = "Faults", responses((status = 204, description = "It begins.")),
     params(("node" = String, Query, example = "n3"), ("ms" = u64, Query, example = 5000, maximum = 30000)))]
-pub(super) async fn pause(asked: Asked) -> Result<StatusCode, Problem> {
-    let (door, head) = (asked.breaking()?, &asked.head);
-    let (_, address) = door.member_named(&head.query::<String>("node")?.unwrap_or_default())?;
+pub(super) async fn pause(request: ApiRequest) -> Result<StatusCode, Problem> {
+    let (gateway, head) = (request.gateway_for_faults()?, &request.head);
+    let (_, address) = gateway.member_named(&head.query::<String>("node")?.unwrap_or_default())?;
     let ms = head.query("ms")?.filter(|ms| *ms <= PAUSE_MS_MAX);
     let ms = ms.ok_or_else(|| Problem::invalid(format_args!("ms is from 0 to {PAUSE_MS_MAX}")))?;
-    let _turn = door.breaking.lock().await;
-    let paused = link::pause(&**door.node.network(), &address, door.node.config().cluster.id.as_str(), ms).await;
+    let _guard = gateway.faults_lock.lock().await;
+    let paused = link::pause(&**gateway.node.network(), &address, gateway.node.config().cluster.id.as_str(), ms).await;
     paused.map(|()| StatusCode::NO_CONTENT).map_err(|error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error))
 }
 
-impl Door {
+impl Gateway {
     /// A member and its address.
     pub(super) fn member_named(&self, name: &str) -> Result<(NodeId, String), Problem> {
         let node = parsed("node", name.as_bytes())?;
@@ -113,9 +115,9 @@ impl Door {
         &self,
         change: impl Fn(NodeId, &mut BTreeMap<NodeId, LinkFault>),
     ) -> Result<Json<Broken>, Problem> {
-        let _turn = self.breaking.lock().await;
+        let _guard = self.faults_lock.lock().await;
         let (layout, cluster, change) = (self.node.layout(), self.node.config().cluster.id.as_str(), &change);
-        let tell = |node, address: String| async move {
+        let update = |node, address: String| async move {
             let before = link::faults(&**self.node.network(), &address, cluster).await.ok()?;
             let mut faults = before.clone();
             change(node, &mut faults.links);
@@ -125,9 +127,10 @@ impl Door {
             }
             Some(faults.links)
         };
-        let told = layout.members().iter().map(|(node, site)| timeout(TOLD_WITHIN, tell(*node, site.address.clone())));
+        let updates =
+            layout.members().iter().map(|(node, site)| timeout(UPDATE_TIMEOUT, update(*node, site.address.clone())));
         let mut broken = Broken::default();
-        for (links, from) in join_all(told).await.into_iter().zip(layout.members().keys()) {
+        for (links, from) in join_all(updates).await.into_iter().zip(layout.members().keys()) {
             let shown = |(to, LinkFault { cut, delay_micros }): (NodeId, _)| {
                 let delay_ms = u16::try_from(delay_micros / 1_000).unwrap_or(u16::MAX);
                 Link { from: from.to_string(), to: to.to_string(), cut, delay_ms }

@@ -1,5 +1,5 @@
-//! Keys and values within JSON. Bytes are text if they are UTF-8 without control characters. Others stand in a field
-//! that ends in `_base64`.
+//! JSON encoding of keys and values. Bytes are text if they are UTF-8 without control characters. Others stand in a
+//! field that ends in `_base64`.
 
 use std::convert::Infallible;
 
@@ -118,7 +118,7 @@ fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     }
 }
 
-/// The bytes of a field, or of its twin in base64.
+/// Decodes a field that is given either as text or as base64.
 pub(super) fn one_of(field: &str, text: Option<String>, base64: Option<String>) -> Result<Bytes, Problem> {
     match (text, base64.map(|base64| BASE64_STANDARD.decode(base64))) {
         (Some(text), None) => Ok(text.into()),

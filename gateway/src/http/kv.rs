@@ -1,4 +1,4 @@
-//! One key: `GET`, `PUT` and `DELETE`. A value travels as it is, with its content type.
+//! Single-key requests: `GET`, `PUT` and `DELETE`. A value travels as it is, with its content type.
 
 use std::fmt::{Display, Write as _};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use utoipa::{IntoParams, IntoResponses, ToSchema};
 
 use super::json::{Item, Value};
 use super::problem::Problem;
-use super::request::{Asked, Head, KeyPath, Named, parsed};
+use super::request::{ApiRequest, Head, KeyPath, Named, parsed};
 
 /// The content type if the writer gave none.
 const BYTES: &str = "application/octet-stream";
@@ -30,9 +30,9 @@ const BYTES: &str = "application/octet-stream";
 #[expect(dead_code, reason = "it only describes")]
 struct Raw(Vec<u8>);
 
-/// On what terms a key is written.
+/// The condition and options of a write.
 #[derive(Default)]
-pub(super) struct Terms {
+pub(super) struct WriteOptions {
     pub(super) expect: Option<Expect>,
     pub(super) context: Option<Context>,
     pub(super) op: Option<OpId>,
@@ -74,7 +74,7 @@ enum Answers {
     Unknown(Problem),
 }
 
-/// What a write has left behind.
+/// The result of a write.
 pub(super) struct Done {
     pub(super) context: Context,
     pub(super) token: Option<Token>,
@@ -93,8 +93,8 @@ pub(super) struct Done {
         content((Item = "application/json"), (Raw = "multipart/mixed"))),
     (status = 404, description = "The key has no value.", body = Problem, content_type = "application/problem+json"),
 ))]
-pub(super) async fn get(asked: Asked) -> Result<Response, Problem> {
-    Reading::of(asked)?.answer().await
+pub(super) async fn get(request: ApiRequest) -> Result<Response, Problem> {
+    Reading::of(request)?.answer().await
 }
 
 /// A read that has not begun. It refers to no byte of its request, so the connection can use its buffer again.
@@ -105,11 +105,15 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    pub(super) fn of(asked: Asked) -> Result<Self, Problem> {
-        asked.head.takes(&[])?;
-        let KeyPath { bucket, key } = asked.head.place();
-        let read = asked.bucket(&bucket)?.get(key).into_future();
-        Ok(Self { read, wants_parts: asked.head.accepts("multipart/mixed"), empty: asked.head.into_empty_headers() })
+    pub(super) fn of(request: ApiRequest) -> Result<Self, Problem> {
+        request.head.takes(&[])?;
+        let KeyPath { bucket, key } = request.head.key_path();
+        let read = request.bucket(&bucket)?.get(key).into_future();
+        Ok(Self {
+            read,
+            wants_parts: request.head.accepts("multipart/mixed"),
+            empty: request.head.into_empty_headers(),
+        })
     }
 
     pub(super) fn answer(self) -> impl Future<Output = Result<Response, Problem>> {
@@ -134,10 +138,10 @@ impl Reading {
     request_body(content = Raw, content_type = "application/octet-stream",
         description = "The value. Any content type is taken, and stored with it."),
 )]
-pub(super) async fn put(asked: Asked, body: axum::body::Body) -> Result<Response, Problem> {
-    let (value, _held) = asked.read(body, VALUE_BYTES_MAX).await?;
-    asked.head.takes(&["ttl"])?;
-    write(&asked, Body::Value(value).typed(media_type(asked.head.header("content-type")?)?)).await
+pub(super) async fn put(request: ApiRequest, body: axum::body::Body) -> Result<Response, Problem> {
+    let (value, _held) = request.read(body, VALUE_BYTES_MAX).await?;
+    request.head.takes(&["ttl"])?;
+    write(&request, Body::Value(value).typed(media_type(request.head.header("content-type")?)?)).await
 }
 
 /// Delete a key
@@ -148,23 +152,23 @@ pub(super) async fn put(asked: Asked, body: axum::body::Body) -> Result<Response
     params(KeyPath, Named, Conditions),
     responses(Answers)
 )]
-pub(super) async fn delete(asked: Asked) -> Result<Response, Problem> {
-    asked.head.takes(&[])?;
-    write(&asked, Body::Tombstone).await
+pub(super) async fn delete(request: ApiRequest) -> Result<Response, Problem> {
+    request.head.takes(&[])?;
+    write(&request, Body::Tombstone).await
 }
 
-async fn write(asked: &Asked, body: Body) -> Result<Response, Problem> {
-    let (KeyPath { bucket, key }, terms) = (
-        asked.head.place(),
-        Terms::of(&asked.head, &body, asked.door().node.now_ms(), asked.caller.principal.user_name())?,
+async fn write(request: &ApiRequest, body: Body) -> Result<Response, Problem> {
+    let (KeyPath { bucket, key }, options) = (
+        request.head.key_path(),
+        WriteOptions::of(&request.head, &body, request.gateway().node.now_ms(), request.caller.principal.user_name())?,
     );
-    let Done { context, token, receipt } = terms.write(asked.bucket(&bucket)?, &key, body).await?;
+    let Done { context, token, receipt } = options.write(request.bucket(&bucket)?, &key, body).await?;
     let mut response = StatusCode::NO_CONTENT.into_response();
     describe(response.headers_mut(), &context, token, &receipt);
     Ok(response)
 }
 
-impl Terms {
+impl WriteOptions {
     pub(super) fn of(head: &Head, body: &Body, now_ms: u64, user: Option<&UserName>) -> Result<Self, Problem> {
         let given = Conditions {
             if_match: head.header("if-match")?,
@@ -215,7 +219,7 @@ pub(super) fn expected(if_match: Option<String>, if_none_match: Option<String>) 
 }
 
 pub(super) fn ttl(given: Option<String>) -> Result<Option<Duration>, Problem> {
-    /// The library panics on some longer ones.
+    /// `humantime` panics on some longer texts.
     const BYTES_MAX: usize = 16;
     if given.as_ref().is_some_and(|given| given.len() > BYTES_MAX) {
         return Err(Problem::invalid(format_args!("ttl has at most {BYTES_MAX} characters, such as 30s or 2h")));
@@ -227,8 +231,8 @@ pub(super) fn media_type(given: Option<String>) -> Result<Option<MediaType>, Pro
     given.filter(|given| given != BYTES).map(MediaType::try_from).transpose().map_err(Problem::invalid)
 }
 
-/// The operation that an idempotency key names. Any other text is a client of its own, with one operation. The same
-/// text with another value is another operation.
+/// The operation id for an idempotency key. A key that is no operation id is hashed into a client id, together with the
+/// value. So the same key with another value is another operation.
 fn operation(key: &str, body: &Body, now_ms: u64, user: Option<&UserName>) -> Result<OpId, Problem> {
     if key.is_empty() {
         return Err(Problem::invalid("Idempotency-Key is empty"));

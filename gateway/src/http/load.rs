@@ -1,4 +1,4 @@
-//! How many requests a node has answered at each level, and how fast: read off its metrics.
+//! Load statistics: a node's request counts and latencies at each level, parsed from its metrics.
 
 use std::collections::BTreeMap;
 

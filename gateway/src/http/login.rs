@@ -1,4 +1,4 @@
-//! Who sends a request: by `Authorization`, Basic or Bearer, or else by the certificate of its connection.
+//! HTTP authentication: by `Authorization`, Basic or Bearer, or else by the connection's certificate.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use quorate_protocol::admission::users::Principal;
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_server::Visit;
 
-use super::Door;
+use super::Gateway;
 use super::problem::Problem;
 
 /// What a request has from its connection and its login.
 pub(super) struct Caller {
-    pub(super) door: Arc<Door>,
+    pub(super) gateway: Arc<Gateway>,
     /// The listener's level.
     pub(super) level: Option<Level>,
     pub(super) visit: Arc<Visit>,
@@ -28,24 +28,25 @@ pub(super) struct Caller {
 
 /// The logins of one connection.
 pub(super) struct Logins {
-    /// Before any.
-    pub(super) unknown: Arc<Caller>,
-    shown: Principal,
-    /// The last one, with its header. Most connections use only one.
+    /// The caller before any login.
+    pub(super) anonymous: Arc<Caller>,
+    certified: Principal,
+    /// The last login, with its header. Most connections use only one.
     last: Mutex<Option<(Option<HeaderValue>, Arc<Caller>)>>,
 }
 
 impl Logins {
-    pub(super) fn new(door: &Arc<Door>, level: Option<Level>, visit: Arc<Visit>, shown: Principal) -> Self {
-        let principal = if shown == Principal::Anybody { Principal::Anybody } else { Principal::Nobody };
-        let unknown = Caller { door: Arc::clone(door), level, visit, client: door.clients.of(&principal), principal };
-        Self { unknown: Arc::new(unknown), shown, last: Mutex::default() }
+    pub(super) fn new(gateway: &Arc<Gateway>, level: Option<Level>, visit: Arc<Visit>, certified: Principal) -> Self {
+        let principal = if certified == Principal::Anybody { Principal::Anybody } else { Principal::Nobody };
+        let anonymous =
+            Caller { gateway: Arc::clone(gateway), level, visit, client: gateway.clients.of(&principal), principal };
+        Self { anonymous: Arc::new(anonymous), certified, last: Mutex::default() }
     }
 
-    /// Who sends a request, if no secret has to be checked for that. Probes need no login.
+    /// The caller of a request, unless a secret must be checked first. Health probes need no login.
     pub(super) fn known(&self, path: &str, headers: &HeaderMap) -> Option<Arc<Caller>> {
-        if self.shown == Principal::Anybody || matches!(path, "/healthz" | "/readyz") {
-            return Some(Arc::clone(&self.unknown));
+        if self.certified == Principal::Anybody || matches!(path, "/healthz" | "/readyz") {
+            return Some(Arc::clone(&self.anonymous));
         }
         let last = self.last.lock();
         let (header, caller) = last.as_ref()?;
@@ -53,11 +54,16 @@ impl Logins {
     }
 
     pub(super) async fn log_in(&self, header: Option<HeaderValue>) -> Result<Arc<Caller>, Problem> {
-        let Caller { door, level, visit, .. } = &*self.unknown;
-        let principal = door.node.log_in(&self.shown, header.as_ref().map(login).as_ref(), visit).await?;
-        let client = door.clients.of(&principal);
-        let caller =
-            Arc::new(Caller { door: Arc::clone(door), level: *level, visit: Arc::clone(visit), principal, client });
+        let Caller { gateway, level, visit, .. } = &*self.anonymous;
+        let principal = gateway.node.log_in(&self.certified, header.as_ref().map(login).as_ref(), visit).await?;
+        let client = gateway.clients.of(&principal);
+        let caller = Arc::new(Caller {
+            gateway: Arc::clone(gateway),
+            level: *level,
+            visit: Arc::clone(visit),
+            principal,
+            client,
+        });
         *self.last.lock() = Some((header, Arc::clone(&caller)));
         Ok(caller)
     }
@@ -65,11 +71,11 @@ impl Logins {
 
 impl Caller {
     pub(super) fn is_logged_in(&self) -> bool {
-        self.door.node.knows(&self.principal)
+        self.gateway.node.knows(&self.principal)
     }
 }
 
-/// What cannot be read is a login of nobody.
+/// Parses `Authorization`. A malformed header gives an empty user name and secret.
 pub(super) fn login(header: &HeaderValue) -> Login {
     let (scheme, rest) = header.to_str().ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
     if scheme.eq_ignore_ascii_case("bearer") {

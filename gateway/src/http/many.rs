@@ -1,4 +1,4 @@
-//! Many keys in one request: a page of a scan, and a batch.
+//! Multi-key requests: a page of a scan, and a batch.
 
 use std::collections::HashSet;
 
@@ -16,9 +16,9 @@ use tokio::task::yield_now;
 use utoipa::ToSchema;
 
 use super::json::{Item, Value, one_of};
-use super::kv::{Terms, expected, media_type, ttl};
+use super::kv::{WriteOptions, expected, media_type, ttl};
 use super::problem::Problem;
-use super::request::{Asked, Named, parsed};
+use super::request::{ApiRequest, Named, parsed};
 
 /// Most keys of a page, and most operations of a batch.
 const KEYS_MAX: usize = 1_000;
@@ -54,28 +54,28 @@ pub(super) struct Page {
         Named,
     ),
 )]
-pub(super) async fn scan(asked: Asked) -> Result<Json<Page>, Problem> {
-    asked.head.takes(&["prefix", "after", "limit", "values"])?;
-    let bucket = asked.bucket(&asked.head.place().bucket)?;
-    if asked.head.query("values")?.unwrap_or(true) {
-        page(&asked, bucket.scan(), |read| (Item::from(&read), read.key().clone())).await
+pub(super) async fn scan(request: ApiRequest) -> Result<Json<Page>, Problem> {
+    request.head.takes(&["prefix", "after", "limit", "values"])?;
+    let bucket = request.bucket(&request.head.key_path().bucket)?;
+    if request.head.query("values")?.unwrap_or(true) {
+        page(&request, bucket.scan(), |read| (Item::from(&read), read.key().clone())).await
     } else {
-        page(&asked, bucket.keys(), |key| (Item::named(&key), key)).await
+        page(&request, bucket.keys(), |key| (Item::named(&key), key)).await
     }
 }
 
 async fn page<T: Send + 'static>(
-    asked: &Asked,
+    request: &ApiRequest,
     scan: Scan<T>,
     item: fn(T) -> (Item, Bytes),
 ) -> Result<Json<Page>, Problem> {
-    let limit = asked.head.query("limit")?.unwrap_or(100);
+    let limit = request.head.query("limit")?.unwrap_or(100);
     if !(1..=KEYS_MAX).contains(&limit) {
         return Err(Problem::invalid(format_args!("limit is from 1 to {KEYS_MAX}")));
     }
-    let scan = scan.prefix(asked.head.query_bytes("prefix").unwrap_or_default()).limit(limit as u64);
-    let mut found = asked.head.query_bytes("after").into_iter().fold(scan, Scan::after).stream();
-    let (mut items, mut held) = (Vec::new(), asked.caller.visit.hold(0));
+    let scan = scan.prefix(request.head.query_bytes("prefix").unwrap_or_default()).limit(limit as u64);
+    let mut found = request.head.query_bytes("after").into_iter().fold(scan, Scan::after).stream();
+    let (mut items, mut held) = (Vec::new(), request.caller.visit.hold(0));
     while let Some((item, key)) = found.next().await.transpose()?.map(item) {
         let bytes = held.grow(item.bytes());
         items.push(item);
@@ -127,7 +127,7 @@ struct Checked {
     bucket: String,
     key: Bytes,
     level: Option<Level>,
-    write: Option<(Body, Terms)>,
+    write: Option<(Body, WriteOptions)>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -152,16 +152,16 @@ struct Outcome {
 /// by side. If one is not well formed, none runs.
 #[utoipa::path(post, path = "/v1/batch", tag = "Keys", params(Named), request_body = Batch,
     responses((status = 200, description = "What became of each.", body = Outcomes)))]
-pub(super) async fn batch(asked: Asked, body: axum::body::Body) -> Result<Json<Outcomes>, Problem> {
-    let (Batch { operations }, _held) = asked.json(body, BATCH_BYTES_MAX).await?;
-    asked.head.takes(&[])?;
-    asked.head.named()?;
+pub(super) async fn batch(request: ApiRequest, body: axum::body::Body) -> Result<Json<Outcomes>, Problem> {
+    let (Batch { operations }, _held) = request.json(body, BATCH_BYTES_MAX).await?;
+    request.head.takes(&[])?;
+    request.head.named()?;
     let prepare = |operation: Operation| {
         let checked = operation.check()?;
-        Ok((checked.level.into_iter().fold(asked.bucket(&checked.bucket)?, Bucket::level), checked))
+        Ok((checked.level.into_iter().fold(request.bucket(&checked.bucket)?, Bucket::level), checked))
     };
     let mut left = operations.into_iter().map(prepare).collect::<Result<Vec<_>, Problem>>()?;
-    let (mut results, held) = (Vec::new(), Mutex::new(asked.caller.visit.hold(0)));
+    let (mut results, held) = (Vec::new(), Mutex::new(request.caller.visit.hold(0)));
     while !left.is_empty() {
         yield_now().await;
         let mut keys = HashSet::new();
@@ -174,7 +174,7 @@ pub(super) async fn batch(asked: Asked, body: axum::body::Body) -> Result<Json<O
 
 impl Operation {
     fn check(self) -> Result<Checked, Problem> {
-        let terms = Terms {
+        let options = WriteOptions {
             expect: expected(self.if_match, self.if_none_match)?,
             context: self.context.map(|context| parsed("context", context.as_bytes())).transpose()?,
             ttl: ttl(self.ttl)?,
@@ -191,7 +191,7 @@ impl Operation {
             bucket: self.bucket.unwrap_or_else(|| "default".to_owned()),
             key: one_of("key", self.key, self.key_base64)?,
             level: self.level.map(|level| parsed("level", level.as_bytes())).transpose()?,
-            write: body.map(|body| (body, terms)),
+            write: body.map(|body| (body, options)),
         })
     }
 }
@@ -202,7 +202,7 @@ impl Checked {
         let is_full = || held.lock().grow(0) > BATCH_BYTES_MAX;
         let mut item = Item::named(&self.key);
         let status = match self.write {
-            Some((body, terms)) => terms.write(bucket, &self.key, body).await.map(|done| {
+            Some((body, options)) => options.write(bucket, &self.key, body).await.map(|done| {
                 (item.context, item.token) =
                     (Some(done.context.to_string()), done.token.map(|token| token.to_string()));
                 StatusCode::NO_CONTENT

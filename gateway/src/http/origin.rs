@@ -1,4 +1,4 @@
-//! No web site can use a visitor's browser to reach the node.
+//! Origin check: no web site can use a visitor's browser to reach the node.
 //!
 //! **Rules.**
 //! - A browser says in `Sec-Fetch-Site` and `Origin` whose page asks. Only the node's own may. A link to the console's

@@ -1,4 +1,4 @@
-//! Errors as `application/problem+json` (RFC 9457): what happened, whether it was applied, and what to do.
+//! Problem details (RFC 9457): an error says what happened, whether it was applied, and what to do.
 
 use std::fmt::Display;
 
@@ -117,7 +117,7 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Adds to the description the problems that any request can have.
+/// Adds the errors that any request can get to the OpenAPI description.
 pub(super) struct Everywhere;
 
 impl Modify for Everywhere {

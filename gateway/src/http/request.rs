@@ -1,4 +1,4 @@
-//! Reading a request: path, query, headers and body. Keys are bytes, so none of it needs to be UTF-8.
+//! Request parsing: path, query, headers and body. Keys are bytes, so none of it needs to be UTF-8.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use utoipa::IntoParams;
 
-use super::Door;
+use super::Gateway;
 use super::connection::TRANSFER_MAX;
 use super::login::Caller;
 use super::problem::Problem;
@@ -30,8 +30,8 @@ pub(super) struct Head {
     headers: HeaderMap,
 }
 
-/// A request, and who has sent it.
-pub(super) struct Asked {
+/// A request and its caller.
+pub(super) struct ApiRequest {
     pub(super) head: Head,
     pub(super) caller: Arc<Caller>,
 }
@@ -58,7 +58,7 @@ pub(super) struct Named {
     level: Option<Level>,
 }
 
-impl FromRequestParts<()> for Asked {
+impl FromRequestParts<()> for ApiRequest {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, (): &()) -> Result<Self, Infallible> {
@@ -68,8 +68,8 @@ impl FromRequestParts<()> for Asked {
 }
 
 impl Head {
-    /// Of a path like `/v1/kv/BUCKET/KEY`.
-    pub(super) fn place(&self) -> KeyPath<'_> {
+    /// Parses a path like `/v1/kv/BUCKET/KEY`.
+    pub(super) fn key_path(&self) -> KeyPath<'_> {
         let mut parts = self.uri.path().as_bytes().splitn(5, |byte| *byte == b'/').skip(3);
         let mut next = || percent_decode(parts.next().unwrap_or_default());
         KeyPath { bucket: next().decode_utf8_lossy(), key: next().into() }
@@ -109,7 +109,7 @@ impl Head {
         header(&self.headers, "accept").is_some_and(|all| String::from_utf8_lossy(all.as_bytes()).contains(media_type))
     }
 
-    /// Its table of headers, for the answer. hyper gives that to the next request, so a connection needs only one.
+    /// The emptied header map, for the response. hyper reuses it for the next request, so a connection needs only one.
     pub(super) fn into_empty_headers(mut self) -> HeaderMap {
         self.headers.clear();
         self.headers
@@ -120,7 +120,7 @@ impl Head {
     }
 }
 
-/// The first header with a name in lower case. A look at the few that there are costs less than parsing the name.
+/// The first header with this lower-case name. A linear search of a few headers costs less than parsing the name.
 pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
     headers.keys().find(|found| found.as_str() == name).and_then(|found| headers.get(found))
 }
@@ -130,13 +130,13 @@ pub(super) fn parsed<T: FromStr<Err: Display>>(name: &str, value: &[u8]) -> Resu
     text.parse().map_err(|error| Problem::invalid(format_args!("{name}: {error}")))
 }
 
-impl Asked {
+impl ApiRequest {
     pub(super) fn new(parts: &mut Parts, caller: Arc<Caller>) -> Self {
         Self { head: Head { uri: std::mem::take(&mut parts.uri), headers: std::mem::take(&mut parts.headers) }, caller }
     }
 
-    pub(super) fn door(&self) -> &Door {
-        &self.caller.door
+    pub(super) fn gateway(&self) -> &Gateway {
+        &self.caller.gateway
     }
 
     /// A bucket at the level of this request.
@@ -145,13 +145,14 @@ impl Asked {
         Ok(level.into_iter().fold(self.caller.client.bucket(name), Bucket::level))
     }
 
-    /// The door, for a caller who may make faults.
-    pub(super) fn breaking(&self) -> Result<&Door, Problem> {
-        let (door, forbidden) = (self.door(), |why: &dyn Display| Problem::new(StatusCode::FORBIDDEN, why));
-        door.node.allows_faults_by(&self.caller.principal).map_err(|reason| forbidden(&reason))?;
-        door.node
+    /// The gateway, if the caller may inject faults.
+    pub(super) fn gateway_for_faults(&self) -> Result<&Gateway, Problem> {
+        let (gateway, forbidden) = (self.gateway(), |why: &dyn Display| Problem::new(StatusCode::FORBIDDEN, why));
+        gateway.node.allows_faults_by(&self.caller.principal).map_err(|reason| forbidden(&reason))?;
+        gateway
+            .node
             .faults_enabled()
-            .then_some(door)
+            .then_some(gateway)
             .ok_or_else(|| forbidden(&"this node was started without --enable-faults"))
     }
 
@@ -188,15 +189,15 @@ impl Asked {
     }
 }
 
-impl Door {
+impl Gateway {
     pub(super) fn properties(&self, name: &str) -> Result<BucketProperties, Problem> {
         let found = self.node.layout().buckets().values().find(|bucket| bucket.name.as_str() == name).cloned();
         found.ok_or_else(|| Problem::new(StatusCode::NOT_FOUND, Reason::UnknownBucket { bucket: name.to_owned() }))
     }
 }
 
-/// Reads any bytes as all that this door parses by itself: a line with the path, lines with headers, and a last line
-/// with a batch. The fuzz target and a test call it. Returns how many parts were well formed.
+/// Feeds arbitrary bytes to this gateway's own parsers: a line with the path, lines with headers, and a last line with
+/// a batch. The fuzz target and a test call it. Returns how many parts were well formed.
 #[doc(hidden)]
 pub fn read_any_request(bytes: &[u8]) -> usize {
     let mut lines = bytes.split(|byte| *byte == b'\n');
@@ -209,9 +210,9 @@ pub fn read_any_request(bytes: &[u8]) -> usize {
     let head = Head { uri, headers: lines.take(100).filter_map(header).collect() };
     head.headers.get("authorization").map(super::login::login);
     let parts = [
-        !head.place().key.is_empty(),
+        !head.key_path().key.is_empty(),
         head.named().is_ok(),
-        super::kv::Terms::of(&head, &quorate_client::Body::Tombstone, 0, None).is_ok(),
+        super::kv::WriteOptions::of(&head, &quorate_client::Body::Tombstone, 0, None).is_ok(),
     ];
     batch + parts.into_iter().filter(|is_good| *is_good).count()
 }

@@ -1,4 +1,4 @@
-//! Where keys live, how far their replicas are in step, and what each holds of one key.
+//! Ring inspection: placement, repair progress, and each replica's copy of a key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use quorate_rpc::kv::Local;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::Door;
+use super::Gateway;
 use super::cluster::names;
 use super::json::Value;
 use super::problem::Problem;
-use super::request::{Asked, KeyPath};
-use crate::cached::soon;
+use super::request::{ApiRequest, KeyPath};
+use crate::cached::with_timeout;
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct Ring {
@@ -47,13 +47,13 @@ struct Partition {
 /// Partitions and their replicas
 #[utoipa::path(get, path = "/v1/ring", tag = "Cluster", params(("bucket" = Option<String>, Query, example = "default")),
     responses((status = 200, description = "As far as this node has heard.", body = Ring)))]
-pub(super) async fn ring(asked: Asked) -> Result<Json<Ring>, Problem> {
-    asked.head.takes(&["bucket"])?;
-    let door = asked.door();
-    let bucket = door.properties(&asked.bucket_name()?)?;
-    door.client.refresh().await;
-    let (layout, ring) = (door.node.layout(), door.client.ring());
-    let told = |partition| {
+pub(super) async fn ring(request: ApiRequest) -> Result<Json<Ring>, Problem> {
+    request.head.takes(&["bucket"])?;
+    let gateway = request.gateway();
+    let bucket = gateway.properties(&request.bucket_name()?)?;
+    gateway.client.refresh().await;
+    let (layout, ring) = (gateway.node.layout(), gateway.client.ring());
+    let describe = |partition| {
         let (group, slots) = (layout.group(&bucket, partition), ring.partitions().slots(partition));
         let placed = layout.get(group)?;
         let homes = placed.homes.old();
@@ -67,7 +67,7 @@ pub(super) async fn ring(asked: Asked) -> Result<Json<Ring>, Problem> {
             refilling: names(placed.refilling.iter().copied()),
         })
     };
-    let partitions = ring.partitions().iter().filter_map(told).collect();
+    let partitions = ring.partitions().iter().filter_map(describe).collect();
     Ok(Json(Ring { epoch: layout.epoch().0, paused: layout.is_paused(), partitions }))
 }
 
@@ -97,15 +97,15 @@ struct Healing {
 /// Hints and comparisons, for each node and partition
 #[utoipa::path(get, path = "/v1/repair", tag = "Cluster",
     responses((status = 200, description = "At most a second old.", body = Repair)))]
-pub(super) async fn repair(asked: Asked) -> Json<Arc<Repair>> {
-    let Door { client, repair, .. } = asked.door();
-    let told =
+pub(super) async fn repair(request: ApiRequest) -> Json<Arc<Repair>> {
+    let Gateway { client, repair, .. } = request.gateway();
+    let describe =
         |PartitionStatus { partition, compared_ms, pulled, records_deleted, hints, hint_ms, waits_for, .. }| {
             let waits_for = names(waits_for);
             Healing { partition: partition.0, compared_ms, pulled, deleted: records_deleted, hints, hint_ms, waits_for }
         };
     let ask = |node: NodeId| async move {
-        Some((node.to_string(), soon(client.partitions_of(node)).await?.into_iter().map(told).collect()))
+        Some((node.to_string(), with_timeout(client.partitions_of(node)).await?.into_iter().map(describe).collect()))
     };
     let ask_all = async {
         client.refresh().await;
@@ -134,34 +134,35 @@ struct Replica {
 /// Nothing is repaired by looking.
 #[utoipa::path(get, path = "/v1/replicas/{bucket}/{key}", tag = "Keys", params(KeyPath),
     responses((status = 200, description = "One entry for each home replica.", body = Replicas)))]
-pub(super) async fn replicas(asked: Asked) -> Result<Json<Replicas>, Problem> {
-    let (door, visit, KeyPath { bucket, key }) = (asked.door(), &asked.caller.visit, asked.head.place());
+pub(super) async fn replicas(request: ApiRequest) -> Result<Json<Replicas>, Problem> {
+    let (gateway, visit, KeyPath { bucket, key }) = (request.gateway(), &request.caller.visit, request.head.key_path());
     check_key(&key).map_err(Problem::invalid)?;
-    let (bucket, key) = (door.properties(&bucket)?, &Bytes::copy_from_slice(&key));
-    let client = &asked.caller.client;
+    let (bucket, key) = (gateway.properties(&bucket)?, &Bytes::copy_from_slice(&key));
+    let client = &request.caller.client;
     client.refresh().await;
-    if let Ok(Err(failure)) = client.copy_of(door.node.id(), bucket.id, key.clone()).await
+    if let Ok(Err(failure)) = client.copy_of(gateway.node.id(), bucket.id, key.clone()).await
         && failure.reason.is_denial()
     {
         return Err(Problem::new(StatusCode::FORBIDDEN, failure));
     }
-    let (PartitionId(partition), homes) = door.homes(&bucket, key);
+    let (PartitionId(partition), nodes) = gateway.replicas_of(&bucket, key);
     let ask = |node: NodeId| async move {
-        let (siblings, trouble): (Option<Vec<_>>, _) = match soon(client.copy_of(node, bucket.id, key.clone())).await {
-            Some(Ok(siblings)) => (Some(siblings.iter().map(Value::from).collect()), None),
-            Some(Err(failure)) => (None, Some(failure.to_string())),
-            None => (None, Some("no answer".to_owned())),
-        };
+        let (siblings, trouble): (Option<Vec<_>>, _) =
+            match with_timeout(client.copy_of(node, bucket.id, key.clone())).await {
+                Some(Ok(siblings)) => (Some(siblings.iter().map(Value::from).collect()), None),
+                Some(Err(failure)) => (None, Some(failure.to_string())),
+                None => (None, Some("no answer".to_owned())),
+            };
         let held = visit.hold(siblings.iter().flatten().map(Value::bytes).sum());
         (Replica { node: node.to_string(), siblings, trouble }, held)
     };
-    let replicas = join_all(homes.into_iter().map(ask)).await.into_iter().map(|(replica, _held)| replica).collect();
+    let replicas = join_all(nodes.into_iter().map(ask)).await.into_iter().map(|(replica, _held)| replica).collect();
     Ok(Json(Replicas { partition, replicas }))
 }
 
-impl Door {
-    /// The partition of a key, and its home replicas.
-    pub(super) fn homes(&self, bucket: &BucketProperties, key: &[u8]) -> (PartitionId, Vec<NodeId>) {
+impl Gateway {
+    /// The partition of a key, and its replicas.
+    pub(super) fn replicas_of(&self, bucket: &BucketProperties, key: &[u8]) -> (PartitionId, Vec<NodeId>) {
         let (layout, partition) = (self.node.layout(), self.client.ring().partitions().of_key(key));
         let placed = layout.get(layout.group(bucket, partition));
         (partition, placed.into_iter().flat_map(|placed| placed.homes.iter()).collect())

@@ -1,4 +1,4 @@
-//! The socket and the timer that hyper is given. Both spare a small request some of its cost.
+//! Runtime adapters for hyper: a socket and a timer that make small requests cheaper.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::connection::TRANSFER_MAX;
 
-/// Pieces that have no more bytes together are joined.
+/// A vectored write of at most this size becomes one plain write.
 const JOINED_BYTES_MAX: usize = 1 << 10;
 
 /// Writes the head and the body of a small answer as one piece. Copying them costs less than `writev`.
@@ -40,10 +40,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Joining<S> {
     ) -> Poll<io::Result<usize>> {
         let (mut joined, mut end) = ([0; JOINED_BYTES_MAX], 0);
         for piece in pieces {
-            let Some(room) = joined.get_mut(end..end + piece.len()) else {
+            let Some(target) = joined.get_mut(end..end + piece.len()) else {
                 return Pin::new(&mut self.0).poll_write_vectored(cx, pieces);
             };
-            room.copy_from_slice(piece);
+            target.copy_from_slice(piece);
             end += piece.len();
         }
         self.poll_write(cx, &joined[..end])
@@ -62,8 +62,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Joining<S> {
     }
 }
 
-/// One timer of the runtime for all waits of a connection's task. hyper begins a wait for each request, and nearly all
-/// are given up long before their end. So the timer stays as it is until it goes off, and is set anew only then.
+/// One tokio timer for all waits of a connection. hyper starts a wait for each request, and cancels nearly all of them
+/// early. So a later deadline resets the timer only after it has fired.
 ///
 /// hyper has one wait for the idle time and the next head. From the first byte on, it lasts [`TRANSFER_MAX`] at most.
 #[derive(Clone)]

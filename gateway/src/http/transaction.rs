@@ -1,4 +1,4 @@
-//! A transaction in one request.
+//! Transactions over HTTP: one request each.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use super::json::{Item, Value, one_of};
 use super::kv::{expected, media_type, ttl};
 use super::problem::Problem;
-use super::request::Asked;
+use super::request::ApiRequest;
 
 /// Each key may be checked and changed.
 const OPERATIONS_MAX: usize = 2 * TRANSACTION_KEYS_MAX;
@@ -86,11 +86,11 @@ struct StepResult {
     responses((status = 200, description = "All of it was applied.", body = Applied),
         (status = 412, description = "A check did not hold. Nothing was applied.", body = Problem),
         (status = 504, description = "It may have been applied: all of it, or nothing.", body = Problem)))]
-pub(super) async fn commit(asked: Asked, body: axum::body::Body) -> Result<Json<Applied>, Problem> {
-    let (Transaction { operations }, _held) = asked.json(body, BYTES_MAX).await?;
-    asked.head.takes(&[])?;
-    let retried: Option<TransactionId> = asked.head.header("idempotency-key")?;
-    let mut commit = retried.into_iter().fold(asked.bucket("default")?.commit().until_written(), Commit::retry);
+pub(super) async fn commit(request: ApiRequest, body: axum::body::Body) -> Result<Json<Applied>, Problem> {
+    let (Transaction { operations }, _held) = request.json(body, BYTES_MAX).await?;
+    request.head.takes(&[])?;
+    let retried: Option<TransactionId> = request.head.header("idempotency-key")?;
+    let mut commit = retried.into_iter().fold(request.bucket("default")?.commit().until_written(), Commit::retry);
     let mut names = Vec::new();
     for mut step in operations {
         let bucket = step.bucket.take().unwrap_or_else(|| "default".to_owned());
@@ -99,10 +99,10 @@ pub(super) async fn commit(asked: Asked, body: axum::body::Body) -> Result<Json<
         names.push((bucket, key));
     }
     let committed = commit.await?;
-    let mut told = std::collections::BTreeSet::new();
+    let mut reported = std::collections::BTreeSet::new();
     let result = |name @ (bucket, key): &(String, Bytes)| {
-        // The values of a key are told once, however often it is named.
-        result(&committed.clone().bucket(bucket), key, told.insert(name.clone()))
+        // Return a key's values once, however many operations name it.
+        result(&committed.clone().bucket(bucket), key, reported.insert(name.clone()))
     };
     Ok(Json(Applied { transaction: committed.id().to_string(), results: names.iter().map(result).collect() }))
 }

@@ -1,4 +1,4 @@
-//! Following keys, as server-sent events.
+//! Watches, as server-sent events.
 
 use std::collections::HashSet;
 use std::hash::BuildHasher;
@@ -13,13 +13,13 @@ use quorate_server::Visit;
 
 use super::json::{Item, event, events};
 use super::problem::Problem;
-use super::request::{Asked, Named};
+use super::request::{ApiRequest, Named};
 use crate::pace::Pace;
 
-/// What a watch remembers of each key that it has told, beside some copies of the key.
+/// The memory that a watch needs for each reported key, beside some copies of the key.
 const KEY_BYTES: usize = 512;
 
-/// A watch takes its turns with the door's other work, and its memory is that of its connection.
+/// Paces a watch with the gateway's other tasks, and counts its memory as its connection's.
 #[derive(Debug)]
 struct Host {
     pace: Arc<Pace>,
@@ -50,21 +50,21 @@ impl WatchHost for Host {
     ),
     responses((status = 200, description = "The data of `key` is an Item.", content_type = "text/event-stream")),
 )]
-pub(super) async fn watch(asked: Asked) -> Result<Response, Problem> {
-    asked.head.takes(&["bucket", "key", "prefix"])?;
-    let bucket = asked.bucket(&asked.bucket_name()?)?;
-    let watch = match (asked.head.query_bytes("key"), asked.head.query_bytes("prefix")) {
+pub(super) async fn watch(request: ApiRequest) -> Result<Response, Problem> {
+    request.head.takes(&["bucket", "key", "prefix"])?;
+    let bucket = request.bucket(&request.bucket_name()?)?;
+    let watch = match (request.head.query_bytes("key"), request.head.query_bytes("prefix")) {
         (Some(key), None) => bucket.watch(key),
         (None, Some(prefix)) => bucket.watch_prefix(prefix),
         _ => return Err(Problem::invalid("give exactly one of key and prefix")),
     };
-    let host = Host { pace: Arc::clone(&asked.door().pace), visit: Arc::clone(&asked.caller.visit) };
+    let host = Host { pace: Arc::clone(&request.gateway().pace), visit: Arc::clone(&request.caller.visit) };
     let mut updates = watch.host(host).stream();
     let first = updates.next().await.transpose()?;
-    let (mut told, mut held, mut is_up_to_date) = (HashSet::new(), asked.caller.visit.hold(0), false);
+    let (mut reported, mut held, mut is_up_to_date) = (HashSet::new(), request.caller.visit.hold(0), false);
     Ok(events(iter(first.map(Ok)).chain(updates).map(move |update| match update {
         Ok(Update::Key(read)) => {
-            if told.len() < SESSION_KEYS_MAX && told.insert(told.hasher().hash_one(read.key())) {
+            if reported.len() < SESSION_KEYS_MAX && reported.insert(reported.hasher().hash_one(read.key())) {
                 held.grow(KEY_BYTES + 2 * read.key().len());
             }
             let mut item = Item::from(&read);

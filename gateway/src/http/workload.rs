@@ -1,7 +1,7 @@
-//! The workload of the console's page of faults: a comparison of levels that runs while somebody looks.
+//! Live workload for the console's fault page: it compares levels while the client reads the response.
 //!
-//! Each level has a key of its own. One writer counts it up, through one node. Beside each home replica sits a reader,
-//! which asks that node only. A read is *stale* if it shows less than was acknowledged before it began.
+//! Each level has its own key. One writer increments it, through one node. Each replica has a reader, which asks only
+//! that node. A read is *stale* if it shows less than was acknowledged before it began.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +21,7 @@ use utoipa::ToSchema;
 use super::cluster::names;
 use super::json::{event, events};
 use super::problem::Problem;
-use super::request::Asked;
+use super::request::ApiRequest;
 
 /// Workloads that a node runs at a time.
 pub(super) const WORKLOADS_MAX: usize = 8;
@@ -68,22 +68,23 @@ struct Counter {
 #[utoipa::path(post, path = "/v1/faults/workload", tag = "Faults", operation_id = "workload",
     params(("writer" = Option<String>, Query, description = "The node that gets the writes; this one by default.")),
     responses((status = 200, description = "The data of `probe` is a Probe.", content_type = "text/event-stream")))]
-pub(super) async fn run(asked: Asked) -> Result<Response, Problem> {
-    let door = asked.breaking()?;
-    let (writer, _) = door.member_named(&asked.head.query("writer")?.unwrap_or_else(|| door.node.id().to_string()))?;
+pub(super) async fn run(request: ApiRequest) -> Result<Response, Problem> {
+    let gateway = request.gateway_for_faults()?;
+    let (writer, _) =
+        gateway.member_named(&request.head.query("writer")?.unwrap_or_else(|| gateway.node.id().to_string()))?;
     let full = |_full| Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many workloads run already");
-    let place = Arc::clone(&door.workloads).try_acquire_owned().map_err(full)?;
-    door.client.refresh().await;
+    let permit = Arc::clone(&gateway.workloads).try_acquire_owned().map_err(full)?;
+    gateway.client.refresh().await;
     // One tag, so the same replicas for all levels. The writer's node is among them, if it holds anything.
-    let bucket = door.properties("default")?;
+    let bucket = gateway.properties("default")?;
     let draw = || format!("quorate-console:{{{:08x}}}:", rand::random::<u32>());
-    let homes = |prefix: &str| door.homes(&bucket, prefix.as_bytes()).1;
-    let prefix = (0..1_000).map(|_| draw()).find(|prefix| homes(prefix).contains(&writer)).unwrap_or_else(draw);
-    let mut readers = homes(&prefix);
+    let replicas_of = |prefix: &str| gateway.replicas_of(&bucket, prefix.as_bytes()).1;
+    let prefix = (0..1_000).map(|_| draw()).find(|prefix| replicas_of(prefix).contains(&writer)).unwrap_or_else(draw);
+    let mut readers = replicas_of(&prefix);
     readers.sort();
     let mut clients = Vec::new();
     for level in LEVELS {
-        let bucket = door.client.default_bucket().level(level).deadline(DEADLINE);
+        let bucket = gateway.client.default_bucket().level(level).deadline(DEADLINE);
         let counter = Arc::new(Counter { bucket, level, key: format!("{prefix}{level}"), acknowledged: 0.into() });
         for (node, writes) in readers.iter().map(|node| (*node, false)).chain([(writer, true)]) {
             let first = Instant::now() + if writes { Duration::ZERO } else { EVERY / 2 };
@@ -97,7 +98,7 @@ pub(super) async fn run(asked: Asked) -> Result<Response, Problem> {
     }
     let start = event("start", json!({ "writer": writer.to_string(), "readers": names(readers), "prefix": prefix }));
     Ok(events(iter([start]).chain(select_all(clients)).take_until(async move {
-        let _place = place;
+        let _permit = permit;
         sleep(LASTS).await;
     })))
 }

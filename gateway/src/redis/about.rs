@@ -1,4 +1,4 @@
-//! What the server tells of itself: `INFO`, `CONFIG GET`, `COMMAND`. Clients ask these when they connect.
+//! Server introspection: `INFO`, `CONFIG GET`, `COMMAND`. Clients send these when they connect.
 
 use bytes::Bytes;
 use quorate_protocol::limits::VALUE_BYTES_MAX;
@@ -13,7 +13,7 @@ use super::table::{self, Command, Run};
 /// The Redis version that we imitate. Clients choose their commands by it.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
 
-/// Most names or patterns in one question.
+/// Most names or patterns in one command.
 const NAMES_MAX: usize = 256;
 
 pub(super) fn info(session: &mut Session, args: &[Bytes]) -> Answer {
@@ -21,7 +21,7 @@ pub(super) fn info(session: &mut Session, args: &[Bytes]) -> Answer {
         "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\nserver_name:quorate\r\nquorate_version:{}\r\n\
          quorate_node:{}\r\nprocess_id:{}",
         env!("CARGO_PKG_VERSION"),
-        session.keys.door.node.id(),
+        session.keys.gateway.node.id(),
         std::process::id(),
     );
     let sections = [
@@ -38,7 +38,7 @@ pub(super) fn info(session: &mut Session, args: &[Bytes]) -> Answer {
 }
 
 pub(super) fn config(session: &mut Session, args: &[Bytes]) -> Answer {
-    let config = session.keys.door.node.config();
+    let config = session.keys.gateway.node.config();
     let mut settings = vec![
         ("save", Reply::bulk("")),
         ("appendonly", Reply::bulk("yes")),
@@ -55,7 +55,7 @@ pub(super) fn config(session: &mut Session, args: &[Bytes]) -> Answer {
 }
 
 pub(super) fn time(session: &mut Session, _: &[Bytes]) -> Answer {
-    let ms = session.keys.door.node.now_ms();
+    let ms = session.keys.gateway.node.now_ms();
     Ok(Reply::Array(vec![Reply::bulk(ms / 1_000), Reply::bulk(ms % 1_000 * 1_000)]))
 }
 
@@ -87,14 +87,14 @@ fn asked(args: &[Bytes]) -> Result<Vec<Option<&'static Command>>, Refusal> {
 
 /// Cluster clients learn from this which arguments are keys.
 fn described(command: &'static Command) -> Reply {
-    let (flag, places) = match command.run {
+    let (flag, positions) = match command.run {
         Run::Keys(OnKeys { does, shape, .. }) => {
-            let places = match shape {
+            let positions = match shape {
                 Shape::One => [1, 1, 1],
                 Shape::List | Shape::Sum => [1, -1, 1],
                 Shape::Pairs => [1, -1, 2],
             };
-            (Some(if does.writes() { "write" } else { "readonly" }), places)
+            (Some(if does.writes() { "write" } else { "readonly" }), positions)
         }
         _ if command.name == "watch" => (None, [1, -1, 1]),
         Run::Waits(_) if command.name.starts_with("quorate|") => (None, [2, 2, 1]),
@@ -102,7 +102,7 @@ fn described(command: &'static Command) -> Reply {
     };
     let flags = Reply::Set(flag.into_iter().map(Reply::Status).collect());
     let mut fields = vec![Reply::bulk(command.name), Reply::count(command.arity), flags];
-    fields.extend(places.map(Reply::Integer));
+    fields.extend(positions.map(Reply::Integer));
     // Categories, tips and key specifications.
     fields.extend(std::iter::repeat_n(Reply::Set(Vec::new()), 3));
     fields.push(Reply::Array(table::below(Some(command.name)).map(described).collect()));

@@ -1,4 +1,4 @@
-//! A Redis command on one key, without a Redis connection: for HTTP, the command line and the demo's prompt.
+//! Direct calls: a single-key Redis command without a connection, for HTTP, the command line and the demo's prompt.
 
 use std::time::UNIX_EPOCH;
 
@@ -12,12 +12,12 @@ use super::cell::Cell;
 use super::keys::{Does, OnKeys, counted, send};
 use super::reply::{Answer, Refusal, Reply};
 use super::table::{self, Run};
-use super::updates::{OVERTAKEN, PATIENCE, write_back};
+use super::updates::{CONTENDED, RETRY_TIMEOUT, write_back};
 
 /// What a command answers. In JSON, bytes that are no text are `{"base64": ..}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// There is no such thing.
+    /// Redis's nil.
     Nothing,
     /// A count, or a sum.
     Number(i64),
@@ -76,7 +76,7 @@ async fn run(bucket: &Bucket, OnKeys { step, does, .. }: OnKeys, key: &Bytes, ar
         Does::Add(sign) => counted(sign, args).ok(),
         Does::Write | Does::Append | Does::Merge => {
             let since = Instant::now();
-            while since.elapsed() < PATIENCE {
+            while since.elapsed() < RETRY_TIMEOUT {
                 let (begun, read) = (Instant::now(), bucket.get(key).level(Level::Linearizable).await?);
                 let mut cell = cell(read.siblings());
                 let (answer, by_node) = (step(&mut cell, args), cell.by_node.take());
@@ -88,7 +88,7 @@ async fn run(bucket: &Bucket, OnKeys { step, does, .. }: OnKeys, key: &Bytes, ar
                 }
                 sleep(begun.elapsed().mul_f64(rand::random())).await;
             }
-            return Ok(Err(OVERTAKEN));
+            return Ok(Err(CONTENDED));
         }
     };
     match edit {

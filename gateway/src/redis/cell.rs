@@ -1,7 +1,7 @@
-//! One key as a command sees it.
+//! Cell: an in-memory copy of one key, on which commands run.
 //!
-//! What a command does to a key is written once, as a pure function of a [`Cell`]. The cell notes whether the function
-//! looked at what was there and whether it changed it. That tells which request the command needs.
+//! Each command is written once, as a pure function of a [`Cell`]. The cell records whether the function read it and
+//! whether it wrote it. That decides which request the command needs.
 
 use bytes::Bytes;
 use quorate_client::{Body, Collection, Command, Commit, Inapplicable, Kind};
@@ -13,16 +13,16 @@ use quorate_protocol::{Actor, Dot, Siblings};
 
 use super::reply::{Answer, Refusal, Reply};
 
-/// Most bytes of a collection that one cell goes through for its changes. Nothing else runs on its thread meanwhile.
+/// Most bytes of a collection that one cell's edits may process. They block the thread meanwhile.
 const WORK_BYTES_MAX: usize = 32 << 20;
 
-/// An entry is as much work as so many bytes.
+/// The cost of one entry, counted in bytes.
 const ENTRY_WORK_BYTES: usize = 256;
 
 /// What a command does to a key, given its arguments behind the key. If it fails, it has changed nothing.
 pub(super) type Step = fn(&mut Cell, &[Bytes]) -> Answer;
 
-/// A command that nodes can run by themselves, and what makes the answer of its result.
+/// A command that a node can run itself, and the function that turns its result into a reply.
 #[derive(Clone, Debug)]
 pub(super) struct Edit(pub(super) Command, pub(super) fn(Bytes) -> Reply);
 
@@ -31,9 +31,9 @@ pub(super) struct Cell {
     body: Body,
     /// The commands that have changed it. None if something else has.
     commands: Option<Vec<Command>>,
-    /// The bytes that those have gone through.
+    /// The bytes that its edits have processed.
     pub(super) work: usize,
-    /// What a node can do in place of the last step, whatever the key holds.
+    /// An edit that a node can run instead of the last step, whatever the key holds.
     pub(super) by_node: Option<Edit>,
     /// In milliseconds since 1970.
     pub(super) now_ms: i64,
@@ -85,12 +85,12 @@ impl Cell {
         self.read().expires_ms().map(signed)
     }
 
-    /// Puts a value in place of all that is there.
+    /// Replaces the value and its expiry.
     pub(super) fn set(&mut self, value: Bytes, expires_ms: Option<i64>) {
         self.write_until(&Body::Value(value), expires_ms);
     }
 
-    /// Puts a value that expires when the one before it does.
+    /// Replaces the value and keeps its expiry.
     pub(super) fn modify(&mut self, value: impl Into<Bytes>) {
         (self.body, self.commands, self.was_written) = (self.read().holding(value.into()), None, true);
     }
@@ -103,7 +103,7 @@ impl Cell {
         }
     }
 
-    /// Deletes what is there. False if that is nothing.
+    /// Deletes the value. False if there is none.
     pub(super) fn delete(&mut self) -> bool {
         let exists = self.exists();
         if exists {
@@ -130,13 +130,13 @@ impl Cell {
         Ok(reply(edited.result))
     }
 
-    /// The commands that make the key what it is now, if nodes take them as one operation. Unlike its whole body, they
-    /// leave alone what others change meanwhile below `linearizable`.
+    /// The commands that have changed the cell, if they fit into one operation. Unlike a write of the whole body, they
+    /// preserve concurrent eventual changes.
     pub(super) fn commands(&self) -> Option<&[Command]> {
         self.commands.as_deref().filter(|commands| check_commands(commands).is_ok())
     }
 
-    /// Has a transaction make the key what it is now.
+    /// Adds the cell's changes to a transaction.
     pub(super) fn write(self, commit: Commit, key: &[u8]) -> Commit {
         match self.commands() {
             Some(commands) => commands.iter().fold(commit, |commit, command| commit.edit(key, command.clone())),

@@ -1,6 +1,6 @@
-//! The ring as Redis Cluster clients read it.
+//! Redis Cluster slot map, derived from the ring.
 //!
-//! Our slots are theirs. Every node that answers is shown as a master, with the slots of which it is the first home
+//! Quorate has the same slots. Every node that answers is shown as a master, with the slots of which it is the first
 //! replica that answers. The Rust client sends its linearizable operations there too. Any node serves any key, so a
 //! client with an old map is only slower.
 //!
@@ -14,11 +14,11 @@ use quorate_client::{Doors, Level, NodeId};
 use quorate_ring::{PartitionId, PlacementTable, SLOTS, slot_of};
 use quorate_rpc::kv::Local;
 
-use super::Door;
+use super::Gateway;
 use super::redirect::CUT_OFF;
 use super::reply::{Answer, Refusal, Reply};
 use super::session::Session;
-use crate::cached::soon;
+use crate::cached::with_timeout;
 
 pub(super) struct Master {
     node: NodeId,
@@ -30,8 +30,8 @@ pub(super) struct Master {
 
 impl Master {
     /// Without slots. None if the node has no listener with this level: a client must not change its level by routing.
-    pub(super) fn new(node: NodeId, doors: &Doors, listener_level: Option<Level>) -> Option<Self> {
-        let (_, address) = doors.redis.iter().find(|(level, _)| *level == listener_level)?;
+    pub(super) fn new(node: NodeId, listeners: &Doors, listener_level: Option<Level>) -> Option<Self> {
+        let (_, address) = listeners.redis.iter().find(|(level, _)| *level == listener_level)?;
         let (host, port) = address.rsplit_once(':')?;
         Some(Self { node, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()?, slots: Vec::new() })
     }
@@ -42,35 +42,36 @@ pub(super) fn in_order(table: &PlacementTable, partition: PartitionId) -> impl I
     table.preference_list(partition).iter().chain(table.walk(partition).iter().copied())
 }
 
-async fn addresses(door: &Door) -> Vec<(NodeId, Doors)> {
-    door.client.refresh().await;
-    let ask = |node| async move { Some((node, soon(door.client.doors_of(node)).await?)) };
-    let asked: Vec<_> = door.client.nodes().into_iter().filter(|node| door.node.reaches(*node)).map(ask).collect();
-    let told: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-    door.members.doors.lock().extend(told.clone());
-    told
+async fn addresses(gateway: &Gateway) -> Vec<(NodeId, Doors)> {
+    gateway.client.refresh().await;
+    let ask = |node| async move { Some((node, with_timeout(gateway.client.doors_of(node)).await?)) };
+    let asked: Vec<_> =
+        gateway.client.nodes().into_iter().filter(|node| gateway.node.reaches(*node)).map(ask).collect();
+    let addresses: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+    gateway.members.addresses.lock().extend(addresses.clone());
+    addresses
 }
 
 /// The nodes that listen at the level of this connection's listener.
 async fn masters(session: &Session) -> Result<Vec<Master>, Refusal> {
-    let door = &session.keys.door;
-    let addresses = door.addresses.or(addresses(door)).await;
-    let reached = addresses.iter().filter(|(node, _)| door.node.reaches(*node));
+    let gateway = &session.keys.gateway;
+    let addresses = gateway.addresses.or(addresses(gateway)).await;
+    let reached = addresses.iter().filter(|(node, _)| gateway.node.reaches(*node));
     let mut masters: Vec<Master> =
-        reached.filter_map(|(node, doors)| Master::new(*node, doors, session.listener_level)).collect();
-    let (reached, is_cut_off) = (masters.len(), door.is_cut_off());
-    let (ring, replicas) = (door.client.ring(), door.rule(session.keys.bucket.name(), |rules| rules.replicas));
+        reached.filter_map(|(node, listeners)| Master::new(*node, listeners, session.listener_level)).collect();
+    let (reached, is_cut_off) = (masters.len(), gateway.is_cut_off());
+    let (ring, replicas) = (gateway.client.ring(), gateway.rule(session.keys.bucket.name(), |rules| rules.replicas));
     let table = replicas.and_then(|replicas| ring.nearest_table(replicas)).filter(|_| !masters.is_empty());
     let table = table.ok_or(Refusal::new("CLUSTERDOWN this node is no member, or the bucket does not exist"))?;
     for partition in ring.partitions().iter() {
-        let place = |masters: &[Master], node| masters.iter().position(|master| master.node == node);
+        let index_of = |masters: &[Master], node| masters.iter().position(|master| master.node == node);
         let first = if is_cut_off && let Some(other) = session.other_master(partition)? {
-            place(&masters, other.node).unwrap_or_else(|| {
+            index_of(&masters, other.node).unwrap_or_else(|| {
                 masters.push(other);
                 masters.len() - 1
             })
         } else {
-            in_order(table, partition).find_map(|node| place(&masters[..reached], node)).unwrap_or(0)
+            in_order(table, partition).find_map(|node| index_of(&masters[..reached], node)).unwrap_or(0)
         };
         let (ranges, slots) = (&mut masters[first].slots, ring.partitions().slots(partition));
         match ranges.last_mut() {
@@ -92,16 +93,16 @@ pub(super) async fn slots(session: &mut Session, _: &[Bytes]) -> Answer {
     let mut ranges: Vec<_> =
         masters.iter().flat_map(|master| master.slots.iter().map(move |range| (*range, master))).collect();
     ranges.sort_by_key(|(range, _)| *range);
-    let told = |([first, last], master): ([u16; 2], &Master)| {
+    let describe = |([first, last], master): ([u16; 2], &Master)| {
         let master = vec![Reply::bulk(&master.host), Reply::count(master.port), Reply::bulk(id(master.node))];
         Reply::Array(vec![Reply::count(first), Reply::count(last), Reply::Array(master)])
     };
-    Ok(Reply::Array(ranges.into_iter().map(told).collect()))
+    Ok(Reply::Array(ranges.into_iter().map(describe).collect()))
 }
 
 pub(super) async fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
     session.routing.has_map = true;
-    let told = |Master { node, host, port, slots }| {
+    let describe = |Master { node, host, port, slots }| {
         let node = Reply::Map(vec![
             ("id", Reply::bulk(id(node))),
             ("port", Reply::count(port)),
@@ -114,13 +115,13 @@ pub(super) async fn shards(session: &mut Session, _: &[Bytes]) -> Answer {
         let slots = Reply::Array(slots.into_iter().flatten().map(Reply::count).collect());
         Reply::Map(vec![("slots", slots), ("nodes", Reply::Array(vec![node]))])
     };
-    Ok(Reply::Array(masters(session).await?.into_iter().map(told).collect()))
+    Ok(Reply::Array(masters(session).await?.into_iter().map(describe).collect()))
 }
 
 pub(super) async fn nodes(session: &mut Session, _: &[Bytes]) -> Answer {
     let mut text = String::new();
     for Master { node, host, port, slots } in masters(session).await? {
-        let myself = if node == session.keys.door.node.id() { "myself," } else { "" };
+        let myself = if node == session.keys.gateway.node.id() { "myself," } else { "" };
         let slots: String = slots.iter().map(|[first, last]| format!(" {first}-{last}")).collect();
         writeln!(text, "{} {host}:{port}@0 {myself}master - 0 0 {} connected{slots}", id(node), node.0)
             .expect("a string takes everything");
@@ -129,14 +130,14 @@ pub(super) async fn nodes(session: &mut Session, _: &[Bytes]) -> Answer {
 }
 
 pub(super) async fn info(session: &mut Session, _: &[Bytes]) -> Answer {
-    let door = &session.keys.door;
+    let gateway = &session.keys.gateway;
     let count = match masters(session).await {
-        Err(refusal) if refusal == CUT_OFF => door.client.nodes().len(),
+        Err(refusal) if refusal == CUT_OFF => gateway.client.nodes().len(),
         masters => masters?.len(),
     };
-    let (epoch, is_cut_off) = (door.client.ring().epoch().0, door.is_cut_off());
+    let (epoch, is_cut_off) = (gateway.client.ring().epoch().0, gateway.is_cut_off());
     let fails = |partition: &PartitionId| is_cut_off && !matches!(session.other_master(*partition), Ok(None));
-    let failed: usize = door.partitions.iter().filter(fails).map(|it| door.partitions.slots(it).len()).sum();
+    let failed: usize = gateway.partitions.iter().filter(fails).map(|it| gateway.partitions.slots(it).len()).sum();
     let (state, served) = (if failed == 0 { "ok" } else { "fail" }, usize::from(SLOTS) - failed);
     Ok(Reply::Text(format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{served}\r\n\
@@ -146,7 +147,7 @@ pub(super) async fn info(session: &mut Session, _: &[Bytes]) -> Answer {
 }
 
 pub(super) fn my_id(session: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::bulk(id(session.keys.door.node.id())))
+    Ok(Reply::bulk(id(session.keys.gateway.node.id())))
 }
 
 pub(super) fn keyslot(args: &[Bytes]) -> Answer {

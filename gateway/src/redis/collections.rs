@@ -1,4 +1,4 @@
-//! What the commands of hashes, sets and lists do to a key, and what they share with [sorted sets](super::sorted).
+//! Collection commands: hashes, sets and lists, and the helpers that [sorted sets](super::sorted) share.
 
 use std::collections::HashMap;
 
@@ -10,7 +10,7 @@ use super::cell::{Cell, Edit};
 use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer, option};
 use super::{float, glob, sorted};
 
-/// Most bytes of a pattern times those of the names that it is tried on.
+/// The limit on a pattern's length times the size of the collection that it filters.
 const MATCH_WORK_MAX: usize = 32 << 20;
 
 pub(super) type Planned = Result<Edit, Refusal>;
@@ -33,7 +33,7 @@ pub(super) fn len(cell: &mut Cell, kind: Kind) -> Answer {
     Ok(Reply::count(cell.collection(kind)?.entries().len()))
 }
 
-/// Answers of the entry of one name.
+/// Builds a reply from the entry with this name.
 pub(super) fn one(cell: &mut Cell, kind: Kind, name: &[u8], reply: fn(Option<&[Bytes]>) -> Reply) -> Answer {
     Ok(reply(cell.collection(kind)?.find(name)))
 }
@@ -149,7 +149,7 @@ pub(super) fn push(end: End, args: &[Bytes]) -> Planned {
     Ok(Edit(Command::Push(end, args.to_vec()), number))
 }
 
-/// `LPOP` and `RPOP`. Popping none is no command: see [`list_pop_step`].
+/// `LPOP` and `RPOP`. A count of 0 makes no edit: see [`list_pop_step`].
 pub(super) fn list_pop(end: End, args: &[Bytes]) -> Planned {
     if args.len() > 1 || args == ["0"] {
         return Err(Refusal::arity(if end == End::Front { "lpop" } else { "rpop" }));
@@ -188,7 +188,7 @@ pub(super) fn lset(args: &[Bytes]) -> Planned {
     Ok(Edit(Command::Set(integer(&args[0])?, args[1].clone()), |_| OK))
 }
 
-/// Redis looks at the key before it looks at the index.
+/// Redis checks the key before the index.
 pub(super) fn lset_step(cell: &mut Cell, args: &[Bytes]) -> Answer {
     if cell.collection(Kind::List)?.words.is_empty() {
         return Err(Inapplicable::NoSuchKey.into());

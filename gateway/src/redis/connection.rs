@@ -1,11 +1,11 @@
-//! One connection: commands in, answers out in the same order.
+//! Redis connection: runs pipelined commands, and replies in their order.
 //!
 //! **Rules.**
 //! - *Upon a command on one key*: begin it beside those that run, unless one of them has the same key. So a pipeline
 //!   shares syncs, and a command begins when the one before it on its key is answered.
 //! - *Upon any other command*: wait for all that run, then run it alone.
 //! - *Upon a client that sends and does not read*, as many do with a pipeline: go on until [`UNSENT_BYTES_MAX`] wait.
-//! - All that is held counts as the memory of the connection, which the node closes when memory gets scarce.
+//! - All buffers count as the connection's memory. The node closes the connection when memory gets scarce.
 
 use std::future::poll_fn;
 use std::io;
@@ -35,13 +35,13 @@ use super::table::{self, Run};
 /// Commands of one connection that run at a time.
 const RUNNING_MAX: usize = 64;
 
-/// What a running command takes beside its arguments.
+/// The memory of a running command, without its arguments.
 const RUNNING_BYTES: usize = 4 << 10;
 
-/// With so many bytes of answers unread, no further command is begun.
+/// The connection starts no command while this many bytes of replies are unsent.
 const UNSENT_BYTES_MAX: usize = 32 << 20;
 
-/// What is read at a time. A buffer that is much larger than needed is given back.
+/// The size of one read. A buffer that is much larger than needed is freed.
 const READ_BYTES: usize = 16 << 10;
 
 /// How long a command may take to arrive, and the last answers to leave.
@@ -80,9 +80,9 @@ async fn close(mut stream: Stream, mut output: Output) -> io::Result<()> {
 }
 
 impl Connection {
-    /// Writes answers until there may be something to do.
+    /// Writes replies until input arrives, or until a full output buffer has space again.
     async fn transfer(&mut self, stream: &mut Stream) -> io::Result<()> {
-        let (was_full, due) = (!self.has_room(), self.due);
+        let (was_full, due) = (!self.has_space(), self.due);
         let transferred = poll_fn(|cx| self.poll_transfer(cx, Pin::new(stream), was_full));
         match due {
             Some(due) => timeout_at(due, transferred).await?,
@@ -101,7 +101,7 @@ impl Connection {
         {
             self.output.advance(written?);
         }
-        // TLS may keep back what it has taken.
+        // TLS may buffer what was written.
         let _may_go_on_later = stream.as_mut().poll_flush(cx)?;
         if self.input.len() < READ_BYTES && self.input.try_reclaim(4 * READ_BYTES) {
             self.input = BytesMut::from(&self.input[..]);
@@ -109,13 +109,13 @@ impl Connection {
         self.input.reserve(READ_BYTES);
         self.count_memory();
         if was_full {
-            return if self.has_room() { Poll::Ready(Ok(())) } else { Poll::Pending };
+            return if self.has_space() { Poll::Ready(Ok(())) } else { Poll::Pending };
         }
         self.session.is_over = ready!(pin!(stream.read_buf(&mut self.input)).poll(cx))? == 0;
         Poll::Ready(Ok(()))
     }
 
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         self.output.bytes() < UNSENT_BYTES_MAX
     }
 
@@ -126,12 +126,12 @@ impl Connection {
 
     /// Answers all commands that have arrived.
     async fn work(&mut self) {
-        let (mut busy, mut was_stranger) = (None, false);
-        while self.has_room() && !self.session.is_over {
+        let (mut busy, mut was_anonymous) = (None, false);
+        while self.has_space() && !self.session.is_over {
             let Some(parsed) = self.parser.next(&mut self.input).transpose() else { break };
-            // Who has not logged in is the first to lose its place.
+            // The node first evicts connections that have no login.
             let is_logged_in = self.session.is_logged_in();
-            was_stranger |= !is_logged_in;
+            was_anonymous |= !is_logged_in;
             if is_logged_in {
                 busy.get_or_insert_with(|| self.session.keys.visit.asks());
             }
@@ -149,7 +149,7 @@ impl Connection {
             }
             consume_budget().await;
         }
-        if was_stranger && self.session.is_logged_in() {
+        if was_anonymous && self.session.is_logged_in() {
             drop(self.session.keys.visit.asks());
         }
         self.finish().await;
@@ -157,7 +157,7 @@ impl Connection {
         self.due = self.parser.is_within_command().then(due);
     }
 
-    /// Begins a command, or says why it is not even begun.
+    /// Starts a command. An error means that it was refused before it started.
     async fn begin(&mut self, words: Vec<Bytes>, is_logged_in: bool) -> Result<(), Refusal> {
         let (command, args) = table::find(words)?;
         if !is_logged_in && !command.needs_no_login() {
@@ -204,7 +204,7 @@ impl Connection {
             let _held = held;
             keys.run_held(command, &args).await
         });
-        // What this node's own replica can answer is answered at once.
+        // A read from the local replica may finish at the first poll.
         if self.running.is_empty()
             && let Poll::Ready((answer, _held)) = poll!(&mut run)
         {

@@ -1,4 +1,4 @@
-//! What the commands of expiry do to a key.
+//! Expiry commands: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use bytes::Bytes;
 use quorate_client::Command;
@@ -25,7 +25,7 @@ impl Unit {
         units.into_iter().find_map(|(known, unit)| (known == name).then_some(unit))
     }
 
-    /// The time that an argument above zero says, in milliseconds since 1970.
+    /// Converts a positive time argument to milliseconds since 1970.
     pub(super) fn positive(self, cell: &Cell, number: &[u8], command: &str) -> Result<i64, Refusal> {
         let number = integer(number)?;
         self.at_ms(cell, number).filter(|_| number > 0).ok_or_else(|| invalid(command))
@@ -47,8 +47,8 @@ fn invalid(command: &str) -> Refusal {
 pub(super) fn expire(cell: &mut Cell, args: &[Bytes], unit: Unit, command: &str) -> Answer {
     let mut given = [false; 4];
     for word in &args[1..] {
-        let place = ["nx", "xx", "gt", "lt"].iter().position(|name| *name == option(word));
-        given[place.ok_or_else(|| format!("ERR Unsupported option {}", shown(word)))?] = true;
+        let index = ["nx", "xx", "gt", "lt"].iter().position(|name| *name == option(word));
+        given[index.ok_or_else(|| format!("ERR Unsupported option {}", shown(word)))?] = true;
     }
     let [nx, xx, gt, lt] = given;
     if nx && (xx || gt || lt) {

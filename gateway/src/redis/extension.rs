@@ -1,4 +1,4 @@
-//! `QUORATE`: what Redis has no command for. Levels, siblings, contexts, tokens, and what became of an operation.
+//! `QUORATE` extension commands: levels, siblings, contexts, tokens, and resolving an unknown outcome.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use super::session::Session;
 pub(super) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
     session.level = match args {
         [] => {
-            let of_bucket = session.keys.door.rule(session.keys.bucket.name(), |rules| rules.level);
+            let of_bucket = session.keys.gateway.rule(session.keys.bucket.name(), |rules| rules.level);
             return Ok(session.level.or(of_bucket).map_or(Reply::Nil, Reply::bulk));
         }
         [level] if option(level) == "default" => session.listener_level,
@@ -25,7 +25,7 @@ pub(super) fn level(session: &mut Session, args: &[Bytes]) -> Answer {
 
 pub(super) async fn get(session: &mut Session, args: &[Bytes]) -> Answer {
     let bucket = to_read(session, &args[1..])?;
-    Ok(Reply::value(session.keys.door.cell(bucket.name(), bucket.get(&args[0]).await?.siblings())?.value()?))
+    Ok(Reply::value(session.keys.gateway.cell(bucket.name(), bucket.get(&args[0]).await?.siblings())?.value()?))
 }
 
 pub(super) async fn siblings(session: &mut Session, args: &[Bytes]) -> Answer {
@@ -66,7 +66,7 @@ async fn write(session: &Session, key: &Bytes, body: Body, args: &[Bytes]) -> An
 pub(super) async fn cas(session: &mut Session, args: &[Bytes]) -> Answer {
     let expect = if option(&args[1]) == "absent" { Expect::Absent } else { Expect::Token(parsed(&shown(&args[1]))?) };
     let cas = session.keys.bucket.cas(&args[0]).expect(expect).set(args[2].clone()).await?;
-    session.keys.door.recent.note(&args[0]);
+    session.keys.gateway.recent.note(&args[0]);
     match cas {
         Cas::Applied { token } => Ok(Reply::bulk(token)),
         Cas::Conflict { current } => Err(format!("CONFLICT {} is the key's token; not applied", current.token).into()),

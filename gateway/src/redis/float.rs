@@ -1,12 +1,12 @@
-//! Fractions, read and printed as Redis does. For `INCRBYFLOAT` it adds with the 80 bits of an x86 `long double` and
-//! prints 17 decimals, so that 0.1 and 0.2 make 0.3. The same is done here, on any processor.
+//! Floating-point numbers, parsed and printed as Redis does. For `INCRBYFLOAT` it adds with the 80 bits of an x86 `long
+//! double` and prints 17 decimals, so that 0.1 and 0.2 make 0.3. The same is done here, on any processor.
 
 use rustc_apfloat::Float;
 use rustc_apfloat::ieee::X87DoubleExtended as Extended;
 
 use super::reply::Refusal;
 
-/// Only the range of `f64` is taken, which fits into this. Thousands of digits take tens of milliseconds.
+/// Enough for the range of `f64`, the only one accepted. Thousands of digits would take tens of milliseconds.
 const TEXT_BYTES_MAX: usize = 400;
 
 const DECIMALS: usize = 17;

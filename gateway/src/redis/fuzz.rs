@@ -1,4 +1,4 @@
-//! Everything of this door that needs no node, on any bytes. The fuzz target and a test call it.
+//! Fuzzing: feeds arbitrary bytes to all of this gateway that needs no node. The fuzz target and a test call it.
 
 use bytes::BytesMut;
 use quorate_client::Body;

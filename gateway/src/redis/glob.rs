@@ -1,4 +1,4 @@
-//! The patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a byte that means itself.
+//! Glob patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a byte that means itself.
 
 /// Takes at most as many steps as the product of both lengths.
 pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {

@@ -1,4 +1,4 @@
-//! Running a command on its keys: as a read, as a write, or linearizably if it is both.
+//! Key commands: each runs as a read, as a write, or linearizably if it is both.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::replica::record::WriteMode;
 use quorate_server::{Room, Visit};
 
-use super::Door;
+use super::Gateway;
 use super::cell::{Cell, Edit, Step};
 use super::collections::{Planned, number};
 use super::reply::{Answer, NO_INTEGER, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG, integer};
@@ -43,7 +43,7 @@ pub(super) enum Does {
     Append,
     /// Changes a collection, which nodes do at any level. If the arguments make no such change, it only reads.
     Edit(fn(&[Bytes]) -> Planned),
-    /// Writes. At a weak level, of a collection or a count, what it has read there is enough.
+    /// Writes. At a weak level, an eventual read suffices if the key holds a collection or a merging counter.
     Merge,
 }
 
@@ -99,12 +99,12 @@ impl OnKeys {
     }
 }
 
-/// Where the commands of a connection go at present.
+/// A connection's current bucket, level and login.
 pub(super) struct Keys {
-    pub(super) door: Arc<Door>,
+    pub(super) gateway: Arc<Gateway>,
     /// The level in force; that of the bucket if absent.
     pub(super) level: Option<Level>,
-    /// Whose the bucket is: each login has a client of its own.
+    /// The client behind `bucket`. Each login has its own.
     pub(super) client: ClientId,
     pub(super) user: Option<UserName>,
     /// At that level.
@@ -123,7 +123,7 @@ impl Keys {
             parts.sort_by_key(|part| &part[0]);
             parts.dedup_by_key(|part| &part[0]);
         }
-        let run = |place: usize| self.run_held(command, parts[place]);
+        let run = |index: usize| self.run_held(command, parts[index]);
         let mut answers = iter(0..parts.len()).map(run).buffered(AT_ONCE_MAX);
         let (mut replies, mut held) = (Vec::new(), self.visit.hold(0));
         while let Some((answer, _held)) = answers.next().await {
@@ -144,12 +144,12 @@ impl Keys {
         (answer, held)
     }
 
-    /// At the level at which a key is read now, or all keys are, see [`super::recent`].
+    /// The bucket, at the level for reading `key` now, or all keys if None. See [`super::recent`].
     pub(super) fn bucket_for(&self, key: Option<&[u8]>) -> Cow<'_, Bucket> {
         let is_raised = self.level.is_none_or(|level| level == Level::Quorum)
-            && self.door.recent.has(key)
-            && self.door.node.layout().version() < ProtocolVersion::V19
-            && self.level.or_else(|| self.door.rule(self.bucket.name(), |rules| rules.level)) == Some(Level::Quorum);
+            && self.gateway.recent.has(key)
+            && self.gateway.node.layout().version() < ProtocolVersion::V19
+            && self.level.or_else(|| self.gateway.rule(self.bucket.name(), |rules| rules.level)) == Some(Level::Quorum);
         if is_raised { Cow::Owned(self.bucket.clone().level(Level::Linearizable)) } else { Cow::Borrowed(&self.bucket) }
     }
 
@@ -165,11 +165,11 @@ impl Keys {
             Does::Add(sign) => self.change_blindly(key, Blind::Add(amount(sign, args)?)).await?.map(Reply::Integer),
             Does::Append => match self.bucket.append(key, args[0].clone()).await {
                 Err(error) if is_inapplicable(&error) => None,
-                length => Some(Reply::count(length.inspect(|_| self.door.recent.note(key))?)),
+                length => Some(Reply::count(length.inspect(|_| self.gateway.recent.note(key))?)),
             },
             Does::Write => {
-                // A trial shows whether the command depends on what is there.
-                let mut trial = Cell::new(Body::Tombstone, self.door.node.now_ms());
+                // A dry run shows whether the command depends on the current value.
+                let mut trial = Cell::new(Body::Tombstone, self.gateway.node.now_ms());
                 let answer = step(&mut trial, args);
                 if !trial.was_read {
                     if trial.was_written {
@@ -185,8 +185,8 @@ impl Keys {
         }
         // The step deals with siblings, and knows the errors of Redis.
         let by_node = {
-            // It may become large, so it must not wait with the command.
-            let mut trial = Cell::new(Body::Tombstone, self.door.node.now_ms());
+            // The cell may become large, so drop it before the command waits.
+            let mut trial = Cell::new(Body::Tombstone, self.gateway.node.now_ms());
             step(&mut trial, args).ok().and(trial.by_node)
         };
         let args = args.to_vec();
@@ -195,34 +195,34 @@ impl Keys {
 
     async fn read(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Answer {
         let read = self.bucket_for(Some(key)).get(key).await?;
-        step(&mut self.door.cell(self.bucket.name(), read.siblings())?, args)
+        step(&mut self.gateway.cell(self.bucket.name(), read.siblings())?, args)
     }
 
     async fn edit(&self, key: &Bytes, edit: Edit) -> Answer {
         let (answer, is_linearizable) = send(&self.bucket_for(Some(key)), key, edit).await?;
         if is_linearizable {
-            self.door.recent.note(key);
+            self.gateway.recent.note(key);
         }
         answer
     }
 
     fn merges_counts(&self) -> bool {
-        self.door.rule(self.bucket.name(), |rules| rules.counts) == Some(Counts::Merge)
+        self.gateway.rule(self.bucket.name(), |rules| rules.counts) == Some(Counts::Merge)
     }
 
     /// See [`Does::Merge`]. None if it has to be linearizable.
     async fn merge(&self, step: Step, key: &Bytes, args: &[Bytes]) -> Result<Option<Reply>, Refusal> {
-        let rules = self.door.rule(self.bucket.name(), |rules| {
+        let rules = self.gateway.rule(self.bucket.name(), |rules| {
             (self.level.unwrap_or(rules.level), rules.blind_writes && rules.write_mode == WriteMode::Mixed)
         });
         let Some((level, true)) = rules.filter(|(level, _)| !level.is_strict()) else { return Ok(None) };
         let read = self.bucket.get(key).level(if level == Level::Any { Level::One } else { level }).await?;
-        let mut cell = self.door.cell(self.bucket.name(), read.siblings())?;
+        let mut cell = self.gateway.cell(self.bucket.name(), read.siblings())?;
         let is_count = self.merges_counts() && cell.value().is_ok_and(|it| it.is_some_and(|it| integer(&it).is_ok()));
         let is_collection = cell.kind().is_some();
         let reply = step(&mut cell, args)?;
         drop(read);
-        let _room = self.door.room(cell.bytes() + reply.bytes())?;
+        let _reservation = self.gateway.reserve_memory(cell.bytes() + reply.bytes())?;
         match (cell.exists(), cell.commands()) {
             (_, Some([])) if is_collection => {}
             (_, Some([command])) => _ = self.bucket.edit(key, command.clone()).await?,
@@ -259,14 +259,14 @@ pub(super) fn is_inapplicable(error: &Error) -> bool {
         && error.outcome() == quorate_client::Outcome::NotApplied
 }
 
-impl Door {
-    /// One of the rules of a bucket, if that exists.
+impl Gateway {
+    /// A property of a bucket. None if there is no such bucket.
     pub(super) fn rule<T>(&self, bucket: &str, rule: impl FnOnce(&BucketProperties) -> T) -> Option<T> {
         self.node.layout().buckets().values().find(|rules| rules.name.as_str() == bucket).map(rule)
     }
 
-    /// Memory for cells and replies while their write is under way. A command of a few bytes can make a large value.
-    pub(super) fn room(&self, bytes: usize) -> Result<Room, Refusal> {
+    /// Reserves memory for cells and replies during their write. A command of a few bytes can make a large value.
+    pub(super) fn reserve_memory(&self, bytes: usize) -> Result<Room, Refusal> {
         self.node
             .room(bytes)
             .ok_or(Refusal::new("OVERLOADED too many large values are being changed; not applied, try again"))

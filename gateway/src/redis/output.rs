@@ -1,4 +1,4 @@
-//! Answers that wait for their reader, in pieces: memory comes back as they are read.
+//! Output buffer: unsent replies, in chunks that are freed as the client reads them.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use bytes::{Buf, BytesMut};
 
 use super::reply::Reply;
 
-/// A piece that has so many bytes takes no further answer.
+/// A chunk of this size takes no further reply.
 const PIECE_BYTES: usize = 32 << 10;
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl Output {
         self.full.front().map_or(&self.last, |(piece, _)| piece)
     }
 
-    /// So many bytes of that were written.
+    /// Drops the first `written` bytes of [`Self::next`].
     pub(super) fn advance(&mut self, written: usize) {
         match self.full.front_mut() {
             None => self.last.advance(written),

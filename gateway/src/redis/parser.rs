@@ -1,4 +1,4 @@
-//! Commands from bytes.
+//! RESP parser: turns bytes into commands.
 //!
 //! **Promise.** Memory is taken only for bytes that have arrived, never for a length that is announced. A command is a
 //! flat list of words, so there is no depth to limit. One that is too large is skipped, and the connection goes on.
@@ -23,7 +23,7 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 const ANNOUNCED_BYTES_MAX: usize = 512 << 20;
 const ANNOUNCED_WORDS_MAX: i64 = i32::MAX as i64;
 
-/// What has arrived whole.
+/// A completely received command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Parsed {
     /// Its name and its arguments.
@@ -31,7 +31,7 @@ pub(super) enum Parsed {
     TooLarge,
 }
 
-/// The bytes are no command, and nobody can say where the next one begins.
+/// A protocol error. The parser cannot find the start of the next command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
     #[error("invalid multibulk length")]
@@ -53,12 +53,12 @@ pub(super) enum Malformed {
 pub(super) struct Parser {
     words: Vec<Bytes>,
     words_left: i64,
-    /// What is still to come of a word whose length was read, with its line end.
+    /// The remaining bytes of the current word, with its line end.
     bytes_left: Option<usize>,
     /// Memory of `words`.
     bytes: usize,
     is_too_large: bool,
-    /// So many bytes of the input have no line end.
+    /// How far the input was already searched for a line end.
     searched: usize,
 }
 
@@ -177,7 +177,7 @@ fn quoted<'a>(quote: u8, mut line: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [
             }
             (b'"', [b'\\', letter, rest @ ..]) => {
                 let known = b"nrtba".iter().position(|known| known == letter);
-                (known.map_or(*letter, |place| b"\n\r\t\x08\x07"[place]), rest)
+                (known.map_or(*letter, |index| b"\n\r\t\x08\x07"[index]), rest)
             }
             (_, [b'\\', byte @ b'\'', rest @ ..] | [byte, rest @ ..]) => (*byte, rest),
         };

@@ -1,8 +1,8 @@
-//! Keys that this gateway has just changed linearizably, for clusters whose upgrade from version 18 is not finalised.
+//! Recent linearizable writes of this gateway. They matter until the upgrade from version 18 is finalised.
 //!
-//! There a read at `quorum` may miss such a change, until replicas are told that it was chosen. A Redis program does
-//! not know that `INCR` and `GET` run at different levels. So for a while its reads at `quorum` of such a key run at
-//! `linearizable`, which needs the same replicas. Keys that share a hash are only served more strictly.
+//! In version 18 a read at `quorum` may miss such a write, until replicas learn that it was chosen. A Redis program
+//! does not know that `INCR` and `GET` run at different levels. So for a while its reads at `quorum` of such a key run
+//! at `linearizable`, which needs the same replicas. Keys that share a hash are only served more strictly.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 const HASHES: usize = 1 << 16;
 
-/// Far longer than replicas take to be told, also on a busy machine.
+/// Far longer than replicas take to learn a chosen state, also on a busy machine.
 const RECENT_MS: u64 = 2_000;
 
 pub(super) struct Recent {

@@ -3,7 +3,7 @@
 //! **Promise.** A command is redirected before it is begun, so a client may repeat it. Other programs keep getting
 //! `UNAVAILABLE`.
 //!
-//! The word is `MOVED`: upon `CLUSTERDOWN` redis-rs asks the same node again, and node-redis gives up.
+//! The error is `MOVED`: upon `CLUSTERDOWN` redis-rs asks the same node again, and node-redis gives up.
 //!
 //! Cluster clients do not say what they are, and most read the map over another connection, from any node. So a
 //! connection counts as theirs if it has asked for the map, or if its last keys are all of this node's slots, and are
@@ -22,31 +22,31 @@ use quorate_ring::{PartitionId, slot_of};
 use quorate_rpc::kv::Local;
 use tokio::time::sleep;
 
-use super::Door;
+use super::Gateway;
 use super::cluster::{Master, in_order};
 use super::reply::Refusal;
 use super::session::Session;
-use crate::cached::soon;
+use crate::cached::with_timeout;
 use crate::clients::Clients;
 
-/// How often the door looks which members the node reaches.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How often the gateway checks which members the node reaches.
+const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// How many partitions a connection remembers of its keys.
 const RECENT_MAX: usize = 24;
 
-/// How likely it may be that a program without a map has named these keys.
+/// The highest accepted probability that a client without a slot map names only this node's keys.
 const CHANCE_MAX: f64 = 1e-4;
 
 pub(super) const CUT_OFF: Refusal =
     Refusal::new("CLUSTERDOWN this node is cut off from most others; not applied, ask another node");
 
-/// What the door knows of the other members.
+/// What the gateway knows of the other members.
 #[derive(Default)]
 pub(super) struct Members {
     /// Where each listened when it was last reached.
-    pub(super) doors: Mutex<BTreeMap<NodeId, Doors>>,
-    /// [`Door::is_cut_off`] at the last look. It spares each command that question.
+    pub(super) addresses: Mutex<BTreeMap<NodeId, Doors>>,
+    /// The last result of [`Gateway::is_cut_off`], so that not every command computes it.
     was_cut_off: AtomicBool,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Routing {
     recent: VecDeque<PartitionId>,
 }
 
-impl Door {
+impl Gateway {
     /// Whether the node reaches no majority of the members.
     pub(super) fn is_cut_off(&self) -> bool {
         let layout = self.node.layout();
@@ -76,19 +76,19 @@ impl Door {
                 self.client.refresh().await;
             }
             let mut others = self.node.layout().others(self.node.id());
-            self.members.doors.lock().retain(|node, _| others.contains(node));
+            self.members.addresses.lock().retain(|node, _| others.contains(node));
             answered.retain(|node| self.node.reaches(*node));
             others.retain(|node| self.node.reaches(*node) && !answered.contains(node));
             if !others.is_empty() {
-                // Its connections end with it, so they keep no places of other clients.
+                // A temporary client: its connections close with it, and free their connection slots.
                 let client = &Clients::new(&self.node).of(&self.node.principal());
-                let ask = |node| async move { Some((node, soon(client.doors_of(node)).await?)) };
-                for (node, doors) in join_all(others.into_iter().map(ask)).await.into_iter().flatten() {
-                    self.members.doors.lock().insert(node, doors);
+                let ask = |node| async move { Some((node, with_timeout(client.doors_of(node)).await?)) };
+                for (node, addresses) in join_all(others.into_iter().map(ask)).await.into_iter().flatten() {
+                    self.members.addresses.lock().insert(node, addresses);
                     answered.push(node);
                 }
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
     }
 }
@@ -96,14 +96,14 @@ impl Door {
 impl Session {
     /// Notes the first key of a command. Fails if the client should send the command to another node.
     pub(super) fn route(&mut self, key: &[u8]) -> Result<(), Refusal> {
-        let (door, recent, slot) = (&self.keys.door, &mut self.routing.recent, slot_of(key));
-        let partition = door.partitions.of(slot);
+        let (gateway, recent, slot) = (&self.keys.gateway, &mut self.routing.recent, slot_of(key));
+        let partition = gateway.partitions.of(slot);
         if !recent.contains(&partition) {
             recent.truncate(RECENT_MAX - 1);
             recent.push_front(partition);
         }
-        let is_cut_off = door.members.was_cut_off.load(Ordering::Relaxed) && door.is_cut_off();
-        // The client would not take these along.
+        let is_cut_off = gateway.members.was_cut_off.load(Ordering::Relaxed) && gateway.is_cut_off();
+        // The client would lose this state at another node.
         let has_state = || self.db != 0 || self.level != self.listener_level || self.transaction.is_watching();
         if !is_cut_off || has_state() || !self.is_of_cluster_client() {
             return Ok(());
@@ -112,36 +112,36 @@ impl Session {
         Err(format!("MOVED {} {host}:{port}", slot.number()).into())
     }
 
-    /// A home replica out of reach, if this node can neither read nor write the partition at the listener's level.
+    /// An unreachable replica, if this node can neither read nor write the partition at the listener's level.
     ///
     /// # Errors
     /// [`CUT_OFF`] if it knows the address of none.
     pub(super) fn other_master(&self, partition: PartitionId) -> Result<Option<Master>, Refusal> {
-        let (door, layout) = (&self.keys.door, self.keys.door.node.layout());
-        let placed = door.rule(self.keys.bucket.name(), |rules| {
+        let (gateway, layout) = (&self.keys.gateway, self.keys.gateway.node.layout());
+        let placed = gateway.rule(self.keys.bucket.name(), |rules| {
             Some((self.listener_level.unwrap_or(rules.level), &layout.get(layout.group(rules, partition))?.homes))
         });
         let Some((level, homes)) = placed.flatten() else { return Ok(None) };
-        let reaches = |node| door.node.reaches(node);
+        let reaches = |node| gateway.node.reaches(node);
         let fails = |access| Needed::of(level, access, homes).is_ok_and(|needed| !needed.is_met(homes, reaches));
         if !(fails(Access::Read) && fails(Access::Write)) {
             return Ok(None);
         }
-        let doors = door.members.doors.lock();
-        let master = |node| Master::new(node, doors.get(&node)?, self.listener_level);
+        let addresses = gateway.members.addresses.lock();
+        let master = |node| Master::new(node, addresses.get(&node)?, self.listener_level);
         homes.iter().filter(|node| !reaches(*node)).find_map(master).map(Some).ok_or(CUT_OFF)
     }
 
     fn is_of_cluster_client(&self) -> bool {
-        let (door, Routing { has_map, recent }) = (&self.keys.door, &self.routing);
-        let (ring, replicas) = (door.client.ring(), door.rule(self.keys.bucket.name(), |rules| rules.replicas));
+        let (gateway, Routing { has_map, recent }) = (&self.keys.gateway, &self.routing);
+        let (ring, replicas) = (gateway.client.ring(), gateway.rule(self.keys.bucket.name(), |rules| rules.replicas));
         let Some(table) = replicas.and_then(|replicas| ring.nearest_table(replicas)) else { return false };
-        // The client's map may be from a time when a node was away.
-        let follows_map = |away: Option<NodeId>| {
+        // The client's map may be from a time when a node was unreachable.
+        let follows_map = |down: Option<NodeId>| {
             let is_mine = |partition: &PartitionId| {
-                in_order(table, *partition).find(|node| Some(*node) != away) == Some(door.node.id())
+                in_order(table, *partition).find(|node| Some(*node) != down) == Some(gateway.node.id())
             };
-            let (mine, all) = (|| door.partitions.iter().filter(is_mine).count(), door.partitions.count());
+            let (mine, all) = (|| gateway.partitions.iter().filter(is_mine).count(), gateway.partitions.count());
             recent.iter().all(is_mine) && chance(recent.len(), mine(), all.into()) <= CHANCE_MAX
         };
         *has_map || follows_map(None) || ring.members().iter().any(|member| follows_map(Some(member.id)))

@@ -1,4 +1,4 @@
-//! Answers, and their bytes in both versions of the protocol.
+//! Replies, and their encoding in RESP2 and RESP3.
 
 use std::borrow::Cow;
 
@@ -34,9 +34,9 @@ pub(super) enum Reply {
     Map(Vec<(&'static str, Reply)>),
     /// A score, as it is printed.
     Double(String),
-    /// Names and values in turn. In RESP3 a map.
+    /// Alternating names and values. In RESP3 a map.
     Fields(Vec<Reply>),
-    /// Members and scores in turn. In RESP3 a list of pairs.
+    /// Alternating members and scores. In RESP3 a list of pairs.
     Pairs(Vec<Reply>),
 }
 

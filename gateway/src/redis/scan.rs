@@ -1,4 +1,4 @@
-//! `SCAN`, `KEYS` and `DBSIZE`.
+//! Key scans: `SCAN`, `KEYS` and `DBSIZE`.
 //!
 //! **Promise.** That of Redis: a key that is there from the first `SCAN` to the last is returned, perhaps more than
 //! once, and the scan ends. This holds whichever nodes the calls go to.
@@ -23,7 +23,7 @@ use super::glob;
 use super::keys::Keys;
 use super::reply::{Answer, REPLY_BYTES_MAX, Refusal, Reply, SYNTAX, TOO_LONG, integer, option};
 use super::session::Session;
-use crate::pace::give_way;
+use crate::pace::yield_if_due;
 
 /// Most keys that one call takes from one partition.
 const COUNT_MAX: usize = 16_384;
@@ -31,7 +31,7 @@ const COUNT_MAX: usize = 16_384;
 /// Partitions that are read at a time where keys are few.
 const AT_ONCE_MAX: usize = 16;
 
-/// So many of the last cursors are remembered at least, twice as many at most.
+/// The gateway remembers at least this many recent cursors, and at most twice as many.
 const CURSORS_KEPT: usize = 4_096;
 
 /// JavaScript counts exactly up to here.
@@ -82,7 +82,7 @@ pub(super) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
     for key in keys {
         let begun = Instant::now();
         let mut is_wanted = glob::matches(pattern, &key);
-        give_way(begun).await;
+        yield_if_due(begun).await;
         if let Some(wanted) = wanted.as_ref().filter(|_| is_wanted) {
             let read = session.keys.bucket_for(Some(&key)).get(&key).await?;
             let kind = read.siblings().last().map(|newest| Kind::of(newest.media_type.as_ref()));
@@ -96,9 +96,9 @@ pub(super) async fn scan(session: &mut Session, args: &[Bytes]) -> Answer {
 impl Keys {
     /// About `count` keys from the cursor on, and the next cursor.
     async fn page(&self, cursor: u64, prefix: &[u8], count: usize) -> Result<(u64, Vec<Bytes>), Refusal> {
-        let mut after = self.door.cursors.last_key(cursor);
+        let mut after = self.gateway.cursors.last_key(cursor);
         let is_forgotten = after.is_none() && cursor >= SLOTS.into();
-        let (all, first) = (self.door.client.ring().partitions(), (cursor % u64::from(SLOTS)) as u16);
+        let (all, first) = (self.gateway.client.ring().partitions(), (cursor % u64::from(SLOTS)) as u16);
         let mut partitions = match all.of_prefix(prefix) {
             Some(PartitionId(only)) => only.max(first)..only + 1,
             None => first..all.count(),
@@ -117,7 +117,7 @@ impl Keys {
                 let last = keys.get(count - 1).cloned();
                 found.extend(keys);
                 if let Some(last) = last {
-                    return Ok((self.door.cursors.remember(partition, last), found));
+                    return Ok((self.gateway.cursors.remember(partition, last), found));
                 }
                 if found.len() >= count {
                     return Ok((((partition + 1) % end).into(), found));
@@ -178,7 +178,7 @@ pub(super) async fn keys(session: &mut Session, args: &[Bytes]) -> Answer {
             }
             found.push(key);
         }
-        give_way(begun).await;
+        yield_if_due(begun).await;
     }
     Ok(Reply::Array(found))
 }

@@ -1,4 +1,4 @@
-//! What a connection remembers, and the commands that change it.
+//! Redis session: the state of a connection, and the commands that change it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +9,7 @@ use quorate_protocol::admission::users::{Principal, UserName};
 use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_server::Visit;
 
-use super::Door;
+use super::Gateway;
 use super::about::REDIS_VERSION;
 use super::keys::Keys;
 use super::redirect::Routing;
@@ -24,7 +24,7 @@ const WRONGPASS: Refusal = Refusal::new("WRONGPASS invalid username-password pai
 pub(super) struct Session {
     /// Follows from `db`, the levels and the transaction.
     pub(super) keys: Arc<Keys>,
-    /// The place of its bucket in `redis.buckets`.
+    /// The index of its bucket in `redis.buckets`.
     pub(super) db: usize,
     pub(super) level: Option<Level>,
     pub(super) listener_level: Option<Level>,
@@ -33,19 +33,19 @@ pub(super) struct Session {
     pub(super) is_resp3: bool,
     /// Nothing more is read.
     pub(super) is_over: bool,
-    /// Whose certificate the caller has shown.
+    /// The principal of the client's certificate.
     shown: Principal,
-    /// Who has logged in; at first the same.
+    /// The logged-in principal; at first that of the certificate.
     principal: Principal,
     id: i64,
     name: Option<Bytes>,
 }
 
 impl Session {
-    pub(super) fn new(door: &Arc<Door>, level: Option<Level>, visit: Arc<Visit>, shown: Principal) -> Self {
-        let principal = if door.node.knows(&shown) { shown.clone() } else { Principal::Nobody };
+    pub(super) fn new(gateway: &Arc<Gateway>, level: Option<Level>, visit: Arc<Visit>, shown: Principal) -> Self {
+        let principal = if gateway.node.knows(&shown) { shown.clone() } else { Principal::Nobody };
         Self {
-            keys: keys(door, (&principal, 0), level, visit),
+            keys: keys(gateway, (&principal, 0), level, visit),
             shown,
             principal,
             db: 0,
@@ -55,26 +55,26 @@ impl Session {
             routing: Routing::default(),
             is_resp3: false,
             is_over: false,
-            id: door.connections.fetch_add(1, Ordering::Relaxed) + 1,
+            id: gateway.connections.fetch_add(1, Ordering::Relaxed) + 1,
             name: None,
         }
     }
 
-    /// The bucket or the level may have changed.
+    /// Rebuilds `keys` after a change of login, bucket or level.
     pub(super) fn renew_keys(&mut self) {
         let level = self.transaction.is_watching().then_some(Level::Linearizable).or(self.level);
-        self.keys = keys(&self.keys.door, (&self.principal, self.db), level, Arc::clone(&self.keys.visit));
+        self.keys = keys(&self.keys.gateway, (&self.principal, self.db), level, Arc::clone(&self.keys.visit));
     }
 
-    /// Whether somebody has logged in, and that still counts.
+    /// Whether the connection has a login that is still valid.
     pub(super) fn is_logged_in(&self) -> bool {
-        self.keys.door.node.knows(&self.principal)
+        self.keys.gateway.node.knows(&self.principal)
     }
 
     /// The answer to a command that needs a login.
     pub(super) async fn not_logged_in(&self) -> Refusal {
         let shown = if self.principal == Principal::Nobody { &self.shown } else { &Principal::Nobody };
-        match self.keys.door.node.log_in(shown, None, &self.keys.visit).await {
+        match self.keys.gateway.node.log_in(shown, None, &self.keys.visit).await {
             Err(refusal @ LoginRefusal::Revoked) => format!("NOAUTH {refusal}").into(),
             _ => Refusal::new("NOAUTH Authentication required."),
         }
@@ -85,12 +85,17 @@ impl Session {
     }
 }
 
-fn keys(door: &Arc<Door>, (principal, db): (&Principal, usize), level: Option<Level>, visit: Arc<Visit>) -> Arc<Keys> {
-    let client = door.clients.of(principal);
-    let bucket = client.bucket(door.node.config().redis.buckets[db].as_str());
+fn keys(
+    gateway: &Arc<Gateway>,
+    (principal, db): (&Principal, usize),
+    level: Option<Level>,
+    visit: Arc<Visit>,
+) -> Arc<Keys> {
+    let client = gateway.clients.of(principal);
+    let bucket = client.bucket(gateway.node.config().redis.buckets[db].as_str());
     let bucket = level.into_iter().fold(bucket, quorate_client::Bucket::level);
     Arc::new(Keys {
-        door: Arc::clone(door),
+        gateway: Arc::clone(gateway),
         level,
         client: client.id(),
         user: principal.user_name().cloned(),
@@ -112,7 +117,7 @@ pub(super) async fn auth(session: &mut Session, args: &[Bytes]) -> Answer {
     if session.shown == Principal::Anybody {
         return auth_without_users(args);
     }
-    let (node, text) = (&session.keys.door.node, |word: &Bytes| String::from_utf8_lossy(word).into_owned());
+    let (node, text) = (&session.keys.gateway.node, |word: &Bytes| String::from_utf8_lossy(word).into_owned());
     let login = match args {
         [secret] if Login::is_token(&text(secret)) => Login::token(&text(secret)),
         [secret] => Login::Secret { user: "default".to_owned(), secret: text(secret) },
@@ -172,7 +177,7 @@ pub(super) async fn hello(session: &mut Session, args: &[Bytes]) -> Answer {
 }
 
 pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Answer {
-    let buckets = session.keys.door.node.config().redis.buckets.len();
+    let buckets = session.keys.gateway.node.config().redis.buckets.len();
     let db = usize::try_from(integer(&args[0])?).ok().filter(|db| *db < buckets);
     session.db = db.ok_or(Refusal::new("ERR DB index is out of range"))?;
     session.renew_keys();
@@ -186,7 +191,7 @@ pub(super) fn quit(session: &mut Session, _: &[Bytes]) -> Answer {
 
 pub(super) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     let new = Session::new(
-        &session.keys.door,
+        &session.keys.gateway,
         session.listener_level,
         Arc::clone(&session.keys.visit),
         session.shown.clone(),

@@ -1,15 +1,15 @@
-//! Plain `SET`s of a busy key share a request, and so do its `INCR`s.
+//! Request coalescing: plain `SET`s of a busy key share a request, and so do its `INCR`s.
 //!
 //! **Promise.** A command is answered after a request that began after the command came. So the commands that share it
 //! are concurrent, and may be taken to have run one after the other, in the order in which they came.
 //!
 //! **Rules.**
 //! - *Upon a command while none of its kind runs for the key*: it runs by itself.
-//! - *Otherwise* it waits. All that wait share the next request: of writes the last, of additions their sum.
-//! - *Upon the end of a request that many have shared*: wait a moment while they come back. Its syncs and messages
-//!   cost as much as dozens of commands.
+//! - *Otherwise* it waits. All waiters share the next request, which carries the last write or the sum of additions.
+//! - *Upon the end of a request that many have shared*: wait briefly for their clients' next commands. A request's
+//!   syncs and messages cost as much as dozens of commands.
 //! - Additions and subtractions do not share one. So no command would have overflowed unless their sum does.
-//! - *Upon a failure*: it is that of all. Of an unknown outcome all name the same operation.
+//! - *Upon a failure*: all its commands fail. If the outcome is unknown, all report the same operation id.
 //! - Nothing is shared under a quota, which counts requests.
 
 use std::cmp::Ordering;
@@ -26,19 +26,19 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::Door;
+use super::Gateway;
 use super::keys::{Keys, is_inapplicable};
 use super::reply::Refusal;
 
-/// After a request that so many have shared, the next one waits a moment for them.
+/// If this many commands have shared a request, the next request waits briefly for their clients.
 const GATHER_FROM: usize = 8;
 
-/// It stops waiting after so many turns in which nobody came. They take microseconds on an idle node; a busy one stops
-/// after this time.
-const IN_VAIN_MAX: usize = 64;
+/// The wait ends after this many yields without a new command, which take microseconds on an idle node. On a busy node
+/// it ends after [`GATHER_MAX`].
+const IDLE_YIELDS_MAX: usize = 64;
 const GATHER_MAX: Duration = Duration::from_millis(2);
 
-/// A change that needs no look at its key.
+/// A change for which the gateway need not read the key.
 #[derive(Clone)]
 pub(super) enum Blind {
     Write(Body),
@@ -48,9 +48,9 @@ pub(super) enum Blind {
 /// The sum after an addition. None after a write, and if the key holds nothing that the node can add this to.
 type Sum = Result<Option<i64>, Refusal>;
 
-/// What commands have in common that share a request.
+/// Commands share a request only if they agree in all these fields.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) struct Name {
+pub(super) struct QueueKey {
     bucket: String,
     key: Bytes,
     login: ClientId,
@@ -59,19 +59,19 @@ pub(super) struct Name {
     sign: Option<Ordering>,
 }
 
-/// For each request that runs, those who wait for the next.
-pub(super) type Shared = Mutex<HashMap<Name, Vec<Waiting>>>;
+/// For each running request, the commands that wait for the next.
+pub(super) type Shared = Mutex<HashMap<QueueKey, Vec<Waiting>>>;
 
 type Waiting = (Blind, oneshot::Sender<Sum>);
 
-/// Held by a command that runs by itself. When it ends, or is dropped, those who wait have their turn.
-struct First<'a>(&'a Keys, Name);
+/// Held by a command that runs by itself. Dropping it starts the request of the waiting commands.
+struct First<'a>(&'a Keys, QueueKey);
 
 impl Drop for First<'_> {
     fn drop(&mut self) {
-        let Self(Keys { door, bucket, .. }, name) = self;
-        if let Some(waiting) = next(&door.shared, name) {
-            tokio::spawn(work(Arc::clone(door), bucket.clone(), name.clone(), waiting));
+        let Self(Keys { gateway, bucket, .. }, name) = self;
+        if let Some(waiting) = next(&gateway.shared, name) {
+            tokio::spawn(work(Arc::clone(gateway), bucket.clone(), name.clone(), waiting));
         }
     }
 }
@@ -79,33 +79,38 @@ impl Drop for First<'_> {
 impl Keys {
     pub(super) async fn change_blindly(&self, key: &Bytes, change: Blind) -> Sum {
         let sign = if let Blind::Add(amount) = change { Some(amount.cmp(&0)) } else { None };
-        let name =
-            Name { bucket: self.bucket.name().into(), key: key.clone(), login: self.client, level: self.level, sign };
-        let turn = match self.door.shared.lock().entry(name) {
-            Entry::Vacant(place) => Ok(Some(First(self, place.insert_entry(Vec::new()).key().clone()))),
+        let name = QueueKey {
+            bucket: self.bucket.name().into(),
+            key: key.clone(),
+            login: self.client,
+            level: self.level,
+            sign,
+        };
+        let role = match self.gateway.shared.lock().entry(name) {
+            Entry::Vacant(entry) => Ok(Some(First(self, entry.insert_entry(Vec::new()).key().clone()))),
             Entry::Occupied(_) if self.has_quota() => Ok(None),
             Entry::Occupied(mut waiting) => {
-                let (tell, told) = oneshot::channel();
-                waiting.get_mut().push((change.clone(), tell));
-                Err(told)
+                let (sender, receiver) = oneshot::channel();
+                waiting.get_mut().push((change.clone(), sender));
+                Err(receiver)
             }
         };
-        match turn {
-            Ok(_first) => send(&self.door, &self.bucket, key, change).await,
-            Err(told) => told.await.unwrap_or(Err(Refusal::new("UNKNOWN the node is shutting down"))),
+        match role {
+            Ok(_first) => send(&self.gateway, &self.bucket, key, change).await,
+            Err(receiver) => receiver.await.unwrap_or(Err(Refusal::new("UNKNOWN the node is shutting down"))),
         }
     }
 
     fn has_quota(&self) -> bool {
-        let layout = self.door.node.layout();
+        let layout = self.gateway.node.layout();
         let user = self.user.as_ref().and_then(|name| layout.access().users.get(name));
         user.is_some_and(|user| user.quota != Quota::default())
             || layout.access().quotas.keys().any(|bucket| bucket.as_str() == self.bucket.name())
     }
 }
 
-/// Takes those who wait. If there are none, the next command runs by itself.
-fn next(shared: &Shared, name: &Name) -> Option<Vec<Waiting>> {
+/// Takes the waiting commands. If there are none, the next command runs by itself.
+fn next(shared: &Shared, name: &QueueKey) -> Option<Vec<Waiting>> {
     let mut shared = shared.lock();
     let waiting = std::mem::take(shared.get_mut(name)?);
     if waiting.is_empty() {
@@ -114,41 +119,41 @@ fn next(shared: &Shared, name: &Name) -> Option<Vec<Waiting>> {
     Some(waiting).filter(|waiting| !waiting.is_empty())
 }
 
-/// Works until nobody waits.
-async fn work(door: Arc<Door>, bucket: Bucket, name: Name, mut waiting: Vec<Waiting>) {
+/// Sends requests until no command waits.
+async fn work(gateway: Arc<Gateway>, bucket: Bucket, name: QueueKey, mut waiting: Vec<Waiting>) {
     loop {
         let answered = waiting.len();
-        while let Some((count, change)) = joined(&mut waiting) {
-            let mut sum = send(&door, &bucket, &name.key, change).await;
-            for (change, tell) in waiting.drain(..count).rev() {
-                let _its_client_may_have_left = tell.send(sum.clone());
+        while let Some((count, change)) = coalesce(&mut waiting) {
+            let mut sum = send(&gateway, &bucket, &name.key, change).await;
+            for (change, sender) in waiting.drain(..count).rev() {
+                let _its_client_may_have_left = sender.send(sum.clone());
                 if let (Ok(Some(sum)), Blind::Add(amount)) = (&mut sum, change) {
                     *sum -= amount;
                 }
             }
         }
         if answered >= GATHER_FROM {
-            gather(answered, || door.shared.lock().get(&name).map_or(0, Vec::len)).await;
+            gather(answered, || gateway.shared.lock().get(&name).map_or(0, Vec::len)).await;
         }
-        let Some(more) = next(&door.shared, &name) else { return };
+        let Some(more) = next(&gateway.shared, &name) else { return };
         waiting = more;
     }
 }
 
-/// Gives way to other tasks while the clients that were just answered keep coming back.
+/// Yields to other tasks while the clients that were just answered send new commands.
 async fn gather(answered: usize, waiting: impl Fn() -> usize) {
-    let (mut there, mut in_vain) = (waiting(), 0);
-    let (all, begun) = (there + answered, Instant::now());
-    while there < all && in_vain < IN_VAIN_MAX && begun.elapsed() < GATHER_MAX {
+    let (mut arrived, mut idle_yields) = (waiting(), 0);
+    let (all, begun) = (arrived + answered, Instant::now());
+    while arrived < all && idle_yields < IDLE_YIELDS_MAX && begun.elapsed() < GATHER_MAX {
         yield_now().await;
-        let before = std::mem::replace(&mut there, waiting());
-        in_vain += usize::from(there == before);
+        let before = std::mem::replace(&mut arrived, waiting());
+        idle_yields += usize::from(arrived == before);
     }
 }
 
-/// How many of the first changes become one, and that one. Drops those whose clients have left.
-fn joined(waiting: &mut Vec<Waiting>) -> Option<(usize, Blind)> {
-    waiting.retain(|(_, tell)| !tell.is_closed());
+/// Coalesces the first changes into one, and returns their count with it. Drops those whose clients have left.
+fn coalesce(waiting: &mut Vec<Waiting>) -> Option<(usize, Blind)> {
+    waiting.retain(|(_, sender)| !sender.is_closed());
     if let (write @ Blind::Write(_), _) = waiting.last()? {
         return Some((waiting.len(), write.clone()));
     }
@@ -160,7 +165,7 @@ fn joined(waiting: &mut Vec<Waiting>) -> Option<(usize, Blind)> {
     (1..).zip(sums).last()
 }
 
-async fn send(door: &Door, bucket: &Bucket, key: &Bytes, change: Blind) -> Sum {
+async fn send(gateway: &Gateway, bucket: &Bucket, key: &Bytes, change: Blind) -> Sum {
     let (sum, is_linearizable) = match change {
         Blind::Write(body) => (None, bucket.write(key, body).await?.token().is_some()),
         Blind::Add(amount) => match bucket.incr(key, amount).await {
@@ -169,7 +174,7 @@ async fn send(door: &Door, bucket: &Bucket, key: &Bytes, change: Blind) -> Sum {
         },
     };
     if is_linearizable {
-        door.recent.note(key);
+        gateway.recent.note(key);
     }
     Ok(sum)
 }
@@ -182,12 +187,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_waits_while_clients_come_back_and_no_longer() {
-        let turns_if_back = async |back: usize| {
-            let looks = Cell::new(0);
-            gather(200, || 5 + looks.replace(looks.get() + 1).min(back)).await;
-            looks.get() - 1
+        let yields_if_back = async |back: usize| {
+            let polls = Cell::new(0);
+            gather(200, || 5 + polls.replace(polls.get() + 1).min(back)).await;
+            polls.get() - 1
         };
-        assert_eq!(turns_if_back(usize::MAX).await, 200);
-        assert_eq!(turns_if_back(10).await, 10 + IN_VAIN_MAX);
+        assert_eq!(yields_if_back(usize::MAX).await, 200);
+        assert_eq!(yields_if_back(10).await, 10 + IDLE_YIELDS_MAX);
     }
 }

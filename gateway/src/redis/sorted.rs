@@ -1,4 +1,4 @@
-//! What the commands of sorted sets do to a key.
+//! Sorted set commands.
 
 use std::cmp::Ordering;
 
@@ -27,8 +27,8 @@ fn with_scores<'a>(entries: impl IntoIterator<Item = &'a [Bytes]>) -> Vec<Reply>
 pub(super) fn zadd(mut args: &[Bytes], adds: bool) -> Planned {
     const NAMES: [&str; 6] = ["nx", "xx", "gt", "lt", "ch", "incr"];
     let mut given = [false, false, false, false, false, adds];
-    while let Some(place) = args.first().and_then(|word| NAMES.iter().position(|name| *name == option(word))) {
-        (given[place], args) = (true, &args[1..]);
+    while let Some(index) = args.first().and_then(|word| NAMES.iter().position(|name| *name == option(word))) {
+        (given[index], args) = (true, &args[1..]);
     }
     let [nx, xx, gt, lt, counts_changed, adds] = given;
     if args.is_empty() || args.len() % 2 == 1 {
@@ -98,7 +98,7 @@ impl Range {
         }))
     }
 
-    /// An entry right at an end that is left out counts as `outside`.
+    /// An entry exactly at an exclusive bound counts as `outside`.
     fn end(by: By, word: &Bytes, outside: Ordering) -> Option<Compare> {
         let at_end = if word.starts_with(b"(") { outside } else { Ordering::Equal };
         Some(match (by, &word[..]) {
@@ -131,11 +131,11 @@ impl Range {
 /// `ZRANGE`, or one of the older commands whose names say what `ZRANGE` has options for.
 pub(super) fn zrange(cell: &mut Cell, args: &[Bytes], named: Option<(By, End)>) -> Answer {
     let ((mut by, mut from), mut options) = (named.unzip(), &args[2..]);
-    let (mut tells_scores, mut skipped, mut count) = (false, 0, -1);
+    let (mut wants_scores, mut skipped, mut count) = (false, 0, -1);
     while let [name, rest @ ..] = options {
         options = rest;
         match (option(name).as_str(), rest) {
-            ("withscores", _) => tells_scores = true,
+            ("withscores", _) => wants_scores = true,
             ("limit", [offset, limit, rest @ ..]) => {
                 (skipped, count, options) = (integer(offset)?, integer(limit)?, rest)
             }
@@ -150,7 +150,7 @@ pub(super) fn zrange(cell: &mut Cell, args: &[Bytes], named: Option<(By, End)>) 
         return Err(Refusal::new(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
-    } else if by == By::Member && tells_scores {
+    } else if by == By::Member && wants_scores {
         return Err(Refusal::new("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
     }
     let min = usize::from(from == End::Back && by != By::Rank);
@@ -158,7 +158,7 @@ pub(super) fn zrange(cell: &mut Cell, args: &[Bytes], named: Option<(By, End)>) 
     let [skipped, count] =
         [if by == By::Rank { 0 } else { skipped }, count].map(|n| n.try_into().unwrap_or(usize::MAX));
     let entries = range.of(&all, from).into_iter().skip(skipped).take(count);
-    Ok(match tells_scores {
+    Ok(match wants_scores {
         true => Reply::Pairs(with_scores(entries)),
         false => Reply::Array(entries.map(|entry| Reply::Bulk(entry[0].clone())).collect()),
     })

@@ -1,4 +1,4 @@
-//! What the commands of strings and counters do to a key.
+//! String and counter commands.
 
 use bytes::Bytes;
 use quorate_client::{Command, Kind};
@@ -24,7 +24,7 @@ impl<'a> Options<'a> {
     fn read(args: &'a [Bytes], is_set: bool) -> Result<Self, Refusal> {
         let (mut options, mut args) = (Self::default(), args.iter());
         while let Some(name) = args.next().map(|word| option(word)) {
-            let (place, argument) = match (name.as_str(), is_set) {
+            let (field, argument) = match (name.as_str(), is_set) {
                 ("get", true) => {
                     options.wants_old = true;
                     continue;
@@ -36,10 +36,10 @@ impl<'a> Options<'a> {
                 _ => return Err(SYNTAX),
             };
             // An option may be repeated, but not contradicted.
-            if place.as_ref().is_some_and(|(earlier, _)| *earlier != name) {
+            if field.as_ref().is_some_and(|(earlier, _)| *earlier != name) {
                 return Err(SYNTAX);
             }
-            *place = Some((name, argument));
+            *field = Some((name, argument));
         }
         Ok(options)
     }
@@ -140,11 +140,11 @@ pub(super) fn append(cell: &mut Cell, args: &[Bytes]) -> Answer {
 pub(super) fn getrange(cell: &mut Cell, args: &[Bytes]) -> Answer {
     let (first, last) = (integer(&args[0])?, integer(&args[1])?);
     let value = cell.value()?.unwrap_or_default();
-    let place = |given: i64| {
+    let index = |given: i64| {
         let distance = usize::try_from(given.unsigned_abs()).unwrap_or(usize::MAX);
         if given < 0 { value.len().saturating_sub(distance) } else { distance }
     };
-    let range = place(first)..place(last).saturating_add(1).min(value.len());
+    let range = index(first)..index(last).saturating_add(1).min(value.len());
     let is_empty = range.is_empty() || (last < first && first < 0);
     Ok(Reply::Bulk(if is_empty { Bytes::new() } else { Bytes::copy_from_slice(&value[range]) }))
 }

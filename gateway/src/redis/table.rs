@@ -1,5 +1,5 @@
-//! All commands: name, number of words, what runs, and how it differs from Redis. `COMMAND DOCS` tells this table, and
-//! the list in `docs/redis.md` is made from that.
+//! Command table: name, number of words, what runs, and how it differs from Redis. `COMMAND DOCS` returns this table,
+//! and the list in `docs/redis.md` is made from that.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -22,7 +22,7 @@ use super::{about, cluster, extension, scan, session, strings, transaction};
 pub(super) struct Command {
     /// In lower case; `client|id` is a subcommand.
     pub(super) name: &'static str,
-    /// So many words, with those of the name; if negative, at least so many.
+    /// The number of words, including the name. A negative number is a minimum.
     pub(super) arity: i8,
     pub(super) run: Run,
     pub(super) difference: Option<&'static str>,
@@ -292,7 +292,7 @@ impl Command {
         matches!(self.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
     }
 
-    /// Whether it is answered before anybody has logged in.
+    /// Whether it runs without a login.
     pub(super) fn needs_no_login(&self) -> bool {
         matches!(self.name, "auth" | "hello" | "quit" | "reset")
     }

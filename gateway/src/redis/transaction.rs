@@ -1,8 +1,8 @@
-//! `WATCH`, `MULTI` and `EXEC`.
+//! Redis transactions: `WATCH`, `MULTI` and `EXEC`.
 //!
 //! **Promise.** The commands between `MULTI` and `EXEC` are applied together or not at all, at one moment. On one key
 //! that is one linearizable update. Several keys are read as a snapshot, and a transaction writes them if none has
-//! changed. If one has that is not watched, all of it is done again.
+//! changed. If an unwatched key has changed, the gateway starts over.
 //!
 //! While a key is watched, the connection works at `linearizable`. A read at a lower level could be older than the
 //! version that is watched, and `EXEC` would then write what was computed from an old value.
@@ -21,8 +21,8 @@ use super::parser::{COMMAND_BYTES_MAX, WORD_BYTES};
 use super::reply::{Answer, OK, REPLY_BYTES_MAX, Refusal, Reply, TOO_LONG};
 use super::session::Session;
 use super::table::{Command, Run};
-use super::updates::{OVERTAKEN, PATIENCE};
-use crate::pace::give_way;
+use super::updates::{CONTENDED, RETRY_TIMEOUT};
+use crate::pace::yield_if_due;
 
 /// Most commands of a transaction. Each may copy the largest value, and nothing else runs on that thread meanwhile.
 const COMMANDS_MAX: usize = 256;
@@ -74,7 +74,7 @@ impl Transaction {
         Ok(Reply::Status("QUEUED"))
     }
 
-    /// Returns the version at which the key is watched.
+    /// Adds a key to the transaction. Returns the version at which it is watched.
     fn name(&mut self, db: usize, key: &Bytes) -> Result<&mut Option<Token>, Refusal> {
         let name = (db, key.clone());
         if !self.keys.contains_key(&name) {
@@ -169,10 +169,10 @@ impl Keys {
             if let Some(reply) = self.try_once(keys, db, queued).await? {
                 return Ok(reply);
             }
-            if since.elapsed() > PATIENCE {
-                return Err(OVERTAKEN);
+            if since.elapsed() > RETRY_TIMEOUT {
+                return Err(CONTENDED);
             }
-            sleep(begun.elapsed().mul_f64(longest * rand::random::<f64>()).min(PATIENCE / 20)).await;
+            sleep(begun.elapsed().mul_f64(longest * rand::random::<f64>()).min(RETRY_TIMEOUT / 20)).await;
             longest = f64::min(2.0 * longest, 32.0);
         }
     }
@@ -184,7 +184,7 @@ impl Keys {
         db: usize,
         queued: &Queued,
     ) -> Result<Option<Reply>, Refusal> {
-        let bucket = |db: usize| self.door.node.config().redis.buckets[db].as_str();
+        let bucket = |db: usize| self.gateway.node.config().redis.buckets[db].as_str();
         let get = |commit: Commit, (db, key): &Name| commit.bucket(bucket(*db)).get(key);
         let mut found = keys.keys().fold(self.bucket.commit(), get).await?;
         let (mut cells, mut commit) = (BTreeMap::new(), self.bucket.commit().until_written());
@@ -194,21 +194,22 @@ impl Keys {
             if watched.is_some_and(|watched| watched != token) {
                 return Ok(Some(Reply::NilArray));
             }
-            cells.insert(name.clone(), self.door.cell(bucket(*db), siblings)?);
+            cells.insert(name.clone(), self.gateway.cell(bucket(*db), siblings)?);
             commit = commit.bucket(bucket(*db)).check(key, token);
         }
         let begun = Instant::now();
         let reply = apply(queued, db, &mut cells)?;
         drop(found);
         cells.retain(|_, cell| cell.was_written);
-        let _room = self.door.room(reply.bytes() + cells.values().map(Cell::bytes).sum::<usize>())?;
-        give_way(begun).await;
+        let _reservation =
+            self.gateway.reserve_memory(reply.bytes() + cells.values().map(Cell::bytes).sum::<usize>())?;
+        yield_if_due(begun).await;
         if cells.is_empty() {
             return Ok(Some(reply));
         }
         let write = |commit: Commit, ((db, key), cell): (Name, Cell)| cell.write(commit.bucket(bucket(db)), &key);
         match cells.into_iter().fold(commit, write).await {
-            Ok(_) => keys.keys().for_each(|(_, key)| self.door.recent.note(key)),
+            Ok(_) => keys.keys().for_each(|(_, key)| self.gateway.recent.note(key)),
             Err(TransactionError::Conflict { .. }) => return Ok(None),
             Err(error) => return Err(error.into()),
         }
@@ -216,7 +217,7 @@ impl Keys {
     }
 }
 
-/// If it fails, the cells are not to be used.
+/// Runs the queued commands. After an error the caller must discard the cells.
 fn apply(queued: &Queued, db: usize, cells: &mut BTreeMap<Name, Cell>) -> Answer {
     let (mut replies, mut bytes) = (Vec::new(), 0);
     for (command, args) in queued {

@@ -1,15 +1,15 @@
-//! Commands that read a key and then write it.
+//! Read-modify-write commands, batched for each key.
 //!
 //! **Promise.** Each is linearizable and applied at most once.
 //!
 //! **Rules.**
 //! - *Upon an update*: it waits in the queue of its key, so that the connections of one node do not compete.
-//! - *A turn* takes all that wait: read at `linearizable`, apply them one after the other, compare-and-set with the
-//!   token of the read. If none has changed anything, the read alone answers them.
-//! - *Upon a conflict*: nothing was applied. What a node can do by itself is left to it: on a key that others change
-//!   all the time, no compare-and-set succeeds. For the rest wait a moment and begin again, for [`PATIENCE`] at most.
-//! - *Upon a read that full disks refuse*: the same, if a node can do something. A read may have to copy the value.
-//! - *Upon any other failure*: all updates of the turn fail. None is tried again, because the outcome may be unknown.
+//! - *A batch* takes all waiting updates: read at `linearizable`, apply them one after the other, compare-and-set with
+//!   the token of the read. If none has changed anything, the read alone answers them.
+//! - *Upon a conflict*: nothing was applied. Updates that a node can run itself go to the node, because no
+//!   compare-and-set succeeds on a heavily contended key. The others back off and retry until [`RETRY_TIMEOUT`].
+//! - *Upon a read that full disks refuse*: the same, if a node can run an update. A read may have to copy the value.
+//! - *Upon any other failure*: all updates of the batch fail. None is retried, because the outcome may be unknown.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -27,31 +27,31 @@ use quorate_server::Room;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::Door;
+use super::Gateway;
 use super::cell::{Cell, Edit};
 use super::keys::{Keys, send};
 use super::reply::{Answer, Refusal, Reply};
-use crate::pace::give_way;
+use crate::pace::yield_if_due;
 
 /// How long an update is retried after conflicts.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
-pub(super) const OVERTAKEN: Refusal = Refusal::new("CONFLICT others kept changing the key; not applied");
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONTENDED: Refusal = Refusal::new("CONFLICT others kept changing the key; not applied");
 
-/// A turn takes no further update once its answers have so many bytes.
-const TURN_BYTES_MAX: usize = 1 << 20;
+/// A batch takes no further update once its replies and edits exceed this size.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// What an update does. It may be called several times.
 pub(super) type Change = Box<dyn Fn(&mut Cell) -> Answer + Send + Sync>;
 
-/// Bucket, key and login: updates of different users never share a turn.
-type Name = (String, Bytes, ClientId);
+/// Bucket, key and login: updates of different users never share a batch.
+type QueueKey = (String, Bytes, ClientId);
 
 /// The updates that wait. Each queue has one task that works on it.
-pub(super) type Updates = Mutex<HashMap<Name, Vec<Update>>>;
+pub(super) type Updates = Mutex<HashMap<QueueKey, Vec<Update>>>;
 
 pub(super) struct Update {
     change: Change,
-    /// It is to do nothing if the key has another version.
+    /// If set, the update runs only if the key still has this version.
     watched: Option<Token>,
     by_node: Option<Edit>,
     since: Instant,
@@ -68,15 +68,15 @@ impl Keys {
     ) -> Answer {
         let (answer, answered) = oneshot::channel();
         let update = Update { change, watched, by_node, since: Instant::now(), answer };
-        match self.door.updates.lock().entry((self.bucket.name().to_owned(), key.clone(), self.client)) {
+        match self.gateway.updates.lock().entry((self.bucket.name().to_owned(), key.clone(), self.client)) {
             Entry::Occupied(mut queue) => queue.get_mut().push(update),
-            Entry::Vacant(place) => {
-                tokio::spawn(self.door.pace.clone().run(work(
-                    Arc::clone(&self.door),
+            Entry::Vacant(entry) => {
+                tokio::spawn(self.gateway.pace.clone().run(work(
+                    Arc::clone(&self.gateway),
                     self.bucket.clone(),
-                    place.key().clone(),
+                    entry.key().clone(),
                 )));
-                place.insert(vec![update]);
+                entry.insert(vec![update]);
             }
         }
         answered.await.unwrap_or(Err(Refusal::new("UNKNOWN the node is shutting down")))
@@ -84,23 +84,23 @@ impl Keys {
 }
 
 /// Works until the queue is empty.
-async fn work(door: Arc<Door>, bucket: Bucket, name: Name) {
+async fn work(gateway: Arc<Gateway>, bucket: Bucket, name: QueueKey) {
     let (bucket, mut updates) = (bucket.level(Level::Linearizable), Vec::new());
-    while refill(&door.updates, &name, &mut updates) {
+    while refill(&gateway.updates, &name, &mut updates) {
         let begun = Instant::now();
-        match turn(&door, &bucket, &name.1, &updates).await {
+        match run_batch(&gateway, &bucket, &name.1, &updates).await {
             Ok(Some(answers)) => {
                 updates.drain(..answers.len()).zip(answers).for_each(|(update, answer)| update.end(answer));
             }
             Ok(None) => {
                 let by_node = updates.extract_if(.., |update| update.by_node.is_some()).map(async |mut update| {
                     let sent = send(&bucket, &name.1, update.by_node.take().expect("it has one")).await;
-                    door.recent.note(&name.1);
+                    gateway.recent.note(&name.1);
                     update.end(sent.map_err(Refusal::from).and_then(|(answer, _)| answer));
                 });
                 join_all(by_node.collect::<Vec<_>>()).await;
-                let late = updates.extract_if(.., |update| update.since.elapsed() > PATIENCE);
-                late.for_each(|update| update.end(Err(OVERTAKEN)));
+                let late = updates.extract_if(.., |update| update.since.elapsed() > RETRY_TIMEOUT);
+                late.for_each(|update| update.end(Err(CONTENDED)));
                 sleep(begun.elapsed().mul_f64(rand::random())).await;
             }
             Err(refusal) => updates.drain(..).for_each(|update| update.end(Err(refusal.clone()))),
@@ -108,8 +108,8 @@ async fn work(door: Arc<Door>, bucket: Bucket, name: Name) {
     }
 }
 
-/// Adds what has come meanwhile. False if nothing is left to do: the queue is gone then.
-fn refill(all: &Updates, name: &Name, updates: &mut Vec<Update>) -> bool {
+/// Adds newly queued updates. If none is left, removes the queue and returns false.
+fn refill(all: &Updates, name: &QueueKey, updates: &mut Vec<Update>) -> bool {
     let mut all = all.lock();
     updates.append(all.get_mut(name).expect("only its task removes a queue"));
     updates.retain(|update| !update.answer.is_closed());
@@ -119,37 +119,42 @@ fn refill(all: &Updates, name: &Name, updates: &mut Vec<Update>) -> bool {
     !updates.is_empty()
 }
 
-/// The answers of the first updates, at least one; nothing upon a conflict.
-async fn turn(door: &Door, bucket: &Bucket, key: &Bytes, updates: &[Update]) -> Result<Option<Vec<Answer>>, Refusal> {
+/// Runs the first updates, at least one, and returns their replies. None upon a conflict.
+async fn run_batch(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    key: &Bytes,
+    updates: &[Update],
+) -> Result<Option<Vec<Answer>>, Refusal> {
     let is_full = |error: &Error| error.replicas().iter().any(|it| it.status == ReplicaStatus::Refused(DiskFull));
     let read = match bucket.get(key).await {
         Err(error) if is_full(&error) && updates.iter().any(|update| update.by_node.is_some()) => return Ok(None),
         read => read?,
     };
     let token = read.token().expect("a linearizable read has a token");
-    let (mut cell, mut answers, mut bytes) = (door.cell(bucket.name(), read.siblings())?, Vec::new(), 0);
+    let (mut cell, mut answers, mut bytes) = (gateway.cell(bucket.name(), read.siblings())?, Vec::new(), 0);
     drop(read);
-    let mut room = Room::default();
+    let mut reservation = Room::default();
     for update in updates {
         let begun = Instant::now();
         let is_overtaken = update.watched.is_some_and(|watched| watched != token || cell.was_written);
         let answer = if is_overtaken { Ok(Reply::NilArray) } else { (update.change)(&mut cell) };
         bytes += answer.as_ref().map_or(0, Reply::bytes);
         answers.push(answer);
-        drop(room);
-        room = door.room(cell.bytes() + bytes)?;
-        // What is left of the limits of an operation must do for the next update.
-        if bytes + cell.work > TURN_BYTES_MAX || cell.commands().is_some_and(|it| it.len() >= COMMANDS_MAX / 4) {
+        drop(reservation);
+        reservation = gateway.reserve_memory(cell.bytes() + bytes)?;
+        // Stop while the next update still fits into the limits of one operation.
+        if bytes + cell.work > BATCH_BYTES_MAX || cell.commands().is_some_and(|it| it.len() >= COMMANDS_MAX / 4) {
             break;
         }
-        give_way(begun).await;
+        yield_if_due(begun).await;
     }
     let is_done = write_back(bucket, key, token, cell).await?;
-    door.recent.note(key);
+    gateway.recent.note(key);
     Ok(is_done.then_some(answers))
 }
 
-/// Makes a key what its cell is now. False if it does not have the token any more.
+/// Writes the cell's changes to the key. False if the key no longer has the token.
 pub(super) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: Cell) -> Result<bool, Error> {
     if !cell.was_written {
         return Ok(true);
@@ -159,7 +164,7 @@ pub(super) async fn write_back(bucket: &Bucket, key: &[u8], token: Token, cell: 
     }
     match cell.write(bucket.commit().check(key, token), key).await {
         Ok(_) => Ok(true),
-        // Its error names the operation, by which a transaction of one key is settled too.
+        // The error has the operation id, which also resolves a single-key transaction.
         Err(TransactionError::Failed { error, .. }) => Err(error),
         Err(_conflict) => Ok(false),
     }
