@@ -1,21 +1,21 @@
-//! Group commit: one thread takes all writes that wait to the disk with one log write and one sync.
+//! Group commit: one thread persists all waiting writes with one log write and one sync. It takes them from [`queue`].
+//! [`reserve`] keeps disk space for deletes, and [`upkeep`] does background maintenance.
 //!
-//! **Promise.** Nobody is told that a write is durable before the sync that covers it has returned, and no read shows
-//! it before either: RocksDB enters a batch into its memtable only after the log write and the sync have succeeded
+//! **Promise.** The store acknowledges no write before the sync that covers it has returned, and no read shows it
+//! before either: RocksDB enters a batch into its memtable only after the log write and the sync have succeeded
 //! (pipelined and unordered writes are off, see [`super::engine`]).
 //!
 //! **Rules.**
 //! - *Upon waking*: take everything queued, up to a batch's limits. What arrives during one sync makes the next batch.
-//! - *Upon a batch that [`SHARED_MIN`] or more waited for*: gather for the next one as long as this one took,
+//! - *Upon a batch with [`SHARED_MIN`] or more waiters*: gather for the next one as long as this one took,
 //!   [`GATHER_MAX`] at most. Under load, each write waits a little longer for its batch and less for the processor. An
 //!   idle node commits at once.
-//! - *Upon a synced batch*: overlay entries go, then everybody who waits is told. How long records have waited is noted
-//!   after that.
-//! - *Upon a full disk*: the database is opened for reading only, everybody who waits is told that nothing is durable,
-//!   and the store takes no more writes. The batch and everything behind it stay queued: their outcome is unknown, and
-//!   to forget them would be to give out their dots again and to break their promises.
-//! - *Upon room*: open the database anew, write what was held back, and take writes again. The log may end in the batch
-//!   that failed, whole or not; writing it again changes nothing about it.
+//! - *Upon a synced batch*: drop its overlay entries, notify the waiters, then record the latencies.
+//! - *Upon a full disk*: reopen the database read-only, fail all waiters, and take no more writes. The batch and all
+//!   later writes stay queued. Their outcome is unknown, and dropping them would reuse their dots and break their Paxos
+//!   promises.
+//! - *Upon free space*: reopen the database, write what was held back, and take writes again. The log may end in the
+//!   batch that failed, whole or not; writing it again changes nothing about it.
 //! - *Upon a database that takes no writes because the disk is too full for its table files*: the same
 //!   ([`super::engine::stall`]).
 //! - *Upon a damaged table file*: go on without compactions ([`super::engine::database`]), and write the batch again.
@@ -42,22 +42,22 @@ use rocksdb::WriteBatch;
 use self::queue::{Batch, Change, Write};
 use super::Shared;
 use super::engine::database::{Database, NotOpened};
-use super::engine::stall::NoRoom;
+use super::engine::stall::NoSpace;
 use super::engine::{self, Engine, stall};
 use super::error::StoreError;
 use super::repair::hints;
 use super::repair::hints::Hints;
 
-/// How many must have waited for a batch for the next one to be gathered: fewer than that, and a sync costs less than
-/// it would save. A message of another node counts as one.
+/// The thread gathers the next batch only if this one had so many waiters. With fewer, the delay costs more than it
+/// saves. A peer's message counts as one waiter.
 const SHARED_MIN: usize = 4;
 
 /// How long a batch is gathered at most: the time of a sync on a common disk.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
-/// How long to wait before the full disk is looked at again: longer each time that room was not enough for what waited.
-const LOOK_AFTER_MIN: Duration = Duration::from_millis(500);
-const LOOK_AFTER_MAX: Duration = Duration::from_secs(30);
+/// The pause between two checks of a full disk. It doubles whenever the free space was too small for the queued batch.
+const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 
 /// What the committing thread has done since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,14 +101,14 @@ pub(super) fn start(shared: Arc<Shared>) -> std::io::Result<JoinHandle<()>> {
     shared.database.begin_compactions();
     thread::Builder::new().name("group-commit".to_owned()).spawn(move || {
         let _guard = AbortOnPanic;
-        let (mut gather_until, mut look_after) = (Instant::now(), LOOK_AFTER_MIN);
+        let (mut gather_until, mut retry_after) = (Instant::now(), RETRY_AFTER_MIN);
         while let Some(batch) = shared.queue.take_batch(gather_until) {
             let (waiters, begun) = (batch.waiters, Instant::now());
             if commit(&shared, batch) {
                 let took = begun.elapsed();
-                (gather_until, look_after) = (begun + took + gathering(waiters, took), LOOK_AFTER_MIN);
-            } else if wait_for_room(&shared, look_after) {
-                look_after = (look_after * 2).min(LOOK_AFTER_MAX);
+                (gather_until, retry_after) = (begun + took + gathering(waiters, took), RETRY_AFTER_MIN);
+            } else if wait_for_space(&shared, retry_after) {
+                retry_after = (retry_after * 2).min(RETRY_AFTER_MAX);
             } else {
                 return;
             }
@@ -116,13 +116,13 @@ pub(super) fn start(shared: Arc<Shared>) -> std::io::Result<JoinHandle<()>> {
     })
 }
 
-/// Waits until the disk has room and the database is open again. False if the store is closed before.
-fn wait_for_room(shared: &Shared, look_after: Duration) -> bool {
-    while shared.queue.rest(look_after) {
-        if !shared.database.has_room() {
+/// Waits until the disk has space and the database is open again. False if the store is closed before.
+fn wait_for_space(shared: &Shared, retry_after: Duration) -> bool {
+    while shared.queue.rest(retry_after) {
+        if !shared.database.has_space() {
             continue;
         }
-        match shared.database.open_anew() {
+        match shared.database.reopen() {
             Ok(()) => {
                 tracing::info!("the disk has room again, the store takes writes");
                 shared.reserve.measure(&shared.database);
@@ -131,7 +131,7 @@ fn wait_for_room(shared: &Shared, look_after: Duration) -> bool {
             }
             Err(error) if error.is_disk_full() => {
                 tracing::warn!(%error, "the disk has too little room to open the database");
-                shared.database.only_read();
+                shared.database.reopen_read_only();
             }
             Err(error) => abort(&error),
         }
@@ -146,7 +146,7 @@ fn abort(error: &dyn std::error::Error) -> ! {
     std::process::abort()
 }
 
-/// How long to gather writes after a batch that so many waited for and that took so long.
+/// How long to gather writes after a batch with this many waiters and this duration.
 fn gathering(waiters: usize, took: Duration) -> Duration {
     if waiters >= SHARED_MIN { took.min(GATHER_MAX) } else { Duration::ZERO }
 }
@@ -163,13 +163,13 @@ impl Drop for AbortOnPanic {
     }
 }
 
-/// Takes one batch to the disk and settles it. False if the disk is full: then it is queued again.
+/// Persists one batch and notifies its waiters. If the disk is full, queues it again and returns false.
 pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
     shared.reserve.before_write(&shared.database, batch.size_bytes as u64);
     match write(&shared.database, &batch) {
         Ok(()) => {
             shared.tally.note(&batch);
-            shared.database.note_own(batch.writes.iter().filter_map(|(_, write)| write.change.own()));
+            shared.database.note_metadata(batch.writes.iter().filter_map(|(_, write)| write.change.own()));
             note_position(shared, &batch);
             let waiters = shared.queue.synced(&batch);
             batch.writes.iter().for_each(|(seq, write)| after_sync(shared, *seq, write));
@@ -179,7 +179,7 @@ pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
         }
         Err(error) if error.is_disk_full() => {
             tracing::error!(%error, "the disk is full, the store takes no writes until there is room");
-            shared.database.only_read();
+            shared.database.reopen_read_only();
             shared.reserve.make_free(u64::MAX);
             shared.queue.hold_back(batch);
             false
@@ -188,7 +188,7 @@ pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
     }
 }
 
-/// Notes how much the directory holds now.
+/// Publishes the database's new position, and advances the witness.
 fn note_position(shared: &Shared, batch: &Batch) {
     let Ok(at) = shared.database.open().map(|engine| engine.position()) else { return };
     if batch.writes.iter().any(|(_, write)| write.change.subject().moves_position()) {
@@ -201,7 +201,7 @@ fn note_position(shared: &Shared, batch: &Batch) {
 #[derive(Debug, thiserror::Error)]
 enum WriteError {
     #[error(transparent)]
-    NoRoom(#[from] NoRoom),
+    NoSpace(#[from] NoSpace),
     #[error(transparent)]
     Engine(#[from] rocksdb::Error),
     #[error(transparent)]
@@ -213,7 +213,7 @@ enum WriteError {
 impl WriteError {
     fn is_disk_full(&self) -> bool {
         match self {
-            Self::NoRoom(_) => true,
+            Self::NoSpace(_) => true,
             Self::Engine(error) => engine::is_disk_full(error),
             Self::NotOpened(error) => error.is_disk_full(),
             Self::Store(_) => false,
@@ -233,7 +233,7 @@ fn write(database: &Database, batch: &Batch) -> Result<(), WriteError> {
     }
     let written = write_once(database, batch);
     match written {
-        Err(WriteError::Engine(error)) if database.go_on_without_compactions(&error)? => write_once(database, batch)?,
+        Err(WriteError::Engine(error)) if database.reopen_without_compactions(&error)? => write_once(database, batch)?,
         written => written?,
     }
     // After the write, which reports an error that must end the process.
@@ -245,9 +245,9 @@ fn write(database: &Database, batch: &Batch) -> Result<(), WriteError> {
 
 fn write_once(database: &Database, batch: &Batch) -> Result<(), WriteError> {
     let engine = &*database.open()?;
-    while !engine.write_or_not(changes(database, engine, batch))? {
+    while !engine.try_write(changes(database, engine, batch))? {
         if !engine.is_stopped() {
-            // Held back for a moment only, which RocksDB knows best to measure.
+            // RocksDB only throttles writes. Let it choose the delay.
             return Ok(engine.write(changes(database, engine, batch))?);
         }
         stall::wait_out(engine)?;
@@ -257,7 +257,7 @@ fn write_once(database: &Database, batch: &Batch) -> Result<(), WriteError> {
 
 fn changes(database: &Database, engine: &Engine, batch: &Batch) -> WriteBatch {
     let mut changes = WriteBatch::with_capacity_bytes(batch.size_bytes);
-    // First: they read what was there before this batch.
+    // Rewrites go first: they read the state from before this batch.
     for (_, write) in &batch.writes {
         if let Change::Rewrite(page) = &write.change {
             page.add_to(&mut changes, database);
@@ -287,8 +287,8 @@ fn changes(database: &Database, engine: &Engine, batch: &Batch) -> WriteBatch {
     changes
 }
 
-/// Notes how long each record of a batch took to become durable. Hints and what the node keeps for itself are written
-/// by no replica.
+/// Records how long each record of a batch took to become durable. Hints and node metadata are no replica writes, and
+/// do not count.
 fn note_waits(durations: &Histogram, batch: &Batch) {
     let now = Instant::now();
     let records = batch.writes.iter().filter(|(_, write)| matches!(write.change, Change::Record { .. }));
@@ -307,7 +307,7 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
         Change::HintGone { target, seq } => shared.reserve.note_garbage(shared.hints.forget(*target, *seq)),
         Change::Node { reserved, .. } => shared.node.reserved(*reserved),
         Change::Anew { parts, since } => {
-            shared.begun_anew(parts, since);
+            shared.after_wipe(parts, since);
             shared.reserve.note_garbage(1);
         }
         Change::FilesGone { last_hint: Some(last), .. } => {

@@ -1,15 +1,16 @@
-//! The data directory: what lies in it, who may use it, and how it comes to be.
+//! Data directory: its files, its creation, and the checks at a start. [`identity`] names its node, [`witness`] detects
+//! a restored backup, and [`open_error`] lists the refusals.
 //!
 //! ```text
 //! DIR/identity    whose data it is (see self::identity)
 //! DIR/db/         the database (see super::engine)
 //! DIR/lock        held by the process that uses the directory; holds its process id
 //! DIR/db.new/     the database while `--init` makes it
-//! DIR/db.lost     which table files could not be opened, until it is made good (see super::repair::lost)
-//! DIR/db.own      what the node knows of itself once more, while its database is closed (see super::repair::lost)
-//! DIR/db.copy/    for a moment, while the store looks whether it would open again
+//! DIR/db.lost     which table files could not be opened, until they are repaired (see super::repair::lost)
+//! DIR/db.own      a copy of the node metadata, while the database is closed (see super::repair::lost)
+//! DIR/db.copy/    for a moment, while the store checks whether it would open again
 //! DIR/db.reserve  space held for deletes, on a disk that may soon be full (see super::commit::reserve)
-//! DIR/db.room     for a moment, while a store whose disk was full looks whether there is room
+//! DIR/db.room     for a moment, while a store whose disk was full probes for free space
 //! DIR/db.next/    the database while one of format 1 is converted; then db.1 and identity.1 (see super::format1)
 //! ```
 //!
@@ -21,10 +22,10 @@
 //! - *Upon `--init`*: the database is made as `db.new`, with its first layout. Then the identity is written, then
 //!   `db.new` becomes `db`. A crash anywhere leaves a directory that says how far it came and from which nothing was
 //!   served: before the identity, `--init` starts over; after it, any start finishes.
-//! - *Upon every start*: refuse before anything is written, take the lock, look again, compare the identity, cut off
+//! - *Upon every start*: refuse before anything is written, take the lock, check again, compare the identity, cut off
 //!   what a crash left unfinished in the logs, open the database, and compare the nonce in it.
 //!
-//! A `lost+found` is no content: it makes no difference whether the directory is a disk of its own.
+//! A `lost+found` is ignored, so the directory may be a mount point.
 
 pub(crate) mod identity;
 pub(crate) mod open_error;
@@ -77,7 +78,7 @@ pub(super) struct Directory {
     /// The node record as the process before left it.
     pub(super) last: NodeRecord,
     pub(super) identity: Identity,
-    /// Its files are others than they were: it was moved or copied.
+    /// The directory was copied or restored, or moved to another file system.
     pub(super) is_moved: bool,
 }
 
@@ -112,7 +113,7 @@ pub(super) fn open(
     let (engine, last) = open_database(directory, identity.nonce, options)?;
     let file = directory.join(identity::FILE);
     let is_moved = witness::judge(&database, last.own.boot, engine.position())
-        .and_then(|verdict| identity.check_place(directory, &database, verdict))
+        .and_then(|verdict| identity.check_marker(directory, &database, verdict))
         .map_err(|error| failed(directory, "look at", &file, error))?;
     Ok(Directory { lock, engine, last, identity, is_moved })
 }
@@ -139,7 +140,7 @@ enum Step {
     Open,
 }
 
-fn look(directory: &Path) -> io::Result<Contents> {
+fn inspect(directory: &Path) -> io::Result<Contents> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contents::Nothing),
@@ -164,7 +165,7 @@ fn look(directory: &Path) -> io::Result<Contents> {
 
 /// What to do with the directory; changes nothing.
 fn decide(directory: &Path, init: Init) -> Result<Step, OpenError> {
-    let contents = look(directory).map_err(|error| failed(directory, "list", directory, error))?;
+    let contents = inspect(directory).map_err(|error| failed(directory, "list", directory, error))?;
     let directory = directory.to_owned();
     match (contents, init) {
         (Contents::Nothing | Contents::Unfinished, Init::Fresh) => Ok(Step::Create),

@@ -1,4 +1,5 @@
-//! RocksDB as the store uses it: which tables, which options, and why.
+//! Storage engine: RocksDB's tables and options. [`database`] reopens it after errors, and [`stall`] handles write
+//! stalls. [`wal`], [`tables`] and [`manifest`] check and repair its files. [`memory`] runs it without a disk.
 //!
 //! **Promise.** What a synced write put there is there after any crash, or opening fails; and no read shows a write
 //! whose sync has not returned.
@@ -12,11 +13,11 @@
 //!   checksum. What it still misses, damaged lengths and types, [`self::wal`] finds beforehand.
 //! - *No log recycling*: in a recycled file the old records behind the end look like damage.
 //! - *Logs tracked*: each log names its predecessor, closed logs are listed in the manifest, and a database without any
-//!   log is refused, so a log that was deleted is missed.
+//!   log is refused, so a log that was deleted is noticed.
 //! - *Atomic flush*: the tables are flushed together, so a small table never keeps old logs alive, and there is usually
 //!   one.
-//! - *Compactions begin when they are told to*: a start writes a little, which a compaction that meets a damaged table
-//!   would forbid ([`self::database`]).
+//! - *Compactions are off at first*: a start writes a little, which a compaction that meets a damaged table would
+//!   forbid ([`self::database`]).
 //! - *No pipelined, unordered or concurrent second-queue writes*: RocksDB then writes the log, syncs it, enters the
 //!   memtable, and publishes, in this order. That is what reads rest on.
 
@@ -50,14 +51,14 @@ pub(super) const NODE_KEY: &[u8] = b"node";
 /// Where the newest layout is in the table `meta`.
 pub(super) const LAYOUT_KEY: &[u8] = b"layout";
 
-/// What keys of peers begin with in the table `meta`. An earlier version kept something else under `peer`.
+/// The prefix of peers in the table `meta`. An earlier version kept something else under `peer`.
 pub(super) const PEER_PREFIX: &[u8] = b"seen";
 
-/// What keys of purged keys begin with in the table `meta`.
+/// The prefix of purged tombstones in the table `meta`.
 pub(super) const PURGED_PREFIX: &[u8] = b"gone";
 
-/// What keys of the node's own starts begin with in the table `meta`.
-pub(super) const RUN_PREFIX: &[u8] = b"run";
+/// The prefix of this node's incarnations in the table `meta`.
+pub(super) const INCARNATION_PREFIX: &[u8] = b"run";
 
 const META: &str = "meta";
 const HINTS: &str = "hints";
@@ -66,8 +67,8 @@ const RECORDS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 /// All tables, in the order in which they are made: RocksDB numbers them so.
 const TABLES: [&str; 3] = [RECORDS, META, HINTS];
 
-/// The share of a memtable that tells which keys it does not hold, some thirty bits for each small record. Without it
-/// every write of a key that is new, or long written, searches the whole memtable first.
+/// The share of a memtable for its Bloom filter, some thirty bits for each small record. Without it, every write of a
+/// key that is not in the memtable searches the memtable first.
 const MEMTABLE_BLOOM: f64 = 0.02;
 
 /// Bytes of a table block before compression. A few dozen small records: little index, and lz4 finds something to
@@ -77,8 +78,8 @@ const BLOCK_BYTES: usize = 16 << 10;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 /// Entries per slot of a block's hash index; it spares point reads most of the search within the block.
 const BLOCK_HASH_RATIO: f64 = 0.75;
-/// A table file is compacted soon if half of so many entries in a row are removals, or this share of all: walks would
-/// have to pass over them.
+/// RocksDB compacts a table file soon if deletions are half of a window of this size, or this share of the file.
+/// Iterators would have to skip them.
 const DELETED_WINDOW: usize = 4_096;
 const DELETED_SHARE: f64 = 0.25;
 /// Bytes of one file of RocksDB's own log, and how many are kept.
@@ -92,7 +93,7 @@ const LEVEL_BYTES: u64 = 256 << 20;
 const COMPACTION_BYTES: u64 = 25 * TABLE_BYTES;
 const MANIFEST_BYTES: usize = 4 << 20;
 
-/// One of RocksDB's measures.
+/// A RocksDB statistic.
 pub struct Property {
     /// What it is called here.
     pub name: &'static str,
@@ -101,18 +102,18 @@ pub struct Property {
     of: Of,
 }
 
-/// Whose measure a property is, and what RocksDB calls it.
+/// The scope of a property, and its name in RocksDB.
 #[derive(Clone, Copy)]
 enum Of {
     /// The sum over all tables.
     EveryTable(&'static PropName),
     /// Of the table of records, or of all tables together where RocksDB does not tell them apart.
     Records(&'static PropName),
-    /// RocksDB's count of errors, which begins anew with each opening, and those before.
+    /// The background errors of all openings. RocksDB resets its own count at each.
     Errors,
 }
 
-/// RocksDB's measures, as [`super::Store::properties`] lists them.
+/// RocksDB's statistics, as [`super::Store::properties`] lists them.
 pub const PROPERTIES: [Property; 7] = [
     Property {
         name: "live_table_bytes",
@@ -159,21 +160,19 @@ pub(super) fn peer_key(node: NodeId) -> [u8; 12] {
     key
 }
 
-/// What the system says of a disk that is full, or somebody's share of it. RocksDB reports the cause in words only.
+/// The system's messages for a full disk and an exhausted quota. RocksDB reports the cause only as text.
 const FULL: [&str; 2] = ["No space left on device", "Disk quota exceeded"];
 
-/// What it says of a file system that it writes to no more after an error. Only mounting it anew helps, for which the
-/// process must end.
+/// The message for a file system that an error has made read-only. Only a remount helps, so the process must end.
 const READ_ONLY: &str = "Read-only file system";
 
-/// Whether a failure means that the disk takes no writes until there is room.
+/// Whether a failure means that the disk takes no writes until there is space.
 pub(super) fn is_disk_full(error: &rocksdb::Error) -> bool {
-    let words: &str = error.as_ref();
-    error.kind() == ErrorKind::IOError && FULL.iter().any(|full| words.contains(full))
+    let message: &str = error.as_ref();
+    error.kind() == ErrorKind::IOError && FULL.iter().any(|full| message.contains(full))
 }
 
-/// What the system says when the disk cannot read a file, or has lost it. Anything else that it says of a file, such as
-/// that too many are open, is no damage.
+/// The system's messages for an unreadable or missing file. Other errors, such as too many open files, are no damage.
 const LOST: [&str; 3] = ["Input/output error", "Structure needs cleaning", "No such file or directory"];
 
 /// Whether a failure means that stored bytes are wrong. It need not say in which file.
@@ -181,26 +180,26 @@ pub(super) fn is_corruption(error: &rocksdb::Error) -> bool {
     error.kind() == ErrorKind::Corruption
 }
 
-/// The table file that a failure speaks of, if it is damaged or the disk cannot read it.
+/// The table file that an error names, if it is damaged or the disk cannot read it.
 pub(super) fn damaged_table(error: &rocksdb::Error) -> Option<String> {
-    let words: &str = error.as_ref();
-    let is_lost = is_corruption(error) || LOST.iter().any(|lost| words.contains(lost));
+    let message: &str = error.as_ref();
+    let is_lost = is_corruption(error) || LOST.iter().any(|lost| message.contains(lost));
     failed_table(error).filter(|_| is_lost)
 }
 
-/// The table file that a failure speaks of.
+/// The table file that an error names.
 pub(super) fn failed_table(error: &rocksdb::Error) -> Option<String> {
     const EXTENSION: &str = ".sst";
-    let words: &str = error.as_ref();
-    let is_of_disk = is_disk_full(error) || words.contains(READ_ONLY);
+    let message: &str = error.as_ref();
+    let is_of_disk = is_disk_full(error) || message.contains(READ_ONLY);
     if !matches!(error.kind(), ErrorKind::Corruption | ErrorKind::IOError) || is_of_disk {
         return None;
     }
-    let path = &words[..words.find(EXTENSION)? + EXTENSION.len()];
+    let path = &message[..message.find(EXTENSION)? + EXTENSION.len()];
     path.rsplit('/').next().map(str::to_owned)
 }
 
-/// What a table file is called in the words of [`damaged_table`].
+/// A table file's name, as [`damaged_table`] returns it.
 pub(super) fn file_name(file: &LiveFile) -> &str {
     file.name.trim_start_matches('/')
 }
@@ -210,8 +209,8 @@ pub(super) fn is_of_records(file: &LiveFile) -> bool {
     file.column_family_name == RECORDS
 }
 
-/// Whether a table file holds what the node knows of itself.
-pub(super) fn is_own(file: &LiveFile) -> bool {
+/// Whether a table file holds node metadata.
+pub(super) fn is_metadata(file: &LiveFile) -> bool {
     file.column_family_name == META
 }
 
@@ -227,26 +226,26 @@ pub(super) fn table_number(name: &str) -> Option<u64> {
 
 /// Whether a failure means that another process has the database open.
 pub(super) fn is_locked(error: &rocksdb::Error) -> bool {
-    let words: &str = error.as_ref();
-    error.kind() == ErrorKind::IOError && words.contains("lock") && words.contains("LOCK")
+    let message: &str = error.as_ref();
+    error.kind() == ErrorKind::IOError && message.contains("lock") && message.contains("LOCK")
 }
 
-/// Whether a failure is the system's and says nothing about the data. A missing file does.
+/// Whether an error comes from the system and implies no damage. A missing file is damage.
 pub(super) fn is_refused_by_system(error: &rocksdb::Error) -> bool {
-    let words: &str = error.as_ref();
-    error.kind() == ErrorKind::IOError && !words.contains("No such file or directory")
+    let message: &str = error.as_ref();
+    error.kind() == ErrorKind::IOError && !message.contains("No such file or directory")
 }
 
-/// The table `meta`: small, and read at a start only.
+/// Node metadata: the content of the table `meta`. It is small, and read at a start only.
 pub(super) type Own = BTreeMap<Vec<u8>, Bytes>;
 
 pub(crate) struct Engine {
     db: DB,
-    /// Blocks of table files, as they were when they were read.
+    /// The block cache.
     blocks: Cache,
     reads: ReadOptions,
     synced: WriteOptions,
-    synced_or_not: WriteOptions,
+    synced_no_slowdown: WriteOptions,
 }
 
 impl Engine {
@@ -286,7 +285,7 @@ impl Engine {
         Self::of(options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
     }
 
-    /// Opens the database in an environment of its own, which becomes one if there is none.
+    /// Opens the database in `env`, or creates it there.
     pub(super) fn open_or_create_in(env: &Env, path: &Path, options: &StoreOptions) -> Result<Self, rocksdb::Error> {
         let mut settings = settings(options);
         settings.create_if_missing(true);
@@ -305,16 +304,16 @@ impl Engine {
     ) -> Result<Self, rocksdb::Error> {
         let blocks = Cache::new_lru_cache(options.block_cache_bytes);
         let db = open(TABLES.map(|name| ColumnFamilyDescriptor::new(name, table_settings(&blocks, options))))?;
-        let writes = |or_not| {
+        let writes = |no_slowdown| {
             let mut writes = WriteOptions::default();
             writes.set_sync(true);
-            writes.set_no_slowdown(or_not);
+            writes.set_no_slowdown(no_slowdown);
             writes
         };
-        Ok(Self { db, blocks, reads: ReadOptions::default(), synced: writes(false), synced_or_not: writes(true) })
+        Ok(Self { db, blocks, reads: ReadOptions::default(), synced: writes(false), synced_no_slowdown: writes(true) })
     }
 
-    /// Forgets what memory holds of table files, so that they are read again.
+    /// Empties the block cache.
     pub(super) fn forget_blocks(&self, options: &StoreOptions) {
         let mut blocks = self.blocks.clone();
         blocks.set_capacity(0);
@@ -365,22 +364,21 @@ impl Engine {
         self.db.write_opt(changes, &self.synced)
     }
 
-    /// Likewise, unless RocksDB holds writes back; false, and nothing is written, if it does.
-    pub(super) fn write_or_not(&self, changes: WriteBatch) -> Result<bool, rocksdb::Error> {
-        match self.db.write_opt(changes, &self.synced_or_not) {
+    /// Like [`Self::write`], but writes nothing and returns false if RocksDB would delay the write.
+    pub(super) fn try_write(&self, changes: WriteBatch) -> Result<bool, rocksdb::Error> {
+        match self.db.write_opt(changes, &self.synced_no_slowdown) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    /// How much was written so far, whatever of it is synced. It is never lower after a crash than it was at the last
-    /// sync.
+    /// The sequence number of the last write. After a crash it is never lower than at the last sync.
     pub(super) fn position(&self) -> Position {
         Position(self.db.latest_sequence_number())
     }
 
-    /// Whether RocksDB takes no writes until memtables have become table files, or table files fewer.
+    /// Whether RocksDB has stopped writes until a flush or a compaction ends.
     pub(super) fn is_stopped(&self) -> bool {
         self.measure(properties::IS_WRITE_STOPPED) > 0
     }
@@ -395,15 +393,15 @@ impl Engine {
         self.db.property_int_value(property).ok().flatten().unwrap_or(0)
     }
 
-    /// Walks over the records from `from` up to, not including, `until`. Leaves the block cache to point reads.
+    /// Iterates over the records from `from` up to, not including, `until`. Leaves the block cache to point reads.
     pub(super) fn records_between(&self, from: &[u8], until: Option<Vec<u8>>) -> DBRawIterator<'_> {
         let mut walk = self.db.raw_iterator_opt(bounded(until));
         walk.seek(from);
         walk
     }
 
-    /// The same for one of many walks at a time, which share their blocks through the cache. Otherwise each would
-    /// unpack the block with the next record for itself, and that may hold megabytes.
+    /// The same for one of many concurrent iterators, which share blocks through the cache. Otherwise each would
+    /// decompress the block with the next record itself, and that block may hold megabytes.
     pub(super) fn records_sharing_blocks(&self, from: &[u8], until: Option<Vec<u8>>) -> DBRawIterator<'_> {
         let mut reads = bounded(until);
         reads.fill_cache(true);
@@ -412,7 +410,7 @@ impl Engine {
         walk
     }
 
-    /// Walks over a table's entries from `from` up to, not including, `until`.
+    /// Iterates over a table's entries from `from` up to, not including, `until`.
     pub(super) fn entries_between(
         &self,
         table: &ColumnFamily,
@@ -431,8 +429,8 @@ impl Engine {
         tables.flat_map(|table| sizes.map(|size| self.db.property_int_value_cf(table, size).ok()?)).flatten().sum()
     }
 
-    /// Merges all that is newer into the last level, a few files at a time. What it has replaced goes. A compaction
-    /// that fails shows in [`Engine::background_errors`].
+    /// Compacts all tables into the last level, a few files at a time, which drops replaced data. A compaction that
+    /// fails shows in [`Engine::background_errors`].
     pub(super) fn drop_garbage(&self) -> Result<(), rocksdb::Error> {
         self.flush()?;
         for table in TABLES.iter().filter_map(|name| self.db.cf_handle(name)) {
@@ -442,7 +440,7 @@ impl Engine {
         self.flush()
     }
 
-    /// What the node knows of itself.
+    /// Reads all node metadata.
     pub(super) fn own(&self) -> Result<Own, rocksdb::Error> {
         let mut own = Own::new();
         let mut walk = self.entries_between(self.meta(), &[], None);
@@ -454,8 +452,8 @@ impl Engine {
         Ok(own)
     }
 
-    /// Writes all of it once more, so that no table file is needed for it.
-    pub(super) fn write_own(&self, own: &Own) -> Result<(), rocksdb::Error> {
+    /// Rewrites all node metadata, so that it depends on no table file.
+    pub(super) fn write_metadata(&self, own: &Own) -> Result<(), rocksdb::Error> {
         let mut changes = WriteBatch::default();
         own.iter().for_each(|(key, value)| changes.put_cf(self.meta(), key, value));
         self.write(changes)
@@ -485,7 +483,7 @@ impl Engine {
         self.db.cancel_all_background_work(true);
     }
 
-    /// Measures of the whole database: sums over the tables, except for the shared cache and the error count.
+    /// Statistics of the whole database: sums over the tables, except for the shared cache and the error count.
     pub(super) fn properties(&self, earlier_errors: u64) -> Vec<(&'static str, u64)> {
         let table = |name: &str, property| {
             let table = self.db.cf_handle(name).expect("the table was opened");
@@ -549,7 +547,7 @@ fn table_settings(cache: &Cache, options: &StoreOptions) -> Options {
     blocks.set_partition_filters(true);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    // A write looks for its place from where the last one of its partition went, not from the top of the memtable.
+    // An insert searches from the last insert of its partition, not from the top of the memtable.
     let mut table = Options::default()
         .get_options_from_string(format!("memtable_insert_with_hint_prefix_extractor=capped:{PREFIX_BYTES}"))
         .expect("the linked RocksDB knows the option");

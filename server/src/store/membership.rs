@@ -1,4 +1,4 @@
-//! Membership: what the store remembers of this node and its peers.
+//! Membership: this node's [`metadata`] and [`incarnations`], and the incarnations of its [`peers`].
 
 pub(crate) mod incarnations;
 pub(crate) mod metadata;

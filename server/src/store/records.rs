@@ -1,4 +1,4 @@
-//! Records: their encoding, their locks, and reading them in key order.
+//! Records: their [`encoding`], lock [`stripes`], a [`bloom`] filter, and reads in key order ([`scan`], [`range`]).
 
 pub(crate) mod bloom;
 pub(crate) mod encoding;

@@ -1,4 +1,4 @@
-//! Repair: hints, Merkle trees, purged tombstones, and the replacement of damaged files.
+//! Repair: [`hints`], [`merkle`] trees, purged [`tombstones`], and damaged files ([`damage`], [`rewrite`], [`lost`]).
 
 pub(crate) mod damage;
 pub(crate) mod hints;

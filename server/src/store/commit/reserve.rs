@@ -1,18 +1,18 @@
-//! The disk reserve: space that values may not take, so that deletes, purging and compactions always have some.
+//! Disk reserve: space that values may not take, so that deletes, purging and compactions always have some.
 //!
 //! A delete is a write, and its space comes back only when a compaction has written new table files.
 //!
 //! **Rules.**
-//! - *Upon no room beside the reserve*: a change that adds to a key's values is refused, without effect, and so is a
+//! - *Upon no space beside the reserve*: a change that adds to a key's values is refused, without effect, and so is a
 //!   hint with a value. All else is written. [`quorate_node::replica::reserve`] decides.
-//! - *Upon room*, a little more than none so that the state does not flap: all is written again.
+//! - *Upon free space*, with a margin so that the state does not flap: accept all writes again.
 //! - *Upon a disk that may soon be full*: a third of the reserve is held in a *ballast* file, where no other program
 //!   can take it. It is released when the store needs the space, also to start.
 //! - *Upon writes that eat into the reserve*: they are slowed down, so that compactions keep up. A linearizable delete
 //!   writes the old value once more.
 //!
-//! Files that compactions are writing count as room: the reserve is there for them. [`super::upkeep`] measures, and
-//! compacts. What happens if the disk is full all the same is in [`crate::store::commit`].
+//! Files that compactions are writing count as free space: the reserve is there for them. [`super::upkeep`] measures,
+//! and compacts. What happens if the disk is full all the same is in [`crate::store::commit`].
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -38,7 +38,7 @@ pub(crate) const BALLAST: &str = "db.reserve";
 const AMPLE_BYTES: u64 = 6 << 30;
 /// Memtables, or table files, that fit into a reserve at least.
 pub(crate) const FILES_MIN: u64 = 24;
-/// With less room than this and another reserve, the ballast is held.
+/// The store holds the ballast while the space left for values is below this plus the size of the reserve.
 const NEAR_BYTES: u64 = 1 << 30;
 /// Bytes a second that may eat into the reserve, and the longest pause for one batch.
 const PACE_BYTES_MAX: u64 = 16 << 20;
@@ -49,16 +49,16 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 pub(crate) struct Space {
     /// The size of the file system.
     pub(crate) size_bytes: u64,
-    /// What values may not take.
+    /// The space that values may not use.
     pub(crate) reserve_bytes: u64,
-    /// What they may still take.
+    /// The space left for values.
     pub(crate) room_bytes: u64,
     /// What is missing of the reserve.
     lacking_bytes: u64,
 }
 
 impl StoreOptions {
-    /// The same with a reserve that suits the disk of `directory`, and with buffers that fit into that.
+    /// These options with a reserve that suits the disk of `directory`, and with buffers that fit into that.
     pub(crate) fn with_reserve(&self, directory: &Path) -> Self {
         let disk = absolute(directory).ok().and_then(|path| path.ancestors().find_map(|path| disk(path).ok()));
         let Some((size, _)) = disk.filter(|(size, _)| *size > 0) else { return self.clone() };
@@ -96,7 +96,7 @@ impl Reserve {
         self.is_reached.load(Ordering::Relaxed)
     }
 
-    /// Whether a key's record may change so. Notes what that frees.
+    /// Checks that the reserve allows this change of a record. Counts the freed bytes as garbage.
     pub(crate) fn admit(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), StoreError> {
         let is_reached = self.is_reached();
         if is_reached && refuses_change(key, before, after) {
@@ -118,7 +118,7 @@ impl Reserve {
         self.garbage_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Whether a compaction of everything is worth its cost. If so, the caller is to do it.
+    /// Whether a compaction of everything is worth its cost. If so, the caller must run it.
     pub(crate) fn take_garbage(&self) -> bool {
         let Space { reserve_bytes, room_bytes, .. } = *self.space.lock();
         let least = if self.is_reached() { 1 } else { reserve_bytes / 8 };
@@ -130,7 +130,7 @@ impl Reserve {
         is_due
     }
 
-    /// The committing thread is about to write so much. May let it wait.
+    /// The committing thread calls this before it writes `bytes`. It may sleep, to throttle writes.
     pub(crate) fn before_write(&self, database: &Database, bytes: u64) {
         if self.unmeasured_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= self.bytes_min / 16 {
             self.measure(database);
@@ -145,14 +145,14 @@ impl Reserve {
         }
     }
 
-    /// Releases the ballast unless so much is free.
+    /// Releases the ballast if less than `bytes` is free.
     pub(crate) fn make_free(&self, bytes: u64) {
         if let Some((database, _)) = &self.kept {
             release(database, bytes);
         }
     }
 
-    /// Looks at the disk, and decides whether values are taken.
+    /// Measures the disk, and decides whether the store accepts values.
     pub(crate) fn measure(&self, database: &Database) {
         self.unmeasured_bytes.store(0, Ordering::Relaxed);
         if let Err(error) = self.try_measure(database) {

@@ -1,10 +1,10 @@
-//! Background maintenance: what a store does by itself, also while nobody writes.
+//! Background maintenance: it runs even while the store gets no writes.
 //!
 //! **Rules.**
-//! - *Every [`LOOK_EVERY`]*: measure the disk ([`super::reserve`]).
+//! - *Every [`POLL_EVERY`]*: measure the disk ([`super::reserve`]).
 //! - *Upon deleted values on a disk that is nearly full*: compact everything. RocksDB would wait for more writes.
 //! - *Upon damage whose error names no file*: search for the file ([`crate::store::engine::tables`]).
-//! - *Upon compactions that have stopped although no file is damaged*: begin them again, after ever longer pauses.
+//! - *Upon compactions that have stopped although no file is damaged*: restart them, with exponential back-off.
 //!
 //! Measuring has a thread of its own, because the rest may take hours.
 
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use super::queue::{Change, Durability};
 use crate::store::{Shared, Store, StoreError};
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// The first and the longest pause before something is tried again.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -32,8 +32,8 @@ impl Upkeep {
         let measure = |shared: &Shared| shared.reserve.measure(&shared.database);
         measure(shared);
         self.repeat("disk-space", shared, measure)?;
-        let mut chores = Chores::default();
-        self.repeat("store-upkeep", shared, move |shared| chores.run(shared))
+        let mut jobs = Jobs::default();
+        self.repeat("store-upkeep", shared, move |shared| jobs.run(shared))
     }
 
     fn repeat(
@@ -44,7 +44,7 @@ impl Upkeep {
     ) -> io::Result<()> {
         let (shared, (stop, stopped)) = (Arc::clone(shared), channel());
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
-            while stopped.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(POLL_EVERY) == Err(RecvTimeoutError::Timeout) {
                 work(&shared);
             }
         })?;
@@ -78,13 +78,13 @@ impl Backoff {
 }
 
 #[derive(Default)]
-struct Chores {
+struct Jobs {
     search: Backoff,
     resume: Backoff,
     compact: Backoff,
 }
 
-impl Chores {
+impl Jobs {
     fn run(&mut self, shared: &Shared) {
         let Shared { database, queue, reserve, .. } = shared;
         if queue.admit().is_err() || database.open().is_err() {
@@ -114,7 +114,7 @@ impl Chores {
 
 /// Compacts everything. False if that has failed.
 fn compact(shared: &Shared) -> Result<bool, StoreError> {
-    // Once a compaction has found the disk full, RocksDB wants room for twice the input, however little of it is live.
+    // Once a compaction has found the disk full, RocksDB wants space for twice the input, however little of it is live.
     let has_failed = shared.database.open()?.background_errors() > 0;
     if has_failed {
         reopen(shared)?;

@@ -1,13 +1,13 @@
-//! Whose data a directory holds: the small text file `identity`.
+//! Directory identity: the small text file `identity` names the cluster and node that own the data.
 //!
 //! **Promise.** The file is there whole or not at all: it is written under another name, synced, renamed, and its
 //! directory synced. A checksum finds later damage, so that a damaged file is never taken for another node's.
 //!
 //! The *nonce* is drawn once per directory from the system's randomness. It ties the database to the file beside it.
 //!
-//! The *place* says which directory the database is in, by a file there that nobody changes: its inode and its birth.
-//! A copy has others. Whether a backup was written over the files is for [`super::witness`] to say. Where that cannot,
-//! any change of the file counts as a restore, even one of its owner.
+//! The field `place` identifies the database's directory by the inode and birth time of a *marker file* that the store
+//! never changes. They differ in a copy. [`super::witness`] detects a backup that was written over the files. If it
+//! cannot decide, any change of the marker counts as a restore, even a new owner.
 
 use std::fmt;
 use std::fs::{self, File, Metadata};
@@ -38,8 +38,8 @@ pub fn format_of(version: ProtocolVersion) -> Option<u32> {
 pub(crate) const FILE: &str = "identity";
 /// Its name while it is being written.
 pub(crate) const FILE_UNFINISHED: &str = "identity.new";
-/// The empty file in the database by which its place is known.
-const PLACE: &str = "place";
+/// The name of the empty marker file in the database.
+const MARKER: &str = "place";
 
 /// A data directory's random name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,13 +52,13 @@ impl fmt::Display for Nonce {
     }
 }
 
-/// Which file the database's `place` is, as its file system tells files apart.
+/// The identity of the marker file in its file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileId {
     inode: u64,
     /// Nanoseconds since 1970; none where the file system does not know.
     born: Option<u64>,
-    /// When it was last written, renamed or given to somebody else: seconds since 1970, and nanoseconds.
+    /// Its last change of content, name or owner (ctime): seconds since 1970, and nanoseconds.
     changed: (i64, i64),
 }
 
@@ -70,7 +70,7 @@ impl FileId {
     }
 }
 
-/// Whose directory it is.
+/// The owner of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     /// No binary below this version opens it.
@@ -78,7 +78,7 @@ pub(crate) struct Identity {
     pub(crate) cluster: String,
     pub(crate) node: NodeId,
     pub(crate) nonce: Nonce,
-    /// Where it was when the node last knew that no other directory is its own.
+    /// The marker file, as it was when the node last knew this to be its only directory.
     pub(crate) place: Option<FileId>,
 }
 
@@ -128,13 +128,13 @@ struct Content {
 }
 
 impl Content {
-    /// There is one text for each content, checksum included.
+    /// Accepts only the canonical text of the content, which includes its checksum.
     fn read(text: &[u8]) -> Result<Self, IdentityError> {
         let mut content: Self = serde_json::from_slice(text).map_err(|source| IdentityError::Malformed { source })?;
         if content.text().as_bytes() == text { Ok(content) } else { Err(IdentityError::BadChecksum) }
     }
 
-    /// The text, with a checksum over the content that has none.
+    /// The canonical text. The checksum is computed with its own field set to 0.
     fn text(&mut self) -> String {
         self.crc32c = 0;
         self.crc32c = crc32c::crc32c(&serde_json::to_vec(self).expect("the content is plain text and numbers"));
@@ -152,25 +152,25 @@ impl Identity {
         }
     }
 
-    /// Makes this the identity of `directory`, durably, and its place that of the `database`.
+    /// Records the marker file of `database`, and durably writes this identity to `directory`.
     pub(crate) fn write_here(&mut self, directory: &Path, database: &Path) -> io::Result<()> {
-        let place = File::options().create(true).append(true).open(database.join(PLACE))?;
+        let place = File::options().create(true).append(true).open(database.join(MARKER))?;
         sync_directory(database)?;
         self.place = Some(FileId::of(&place.metadata()?));
         self.write(directory)
     }
 
-    /// Makes this the identity of `directory`, durably. If the database was moved, it still says so.
+    /// Durably writes this identity to `directory`. A moved database still counts as moved.
     pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
         replace_file(&directory.join(FILE), self.text().as_bytes())
     }
 
-    /// Whether the database was copied or restored since its place was written. If so, every later start finds the
+    /// Whether the database was copied or restored since its marker was recorded. If so, every later start finds the
     /// same, until [`Identity::write_here`].
-    pub(crate) fn check_place(&mut self, directory: &Path, database: &Path, witness: Verdict) -> io::Result<bool> {
-        // A place that was never written down cannot have changed.
+    pub(crate) fn check_marker(&mut self, directory: &Path, database: &Path, witness: Verdict) -> io::Result<bool> {
+        // Without a recorded marker there is nothing to compare.
         let Some(place) = self.place else { return Ok(false) };
-        let here = match fs::metadata(database.join(PLACE)) {
+        let here = match fs::metadata(database.join(MARKER)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
             file => FileId::of(&file?),
         };
@@ -180,8 +180,8 @@ impl Identity {
             Verdict::Unknown => place != here,
         };
         if is_moved {
-            // The next witness will know nothing of it.
-            fs::remove_file(database.join(PLACE))?;
+            // Remember the move: the next witness will not show it.
+            fs::remove_file(database.join(MARKER))?;
             sync_directory(database)?;
         } else if place != here {
             // For a start without a witness, such as that of an earlier release.
@@ -207,7 +207,7 @@ impl Identity {
     }
 }
 
-/// Writes a file anew, durably; after a crash it is there as it was before, or as it is now.
+/// Replaces a file atomically and durably.
 pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(".new");
@@ -238,7 +238,7 @@ mod tests {
         }
     }
 
-    /// The file is on disks. Whoever changes it raises the format.
+    /// The file is on disks. A change needs a new format number.
     #[test]
     fn the_text_of_format_12_is_frozen() {
         insta::assert_snapshot!(sample().text(), @r#"
@@ -295,18 +295,18 @@ mod tests {
         fs::create_dir(&database).expect("a new directory");
         let mut identity = sample();
         let is_moved =
-            |identity: &mut Identity, database: &Path| identity.check_place(data, database, Verdict::Unknown);
+            |identity: &mut Identity, database: &Path| identity.check_marker(data, database, Verdict::Unknown);
         identity.write_here(data, &database).expect("written");
         assert!(!is_moved(&mut identity, &database).expect("it is there"));
-        fs::copy(database.join(PLACE), backup.join(PLACE)).expect("copied");
+        fs::copy(database.join(MARKER), backup.join(MARKER)).expect("copied");
         assert!(is_moved(&mut identity, backup).expect("it is there"), "a copy");
-        fs::write(database.join(PLACE), []).expect("copied back over the file");
+        fs::write(database.join(MARKER), []).expect("copied back over the file");
         assert!(is_moved(&mut identity, &database).expect("it is there"), "restored");
         identity.write(data).expect("written");
         assert!(is_moved(&mut identity, &database).expect("it is there"), "it was written again and says so still");
         identity.write_here(data, &database).expect("written");
         assert!(!is_moved(&mut identity, &database).expect("it is there"));
-        fs::remove_file(database.join(PLACE)).expect("removed");
+        fs::remove_file(database.join(MARKER)).expect("removed");
         assert!(
             is_moved(&mut identity, &database).expect("no file is no error"),
             "a database of before it had a place"

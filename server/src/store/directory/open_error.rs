@@ -1,4 +1,4 @@
-//! Why a data directory was not opened: each message says which directory, what is wrong, and what to do.
+//! Errors of opening a data directory: each message says which directory, what is wrong, and what to do.
 //!
 //! Whatever the reason, no data was changed and nothing was served.
 
@@ -30,7 +30,7 @@ pub enum OpenError {
         /// The directory.
         directory: PathBuf,
     },
-    /// A new node was asked for where one is.
+    /// `--init` was given, but the directory already holds a node.
     #[error(
         "{} already holds the data of {node} of cluster {cluster:?}; start it without --init, or choose an empty \
          directory for a new node",
@@ -39,9 +39,9 @@ pub enum OpenError {
     AlreadyInitialised {
         /// The directory.
         directory: PathBuf,
-        /// Whose cluster it is.
+        /// The directory's cluster.
         cluster: String,
-        /// Whose data it is.
+        /// The directory's node.
         node: NodeId,
     },
     /// An earlier start with `--init` did not finish; nothing was ever served from the directory.
@@ -156,7 +156,7 @@ pub enum OpenError {
     DatabaseDamaged {
         /// The directory.
         directory: PathBuf,
-        /// RocksDB's own words.
+        /// RocksDB's error.
         #[source]
         source: rocksdb::Error,
     },
@@ -169,7 +169,7 @@ pub enum OpenError {
     DatabaseUnusable {
         /// The directory.
         directory: PathBuf,
-        /// RocksDB's own words.
+        /// RocksDB's error.
         #[source]
         source: rocksdb::Error,
     },
@@ -215,7 +215,7 @@ pub enum OpenError {
     },
 }
 
-/// Whoever holds a lock.
+/// The process that holds the lock.
 struct Holder(Option<u32>);
 
 impl fmt::Display for Holder {

@@ -1,4 +1,4 @@
-//! Rollback detection: an empty directory in the database, whose name says how far the database has come.
+//! Rollback detection: an empty directory in the database, whose name holds the database's position.
 //!
 //! ```text
 //! witness-BOOT-POSITION-INODE-BIRTH
@@ -24,7 +24,7 @@ use quorate_protocol::membership::incarnation::Position;
 
 const PREFIX: &str = "witness-";
 
-/// The least time between two names, so that a busy store does not pay for one with each sync.
+/// The least time between two renames, so that a busy store does not rename at each sync.
 const RENAME_EVERY: Duration = Duration::from_millis(100);
 
 /// What the witness says of a database.
@@ -38,7 +38,7 @@ pub(crate) enum Verdict {
     Unknown,
 }
 
-/// Judges a database that was last started as `boot`, and is `at` this position.
+/// Checks a database that was last started as `boot`, and is `at` this position.
 pub(crate) fn judge(database: &Path, boot: BootId, at: Position) -> io::Result<Verdict> {
     let mut verdict = Verdict::Unknown;
     for name in names(database)? {
@@ -89,7 +89,7 @@ impl Witness {
         let next = self.path.with_file_name(format!("{PREFIX}{}-{}-{}-{}", self.boot.0, at.0, self.id.0, self.id.1));
         match fs::rename(&self.path, &next) {
             Ok(()) => self.path = next,
-            // One that stays behind would speak for a rollback.
+            // A stale witness would hide a rollback.
             Err(_) => drop(fs::remove_dir(&self.path)),
         }
     }

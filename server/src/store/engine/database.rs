@@ -1,27 +1,27 @@
-//! The open database, and opening it anew while the store runs.
+//! Database handle: reopens RocksDB while the store runs.
 //!
 //! Once a write has found the disk full, or work in the background has met a damaged table file, RocksDB takes no more
 //! writes until it is opened again. That need not be a restart of the node: reads are refused for a moment, as by an
 //! overloaded node, and then go on.
 //!
 //! *While the disk is full* the database is open for reading only. Otherwise RocksDB would go on by itself as soon as
-//! it saw room: it begins another log behind the one that ends in half a batch, and notes a length for that which it
-//! never had. No start accepts such logs.
+//! it saw free space: it begins another log behind the one that ends in half a batch, and notes a length for that which
+//! it never had. No start accepts such logs.
 //!
-//! **Promise.** Opened anew, the database holds every synced write, and nothing else but, perhaps, the batch that
-//! failed: the committing thread, which alone opens it, writes that batch again before any other.
+//! **Promise.** The reopened database holds every synced write, and nothing else but, perhaps, the batch that failed:
+//! the committing thread, which alone opens it, writes that batch again before any other.
 //!
 //! **Damaged table files.**
-//! - *Upon a read that meets one*: an error that names the file. What cannot be read is never taken for absent, so
-//!   nothing is written over it and nothing promised in its place. Keys that lie elsewhere are served.
-//! - *Upon a compaction that meets one*: the database is opened anew without compactions, until the file is gone or the
-//!   next start. They would fail again and again. Reads then have to look into more and more files.
+//! - *Upon a read that meets one*: an error that names the file. An unreadable record never counts as absent, so the
+//!   replica neither overwrites it nor promises a ballot for it. Keys that lie elsewhere are served.
+//! - *Upon a compaction that meets one*: the database is reopened without compactions, until the file is gone or the
+//!   next start. They would fail again and again. Reads then have to search more and more files.
 //! - *Upon damage whose error names no file*: the same, and the file is searched for ([`super::tables`]).
-//! - *Upon the first meeting with each file*: the log says which keys may be concerned.
-//! - *Once all that it may hold has begun anew*: the file goes, see [`crate::store::repair::damage`].
-//! - *Upon one that cannot even be opened*: it goes at once, see [`crate::store::repair::lost`].
+//! - *Upon the first error of each file*: log which keys may be affected.
+//! - *Once all its parts are wiped or rewritten*: remove the file, see [`crate::store::repair::damage`].
+//! - *Upon one that cannot even be opened*: remove it at once, see [`crate::store::repair::lost`].
 //!
-//! **Deliberately missing.** Fetching from other replicas what the file held: that is for whoever uses the store.
+//! **Deliberately missing.** Pulling the file's records from other replicas: the node does that.
 //!
 //! Sources: RocksDB, *Background Error Handling*; TiKV's recovery of damaged tables, which drops them where other
 //! replicas are whole.
@@ -51,25 +51,25 @@ use crate::store::repair::hints::Hints;
 use crate::store::repair::lost;
 use crate::store::{StoredPart, engine};
 
-/// What must be free beyond what the log takes, which becomes table files when the database is opened: less would be
-/// full again at once.
-const ROOM_BYTES: usize = 1 << 20;
+/// The free space that reopening needs beyond the size of the logs, which become table files. With less, the disk would
+/// be full again at once.
+const SPARE_BYTES: usize = 1 << 20;
 
-/// How often to look whether the last reader of a database that is to be closed has left.
-const LOOK_EVERY: Duration = Duration::from_micros(50);
+/// How often to check whether the last reader has released a closing database.
+const POLL_EVERY: Duration = Duration::from_micros(50);
 
-/// The database, or none while it is opened anew.
+/// The database, or none while it is reopened.
 pub(crate) struct Database {
     engine: ArcSwapOption<Engine>,
     /// `None` in memory, where nothing fails.
     path: Option<PathBuf>,
     options: StoreOptions,
     compacts: AtomicBool,
-    /// Damage was met, and its file has still to be searched for.
+    /// An error has shown damage, and the search for the file is pending.
     suspects: AtomicBool,
     /// Errors in the background that the open database does not count.
     earlier_errors: AtomicU64,
-    /// What the node knows of itself, as it was last written: a table file that holds it may be damaged.
+    /// A copy of the node metadata as last written, in case its table file gets damaged.
     own: Mutex<Own>,
     pub(crate) damages: Damages,
 }
@@ -85,7 +85,7 @@ impl Deref for Open {
     }
 }
 
-/// The database was not opened anew.
+/// The database could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotOpened {
     #[error(transparent)]
@@ -119,7 +119,7 @@ impl Database {
         Ok(Self { engine, path, options: options.clone(), compacts, suspects, earlier_errors, own, damages })
     }
 
-    /// Keeps what the node knows of itself beside the database, which is about to be closed for good.
+    /// Saves a copy of the node metadata beside the database, before the store closes.
     pub(crate) fn keep_own(&self) -> Result<(), StoreError> {
         let Some(path) = &self.path else { return Ok(()) };
         let engine = self.open()?;
@@ -131,15 +131,15 @@ impl Database {
         Ok(())
     }
 
-    /// The node has written this of itself.
-    pub(crate) fn note_own<'a>(&self, written: impl Iterator<Item = (Vec<u8>, &'a Bytes)>) {
+    /// Updates the copy of the node metadata after a write.
+    pub(crate) fn note_metadata<'a>(&self, written: impl Iterator<Item = (Vec<u8>, &'a Bytes)>) {
         let mut written = written.peekable();
         if written.peek().is_some() {
             self.own.lock().extend(written.map(|(key, value)| (key, value.clone())));
         }
     }
 
-    /// Lets the database compact table files when it sees fit, also when it was opened anew.
+    /// Enables automatic compactions, also for later reopenings.
     pub(crate) fn begin_compactions(&self) {
         self.compacts.store(true, Ordering::Relaxed);
         if let Some(Err(error)) = self.engine.load().as_ref().map(|engine| engine.begin_compactions()) {
@@ -165,7 +165,7 @@ impl Database {
         self.earlier_errors.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// RocksDB's measures; none while the database is opened anew.
+    /// RocksDB's statistics; none while the database is reopened.
     pub(crate) fn properties(&self) -> Vec<(&'static str, u64)> {
         self.open().map(|engine| engine.properties(self.earlier_errors.load(Ordering::Relaxed))).unwrap_or_default()
     }
@@ -179,7 +179,7 @@ impl Database {
         if engine.is_some() { Ok(Open(engine)) } else { Err(StoreError::Reopening) }
     }
 
-    /// Has whatever is read from now on come from the disk.
+    /// Drops the block cache and the page cache, so that later reads come from the disk.
     pub(crate) fn forget_blocks(&self) {
         if let Some(Err(error)) = self.path.as_deref().map(tables::drop_cached_pages) {
             tracing::warn!(%error, "some files stay in the page cache, where damage on the disk does not show");
@@ -202,7 +202,7 @@ impl Database {
         }
     }
 
-    /// The record that is stored under `key` as these bytes. If they are none, that is noted as damage.
+    /// Decodes the record of `key`. Notes a failure as damage.
     pub(crate) fn decode(&self, key: &[u8], bytes: &[u8]) -> Result<KeyRecord, StoreError> {
         Ok(encoding::decode(bytes).inspect_err(|error| self.damages.note_record(key, error))?)
     }
@@ -237,7 +237,7 @@ impl Database {
     /// Notes what is damaged. Not for threads that run async tasks.
     ///
     /// # Errors
-    /// It could not be tried. Nothing is known to be damaged.
+    /// The check could not run. That does not imply damage.
     pub(crate) fn rehearse_start(&self) -> Result<(), NotOpened> {
         let engine = self.open().map_err(io::Error::other)?;
         for read in [engine.own().map(drop), Hints::load(&engine).map(drop)] {
@@ -263,9 +263,8 @@ impl Database {
         Ok(())
     }
 
-    /// Opens the database anew if `error`, which made it refuse a write, comes from a table file. It then compacts no
-    /// more. False if something else is the matter.
-    pub(crate) fn go_on_without_compactions(&self, error: &rocksdb::Error) -> Result<bool, NotOpened> {
+    /// Reopens the database without compactions if the write `error` comes from a table file. False for other errors.
+    pub(crate) fn reopen_without_compactions(&self, error: &rocksdb::Error) -> Result<bool, NotOpened> {
         let file = engine::failed_table(error);
         if self.path.is_none() || (file.is_none() && !engine::is_corruption(error)) {
             return Ok(false);
@@ -275,23 +274,23 @@ impl Database {
         }
         self.compacts.store(false, Ordering::Relaxed);
         tracing::error!(file, %error, "table files are not compacted after this error: reads will get slower");
-        self.open_anew()?;
+        self.reopen()?;
         Ok(true)
     }
 
-    /// Opens the database anew, once nobody reads from it any more.
+    /// Reopens the database, after its last reader has finished.
     ///
     /// # Errors
-    /// [`NotOpened`]: then there is none, and it may be tried again.
-    pub(crate) fn open_anew(&self) -> Result<(), NotOpened> {
+    /// [`NotOpened`]: the database stays closed, and the caller may retry.
+    pub(crate) fn reopen(&self) -> Result<(), NotOpened> {
         let (path, _) = self.closed(|_| ());
-        self.go_on_with(open(path, &self.options)?)
+        self.install(open(path, &self.options)?)
     }
 
-    /// Takes damaged table files out of the database, which it opens anew. It compacts again if that were all.
+    /// Removes damaged table files and reopens the database. Compactions resume if no damage is left.
     ///
     /// # Errors
-    /// [`NotOpened`]: then there is none, and it may be tried again.
+    /// [`NotOpened`]: the database stays closed, and the caller may retry.
     pub(crate) fn remove(&self, files: &[String]) -> Result<(), NotOpened> {
         let (path, last) = self.closed(|engine| (engine.files(), engine.position()));
         let (mut gone, at) = match last {
@@ -299,15 +298,15 @@ impl Database {
             None => (Vec::new(), Position::default()),
         };
         gone.retain(|file| files.iter().any(|name| name == engine::file_name(file)));
-        let is_own = gone.iter().any(engine::is_own);
-        if is_own {
+        let is_metadata = gone.iter().any(engine::is_metadata);
+        if is_metadata {
             lost::keep_own(path, at, &self.own.lock())?;
         }
-        // What is added to the manifest must follow upon a whole change.
+        // The manifest must end in a complete change before another is appended.
         check_logs(path)?;
         let engine = manifest::open_without(path, &gone, || open(path, &self.options))?;
-        if is_own {
-            engine.write_own(&self.own.lock())?;
+        if is_metadata {
+            engine.write_metadata(&self.own.lock())?;
         }
         let live = engine.files()?;
         self.damages.retain(files, |name| live.iter().any(|file| engine::file_name(file) == name));
@@ -315,10 +314,10 @@ impl Database {
         if self.damages.is_empty() {
             self.compacts.store(true, Ordering::Relaxed);
         }
-        self.go_on_with(engine)
+        self.install(engine)
     }
 
-    fn go_on_with(&self, engine: Engine) -> Result<(), NotOpened> {
+    fn install(&self, engine: Engine) -> Result<(), NotOpened> {
         self.damages.note_lost(lost::read(self.path.as_deref().expect("a database in memory does not fail"))?);
         if self.compacts.load(Ordering::Relaxed) {
             engine.begin_compactions()?;
@@ -327,9 +326,8 @@ impl Database {
         Ok(())
     }
 
-    /// Lets the database do nothing but read until it is opened anew. If it cannot even do that, there is none until
-    /// then.
-    pub(crate) fn only_read(&self) {
+    /// Reopens the database read-only. If that fails, it stays closed until [`Self::reopen`].
+    pub(crate) fn reopen_read_only(&self) {
         let (path, _) = self.closed(|_| ());
         match sync_logs(path).map_err(NotOpened::from).and_then(|()| Ok(Engine::open_to_read(path, &self.options)?)) {
             Ok(engine) => self.engine.store(Some(Arc::new(engine))),
@@ -337,29 +335,29 @@ impl Database {
         }
     }
 
-    /// Closes the database, once nobody reads from it any more. Returns where it is, and what a last look at it showed,
-    /// if it was open.
-    fn closed<T>(&self, look: impl FnOnce(&Engine) -> T) -> (&Path, Option<T>) {
+    /// Closes the database, after its last reader has finished. Returns its path and, if it was open, the result of
+    /// `inspect`.
+    fn closed<T>(&self, inspect: impl FnOnce(&Engine) -> T) -> (&Path, Option<T>) {
         let last = self.engine.swap(None).map(|mut engine| {
-            // First: somebody may be waiting for a long compaction.
+            // Do this first: another thread may hold the engine during a long compaction.
             engine.quiesce();
             loop {
                 match Arc::try_unwrap(engine) {
                     Ok(engine) => {
                         self.count_errors(engine.background_errors());
-                        break look(&engine);
+                        break inspect(&engine);
                     }
                     Err(in_use) => engine = in_use,
                 }
-                thread::sleep(LOOK_EVERY);
+                thread::sleep(POLL_EVERY);
             }
         });
         (self.path.as_ref().expect("a database in memory does not fail"), last)
     }
 
-    /// Whether there is room to open the database anew and to go on for a while.
-    pub(crate) fn has_room(&self) -> bool {
-        self.path.as_ref().is_some_and(|path| has_room(path).unwrap_or(false))
+    /// Whether the disk has space to reopen the database and write for a while.
+    pub(crate) fn has_space(&self) -> bool {
+        self.path.as_ref().is_some_and(|path| has_space(path).unwrap_or(false))
     }
 }
 
@@ -368,10 +366,10 @@ impl Database {
 pub(crate) fn open(path: &Path, options: &StoreOptions) -> Result<Engine, NotOpened> {
     check_logs(path)?;
     loop {
-        // Whoever opens it reads what the node knows of itself.
+        // The caller needs the node metadata, so check that it is readable.
         let error = match Engine::open(path, options).and_then(|engine| engine.own().map(|_readable| engine)) {
             Ok(engine) => {
-                lost::restore_own(path, &engine)?;
+                lost::restore_metadata(path, &engine)?;
                 return Ok(engine);
             }
             Err(error) => error,
@@ -394,13 +392,13 @@ fn logs(database: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths.into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect())
 }
 
-/// The end of the log may be whole and not on the disk yet. Whoever opens it anew shows it.
+/// Syncs the logs. Their last batch may be complete but not durable, and a reopened database would show it.
 fn sync_logs(database: &Path) -> io::Result<()> {
     logs(database)?.iter().try_for_each(|log| File::open(log)?.sync_all())
 }
 
-fn has_room(database: &Path) -> io::Result<bool> {
-    let mut needed = ROOM_BYTES as u64;
+fn has_space(database: &Path) -> io::Result<bool> {
+    let mut needed = SPARE_BYTES as u64;
     for log in logs(database)? {
         needed += fs::metadata(log)?.len();
     }
@@ -411,7 +409,7 @@ fn has_room(database: &Path) -> io::Result<bool> {
     // A quota does not show otherwise.
     let probe = database.with_extension("room");
     let written = File::create(&probe).and_then(|mut file| {
-        file.write_all(&vec![1; ROOM_BYTES])?;
+        file.write_all(&vec![1; SPARE_BYTES])?;
         file.sync_all()
     });
     fs::remove_file(&probe)?;

@@ -1,4 +1,4 @@
-//! Taking damaged table files out of a closed database.
+//! Manifest editing: removes damaged table files from a closed database.
 //!
 //! RocksDB has no call that does it for every file: its own spares the newest ones (level 0), and a small store has no
 //! others. A compaction would have to read them. So this does what RocksDB's tool `ldb unsafe_remove_sst_file` does:
@@ -20,12 +20,12 @@ use super::database::NotOpened;
 use super::wal;
 use crate::store::engine;
 
-/// What a change of the manifest says next: to which table it belongs, or which file is gone.
+/// The tags in a manifest change: its table, and a deleted file.
 const OF_TABLE: u64 = 200;
 const FILE_GONE: u64 = 6;
 
-/// Opens a closed database, whose logs end well, without some table files that it has, all of one table. If it does not
-/// open so, they stay.
+/// Opens a closed database without `files`, which all belong to one table. Its logs must have no torn end. If it does
+/// not open without them, the files stay.
 pub(crate) fn open_without<T>(
     database: &Path,
     files: &[LiveFile],
@@ -60,8 +60,8 @@ pub(crate) fn copy(database: &Path, to: &Path) -> io::Result<()> {
     fs::write(to.join("CURRENT"), name)
 }
 
-/// Takes table files out of such a copy while `look` runs. Nothing is synced.
-pub(crate) fn while_without<T>(copy: &Path, files: &[&[LiveFile]], look: impl FnOnce() -> T) -> io::Result<T> {
+/// Takes table files out of such a copy while `inspect` runs. Nothing is synced.
+pub(crate) fn while_without<T>(copy: &Path, files: &[&[LiveFile]], inspect: impl FnOnce() -> T) -> io::Result<T> {
     let (mut manifest, length) = manifest(copy)?;
     let mut end = usize::try_from(length).expect("a file that is read into memory");
     let tables = files.iter().flat_map(|files| files.chunk_by(|a, b| a.column_family_name == b.column_family_name));
@@ -70,7 +70,7 @@ pub(crate) fn while_without<T>(copy: &Path, files: &[&[LiveFile]], look: impl Fn
         manifest.write_all(&bytes)?;
         end += bytes.len();
     }
-    let seen = look();
+    let seen = inspect();
     manifest.set_len(length)?;
     Ok(seen)
 }

@@ -1,11 +1,11 @@
-//! A disk that is memory, for nodes in a simulated network.
+//! In-memory disk, for nodes in a simulated network.
 //!
 //! **Promise.** It keeps what was written to it from one store to the next, as a disk does from one process to the
-//! next, for as long as anybody holds it. Nothing of it touches the file system, and a sync costs nothing.
+//! next, for as long as a clone of it exists. Nothing of it touches the file system, and a sync costs nothing.
 //!
 //! The database is RocksDB all the same, on its own environment in memory: everything above it is what runs on a real
-//! disk. Only who commits differs: the callers, in place ([`crate::store::Store::open_in_memory`]), since threads do not
-//! follow a simulation's clock.
+//! disk. But callers commit their own writes ([`crate::store::Store::open_in_memory`]), since threads do not follow a
+//! simulation's clock.
 //!
 //! **Deliberately missing.** Damage, a full disk, a crash that loses what was not synced: see the tests on real
 //! directories, and the simulator.

@@ -1,4 +1,4 @@
-//! Checking table files on the disk: which of them RocksDB cannot open.
+//! Table file check: finds the files that RocksDB cannot open.
 //!
 //! A start opens only a few of them, and some errors name no file: a table's properties are parsed before their
 //! checksum is checked. So the files are tried in a scratch database. It has a copy of the manifest, from which all but
@@ -25,7 +25,7 @@ use crate::store::options::StoreOptions;
 /// Files that are open at a time. They count among the process's other descriptors.
 const AT_ONCE_MAX: usize = 24;
 
-/// There are descriptors for one search.
+/// Allows one search at a time: the file descriptors suffice for only one.
 static SEARCHING: Mutex<()> = Mutex::new(());
 
 /// The table files that cannot be opened because they are damaged or missing, and why. If the database is open, a
@@ -93,7 +93,7 @@ impl<'a> Scratch<'a> {
     }
 
     fn search(&self) -> Result<Vec<(String, rocksdb::Error)>, NotOpened> {
-        // What fails without any file is no file's fault.
+        // If it fails without any table file, the cause is not a table file.
         self.open_with(0..0)??;
         let mut found = Vec::new();
         for first in (0..self.files.len()).step_by(AT_ONCE_MAX) {

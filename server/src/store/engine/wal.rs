@@ -1,5 +1,4 @@
-//! The ends of the write-ahead log and the manifest, before RocksDB replays them: did a crash leave them so, or are
-//! they damaged?
+//! Write-ahead log check: tells a torn end from damage, in the logs and the manifest, before RocksDB replays them.
 //!
 //! **Promise.** A file passes only if all of it is readable up to an end that a crash or a power failure can leave, and
 //! that end is cut off. Every batch is synced before the next is written, so only the last one can be unfinished.
@@ -21,7 +20,7 @@
 //! its first unreadable record is longer than the file or has such a sector, and no other batch begins behind it.
 //!
 //! **Which files.** Of the logs only the newest may end so: the next one is begun after the last batch was synced. Of
-//! the manifests only the one that `CURRENT` names is looked at. RocksDB makes a new one whole, synced, before it names
+//! the manifests only the one that `CURRENT` names is checked. RocksDB makes a new one whole, synced, before it names
 //! it by a rename, so one that is not named may look like anything.
 //!
 //! **What cannot be told apart.**
@@ -83,7 +82,7 @@ pub(crate) fn cut_unfinished(directory: &Path) -> io::Result<Option<DamagedLog>>
     // Their numbers have leading zeros, up to a million.
     logs.sort_by_key(|log| (log.as_os_str().len(), log.clone()));
     let newest = logs.last().cloned();
-    // What is wrong with the file that names the manifest is for RocksDB to say.
+    // RocksDB itself reports a bad `CURRENT`.
     let manifest = fs::read_to_string(directory.join("CURRENT")).ok().map(|name| directory.join(name.trim_end()));
     let manifest = manifest.filter(|manifest| manifest.is_file());
     let mut unfinished = Vec::new();
@@ -210,12 +209,12 @@ fn record(kind: u8, payload: &[u8]) -> Vec<u8> {
 pub(crate) fn batch(length: usize, payload: &[u8]) -> Vec<u8> {
     let (mut bytes, mut rest, mut is_first) = (Vec::new(), payload, true);
     loop {
-        let room = BLOCK_BYTES - (length + bytes.len()) % BLOCK_BYTES;
-        if room < HEADER_BYTES {
-            bytes.resize(bytes.len() + room, 0);
+        let free = BLOCK_BYTES - (length + bytes.len()) % BLOCK_BYTES;
+        if free < HEADER_BYTES {
+            bytes.resize(bytes.len() + free, 0);
             continue;
         }
-        let (part, others) = rest.split_at(rest.len().min(room - HEADER_BYTES));
+        let (part, others) = rest.split_at(rest.len().min(free - HEADER_BYTES));
         let kind = match (is_first, others.is_empty()) {
             (true, true) => WHOLE,
             (true, false) => FIRST,
@@ -246,8 +245,8 @@ mod tests {
     fn log(lengths: &[usize]) -> (Vec<u8>, Vec<usize>) {
         let (mut bytes, mut starts) = (Vec::new(), Vec::new());
         for (index, length) in lengths.iter().enumerate() {
-            let room = BLOCK_BYTES - bytes.len() % BLOCK_BYTES;
-            starts.push(bytes.len() + if room < HEADER_BYTES { room } else { 0 });
+            let free = BLOCK_BYTES - bytes.len() % BLOCK_BYTES;
+            starts.push(bytes.len() + if free < HEADER_BYTES { free } else { 0 });
             bytes.extend(batch(bytes.len(), &vec![index as u8 + 1; *length]));
         }
         (bytes, starts)

@@ -1,4 +1,4 @@
-//! The node record on the disk: [`quorate_node::replica::metadata`] with the directory's nonce.
+//! Node metadata on disk: [`quorate_node::replica::metadata`] with the directory's nonce.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -23,13 +23,13 @@ use crate::store::error::StoreError;
 /// promises lasts for minutes.
 const BLOCKS: Blocks = Blocks { epochs: 65_536, promises: 1 << 20 };
 
-/// The layout that is written.
+/// The format that is written.
 const FORMAT: u8 = 3;
 
-/// The layout before: without `promise_ceiling`, of nodes that wrote every promise.
+/// The format before: without `promise_ceiling`, of nodes that wrote every promise.
 const FORMAT_WITHOUT_CEILING: u8 = 2;
 
-/// The layout before that: also without `vouched`, of directories whose nodes served from their first start on.
+/// The format before that: also without `vouched`, of directories whose nodes served from their first start on.
 const FORMAT_WITHOUT_VOUCHED: u8 = 1;
 
 /// [`Ballot::ZERO`] in postcard.
@@ -85,24 +85,24 @@ impl NodeRecord {
     }
 }
 
-/// The running node's record: where numbers are drawn from.
+/// The running node's metadata. It allocates key epochs and promise ceilings.
 pub(crate) struct NodeLedger {
     nonce: Nonce,
     state: Mutex<State>,
 }
 
 struct State {
-    ledger: Ledger,
+    metadata: Ledger,
     last_write: WriteSeq,
     stopped: bool,
 }
 
-/// What a node tells its peers that it holds, if its database is at `written`: more than any earlier generation did.
+/// The position that a node reports to its peers if its database is at `written`. It exceeds all earlier generations.
 pub(crate) fn position(boot: BootId, written: Position) -> Position {
     Position(Generation::of_boot(boot).position_base().0 + written.0)
 }
 
-/// Takes a record to the disk.
+/// Queues a synced write of the node record.
 fn push(
     nonce: Nonce,
     own: &quorate_node::replica::metadata::NodeRecord,
@@ -116,64 +116,64 @@ fn push(
 }
 
 impl NodeLedger {
-    /// Counts this start in `last`, the record the previous process left, and in `runs`, and returns once that is
-    /// synced.
+    /// Begins a new incarnation after `last`, the previous process's record. Adds it to `history`, and syncs both.
     pub(crate) fn start(
         last: &NodeRecord,
-        runs: &mut Incarnations,
+        history: &mut Incarnations,
         engine: &Engine,
     ) -> Result<(Self, quorate_node::replica::metadata::NodeRecord), rocksdb::Error> {
-        let ledger = Ledger::start(&last.own, BLOCKS);
-        let record = ledger.record().clone();
+        let metadata = Ledger::start(&last.own, BLOCKS);
+        let record = metadata.record().clone();
         let mut changes = WriteBatch::default();
         let run = Run { id: IncarnationId(rand::random()), began_at: position(record.boot, engine.position()) };
-        incarnations::begin(runs, record.boot, run, engine, &mut changes);
+        incarnations::begin(history, record.boot, run, engine, &mut changes);
         changes.put_cf(engine.meta(), NODE_KEY, NodeRecord { nonce: last.nonce, own: record.clone() }.encode());
         engine.write(changes)?;
-        let state = State { ledger, last_write: WriteSeq::default(), stopped: false };
+        let state = State { metadata, last_write: WriteSeq::default(), stopped: false };
         Ok((Self { nonce: last.nonce, state: Mutex::new(state) }, record))
     }
 
     /// A key epoch that this node has never used. Never blocks.
     pub(crate) fn next_epoch(&self, queue: &Queue) -> Result<KeyEpoch, StoreError> {
-        let State { ledger, last_write, stopped } = &mut *self.state.lock();
+        let State { metadata, last_write, stopped } = &mut *self.state.lock();
         if *stopped {
             return Err(StoreError::Closed);
         }
-        let epoch = ledger.key_epoch(|record| push(self.nonce, record, last_write, queue).map(drop))?;
+        let epoch = metadata.key_epoch(|record| push(self.nonce, record, last_write, queue).map(drop))?;
         epoch.ok_or_else(|| StoreError::Overloaded { pending: queue.pending().writes })
     }
 
-    /// What a node record reserves is durably this process's own.
+    /// Called when a node record is durable. This process may now use the numbers that it reserves.
     pub(crate) fn reserved(&self, reserved: Reserved) {
-        self.state.lock().ledger.reserved(reserved);
+        self.state.lock().metadata.reserved(reserved);
     }
 
-    /// Up to which ballot promises may be given from memory, now that one of `promised` is to be. Never blocks.
+    /// The highest ballot that the acceptor may promise from memory, as it is about to promise `promised`. Never
+    /// blocks.
     pub(crate) fn promise_ceiling(&self, promised: Ballot, queue: &Queue) -> Ballot {
-        let State { ledger, last_write, .. } = &mut *self.state.lock();
-        ledger.promise_ceiling(promised, |record| push(self.nonce, record, last_write, queue).map(drop))
+        let State { metadata, last_write, .. } = &mut *self.state.lock();
+        metadata.promise_ceiling(promised, |record| push(self.nonce, record, last_write, queue).map(drop))
     }
 
     /// The node is about to take part at a ring epoch.
     pub(crate) fn expect_promises(&self, epoch: RingEpoch, queue: &Queue) {
-        let State { ledger, last_write, .. } = &mut *self.state.lock();
-        ledger.expect_promises(epoch, |record| push(self.nonce, record, last_write, queue).map(drop));
+        let State { metadata, last_write, .. } = &mut *self.state.lock();
+        metadata.expect_promises(epoch, |record| push(self.nonce, record, last_write, queue).map(drop));
     }
 
-    /// Notes that the node's peers vouch for its directory, unless that is noted already.
+    /// Records that the directory has passed the identity check, unless that is recorded already.
     pub(crate) fn mark_vouched(&self, queue: &Queue) -> Result<Commit, StoreError> {
-        let State { ledger, last_write, .. } = &mut *self.state.lock();
-        let commit = ledger.vouch(|record| push(self.nonce, record, last_write, queue))?;
+        let State { metadata, last_write, .. } = &mut *self.state.lock();
+        let commit = metadata.vouch(|record| push(self.nonce, record, last_write, queue))?;
         Ok(commit.unwrap_or_else(|| queue.after(*last_write)))
     }
 
-    /// Gives out no more epochs and returns the record of a clean stop. `all_written` says that memory holds nothing of
-    /// any key that is not written.
+    /// Gives out no more epochs and returns the record of a clean stop. `all_written` says that no key has state in
+    /// memory only.
     pub(crate) fn stop(&self, all_written: bool) -> NodeRecord {
         let mut state = self.state.lock();
         state.stopped = true;
-        NodeRecord { nonce: self.nonce, own: state.ledger.stopped(all_written) }
+        NodeRecord { nonce: self.nonce, own: state.metadata.stopped(all_written) }
     }
 }
 
@@ -187,7 +187,7 @@ mod tests {
         NodeRecord { nonce: Nonce(0x0102), own: postcard::from_bytes(&frozen).expect("a record") }
     }
 
-    /// The bytes are on disks. Whoever changes them adds a format and keeps reading this one.
+    /// The bytes are on disks. A change needs a new format, and this one must stay readable.
     #[test]
     fn the_bytes_of_format_3_are_frozen() {
         let frozen = [3, 0x82, 0x02, 1, 0, 1, 0x81, 0x80, 0x04, 0xac, 0x02, 0, 1, 0xac, 0x02, 2, 5];

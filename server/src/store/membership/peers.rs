@@ -1,9 +1,10 @@
-//! What this node remembers of its peers, so that none can reuse its id after its disk was lost or rolled back.
+//! Peer incarnations: the store remembers them, so that no peer reuses its id after its disk was lost or rolled back.
 //!
-//! **Promise.** A run of a peer that was accepted is remembered, synced, before the peer is told so. The position that
-//! it states is remembered at once in memory, and with the next batch after a second at most on the disk.
+//! **Promise.** The store syncs an accepted incarnation before the node answers the peer. It keeps the peer's reported
+//! position in memory at once, and adds it to a batch within a second.
 //!
-//! Who is accepted is decided by [`quorate_protocol::membership::handshake`]. A refused peer can return only as another node.
+//! [`quorate_protocol::membership::handshake`] decides which peers to accept. A refused peer can return only as another
+//! node.
 //!
 //! Source: the design rests on every acceptor keeping its promises; *Paxos Made Live* (PODC'07) §5.1 tells what a
 //! replica with a corrupted disk may do instead.
@@ -26,7 +27,7 @@ use crate::store::error::StoreError;
 /// A peer could not be accepted.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerError {
-    /// The node does not listen to it.
+    /// The handshake has refused the peer.
     #[error("the peer is refused: {0:?}")]
     Unwelcome(Unwelcome),
     /// It could not be remembered; nothing was changed.
@@ -37,9 +38,9 @@ pub enum PeerError {
 /// One remembered peer.
 struct Peer {
     sighting: Sighting,
-    /// As it was queued last.
+    /// The sighting that was last queued for the disk.
     written: Sighting,
-    /// The write that accepted its run.
+    /// The write that accepted its incarnation.
     accepted_by: WriteSeq,
 }
 
@@ -64,13 +65,13 @@ impl Peers {
         Ok(Some(Self(Mutex::new(peers))))
     }
 
-    /// The last run of a peer that was accepted.
+    /// A peer's last accepted incarnation.
     pub(crate) fn run(&self, node: NodeId) -> Option<IncarnationId> {
         self.0.lock().get(&node).map(|peer| peer.sighting.run)
     }
 
-    /// Accepts or refuses a run of a peer, which was asked what became of the run `asked`; accepted, it is remembered
-    /// from the moment the commit resolves.
+    /// Accepts or refuses a peer's incarnation. `asked` is the peer's report on an earlier one. An accepted incarnation
+    /// is durable once the commit resolves.
     pub(crate) fn meet(
         &self,
         node: NodeId,
@@ -90,14 +91,14 @@ impl Peers {
         Ok(commit)
     }
 
-    /// A run of a peer says what it holds.
+    /// Notes the position that a peer's incarnation reports.
     pub(crate) fn told(&self, node: NodeId, run: IncarnationId, position: Position) {
         if let Some(peer) = self.0.lock().get_mut(&node) {
             peer.sighting.told(Sighting { run, position });
         }
     }
 
-    /// Queues what peers have said since this was called last.
+    /// Queues the positions that have changed since the last call.
     pub(crate) fn write_back(&self, queue: &Queue) -> Result<(), StoreError> {
         for (node, peer) in self.0.lock().iter_mut().filter(|(_, peer)| peer.written != peer.sighting) {
             let _commit = queue.push(change(*node, peer.sighting), Durability::Buffered)?;

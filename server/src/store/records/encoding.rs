@@ -1,8 +1,8 @@
-//! The bytes of a record.
+//! Record encoding: the bytes of a key's record on disk.
 //!
 //! ```text
-//! | 1 | own dots, eventual view                             |   a key without a chain
-//! | 3 | own dots, chain, eventual view or that it is missing |   any other
+//! | 1 | own dots, eventual view                                    |   a key without Paxos state
+//! | 3 | own dots, Paxos state, eventual view or that it is missing |   any other
 //! ```
 //!
 //! The fields are in postcard. Format 3 leaves the eventual view out when it is what the accepted state holds: of a key
@@ -17,13 +17,13 @@ use quorate_protocol::{KeyRecord, Siblings};
 use quorate_rpc::codec;
 use serde::{Deserialize, Serialize};
 
-/// Of records without a chain.
+/// The format of records without Paxos state.
 const EVENTUAL: u8 = 1;
 
-/// Of records with a chain.
-const CHAINED: u8 = 3;
+/// The format of records with Paxos state.
+const PAXOS: u8 = 3;
 
-/// Room for a small value with its version, so that encoding it allocates once.
+/// Capacity for a small value with its version, so that encoding it allocates once.
 const TYPICAL_BYTES: usize = 320;
 
 /// Stored bytes that are no record. Nothing was changed by finding out.
@@ -33,7 +33,7 @@ pub enum RecordError {
     #[error("the record is empty")]
     Empty,
     /// A later version of the software wrote it, or the first byte is damaged.
-    #[error("the record has format {found}, this version reads formats {EVENTUAL} and {CHAINED}")]
+    #[error("the record has format {found}, this version reads formats {EVENTUAL} and {PAXOS}")]
     UnknownFormat {
         /// The first byte.
         found: u8,
@@ -68,30 +68,30 @@ struct StoredEventual {
 
 /// What format 3 holds. The eventual view is missing exactly if it is what the accepted state holds.
 #[derive(Serialize)]
-struct Chained<'a> {
+struct WithPaxos<'a> {
     own: &'a Option<OwnDots>,
-    chain: &'a PaxosRecord,
+    paxos: &'a PaxosRecord,
     eventual: Option<&'a Siblings>,
 }
 
 #[derive(Deserialize)]
-struct StoredChained {
+struct StoredWithPaxos {
     own: Option<OwnDots>,
-    chain: PaxosRecord,
+    paxos: PaxosRecord,
     eventual: Option<Siblings>,
 }
 
 /// The record's bytes.
 pub(crate) fn encode(record: &KeyRecord) -> Vec<u8> {
-    let KeyRecord { own, eventual, paxos: chain } = record;
-    let mut bytes = Vec::with_capacity(TYPICAL_BYTES + chain.accepted.as_ref().map_or(0, |it| it.state.bytes()));
-    let encoded = if *chain == PaxosRecord::default() {
+    let KeyRecord { own, eventual, paxos } = record;
+    let mut bytes = Vec::with_capacity(TYPICAL_BYTES + paxos.accepted.as_ref().map_or(0, |it| it.state.bytes()));
+    let encoded = if *paxos == PaxosRecord::default() {
         bytes.push(EVENTUAL);
         codec::encode(&Eventual { own, eventual }, bytes)
     } else {
-        bytes.push(CHAINED);
-        let is_same = chain.accepted.as_ref().is_some_and(|accepted| accepted.state.siblings == *eventual);
-        codec::encode(&Chained { own, chain, eventual: (!is_same).then_some(eventual) }, bytes)
+        bytes.push(PAXOS);
+        let is_same = paxos.accepted.as_ref().is_some_and(|accepted| accepted.state.siblings == *eventual);
+        codec::encode(&WithPaxos { own, paxos, eventual: (!is_same).then_some(eventual) }, bytes)
     };
     encoded.expect("a record holds no sequence of unknown length")
 }
@@ -104,12 +104,12 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<KeyRecord, RecordError> {
             let StoredEventual { own, eventual } = whole(body)?;
             Ok(KeyRecord { own, eventual, paxos: PaxosRecord::default() })
         }
-        CHAINED => {
-            let StoredChained { own, chain, eventual } = whole(body)?;
-            let accepted = || chain.accepted.as_ref().map(|accepted| accepted.state.siblings.clone());
+        PAXOS => {
+            let StoredWithPaxos { own, paxos, eventual } = whole(body)?;
+            let accepted = || paxos.accepted.as_ref().map(|accepted| accepted.state.siblings.clone());
             let missing = RecordError::Malformed { source: postcard::Error::SerdeDeCustom };
             let eventual = eventual.or_else(accepted).ok_or(missing)?;
-            Ok(KeyRecord { own, eventual, paxos: chain })
+            Ok(KeyRecord { own, eventual, paxos })
         }
         found => Err(RecordError::UnknownFormat { found }),
     }
@@ -158,7 +158,7 @@ mod tests {
         KeyRecord { own: Some(OwnDots { epoch: KeyEpoch(300), n: 2 }), eventual, paxos: PaxosRecord::default() }
     }
 
-    /// The bytes are on disks. Whoever changes them adds a format and keeps reading this one.
+    /// The bytes are on disks. A change needs a new format, and this one must stay readable.
     #[test]
     fn the_bytes_of_format_1_are_frozen() {
         let hex: String = encode(&sample()).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -166,8 +166,8 @@ mod tests {
         assert_eq!(decode(&encode(&sample())), Ok(sample()));
     }
 
-    /// Format; own dots; context: vector, cloud; places ahead; live: the value with its operation, the tombstone;
-    /// places.
+    /// Format; own dots; context: vector, cloud; CRDT fields ahead; live: the value with its operation, the tombstone;
+    /// CRDT fields.
     const GOLDEN: &str = concat!(
         "01",
         "01ac0202",
@@ -213,13 +213,13 @@ mod tests {
     #[test]
     fn the_bytes_of_format_3_are_frozen() {
         let hex: String = encode(&at_rest()).iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, GOLDEN_CHAINED);
+        assert_eq!(hex, GOLDEN_PAXOS);
         assert_eq!(decode(&encode(&at_rest())), Ok(at_rest()));
     }
 
-    /// Format; own dots; promised; accepted: ballot, state (incarnation, sequence number, siblings, once table,
-    /// fencing token, votes); decided; the eventual view is what was accepted.
-    const GOLDEN_CHAINED: &str = concat!(
+    /// Format; own dots; promised; accepted: ballot, state (incarnation, sequence number, siblings, deduplication
+    /// table, fencing token, votes); decided; the eventual view is what was accepted.
+    const GOLDEN_PAXOS: &str = concat!(
         "03",
         "01ac0202",
         "01080203",
@@ -317,7 +317,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the chain of a key goes through.
+        /// For any history of a key's Paxos register.
         #[test]
         fn every_record_is_read_back_as_it_was_and_its_bytes_name_it(steps in steps()) {
             let records = walk(&steps);

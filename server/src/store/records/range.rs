@@ -1,10 +1,9 @@
-//! Walking over the keys of many partitions in one order.
+//! Range scan: the keys of many partitions in one order.
 //!
 //! **Promise.** As for one partition ([`super::scan`]): durable state only, every key that was there all the time,
 //! once.
 //!
-//! Each partition has its own keys in order, so there is one walk for each, and the next key is the least of those at
-//! which they stand.
+//! It is a k-way merge: each partition has an iterator, and the least of their current keys comes next.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +19,13 @@ use crate::store::engine::database::Database;
 use crate::store::error::StoreError;
 use crate::wire::RangeRequest;
 
-/// Most partitions that are walked over at a time: a walk holds on to a block of each table file that it is in.
+/// Most partitions that are merged at a time: an iterator pins a block of each table file that it reads.
 const WALKS_MAX: usize = 256;
 
-/// A walk that stands at a larger record lets go of its blocks, and begins anew when its turn has come.
+/// An iterator at a larger record is dropped, to free its blocks. The merge seeks again when it reaches that key.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// The walks that wait for their turn.
+/// The iterators of the merge, by their current key.
 #[derive(Default)]
 struct Walks<'a> {
     by_key: BTreeMap<(Bytes, PartitionId), Option<DBRawIterator<'a>>>,
@@ -84,7 +83,7 @@ fn first_of(
             break;
         }
         let mut walk = walk.unwrap_or_else(|| begin(partition, &key));
-        // One that begins anew may find that its record is gone.
+        // After a new seek the record may be gone.
         if let Some((stored, value)) = walk.item().filter(|(stored, _)| stored[PREFIX_BYTES..] == key) {
             let held = HeldKey::new(partition, key, database.decode(stored, value)?, request.with_values, now_ms);
             goes_on = page.push(held, &mut bytes, request.keys_max);
@@ -103,12 +102,12 @@ fn first_of(
     Ok(page)
 }
 
-/// Where a key lies, or would.
+/// The stored form of a key.
 fn at(partition: PartitionId, bucket: BucketId, key: &[u8]) -> Vec<u8> {
     [&prefix(partition, bucket)[..], key].concat()
 }
 
-/// Up to where the keys lie that are below `end`, if there is one.
+/// The exclusive upper bound in stored form: `end`, or else the end of the part.
 fn upper(partition: PartitionId, bucket: BucketId, end: &Option<Vec<u8>>) -> Option<Vec<u8>> {
     match end {
         Some(end) => Some(at(partition, bucket, end)),

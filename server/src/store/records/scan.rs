@@ -1,4 +1,4 @@
-//! Walking over the records of one bucket in one partition, page by page.
+//! Partition scan: the records of one bucket in one partition, page by page.
 //!
 //! **Promise.** A page shows durable state only. Pages taken one behind the other show every key that was there all the
 //! time exactly once, in byte order; keys that come or go meanwhile may or may not be shown.
@@ -10,22 +10,22 @@ use crate::store::engine::database::Database;
 use crate::store::error::StoreError;
 use crate::store::{Page, Walk};
 
-/// Records that a walk passes before other threads have their turn. The system would leave it its core for
-/// milliseconds, which requests on a small machine feel.
-const IN_A_ROW: usize = 128;
+/// A scan yields its thread after this many records. The scheduler would let it run for milliseconds, which delays
+/// requests on a small machine.
+const YIELD_EVERY: usize = 128;
 
-/// What a walk in the background calls for each record.
-fn giving_way() -> impl FnMut() {
+/// Returns a function to call for each record. It yields every [`YIELD_EVERY`] calls.
+fn yielder() -> impl FnMut() {
     let mut passed = 0;
     move || {
         passed += 1;
-        if passed % IN_A_ROW == 0 {
+        if passed % YIELD_EVERY == 0 {
             std::thread::yield_now();
         }
     }
 }
 
-/// Builds a page of what `pick` makes of each stored key and value, and leaves out those of which it makes nothing.
+/// Builds a page from the records for which `pick` returns an entry.
 pub(crate) fn page<T>(
     database: &Database,
     wanted @ Walk { part, after, limit, .. }: &Walk,
@@ -38,9 +38,9 @@ pub(crate) fn page<T>(
     let engine = database.open_part(*part)?;
     let mut walk = engine.records_between(&from, after_prefix(&first));
     let mut page = Page { entries: Vec::new(), more: false };
-    let (mut bytes, mut give_way) = (0, giving_way());
+    let (mut bytes, mut yield_if_due) = (0, yielder());
     while let Some((stored, value)) = walk.item() {
-        give_way();
+        yield_if_due();
         if page.entries.len() >= limit.count || bytes >= limit.bytes {
             page.more = true;
             break;

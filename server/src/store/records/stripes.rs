@@ -1,4 +1,4 @@
-//! The records of the store's keys, spread over locks: whoever changes a key holds its stripe.
+//! Lock striping: a thread holds a key's stripe while it changes the key's record.
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_node::replica::host::WriteSeq;
@@ -13,7 +13,7 @@ const _: () = assert!(STRIPES.is_power_of_two());
 
 pub(crate) struct Stripes {
     stripes: Box<[Mutex<Records>]>,
-    /// Nobody outside knows which keys share a stripe.
+    /// Random, so that clients cannot choose keys that share a stripe.
     seed: u64,
 }
 
@@ -24,13 +24,13 @@ impl Stripes {
         Self { stripes: (0..STRIPES).map(|_| Mutex::default()).collect(), seed: rand::random() }
     }
 
-    /// Waits until no one else changes a key of this stripe.
+    /// Locks the key's stripe.
     pub(crate) fn lock(&self, key: &StorageKey) -> MutexGuard<'_, Records> {
         let hash = xxh3_64_with_seed(key.as_bytes(), self.seed);
         self.stripes[usize::try_from(hash & (STRIPES as u64 - 1)).expect("below the number of stripes")].lock()
     }
 
-    /// Waits until no one changes any key.
+    /// Locks all stripes, in order.
     pub(crate) fn lock_all(&self) -> Vec<MutexGuard<'_, Records>> {
         self.stripes.iter().map(Mutex::lock).collect()
     }
@@ -40,12 +40,12 @@ impl Stripes {
         self.lock(key).synced(key, seq, options)
     }
 
-    /// Keys of one stripe, at most `count_max`, that memory has held something of for long enough. Counts the sweep.
+    /// Up to `count_max` keys of one stripe whose volatile state is due for write-back. Counts the sweep.
     pub(crate) fn sweep(&self, stripe: usize, rest: Rest, count_max: usize) -> Vec<StorageKey> {
         self.stripes[stripe].lock().sweep(rest, count_max)
     }
 
-    /// Leaves nothing more to memory. Returns the keys of which it holds something.
+    /// Allows no new volatile state. Returns the keys that still have some.
     pub(crate) fn close(&self) -> Vec<StorageKey> {
         self.stripes.iter().flat_map(|stripe| stripe.lock().close()).collect()
     }

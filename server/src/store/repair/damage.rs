@@ -1,13 +1,12 @@
-//! Damaged table files of records, and how a store gets rid of them.
+//! Damage repair: how the store tracks and removes damaged table files.
 //!
-//! A part is one bucket in one partition. Of the parts that such a file may concern, those that can be read are written
-//! anew ([`super::rewrite`]). The others begin anew, with nothing: whoever uses the store fetches them from other
-//! replicas.
+//! A part is one bucket in one partition. The store rewrites those parts of a damaged file that it can still read
+//! ([`super::rewrite`]). It wipes the others, and the node rebuilds them from other replicas.
 //!
 //! **Rules.**
-//! - *Upon a part that begins anew*: one mark that hides all that was written to it before ([`Store::begin_anew`]).
-//!   Nothing is read. Memory forgets the part.
-//! - *Upon a damaged file all of whose parts were written or begun anew since it was found*: it is taken out of the
+//! - *Upon wiping a part*: one range deletion hides all its records ([`Store::begin_anew`]). Nothing is read. Memory
+//!   forgets the part.
+//! - *Upon a damaged file all of whose parts were rewritten or wiped since it was found*: it is taken out of the
 //!   database unread ([`Store::remove_damaged`]), and compactions begin again if no other file is damaged.
 //! - *Upon a crash between the two*: the file is still there and is found again, and all is done once more.
 //! - *Upon a record that cannot be decoded*: the same as for a file that holds only this key.
@@ -27,7 +26,7 @@ use crate::store::commit::queue::{Change, Commit, Durability};
 use crate::store::records::encoding::RecordError;
 use crate::store::{Shared, Store, StoreError, StoredPart, engine};
 
-/// With so much damage known, no further record is noted. It is found again when the rest has healed.
+/// Beyond this many entries, no further damaged record is noted. It is found again after the others are repaired.
 const RECORDS_NOTED_MAX: usize = 64;
 
 /// The damaged table files that were found since the start.
@@ -43,14 +42,14 @@ pub(crate) struct Damages {
 /// What a damaged file held.
 struct Damage {
     is_of_records: bool,
-    /// It holds what the node knows of itself.
-    is_own: bool,
+    /// It holds node metadata.
+    is_metadata: bool,
     /// It could not be opened and is no longer in the database.
     is_lost: bool,
     /// The first and the last key, if they are known.
     keys: Option<(Vec<u8>, Vec<u8>)>,
-    /// Parts that have begun anew or were rewritten since it was found.
-    anew: BTreeSet<StoredPart>,
+    /// Parts that were wiped or rewritten since it was found.
+    replaced: BTreeSet<StoredPart>,
 }
 
 impl Damage {
@@ -59,7 +58,7 @@ impl Damage {
         let may_hold = self.keys.as_ref().is_none_or(|(first, last)| {
             last.as_slice() >= &prefix[..] && after_prefix(&prefix).is_none_or(|after| *first < after)
         });
-        self.is_of_records && may_hold && !self.anew.contains(&part)
+        self.is_of_records && may_hold && !self.replaced.contains(&part)
     }
 }
 
@@ -81,8 +80,13 @@ impl Damages {
         if files.contains_key(&file) {
             return;
         }
-        let damage =
-            Damage { is_of_records, is_own: engine::is_own(&found), is_lost: false, keys, anew: BTreeSet::new() };
+        let damage = Damage {
+            is_of_records,
+            is_metadata: engine::is_metadata(&found),
+            is_lost: false,
+            keys,
+            replaced: BTreeSet::new(),
+        };
         files.insert(file.clone(), damage);
         self.of_records.fetch_or(is_of_records, Ordering::Relaxed);
         tracing::error!(
@@ -103,7 +107,7 @@ impl Damages {
             let keys = Some((key.to_vec(), key.to_vec()));
             files.insert(
                 name,
-                Damage { is_of_records: true, is_own: false, is_lost: false, keys, anew: BTreeSet::new() },
+                Damage { is_of_records: true, is_metadata: false, is_lost: false, keys, replaced: BTreeSet::new() },
             );
             self.count(&files);
         }
@@ -113,14 +117,15 @@ impl Damages {
     pub(crate) fn note_lost(&self, lost: Vec<LostFile>) {
         let mut files = self.files.lock();
         for LostFile { name, keys } in lost {
-            let damage = Damage { is_of_records: true, is_own: false, is_lost: true, keys, anew: BTreeSet::new() };
+            let damage =
+                Damage { is_of_records: true, is_metadata: false, is_lost: true, keys, replaced: BTreeSet::new() };
             // Perhaps some of it could be read until now.
             files.entry(name).or_insert(damage).is_lost = true;
         }
         self.count(&files);
     }
 
-    /// The lost file that may have held something of a part that has not begun anew since.
+    /// A lost file that may have held records of `part`, unless the part was wiped since.
     pub(crate) fn lost(&self, part: StoredPart) -> Option<String> {
         let is_lost = |damage: &Damage| damage.is_lost && damage.concerns(part);
         let found = || self.files.lock().iter().find(|(_, damage)| is_lost(damage)).map(|(name, _)| name.clone());
@@ -147,15 +152,15 @@ impl Damages {
         self.files.lock().is_empty()
     }
 
-    /// These parts have begun anew or were rewritten, with a mark that is newer than these files.
+    /// Notes that `parts` were wiped or rewritten, by a range deletion that is newer than the files in `since`.
     pub(crate) fn not_needed_for(&self, parts: &[StoredPart], since: &[String]) {
         let mut files = self.files.lock();
         for file in since {
-            files.get_mut(file).into_iter().for_each(|damage| damage.anew.extend(parts));
+            files.get_mut(file).into_iter().for_each(|damage| damage.replaced.extend(parts));
         }
     }
 
-    /// Forgets the files that are no longer there, and of the lost ones these.
+    /// Forgets the lost files in `gone`, and the other files that have left the database.
     pub(crate) fn retain(&self, gone: &[String], is_there: impl Fn(&str) -> bool) {
         let mut files = self.files.lock();
         files.retain(|file, damage| if damage.is_lost { !gone.contains(file) } else { is_there(file) });
@@ -164,14 +169,14 @@ impl Damages {
 }
 
 impl Shared {
-    /// Parts have begun anew on the disk. `since` are the damaged files that were known before.
-    pub(crate) fn begun_anew(&self, parts: &[StoredPart], since: &[String]) {
-        // Whoever looked at a key meanwhile has found what there was.
+    /// Called when the wipe of `parts` is durable. `since` are the damaged files that were known before.
+    pub(crate) fn after_wipe(&self, parts: &[StoredPart], since: &[String]) {
+        // A read during the wipe may have cached an old record.
         self.forget(parts, &mut self.stripes.lock_all());
         self.database.damages.not_needed_for(parts, since);
     }
 
-    /// Forgets all that memory holds of parts, and that anything was in them.
+    /// Drops the in-memory records of `parts`, and empties their Merkle trees.
     fn forget(&self, parts: &[StoredPart], stripes: &mut [MutexGuard<'_, Records>]) {
         for records in stripes {
             parts.iter().for_each(|(bucket, partition)| records.forget(*bucket, *partition));
@@ -194,26 +199,26 @@ impl Store {
         self.shared.database.damages.of_records.load(Ordering::Relaxed)
     }
 
-    /// Whether a damaged table file may hold something of a bucket in a partition, which has not begun anew since the
-    /// file was found.
+    /// Whether a damaged table file may hold records of a part that was not wiped or rewritten since the file was
+    /// found.
     #[must_use]
     pub fn is_damaged(&self, bucket: BucketId, partition: PartitionId) -> bool {
         let concerns = |damage: &Damage| damage.concerns((bucket, partition));
         self.has_damage() && self.shared.database.damages.files.lock().values().any(concerns)
     }
 
-    /// Removes all records of these parts, without reading them. They are absent once the commit has resolved.
+    /// Wipes all records of these parts, without reading them. They are absent once the commit has resolved.
     ///
-    /// From this call until then nobody else may read, write or count anything in these parts; writes that are on their
-    /// way need not be waited for. All other keys are read and written as always. What the node has promised and given
-    /// out for the keys is forgotten with them: they are to be treated like those of a node that is new to them.
+    /// Until then the caller must prevent reads, writes and Merkle tree builds in these parts. It need not wait for
+    /// queued writes. Other keys are not affected. The wipe also erases the keys' promises and dot counters, so the
+    /// node must act as a new replica of them.
     ///
-    /// Walks over such a part may still fail until [`Store::remove_damaged`], where a damaged block holds the end of it
+    /// Scans of such a part may still fail until [`Store::remove_damaged`], where a damaged block holds the end of it
     /// and the beginning of the next one.
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: nothing was changed. If the commit says `DiskFull`, they are removed as soon
-    /// as there is room.
+    /// as there is space.
     pub fn begin_anew(&self, parts: &[StoredPart]) -> Result<Commit, StoreError> {
         let change = Change::Anew { parts: parts.to_vec(), since: self.damaged_files() };
         let queued = {
@@ -245,9 +250,9 @@ impl Store {
         self.remove_files(files)
     }
 
-    /// Looks for damage that would show at the next start only. Damaged files of what the node knows of itself are gone
-    /// once the commit has resolved, and all that they held is in others. Those of hints are gone with their hints:
-    /// their targets get the writes by comparing. Not for threads that run async tasks.
+    /// Checks for damage that only the next start would find. Once the commit resolves, damaged files of node metadata
+    /// are replaced without loss. Damaged files of hints are dropped: their targets get the writes by anti-entropy
+    /// sync. Not for threads that run async tasks.
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: a damaged file is still there. `Unchecked`: there may be more.
@@ -266,14 +271,14 @@ impl Store {
         let (own, of_hints): (Vec<_>, Vec<_>) = {
             let files = self.shared.database.damages.files.lock();
             let others = files.iter().filter(|(_, damage)| !damage.is_of_records);
-            others.map(|(file, damage)| (file.clone(), damage.is_own)).partition(|(_, is_own)| *is_own)
+            others.map(|(file, damage)| (file.clone(), damage.is_metadata)).partition(|(_, is_metadata)| *is_metadata)
         };
         let names = |files: Vec<(String, bool)>| files.into_iter().map(|(file, _)| file).collect::<Vec<_>>();
         let own = self.remove_files(names(own))?;
         if of_hints.is_empty() {
             return Ok(own);
         }
-        // It resolves after the other one.
+        // This commit resolves after `own`.
         self.queued(self.shared.hints.remove(names(of_hints), &self.shared.queue))
     }
 

@@ -1,12 +1,12 @@
-//! Writes kept for other nodes, in the order in which they came.
+//! Hinted handoff: the writes kept for other nodes, in arrival order.
 //!
 //! ```text
 //! | target node, u64 BE | sequence number, u64 BE |  ->  bytes that only the caller understands
 //! ```
 //!
 //! **Promise.** A hint whose commit has resolved is found again after any crash, until it is removed. Sequence numbers
-//! grow with the order of the calls. Nobody waits for a removal: after a crash a removed hint may be back, and is then
-//! delivered twice, which does no harm. Those in a damaged table file are lost: reading them fails until the next
+//! grow with the order of the calls. No caller waits for a removal: after a crash a removed hint may be back, and is
+//! then delivered twice, which does no harm. Those in a damaged table file are lost: reading them fails until the next
 //! start, which removes the file.
 //!
 //! How many hints a target has, and how large they are, is kept in memory so that the caller can set limits:
@@ -34,12 +34,12 @@ const ENTRY_KEY_BYTES: usize = 16;
 /// until it is delivered, one for each peer.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// What is kept of one partition.
+/// The hints of one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PartitionHints {
     /// Number of hints.
     pub count: u64,
-    /// The sequence number of the oldest, and whom it is for.
+    /// The sequence number and the target of the oldest.
     pub oldest: Option<(u64, NodeId)>,
 }
 
@@ -75,7 +75,7 @@ struct Target {
 
 impl Index {
     fn insert(&mut self, target: NodeId, seq: u64, hint: &[u8]) {
-        // A hint begins with its bucket and key. An invalid one is dropped when its turn comes.
+        // A hint begins with its bucket and key. Delivery drops an invalid one.
         let key = postcard::from_bytes::<(BucketId, &[u8])>(hint).map_or(&[][..], |(_, key)| key);
         let target = self.targets.entry(target).or_default();
         target.hints.insert(seq, (length(hint), slot_of(key)));
@@ -128,7 +128,7 @@ impl Hints {
         index.targets.retain(|_, held| !held.hints.is_empty());
     }
 
-    /// Counts a hint no more. Returns its bytes.
+    /// Removes a hint from the index. Returns its size.
     pub(crate) fn forget(&self, target: NodeId, seq: u64) -> u64 {
         let mut index = self.0.lock();
         let Some(held) = index.targets.get_mut(&target) else { return 0 };
@@ -145,7 +145,7 @@ impl Hints {
         index.targets.get(&target).map(Target::stats).unwrap_or_default()
     }
 
-    /// For each partition. Writes that keep a hint wait for one page of it at most.
+    /// Counts the hints of each partition. It holds the lock for one page at a time, so new hints wait little.
     pub(crate) fn by_partition(&self, partitions: Partitions) -> Vec<PartitionHints> {
         const PAGE: usize = 4_096;
         let mut all = vec![PartitionHints::default(); partitions.count().into()];

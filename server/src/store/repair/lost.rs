@@ -1,14 +1,14 @@
-//! Table files that cannot be opened. RocksDB does not start with them.
+//! Lost table files: RocksDB cannot open them, and does not start with them.
 //!
-//! **Promise.** What such a file held is refused until it has begun anew, also after a crash.
+//! **Promise.** The store refuses each part of such a file until that part is wiped, also after a crash.
 //!
 //! **Rules.**
 //! - *Upon one that holds records*: its name and its first and last key are written down beside the database. Then it
 //!   is taken out. It is kept under another name: where there are no replicas, an expert may still read some of it.
-//! - *Upon one of hints*: it is taken out. Their targets get the writes by comparing.
-//! - *Upon one that holds what the node knows of itself*: it is taken out if the same was kept beside the database
-//!   ([`keep_own`]), as it is when a store is closed. Else the database does not open.
-//! - *Once all that it may have held has begun anew*: the note goes, and what was kept. See [`super::damage`].
+//! - *Upon one of hints*: it is taken out. Their targets get the writes by anti-entropy sync.
+//! - *Upon one of node metadata*: it is taken out if a copy was saved beside the database ([`keep_own`]), as it is when
+//!   a store is closed. Else the database does not open.
+//! - *Once all its parts are wiped*: delete the note and the renamed file. See [`super::damage`].
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -26,7 +26,7 @@ use crate::store::options::StoreOptions;
 /// The file extension of the note.
 const EXTENSION: &str = "lost";
 
-/// The extension of the node's own data.
+/// The file extension of the copy of the node metadata.
 const OWN: &str = "own";
 
 /// Where RocksDB keeps a database's own random name.
@@ -50,10 +50,10 @@ pub(crate) fn take_out(database: &Path, name: &str, options: &StoreOptions) -> R
         let mut lost = read(database)?;
         lost.push(LostFile { name: name.to_owned(), keys: file.start_key.clone().zip(file.end_key.clone()) });
         write(database, &lost)?;
-    } else if engine::is_own(&file) && own(database, at)?.is_none() {
+    } else if engine::is_metadata(&file) && own(database, at)?.is_none() {
         return Ok(false);
     }
-    // RocksDB removes what it does not know, but not under this name.
+    // RocksDB deletes table files that the manifest lacks, but not under this name.
     match fs::rename(database.join(name), kept(database, name)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         Ok(()) | Err(_) => {}
@@ -72,35 +72,34 @@ fn kept(database: &Path, name: &str) -> PathBuf {
     database.join(format!("{name}.{EXTENSION}"))
 }
 
-/// The files that were taken out of a database and whose keys have not all begun anew.
+/// The files that were taken out of a database and whose parts are not all wiped yet.
 pub(crate) fn read(database: &Path) -> io::Result<Vec<LostFile>> {
     let Some(note) = load(&database.with_extension(EXTENSION))? else { return Ok(Vec::new()) };
-    // A note that cannot be read may have spoken of every key.
+    // An unreadable note may have covered any key.
     Ok(note.unwrap_or_else(|| vec![LostFile { name: "unknown".to_owned(), keys: None }]))
 }
 
-/// Keeps what the node knows of itself beside a database that is `at` this position: as long as nothing else is written
-/// there.
+/// Saves a copy of the node metadata beside the database. It is valid while the database stays `at` this position.
 pub(crate) fn keep_own(database: &Path, at: Position, own: &Own) -> io::Result<()> {
     save(&database.with_extension(OWN), &(fs::read(database.join(IDENTITY))?, at, own))
 }
 
-/// What is kept so, if it is this database and still where it was.
+/// The saved node metadata, if it belongs to this database at this position.
 fn own(database: &Path, at: Position) -> io::Result<Option<Own>> {
     let kept: Option<(Vec<u8>, Position, Own)> = load(&database.with_extension(OWN))?.flatten();
     let Some((identity, then, own)) = kept else { return Ok(None) };
     Ok((then == at && identity == fs::read(database.join(IDENTITY))?).then_some(own))
 }
 
-/// Puts what was kept back into the database, which has just been opened, perhaps without a file that held it.
-pub(crate) fn restore_own(database: &Path, engine: &Engine) -> Result<(), NotOpened> {
+/// Writes the saved node metadata back into a database that was just opened, perhaps without one of its files.
+pub(crate) fn restore_metadata(database: &Path, engine: &Engine) -> Result<(), NotOpened> {
     if let Some(own) = own(database, engine.position())? {
-        engine.write_own(&own)?;
+        engine.write_metadata(&own)?;
     }
     Ok(remove(&database.with_extension(OWN))?)
 }
 
-/// What these files held has begun anew. `left` are all others that were taken out.
+/// Deletes lost `files` whose parts were wiped. `left` are the remaining lost files.
 pub(crate) fn forget(database: &Path, files: &[String], left: &[LostFile]) -> io::Result<()> {
     let note = database.with_extension(EXTENSION);
     if left.is_empty() {
@@ -125,7 +124,7 @@ fn save<T: Serialize + ?Sized>(path: &Path, content: &T) -> io::Result<()> {
     replace_file(path, &note)
 }
 
-/// What was saved: nothing if there is no such file, and nothing in it if it is damaged.
+/// Reads what [`save`] wrote: `None` if the file is missing, `Some(None)` if it is damaged.
 fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Option<Option<T>>> {
     let note = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

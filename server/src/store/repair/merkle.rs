@@ -1,7 +1,7 @@
-//! Hash trees of what the store holds, see [`quorate_anti_entropy::merkle`].
+//! Merkle trees of the store's records, see [`quorate_anti_entropy::merkle`].
 //!
-//! They are in memory only, and follow every write. What was there when the store was opened is counted partition by
-//! partition, once somebody asks for it.
+//! They are in memory only, and every write updates them. After a start, the store builds each partition's tree from
+//! the disk when the node asks for it.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ impl Counted {
 }
 
 impl Store {
-    /// Counts what there is of a bucket in a partition. Reads all of it: not for threads that run async tasks.
+    /// Builds the Merkle tree of a bucket in a partition. Reads all of it: not for threads that run async tasks.
     ///
     /// # Errors
     /// `Engine` if RocksDB cannot read, `DamagedRecord` if something there is no record.
@@ -35,12 +35,12 @@ impl Store {
         let prefix = prefix(partition, bucket);
         let database = self.shared.database.open_part((bucket, partition)).inspect_err(|error| {
             if matches!(error, StoreError::LostTable { .. }) {
-                // What was counted before may not be there any more.
+                // The old tree may cover records that are lost now.
                 self.shared.trees.lock().begin(bucket, partition);
             }
         })?;
         let (mut walk, mut ahead) = {
-            // At one moment: what is durable, what is on its way, and a tree that will follow every later change.
+            // Under all locks: snapshot the durable and the queued records, and begin a tree for all later changes.
             let stripes = self.shared.stripes.lock_all();
             self.shared.trees.lock().begin(bucket, partition);
             let on_their_way = stripes.iter().flat_map(|records| records.on_their_way(bucket, partition));
@@ -69,8 +69,7 @@ impl Store {
         Ok(())
     }
 
-    /// Has whatever is counted or read from now on come from the disk, not from memory. Not for threads that run
-    /// async tasks.
+    /// Drops the caches, so that later reads come from the disk. Not for threads that run async tasks.
     pub fn forget_blocks(&self) {
         self.shared.database.forget_blocks();
     }

@@ -1,10 +1,10 @@
-//! Writing anew what can still be read of a damaged table file, so that the file can go.
+//! Rewriting: copies the readable parts of a damaged table file, so that the store can remove the file.
 //!
 //! **Promise.** A rewrite changes nothing that a read shows. Once it has come to the end of a part, no file that was
 //! there before is needed for that part.
 //!
-//! A page is read by the committing thread, and goes first into the next batch: a mark that hides all older entries of
-//! its range, then its records. So no other write can come between reading and writing.
+//! A page is read by the committing thread, and goes first into the next batch: a range deletion that hides all older
+//! entries of its range, then its records. So no other write can come between reading and writing.
 
 use std::sync::Arc;
 
@@ -53,11 +53,11 @@ impl Page {
 }
 
 impl Store {
-    /// Writes all records of a part anew. Afterwards the damaged files that were known before do not concern it any
-    /// more. Waits for the disk: not for threads that run async tasks.
+    /// Rewrites all records of a part. Afterwards the damaged files that were known before do not concern it any more.
+    /// Waits for the disk: not for threads that run async tasks.
     ///
     /// # Errors
-    /// Something of it cannot be read, or the store takes no writes. It holds what it held.
+    /// A record cannot be read, or the store takes no writes. The part's content is unchanged.
     pub fn rewrite(&self, part: StoredPart) -> Result<(), StoreError> {
         let (since, mut next) = (self.damaged_files(), Some(prefix(part.1, part.0).to_vec()));
         while let Some(from) = next {

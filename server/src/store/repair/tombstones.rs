@@ -1,4 +1,5 @@
-//! Deleted keys: their records go once all home replicas have seen them deleted, see [`quorate_anti_entropy::tombstones`].
+//! Tombstone garbage collection: stores which tombstones were purged. [`quorate_anti_entropy::tombstones`] purges one
+//! once all replicas have seen it.
 
 use parking_lot::RwLock;
 use quorate_anti_entropy::tombstones::{PartId, Purged};
@@ -26,7 +27,7 @@ fn parse_part_key(key: &[u8]) -> Option<PartId> {
     Some(PartId { node: NodeId(u64::from_be_bytes(*node)), boot: BootId(u32::from_be_bytes(*boot)), number })
 }
 
-/// Reads what is noted; `None` if an entry does not decode.
+/// Reads which tombstones were purged; `None` if an entry does not decode.
 pub(crate) fn load(engine: &Engine) -> Result<Option<RwLock<Purged>>, rocksdb::Error> {
     let mut purged = Purged::default();
     let mut walk = engine.entries_between(engine.meta(), PURGED_PREFIX, after_prefix(PURGED_PREFIX));
@@ -46,8 +47,8 @@ pub(crate) fn load(engine: &Engine) -> Result<Option<RwLock<Purged>>, rocksdb::E
 }
 
 impl Store {
-    /// Writes what is in memory to table files, which are then made anew without what was removed: its space comes
-    /// back. Not for threads that run async tasks.
+    /// Flushes the memtables, so that compactions free the space of purged records. Not for threads that run async
+    /// tasks.
     ///
     /// # Errors
     /// `Engine` if RocksDB cannot write.
