@@ -56,7 +56,7 @@ pub struct Listed {
     /// See [`crate::merkle::print`].
     pub print: u64,
     /// Whether that replica has accepted a Paxos state of the key.
-    pub has_chain: bool,
+    pub has_paxos_state: bool,
     /// Roughly how many bytes its record takes on the wire.
     pub bytes: u64,
 }
@@ -171,7 +171,7 @@ impl Listed {
         Self {
             key: Bytes::copy_from_slice(key),
             print: print(key, record),
-            has_chain: accepted.is_some(),
+            has_paxos_state: accepted.is_some(),
             bytes: bytes as u64,
         }
     }
@@ -179,7 +179,7 @@ impl Listed {
     /// The request that fetches the key from the peer. A Paxos state contains versions, so it comes first.
     #[must_use]
     pub fn request(&self, epoch: RingEpoch) -> ReplicaRequest {
-        if self.has_chain {
+        if self.has_paxos_state {
             ReplicaRequest::Paxos { epoch, request: PaxosRequest::Read { full: true } }
         } else {
             ReplicaRequest::Read { strict: None }
@@ -189,7 +189,7 @@ impl Listed {
     /// What to fetch next if the key still differs: the versions that its Paxos state has not seen.
     #[must_use]
     pub fn rest(self) -> Option<Self> {
-        self.has_chain.then_some(Self { has_chain: false, ..self })
+        self.has_paxos_state.then_some(Self { has_paxos_state: false, ..self })
     }
 }
 

@@ -275,7 +275,7 @@ pub fn to_end(record: &KeyRecord, now_ms: u64, options: Options) -> Option<u64> 
 
 /// Whether this node ends the Paxos registers of some keys. Their first replica that is up does so.
 #[must_use]
-pub fn ends_chains(replicas: &PreferenceList, down: &BTreeSet<NodeId>, me: NodeId) -> bool {
+pub fn ends_registers(replicas: &PreferenceList, down: &BTreeSet<NodeId>, me: NodeId) -> bool {
     replicas.iter().find(|replica| !down.contains(replica)) == Some(me)
 }
 

@@ -434,7 +434,7 @@ impl Client {
     /// write: this is for programs that end right after it. Without it keys remember such writes for some seconds,
     /// which makes them a little slower.
     pub async fn close(self) {
-        let nodes: Vec<NodeId> = self.inner.lanes.lock().looked_after().collect();
+        let nodes: Vec<NodeId> = self.inner.lanes.lock().nodes_to_confirm().collect();
         let told = join_all(nodes.into_iter().map(|node| self.inner.confirm(node)));
         let _ = timeout(CONFIRMED_WITHIN, told).await;
     }
@@ -489,7 +489,7 @@ impl Inner {
     pub(crate) fn now_ms(&self) -> u64 {
         let LinkSettings { time, local, connect_timeout, .. } = &self.link_settings;
         if local.is_none()
-            && time.take_turn()
+            && time.claim_refresh()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
             && let Some(channel) =
                 self.snapshot.load().links.values().filter_map(|link| link.live()).choose(&mut rand::rng())
@@ -526,7 +526,7 @@ impl Inner {
         let mut lanes = self.lanes.lock();
         let (op, end) = match level {
             Level::Linearizable => (lanes.issue(key, now_ms)?, LaneEnd::Abandoned),
-            _ => (lanes.name_eventual(now_ms), LaneEnd::NotOurs),
+            _ => (lanes.issue_eventual(now_ms), LaneEnd::NotOurs),
         };
         Ok(Name { inner: Arc::clone(self), op, end })
     }

@@ -27,27 +27,26 @@
 
 pub(crate) mod commit_tracker;
 mod effects;
+pub mod forwarding;
 pub mod operation;
 mod plan;
 pub mod request;
 mod resolve;
 pub(crate) mod shards;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaReport, ReplicaStatus};
+use quorate_protocol::api::failure::{Failure, Outcome, Reason, Receipt};
 use quorate_protocol::machine::{Effect, Input, Moved, Outbox, Timer};
-use quorate_protocol::paxos::operation::{Answer, Decision, Done, Operation as Wish, Ticket};
+use quorate_protocol::paxos::operation::{Answer, Decision, Done, Operation as Proposal, Ticket};
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::paxos::read::{Found, LinearizableRead};
 use quorate_protocol::quorum::read::{Read, ReadAnswer};
-use quorate_protocol::quorum::size::WriteQuorum;
 use quorate_protocol::quorum::undecided::UndecidedReplies;
 use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Written};
 use quorate_protocol::replica::key::Key;
-use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Context, Defect, Dot, Level, OpId, Options, Siblings, Tick, paxos};
-use quorate_ring::{NodeId, PreferenceList};
+use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
+use quorate_protocol::{Context, Defect, Dot, Level, OpId, Siblings, Tick, paxos};
 
 use self::effects::{Caller, Effects, Ready};
 use self::plan::{Plan, plan};
@@ -55,13 +54,12 @@ use self::resolve::{Reader, Resolved};
 pub(crate) use self::shards::{Forward, Origin, begin, run_own};
 pub use self::shards::{Shards, deliver, move_operations, run, run_timers, stopped};
 use crate::admission::memory::Held;
-use crate::coordinator::commit_tracker::Spread;
+use crate::coordinator::commit_tracker::CommitTracker;
 use crate::coordinator::operation::{Kind, Task};
-use crate::coordinator::request::{Good, Request, What};
+use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Disk, Step};
 use crate::membership::failure_detector::round_trip;
 use crate::membership::placement::Location;
-use crate::message::NoAnswer;
 use crate::replica::Served;
 use crate::task::lock;
 use crate::{Env, replica};
@@ -79,7 +77,7 @@ const PREPARED_MAX: usize = 2_048;
 
 /// The operations of one shard.
 struct Coordinator<E: Env> {
-    operations: BTreeMap<u64, Box<Operation<E>>>,
+    operations: BTreeMap<u64, Box<Running<E>>>,
     /// The proposer of each key that somebody changes, among the operations.
     proposers: BTreeMap<Key, u64>,
     prepared: BTreeMap<Key, PreparedBallot>,
@@ -115,7 +113,7 @@ impl<E: Env> Default for Coordinator<E> {
 }
 
 /// One operation under way.
-struct Operation<E: Env> {
+struct Running<E: Env> {
     task: Task<E::Trace>,
     machine: Machine,
     undecided: UndecidedReplies,
@@ -128,7 +126,7 @@ enum Machine {
     Read(Box<Read>, Option<Caller>),
     Write(Box<Write>, Option<Caller>),
     Look(Box<LinearizableRead>, Option<Look>),
-    Propose(Box<Proposer>, BTreeMap<Ticket, Asker>, Spread),
+    Propose(Box<Proposer>, BTreeMap<Ticket, Waiter>, CommitTracker),
 }
 
 impl Machine {
@@ -145,7 +143,7 @@ impl Machine {
         match self {
             Self::Read(..) => Kind::Read,
             Self::Write(..) => Kind::Write,
-            Self::Look(..) => Kind::Look,
+            Self::Look(..) => Kind::LinearizableRead,
             Self::Propose(..) => Kind::Propose,
         }
     }
@@ -153,7 +151,7 @@ impl Machine {
 
 /// Who waits for a proposer.
 #[derive(Debug)]
-enum Asker {
+enum Waiter {
     Change(Caller),
     Look(Box<Look>),
 }
@@ -184,30 +182,33 @@ impl<E: Env> Coordinator<E> {
         caller: Caller,
         was_forwarded: bool,
     ) {
-        if let What::Read { seen } = &mut request.what
+        if let Operation::Read { seen } = &mut request.operation
             && !seen.is_empty()
         {
             // Nobody can show what was deleted and purged.
             *seen = effects.node.disk.with_purged(|purged| purged.left_in(seen));
         }
-        if let What::Change { op, attempt, change } = request.what {
-            let wish = Wish { change, op: Some(op), tainted: attempt.is_retry(), deadline: request.deadline };
-            return self.propose(effects, &request.key, Asker::Change(caller), wish);
+        if let Operation::Change { op, attempt, change } = request.operation {
+            let proposal = Proposal { change, op: Some(op), tainted: attempt.is_retry(), deadline: request.deadline };
+            return self.propose(effects, &request.key, Waiter::Change(caller), proposal);
         }
-        if let What::Own(change) = request.what {
-            return self.propose(effects, &request.key, Asker::Change(caller), nameless(change, request.deadline));
+        if let Operation::Own(change) = request.operation {
+            return self.propose(effects, &request.key, Waiter::Change(caller), nameless(change, request.deadline));
         }
-        let place = effects.node.placement.location(&request.key);
-        let plan = match plan(effects.node, &request, &place, was_forwarded) {
+        let location = effects.node.placement.location(&request.key);
+        let plan = match plan(effects.node, &request, &location, was_forwarded) {
             Ok(Plan::Forward(home, needed)) => return effects.forward(caller, home, needed),
             Ok(plan) => plan,
-            Err(failure) => return effects.answer(caller, Err(failure.of(request.what.attempt()))),
+            Err(failure) => return effects.answer(caller, Err(failure.of(request.operation.attempt()))),
         };
-        let (now, Request { key, level, deadline, what }) = (effects.node.now(), request);
-        let begin_by =
-            if let What::Write { begin_by, .. } | What::Edit { begin_by, .. } = &what { *begin_by } else { None };
-        let machine = match (plan, what) {
-            (Plan::Look(plan), What::Read { seen }) => {
+        let (now, Request { key, level, deadline, operation }) = (effects.node.now(), request);
+        let begin_by = if let Operation::Write { begin_by, .. } | Operation::Edit { begin_by, .. } = &operation {
+            *begin_by
+        } else {
+            None
+        };
+        let machine = match (plan, operation) {
+            (Plan::Look(plan), Operation::Read { seen }) => {
                 let look = Look { reader: Reader::Caller(caller), seen, began: now, rounds: 0 };
                 Machine::Look(Box::new(LinearizableRead::new(plan, now)), Some(look))
             }
@@ -215,7 +216,7 @@ impl<E: Env> Coordinator<E> {
             (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Some(caller)),
             _ => unreachable!("only reads look"),
         };
-        self.start(effects, key, (place, level, deadline, begin_by), machine);
+        self.start(effects, key, (location, level, deadline, begin_by), machine);
     }
 
     /// Tells an operation something that it waits for, or that comes late.
@@ -237,10 +238,10 @@ impl<E: Env> Coordinator<E> {
         let mut moved = Vec::new();
         for (number, operation) in &mut self.operations {
             let (is_read, task) = (operation.is_read_under_way(), &mut operation.task);
-            let before = std::mem::replace(&mut task.place, effects.node.placement.location(&task.key));
+            let before = std::mem::replace(&mut task.location, effects.node.placement.location(&task.key));
             // Replies from before the upgrade was finalised do not say what is undecided. Reads count on that now.
-            let is_outdated = is_read && task.place.partition.version > before.partition.version;
-            if task.place.partition.since > before.partition.epoch || is_outdated {
+            let is_outdated = is_read && task.location.partition.version > before.partition.version;
+            if task.location.partition.since > before.partition.epoch || is_outdated {
                 moved.push(*number);
             }
         }
@@ -257,13 +258,17 @@ impl<E: Env> Coordinator<E> {
     }
 
     /// Lets a read begin again, under another number: nothing that is still on its way counts for it.
-    fn begin_again(&mut self, effects: &mut Effects<'_, E>, operation: Operation<E>) {
-        let Operation { task, machine, .. } = operation;
+    fn begin_again(&mut self, effects: &mut Effects<'_, E>, operation: Running<E>) {
+        let Running { task, machine, .. } = operation;
         let (seen, now) = (machine.seen(), effects.node.now());
-        let request =
-            Request { key: task.key.clone(), level: task.level, deadline: task.deadline, what: What::Read { seen } };
-        let plan = plan(effects.node, &request, &task.place, false);
-        let aim = (task.place.clone(), task.level, task.deadline, task.begin_by);
+        let request = Request {
+            key: task.key.clone(),
+            level: task.level,
+            deadline: task.deadline,
+            operation: Operation::Read { seen },
+        };
+        let plan = plan(effects.node, &request, &task.location, false);
+        let aim = (task.location.clone(), task.level, task.deadline, task.begin_by);
         let key = task.key.clone();
         effects.end(task);
         let machine = match (machine, plan) {
@@ -290,18 +295,18 @@ impl<E: Env> Coordinator<E> {
         &mut self,
         effects: &mut Effects<'_, E>,
         key: Key,
-        (place, level, deadline, begin_by): (Location, Level, Tick, Option<Tick>),
+        (location, level, deadline, begin_by): (Location, Level, Tick, Option<Tick>),
         machine: Machine,
     ) {
         let task =
-            Task { begin_by, ..Task::new(effects.id(self.number()), machine.kind(), key, place, level, deadline) };
-        let mut operation = Operation::new(task, machine);
+            Task { begin_by, ..Task::new(effects.id(self.number()), machine.kind(), key, location, level, deadline) };
+        let mut operation = Running::new(task, machine);
         operation.step(effects, Input::Start, &mut self.out);
         self.run(effects, operation);
     }
 
     /// Lets an operation do all that it can do now.
-    fn run(&mut self, effects: &mut Effects<'_, E>, mut operation: Box<Operation<E>>) {
+    fn run(&mut self, effects: &mut Effects<'_, E>, mut operation: Box<Running<E>>) {
         let mut ready = Ready::new();
         loop {
             self.carry_out(effects, &mut operation, &mut ready);
@@ -325,15 +330,15 @@ impl<E: Env> Coordinator<E> {
     }
 
     /// Carries out what the machine has asked for.
-    fn carry_out(&mut self, effects: &mut Effects<'_, E>, operation: &mut Operation<E>, ready: &mut Ready) {
-        let Operation { task, machine, undecided, .. } = operation;
+    fn carry_out(&mut self, effects: &mut Effects<'_, E>, operation: &mut Running<E>, ready: &mut Ready) {
+        let Running { task, machine, undecided, .. } = operation;
         match machine {
             Machine::Read(_, caller) => {
                 while let Some(effect) = effects.next(&mut self.out.read) {
                     if let Some(answer) = effects.apply(task, ready, None, effect) {
                         effects.prepare_answer(task, Step::Answering);
                         let answer = answer.map_err(|failure| undecided.explain(failure));
-                        reply(effects, caller.take(), answer.map(Good::Read));
+                        reply(effects, caller.take(), answer.map(Response::Read));
                     }
                 }
             }
@@ -342,7 +347,7 @@ impl<E: Env> Coordinator<E> {
                     if let Some(answer) = effects.apply(task, ready, None, effect) {
                         effects.prepare_answer(task, Step::Answering);
                         let answer = answer.map_err(|it| undecided.explain(write_failed(effects, &task.key, it)));
-                        reply(effects, caller.take(), answer.map(Good::Written));
+                        reply(effects, caller.take(), answer.map(Response::Written));
                     }
                 }
             }
@@ -353,74 +358,83 @@ impl<E: Env> Coordinator<E> {
                         (Some(_), None) => {}
                         (Some(Ok(Found::Round)), Some(looking)) => {
                             effects.prepare_answer(task, Step::Answering);
-                            self.propose(effects, &task.key, Asker::Look(Box::new(looking)), identity(task.deadline));
+                            self.propose(effects, &task.key, Waiter::Look(Box::new(looking)), identity(task.deadline));
                         }
                         (Some(Ok(Found::State { state, receipt })), Some(looking)) => {
                             effects.prepare_answer(task, Step::Answering);
-                            looking.reader.tell(effects, &mut self.resolved, Ok(Good::State { state, receipt }));
+                            looking.reader.tell(effects, &mut self.resolved, Ok(Response::State { state, receipt }));
                         }
                         (Some(Err(why)), Some(it)) => it.reader.tell(effects, &mut self.resolved, Err(why)),
                     }
                 }
             }
-            Machine::Propose(proposer, askers, spread) => {
+            Machine::Propose(proposer, waiters, tracker) => {
                 while let Some(effect) = effects.next(&mut self.out.propose) {
                     if let Effect::Send { to, request } = &effect {
-                        spread.asks(*to, request);
+                        tracker.asks(*to, request);
                     }
                     let Some((ticket, answer)) = effects.apply(task, ready, Some(proposer), effect) else { continue };
                     // A vote changes no value, and its outcome follows at once.
                     if let Ok(done) = &answer
                         && !matches!(done.decision, Decision::Voted { .. })
                     {
-                        spread.answers(&done.state.siblings);
+                        tracker.answers(&done.state.siblings);
                     }
                     if let Ok(done) = &answer {
                         effects.prepare_answer(task, Step::Decided(ticket, done));
                     }
-                    let Some(asker) = askers.remove(&ticket) else { continue };
-                    let answer = answer.map(|done| asker.shown(done, proposer));
-                    if let Some(look) = self.decided(effects, asker, answer) {
-                        let (ticket, asker) = (Ticket(self.number()), Asker::Look(Box::new(look)));
-                        let at_work = (&mut **proposer, &mut self.out.propose, &mut *askers);
-                        submit(effects, task, at_work, ticket, asker, identity(task.deadline));
+                    let Some(waiter) = waiters.remove(&ticket) else { continue };
+                    let answer = answer.map(|done| waiter.shown(done, proposer));
+                    if let Some(look) = self.decided(effects, waiter, answer) {
+                        let (ticket, waiter) = (Ticket(self.number()), Waiter::Look(Box::new(look)));
+                        let at_work = (&mut **proposer, &mut self.out.propose, &mut *waiters);
+                        submit(effects, task, at_work, ticket, waiter, identity(task.deadline));
                     }
                 }
-                while let Some((target, delta)) = spread.take_hint() {
+                while let Some((target, delta)) = tracker.take_hint() {
                     // Nobody waits to hear what becomes of it.
                     effects.keep_hint(task, target, delta, false);
                 }
                 proposer
                     .take_recovery_jobs()
                     .into_iter()
-                    .for_each(|chore| effects.node.transactions.add(task.key.stored(), chore));
+                    .for_each(|job| effects.node.transactions.add(task.key.stored(), job));
                 effects.observe(task, Step::Waiting(proposer));
             }
         }
     }
 
     /// Changes a key by consensus.
-    fn propose(&mut self, effects: &mut Effects<'_, E>, key: &Key, asker: Asker, wish: Wish) {
-        let Some(mut operation) = self.proposer_of(effects, key) else { return self.overloaded(effects, asker, &wish) };
+    fn propose(&mut self, effects: &mut Effects<'_, E>, key: &Key, waiter: Waiter, proposal: Proposal) {
+        let Some(mut operation) = self.proposer_of(effects, key) else {
+            return self.overloaded(effects, waiter, &proposal);
+        };
         let ticket = Ticket(self.number());
-        if let Machine::Propose(proposer, askers, _) = &mut operation.machine {
+        if let Machine::Propose(proposer, waiters, _) = &mut operation.machine {
             // Those that fill the queue may wait for the very end of a transaction.
-            if askers.len() >= WAITING_MAX * (1 + usize::from(wish.change.ends_transaction())) {
-                self.overloaded(effects, asker, &wish);
+            if waiters.len() >= WAITING_MAX * (1 + usize::from(proposal.change.ends_transaction())) {
+                self.overloaded(effects, waiter, &proposal);
             } else {
-                submit(effects, &mut operation.task, (proposer, &mut self.out.propose, askers), ticket, asker, wish);
+                submit(
+                    effects,
+                    &mut operation.task,
+                    (proposer, &mut self.out.propose, waiters),
+                    ticket,
+                    waiter,
+                    proposal,
+                );
             }
         }
         self.run(effects, operation);
     }
 
     /// The key's proposer, made if there is none and memory has room for the key's state.
-    fn proposer_of(&mut self, effects: &mut Effects<'_, E>, key: &Key) -> Option<Box<Operation<E>>> {
+    fn proposer_of(&mut self, effects: &mut Effects<'_, E>, key: &Key) -> Option<Box<Running<E>>> {
         let known = self.proposers.get(key).copied();
         if let Some(operation) = known.and_then(|number| self.operations.remove(&number)) {
             return Some(operation);
         }
-        let (place, stored) = (effects.node.placement.location(key), key.stored());
+        let (location, stored) = (effects.node.placement.location(key), key.stored());
         let local =
             effects.node.disk.with_record(stored, |records, store| records.accepted(store, stored)).ok().flatten();
         let bytes = local.as_ref().map_or(0, |local| local.state.bytes());
@@ -429,12 +443,12 @@ impl<E: Env> Coordinator<E> {
         let prepared = self.prepared.remove(key);
         let plan = ProposerPlan {
             me: effects.node.me(),
-            epoch: place.partition.epoch,
-            since: place.partition.since,
+            epoch: location.partition.epoch,
+            since: location.partition.since,
             local,
-            rtt_micros: round_trip(effects.node.env.rtt_micros(&place.homes)),
-            homes: place.homes.clone(),
-            write_mode: place.partition.write_mode,
+            rtt_micros: round_trip(effects.node.env.rtt_micros(&location.homes)),
+            homes: location.homes.clone(),
+            write_mode: location.partition.write_mode,
             prepared,
             resend_micros: effects.node.settings.timing.resend_after,
             options: effects.node.options(),
@@ -442,26 +456,26 @@ impl<E: Env> Coordinator<E> {
         let now = effects.node.now();
         let proposer = Proposer::new(plan, now);
         let id = effects.id(self.number());
-        let mut task = Task { held, ..Task::new(id, Kind::Propose, key.clone(), place, Level::Linearizable, now) };
+        let mut task = Task { held, ..Task::new(id, Kind::Propose, key.clone(), location, Level::Linearizable, now) };
         let me = effects.node.me();
-        let spread = Spread::new(task.place.homes.iter().filter(|home| *home != me));
+        let tracker = CommitTracker::new(task.location.homes.iter().filter(|home| *home != me));
         effects.observe(&mut task, Step::ProposerStarted(&proposer, prepared));
         self.proposers.insert(key.clone(), task.id.number);
-        let machine = Machine::Propose(Box::new(proposer), BTreeMap::new(), spread);
-        Some(Operation::new(task, machine))
+        let machine = Machine::Propose(Box::new(proposer), BTreeMap::new(), tracker);
+        Some(Running::new(task, machine))
     }
 
     /// Refuses a wish that no proposer has room for.
-    fn overloaded(&mut self, effects: &mut Effects<'_, E>, asker: Asker, wish: &Wish) {
-        let outcome = if wish.tainted && wish.op.is_some() { Outcome::Unknown } else { Outcome::NotApplied };
-        self.decided(effects, asker, Err(Failure { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
+    fn overloaded(&mut self, effects: &mut Effects<'_, E>, waiter: Waiter, proposal: &Proposal) {
+        let outcome = if proposal.tainted && proposal.op.is_some() { Outcome::Unknown } else { Outcome::NotApplied };
+        self.decided(effects, waiter, Err(Failure { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
     }
 
     /// Tells whoever waited for a proposer. A read that the state does not satisfy is returned, for another round.
-    fn decided(&mut self, effects: &mut Effects<'_, E>, asker: Asker, answer: Result<Done, Failure>) -> Option<Look> {
-        match asker {
-            Asker::Change(caller) => effects.answer(caller, answer.map(|done| Good::Decided(Box::new(done)))),
-            Asker::Look(look) => match answer {
+    fn decided(&mut self, effects: &mut Effects<'_, E>, waiter: Waiter, answer: Result<Done, Failure>) -> Option<Look> {
+        match waiter {
+            Waiter::Change(caller) => effects.answer(caller, answer.map(|done| Response::Decided(Box::new(done)))),
+            Waiter::Look(look) => match answer {
                 Ok(Done { state, receipt, .. }) => {
                     let is_behind = !state.siblings.context().includes(&look.seen)
                         && !effects.node.options().has(Defect::SessionNotAwaited);
@@ -479,7 +493,7 @@ impl<E: Env> Coordinator<E> {
                                 replicas: receipt.replicas,
                             })
                         } else {
-                            Ok(Good::State { state, receipt: Receipt { micros, ..receipt } })
+                            Ok(Response::State { state, receipt: Receipt { micros, ..receipt } })
                         },
                     );
                 }
@@ -493,8 +507,8 @@ impl<E: Env> Coordinator<E> {
         None
     }
 
-    fn end(&mut self, effects: &mut Effects<'_, E>, operation: Operation<E>) {
-        let Operation { task, machine, .. } = operation;
+    fn end(&mut self, effects: &mut Effects<'_, E>, operation: Running<E>) {
+        let Running { task, machine, .. } = operation;
         let Machine::Propose(proposer, ..) = machine else { return effects.end(task) };
         self.proposers.remove(&task.key);
         if let Some(prepared) = proposer.prepared() {
@@ -511,7 +525,7 @@ impl<E: Env> Coordinator<E> {
     }
 }
 
-impl<E: Env> Operation<E> {
+impl<E: Env> Running<E> {
     fn new(task: Task<E::Trace>, machine: Machine) -> Box<Self> {
         Box::new(Self { task, machine, undecided: UndecidedReplies::default(), is_behind: false })
     }
@@ -523,7 +537,7 @@ impl<E: Env> Operation<E> {
     /// Its key has other homes.
     fn moved(&mut self, effects: &mut Effects<'_, E>, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
-        let Location { homes, partition, .. } = task.place.clone();
+        let Location { homes, partition, .. } = task.location.clone();
         let down = effects.node.down(&homes);
         let moved = Moved { homes, down, epoch: partition.epoch, since: partition.since };
         match machine {
@@ -543,7 +557,7 @@ impl<E: Env> Operation<E> {
             if memory.turns.is_large(bytes) {
                 memory.turns.note((task.key.bucket().id, task.key.name()), bytes, effects.node.now());
             }
-            task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.place.homes.len()));
+            task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.location.homes.len()));
         }
         let proposer = if let Machine::Propose(proposer, ..) = machine { Some(&**proposer) } else { None };
         effects.observe(task, Step::Input(proposer, &input));
@@ -563,8 +577,8 @@ impl<E: Env> Operation<E> {
             Machine::Read(read, _) => read.step(now, input, &mut out.read),
             Machine::Write(write, _) => write.step(now, input, &mut out.write),
             Machine::Look(look, _) => look.step(now, input, &mut out.look),
-            Machine::Propose(proposer, _, spread) => {
-                spread.hears(&input);
+            Machine::Propose(proposer, _, tracker) => {
+                tracker.hears(&input);
                 proposer.step(now, input, &effects.node.confirmed(), &mut out.propose);
             }
         }
@@ -585,7 +599,7 @@ impl<E: Env> Operation<E> {
             Machine::Read(read, ..) => read.is_done(),
             Machine::Write(write, ..) => write.is_done(),
             Machine::Look(look, ..) => look.is_done(),
-            Machine::Propose(proposer, _, spread) => proposer.is_idle() && spread.is_done(),
+            Machine::Propose(proposer, _, tracker) => proposer.is_idle() && tracker.is_done(),
         }
     }
 }
@@ -604,76 +618,35 @@ fn is_replaced<E: Env>(effects: &mut Effects<'_, E>, task: &mut Task<E::Trace>, 
         && delta.live().all(|(dot, _)| held.context().covers(dot) && !is_live(dot))
 }
 
-/// A write that no home replica can be reached for; nothing was sent. Names those that are away.
-#[must_use]
-pub fn nobody_there(quorum: &WriteQuorum, away: &BTreeSet<NodeId>) -> Failure {
-    let status = |home| if away.contains(&home) { ReplicaStatus::Down } else { ReplicaStatus::NotAsked };
-    let replicas =
-        quorum.homes().iter().map(|home| ReplicaReport { status: status(home), ..ReplicaReport::not_asked(home) });
-    Failure {
-        reason: Reason::Unreachable { needed: quorum.needed().count(), alive: 0 },
-        outcome: Outcome::NotApplied,
-        replicas: replicas.collect(),
-    }
-}
-
-/// What is known of a write that was forwarded to a home replica, of which the level needs so many, and got no answer
-/// after so many microseconds. Once it has left, only that replica knows what became of it.
-#[must_use]
-pub fn unanswered(
-    no_answer: NoAnswer,
-    is_retry: bool,
-    (home, needed): (NodeId, u8),
-    homes: &PreferenceList,
-    micros: u64,
-    options: Options,
-) -> Failure {
-    let answered = 0;
-    let (status, reason, outcome) = match no_answer {
-        NoAnswer::NobodyThere => (ReplicaStatus::Down, Reason::Unreachable { needed, alive: 0 }, Outcome::NotApplied),
-        NoAnswer::Overloaded => (ReplicaStatus::Refused(Refusal::Overloaded), Reason::Overloaded, Outcome::NotApplied),
-        NoAnswer::Broken => (ReplicaStatus::Down, Reason::Unavailable { needed, answered }, Outcome::Unknown),
-        NoAnswer::TimedOut => (ReplicaStatus::TimedOut, Reason::TimedOut { needed, answered }, Outcome::Unknown),
-    };
-    // A retry that was not sent on says nothing about the attempts before it.
-    let outcome = if is_retry { Outcome::Unknown } else { outcome };
-    let outcome = if options.has(Defect::DefiniteFailureAfterForward) { Outcome::NotApplied } else { outcome };
-    let replicas = homes.iter().map(|node| match node == home {
-        true => ReplicaReport { micros, status: status.clone(), ..ReplicaReport::not_asked(node) },
-        false => ReplicaReport::not_asked(node),
-    });
-    Failure { reason, outcome, replicas: replicas.collect() }
-}
-
 /// Takes in what is there, and changes nothing else.
-fn identity(deadline: Tick) -> Wish {
+fn identity(deadline: Tick) -> Proposal {
     nameless(paxos::Change::Identity, deadline)
 }
 
 /// What no client asked for.
-fn nameless(change: paxos::Change, deadline: Tick) -> Wish {
-    Wish { change, op: None::<OpId>, tainted: false, deadline }
+fn nameless(change: paxos::Change, deadline: Tick) -> Proposal {
+    Proposal { change, op: None::<OpId>, tainted: false, deadline }
 }
 
 /// A proposer, its effects, and who waits for it.
-type AtWork<'a> = (&'a mut Proposer, &'a mut Outbox<Answer>, &'a mut BTreeMap<Ticket, Asker>);
+type AtWork<'a> = (&'a mut Proposer, &'a mut Outbox<Answer>, &'a mut BTreeMap<Ticket, Waiter>);
 
 fn submit<E: Env>(
     effects: &mut Effects<'_, E>,
     task: &mut Task<E::Trace>,
-    (proposer, out, askers): AtWork<'_>,
+    (proposer, out, waiters): AtWork<'_>,
     ticket: Ticket,
-    asker: Asker,
-    wish: Wish,
+    waiter: Waiter,
+    proposal: Proposal,
 ) {
-    askers.insert(ticket, asker);
+    waiters.insert(ticket, waiter);
     effects.observe(task, Step::Submitted(proposer, ticket));
-    task.deadline = task.deadline.max(wish.deadline);
-    let down = effects.node.down(&task.place.homes);
-    proposer.submit(effects.node.now(), ticket, wish, down, out);
+    task.deadline = task.deadline.max(proposal.deadline);
+    let down = effects.node.down(&task.location.homes);
+    proposer.submit(effects.node.now(), ticket, proposal, down, out);
 }
 
-fn reply<E: Env>(effects: &mut Effects<'_, E>, caller: Option<Caller>, answer: Result<Good, Failure>) {
+fn reply<E: Env>(effects: &mut Effects<'_, E>, caller: Option<Caller>, answer: Result<Response, Failure>) {
     if let Some(caller) = caller {
         effects.answer(caller, answer);
     }

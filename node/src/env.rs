@@ -26,7 +26,7 @@ use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 
 use crate::coordinator::operation::{AfterSync, Outgoing, Task};
 use crate::membership::peers::Peer;
-use crate::message::{Answer, NoAnswer, Question, RangeRequest};
+use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::replica::Terms;
 use crate::replica::records::Records;
 use crate::replica::write_queue::WriteSeq;
@@ -66,7 +66,12 @@ pub trait Network {
     /// before this returns.
     fn send(&self, request: Outgoing);
     /// Sends the request of a background task, and waits at most `micros` for the response.
-    fn ask(&self, peer: NodeId, request: Question, micros: u64) -> impl Future<Output = Result<Answer, NoAnswer>>;
+    fn ask(
+        &self,
+        peer: NodeId,
+        request: TaskRequest,
+        micros: u64,
+    ) -> impl Future<Output = Result<TaskResponse, NoAnswer>>;
     /// Sends a write to a replica's [`forwarded`](crate::service::forwarded), with `begin_by` on that node's clock.
     fn forward(
         &self,
@@ -281,7 +286,7 @@ pub enum Event<'a, T> {
     /// Anti-entropy has pulled a record of this many bytes from a peer.
     Pulled(NodeId, PartitionId, u64),
     /// This node has all that a peer held of these groups at that tick.
-    Compared(NodeId, &'a [Group], Tick),
+    Synced(NodeId, &'a [Group], Tick),
     /// This node has all that a peer holds of the groups that move.
     Taken(NodeId),
     /// All replicas have seen a key's tombstone. True if its record is gone.

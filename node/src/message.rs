@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::admission::quota::Held;
 use crate::env::Page;
 use crate::service::scan::page::{HeldKey, HeldPage};
-use crate::transaction::commit::Said;
+use crate::transaction::commit::KeyResponse;
 
 /// Most requests in one message: as many as `peer.batch_max` and `hints.replay_batch` may be set to. The smallest ones
 /// take a few bytes each, so a frame could hold millions, and hold up a thread for as long as they take.
@@ -38,7 +38,7 @@ pub const FINISHED_MAX: usize = 8_192;
 
 /// What a task asks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum TaskRequest {
     /// Nothing. Both nodes hear of each other's layout.
     Ping,
     /// Serve these requests, and sync what they write: they deliver hints, or fetch records.
@@ -73,7 +73,7 @@ pub enum Question {
     Reached,
 }
 
-impl Question {
+impl TaskRequest {
     /// The first protocol version that has it. No connection of an earlier one may carry it.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
@@ -96,7 +96,7 @@ impl Question {
     }
 }
 
-/// A step at one key, see [`Chains::change`](crate::transaction::commit::Chains::change).
+/// A step at one key, see [`Registers::change`](crate::transaction::commit::Registers::change).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     /// The key.
@@ -109,9 +109,9 @@ pub struct Proposal {
     pub micros_left: u64,
 }
 
-/// The answer to the [`Question`] of the same name. Lists are in the order of the question.
+/// The answer to the [`TaskRequest`] of the same name. Lists are in the order of the question.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum TaskResponse {
     /// To a question that asks for no data.
     Done,
     /// To any question.
@@ -133,12 +133,12 @@ pub enum Answer {
     /// What the node holds.
     Usage(Held),
     /// What the key has decided.
-    Proposed(Box<Result<Said, Failure>>),
+    Proposed(Box<Result<KeyResponse, Failure>>),
     /// The members that are up for the node.
     Reached(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<NodeId>),
 }
 
-impl Answer {
+impl TaskResponse {
     /// Makes it small, because it finds no memory on its way out. A vote that was cast must not pass for refused.
     pub fn shed(&mut self) {
         match self {
@@ -282,9 +282,9 @@ mod tests {
 
     #[test]
     fn a_vote_that_finds_no_memory_does_not_pass_for_refused() {
-        let mut answer = Answer::Proposed(Box::new(Ok(Said::found(PaxosState::default()))));
+        let mut answer = TaskResponse::Proposed(Box::new(Ok(KeyResponse::found(PaxosState::default()))));
         answer.shed();
-        let Answer::Proposed(said) = answer else { panic!("{answer:?} says that nothing was done") };
+        let TaskResponse::Proposed(said) = answer else { panic!("{answer:?} says that nothing was done") };
         assert_eq!(said.expect_err("it is small now").outcome, Outcome::Unknown);
     }
 }

@@ -73,7 +73,7 @@ pub struct Node<E: Env> {
     pub(crate) transactions: Transactions,
 
     /// Starts an anti-entropy sync with all peers.
-    pub compare_now: Signal,
+    pub sync_now: Signal,
     /// The search for damaged files.
     pub scrub: Scrub,
     /// The node has tried to build every Merkle tree.
@@ -138,7 +138,7 @@ pub struct Timing {
     pub step_every: u64,
     /// From a start until the first chain of a deleted key is ended. All of them have aged while the cluster was down:
     /// a client that comes back with the token of such a key still finds it for so long.
-    pub end_chains_after: u64,
+    pub end_registers_after: u64,
     /// For an answer that takes work.
     pub answer_within: u64,
     /// For a read or a write of the register of layouts.
@@ -191,7 +191,7 @@ impl<E: Env> Node<E> {
             ballots: boot.last.ballots(id, options).into(),
             confirmed: RwLock::default(),
             transactions: Transactions::default(),
-            compare_now: Signal::default(),
+            sync_now: Signal::default(),
             scrub: Scrub::default(),
             is_counted: AtomicBool::new(false),
             readdress_now: Signal::default(),

@@ -33,8 +33,8 @@ pub use self::transaction::{Checked, check_commit, commit, settle};
 pub use self::watch::watch;
 pub use self::write::{change, check_batch, forwarded, outcome, write, write_many};
 use crate::admission::large_requests;
-use crate::admission::large_requests::Turn;
-use crate::coordinator::request::{Request, What};
+use crate::admission::large_requests::QueueEntry;
+use crate::coordinator::request::{Operation, Request};
 use crate::{Env, Node};
 
 /// A bucket that clients can use. Whoever made it told this node, if it was up. Otherwise the node hears of it with the
@@ -61,13 +61,15 @@ fn open(node: &Node<impl Env>, key: &Key, sealed: &SealedContext) -> Result<Cont
 
 /// Lets a large request wait in the admission queue. A read at `one` does not, because it rarely needs another node.
 /// Nor does an eventual write, which must begin before its client retries it.
-async fn queue_if_large(node: &Node<impl Env>, request: &Request<Key>) -> Result<Option<Turn>, Failure> {
-    let Request { key, level, deadline, what } = request;
-    if !large_requests::is_busy(node) || *level == Level::One || matches!(what, What::Write { .. } | What::Edit { .. })
+async fn queue_if_large(node: &Node<impl Env>, request: &Request<Key>) -> Result<Option<QueueEntry>, Failure> {
+    let Request { key, level, deadline, operation } = request;
+    if !large_requests::is_busy(node)
+        || *level == Level::One
+        || matches!(operation, Operation::Write { .. } | Operation::Edit { .. })
     {
         return Ok(None);
     }
-    let own = what.values().map(Bytes::len).sum();
-    let entry = large_requests::of_key(node, key, own, what.op().is_some(), *deadline).await;
-    entry.map_err(|failure| failure.of(what.attempt()))
+    let own = operation.values().map(Bytes::len).sum();
+    let entry = large_requests::of_key(node, key, own, operation.op().is_some(), *deadline).await;
+    entry.map_err(|failure| failure.of(operation.attempt()))
 }

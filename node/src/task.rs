@@ -16,7 +16,7 @@ use quorate_protocol::{Defect, KeyRecord, Tick};
 use quorate_ring::NodeId;
 
 use crate::env::{Disk, Page, Walk};
-use crate::message::{Answer, NoAnswer, Question};
+use crate::message::{NoAnswer, TaskRequest, TaskResponse};
 use crate::{Env, Node};
 
 /// How many times as long as it works a task rests, so that clients hardly notice it.
@@ -118,15 +118,19 @@ impl From<Refusal> for Interrupted {
 }
 
 /// Asks a peer something that takes work.
-pub(crate) async fn ask(node: &Node<impl Env>, peer: NodeId, question: Question) -> Result<Answer, Interrupted> {
+pub(crate) async fn ask(
+    node: &Node<impl Env>,
+    peer: NodeId,
+    question: TaskRequest,
+) -> Result<TaskResponse, Interrupted> {
     match node.env.ask(peer, question, node.settings.timing.answer_within).await {
-        Ok(Answer::Refused(refusal)) => Err(Interrupted::Refused(refusal)),
+        Ok(TaskResponse::Refused(refusal)) => Err(Interrupted::Refused(refusal)),
         answer => answer.map_err(Interrupted::NoAnswer),
     }
 }
 
 /// Tells all peers that are up and know the question, and waits for them. Nothing may depend on their hearing it.
-pub(crate) async fn tell_all(node: &Node<impl Env>, question: Question) {
+pub(crate) async fn tell_all(node: &Node<impl Env>, question: TaskRequest) {
     let (mut peers, within) = (node.peer_ids(), node.settings.timing.note_within);
     let knows = |version| question.since() <= version || node.options().has(Defect::NewMessageToOldPeer);
     peers.retain(|peer| node.version_with(*peer).is_some_and(knows));

@@ -257,7 +257,7 @@ pub fn apply(
             if !delta.is_well_formed() {
                 return ReplicaReply::Refused(Refusal::Malformed);
             }
-            if partition.write_mode == WriteMode::LinOnly && !delta.is_of_chain() {
+            if partition.write_mode == WriteMode::LinOnly && !delta.is_written_by_paxos() {
                 return ReplicaReply::Refused(Refusal::LinOnly);
             }
             if !store(record, delta, options) {

@@ -7,7 +7,7 @@ use quorate_node::coordinator::operation::{AfterSync, Outgoing, Task};
 use quorate_node::coordinator::{self};
 use quorate_node::env::{Clock, Env, Network};
 use quorate_node::membership::peers::Peer;
-use quorate_node::message::{Answer, NoAnswer, Question};
+use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::Tick;
 use quorate_protocol::api::failure::Failure;
@@ -102,7 +102,7 @@ impl Network for TokioEnv {
         }
     }
 
-    async fn ask(&self, peer: NodeId, request: Question, micros: u64) -> Result<Answer, NoAnswer> {
+    async fn ask(&self, peer: NodeId, request: TaskRequest, micros: u64) -> Result<TaskResponse, NoAnswer> {
         // Boxed: it has kilobytes, which would enlarge every task.
         Box::pin(links::ask(&self.server(), peer, request, Duration::from_micros(micros))).await
     }

@@ -25,10 +25,10 @@ mod tests;
 pub mod wire;
 mod write_back;
 
-pub use admission::connections::{Unread, Visit};
+pub use admission::connections::{ConnectionSlot, Unread};
 pub use admission::login::open_tls;
 pub use membership::join::{JoinError, joining};
 pub use net::http::METRICS_MEDIA_TYPE;
-pub use quorate_node::admission::memory::Room;
+pub use quorate_node::admission::memory::Reservation;
 pub use running::{Running, Visitor};
 pub use server::{ServeError, ServeOptions, Surroundings, serve_in, start};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use quorate_config::Config;
-use quorate_node::admission::connections::Guest;
-use quorate_node::admission::memory::Room;
+use quorate_node::admission::connections::CallerKind;
+use quorate_node::admission::memory::Reservation;
 use quorate_node::service::guard::NodeCall;
 use quorate_protocol::admission::users::Principal;
 use quorate_protocol::api::failure::Reason;
@@ -26,7 +26,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::admission::audit::Asker;
-use crate::admission::connections::Visit;
+use crate::admission::connections::ConnectionSlot;
 use crate::membership::layout::topology;
 use crate::net::KvService;
 use crate::net::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, take_permit};
@@ -42,7 +42,7 @@ pub struct Visitor {
     /// Its connection, encrypted if the node has certificates.
     pub stream: Stream,
     /// Its share of the node's places and memory.
-    pub visit: Arc<Visit>,
+    pub visit: Arc<ConnectionSlot>,
     /// Whose certificate it has shown. That may be revoked: see [`Running::log_in`].
     pub shown: Principal,
 }
@@ -73,7 +73,7 @@ impl Running {
         &self,
         shown: &Principal,
         login: Option<&Login>,
-        visit: &Visit,
+        visit: &ConnectionSlot,
     ) -> Result<Principal, LoginRefusal> {
         self.0.server.log_in(shown, login, visit).await
     }
@@ -113,7 +113,7 @@ impl Running {
     }
 
     /// Memory for values that a door has computed and not yet written, if there is as much.
-    pub fn room(&self, bytes: usize) -> Option<Room> {
+    pub fn room(&self, bytes: usize) -> Option<Reservation> {
         let room = self.0.server.node.memory.for_computed(bytes);
         if room.is_none() {
             self.0.server.metrics.overloaded.inc();
@@ -132,7 +132,7 @@ impl Running {
     }
 
     /// Serves each caller in a task of its own, until the node stops. Callers are clients like any other: they share
-    /// the places and the memory of [`Visit`]s, and lose them by the same rules. One that finds no place is told
+    /// the places and the memory of [`ConnectionSlot`]s, and lose them by the same rules. One that finds no place is told
     /// `when_full`, and one that should speak TLS and does not, `when_plain`.
     pub async fn accept<F>(
         self,
@@ -150,8 +150,8 @@ impl Running {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let mut place = node.connections.enter(Guest::Newcomer, caller).await;
-            if take_permit(node, Guest::Client, &mut place).is_err() {
+            let mut place = node.connections.enter(CallerKind::Newcomer, caller).await;
+            if take_permit(node, CallerKind::Client, &mut place).is_err() {
                 let when_full = if node.tls.is_some() { "" } else { when_full };
                 let _it_may_have_left = stream.into_std().and_then(|mut stream| stream.write(when_full.as_bytes()));
                 continue;

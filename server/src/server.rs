@@ -378,7 +378,7 @@ fn timing(config: &Config, options: Options) -> Timing {
     Timing {
         compare_every: micros(config.peer.compare_every),
         step_every: 250_000,
-        end_chains_after: micros(config.peer.compare_every),
+        end_registers_after: micros(config.peer.compare_every),
         answer_within: 10_000_000,
         agree_within: 5_000_000,
         note_within: micros(config.peer.connect_timeout),

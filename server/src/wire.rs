@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_node::message::{Answer, Question};
 pub use quorate_node::message::{CALLS_MAX, Calls, RangeRequest, ReplicaCall};
+use quorate_node::message::{TaskRequest, TaskResponse};
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::membership::incarnation::Position;
 use quorate_protocol::membership::layout::Layout;
@@ -61,5 +61,5 @@ pub trait Peer {
     /// Shows that both nodes live.
     async fn ping(header: Header) -> Pong;
     /// Answers what another node's task asks.
-    async fn ask(question: Question, header: Header) -> (Answer, Header);
+    async fn ask(question: TaskRequest, header: Header) -> (TaskResponse, Header);
 }

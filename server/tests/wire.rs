@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_anti_entropy::{Leaves, Listed, Part};
 use quorate_node::env::Page;
-use quorate_node::message::{Answer, KeysRequest, PurgedKeys, Question, Taken};
+use quorate_node::message::{KeysRequest, PurgedKeys, Taken, TaskRequest, TaskResponse};
 use quorate_node::service::scan::page::{HeldKey, HeldPage};
 use quorate_protocol::admission::users::{AccessChange, User};
 use quorate_protocol::api::collection::{Command, Counter, Kind};
@@ -234,11 +234,11 @@ fn transactions(lines: &mut String) {
     line(lines, "settle", &KeyValueRequest::Settle { request });
 }
 
-fn asked(question: Question) -> PeerRequest {
+fn asked(question: TaskRequest) -> PeerRequest {
     PeerRequest::Ask { question, header: header() }
 }
 
-fn told(answer: Answer) -> PeerResponse {
+fn told(answer: TaskResponse) -> PeerResponse {
     PeerResponse::Ask((answer, header()))
 }
 
@@ -401,30 +401,30 @@ fn peer_messages(lines: &mut String) {
         with_values: false,
         keys_max: 300,
     };
-    line(lines, "range", &asked(Question::Range(range)));
+    line(lines, "range", &asked(TaskRequest::Range(range)));
     let held = HeldKey::new(PartitionId(9), key(), KeyRecord { eventual: delta(), ..KeyRecord::default() }, true, 0);
     let refused = vec![(PartitionId(300), Refusal::NotVouched)];
     let page = HeldPage { keys: vec![held], until: Some(key()), refused };
-    line(lines, "range reply", &told(Answer::Range(page)));
+    line(lines, "range reply", &told(TaskResponse::Range(page)));
     let part = Part::Partition { bucket: BucketId(7), partition: PartitionId(9), depth: 3, index: 300 };
-    line(lines, "sums", &asked(Question::Sums(vec![Part::Bucket(BucketId(7)), part])));
-    line(lines, "sums reply", &told(Answer::Sums(vec![Some(300), None])));
+    line(lines, "sums", &asked(TaskRequest::Sums(vec![Part::Bucket(BucketId(7)), part])));
+    line(lines, "sums reply", &told(TaskResponse::Sums(vec![Some(300), None])));
     let leaves = Leaves { bucket: BucketId(7), partition: PartitionId(9), leaves: vec![300] };
-    line(lines, "leaves", &asked(Question::Keys(KeysRequest { leaves, after: Some(key()), with_versions: true })));
-    let keys = vec![(Listed { key: key(), print: 300, has_chain: true, bytes: 9 }, Some(Siblings::empty()))];
-    line(lines, "leaves reply", &told(Answer::Keys(Page { entries: keys, more: false })));
+    line(lines, "leaves", &asked(TaskRequest::Keys(KeysRequest { leaves, after: Some(key()), with_versions: true })));
+    let keys = vec![(Listed { key: key(), print: 300, has_paxos_state: true, bytes: 9 }, Some(Siblings::empty()))];
+    line(lines, "leaves reply", &told(TaskResponse::Keys(Page { entries: keys, more: false })));
     let deleted = vec![(key(), delta().context().clone())];
-    line(lines, "retire", &asked(Question::Retire(BucketId(7), deleted)));
-    line(lines, "retire reply", &told(Answer::Retire(vec![Retired::No, Retired::Here, Retired::Everywhere])));
-    line(lines, "retire reply, open run", &told(Answer::Retire(vec![Retired::EverywhereBut(vec![dot().actor])])));
+    line(lines, "retire", &asked(TaskRequest::Retire(BucketId(7), deleted)));
+    line(lines, "retire reply", &told(TaskResponse::Retire(vec![Retired::No, Retired::Here, Retired::Everywhere])));
+    line(lines, "retire reply, open run", &told(TaskResponse::Retire(vec![Retired::EverywhereBut(vec![dot().actor])])));
     line(lines, "ping", &PeerRequest::Ping { header: Header { layout: Some(Arc::new(layout())), ..header() } });
     line(lines, "pong", &PeerResponse::Ping(Pong { wall_ms: 77, tick: 300, header: header() }));
     let groups = vec![Group::keeping(3, PartitionId(9))];
-    line(lines, "taken", &asked(Question::Taken(Taken { from: NodeId(2), groups, epoch: RingEpoch(300) })));
-    line(lines, "ready", &asked(Question::Store(Arc::new(layout()))));
-    line(lines, "purged", &asked(Question::Purged));
+    line(lines, "taken", &asked(TaskRequest::Taken(Taken { from: NodeId(2), groups, epoch: RingEpoch(300) })));
+    line(lines, "ready", &asked(TaskRequest::Store(Arc::new(layout()))));
+    line(lines, "purged", &asked(TaskRequest::Purged));
     let purged = PurgedKeys { past: Past::default(), parts: vec![(NodeId(2), BootId(3), 300, key())] };
-    line(lines, "purged reply", &told(Answer::Purged(purged)));
+    line(lines, "purged reply", &told(TaskResponse::Purged(purged)));
 }
 
 fn line(lines: &mut String, name: &str, message: &impl Serialize) {
@@ -467,11 +467,11 @@ fn the_bytes_of_version_19_are_frozen() {
     line(lines, "versions", &KeyValueRequest::Versions {});
     let versions = Versions { binary: version, directory: ProtocolVersion::V18 };
     line(lines, "versions reply", &KeyValueResponse::Versions(versions));
-    line(lines, "mark directory", &asked(Question::MarkDirectory(version)));
-    line(lines, "stopping", &asked(Question::Stopping(IncarnationId(300))));
+    line(lines, "mark directory", &asked(TaskRequest::MarkDirectory(version)));
+    line(lines, "stopping", &asked(TaskRequest::Stopping(IncarnationId(300))));
     line(lines, "undecided", &ReplicaReply::Undecided { siblings: delta() });
-    line(lines, "reached", &asked(Question::Reached));
-    line(lines, "reached reply", &Answer::Reached(vec![NodeId(2), NodeId(300)]));
+    line(lines, "reached", &asked(TaskRequest::Reached));
+    line(lines, "reached reply", &TaskResponse::Reached(vec![NodeId(2), NodeId(300)]));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");
     if std::env::var_os("QUORATE_WRITE_GOLDEN").is_some() {
         std::fs::write(path, &lines).expect("the golden file can be written");

@@ -199,7 +199,7 @@ impl Client {
         }
         let op = match &intent.what {
             Doing::Read => None,
-            Doing::Write { .. } => Some(self.lanes.name_eventual(wall)),
+            Doing::Write { .. } => Some(self.lanes.issue_eventual(wall)),
             Doing::Change { .. } => {
                 Some(self.lanes.issue(&[intent.key.0], wall).expect("few operations at a time take few lanes"))
             }
@@ -336,7 +336,7 @@ impl Client {
             return self.fail(env, &GaveUp { outcome: alone.outcome(), last: None, sendings: 1, timed_out: false });
         }
         if alone == Alone::Anew {
-            let op = self.lanes.name_eventual(WALL_BEGIN_MS + env.now.0 / 1_000);
+            let op = self.lanes.issue_eventual(WALL_BEGIN_MS + env.now.0 / 1_000);
             env.recorder.renamed(underway.index, op);
             underway.op = Some(op);
         }
@@ -392,7 +392,7 @@ impl Client {
         let (key, session) = (*key, self.session.as_ref().and_then(|seen| seen.get(key)).cloned());
         let mut mutation = |session| {
             let op = underway.op.expect("it has a name");
-            Mutation { key, op, attempt, session, micros_left, confirmed: self.lanes.taken_along(&op, to) }
+            Mutation { key, op, attempt, session, micros_left, confirmed: self.lanes.next_confirmation(&op, to) }
         };
         let request = match what {
             Doing::Read => Request::read(key, *level, session, micros_left),

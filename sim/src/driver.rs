@@ -32,10 +32,10 @@ use std::task::{Poll, Waker};
 use futures::channel::oneshot;
 use quorate_anti_entropy::MerkleTrees;
 use quorate_node::membership::clock::Moment;
-use quorate_node::message::{Answer, NoAnswer, Question};
+use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_node::reconfiguration::layout;
 use quorate_node::repair::{hints, paxos, sync};
-use quorate_node::replica::metadata::{Blocks, Ledger};
+use quorate_node::replica::metadata::{Blocks, Metadata};
 use quorate_node::replica::records::Records;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::peer;
@@ -130,7 +130,7 @@ struct Asked {
     ticket: Ticket,
     peer: NodeId,
     until: Tick,
-    answer: oneshot::Sender<Result<Answer, NoAnswer>>,
+    answer: oneshot::Sender<Result<TaskResponse, NoAnswer>>,
 }
 
 /// A dot that was given out, for the history.
@@ -205,7 +205,7 @@ struct Process {
     /// Its answers to nodes that have asked to be admitted, by the numbers of their requests.
     admissions: BTreeMap<u64, Poll<Option<Arc<Layout>>>>,
     records: Records,
-    ledger: Ledger,
+    ledger: Metadata,
     /// Replica requests without a reply yet: the number of the operation, and the peer.
     awaited: Vec<(u64, NodeId)>,
     /// The record that the replica is about to change, for the checker.
@@ -287,7 +287,7 @@ impl Node {
         // What the process before this one wrote is told to nobody: a clean stop may have taken back what it reserved.
         self.disk.take_settled();
         let last = self.disk.durable().node.clone();
-        let mut ledger = Ledger::start(&last.own, BLOCKS);
+        let mut ledger = Metadata::start(&last.own, BLOCKS);
         ledger.expect_promises(last.layout.epoch(), |_| Ok::<_, Infallible>(()));
         ledger.reserved(ledger.record().reserved());
         let mut runs = Incarnations::clone(&last.runs);
@@ -501,7 +501,9 @@ impl Node {
             }
             Payload::NotYou { .. } => {}
             Payload::Question(ticket, question) => match refusal {
-                Some(refusal) => self.send(env, message.from, Payload::Response(ticket, Answer::Refused(refusal))),
+                Some(refusal) => {
+                    self.send(env, message.from, Payload::Response(ticket, TaskResponse::Refused(refusal)))
+                }
                 None => self.answer(message.from, ticket, question),
             },
             Payload::Response(ticket, answer) => {
@@ -517,10 +519,10 @@ impl Node {
         }
     }
 
-    fn answer(&mut self, to: Address, ticket: Ticket, question: Question) {
+    fn answer(&mut self, to: Address, ticket: Ticket, question: TaskRequest) {
         let Address::Node(peer) = to else { return };
         self.spawn(async move |node| {
-            let answer = node.env.leaving(peer::answer(node, peer, question).await, Answer::shed);
+            let answer = node.env.leaving(peer::answer(node, peer, question).await, TaskResponse::shed);
             node.env.with(|node, env| node.send(env, to, Payload::Response(ticket, answer)));
         });
     }
@@ -537,7 +539,7 @@ impl Node {
             Alarm::Task(waker) => waker.wake(),
             Alarm::Question => self.give_up(NoAnswer::TimedOut, |asked| asked.until <= env.now),
             Alarm::Heartbeat => self.heartbeat(env),
-            Alarm::Patience => self.change_vouching(env, IdentityCheck::patience_is_over),
+            Alarm::Patience => self.change_vouching(env, IdentityCheck::time_out),
             Alarm::Synced(seq) if self.disk.is_full && self.disk.takes_writes() => {
                 env.actions.push(Action::Mark(Mark::WritesHeldBack));
                 let (told, settled) = self.disk.hold_back(seq);

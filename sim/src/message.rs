@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::Part;
-use quorate_node::message::{Answer, Calls, Question};
+use quorate_node::message::{Calls, TaskRequest, TaskResponse};
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Position};
 use quorate_protocol::membership::layout::{Group, Layout, Placed};
@@ -196,9 +196,9 @@ pub(crate) enum Payload {
         reply: ReplicaReply,
     },
     /// From a task of a node.
-    Question(Ticket, Question),
+    Question(Ticket, TaskRequest),
     /// To that task.
-    Response(Ticket, Answer),
+    Response(Ticket, TaskResponse),
     /// About keys that somebody follows.
     Watching(Watching),
     /// The connection to the sender broke.
@@ -230,15 +230,15 @@ impl Payload {
 
     /// Whether the network never repeats it. Whoever sends a request again says so, as with a real connection.
     pub(crate) fn is_sent_once(&self) -> bool {
-        matches!(self, Self::Call { .. } | Self::Question(_, Question::Propose(_)) | Self::Heartbeat { .. })
+        matches!(self, Self::Call { .. } | Self::Question(_, TaskRequest::Propose(_)) | Self::Heartbeat { .. })
     }
 
     /// Whether nodes send it of themselves, so often that no trace shows it.
     pub(crate) fn is_routine(&self) -> bool {
         let compares = matches!(
             self,
-            Self::Question(_, Question::Sums(_) | Question::Keys(..))
-                | Self::Response(_, Answer::Keys(_) | Answer::Refused(_))
+            Self::Question(_, TaskRequest::Sums(_) | TaskRequest::Keys(..))
+                | Self::Response(_, TaskResponse::Keys(_) | TaskResponse::Refused(_))
         );
         compares || matches!(self, Self::Vouch) || self.repeats_itself()
     }
@@ -247,9 +247,12 @@ impl Payload {
     pub(crate) fn repeats_itself(&self) -> bool {
         match self {
             Self::Heartbeat { .. }
-            | Self::Question(_, Question::Ping | Question::Purged | Question::Taken(_) | Question::Store(_))
-            | Self::Response(_, Answer::Done | Answer::Sums(_) | Answer::Purged(_)) => true,
-            Self::Question(_, Question::Sums(parts)) => !matches!(parts.first(), Some(Part::Bucket(_))),
+            | Self::Question(
+                _,
+                TaskRequest::Ping | TaskRequest::Purged | TaskRequest::Taken(_) | TaskRequest::Store(_),
+            )
+            | Self::Response(_, TaskResponse::Done | TaskResponse::Sums(_) | TaskResponse::Purged(_)) => true,
+            Self::Question(_, TaskRequest::Sums(parts)) => !matches!(parts.first(), Some(Part::Bucket(_))),
             _ => false,
         }
     }
@@ -323,57 +326,59 @@ fn show_reply(reply: &ReplicaReply) -> String {
     }
 }
 
-fn show_question(question: &Question) -> String {
+fn show_question(question: &TaskRequest) -> String {
     match question {
-        Question::Ping => "ping".to_owned(),
-        Question::Replica(Calls(calls)) => list(calls, |call| {
+        TaskRequest::Ping => "ping".to_owned(),
+        TaskRequest::Replica(Calls(calls)) => list(calls, |call| {
             let why = if matches!(call.request, ReplicaRequest::Replicate { .. }) { "hint" } else { "pulled" };
             format!("{} {} {why}", Key::named(&call.key), call.request)
         }),
-        Question::Range(asked) => {
+        TaskRequest::Range(asked) => {
             let keys = list(&asked.partitions, |partition| format!("k{}", partition.0));
             format!("range {keys} from {}", or(asked.range.after.as_deref(), "the start"))
         }
-        Question::Sums(_) => "compares".to_owned(),
-        Question::Keys(..) => "keys?".to_owned(),
-        Question::Versions(..) => "versions?".to_owned(),
-        Question::Usage(_) => "usage?".to_owned(),
-        Question::Purged => "purged keys?".to_owned(),
-        Question::Retire(_, keys) => list(keys, |(key, deleted)| format!("{} is deleted {deleted}?", Key::named(key))),
-        Question::Taken(taken) => format!("has taken what {} holds", taken.from),
-        Question::Propose(proposal) => {
+        TaskRequest::Sums(_) => "compares".to_owned(),
+        TaskRequest::Keys(..) => "keys?".to_owned(),
+        TaskRequest::Versions(..) => "versions?".to_owned(),
+        TaskRequest::Usage(_) => "usage?".to_owned(),
+        TaskRequest::Purged => "purged keys?".to_owned(),
+        TaskRequest::Retire(_, keys) => {
+            list(keys, |(key, deleted)| format!("{} is deleted {deleted}?", Key::named(key)))
+        }
+        TaskRequest::Taken(taken) => format!("has taken what {} holds", taken.from),
+        TaskRequest::Propose(proposal) => {
             let id = proposal.id.map_or(String::new(), |id| format!(" of {}", ShortId(id)));
             format!("{} {}{id}", Doing(&proposal.change), Key::named(&proposal.key.key))
         }
-        Question::Finished(ids) => format!("finished {}", list(ids, |id| ShortId(*id).to_string())),
-        Question::Store(layout) => format!("store {}", layout.epoch()),
-        Question::MarkDirectory(version) => format!("mark your directory with version {version}"),
-        Question::Stopping(_) => "is stopping".to_owned(),
-        Question::Reached => "whom do you reach?".to_owned(),
+        TaskRequest::Finished(ids) => format!("finished {}", list(ids, |id| ShortId(*id).to_string())),
+        TaskRequest::Store(layout) => format!("store {}", layout.epoch()),
+        TaskRequest::MarkDirectory(version) => format!("mark your directory with version {version}"),
+        TaskRequest::Stopping(_) => "is stopping".to_owned(),
+        TaskRequest::Reached => "whom do you reach?".to_owned(),
     }
 }
 
-fn show_answer(answer: &Answer) -> String {
+fn show_answer(answer: &TaskResponse) -> String {
     match answer {
-        Answer::Done => "done".to_owned(),
-        Answer::Refused(refusal) => refusal.to_string(),
-        Answer::Replica(replies) => list(replies, show_reply),
-        Answer::Range(page) => {
+        TaskResponse::Done => "done".to_owned(),
+        TaskResponse::Refused(refusal) => refusal.to_string(),
+        TaskResponse::Replica(replies) => list(replies, show_reply),
+        TaskResponse::Range(page) => {
             let keys = list(&page.keys, |held| format!("{} {}", Key::named(&held.key), held.siblings.context()));
             let refused = list(&page.refused, |(partition, why)| format!("; k{} {why}", partition.0));
             format!("holds {keys} up to {}{refused}", or(page.until.as_deref(), "the end"))
         }
-        Answer::Proposed(said) => match &**said {
+        TaskResponse::Proposed(said) => match &**said {
             Ok(said) => Shown(&said.decision).to_string(),
             Err(failure) => format!("failed: {}, {}", failure.reason, failure.outcome),
         },
-        Answer::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
-        Answer::Usage(_) => "usage".to_owned(),
-        Answer::Sums(_) => "sums".to_owned(),
-        Answer::Keys(_) => "keys".to_owned(),
-        Answer::Versions(..) => "versions".to_owned(),
-        Answer::Purged(_) => "purged keys".to_owned(),
-        Answer::Retire(answers) => list(answers, |retired| format!("deleted: {retired:?}")),
+        TaskResponse::Reached(members) => format!("reaches {}", list(members, NodeId::to_string)),
+        TaskResponse::Usage(_) => "usage".to_owned(),
+        TaskResponse::Sums(_) => "sums".to_owned(),
+        TaskResponse::Keys(_) => "keys".to_owned(),
+        TaskResponse::Versions(..) => "versions".to_owned(),
+        TaskResponse::Purged(_) => "purged keys".to_owned(),
+        TaskResponse::Retire(answers) => list(answers, |retired| format!("deleted: {retired:?}")),
     }
 }
 

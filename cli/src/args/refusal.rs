@@ -10,7 +10,7 @@ use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue};
 
 use crate::args::CommandLine;
-use crate::args::synonyms::called_here;
+use crate::args::synonyms::synonym_of;
 
 /// Most edits between a misspelt command and the one that was meant: two letters swapped are one.
 const EDITS_MAX: usize = 2;
@@ -26,7 +26,7 @@ impl Refusal {
             CommandLine::command().get_subcommands().map(|command| command.get_name().to_owned()).collect::<Vec<_>>()
         };
         let meant = match refusal.get(ContextKind::InvalidSubcommand) {
-            Some(ContextValue::String(word)) => match called_here(word).and_then(|usage| usage.split(' ').next()) {
+            Some(ContextValue::String(word)) => match synonym_of(word).and_then(|usage| usage.split(' ').next()) {
                 Some(here) => Some(here.to_owned()),
                 None => nearest(word, names()),
             },

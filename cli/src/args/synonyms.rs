@@ -1,7 +1,7 @@
 //! Command synonyms: what other stores and shells call Quorate's commands.
 
 /// The usage of the command that does what `word` does elsewhere.
-pub(crate) fn called_here(word: &str) -> Option<&'static str> {
+pub(crate) fn synonym_of(word: &str) -> Option<&'static str> {
     Some(match word.to_ascii_lowercase().as_str() {
         "set" | "insert" | "write" | "store" => "put KEY VALUE",
         "read" | "fetch" | "select" | "exists" => "get KEY",

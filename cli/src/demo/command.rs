@@ -18,7 +18,7 @@ use quorate_ring::{NodeId, NodeIdError};
 
 use super::manual::{self, Entry};
 use crate::args::refusal::nearest;
-use crate::args::synonyms::called_here;
+use crate::args::synonyms::synonym_of;
 use crate::kv::{ExpectText, ExpectTextError, Wanted, WriteOptions};
 use crate::output::text::InvalidInput;
 
@@ -169,7 +169,7 @@ struct Meant<'a>(&'a str);
 impl fmt::Display for Meant<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nearest = || nearest(self.0, manual::ENTRIES.iter().map(|entry| entry.name));
-        called_here(self.0).or_else(nearest).map_or(Ok(()), |meant| write!(f, "here it is `{meant}`; "))
+        synonym_of(self.0).or_else(nearest).map_or(Ok(()), |meant| write!(f, "here it is `{meant}`; "))
     }
 }
 

@@ -60,7 +60,7 @@ impl Shell {
         if let Some(leave) = leave.map(LayoutChange::Member) {
             layout::change(&operator, None, |_| Ok(leave.clone())).await?;
         }
-        layout::until_moved(&operator).await?;
+        layout::until_rebalanced(&operator).await?;
         let (took, (_, after)) = (began.elapsed().as_secs_f64(), layout::newest(&operator).await?);
         if let Some(old) = goes {
             self.cluster.retire(old).await?;

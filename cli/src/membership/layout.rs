@@ -147,7 +147,7 @@ pub(crate) async fn change(
 }
 
 /// Shows the progress of rebalancing, until it is done and no node is still leaving.
-pub(crate) async fn until_moved(client: &Client) -> Result<(), LayoutError> {
+pub(crate) async fn until_rebalanced(client: &Client) -> Result<(), LayoutError> {
     let all = left(&newest(client).await?.1);
     let mut display = Display::new("partitions have moved", Some(all as u64));
     let (mut least, mut since, mut damage) = (all, Instant::now(), DamageWatch::new());

@@ -23,7 +23,7 @@ use crate::args::globals::{Globals, Output, operator};
 use crate::error::CliError;
 use crate::error::exit::Exit;
 use crate::membership::layout;
-use crate::membership::layout::{LayoutError, Secret, holds_keys, newest, until_moved};
+use crate::membership::layout::{LayoutError, Secret, holds_keys, newest, until_rebalanced};
 use crate::output::{self, Columns};
 
 /// Shows the members of the cluster, and lets them go.
@@ -259,7 +259,7 @@ async fn change(client: &Client, wanted: LayoutChange, how: &How, globals: &Glob
     layout::change(client, how.secret.key()?.as_ref(), |_| Ok(wanted.clone())).await?;
     if !how.no_wait {
         let begun = Instant::now();
-        until_moved(client).await?;
+        until_rebalanced(client).await?;
         if let LayoutChange::Member(MemberChange::Leave { node } | MemberChange::Drain { node }) = wanted
             && newest(client).await?.1.members().get(&node).is_some_and(|site| site.membership == Membership::Stays)
         {

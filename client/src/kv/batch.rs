@@ -150,7 +150,7 @@ impl Batch<'_> {
             fence: None,
             context: WriteContext::Blind,
             level: Some(self.level),
-            op: lanes.name_eventual(now_ms),
+            op: lanes.issue_eventual(now_ms),
             attempt: Attempt(0),
             session: None,
             micros_left: 0,

@@ -55,7 +55,7 @@ impl ClusterTime {
     }
 
     /// True if the caller should ask a node now. Only one caller per interval gets true.
-    pub(crate) fn take_turn(&self) -> bool {
+    pub(crate) fn claim_refresh(&self) -> bool {
         let (mut known, tick_ms) = (self.known.lock(), self.tick_ms());
         let is_due = tick_ms - known.asked_ms >= ASK_EVERY_MS;
         if is_due {

@@ -147,7 +147,7 @@ impl Request for WriteRequest {
     }
 
     fn with_confirmation(self, slots: &Mutex<RequestSlots>, node: NodeId) -> Self {
-        let confirmed = slots.lock().taken_along(&self.op, node);
+        let confirmed = slots.lock().next_confirmation(&self.op, node);
         Self { confirmed, ..self }
     }
 
@@ -183,7 +183,7 @@ impl Request for ChangeRequest {
     }
 
     fn with_confirmation(self, slots: &Mutex<RequestSlots>, node: NodeId) -> Self {
-        let confirmed = slots.lock().taken_along(&self.op, node);
+        let confirmed = slots.lock().next_confirmation(&self.op, node);
         Self { confirmed, ..self }
     }
 

@@ -22,7 +22,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_protocol::admission::users::Principal;
 use quorate_rpc::net::Stream;
-use quorate_server::{Unread, Visit};
+use quorate_server::{ConnectionSlot, Unread};
 use tower_service::Service;
 
 use super::kv::Reading;
@@ -94,7 +94,7 @@ fn names_key(path: &str) -> bool {
 }
 
 /// Counts the chunks of a response as the connection's memory.
-fn count(response: &mut Response, visit: &Arc<Visit>) {
+fn count(response: &mut Response, visit: &Arc<ConnectionSlot>) {
     match response.body().size_hint().exact() {
         Some(length) if length <= SMALL_BYTES as u64 => return,
         // The counting body does not know its length.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_client::{Client, Level};
 use quorate_protocol::admission::users::Principal;
 use quorate_rpc::login::{Login, LoginRefusal};
-use quorate_server::Visit;
+use quorate_server::ConnectionSlot;
 
 use super::Gateway;
 use super::problem::Problem;
@@ -20,7 +20,7 @@ pub(super) struct Caller {
     pub(super) gateway: Arc<Gateway>,
     /// The listener's level.
     pub(super) level: Option<Level>,
-    pub(super) visit: Arc<Visit>,
+    pub(super) visit: Arc<ConnectionSlot>,
     pub(super) principal: Principal,
     /// With the rights of that login.
     pub(super) client: Client,
@@ -36,7 +36,12 @@ pub(super) struct Logins {
 }
 
 impl Logins {
-    pub(super) fn new(gateway: &Arc<Gateway>, level: Option<Level>, visit: Arc<Visit>, certified: Principal) -> Self {
+    pub(super) fn new(
+        gateway: &Arc<Gateway>,
+        level: Option<Level>,
+        visit: Arc<ConnectionSlot>,
+        certified: Principal,
+    ) -> Self {
         let principal = if certified == Principal::Anybody { Principal::Anybody } else { Principal::Nobody };
         let anonymous =
             Caller { gateway: Arc::clone(gateway), level, visit, client: gateway.clients.of(&principal), principal };

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::iter;
 use quorate_client::{SESSION_KEYS_MAX, Update, WatchHost};
-use quorate_server::Visit;
+use quorate_server::ConnectionSlot;
 
 use super::json::{Item, event, events};
 use super::problem::Problem;
@@ -23,7 +23,7 @@ const KEY_BYTES: usize = 512;
 #[derive(Debug)]
 struct Host {
     pace: Arc<Pace>,
-    visit: Arc<Visit>,
+    visit: Arc<ConnectionSlot>,
 }
 
 impl WatchHost for Host {

@@ -13,7 +13,7 @@ use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::UserName;
 use quorate_protocol::api::bucket::Counts;
 use quorate_protocol::replica::record::WriteMode;
-use quorate_server::{Room, Visit};
+use quorate_server::{ConnectionSlot, Reservation};
 
 use super::Gateway;
 use super::cell::{Cell, Edit, Step};
@@ -109,7 +109,7 @@ pub(super) struct Keys {
     pub(super) user: Option<UserName>,
     /// At that level.
     pub(super) bucket: Bucket,
-    pub(super) visit: Arc<Visit>,
+    pub(super) visit: Arc<ConnectionSlot>,
 }
 
 impl Keys {
@@ -266,7 +266,7 @@ impl Gateway {
     }
 
     /// Reserves memory for cells and replies during their write. A command of a few bytes can make a large value.
-    pub(super) fn reserve_memory(&self, bytes: usize) -> Result<Room, Refusal> {
+    pub(super) fn reserve_memory(&self, bytes: usize) -> Result<Reservation, Refusal> {
         self.node
             .room(bytes)
             .ok_or(Refusal::new("OVERLOADED too many large values are being changed; not applied, try again"))

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_client::Level;
 use quorate_protocol::admission::users::{Principal, UserName};
 use quorate_rpc::login::{Login, LoginRefusal};
-use quorate_server::Visit;
+use quorate_server::ConnectionSlot;
 
 use super::Gateway;
 use super::about::REDIS_VERSION;
@@ -42,7 +42,12 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(gateway: &Arc<Gateway>, level: Option<Level>, visit: Arc<Visit>, shown: Principal) -> Self {
+    pub(super) fn new(
+        gateway: &Arc<Gateway>,
+        level: Option<Level>,
+        visit: Arc<ConnectionSlot>,
+        shown: Principal,
+    ) -> Self {
         let principal = if gateway.node.knows(&shown) { shown.clone() } else { Principal::Nobody };
         Self {
             keys: keys(gateway, (&principal, 0), level, visit),
@@ -89,7 +94,7 @@ fn keys(
     gateway: &Arc<Gateway>,
     (principal, db): (&Principal, usize),
     level: Option<Level>,
-    visit: Arc<Visit>,
+    visit: Arc<ConnectionSlot>,
 ) -> Arc<Keys> {
     let client = gateway.clients.of(principal);
     let bucket = client.bucket(gateway.node.config().redis.buckets[db].as_str());

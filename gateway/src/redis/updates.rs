@@ -23,7 +23,7 @@ use quorate_client::{Bucket, ClientId, Error, Level, Token, TransactionError};
 use quorate_protocol::api::failure::ReplicaStatus;
 use quorate_protocol::limits::COMMANDS_MAX;
 use quorate_protocol::replica::Refusal::DiskFull;
-use quorate_server::Room;
+use quorate_server::Reservation;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -134,7 +134,7 @@ async fn run_batch(
     let token = read.token().expect("a linearizable read has a token");
     let (mut cell, mut answers, mut bytes) = (gateway.cell(bucket.name(), read.siblings())?, Vec::new(), 0);
     drop(read);
-    let mut reservation = Room::default();
+    let mut reservation = Reservation::default();
     for update in updates {
         let begun = Instant::now();
         let is_overtaken = update.watched.is_some_and(|watched| watched != token || cell.was_written);

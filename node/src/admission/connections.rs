@@ -42,7 +42,7 @@ pub const IDLE_MIN: u64 = 1_000_000;
 
 /// Who is at the other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Guest {
+pub enum CallerKind {
     /// Nobody knows yet.
     Newcomer,
     /// A client.
@@ -101,21 +101,21 @@ impl Activity {
 /// # Errors
 /// The new one is refused.
 pub fn make_place(
-    guest: Guest,
+    guest: CallerKind,
     clients_max: usize,
     open: impl ExactSizeIterator<Item = (u64, Activity)> + Clone,
 ) -> Result<Option<u64>, Full> {
     let places = match guest {
-        Guest::Client => clients_max,
-        Guest::Newcomer => NEWCOMERS_MAX,
-        Guest::Node(_) => OF_A_NODE_MAX,
-        Guest::Operator => OPERATORS_MAX,
-        Guest::Scraper => SCRAPERS_MAX,
+        CallerKind::Client => clients_max,
+        CallerKind::Newcomer => NEWCOMERS_MAX,
+        CallerKind::Node(_) => OF_A_NODE_MAX,
+        CallerKind::Operator => OPERATORS_MAX,
+        CallerKind::Scraper => SCRAPERS_MAX,
     };
     if open.len() < places {
         return Ok(None);
     }
-    let crowd = open.clone().filter(|(_, it)| guest != Guest::Client || !it.has_asked);
+    let crowd = open.clone().filter(|(_, it)| guest != CallerKind::Client || !it.has_asked);
     let idle = open.filter(|(_, it)| !it.is_busy && it.quiet_for >= IDLE_MIN);
     let longest = || idle.max_by_key(|(number, it)| (it.quiet_for, Reverse(*number))).map(|(number, _)| number);
     oldest_of_the_crowd(crowd).or_else(longest).map(Some).ok_or(Full)

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_protocol::api::failure::{Failure, Reason};
 
-use super::large_requests::Turn;
-use crate::admission::memory::Room;
+use super::large_requests::QueueEntry;
+use crate::admission::memory::Reservation;
 use crate::env::Event;
 use crate::{Env, Node};
 
@@ -45,9 +45,9 @@ impl InFlight {
 pub struct Permit {
     count: Option<Arc<AtomicUsize>>,
     /// For the values that it brings.
-    memory: Room,
+    memory: Reservation,
     /// Its entry in the admission queue, if it is large.
-    pub(crate) turn: Option<Turn>,
+    pub(crate) turn: Option<QueueEntry>,
 }
 
 impl Permit {
@@ -72,7 +72,7 @@ pub(crate) fn admit(node: &Node<impl Env>) -> Result<Permit, Failure> {
     let InFlight { count, limit, is_closed } = &node.in_flight;
     // Counted first: a process that closes, and then sees no request, has missed none.
     let others = count.fetch_add(1, Ordering::SeqCst);
-    let permit = Permit { count: Some(Arc::clone(count)), memory: Room::default(), turn: None };
+    let permit = Permit { count: Some(Arc::clone(count)), memory: Reservation::default(), turn: None };
     if is_closed.load(Ordering::SeqCst) {
         return Err(Reason::ShuttingDown.into());
     }
@@ -84,7 +84,7 @@ pub(crate) fn admit(node: &Node<impl Env>) -> Result<Permit, Failure> {
 }
 
 /// Reserves memory for a request, or refuses it at once.
-pub(crate) fn reserve(node: &Node<impl Env>, bytes: usize) -> Result<Room, Failure> {
+pub(crate) fn reserve(node: &Node<impl Env>, bytes: usize) -> Result<Reservation, Failure> {
     node.memory.requests.take(bytes).ok_or_else(|| overloaded(node))
 }
 

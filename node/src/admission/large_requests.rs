@@ -47,9 +47,9 @@ const SIZE_MICROS: u64 = 10_000_000;
 
 /// The large requests of a node.
 #[derive(Debug)]
-pub struct Turns {
+pub struct AdmissionQueue {
     window_bytes: usize,
-    /// Each [`Turn`] has a clone.
+    /// Each [`QueueEntry`] has a clone.
     queue: Arc<Mutex<Queue>>,
     /// Each read has a clone.
     reads: Arc<()>,
@@ -90,9 +90,9 @@ enum Kind {
 
 /// A place in the queue, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Turn(Arc<Mutex<Queue>>, u64);
+pub(crate) struct QueueEntry(Arc<Mutex<Queue>>, u64);
 
-impl Drop for Turn {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
         let mut queue = lock(&self.0);
         queue.requests.remove(&self.1);
@@ -115,7 +115,7 @@ impl Queue {
     }
 }
 
-impl Turns {
+impl AdmissionQueue {
     /// With a window of so many bytes.
     #[must_use]
     pub fn new(window_bytes: usize) -> Self {
@@ -157,7 +157,7 @@ impl Turns {
     }
 
     /// Joins the queue, unless that is full and it would have to wait. The receiver ends when the turn has come.
-    fn join(&self, weight: Weight) -> Option<(Turn, oneshot::Receiver<()>)> {
+    fn join(&self, weight: Weight) -> Option<(QueueEntry, oneshot::Receiver<()>)> {
         let (mut queue, (waits, has_come)) = (lock(&self.queue), oneshot::channel());
         queue.last += 1;
         let number = queue.last;
@@ -167,7 +167,7 @@ impl Turns {
             queue.requests.remove(&number);
             return None;
         }
-        Some((Turn(Arc::clone(&self.queue), number), has_come))
+        Some((QueueEntry(Arc::clone(&self.queue), number), has_come))
     }
 }
 
@@ -178,7 +178,7 @@ pub(crate) async fn of_key(
     own: usize,
     is_change: bool,
     deadline: Tick,
-) -> Result<Option<Turn>, Failure> {
+) -> Result<Option<QueueEntry>, Failure> {
     let stored = size(node, key.stored());
     if !node.memory.turns.is_large(own + stored) {
         return Ok(None);
@@ -194,7 +194,7 @@ pub(crate) async fn of_transaction(
     own: usize,
     transaction: &Transaction,
     deadline: Tick,
-) -> Result<Option<Turn>, Failure> {
+) -> Result<Option<QueueEntry>, Failure> {
     if !is_busy(node) {
         return Ok(None);
     }
@@ -214,7 +214,7 @@ pub(crate) async fn of_transaction(
 
 /// Whether large requests must queue.
 pub(crate) fn is_busy(node: &Node<impl Env>) -> bool {
-    let Turns { window_bytes, queue, reads, .. } = &node.memory.turns;
+    let AdmissionQueue { window_bytes, queue, reads, .. } = &node.memory.turns;
     node.memory.requests.held() >= *window_bytes || Arc::strong_count(queue) > 1 || Arc::strong_count(reads) > READS_MIN
 }
 
@@ -232,7 +232,7 @@ fn size(node: &Node<impl Env>, key: &StorageKey) -> usize {
     bytes
 }
 
-async fn take(node: &Node<impl Env>, weight: Weight, deadline: Tick) -> Result<Turn, Failure> {
+async fn take(node: &Node<impl Env>, weight: Weight, deadline: Tick) -> Result<QueueEntry, Failure> {
     let (turns, now) = (&node.memory.turns, node.now());
     if let Some((turn, has_come)) = turns.join(weight)
         && wait(node, has_come.map(drop), now.after(deadline.since(now) / 4 * 3)).await
@@ -254,9 +254,9 @@ fn hash(bucket: BucketId, key: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    type Joined = Vec<(Turn, oneshot::Receiver<()>)>;
+    type Joined = Vec<(QueueEntry, oneshot::Receiver<()>)>;
 
-    fn join(turns: &Turns, weights: &[(usize, Kind)]) -> Joined {
+    fn join(turns: &AdmissionQueue, weights: &[(usize, Kind)]) -> Joined {
         weights.iter().map_while(|&(stored, kind)| turns.join(Weight { own: 1, stored, kind })).collect()
     }
 
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn requests_begin_in_their_order_and_one_that_is_larger_than_the_window_goes_alone() {
-        let mut joined = join(&Turns::new(100), &[40, 40, 500, 10].map(|bytes| (bytes, Kind::Read)));
+        let mut joined = join(&AdmissionQueue::new(100), &[40, 40, 500, 10].map(|bytes| (bytes, Kind::Read)));
         assert_eq!(begun(&mut joined), [true, true, false, false]);
         joined.drain(..2);
         assert_eq!(begun(&mut joined), [true, false]);
@@ -274,20 +274,20 @@ mod tests {
 
     #[test]
     fn whoever_leaves_the_queue_holds_up_nobody() {
-        let mut joined = join(&Turns::new(100), &[40, 500, 10].map(|bytes| (bytes, Kind::Read)));
+        let mut joined = join(&AdmissionQueue::new(100), &[40, 500, 10].map(|bytes| (bytes, Kind::Read)));
         drop(joined.remove(1));
         assert_eq!(begun(&mut joined), [true, true]);
     }
 
     #[test]
     fn changes_of_one_key_count_it_once() {
-        let mut joined = join(&Turns::new(100), &[1, 2, 1, 2, 3].map(|key| (40, Kind::Change(key))));
+        let mut joined = join(&AdmissionQueue::new(100), &[1, 2, 1, 2, 3].map(|key| (40, Kind::Change(key))));
         assert_eq!(begun(&mut joined), [true, true, true, true, false]);
     }
 
     #[test]
     fn a_full_queue_holds_up_no_other_class() {
-        let turns = Turns::new(100);
+        let turns = AdmissionQueue::new(100);
         let full = join(&turns, &[(40, Kind::Transaction); QUEUE_MAX + 1]);
         assert_eq!(full.len(), QUEUE_MAX);
         assert_eq!(begun(&mut join(&turns, &[(99, Kind::Read), (1, Kind::Read), (1, Kind::Transaction)])), [true; 3]);

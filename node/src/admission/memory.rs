@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 
-use crate::admission::large_requests::Turns;
+use crate::admission::large_requests::AdmissionQueue;
 
 /// What is no larger is not counted.
 pub const SMALL_BYTES: usize = 1 << 10;
@@ -43,7 +43,7 @@ pub struct Budget {
     /// For those of them that continue after their answer.
     pub background: Arc<Memory>,
     /// Of large requests. They are worked on a sixty-fourth of the whole at a time.
-    pub turns: Turns,
+    pub turns: AdmissionQueue,
     states: Arc<Memory>,
     computed: Arc<Memory>,
     part_bytes_max: usize,
@@ -54,18 +54,18 @@ impl Budget {
     pub fn new(bytes: usize) -> Self {
         let (requests, part_bytes_max) = (Memory::new(bytes / 2), bytes / 4);
         let (background, states) = (requests.part(part_bytes_max), requests.part(bytes / 8));
-        let turns = Turns::new(bytes / 64);
+        let turns = AdmissionQueue::new(bytes / 64);
         Self { turns, background, states, computed: requests.part(bytes / 8), requests, part_bytes_max }
     }
 
     /// Room for a proposer whose key has a state of so many bytes: for that, the next one, and its record. The largest
     /// state fits if it is alone.
-    pub fn for_state(&self, bytes: usize) -> Option<Room> {
+    pub fn for_state(&self, bytes: usize) -> Option<Reservation> {
         self.states.take((3 * bytes).saturating_sub(PROPOSER_BYTES).min(self.states.bytes_max()))
     }
 
     /// Room for values that a door has computed. The largest fit if they are alone.
-    pub fn for_computed(&self, bytes: usize) -> Option<Room> {
+    pub fn for_computed(&self, bytes: usize) -> Option<Reservation> {
         self.computed.take(bytes.min(self.computed.bytes_max()))
     }
 
@@ -80,9 +80,9 @@ impl Budget {
 pub struct Held {
     /// Of what it has written or received.
     pub(crate) bytes: usize,
-    replies: Room,
+    replies: Reservation,
     /// For the state that a proposer has begun with.
-    state: Room,
+    state: Reservation,
 }
 
 impl Held {
@@ -107,13 +107,13 @@ impl Held {
 
     /// Whether there is room to go on behind the answer.
     pub(crate) fn goes_on(&mut self, budget: &Budget) -> bool {
-        self.replies = Room::default();
+        self.replies = Reservation::default();
         self.replies.grow(&budget.background, OPERATION_BYTES + self.bytes)
     }
 
     /// Its room, to be kept with an answer until the caller has taken that.
     #[must_use]
-    pub fn for_answer(&self) -> [Room; 2] {
+    pub fn for_answer(&self) -> [Reservation; 2] {
         [self.replies.clone(), self.state.clone()]
     }
 }
@@ -153,8 +153,8 @@ impl Memory {
     }
 
     /// Takes room for so many bytes, if there is as much.
-    pub fn take(self: &Arc<Self>, bytes: usize) -> Option<Room> {
-        let mut room = Room::default();
+    pub fn take(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
+        let mut room = Reservation::default();
         room.grow(self, bytes).then_some(room)
     }
 
@@ -177,7 +177,7 @@ impl Memory {
 
 /// Room that was taken, until it and all its clones are dropped.
 #[derive(Clone, Debug, Default)]
-pub struct Room(Option<Arc<Taken>>);
+pub struct Reservation(Option<Arc<Taken>>);
 
 #[derive(Debug)]
 struct Taken {
@@ -185,7 +185,7 @@ struct Taken {
     bytes: AtomicUsize,
 }
 
-impl Room {
+impl Reservation {
     /// Takes so much more room that it has at least `bytes`, if there is as much.
     fn grow_to(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
         let taken = self.0.as_ref().map_or(0, |taken| taken.bytes.load(Ordering::Relaxed));
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn no_more_is_given_out_than_there_is_and_what_is_given_back_can_be_taken_again() {
         let memory = Memory::new(3 * BYTES);
-        let mut rooms: Vec<Room> = (0..3).map(|_| memory.take(BYTES).expect("there is room")).collect();
+        let mut rooms: Vec<Reservation> = (0..3).map(|_| memory.take(BYTES).expect("there is room")).collect();
         assert!(memory.take(BYTES).is_none());
         assert!(memory.take(SMALL_BYTES).is_some(), "what is small is not counted");
         assert_eq!(memory.held(), 3 * BYTES);

@@ -21,7 +21,7 @@ use quorate_protocol::replica::key::StoredPart;
 use quorate_ring::PartitionId;
 
 use crate::env::{Disk, PageLimit, Walk};
-use crate::message::{Answer, Question};
+use crate::message::{TaskRequest, TaskResponse};
 use crate::task::{Signal, lock, walk};
 use crate::{Env, Node, replica};
 
@@ -117,10 +117,10 @@ fn sums(wanted: BTreeSet<(Payer, Keys)>, held: &Held) -> BTreeMap<Payer, Usage> 
 async fn gather(node: &Node<impl Env>, wanted: &BTreeSet<(Payer, Keys)>) -> Held {
     let whole = wanted.iter().filter(|(_, (_, prefix))| prefix.is_empty()).map(|(_, (bucket, _))| *bucket);
     let buckets = Vec::from_iter(whole.collect::<BTreeSet<_>>());
-    let ask = |peer| node.env.ask(peer, Question::Usage(buckets.clone()), EVERY);
+    let ask = |peer| node.env.ask(peer, TaskRequest::Usage(buckets.clone()), EVERY);
     let answers = join_all(node.peer_ids().into_iter().filter(|peer| node.is_up(*peer)).map(ask)).await;
     let told =
-        answers.into_iter().filter_map(|answer| if let Ok(Answer::Usage(it)) = answer { Some(it) } else { None });
+        answers.into_iter().filter_map(|answer| if let Ok(TaskResponse::Usage(it)) = answer { Some(it) } else { None });
     let mut all = held(node, &buckets);
     for (keys, parts) in told.flatten() {
         let known = all.entry(keys).or_default();

@@ -24,7 +24,7 @@ enum Awaited {
 
 /// Who is not known to hold the latest state that was proposed.
 #[derive(Debug)]
-pub(crate) struct Spread {
+pub(crate) struct CommitTracker {
     /// The key's home replicas on other nodes.
     others: Vec<NodeId>,
     latest: Ballot,
@@ -33,7 +33,7 @@ pub(crate) struct Spread {
     lacking: Vec<(NodeId, Awaited)>,
 }
 
-impl Spread {
+impl CommitTracker {
     pub(crate) fn new(others: impl Iterator<Item = NodeId>) -> Self {
         let (latest, lacking) = (Ballot::ZERO, Vec::new());
         Self { others: others.collect(), latest, versions: None, is_chosen: false, lacking }
@@ -139,44 +139,47 @@ mod tests {
     }
 
     /// The state is chosen with N2; of N3 nothing was heard.
-    fn chosen() -> Spread {
-        let mut spread = Spread::new([N2, N3].into_iter());
-        [N2, N3].into_iter().for_each(|node| spread.asks(node, &accept(1)));
-        spread.hears(&accepted(N2, 1));
-        assert!(spread.is_done(), "nothing is owed for a state that is not chosen");
-        spread.asks(N2, &chain(PaxosRequest::Learn { ballot: ballot(1), state: None }));
+    fn chosen() -> CommitTracker {
+        let mut tracker = CommitTracker::new([N2, N3].into_iter());
+        [N2, N3].into_iter().for_each(|node| tracker.asks(node, &accept(1)));
+        tracker.hears(&accepted(N2, 1));
+        assert!(tracker.is_done(), "nothing is owed for a state that is not chosen");
+        tracker.asks(N2, &chain(PaxosRequest::Learn { ballot: ballot(1), state: None }));
         let learned = Input::Reply { from: N3, reply: ReplicaReply::Paxos(Box::new(PaxosReply::Learned)) };
-        spread.hears(&learned);
-        assert!(!spread.is_done() && spread.take_hint().is_none(), "N3 may accept yet; news without the state is none");
-        spread
+        tracker.hears(&learned);
+        assert!(
+            !tracker.is_done() && tracker.take_hint().is_none(),
+            "N3 may accept yet; news without the state is none"
+        );
+        tracker
     }
 
     #[test]
     fn who_answers_late_needs_no_hint() {
-        let mut spread = chosen();
-        spread.hears(&accepted(N3, 1));
-        assert!(spread.is_done() && spread.take_hint().is_none());
+        let mut tracker = chosen();
+        tracker.hears(&accepted(N3, 1));
+        assert!(tracker.is_done() && tracker.take_hint().is_none());
     }
 
     #[test]
     fn who_refuses_vanishes_or_stays_silent_is_kept_a_hint() {
         let refused = Input::Reply { from: N3, reply: ReplicaReply::Refused(Refusal::DiskFull) };
         for input in [refused, Input::PeerDown(N3), Input::Timer(Timer::Deadline)] {
-            let mut spread = chosen();
-            spread.hears(&input);
-            assert_eq!(spread.take_hint().map(|(target, _)| target), Some(N3), "{input:?}");
-            assert!(spread.is_done() && spread.take_hint().is_none(), "once");
+            let mut tracker = chosen();
+            tracker.hears(&input);
+            assert_eq!(tracker.take_hint().map(|(target, _)| target), Some(N3), "{input:?}");
+            assert!(tracker.is_done() && tracker.take_hint().is_none(), "once");
         }
     }
 
     #[test]
     fn who_was_not_asked_is_kept_a_hint_and_only_for_the_latest_state() {
-        let mut spread = chosen();
-        spread.asks(N2, &accept(2));
-        spread.hears(&accepted(N3, 1));
-        spread.hears(&accepted(N2, 2));
-        spread.asks(N2, &chain(PaxosRequest::Learn { ballot: ballot(2), state: None }));
-        assert_eq!(spread.take_hint().map(|(target, _)| target), Some(N3));
-        assert!(spread.is_done());
+        let mut tracker = chosen();
+        tracker.asks(N2, &accept(2));
+        tracker.hears(&accepted(N3, 1));
+        tracker.hears(&accepted(N2, 2));
+        tracker.asks(N2, &chain(PaxosRequest::Learn { ballot: ballot(2), state: None }));
+        assert_eq!(tracker.take_hint().map(|(target, _)| target), Some(N3));
+        assert!(tracker.is_done());
     }
 }

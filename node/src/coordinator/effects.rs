@@ -20,8 +20,8 @@ use smallvec::SmallVec;
 use super::operation::{AfterSync, Kind, OperationId, Outgoing, Task};
 use super::shards::Forward;
 use crate::admission::in_flight::Permit;
-use crate::admission::memory::Room;
-use crate::coordinator::request::Good;
+use crate::admission::memory::Reservation;
+use crate::coordinator::request::Response;
 use crate::env::{Disk, Event, Step};
 use crate::message::ReplicaCall;
 use crate::replica::write_queue::WriteSeq;
@@ -43,7 +43,7 @@ pub(super) type Timers = BTreeSet<(Tick, u64, Timer)>;
 pub(super) struct Caller {
     /// An answer keeps its memory until that task runs, which takes long on a busy node. So a caller must poll its
     /// request or drop it, even while its client does not read.
-    pub(super) sender: oneshot::Sender<(Result<Good, Failure>, [Room; 2])>,
+    pub(super) sender: oneshot::Sender<(Result<Response, Failure>, [Reservation; 2])>,
     pub(super) permit: Permit,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct Effects<'a, E: Env> {
     shard: usize,
     timers: &'a mut Timers,
     /// Goes with the next answer.
-    answer_memory: [Room; 2],
+    answer_memory: [Reservation; 2],
 }
 
 impl<'a, E: Env> Effects<'a, E> {
@@ -111,7 +111,7 @@ impl<'a, E: Env> Effects<'a, E> {
             }
             Effect::SetTimer { timer, at } => self.set_timer(task, timer, at),
             Effect::DrawBallot { seen } => {
-                let drawn = lock(&node.ballots).fresh_two(task.place.partition.epoch, seen);
+                let drawn = lock(&node.ballots).fresh_two(task.location.partition.epoch, seen);
                 ready.push(drawn.map_or(Input::BallotRefused, |(ballot, next)| {
                     Input::Drawn(Drawn { now_ms: node.earliest_ms(), ballot, next, hlc: node.stamp() })
                 }));
@@ -136,7 +136,7 @@ impl<'a, E: Env> Effects<'a, E> {
         only_copy: bool,
     ) -> Option<WriteSeq> {
         let (node, bucket, key) = (self.node, task.key.bucket().id, task.key.name().clone());
-        let hint = Hint { bucket, key, delta, epoch: task.place.partition.epoch, kept_ms: node.now_ms(), only_copy };
+        let hint = Hint { bucket, key, delta, epoch: task.location.partition.epoch, kept_ms: node.now_ms(), only_copy };
         let fits = node.settings.hint_limits.admit(node.disk.hint_load(target), hint.bytes());
         let written = if fits { node.disk.write_hint(target, &hint).ok() } else { None };
         self.observe(task, if written.is_some() { Step::HintWritten } else { Step::HintDropped(target) });
@@ -150,7 +150,7 @@ impl<'a, E: Env> Effects<'a, E> {
         self.observe(task, step);
     }
 
-    pub(super) fn answer(&mut self, caller: Caller, answer: Result<Good, Failure>) {
+    pub(super) fn answer(&mut self, caller: Caller, answer: Result<Response, Failure>) {
         drop(caller.permit);
         // A client that has stopped waiting can still ask for the outcome.
         let _ = caller.sender.send((answer, std::mem::take(&mut self.answer_memory)));
@@ -198,7 +198,7 @@ impl<'a, E: Env> Effects<'a, E> {
             matches!(request, ReplicaRequest::Paxos { request: PaxosRequest::Learn { state: None, .. }, .. });
         let deadline = match task.kind {
             Kind::Propose => task.deadline.max(self.node.now().after(PROPOSER_MICROS_MIN)),
-            Kind::Read | Kind::Write | Kind::Look => task.deadline,
+            Kind::Read | Kind::Write | Kind::LinearizableRead => task.deadline,
         };
         let call = ReplicaCall { bucket: task.key.bucket().id, key: task.key.name().clone(), micros_left: 0, request };
         self.outgoing.push(Outgoing { to, call, deadline, from: task.id, is_awaited: !is_notice });

@@ -28,7 +28,7 @@ pub enum Kind {
     /// It writes below linearizable.
     Write,
     /// It reads at linearizable.
-    Look,
+    LinearizableRead,
     /// It is the proposer of its key, which takes one change after the other.
     Propose,
 }
@@ -46,7 +46,7 @@ pub struct Task<T> {
     pub level: Level,
     /// What the observer keeps with it.
     pub trace: T,
-    pub(super) place: Location,
+    pub(super) location: Location,
     pub(super) deadline: Tick,
     /// When an eventual write must have begun.
     pub(super) begin_by: Option<Tick>,
@@ -57,9 +57,9 @@ pub struct Task<T> {
 }
 
 impl<T: Default> Task<T> {
-    pub(super) fn new(id: OperationId, kind: Kind, key: Key, place: Location, level: Level, deadline: Tick) -> Self {
+    pub(super) fn new(id: OperationId, kind: Kind, key: Key, location: Location, level: Level, deadline: Tick) -> Self {
         let (trace, held, timers) = Default::default();
-        Self { id, kind, key, level, trace, place, deadline, begin_by: None, held, timers }
+        Self { id, kind, key, level, trace, location, deadline, begin_by: None, held, timers }
     }
 }
 

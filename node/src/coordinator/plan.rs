@@ -14,8 +14,8 @@ use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Body, Level, Siblings};
 use quorate_ring::NodeId;
 
-use super::nobody_there;
-use crate::coordinator::request::{Request, What};
+use super::forwarding::nobody_there;
+use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::may_lack_writes;
 use crate::membership::placement::Location;
 use crate::{Env, Node};
@@ -32,26 +32,26 @@ pub(super) enum Plan {
 pub(super) fn plan(
     node: &Node<impl Env>,
     request: &Request<Key>,
-    place: &Location,
+    location: &Location,
     was_forwarded: bool,
 ) -> Result<Plan, Failure> {
-    let (me, options, epoch, timing) = (node.me(), node.options(), place.partition.epoch, &node.settings.timing);
+    let (me, options, epoch, timing) = (node.me(), node.options(), location.partition.epoch, &node.settings.timing);
     let invalid = |invalid| Failure::refused(Reason::InvalidLevel(invalid));
-    match &request.what {
-        What::Change { .. } | What::Own(_) => unreachable!("a change goes to its key's proposer"),
-        What::Read { seen } => {
-            let quorum = ReadQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
+    match &request.operation {
+        Operation::Change { .. } | Operation::Own(_) => unreachable!("a change goes to its key's proposer"),
+        Operation::Read { seen } => {
+            let quorum = ReadQuorum::of(request.level, location.homes.clone(), epoch, options).map_err(invalid)?;
             let is_linearizable = request.level == Level::Linearizable;
-            let preferred = node.preferred(&place.homes);
-            let spares_some = !request.level.is_strict() && usize::from(quorum.needed().count()) < place.homes.len();
+            let preferred = node.preferred(&location.homes);
+            let spares_some = !request.level.is_strict() && usize::from(quorum.needed().count()) < location.homes.len();
             let plan = ReadPlan {
                 me,
                 level: request.level,
                 epoch,
-                since: place.partition.since,
+                since: location.partition.since,
                 quorum,
                 preferred,
-                down: node.down(&place.homes),
+                down: node.down(&location.homes),
                 seen: seen.clone(),
                 repair_behind: !is_linearizable && spares_some && node.env.chance(node.settings.read_repair_chance),
                 hedge_after_micros: timing.hedge_after,
@@ -62,26 +62,27 @@ pub(super) fn plan(
             };
             Ok(if is_linearizable { Plan::Look(plan) } else { Plan::Read(plan) })
         }
-        What::Write { .. } | What::Edit { .. } => {
-            let quorum = WriteQuorum::of(request.level, place.homes.clone(), epoch, options).map_err(invalid)?;
-            let down = node.down(&place.homes);
-            let is_blind = matches!(request.what, What::Write { seen: Seen::Blind, .. } | What::Edit { .. });
+        Operation::Write { .. } | Operation::Edit { .. } => {
+            let quorum = WriteQuorum::of(request.level, location.homes.clone(), epoch, options).map_err(invalid)?;
+            let down = node.down(&location.homes);
+            let is_blind =
+                matches!(request.operation, Operation::Write { seen: Seen::Blind, .. } | Operation::Edit { .. });
             let is_sync_off = node.settings.overrides.as_ref().is_some_and(|it| it.is_sync_off.load(Ordering::Relaxed));
             let has_caught_up = |replica| is_sync_off || node.peers.has_caught_up_with(replica);
-            let lacks_writes = is_blind && may_lack_writes(me, &place.homes, has_caught_up);
+            let lacks_writes = is_blind && may_lack_writes(me, &location.homes, has_caught_up);
             // Without the key's record a node has seen nothing to remove.
-            let needs_record = matches!(&request.what, What::Edit { command, .. } if !command.only_adds());
-            match route((me, place.partition.role), lacks_writes, &quorum, &down, was_forwarded) {
+            let needs_record = matches!(&request.operation, Operation::Edit { command, .. } if !command.only_adds());
+            match route((me, location.partition.role), lacks_writes, &quorum, &down, was_forwarded) {
                 Route::Here(role) if role == Role::Home || !needs_record => Ok(Plan::Write(WritePlan {
                     me,
                     role,
                     level: request.level,
                     epoch,
-                    since: place.partition.since,
+                    since: location.partition.since,
                     down,
                     quorum,
-                    mint: mint(node, &request.what, place),
-                    attempt: request.what.attempt(),
+                    mint: mint(node, &request.operation, location),
+                    attempt: request.operation.attempt(),
                     deadline: request.deadline,
                     hint_after_micros: timing.hint_after,
                     options,
@@ -94,18 +95,20 @@ pub(super) fn plan(
 }
 
 /// A write, as it is given its dot.
-fn mint(node: &Node<impl Env>, what: &What, &Location { siblings_max, may_count, .. }: &Location) -> Mint {
-    let (hlc, op) = (node.stamp(), what.op());
+fn mint(node: &Node<impl Env>, operation: &Operation, &Location { siblings_max, may_count, .. }: &Location) -> Mint {
+    let (hlc, op) = (node.stamp(), operation.op());
     let blind = Mint { seen: Seen::Blind, body: Body::Tombstone, op, hlc, siblings_max, may_count, edit: None };
-    match what {
-        What::Write { seen, body, .. } => Mint { seen: seen.clone(), body: body.clone(), ..blind },
-        What::Edit { attempt, command, age_ms, .. } => {
+    match operation {
+        Operation::Write { seen, body, .. } => Mint { seen: seen.clone(), body: body.clone(), ..blind },
+        Operation::Edit { attempt, command, age_ms, .. } => {
             let (is_retry, now_ms) = (attempt.is_retry(), node.earliest_ms());
             // Two clocks have rounded their milliseconds down.
             let first_try = Hlc::at_ms(hlc.ms().saturating_sub(*age_ms) + 2).min(hlc);
             let edit = Edit { command: command.clone(), is_retry, now_ms, found: Siblings::empty() };
             Mint { hlc: if is_retry { first_try } else { hlc }, edit: Some(Box::new(edit)), ..blind }
         }
-        What::Read { .. } | What::Change { .. } | What::Own(_) => unreachable!("only writes get a dot here"),
+        Operation::Read { .. } | Operation::Change { .. } | Operation::Own(_) => {
+            unreachable!("only writes get a dot here")
+        }
     }
 }

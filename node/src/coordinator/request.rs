@@ -26,12 +26,12 @@ pub struct Request<K> {
     /// When to answer at the latest.
     pub deadline: Tick,
     /// What it wants.
-    pub what: What,
+    pub operation: Operation,
 }
 
 /// What a client wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum Operation {
     /// Read; the answer covers `seen`.
     Read {
         /// What its session has seen.
@@ -78,8 +78,8 @@ pub enum What {
 
 impl<K> Request<K> {
     /// A look for the key's newest chosen state. What was left undecided is decided by it.
-    pub fn look(key: K, deadline: Tick) -> Self {
-        Self { key, level: Level::Linearizable, deadline, what: What::Read { seen: Context::empty() } }
+    pub fn linearizable_read(key: K, deadline: Tick) -> Self {
+        Self { key, level: Level::Linearizable, deadline, operation: Operation::Read { seen: Context::empty() } }
     }
 
     /// The end of a deleted key's chain, see [`to_end`](quorate_anti_entropy::tombstones::to_end).
@@ -87,13 +87,13 @@ impl<K> Request<K> {
         Self::own(key, deadline, paxos::Change::End { before_ms })
     }
 
-    /// A change that this node itself wants, see [`What::Own`].
+    /// A change that this node itself wants, see [`Operation::Own`].
     pub fn own(key: K, deadline: Tick, change: paxos::Change) -> Self {
-        Self { key, level: Level::Linearizable, deadline, what: What::Own(change) }
+        Self { key, level: Level::Linearizable, deadline, operation: Operation::Own(change) }
     }
 }
 
-impl What {
+impl Operation {
     /// A change that a client asks for.
     ///
     /// # Errors
@@ -271,7 +271,7 @@ impl<'a> Takes<'a> {
 
 /// A good answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Good {
+pub enum Response {
     /// To a read.
     Read(ReadAnswer),
     /// To a read at linearizable: the newest chosen state.
@@ -287,7 +287,7 @@ pub enum Good {
     Decided(Box<Done>),
 }
 
-impl Good {
+impl Response {
     /// What became of a change.
     ///
     /// # Panics
@@ -323,8 +323,8 @@ mod tests {
     fn a_time_to_live_becomes_a_moment_and_nothing_that_is_no_time_does() {
         let op = OpId { client: ClientId(1), lane: 0, seq: 1, issued_ms: 1 };
         let value = Bytes::from_static(b"v");
-        let put = |body| What::Write { op, attempt: Attempt(0), begin_by: None, seen: Seen::Blind, body };
-        let expiring = |what: What, ttl_ms| what.expiring(ttl_ms, || 1_000);
+        let put = |body| Operation::Write { op, attempt: Attempt(0), begin_by: None, seen: Seen::Blind, body };
+        let expiring = |operation: Operation, ttl_ms| operation.expiring(ttl_ms, || 1_000);
         let plain = put(Body::Value(value.clone()));
         assert_eq!(expiring(plain.clone(), None), Ok(plain.clone()));
         assert_eq!(expiring(plain.clone(), Some(5)), Ok(put(Body::Expiring { value, at_ms: 1_005 })));
@@ -332,8 +332,11 @@ mod tests {
         for ttl_ms in [0, TTL_MS_MAX + 1, u64::MAX] {
             assert_eq!(expiring(plain.clone(), Some(ttl_ms)), Err(Reason::InvalidTtl { ms_max: TTL_MS_MAX }));
         }
-        let expire =
-            |at_ms| What::Change { op, attempt: Attempt(0), change: paxos::Change::Modify(Function::Expire(at_ms)) };
+        let expire = |at_ms| Operation::Change {
+            op,
+            attempt: Attempt(0),
+            change: paxos::Change::Modify(Function::Expire(at_ms)),
+        };
         assert_eq!(expiring(expire(None), Some(5)), Ok(expire(Some(1_005))));
         assert_eq!(expiring(expire(None), None), Ok(expire(None)), "it stays");
     }

@@ -11,10 +11,10 @@ use quorate_protocol::{Context, Level, Siblings, Tick};
 
 use super::effects::{Caller, Effects};
 use super::plan::{Plan, plan};
-use super::{Asker, Coordinator, Look, Machine};
+use super::{Coordinator, Look, Machine, Waiter};
 use crate::Env;
 use crate::coordinator::operation::Task;
-use crate::coordinator::request::{Good, Request};
+use crate::coordinator::request::{Request, Response};
 
 /// Who waits for a linearizable read.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl Reader {
         self,
         effects: &mut Effects<'_, E>,
         resolved: &mut Resolved,
-        answer: Result<Good, Failure>,
+        answer: Result<Response, Failure>,
     ) {
         match self {
             Self::Caller(caller) => effects.answer(caller, answer),
@@ -41,7 +41,7 @@ impl Reader {
     }
 }
 
-impl Asker {
+impl Waiter {
     /// A read that shares its round may be shown a state between two changes. An operation gets the state at the end of
     /// the round instead: it may send it to replicas, which hold versions of chosen states only.
     pub(super) fn shown(&self, done: Done, proposer: &Proposer) -> Done {
@@ -58,14 +58,14 @@ impl<E: Env> Coordinator<E> {
     pub(super) fn resolve(&mut self, effects: &mut Effects<'_, E>, task: &Task<E::Trace>) {
         // It ends first, so that the operation can say what it was waiting for.
         let deadline = Tick(task.deadline.0.saturating_sub(1));
-        let request = Request::look(task.key.clone(), deadline);
-        let Ok(Plan::Look(plan)) = plan(effects.node, &request, &task.place, false) else {
+        let request = Request::linearizable_read(task.key.clone(), deadline);
+        let Ok(Plan::Look(plan)) = plan(effects.node, &request, &task.location, false) else {
             unreachable!("any key can be read at linearizable")
         };
         let began = effects.node.now();
         let look = Look { reader: Reader::Operation(task.id.number), seen: Context::empty(), began, rounds: 0 };
         let machine = Machine::Look(Box::new(LinearizableRead::new(plan, began)), Some(look));
-        self.start(effects, request.key, (task.place.clone(), Level::Linearizable, deadline, None), machine);
+        self.start(effects, request.key, (task.location.clone(), Level::Linearizable, deadline, None), machine);
     }
 
     /// Lets the operations go on whose linearizable reads have ended.

@@ -22,7 +22,7 @@ use super::effects::{Caller, Effects, Timers};
 use super::{Coordinator, Machine};
 use crate::admission::in_flight::Permit;
 use crate::coordinator::operation::OperationId;
-use crate::coordinator::request::{Good, Request};
+use crate::coordinator::request::{Request, Response};
 use crate::task::{Signal, lock, wait};
 use crate::{Env, Node};
 
@@ -96,7 +96,7 @@ pub(crate) fn begin<E: Env>(
     request: Request<Key>,
     permit: Permit,
     origin: Origin<'_>,
-) -> Result<impl Future<Output = Result<Good, Failure>> + use<E>, Forward> {
+) -> Result<impl Future<Output = Result<Response, Failure>> + use<E>, Forward> {
     // Eventual writes need no proposer. Those of a batch share a shard, which then stays in the processor's cache.
     let shard = match origin {
         Origin::Batch(first) if request.level != Level::Linearizable => node.shards.of(first),
@@ -118,15 +118,15 @@ pub fn run<E: Env>(
     node: &Node<E>,
     request: Request<Key>,
     permit: Permit,
-) -> impl Future<Output = Result<Good, Failure>> + use<E> {
+) -> impl Future<Output = Result<Response, Failure>> + use<E> {
     begin(node, request, permit, Origin::Direct).expect("only eventual writes are forwarded")
 }
 
 /// The same for a task of this node, which needs no permit.
-pub(crate) async fn run_own(node: &Node<impl Env>, request: Request<StorageKey>) -> Result<Good, Failure> {
-    let Request { key, level, deadline, what } = request;
+pub(crate) async fn run_own(node: &Node<impl Env>, request: Request<StorageKey>) -> Result<Response, Failure> {
+    let Request { key, level, deadline, operation } = request;
     let key = node.key(key.bucket(), Bytes::copy_from_slice(key.key())).ok_or(Refusal::UnknownBucket)?;
-    run(node, Request { key, level, deadline, what }, Permit::default()).await
+    run(node, Request { key, level, deadline, operation }, Permit::default()).await
 }
 
 /// The failure of a request whose node has stopped before it answered.

@@ -28,7 +28,7 @@ const RTT_MICROS_MAX: u64 = 50_000;
 
 /// Contact with one peer.
 #[derive(Clone, Copy, Debug)]
-pub struct Contact {
+pub struct FailureDetector {
     every_micros: u64,
     timeout_micros: u64,
     /// The process of the peer that answers, if one does.
@@ -49,7 +49,7 @@ pub struct Contact {
     compared: Option<Tick>,
 }
 
-impl Contact {
+impl FailureDetector {
     /// With a peer that has not answered yet. A heartbeat is due every so often.
     #[must_use]
     pub fn new(every_micros: u64, timeout_micros: u64) -> Self {
@@ -73,10 +73,10 @@ impl Contact {
     }
 
     /// A process of the peer has answered a heartbeat.
-    pub fn answered(&mut self, run: IncarnationId, compare_now: &Signal) {
+    pub fn answered(&mut self, run: IncarnationId, sync_now: &Signal) {
         self.is_alive = true;
         if self.answering.replace(run).is_none() {
-            compare_now.raise();
+            sync_now.raise();
         }
     }
 
@@ -91,12 +91,12 @@ impl Contact {
     }
 
     /// A heartbeat is due. The peer has given a sign of life since the last one, or not.
-    pub fn beat(&mut self, now: Tick, had_sign: bool, compare_now: &Signal) {
+    pub fn beat(&mut self, now: Tick, had_sign: bool, sync_now: &Signal) {
         self.silent_beats = if had_sign { 0 } else { self.silent_beats.saturating_add(1) };
         let was_paused = self.last_beat.replace(now).is_some_and(|last| now.since(last) >= self.timeout_micros);
         if was_paused {
             self.interrupted = Some(now);
-            compare_now.raise();
+            sync_now.raise();
         }
         if self.is_silent() {
             (self.is_alive, self.used_by) = (false, None);
@@ -161,14 +161,14 @@ impl Contact {
 
     /// When they last compared, if that was since the last interruption.
     #[must_use]
-    pub fn compared_at(&self) -> Option<Tick> {
+    pub fn synced_at(&self) -> Option<Tick> {
         self.compared.filter(|compared| Some(*compared) > self.interrupted)
     }
 
     /// Whether they have compared since the last interruption.
     #[must_use]
-    pub fn is_made_up(&self) -> bool {
-        self.compared_at().is_some()
+    pub fn has_caught_up(&self) -> bool {
+        self.synced_at().is_some()
     }
 }
 
@@ -184,12 +184,12 @@ pub fn round_trip(rtt_micros: u64) -> u64 {
     rtt_micros.clamp(RTT_MICROS_MIN, RTT_MICROS_MAX)
 }
 
-/// Whether a home replica may lack writes that a majority has acknowledged. `is_made_up` says so of its contact with
+/// Whether a home replica may lack writes that a majority has acknowledged. `has_caught_up` says so of its contact with
 /// another one.
 #[must_use]
-pub fn may_lack_writes(me: NodeId, homes: &PreferenceList, is_made_up: impl Fn(NodeId) -> bool) -> bool {
+pub fn may_lack_writes(me: NodeId, homes: &PreferenceList, has_caught_up: impl Fn(NodeId) -> bool) -> bool {
     let replicas = u8::try_from(homes.len()).unwrap_or(u8::MAX);
-    let made_up = homes.iter().filter(|home| *home != me && is_made_up(*home)).count();
+    let made_up = homes.iter().filter(|home| *home != me && has_caught_up(*home)).count();
     made_up < usize::from(replicas - majority(replicas))
 }
 
@@ -201,10 +201,10 @@ mod tests {
 
     #[test]
     fn an_interruption_is_made_up_for_by_a_comparison_that_began_after_it() {
-        let (mut contact, compare) = (Contact::new(50, 100), Signal::default());
-        let mut after = |change: &dyn Fn(&mut Contact)| {
+        let (mut contact, compare) = (FailureDetector::new(50, 100), Signal::default());
+        let mut after = |change: &dyn Fn(&mut FailureDetector)| {
             change(&mut contact);
-            contact.is_made_up()
+            contact.has_caught_up()
         };
         assert!(!after(&|_| {}), "this process has only begun");
         assert!(after(&|contact| contact.compared(Tick(10))));
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn a_peer_is_up_from_its_answer_until_it_has_been_silent_for_the_time_out() {
-        let (mut contact, compare) = (Contact::new(50, 100), Signal::default());
+        let (mut contact, compare) = (FailureDetector::new(50, 100), Signal::default());
         assert!(!contact.is_up());
         contact.answered(IncarnationId(1), &compare);
         assert!(contact.is_up() && compare.raised().now_or_never().is_some());

@@ -9,7 +9,7 @@ use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 
-use crate::membership::failure_detector::Contact;
+use crate::membership::failure_detector::FailureDetector;
 use crate::task::{Signal, lock};
 use crate::{Env, Node, Settings, Timing};
 
@@ -22,7 +22,7 @@ pub struct Peer {
     pub address: String,
     /// Wakes the hinted handoff to it. The environment raises this when further hints may be durable.
     pub handoff_now: Signal,
-    detector: Mutex<Contact>,
+    detector: Mutex<FailureDetector>,
     /// The detector's verdict. Every request reads this, so it needs no lock.
     is_up: AtomicBool,
     version: Mutex<ProtocolVersion>,
@@ -34,7 +34,7 @@ impl Peer {
             id,
             address: address.to_owned(),
             handoff_now: Signal::default(),
-            detector: Contact::new(timing.heartbeat_every, timing.heartbeat_timeout).into(),
+            detector: FailureDetector::new(timing.heartbeat_every, timing.heartbeat_timeout).into(),
             is_up: false.into(),
             version: ProtocolVersion::NEWEST.into(),
         }
@@ -47,17 +47,21 @@ impl Peer {
     }
 
     /// The state of its failure detector.
-    pub fn detector(&self) -> Contact {
+    pub fn detector(&self) -> FailureDetector {
         *lock(&self.detector)
     }
 
     /// Gives its failure detector an input. Returns the new state.
-    pub fn update(&self, change: impl FnOnce(&mut Contact)) -> Contact {
+    pub fn update(&self, change: impl FnOnce(&mut FailureDetector)) -> FailureDetector {
         self.update_then(change, |_, _| ())
     }
 
     /// The same. `notify` gets the old and the new state under the detector's lock, and so in the order of the updates.
-    pub fn update_then(&self, change: impl FnOnce(&mut Contact), notify: impl FnOnce(Contact, Contact)) -> Contact {
+    pub fn update_then(
+        &self,
+        change: impl FnOnce(&mut FailureDetector),
+        notify: impl FnOnce(FailureDetector, FailureDetector),
+    ) -> FailureDetector {
         let mut detector = lock(&self.detector);
         let before = *detector;
         change(&mut detector);
@@ -111,7 +115,7 @@ impl Peers {
 
     /// True if an anti-entropy sync with `peer` has finished since either node was last unreachable.
     pub(crate) fn has_caught_up_with(&self, peer: NodeId) -> bool {
-        self.0.load().get(&peer).is_some_and(|peer| lock(&peer.detector).is_made_up())
+        self.0.load().get(&peer).is_some_and(|peer| lock(&peer.detector).has_caught_up())
     }
 }
 

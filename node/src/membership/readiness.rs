@@ -11,7 +11,7 @@ use quorate_protocol::{Defect, Options};
 use quorate_ring::NodeId;
 use thiserror::Error;
 
-use crate::membership::failure_detector::Contact;
+use crate::membership::failure_detector::FailureDetector;
 use crate::task::lock;
 use crate::{Env, Node};
 
@@ -40,7 +40,7 @@ impl Readiness {
     pub fn check(
         &mut self,
         (layout, me): (&Layout, NodeId),
-        peers: impl IntoIterator<Item = (NodeId, Contact)>,
+        peers: impl IntoIterator<Item = (NodeId, FailureDetector)>,
         options: Options,
     ) -> Result<(), NotReady> {
         let alive = peers.into_iter().filter(|(_, contact)| contact.is_alive());
@@ -75,14 +75,14 @@ mod tests {
     use super::*;
     use crate::task::Signal;
 
-    fn check(readiness: &mut Readiness, contacts: [Contact; 2]) -> Result<(), NotReady> {
+    fn check(readiness: &mut Readiness, contacts: [FailureDetector; 2]) -> Result<(), NotReady> {
         let peers = [NodeId(2), NodeId(3)].into_iter().zip(contacts);
         readiness.check((&Layout::default(), NodeId(1)), peers, Options::default())
     }
 
     #[test]
     fn a_node_is_ready_once_all_peers_that_are_up_use_it_and_stays_so_while_one_does() {
-        let down = Contact::new(1, 3);
+        let down = FailureDetector::new(1, 3);
         let (mut greeted, mut up) = (down, down);
         greeted.greeted();
         up.answered(IncarnationId(1), &Signal::default());

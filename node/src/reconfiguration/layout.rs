@@ -20,7 +20,7 @@ use quorate_protocol::api::message::NotChanged;
 use quorate_protocol::membership::layout::{
     Damage, Group, Layout, LayoutChange, LayoutRefusal, MemberChange, Objection,
 };
-use quorate_protocol::membership::rebalance::{begins_anew, role, without};
+use quorate_protocol::membership::rebalance::{must_wipe, role, without};
 use quorate_protocol::membership::register;
 use quorate_protocol::membership::register::Step;
 use quorate_protocol::paxos::PaxosState;
@@ -30,9 +30,9 @@ use quorate_protocol::replica::record::Role;
 use quorate_ring::{NodeId, PlacementError, RingEpoch};
 
 use super::{reachability, upgrade};
-use crate::coordinator::request::{Good, Request};
+use crate::coordinator::request::{Request, Response};
 use crate::env::{Disk, Event};
-use crate::message::Question;
+use crate::message::TaskRequest;
 use crate::repair::sync::{AGAIN, ask_sums, is_unreadable};
 use crate::replica::sum;
 use crate::task::{Signal, lock, tell_all, wait};
@@ -90,7 +90,7 @@ pub async fn run(node: &Node<impl Env>) {
             None => next_step(node, turn).await,
             refilling => refilling,
         };
-        if (next.is_some() || register::is_to_look(&node.layout(), node.me(), turn))
+        if (next.is_some() || register::is_to_read(&node.layout(), node.me(), turn))
             && let Err(error) = agree(node, next.as_ref()).await
         {
             tracing::debug!(%error, "the register of layouts could not be read or written");
@@ -160,7 +160,7 @@ async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
 pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool, AgreeError> {
     let key = node.locate(register::BUCKET, register::KEY);
     let deadline = || node.now().after(node.settings.timing.agree_within);
-    let held = chosen(node, Request::look(key.clone(), deadline())).await?;
+    let held = chosen(node, Request::linearizable_read(key.clone(), deadline())).await?;
     let mut step = register::step(&node.layout(), &held, next, node.options())?;
     let has_proposed = matches!(step, Step::Write(_));
     if let Step::Write(change) = step {
@@ -171,7 +171,7 @@ pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool,
     }
     if let Step::Learn(newer) = step {
         let newer = Arc::new(newer);
-        tell_all(node, Question::Store(Arc::clone(&newer))).await;
+        tell_all(node, TaskRequest::Store(Arc::clone(&newer))).await;
         learn(node, &newer).await?;
         tell(node).await;
     }
@@ -181,7 +181,7 @@ pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool,
 async fn chosen(node: &Node<impl Env>, request: Request<StorageKey>) -> Result<PaxosState, AgreeError> {
     coordinator::run_own(node, request)
         .await
-        .map(Good::into_state)
+        .map(Response::into_state)
         .map_err(|failure| AgreeError::Failed(failure.reason))
 }
 
@@ -244,7 +244,7 @@ async fn recover(node: &Node<impl Env>, layout: Layout) -> Result<(), AgreeError
 
 /// Tells the layout in force to all members that are up, and waits until they act by it.
 pub async fn tell(node: &Node<impl Env>) {
-    tell_all(node, Question::Ping).await;
+    tell_all(node, TaskRequest::Ping).await;
 }
 
 /// Puts a layout in force, if it is a newer one of this cluster. The future must not be dropped while the node runs:
@@ -295,7 +295,7 @@ async fn put_in_force(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), 
     node.placement.announce(layout.epoch());
     node.env.observe(Event::LayoutAnnounced);
     node.watchers.moved();
-    [&node.compare_now, &node.drop_now, &node.readdress_now].into_iter().for_each(Signal::raise);
+    [&node.sync_now, &node.drop_now, &node.readdress_now].into_iter().for_each(Signal::raise);
     Ok(())
 }
 
@@ -337,7 +337,7 @@ fn anew(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<StoredPart> {
     let (known, me) = (node.layout(), node.me());
     let is_new = |part: &StoredPart| {
         let placed = known.of_part(*part).zip(next.of_part(*part));
-        placed.is_some_and(|(before, after)| role(after, me) == wanted && begins_anew(before, after, me))
+        placed.is_some_and(|(before, after)| role(after, me) == wanted && must_wipe(before, after, me))
     };
     known.parts().into_iter().filter(is_new).collect()
 }

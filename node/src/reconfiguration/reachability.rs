@@ -13,10 +13,10 @@ use futures::future::join_all;
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 
-use crate::message::{Answer, Question};
+use crate::message::{TaskRequest, TaskResponse};
 use crate::{Env, Node};
 
-/// The answer to [`Question::Reached`].
+/// The answer to [`TaskRequest::Reached`].
 pub(crate) fn reached_by(node: &Node<impl Env>) -> Vec<NodeId> {
     node.peer_ids().into_iter().filter(|peer| node.is_up(*peer)).collect()
 }
@@ -32,9 +32,9 @@ async fn view_of(node: &Node<impl Env>, replica: NodeId) -> Option<(NodeId, Vec<
     if replica == node.me() {
         return Some((replica, reached_by(node)));
     }
-    node.version_with(replica).filter(|version| Question::Reached.since() <= *version)?;
-    let answer = node.env.ask(replica, Question::Reached, node.settings.timing.note_within).await;
-    if let Ok(Answer::Reached(members)) = answer { Some((replica, members)) } else { None }
+    node.version_with(replica).filter(|version| TaskRequest::Reached.since() <= *version)?;
+    let answer = node.env.ask(replica, TaskRequest::Reached, node.settings.timing.note_within).await;
+    if let Ok(TaskResponse::Reached(members)) = answer { Some((replica, members)) } else { None }
 }
 
 fn is_reached(member: NodeId, views: &BTreeMap<NodeId, Vec<NodeId>>) -> bool {

@@ -17,13 +17,13 @@ use quorate_protocol::{Defect, ProtocolVersion};
 use quorate_ring::NodeId;
 
 use crate::env::Disk;
-use crate::message::Question;
+use crate::message::TaskRequest;
 use crate::task::{ask, tell_all};
 use crate::{Env, Node};
 
 /// Tells the peers that this process is about to stop, and waits until they send it no new requests.
 pub async fn announce_stop(node: &Node<impl Env>, run: IncarnationId) {
-    tell_all(node, Question::Stopping(run)).await;
+    tell_all(node, TaskRequest::Stopping(run)).await;
 }
 
 /// Steps 1 and 2, for the members of `layout`.
@@ -48,7 +48,7 @@ async fn prepare(node: &Node<impl Env>, member: NodeId, target: ProtocolVersion)
     let is_marked = if member == node.me() {
         mark(node, target).await.is_ok()
     } else {
-        ask(node, member, Question::MarkDirectory(target)).await.is_ok()
+        ask(node, member, TaskRequest::MarkDirectory(target)).await.is_ok()
     };
     is_marked.then_some(()).ok_or(UpgradeBlocker::NotMarked { node: member })
 }

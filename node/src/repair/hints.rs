@@ -1,19 +1,19 @@
 //! Delivering hints. When one is sent and when it is removed is in [`quorate_anti_entropy::handoff`].
 //!
-//! *Upon a newer layout, and now and then*: a hint whose target is no home of its key any more goes to its [`heirs`].
+//! *Upon a newer layout, and now and then*: a hint whose target is no home of its key any more goes to its [`new_hint_targets`].
 
 use std::collections::VecDeque;
 
 use quorate_anti_entropy::{Found, Handoff, HandoffEffect, HandoffInput, Hint};
 use quorate_protocol::Tick;
-use quorate_protocol::membership::rebalance::heirs;
+use quorate_protocol::membership::rebalance::new_hint_targets;
 use quorate_protocol::notes::Notes;
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
 use quorate_ring::NodeId;
 
 use crate::env::{Disk, Event};
 use crate::membership::peers::Peer;
-use crate::message::{Answer, Calls, Question, ReplicaCall};
+use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
 use crate::task::{ask, wait};
 use crate::{Env, Node, replica};
 
@@ -102,8 +102,8 @@ impl Delivery {
             seqs.push(seq);
             calls.push(call);
         }
-        let mut replies = match ask(node, self.peer, Question::Replica(Calls(calls))).await {
-            Ok(Answer::Replica(replies)) => replies.into_iter(),
+        let mut replies = match ask(node, self.peer, TaskRequest::Replica(Calls(calls))).await {
+            Ok(TaskResponse::Replica(replies)) => replies.into_iter(),
             _ => Vec::new().into_iter(),
         };
         seqs.into_iter().map(|seq| HandoffInput::Answered { seq, reply: replies.next() }).collect()
@@ -145,10 +145,10 @@ pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refu
             };
             let Some(placed) = layout.of_part(node.locate(hint.bucket, &hint.key).part()) else { continue };
             let is_purged = node.disk.with_purged(|purged| purged.left_of(&hint.delta).is_some());
-            let Some(heirs) = heirs(placed, target, hint.only_copy && !is_purged) else {
+            let Some(new_hint_targets) = new_hint_targets(placed, target, hint.only_copy && !is_purged) else {
                 continue;
             };
-            heirs.iter().try_for_each(|heir| hand_to(node, *heir, &hint))?;
+            new_hint_targets.iter().try_for_each(|heir| hand_to(node, *heir, &hint))?;
             // Writes become durable in their order: no crash keeps this one without those for the heirs.
             node.disk.remove_hint(target, seq)?;
         }

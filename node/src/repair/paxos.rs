@@ -67,7 +67,8 @@ pub async fn finish_due(node: &Node<impl Env>, now: Tick) {
 /// A read decides the key, and waits for a transaction that is to change it. Other votes are left to settle.
 async fn finish(node: &Node<impl Env>, key: StorageKey) -> Result<(), Failure> {
     let deadline = || node.now().after(FINISH_MICROS);
-    let votes = coordinator::run_own(node, Request::look(key.clone(), deadline())).await?.into_state().votes;
+    let votes =
+        coordinator::run_own(node, Request::linearizable_read(key.clone(), deadline())).await?.into_state().votes;
     if !votes.is_empty() {
         futures::future::join_all(votes.iter().map(|vote| recovery::settle(node, &vote.transaction))).await;
         coordinator::run_own(node, Request::own(key, deadline(), Change::Identity)).await?;

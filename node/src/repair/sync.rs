@@ -26,7 +26,7 @@ use quorate_ring::NodeId;
 use super::tombstones;
 use super::tombstones::Purger;
 use crate::env::{Disk, Event, Page, PageLimit, Walk};
-use crate::message::{Answer, Calls, KeysRequest, Question, ReplicaCall, Taken};
+use crate::message::{Calls, KeysRequest, ReplicaCall, Taken, TaskRequest, TaskResponse};
 use crate::repair::sync::scope::{Compared, Comparison, Fetched, Scope, offered};
 use crate::replica::sum;
 use crate::replica::write_queue::WriteSeq;
@@ -68,7 +68,7 @@ pub async fn run(node: &Node<impl Env>) {
         }
         let is_urgent = peers.iter().any(|peer| node.is_up(*peer) && is_awaited(node, *peer));
         let due = if is_urgent { all_due.min(began.after(timing.step_every)) } else { all_due };
-        if wait(node, node.compare_now.raised(), due).await {
+        if wait(node, node.sync_now.raised(), due).await {
             (all_due, again) = (node.now(), AGAIN);
         }
     }
@@ -159,7 +159,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
     if let Some(written) = taker.written.filter(|_| needs_sync) {
         node.disk.durable(written).await?;
     }
-    node.env.observe(Event::Compared(peer, &complete, began));
+    node.env.observe(Event::Synced(peer, &complete, began));
     if is_whole {
         node.peers.get(peer).inspect(|peer| _ = peer.update(|detector| detector.compared(began)));
     }
@@ -174,7 +174,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
         node.env.observe(Event::Taken(peer));
         note_taken(node, node.me(), &taken);
         // Whoever does not hear it hears the next one.
-        tell_all(node, Question::Taken(taken)).await;
+        tell_all(node, TaskRequest::Taken(taken)).await;
     }
     Ok(is_whole)
 }
@@ -184,7 +184,7 @@ pub(crate) async fn ask_sums(
     peer: NodeId,
     parts: Vec<Part>,
 ) -> Result<Vec<Option<u64>>, Interrupted> {
-    let Answer::Sums(sums) = ask(node, peer, Question::Sums(parts)).await? else { return Err(WRONG_ANSWER) };
+    let TaskResponse::Sums(sums) = ask(node, peer, TaskRequest::Sums(parts)).await? else { return Err(WRONG_ANSWER) };
     Ok(sums)
 }
 
@@ -207,7 +207,7 @@ impl<E: Env> Taker<'_, E> {
         let mut request = KeysRequest { with_versions: 2 * empty > leaves.leaves.len(), leaves, after: None };
         loop {
             let asked = self.before_asking(part).await?;
-            let Answer::Keys(page) = ask(node, self.peer, Question::Keys(request.clone())).await? else {
+            let TaskResponse::Keys(page) = ask(node, self.peer, TaskRequest::Keys(request.clone())).await? else {
                 return Err(WRONG_ANSWER);
             };
             request.after = page.entries.last().map(|(last, _)| last.key.clone());
@@ -238,7 +238,7 @@ impl<E: Env> Taker<'_, E> {
         node.disk.sync().await?;
         let pick = |key: &[u8], record: KeyRecord| {
             let is_undecided = KeyCounts::of(&[], &record).undecided > 0;
-            is_undecided.then(|| (Listed { has_chain: false, ..Listed::new(key, &record) }, key.len()))
+            is_undecided.then(|| (Listed { has_paxos_state: false, ..Listed::new(key, &record) }, key.len()))
         };
         let mut from = Walk::over(part, PAGE);
         loop {
@@ -292,7 +292,8 @@ impl<E: Env> Taker<'_, E> {
             bytes = listed.bytes.saturating_add(bytes);
             batch.push(listed);
         }
-        let Answer::Replica(replies) = ask(self.node, self.peer, Question::Replica(Calls(calls))).await? else {
+        let TaskResponse::Replica(replies) = ask(self.node, self.peer, TaskRequest::Replica(Calls(calls))).await?
+        else {
             return Err(WRONG_ANSWER);
         };
         if replies.len() != batch.len() || replies.iter().all(|reply| *reply == DID_NOT_FIT) {
@@ -301,7 +302,7 @@ impl<E: Env> Taker<'_, E> {
         let mut throttle = Throttle::new(self.node.now());
         for (listed, mut reply) in batch.into_iter().zip(replies) {
             throttle.next(self.node).await;
-            if reply == ReplicaReply::Refused(Refusal::TooLarge) && !listed.has_chain {
+            if reply == ReplicaReply::Refused(Refusal::TooLarge) && !listed.has_paxos_state {
                 reply = self
                     .fetch_in_pages(part.0, &listed)
                     .await?
@@ -323,8 +324,8 @@ impl<E: Env> Taker<'_, E> {
         let (mut first, mut live) = (None, Vec::new());
         for _ in 0..VERSION_PAGES_MAX {
             let question =
-                Question::Versions(bucket, listed.key.clone(), u32::try_from(live.len()).unwrap_or(u32::MAX));
-            let Answer::Versions(rest, count, page) = ask(self.node, self.peer, question).await? else {
+                TaskRequest::Versions(bucket, listed.key.clone(), u32::try_from(live.len()).unwrap_or(u32::MAX));
+            let TaskResponse::Versions(rest, count, page) = ask(self.node, self.peer, question).await? else {
                 return Err(WRONG_ANSWER);
             };
             // Under one context versions can only become fewer.
@@ -348,7 +349,7 @@ impl<E: Env> Taker<'_, E> {
         asked: PartitionRecord,
     ) -> Result<(), Refusal> {
         let (node, key) = (self.node, StorageKey::new(partition, bucket, &listed.key));
-        let accepted = if listed.has_chain { latest(node, &key)?.paxos.accepted_at() } else { Ballot::ZERO };
+        let accepted = if listed.has_paxos_state { latest(node, &key)?.paxos.accepted_at() } else { Ballot::ZERO };
         let _layout_stays = node.placement.map();
         let fetched = Fetched { reply, accepted, asked, now: node.partition(part).ok_or(Refusal::Stranger)? };
         let Some(request) = self.comparison.take(&key, fetched) else { return Ok(()) };
@@ -394,7 +395,7 @@ pub(crate) async fn keys(
     let limit = if with_versions { PAGE_WITH_VERSIONS } else { PAGE };
     let pick = move |key: &[u8], record: KeyRecord| {
         let listed = Listed::new(key, &record);
-        let comes_along = with_versions && !listed.has_chain && record.eventual.bytes() <= limit.bytes;
+        let comes_along = with_versions && !listed.has_paxos_state && record.eventual.bytes() <= limit.bytes;
         let versions = comes_along.then_some(record.eventual);
         let bytes = key.len() + versions.as_ref().map_or(0, Siblings::bytes);
         Some(((offered(listed, role), versions), bytes))
@@ -413,7 +414,7 @@ pub(crate) async fn versions(
     bucket: BucketId,
     key: &[u8],
     after: u32,
-) -> Result<Answer, Refusal> {
+) -> Result<TaskResponse, Refusal> {
     let served = replica::serve(node, &node.locate(bucket, key), &ReplicaRequest::Read { strict: None }, true);
     let siblings = match served.reply {
         ReplicaReply::State { siblings } | ReplicaReply::Undecided { siblings } => siblings,
@@ -429,7 +430,7 @@ pub(crate) async fn versions(
         bytes <= STATE_BYTES_MAX
     });
     let page = page.map(|(dot, version)| (dot, version.clone())).collect();
-    Ok(Answer::Versions(siblings.without_versions(), siblings.live_count() as u64, page))
+    Ok(TaskResponse::Versions(siblings.without_versions(), siblings.live_count() as u64, page))
 }
 
 /// A node, perhaps this one, says what it has taken.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use quorate_anti_entropy::tombstones::{PartId, Purge, Purged, Purging, Retired, ends_chains, to_end};
+use quorate_anti_entropy::tombstones::{PartId, Purge, Purged, Purging, Retired, ends_registers, to_end};
 use quorate_anti_entropy::{MerkleTrees, Part};
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::layout::Placed;
@@ -18,7 +18,7 @@ use quorate_ring::{NodeId, PreferenceList};
 use super::sync::ask_sums;
 use crate::coordinator::request::Request;
 use crate::env::{Disk, Event, PageLimit, Walk};
-use crate::message::{Answer, PurgedKeys, Question, RETIRED_MAX};
+use crate::message::{PurgedKeys, RETIRED_MAX, TaskRequest, TaskResponse};
 use crate::replica::sum;
 use crate::replica::undecided::FINISH_MICROS;
 use crate::task::{AT_ONCE_MAX, Interrupted, Throttle, WRONG_ANSWER, ask, rest};
@@ -47,7 +47,7 @@ pub(crate) struct Purger {
 impl Purger {
     /// Of a process that starts now.
     pub(crate) fn new(node: &Node<impl Env>) -> Self {
-        Self { ends_from: node.now().after(node.settings.timing.end_chains_after), ..Self::default() }
+        Self { ends_from: node.now().after(node.settings.timing.end_registers_after), ..Self::default() }
     }
 
     /// One round. What is left one interval after it `began` is for the next one, which begins there.
@@ -92,7 +92,7 @@ impl Purger {
             let gone = move |key: &[u8], record: KeyRecord| Gone::of(part, key, &record, now_ms, options);
             let page = crate::task::walk(node, walk.clone(), gone).await?;
             walk.after = page.entries.last().map(|gone| Bytes::copy_from_slice(gone.key.key()));
-            if node.now() >= self.ends_from && ends_chains(&placed.homes, &node.down(&placed.homes), node.me()) {
+            if node.now() >= self.ends_from && ends_registers(&placed.homes, &node.down(&placed.homes), node.me()) {
                 end_chains(node, &page.entries).await;
             }
             let keys = seen_by_all(node, part.0, &placed.homes, page.entries).await?;
@@ -182,15 +182,15 @@ async fn seen_by_all(
         let keys: Vec<_> =
             open.iter().map(|(key, purging)| (Bytes::copy_from_slice(key.key()), purging.deleted().clone())).collect();
         let answer = if home == node.me() {
-            Answer::Retire(retire(node, bucket, &keys).await?)
+            TaskResponse::Retire(retire(node, bucket, &keys).await?)
         } else {
-            match ask(node, home, Question::Retire(bucket, keys)).await {
+            match ask(node, home, TaskRequest::Retire(bucket, keys)).await {
                 // Another home may have purged the keys already, which is enough.
                 Err(Interrupted::Refused(_)) => continue,
                 answer => answer?,
             }
         };
-        let Answer::Retire(answers) = answer else { return Err(WRONG_ANSWER) };
+        let TaskResponse::Retire(answers) = answer else { return Err(WRONG_ANSWER) };
         open.into_iter().zip(answers).for_each(|((_, purging), answer)| purging.hear(home, answer));
     }
     purging.retain(|(_, purging)| purging.is_seen_by_all());
@@ -268,7 +268,7 @@ pub(crate) fn remembered(node: &Node<impl Env>) -> Result<PurgedKeys, Refusal> {
 /// Takes over which deleted keys a peer remembers, before any of its records: what was deleted there must not come back
 /// here.
 pub(crate) async fn take_remembered(node: &Node<impl Env>, peer: NodeId) -> Result<(), Interrupted> {
-    let Answer::Purged(PurgedKeys { past, parts }) = ask(node, peer, Question::Purged).await? else {
+    let TaskResponse::Purged(PurgedKeys { past, parts }) = ask(node, peer, TaskRequest::Purged).await? else {
         return Err(WRONG_ANSWER);
     };
     let mut theirs = Purged::default();

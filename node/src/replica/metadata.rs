@@ -136,7 +136,7 @@ pub struct Blocks {
 
 /// The running node's record: where numbers are drawn from.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct Metadata {
     /// As last written.
     record: NodeRecord,
     blocks: Blocks,
@@ -149,8 +149,8 @@ pub struct Ledger {
     promise_floor: Ballot,
 }
 
-impl Ledger {
-    /// Counts a start of the process that finds `last`. What [`Ledger::record`] says then must be synced before
+impl Metadata {
+    /// Counts a start of the process that finds `last`. What [`Metadata::record`] says then must be synced before
     /// anything else happens.
     #[must_use]
     pub fn start(last: &NodeRecord, blocks: Blocks) -> Self {
@@ -264,9 +264,9 @@ mod tests {
 
     #[test]
     fn epochs_are_reserved_ahead_of_need_and_given_out_only_when_that_is_durable() {
-        let mut ledger = Ledger::start(&NodeRecord::default(), BLOCKS);
+        let mut ledger = Metadata::start(&NodeRecord::default(), BLOCKS);
         let mut written = Vec::new();
-        let mut draw = |ledger: &mut Ledger| {
+        let mut draw = |ledger: &mut Metadata| {
             let write = |record: &NodeRecord| {
                 written.push(record.reserved());
                 Ok::<_, Infallible>(())
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn a_disk_that_takes_nothing_is_felt_when_the_last_epoch_is_used_up() {
-        let mut ledger = Ledger::start(&NodeRecord::default(), BLOCKS);
+        let mut ledger = Metadata::start(&NodeRecord::default(), BLOCKS);
         let drawn = [(); 5].map(|()| ledger.key_epoch(|_| Err("full")));
         assert_eq!(drawn[3..], [Ok(Some(KeyEpoch(4))), Err("full")]);
     }

@@ -10,13 +10,13 @@ use quorate_ring::NodeId;
 use super::scan;
 use crate::admission::quota;
 use crate::env::Event;
-use crate::message::{Answer, Calls, Question, ReplicaCall};
+use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
 use crate::reconfiguration::{layout, upgrade};
 use crate::repair::{sync, tombstones};
 use crate::replica::acknowledgement::until_durable;
 use crate::replica::{Served, brought};
 use crate::task::Throttle;
-use crate::transaction::recovery;
+use crate::transaction::coordinator;
 use crate::{Env, Node, replica};
 
 /// Requests of clients that are served in a row before others have a turn.
@@ -36,36 +36,38 @@ pub async fn hear(node: &Node<impl Env>, peer: NodeId, layout: &Arc<Layout>) -> 
 }
 
 /// Answers what a task of another node asks.
-pub async fn answer(node: &Node<impl Env>, from: NodeId, question: Question) -> Answer {
+pub async fn answer(node: &Node<impl Env>, from: NodeId, question: TaskRequest) -> TaskResponse {
     let answer = match question {
-        Question::Ping => Ok(Answer::Done),
-        Question::Replica(Calls(calls)) => Ok(Answer::Replica(replica(node, &calls, true).await)),
-        Question::Range(request) => scan::held(node, request).await.map(Answer::Range),
-        Question::Sums(parts) => sync::sums(node, from, &parts).map(Answer::Sums),
-        Question::Keys(request) => sync::keys(node, request).await.map(Answer::Keys),
-        Question::Versions(bucket, key, after) => sync::versions(node, bucket, &key, after).await,
-        Question::Purged => tombstones::remembered(node).map(Answer::Purged),
-        Question::Retire(bucket, keys) => tombstones::retire(node, bucket, &keys).await.map(Answer::Retire),
-        Question::Usage(buckets) => Ok(Answer::Usage(quota::held(node, &buckets))),
-        Question::Taken(taken) => {
+        TaskRequest::Ping => Ok(TaskResponse::Done),
+        TaskRequest::Replica(Calls(calls)) => Ok(TaskResponse::Replica(replica(node, &calls, true).await)),
+        TaskRequest::Range(request) => scan::held(node, request).await.map(TaskResponse::Range),
+        TaskRequest::Sums(parts) => sync::sums(node, from, &parts).map(TaskResponse::Sums),
+        TaskRequest::Keys(request) => sync::keys(node, request).await.map(TaskResponse::Keys),
+        TaskRequest::Versions(bucket, key, after) => sync::versions(node, bucket, &key, after).await,
+        TaskRequest::Purged => tombstones::remembered(node).map(TaskResponse::Purged),
+        TaskRequest::Retire(bucket, keys) => tombstones::retire(node, bucket, &keys).await.map(TaskResponse::Retire),
+        TaskRequest::Usage(buckets) => Ok(TaskResponse::Usage(quota::held(node, &buckets))),
+        TaskRequest::Taken(taken) => {
             sync::note_taken(node, from, &taken);
-            Ok(Answer::Done)
+            Ok(TaskResponse::Done)
         }
-        Question::Propose(proposal) => Ok(Answer::Proposed(Box::new(recovery::propose(node, *proposal).await))),
-        Question::Finished(ids) => {
+        TaskRequest::Propose(proposal) => {
+            Ok(TaskResponse::Proposed(Box::new(coordinator::propose(node, *proposal).await)))
+        }
+        TaskRequest::Finished(ids) => {
             node.finished(&ids);
-            Ok(Answer::Done)
+            Ok(TaskResponse::Done)
         }
-        Question::Store(layout) => layout::store_ahead(node, &layout).await.map(|()| Answer::Done),
-        Question::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| Answer::Done),
-        Question::Reached => Ok(Answer::Reached(crate::reconfiguration::reachability::reached_by(node))),
-        Question::Stopping(run) => {
+        TaskRequest::Store(layout) => layout::store_ahead(node, &layout).await.map(|()| TaskResponse::Done),
+        TaskRequest::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| TaskResponse::Done),
+        TaskRequest::Reached => Ok(TaskResponse::Reached(crate::reconfiguration::reachability::reached_by(node))),
+        TaskRequest::Stopping(run) => {
             node.peers.get(from).inspect(|peer| _ = peer.update(|detector| detector.stopping(run)));
             node.env.observe(Event::PeerStopping(from));
-            Ok(Answer::Done)
+            Ok(TaskResponse::Done)
         }
     };
-    answer.unwrap_or_else(Answer::Refused)
+    answer.unwrap_or_else(TaskResponse::Refused)
 }
 
 /// Serves the requests of one message, and waits until the replies may leave. What comes from a task (`is_background`)

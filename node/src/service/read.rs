@@ -11,7 +11,7 @@ use quorate_protocol::{BucketId, Context, Level, Siblings};
 
 use super::{bucket, deadline, locate, open};
 use crate::admission::in_flight::{admit, reserve};
-use crate::coordinator::request::{Good, Request, What};
+use crate::coordinator::request::{Operation, Request, Response};
 use crate::env::{Ending, Event, Op};
 use crate::message::{RangeRequest, ReplicaCall};
 use crate::service::peer;
@@ -38,15 +38,15 @@ pub async fn read_observed(
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
     let (level, deadline) = (request.level.unwrap_or(key.bucket().level), deadline(node, begun, request.micros_left));
     let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.turns.reading());
-    let request = Request { key: key.clone(), level, deadline, what: What::Read { seen: seen.clone() } };
+    let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
     permit.turn = super::queue_if_large(node, &request).await?;
     let answer = coordinator::run(node, request, permit).await;
     let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });
     node.env.observe(Event::Answered(Op::Get, level, begun, Ending::of(&answer)));
     let (siblings, token, receipt) = match answer? {
-        Good::Read(answer) => (answer.siblings, None, answer.receipt),
-        Good::State { state, receipt } => (state.siblings.clone(), Some(state.token()), receipt),
-        Good::Written(_) | Good::Decided(_) => unreachable!("a read finds something"),
+        Response::Read(answer) => (answer.siblings, None, answer.receipt),
+        Response::State { state, receipt } => (state.siblings.clone(), Some(state.token()), receipt),
+        Response::Written(_) | Response::Decided(_) => unreachable!("a read finds something"),
     };
     if siblings.bytes() > ANSWER_BYTES_MAX {
         let reason = Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX);

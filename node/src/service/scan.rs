@@ -11,9 +11,9 @@ use quorate_protocol::replica::Refusal;
 use quorate_protocol::{Context, Level, Tick};
 use quorate_ring::NodeId;
 
-use crate::coordinator::request::{Request, What};
+use crate::coordinator::request::{Operation, Request};
 use crate::env::Disk;
-use crate::message::{Answer, NoAnswer, Question, RangeRequest};
+use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::service::scan::page::{
     Found, HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, PATIENCE, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan,
     has_moved, may_list,
@@ -117,8 +117,8 @@ async fn carry_out(
             ScanInput::Held(question, Box::pin(ask(node, to, request, deadline)).await)
         }
         ScanEffect::Read(key) => {
-            let what = What::Read { seen: Context::empty() };
-            let read = Request { key: node.locate(request.bucket, &key), level, deadline, what };
+            let operation = Operation::Read { seen: Context::empty() };
+            let read = Request { key: node.locate(request.bucket, &key), level, deadline, operation };
             let mut found = coordinator::run_own(node, read).await.map(Found::by);
             if let (Ok(found), false) = (&mut found, request.with_values) {
                 found.siblings = found.siblings.outline();
@@ -142,9 +142,9 @@ async fn ask(
     if to == node.me() {
         return held(node, request).await.map_err(ReplicaStatus::Refused);
     }
-    match node.env.ask(to, Question::Range(request), deadline.since(node.now())).await {
-        Ok(Answer::Range(page)) => Ok(page),
-        Ok(Answer::Refused(refusal)) => Err(ReplicaStatus::Refused(refusal)),
+    match node.env.ask(to, TaskRequest::Range(request), deadline.since(node.now())).await {
+        Ok(TaskResponse::Range(page)) => Ok(page),
+        Ok(TaskResponse::Refused(refusal)) => Err(ReplicaStatus::Refused(refusal)),
         Ok(_) => Err(ReplicaStatus::Refused(Refusal::Malformed)),
         Err(NoAnswer::TimedOut) => Err(ReplicaStatus::TimedOut),
         Err(NoAnswer::Overloaded) => Err(ReplicaStatus::Refused(Refusal::Overloaded)),

@@ -17,7 +17,7 @@ use crate::admission::memory::PROPOSER_BYTES;
 use crate::coordinator::request::Takes;
 use crate::env::{Ending, Event, Op};
 use crate::transaction::commit::{Commit, KeyAnswer, Resolution};
-use crate::transaction::recovery;
+use crate::transaction::coordinator;
 use crate::{Env, Node};
 
 /// Memory that is set aside for each key whose values are read, up to what a transaction may read.
@@ -52,7 +52,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let admit =
             |KeyPart { key, part, ttl_ms }| Ok(Takes::of(&*bucket(node, key.bucket)?).admit(part, ttl_ms, now_ms)?);
         let parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
-        recovery::check(node, id, &keys, &parts)?;
+        coordinator::check(node, id, &keys, &parts)?;
         let only_reads = parts.iter().all(|part| part.update.is_none());
         let reads = parts.iter().filter(|part| only_reads || part.is_get()).count();
         let names: usize = keys.iter().map(|name| name.key.len()).sum();
@@ -91,7 +91,7 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
             Resolution::Aborted(why) => CommitReply::Aborted(why),
         }));
     };
-    recovery::commit(node, &checked.commit, checked.deadline, checked.until_written, reply).await;
+    coordinator::commit(node, &checked.commit, checked.deadline, checked.until_written, reply).await;
 }
 
 /// Says what became of a transaction, and ends it if that was open.
@@ -101,5 +101,5 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
 pub async fn settle(node: &Node<impl Env>, request: SettleRequest) -> Result<OutcomeReply, Failure> {
     let (_permit, SettleRequest { id, keys, micros_left }) = (admit(node)?, request);
     keys.iter().try_for_each(|key| bucket(node, key.bucket).map(drop))?;
-    recovery::outcome(node, (id, &keys), deadline(node, node.now(), micros_left)).await
+    coordinator::outcome(node, (id, &keys), deadline(node, node.now(), micros_left)).await
 }

@@ -14,8 +14,9 @@ use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, SealedContex
 
 use super::{deadline, locate, open};
 use crate::admission::in_flight::{Permit, admit};
-use crate::coordinator::request::{Extras, Good, Request, Takes, What};
-use crate::coordinator::{Forward, Origin, unanswered};
+use crate::coordinator::forwarding::unanswered;
+use crate::coordinator::request::{Extras, Operation, Request, Response, Takes};
+use crate::coordinator::{Forward, Origin};
 use crate::env::{Ending, Event, Op};
 use crate::{Env, Node, coordinator};
 
@@ -122,7 +123,9 @@ pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<O
     let (op, permit) = (request.op, admit(node)?);
     let (key, deadline) =
         (locate(node, request.bucket, &request.key)?, deadline(node, node.now(), request.micros_left));
-    let state = coordinator::run(node, Request::look(key.clone(), deadline), Permit::default()).await?.into_state();
+    let state = coordinator::run(node, Request::linearizable_read(key.clone(), deadline), Permit::default())
+        .await?
+        .into_state();
     let found = OutcomeReply::found(&state, &op, &node.confirmed());
     if !request.settle || !found.can_be_settled() {
         return Ok(found);
@@ -130,9 +133,9 @@ pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<O
     if node.options().has(Defect::SettledByLooking) {
         return Ok(OutcomeReply::NotApplied(quorate_protocol::api::outcome::NotAppliedWhy::Settled));
     }
-    let (what, permit) =
-        (What::Change { op, attempt: Attempt(1), change: Change::Settle }, permit.with_memory(node, 0)?);
-    let done = coordinator::run(node, Request { key, level: Level::Linearizable, deadline, what }, permit).await;
+    let (operation, permit) =
+        (Operation::Change { op, attempt: Attempt(1), change: Change::Settle }, permit.with_memory(node, 0)?);
+    let done = coordinator::run(node, Request { key, level: Level::Linearizable, deadline, operation }, permit).await;
     let done = done.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?.into_done();
     OutcomeReply::settled(&done, &op).map_err(|reason| Failure { replicas: done.receipt.replicas, ..reason.into() })
 }
@@ -185,12 +188,12 @@ fn check_write<E: Env>(node: &Node<E>, request: &WriteRequest) -> Result<Checked
             WriteContext::Blind => Seen::Blind,
             WriteContext::Concurrent => Seen::Nothing,
         };
-        let what = match request.edit.as_deref().cloned() {
-            Some(Edit { command, age_ms }) => What::Edit { op, attempt, begin_by, command, age_ms },
-            None => What::Write { op, attempt, begin_by, seen, body: request.body.clone() },
+        let operation = match request.edit.as_deref().cloned() {
+            Some(Edit { command, age_ms }) => Operation::Edit { op, attempt, begin_by, command, age_ms },
+            None => Operation::Write { op, attempt, begin_by, seen, body: request.body.clone() },
         };
         let level = request.level.unwrap_or(key.bucket().level);
-        check(node, permit, (key, level, what), Extras { ttl_ms, fence }, request.session.as_ref(), micros_left)
+        check(node, permit, (key, level, operation), Extras { ttl_ms, fence }, request.session.as_ref(), micros_left)
     };
     check().map_err(|failure| failure.of(attempt))
 }
@@ -199,7 +202,8 @@ fn check_change<E: Env>(node: &Node<E>, request: ChangeRequest) -> Result<Checke
     let ChangeRequest { bucket, key, change, ttl_ms, fence, op, attempt, session, micros_left, confirmed } = request;
     let check = || {
         let permit = admit_confirming(node, op, confirmed)?;
-        let asked = (locate(node, bucket, &key)?, Level::Linearizable, What::of_client(&key, op, attempt, change)?);
+        let asked =
+            (locate(node, bucket, &key)?, Level::Linearizable, Operation::of_client(&key, op, attempt, change)?);
         check(node, permit, asked, Extras { ttl_ms, fence }, session.as_ref(), micros_left)
     };
     check().map_err(|failure| failure.of(attempt))
@@ -217,35 +221,35 @@ fn admit_confirming<E: Env>(node: &Node<E>, op: OpId, confirmed: Option<Confirma
 fn check<E: Env>(
     node: &Node<E>,
     permit: Permit,
-    (key, level, what): (Key, Level, What),
+    (key, level, operation): (Key, Level, Operation),
     extras: Extras,
     session: Option<&SealedContext>,
     micros_left: u64,
 ) -> Result<Checked, Failure> {
     let (begun, session) = (node.now(), session.map(|sealed| open(node, &key, sealed)).transpose()?);
-    let op = match &what {
-        What::Write { body, .. } | What::Change { change: Change::Write(body), .. } => {
+    let op = match &operation {
+        Operation::Write { body, .. } | Operation::Change { change: Change::Write(body), .. } => {
             if matches!(body, Body::Tombstone) { Op::Delete } else { Op::Put }
         }
-        What::Change { change: Change::Cas { .. }, .. } => Op::Cas,
+        Operation::Change { change: Change::Cas { .. }, .. } => Op::Cas,
         _ => Op::Modify,
     };
-    let attempt = what.attempt();
+    let attempt = operation.attempt();
     let refused = |failure: Failure| {
         let failure = failure.of(attempt);
         node.env.observe(Event::Answered(op, level, begun, Ending::Failed(&failure)));
         failure
     };
-    let what = what.admit(level, extras, Takes::of(key.bucket()), || node.latest_ms());
-    let what = what.map_err(|reason| refused(reason.into()))?;
-    let permit = permit.with_memory(node, what.values().map(|value| value.len()).sum()).map_err(refused)?;
-    let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), what };
+    let operation = operation.admit(level, extras, Takes::of(key.bucket()), || node.latest_ms());
+    let operation = operation.map_err(|reason| refused(reason.into()))?;
+    let permit = permit.with_memory(node, operation.values().map(|value| value.len()).sum()).map_err(refused)?;
+    let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), operation };
     Ok(Checked { request, permit, pending: Pending { key, session, op, level, begun } })
 }
 
 impl Pending {
-    fn written(&mut self, node: &Node<impl Env>, good: Good) -> Answer {
-        if let Good::Written(written) = good {
+    fn written(&mut self, node: &Node<impl Env>, good: Response) -> Answer {
+        if let Response::Written(written) = good {
             let (context, session) = self.seal(node, &written.context);
             let (dot, result, receipt) = (Some(written.dot), written.result, written.receipt);
             return Ok(WriteReply { dot, context, session, result, token: None, receipt });

@@ -20,18 +20,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use quorate_protocol::api::failure::{Excess, Failure, Outcome, Reason};
 use quorate_protocol::api::message::Aborted;
 use quorate_protocol::api::outcome::{NotAppliedWhy, OutcomeReply, UnknownWhy};
 use quorate_protocol::limits::{TRANSACTION_READ_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_protocol::paxos::operation::{Decision, Done};
-use quorate_protocol::paxos::{Change, Expect, Function, PaxosState, Token};
+use quorate_protocol::paxos::{Change, Expect, PaxosState, Token};
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::transaction::log::{LogChange, Tail};
 use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
-use quorate_protocol::{Attempt, Body, Defect, OpId, Options, Siblings};
+use quorate_protocol::{Attempt, Defect, OpId, Options, Siblings};
 use serde::{Deserialize, Serialize};
 
 /// How often a transaction that changes nothing looks at its keys before it holds them.
@@ -44,11 +43,16 @@ const LOOKED_MS: u64 = 200;
 const KEYS_AT_ONCE: usize = 32;
 
 /// The chains of all keys.
-pub trait Chains {
+pub trait Registers {
     /// How to behave.
     fn options(&self) -> Options;
     /// Has a key decide a change, and tries again until the time for this step is up. [`Change::Identity`] is a read.
-    fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> impl Future<Output = Result<Said, Failure>>;
+    fn change(
+        &self,
+        key: &KeyName,
+        id: Option<OpId>,
+        change: Change,
+    ) -> impl Future<Output = Result<KeyResponse, Failure>>;
     /// Whether the key's bucket holds as much as its quota allows, or all users do who may write the key.
     fn is_full(&self, _: &KeyName) -> bool {
         false
@@ -59,7 +63,7 @@ pub trait Chains {
 
 /// What a key has decided.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Said {
+pub struct KeyResponse {
     /// The decision.
     pub decision: Decision,
     /// The key's versions, if they were asked for.
@@ -68,7 +72,7 @@ pub struct Said {
     pub was_sent: bool,
 }
 
-impl Said {
+impl KeyResponse {
     /// What a read has found.
     #[must_use]
     pub fn found(state: PaxosState) -> Self {
@@ -123,14 +127,14 @@ pub struct KeyAnswer {
 }
 
 /// What the keys of a transaction have said so far, in their order.
-struct Count(Vec<Option<Result<Said, Failure>>>);
+struct Count(Vec<Option<Result<KeyResponse, Failure>>>);
 
 impl Count {
     /// Asks the keys, until the outcome is known and, if it is a commit, all have answered. It drops the values that
     /// are more than a transaction may read.
-    async fn of(chains: &impl Chains, id: OpId, keys: &[KeyName], change: impl Fn(usize) -> Change) -> Self {
+    async fn of(registers: &impl Registers, id: OpId, keys: &[KeyName], change: impl Fn(usize) -> Change) -> Self {
         let ask = |(place, key)| {
-            let said = chains.change(key, Some(id), change(place));
+            let said = registers.change(key, Some(id), change(place));
             async move { (place, said.await) }
         };
         let asked: Vec<_> = keys.iter().enumerate().map(ask).collect();
@@ -138,7 +142,7 @@ impl Count {
         let mut count = Self(vec![None; keys.len()]);
         let mut bytes = 0;
         while let Some((place, mut said)) = asked.next().await {
-            if let Ok(Said { siblings, .. }) = &mut said {
+            if let Ok(KeyResponse { siblings, .. }) = &mut said {
                 bytes += siblings.as_ref().map_or(0, value_bytes);
                 siblings.take_if(|_| bytes > TRANSACTION_READ_BYTES_MAX);
             }
@@ -159,7 +163,7 @@ impl Count {
     }
 
     fn has_values(&self, place: usize) -> bool {
-        matches!(self.0[place], Some(Ok(Said { siblings: Some(_), .. })))
+        matches!(self.0[place], Some(Ok(KeyResponse { siblings: Some(_), .. })))
     }
 
     /// The transaction, as a key that it holds knows it.
@@ -191,7 +195,7 @@ impl Count {
     fn failure(&self) -> Failure {
         let failures = self.0.iter().flatten().filter_map(|said| match said {
             Err(failure) => Some(failure.clone()),
-            Ok(Said { decision, was_sent, .. }) => {
+            Ok(KeyResponse { decision, was_sent, .. }) => {
                 let outcome = if *was_sent { Outcome::Unknown } else { Outcome::NotApplied };
                 Some(Failure { outcome, ..Failure::refused(decision.refusal()?) })
             }
@@ -214,7 +218,7 @@ fn value_bytes(siblings: &Siblings) -> usize {
         + siblings.collection_bytes()
 }
 
-fn is_applied(decision: &Decision) -> bool {
+pub(crate) fn is_applied(decision: &Decision) -> bool {
     matches!(decision, Decision::Applied { .. })
 }
 
@@ -232,24 +236,24 @@ impl Rest {
     pub const NOTHING: Self = Self(None);
 
     /// Tells the keys the outcome, or finds it out first.
-    pub async fn finish(self, chains: &impl Chains) {
+    pub async fn finish(self, registers: &impl Registers) {
         match self.0 {
-            Some((transaction, Some(is_committed))) => tell(chains, &transaction, is_committed).await,
-            Some((transaction, None)) => settle(chains, &transaction).await,
+            Some((transaction, Some(is_committed))) => tell(registers, &transaction, is_committed).await,
+            Some((transaction, None)) => settle(registers, &transaction).await,
             None => {}
         }
     }
 }
 
 /// Commits a transaction, or finds out what became of it.
-pub async fn commit(chains: &impl Chains, commit: &Commit) -> (Result<Resolution, Failure>, Rest) {
+pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Resolution, Failure>, Rest) {
     let Commit { transaction, parts, attempt } = commit;
-    let (options, only_reads) = (chains.options(), parts.iter().all(|part| part.update.is_none()));
+    let (options, only_reads) = (registers.options(), parts.iter().all(|part| part.update.is_none()));
     // One that has been tried under another name for a while has looked in vain already.
     let has_looked = parts.len() > 1 && transaction.id.issued_ms.saturating_sub(transaction.since_ms) > LOOKED_MS;
     if only_reads
         && !has_looked
-        && let Some(resolution) = snapshot(chains, commit).await.transpose()
+        && let Some(resolution) = snapshot(registers, commit).await.transpose()
     {
         return (resolution, Rest::NOTHING);
     }
@@ -257,12 +261,12 @@ pub async fn commit(chains: &impl Chains, commit: &Commit) -> (Result<Resolution
     let gets = || parts.iter().enumerate().filter(|(_, part)| part.is_get()).map(|(place, _)| place);
     if !only_reads && !attempt.is_retry() && gets().count() > TRANSACTION_READ_BYTES_MAX / VALUE_BYTES_MAX {
         let keys: Vec<_> = gets().map(|place| transaction.keys[place].clone()).collect();
-        if let Err(failure) = look(chains, &keys).await {
+        if let Err(failure) = look(registers, &keys).await {
             return (Err(Failure { outcome: Outcome::NotApplied, ..failure }), Rest::NOTHING);
         }
     }
     let vote = |place: usize| Change::Vote(Arc::clone(transaction), parts[place].clone());
-    let count = Count::of(chains, transaction.id, &transaction.keys, vote).await;
+    let count = Count::of(registers, transaction.id, &transaction.keys, vote).await;
     if count.has(|decision| matches!(decision, Decision::Voted { to, .. } if to.keys != transaction.keys)) {
         return (Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::OtherKeys) }), Rest::NOTHING);
     }
@@ -291,7 +295,7 @@ pub async fn commit(chains: &impl Chains, commit: &Commit) -> (Result<Resolution
 
 /// Reads the keys of a transaction that changes nothing, without holding them. None if they keep changing.
 async fn snapshot(
-    chains: &impl Chains,
+    registers: &impl Registers,
     Commit { transaction, parts, .. }: &Commit,
 ) -> Result<Option<Resolution>, Failure> {
     // A version that the client names was there before it asked: that is as good as a first look.
@@ -299,14 +303,14 @@ async fn snapshot(
     let is_enough = parts.len() == 1 || parts.iter().all(|part| named(part).is_some());
     let mut before = None;
     for _ in 0..LOOKS_MAX {
-        let found = look(chains, &transaction.keys).await?;
+        let found = look(registers, &transaction.keys).await?;
         let is_broken = |(part, state): (&Part, &PaxosState)| part.expect.as_ref().is_some_and(|it| !state.meets(it));
         if let Some(place) = parts.iter().zip(&found).position(is_broken) {
             return Ok(Some(Resolution::Aborted(Aborted::Conflict(place))));
         }
         // A chain may begin without a change of the key.
         let tokens: Vec<_> = found.iter().map(|state| (state.seq > 0).then(|| state.token())).collect();
-        if is_enough || before.as_ref() == Some(&tokens) || chains.options().has(Defect::SnapshotReadOnce) {
+        if is_enough || before.as_ref() == Some(&tokens) || registers.options().has(Defect::SnapshotReadOnce) {
             let answer = |(part, state): (&Part, PaxosState)| {
                 Some(KeyAnswer {
                     token: state.token(),
@@ -322,8 +326,8 @@ async fn snapshot(
 }
 
 /// The versions of some keys, each read by itself.
-async fn look(chains: &impl Chains, keys: &[KeyName]) -> Result<Vec<PaxosState>, Failure> {
-    let looks: Vec<_> = keys.iter().map(|key| read(chains, key)).collect();
+async fn look(registers: &impl Registers, keys: &[KeyName]) -> Result<Vec<PaxosState>, Failure> {
+    let looks: Vec<_> = keys.iter().map(|key| read(registers, key)).collect();
     let (mut found, mut bytes) = (stream::iter(looks).buffered(KEYS_AT_ONCE), 0);
     let mut states = Vec::with_capacity(keys.len());
     while let Some(state) = found.try_next().await? {
@@ -337,31 +341,33 @@ async fn look(chains: &impl Chains, keys: &[KeyName]) -> Result<Vec<PaxosState>,
 }
 
 /// The version and the values of a key.
-async fn read(chains: &impl Chains, key: &KeyName) -> Result<PaxosState, Failure> {
-    let found = chains.change(key, None, Change::Identity).await?.answer();
+pub(crate) async fn read(registers: &impl Registers, key: &KeyName) -> Result<PaxosState, Failure> {
+    let found = registers.change(key, None, Change::Identity).await?.answer();
     let KeyAnswer { token, siblings, .. } =
         found.ok_or(Failure::refused(Reason::Refused { refusal: Refusal::Malformed }))?;
     Ok(PaxosState { inc: token.inc, seq: token.seq, siblings: siblings.unwrap_or_default(), ..PaxosState::default() })
 }
 
 /// Ends a transaction to which some key has voted yes. If too few replicas answer, it stays as it is.
-pub async fn settle(chains: &impl Chains, transaction: &Transaction) {
-    if chains.options().has(Defect::AbortedByTimeout) {
-        return tell(chains, transaction, false).await;
+pub async fn settle(registers: &impl Registers, transaction: &Transaction) {
+    if registers.options().has(Defect::AbortedByTimeout) {
+        return tell(registers, transaction, false).await;
     }
-    if let Some(is_committed) = Count::of(chains, transaction.id, &transaction.keys, |_| Change::Poll).await.outcome() {
-        tell(chains, transaction, is_committed).await;
+    if let Some(is_committed) =
+        Count::of(registers, transaction.id, &transaction.keys, |_| Change::Poll).await.outcome()
+    {
+        tell(registers, transaction, is_committed).await;
     }
 }
 
-async fn tell(chains: &impl Chains, transaction: &Transaction, is_committed: bool) {
-    let tell = |key| chains.change(key, Some(transaction.id), Change::Outcome { is_committed });
+async fn tell(registers: &impl Registers, transaction: &Transaction, is_committed: bool) {
+    let tell = |key| registers.change(key, Some(transaction.id), Change::Outcome { is_committed });
     let mut all_know = true;
     for keys in transaction.keys.chunks(KEYS_AT_ONCE) {
         all_know &= join_all(keys.iter().map(tell)).await.iter().all(Result::is_ok);
     }
     if all_know {
-        chains.finished(transaction);
+        registers.finished(transaction);
     }
 }
 
@@ -369,12 +375,12 @@ async fn tell(chains: &impl Chains, transaction: &Transaction, is_committed: boo
 ///
 /// # Errors
 /// Too few keys have answered.
-pub async fn outcome(chains: &impl Chains, id: OpId, keys: &[KeyName]) -> Result<OutcomeReply, Failure> {
-    let count = Count::of(chains, id, keys, |_| Change::Settle).await;
+pub async fn outcome(registers: &impl Registers, id: OpId, keys: &[KeyName]) -> Result<OutcomeReply, Failure> {
+    let count = Count::of(registers, id, keys, |_| Change::Settle).await;
     match count.holder() {
         // Keys that are not those of the transaction say no to anything.
         Some(holder) if holder.keys != keys => return Err(Failure::refused(Reason::OtherKeys)),
-        Some(holder) => Rest(Some((Arc::clone(holder), count.outcome()))).finish(chains).await,
+        Some(holder) => Rest(Some((Arc::clone(holder), count.outcome()))).finish(registers).await,
         None => {}
     }
     Ok(match count.aborted() {
@@ -385,41 +391,4 @@ pub async fn outcome(chains: &impl Chains, id: OpId, keys: &[KeyName]) -> Result
         None if count.has(is_forgotten) => OutcomeReply::Unknown(UnknownWhy::Forgotten),
         None => return Err(Failure { outcome: Outcome::NotApplied, ..count.failure() }),
     })
-}
-
-/// Copies the full chunks of a [log](quorate_protocol::transaction::log) and deletes some trimmed ones. True if it has copied any.
-///
-/// # Errors
-/// The rest is left to the next one who does this.
-pub async fn tidy_log(chains: &impl Chains, name: &KeyName) -> Result<bool, Failure> {
-    let (state, options) = (read(chains, name).await?, chains.options());
-    // A key with siblings takes no function, so its chunks would be copied again and again.
-    let [value] = &state.values().collect::<Vec<_>>()[..] else { return Ok(false) };
-    let Some(tail) = Tail::of(value) else { return Ok(false) };
-    // A writer can replace the tail before it is cut, and so have its entries stored again and again.
-    let chunks: Vec<_> = if chains.is_full(name) { Vec::new() } else { tail.full_chunks(options).collect() };
-    let (trimmed, len) = tail.trimmed_chunks(options);
-    let copied = chunks.last().map_or(tail.start, Tail::end);
-    let tidied = |copied| {
-        let change = LogChange::Tidied { id: tail.id, copied, deleted: trimmed.end };
-        chains.change(name, None, Change::Modify(Function::Log(change)))
-    };
-    if options.has(Defect::LogCutBeforeCopied) {
-        tidied(copied).await?;
-    }
-    let mut writes: Vec<_> = trimmed.clone().step_by(len).map(|start| (start, Body::Tombstone)).collect();
-    writes.extend(chunks.iter().map(|chunk| (chunk.start, Body::Value(chunk.value()))));
-    if writes.is_empty() {
-        return Ok(false);
-    }
-    let write = |(start, body)| {
-        let key = KeyName { key: tail.chunk_key(&name.key, start), ..name.clone() };
-        async move { chains.change(&key, None, Change::Write(body)).await }
-    };
-    try_join_all(writes.into_iter().map(write)).await?;
-    if options.has(Defect::LogCutByCount) {
-        let now = read(chains, name).await?.values().next().and_then(|value| Tail::of(&value)).unwrap_or_default();
-        return tidied(now.start + (copied - tail.start)).await.map(|_| false);
-    }
-    tidied(copied).await.map(|said| is_applied(&said.decision) && !chunks.is_empty())
 }

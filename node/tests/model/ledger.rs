@@ -52,13 +52,13 @@ pub(crate) struct Watched {
 
 /// Every proposal that left its proposer, and who has ever accepted it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Ledger {
+pub(crate) struct Metadata {
     /// The key's home replicas, by ring epoch from the first one on: they choose what is proposed at it.
     homes: Shared<Vec<PreferenceList>>,
     proposals: BTreeMap<Ballot, (Shared<PaxosState>, u8)>,
 }
 
-impl Ledger {
+impl Metadata {
     pub(crate) fn new(homes: PreferenceList) -> Self {
         Self { homes: Shared::new(vec![homes]), proposals: BTreeMap::new() }
     }

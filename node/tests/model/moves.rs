@@ -13,7 +13,7 @@ use quorate_node::repair::sync::scope::offered;
 use quorate_protocol::ids::Tick;
 use quorate_protocol::machine::{Moved, Outbox};
 use quorate_protocol::membership::layout::{Group, Layout, Placed};
-use quorate_protocol::membership::rebalance::{Rebalancer, begins_anew, role, takes};
+use quorate_protocol::membership::rebalance::{Rebalancer, must_wipe, role, takes};
 use quorate_protocol::quorum::route::{Route, route};
 use quorate_protocol::quorum::size::WriteQuorum;
 use quorate_protocol::replica::record::Role;
@@ -146,7 +146,7 @@ impl Move<'_> {
         let (before, epoch) = (self.world.placed(at).clone(), self.world.layout(at).epoch());
         self.world.acts_by[at] = layout;
         let placed = self.world.placed(at).clone();
-        if begins_anew(&before, &placed, node(at)) {
+        if must_wipe(&before, &placed, node(at)) {
             self.world.records[at] = Shared::new(KeyRecord::default());
         }
         if placed.since <= epoch {
@@ -197,7 +197,7 @@ impl Move<'_> {
             }
         }
         if self.world.placed(by).has_newcomers() && KeyCounts::of(&[], &self.world.records[by]).undecided > 0 {
-            is_whole &= self.take_answer(by, from, &Listed { has_chain: false, ..theirs }.request(epoch), epoch);
+            is_whole &= self.take_answer(by, from, &Listed { has_paxos_state: false, ..theirs }.request(epoch), epoch);
         }
         if is_whole {
             self.world.moves = Shared::new(self.world.moves_after(self.scenario, (node(by), node(from))));

@@ -40,7 +40,7 @@ use quorate_protocol::{Context, Defect, Dot, KeyEpoch, KeyRecord, Siblings};
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
 use crate::history::{Answer, Do, Event, is_linearizable};
-use crate::ledger::{Ledger, Rule, Watched, promise_rises};
+use crate::ledger::{Metadata, Rule, Watched, promise_rises};
 use crate::moves::{GROUP, first_layout, strict_epoch};
 use crate::register::Wish;
 use crate::replica::{Gone, act};
@@ -78,7 +78,7 @@ pub(crate) struct World {
     /// In the order of their ranks.
     pub(crate) network: Vec<Shared<Envelope>>,
     pub(crate) history: Vec<Option<Event>>,
-    pub(crate) ledger: Ledger,
+    pub(crate) ledger: Metadata,
     pub(crate) crashed: bool,
     /// Operations that had begun by then, one bit each; kept where records are removed.
     pub(crate) before_crash: u32,
@@ -206,7 +206,7 @@ impl World {
             operations: vec![idle; count],
             network: Vec::new(),
             history: vec![None; count],
-            ledger: Ledger::new(layout.of(GROUP).homes.clone()),
+            ledger: Metadata::new(layout.of(GROUP).homes.clone()),
             layouts: Shared::new(vec![layout]),
             crashed: false,
             before_crash: 0,
@@ -367,10 +367,10 @@ impl World {
 
     /// Takes to the disk what a request has changed there, unless memory is enough.
     fn keep(&mut self, at: usize, request: &ReplicaRequest) {
-        let is_of_chain = matches!(request, ReplicaRequest::Paxos { .. });
+        let is_written_by_paxos = matches!(request, ReplicaRequest::Paxos { .. });
         // The ceiling is what was promised at the time of the crash: the least that is safe.
         let ceiling = self.records[at].paxos.promised;
-        if !is_of_chain || Volatile::between(&self.stored[at], &self.records[at], ceiling).is_none() {
+        if !is_written_by_paxos || Volatile::between(&self.stored[at], &self.records[at], ceiling).is_none() {
             self.stored[at] = self.records[at].clone();
         }
     }

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use quorate_node::transaction::commit;
-use quorate_node::transaction::commit::{Chains, Commit, Resolution, Said};
+use quorate_node::transaction::commit::{Commit, KeyResponse, Registers, Resolution};
 use quorate_protocol::api::failure::{Failure, Outcome};
 use quorate_protocol::api::outcome::OutcomeReply;
 use quorate_protocol::paxos::operation::Decision;
@@ -72,7 +72,7 @@ pub(crate) struct Progress {
 }
 
 struct Replay<'a> {
-    answers: &'a BTreeMap<usize, Said>,
+    answers: &'a BTreeMap<usize, KeyResponse>,
     options: Options,
     progress: RefCell<Progress>,
 }
@@ -85,12 +85,17 @@ impl Drop for Awaited<'_, '_> {
     }
 }
 
-impl Chains for Replay<'_> {
+impl Registers for Replay<'_> {
     fn options(&self) -> Options {
         self.options
     }
 
-    fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> impl Future<Output = Result<Said, Failure>> {
+    fn change(
+        &self,
+        key: &KeyName,
+        id: Option<OpId>,
+        change: Change,
+    ) -> impl Future<Output = Result<KeyResponse, Failure>> {
         let mut progress = self.progress.borrow_mut();
         let awaited = Awaited(self, progress.steps.len());
         progress.steps.push((key.clone(), id, change));
@@ -135,7 +140,7 @@ pub(crate) fn commit(scenario: &Scenario, which: usize, attempt: Attempt) -> Com
 }
 
 /// Runs the job at a place as far as its answers take it.
-pub(crate) fn replay(scenario: &Scenario, place: usize, answers: &BTreeMap<usize, Said>) -> Progress {
+pub(crate) fn replay(scenario: &Scenario, place: usize, answers: &BTreeMap<usize, KeyResponse>) -> Progress {
     let replay = Replay { answers, options: scenario.options(), progress: RefCell::default() };
     let awaited = {
         let mut job = pin!(run(scenario, place, &replay));
@@ -147,20 +152,20 @@ pub(crate) fn replay(scenario: &Scenario, place: usize, answers: &BTreeMap<usize
     Progress { awaited, ..replay.progress.into_inner() }
 }
 
-async fn run(scenario: &Scenario, place: usize, chains: &Replay<'_>) {
+async fn run(scenario: &Scenario, place: usize, registers: &Replay<'_>) {
     let (of, own) = (|which| commit(scenario, which, Attempt(0)), Some(id(100 + place)));
-    let tell = |told| chains.progress.borrow_mut().told = Some(told);
-    let alone = async |key, id, change| chains.change(&name(key), id, change).await.expect("keys answer");
+    let tell = |told| registers.progress.borrow_mut().told = Some(told);
+    let alone = async |key, id, change| registers.change(&name(key), id, change).await.expect("keys answer");
     match scenario.jobs[place] {
-        Job::Commit(which) => send(chains, &of(which)).await,
-        Job::Retry(which) => send(chains, &commit(scenario, which, Attempt(1))).await,
+        Job::Commit(which) => send(registers, &of(which)).await,
+        Job::Retry(which) => send(registers, &commit(scenario, which, Attempt(1))).await,
         Job::LateVote(which, part) => {
             let Commit { transaction, parts, .. } = of(which);
             alone(transaction.keys[part].key[0], Some(transaction.id), Change::Vote(transaction, parts[part].clone()))
                 .await;
         }
-        Job::Settle(which) => commit::settle(chains, &of(which).transaction).await,
-        Job::Ask(which) => tell(match commit::outcome(chains, id(which), &of(which).transaction.keys).await {
+        Job::Settle(which) => commit::settle(registers, &of(which).transaction).await,
+        Job::Ask(which) => tell(match commit::outcome(registers, id(which), &of(which).transaction.keys).await {
             Ok(OutcomeReply::Applied { .. }) => Told::Outcome(true),
             Ok(OutcomeReply::NotApplied(_)) => Told::Outcome(false),
             Ok(OutcomeReply::Unknown(_)) | Err(_) => Told::Nothing,
@@ -174,21 +179,23 @@ async fn run(scenario: &Scenario, place: usize, chains: &Replay<'_>) {
         }),
         Job::Snapshot => {
             let transaction = Arc::new(Transaction { id: id(100 + place), since_ms: 1, keys: vec![name(0), name(1)] });
-            send(chains, &Commit { transaction, parts: vec![Part::default(); 2], attempt: Attempt(0) }).await;
+            send(registers, &Commit { transaction, parts: vec![Part::default(); 2], attempt: Attempt(0) }).await;
         }
-        Job::Tidy => while commit::tidy_log(chains, &name(0)).await == Ok(true) {},
+        Job::Tidy => {
+            while quorate_node::transaction::log_compaction::compact_log(registers, &name(0)).await == Ok(true) {}
+        }
         Job::Push(from, to) => {
             let push = LogChange::Push((from..to).map(|entry| Bytes::from(vec![entry])).collect());
             alone(0, own, Change::Modify(Function::Log(push))).await;
         }
         Job::Trim(before) => _ = alone(0, own, Change::Modify(Function::Log(LogChange::Trim(before)))).await,
-        Job::Read(from) => tell(read(chains, from).await),
+        Job::Read(from) => tell(read(registers, from).await),
     }
 }
 
-async fn send(chains: &Replay<'_>, commit: &Commit) {
-    let (resolution, rest) = commit::commit(chains, commit).await;
-    chains.progress.borrow_mut().told = Some(match resolution {
+async fn send(registers: &Replay<'_>, commit: &Commit) {
+    let (resolution, rest) = commit::commit(registers, commit).await;
+    registers.progress.borrow_mut().told = Some(match resolution {
         Ok(Resolution::Committed(keys)) if commit.parts[0].is_get() => {
             Told::Numbers(keys.iter().flatten().flat_map(|key| &key.siblings).map(number_of).collect())
         }
@@ -199,19 +206,19 @@ async fn send(chains: &Replay<'_>, commit: &Commit) {
             Told::Nothing
         }
     });
-    rest.finish(chains).await;
+    rest.finish(registers).await;
 }
 
-async fn read(chains: &Replay<'_>, from: u64) -> Told {
+async fn read(registers: &Replay<'_>, from: u64) -> Told {
     let get = |key: Bytes, level| async move {
         if level == Level::One {
             return Ok::<_, Failure>(Vec::new());
         }
         let found =
-            chains.change(&KeyName { key, ..name(0) }, None, Change::Identity).await?.siblings.unwrap_or_default();
+            registers.change(&KeyName { key, ..name(0) }, None, Change::Identity).await?.siblings.unwrap_or_default();
         Ok(found.visible().into_iter().filter_map(|(_, version)| version.value().cloned()).collect())
     };
-    match log::read(get, &name(0).key, (from, Level::Linearizable), chains.options).await.expect("keys answer") {
+    match log::read(get, &name(0).key, (from, Level::Linearizable), registers.options).await.expect("keys answer") {
         Ok(page) => Told::Page(page.entries),
         Err(Unreadable::Trimmed { first }) => Told::Trimmed(first),
         Err(_) => Told::Gap,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_node::transaction::commit::Said;
+use quorate_node::transaction::commit::KeyResponse;
 use quorate_protocol::paxos::operation::{Decision, Operation};
 use quorate_protocol::paxos::state::Authorship;
 use quorate_protocol::paxos::{Ballot, Change, Confirmed, Function, PaxosState};
@@ -43,7 +43,7 @@ struct Task {
     /// The jobs that had been answered when it began, as bits. None before that.
     after: Option<u8>,
     /// Dropped once it has no step left.
-    answers: BTreeMap<usize, Said>,
+    answers: BTreeMap<usize, KeyResponse>,
     /// Its steps that are under way, and whether it waits for each.
     open: BTreeMap<usize, (Step, bool)>,
     /// How many it has made.
@@ -76,7 +76,7 @@ impl Scenario {
     }
 
     /// None if the step has to wait.
-    fn arrive(&self, world: &mut World, (key, op, change): &Step) -> Option<Said> {
+    fn arrive(&self, world: &mut World, (key, op, change): &Step) -> Option<KeyResponse> {
         let mut confirmed = Confirmed::default();
         world.finished.iter().for_each(|id| confirmed.finish(*id));
         let author = Authorship { ballot: Ballot { counter: 1, ..Ballot::ZERO }, hlc: Hlc::at_ms(1), op: None };
@@ -84,7 +84,7 @@ impl Scenario {
         let operation = Operation { change: change.clone(), op: *op, tainted: false, deadline: Tick(0) };
         let (next, decision) = operation.alone(&state, author, &confirmed, self.options())?;
         if *change == Change::Identity {
-            return Some(Said::found(next));
+            return Some(KeyResponse::found(next));
         }
         if let Some(id) = op.filter(|_| matches!(change, Change::Outcome { .. }) && state.votes != next.votes) {
             let was_held = state.votes.iter().any(|vote| vote.transaction.id == id && vote.holds());
@@ -92,7 +92,7 @@ impl Scenario {
             *world.changes.entry((id, key.clone())).or_default() += u8::from(next.seq > state.seq);
         }
         let is_get = matches!((change, &decision), (Change::Vote(_, part), Decision::Voted { .. }) if part.is_get());
-        let said = Said { decision, siblings: is_get.then(|| next.siblings.clone()), was_sent: false };
+        let said = KeyResponse { decision, siblings: is_get.then(|| next.siblings.clone()), was_sent: false };
         world.keys.insert(key.clone(), Arc::new(next));
         Some(said)
     }

@@ -96,7 +96,7 @@ impl RequestSlots {
     }
 
     /// Issues the id of an eventual write. It occupies no slot.
-    pub fn name_eventual(&mut self, now_ms: u64) -> OpId {
+    pub fn issue_eventual(&mut self, now_ms: u64) -> OpId {
         self.eventual += 1;
         OpId { client: self.client, lane: OpId::EVENTUAL, seq: self.eventual, issued_ms: now_ms }
     }
@@ -193,7 +193,7 @@ impl RequestSlots {
     }
 
     /// The confirmation to send to `node` with this operation. One is enough: there is a request for each.
-    pub fn taken_along(&mut self, op: &OpId, node: NodeId) -> Option<Confirmation> {
+    pub fn next_confirmation(&mut self, op: &OpId, node: NodeId) -> Option<Confirmation> {
         let slots = self.unconfirmed.get_mut(&node).filter(|_| op.client == self.client)?;
         slots.pop_first().map(confirmation)
     }
@@ -205,7 +205,7 @@ impl RequestSlots {
     }
 
     /// The nodes to which something may be left to confirm.
-    pub fn looked_after(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn nodes_to_confirm(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.unconfirmed.keys().copied()
     }
 }
@@ -269,7 +269,7 @@ mod tests {
         let ops: Vec<_> = (0..LANES_MAX).map(|_| issue(&mut slots)).collect();
         assert_eq!(ops.iter().map(|op| op.lane).collect::<BTreeSet<_>>().len(), LANES_MAX);
         assert_eq!(slots.issue(b"k", 1), Err(LanesExhausted));
-        assert!(slots.name_eventual(1).is_eventual() && !ops.iter().any(OpId::is_eventual), "those need none");
+        assert!(slots.issue_eventual(1).is_eventual() && !ops.iter().any(OpId::is_eventual), "those need none");
         slots.release(&ops[20]);
         assert_eq!(slots.issue(b"k", 1).map(|op| (op.lane, op.seq)), Ok((ops[20].lane, 2)));
     }
@@ -280,9 +280,9 @@ mod tests {
         let first = issue(&mut slots);
         assert!(slots.confirm(&first, NODE), "somebody must look after it");
         let second = issue(&mut slots);
-        assert_eq!(slots.taken_along(&second, NodeId(2)), None, "another node");
-        assert_eq!(slots.taken_along(&second, NODE), Some(Confirmation { lane: first.lane, seq: 1 }));
-        assert_eq!(slots.taken_along(&second, NODE), None);
+        assert_eq!(slots.next_confirmation(&second, NodeId(2)), None, "another node");
+        assert_eq!(slots.next_confirmation(&second, NODE), Some(Confirmation { lane: first.lane, seq: 1 }));
+        assert_eq!(slots.next_confirmation(&second, NODE), None);
         assert!(!slots.confirm(&second, NODE), "somebody does");
         let third = issue(&mut slots);
         assert!(!slots.confirm(&third, NODE));
@@ -306,7 +306,7 @@ mod tests {
         let second = issue(&mut slots);
         assert_eq!(second.lane, first.lane, "its record keeps the first from being applied after it");
         assert!(!slots.confirm(&second, NODE));
-        assert_eq!(slots.looked_after().count(), 0);
+        assert_eq!(slots.nodes_to_confirm().count(), 0);
         let third = issue(&mut slots);
         assert_ne!(third.lane, first.lane, "the lane is given up");
         assert!(slots.confirm(&third, NODE));

@@ -88,7 +88,7 @@ impl IdentityCheck {
     }
 
     /// [`PATIENCE_MICROS`] have passed since the start.
-    pub fn patience_is_over(&mut self) {
+    pub fn time_out(&mut self) {
         self.waits_for_all = false;
         self.count();
     }
@@ -136,7 +136,7 @@ mod tests {
     fn needed(others: u64, directory: Directory) -> usize {
         let mut check = check(others, directory);
         assert_eq!(check.needed(), usize::try_from(others).expect("few"), "all, at first");
-        check.patience_is_over();
+        check.time_out();
         check.needed()
     }
 

@@ -83,7 +83,7 @@ pub fn takes(placed: &Placed, by: NodeId, from: NodeId) -> bool {
 /// No move ends without a replica that every majority needs. So a node that finds itself such a replica was put there
 /// by a recovery, and its copy is what is left.
 #[must_use]
-pub fn begins_anew(before: &Placed, after: &Placed, node: NodeId) -> bool {
+pub fn must_wipe(before: &Placed, after: &Placed, node: NodeId) -> bool {
     let old = after.homes.old();
     match role(after, node) {
         Role::Home => !before.homes.contains(node) && Needed::majority(&old).is_met(&old, |replica| replica != node),
@@ -292,7 +292,7 @@ impl Rebalancer {
 /// copy of its write and the key was not purged: all present replicas get it. Any other write has reached a replica,
 /// and so the present ones. The hint stays until all new targets have it.
 #[must_use]
-pub fn heirs(placed: &Placed, target: NodeId, is_needed: bool) -> Option<Vec<NodeId>> {
+pub fn new_hint_targets(placed: &Placed, target: NodeId, is_needed: bool) -> Option<Vec<NodeId>> {
     (!placed.homes.contains(target)).then(|| placed.homes.iter().filter(|_| is_needed).collect())
 }
 
@@ -386,8 +386,8 @@ mod tests {
         let rests = layout(&[1, 2, 3]);
         let lost = rests.after(|next| next.refill(MOVED, NodeId(3))).expect("the others know everything");
         let placed = lost.of(MOVED);
-        let begins_anew = |node| begins_anew(rests.of(MOVED), placed, NodeId(node));
-        assert!(begins_anew(3) && !begins_anew(2) && !may_purge(placed, NodeId(2)));
+        let must_wipe = |node| must_wipe(rests.of(MOVED), placed, NodeId(node));
+        assert!(must_wipe(3) && !must_wipe(2) && !may_purge(placed, NodeId(2)));
         assert!(takes(placed, NodeId(3), NodeId(1)) && !takes(placed, NodeId(1), NodeId(3)));
         let mut moves = Rebalancer::default();
         let next = |moves: &Rebalancer| moves.next(&lost, |_| None, |_| true, |_| true, Options::default());
@@ -416,12 +416,12 @@ mod tests {
         let placed = layout.of(MOVED);
         let takes = |by, from| takes(placed, NodeId(by), NodeId(from));
         let moving = moving(&layout, &[2, 3, 5]);
-        assert!(begins_anew(placed, moving.of(MOVED), NodeId(5)) && !begins_anew(placed, moving.of(MOVED), NodeId(2)));
+        assert!(must_wipe(placed, moving.of(MOVED), NodeId(5)) && !must_wipe(placed, moving.of(MOVED), NodeId(2)));
         assert!(!may_purge(placed, NodeId(2)), "n1 has not left");
         assert!(takes(2, 4) && takes(4, 1) && !takes(1, 2) && !takes(4, 5) && !takes(4, 4));
-        let heirs = |target, is_needed| heirs(placed, NodeId(target), is_needed);
-        assert_eq!(heirs(1, true), Some([2, 3, 4].map(NodeId).to_vec()));
-        assert_eq!((heirs(1, false), heirs(4, true)), (Some(Vec::new()), None));
+        let new_hint_targets = |target, is_needed| new_hint_targets(placed, NodeId(target), is_needed);
+        assert_eq!(new_hint_targets(1, true), Some([2, 3, 4].map(NodeId).to_vec()));
+        assert_eq!((new_hint_targets(1, false), new_hint_targets(4, true)), (Some(Vec::new()), None));
     }
 
     #[test]

@@ -102,12 +102,12 @@ pub fn is_to_propose(known: &Layout, me: NodeId, is_up: impl Fn(NodeId) -> bool,
     let is_there =
         |(node, site): &(&NodeId, &Site)| site.membership != Membership::Lost && (**node == me || is_up(**node));
     let first = known.members().iter().find(is_there).map(|(node, _)| *node);
-    first == Some(me) || is_to_look(known, me, round)
+    first == Some(me) || is_to_read(known, me, round)
 }
 
 /// Whether a member reads the register in this round, even without a proposal.
 #[must_use]
-pub fn is_to_look(known: &Layout, me: NodeId, round: u64) -> bool {
+pub fn is_to_read(known: &Layout, me: NodeId, round: u64) -> bool {
     round % ROUNDS == me.0 % ROUNDS && known.members().contains_key(&me)
 }
 

@@ -154,7 +154,7 @@ impl Tail {
 
     /// Whether there is a chunk to copy or to delete.
     #[must_use]
-    pub fn is_untidy(&self, options: Options) -> bool {
+    pub fn needs_compaction(&self, options: Options) -> bool {
         self.entries.len() as u64 >= chunk_len(options) || !self.trimmed_chunks(options).0.is_empty()
     }
 

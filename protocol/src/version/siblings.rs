@@ -374,7 +374,7 @@ impl Siblings {
 
     /// True when Paxos wrote all that is live.
     #[must_use]
-    pub fn is_of_chain(&self) -> bool {
+    pub fn is_written_by_paxos(&self) -> bool {
         self.0.live.keys().copied().chain(self.item_dots()).all(|dot| matches!(dot.actor, Actor::Chain(_)))
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use futures::{pending, poll};
 use parking_lot::Mutex;
 use quorate_node::admission::connections;
-use quorate_node::admission::connections::{Activity, Full, Guest, Network, others_max};
+use quorate_node::admission::connections::{Activity, CallerKind, Full, Network, others_max};
 use quorate_protocol::limits::FRAME_BYTES_MAX;
 use quorate_rpc::frame::Watch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -44,13 +44,13 @@ pub(crate) struct Connections {
 
 #[derive(Debug, Default)]
 struct Open {
-    by_guest: BTreeMap<Guest, BTreeMap<u64, Arc<Visit>>>,
+    by_guest: BTreeMap<CallerKind, BTreeMap<u64, Arc<ConnectionSlot>>>,
     entered: u64,
 }
 
 /// One connection.
 #[derive(Debug)]
-pub struct Visit {
+pub struct ConnectionSlot {
     connections: Arc<Connections>,
     caller: SocketAddr,
     begun: Instant,
@@ -66,8 +66,8 @@ pub struct Visit {
 
 /// A connection's place, until it is dropped.
 pub(crate) struct Permit {
-    visit: Arc<Visit>,
-    guest: Guest,
+    visit: Arc<ConnectionSlot>,
+    guest: CallerKind,
     number: u64,
     _socket: OwnedSemaphorePermit,
 }
@@ -91,9 +91,9 @@ impl Connections {
     ///
     /// # Panics
     /// For a client: it was a newcomer first.
-    pub(crate) async fn enter(self: &Arc<Self>, guest: Guest, caller: SocketAddr) -> Permit {
+    pub(crate) async fn enter(self: &Arc<Self>, guest: CallerKind, caller: SocketAddr) -> Permit {
         let socket = Arc::clone(&self.sockets).acquire_owned().await.expect("the semaphore is never closed");
-        let visit = Arc::new(Visit {
+        let visit = Arc::new(ConnectionSlot {
             connections: Arc::clone(self),
             caller,
             begun: Instant::now(),
@@ -113,7 +113,7 @@ impl Connections {
     }
 
     /// Sees to it that there is a place for one more.
-    fn make_place(&self, open: &mut Open, guest: Guest) -> Result<(), Full> {
+    fn make_place(&self, open: &mut Open, guest: CallerKind) -> Result<(), Full> {
         let visits = open.by_guest.entry(guest).or_default();
         let now = Instant::now();
         let open = visits.iter().map(|(number, visit)| (*number, visit.activity(now)));
@@ -154,7 +154,7 @@ impl Connections {
 }
 
 impl Open {
-    fn visits(&self) -> impl Iterator<Item = (Guest, u64, &Arc<Visit>)> {
+    fn visits(&self) -> impl Iterator<Item = (CallerKind, u64, &Arc<ConnectionSlot>)> {
         self.by_guest.iter().flat_map(|(guest, visits)| visits.iter().map(|(number, visit)| (*guest, *number, visit)))
     }
 }
@@ -164,7 +164,7 @@ impl Permit {
     ///
     /// # Errors
     /// [`Full`]; it stays what it was.
-    pub(crate) fn assign(&mut self, guest: Guest) -> Result<(), Full> {
+    pub(crate) fn assign(&mut self, guest: CallerKind) -> Result<(), Full> {
         let connections = &self.visit.connections;
         let mut open = connections.open.lock();
         connections.make_place(&mut open, guest)?;
@@ -177,7 +177,7 @@ impl Permit {
     }
 
     /// The connection.
-    pub(crate) fn visit(&self) -> &Arc<Visit> {
+    pub(crate) fn visit(&self) -> &Arc<ConnectionSlot> {
         &self.visit
     }
 }
@@ -190,7 +190,7 @@ impl Drop for Permit {
     }
 }
 
-impl Visit {
+impl ConnectionSlot {
     /// Where it comes from.
     pub fn caller(&self) -> SocketAddr {
         self.caller
@@ -268,7 +268,7 @@ impl Visit {
     }
 }
 
-impl Watch for Visit {
+impl Watch for ConnectionSlot {
     fn moved(&self) {}
 
     fn holds(&self, bytes: usize) {
@@ -281,7 +281,7 @@ impl Watch for Visit {
     }
 }
 
-impl Drop for Visit {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.connections.bytes.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
     }
@@ -290,7 +290,7 @@ impl Drop for Visit {
 /// Room for an answer that waits for its reader, until it is dropped.
 #[derive(Debug)]
 pub struct Unread {
-    visit: Arc<Visit>,
+    visit: Arc<ConnectionSlot>,
     bytes: usize,
     /// How many of them count in the metric `unsent_answer_bytes`.
     answer_bytes: usize,
@@ -337,8 +337,8 @@ mod tests {
         (address, 7400).into()
     }
 
-    async fn guest(connections: &Arc<Connections>, guest: Guest) -> Result<Permit, Full> {
-        let mut place = connections.enter(Guest::Newcomer, from([10, 0, 0, 1])).await;
+    async fn guest(connections: &Arc<Connections>, guest: CallerKind) -> Result<Permit, Full> {
+        let mut place = connections.enter(CallerKind::Newcomer, from([10, 0, 0, 1])).await;
         place.assign(guest).map(|()| place)
     }
 
@@ -351,16 +351,16 @@ mod tests {
         let connections = connections(3);
         let mut clients = Vec::new();
         for _ in 0..3 {
-            clients.push(guest(&connections, Guest::Client).await.expect("there is a place"));
+            clients.push(guest(&connections, CallerKind::Client).await.expect("there is a place"));
             advance(Duration::from_millis(1)).await;
         }
         drop((clients[0].visit().asks(), clients[2].visit().asks()));
-        let fourth = guest(&connections, Guest::Client).await.expect("one has asked nothing");
+        let fourth = guest(&connections, CallerKind::Client).await.expect("one has asked nothing");
         assert_eq!(clients.iter().map(must_leave).collect::<Vec<_>>(), [false, true, false]);
         let under_way = (clients[0].visit().asks(), fourth.visit().asks());
-        assert!(guest(&connections, Guest::Client).await.is_err(), "two are busy, and one was a moment ago");
+        assert!(guest(&connections, CallerKind::Client).await.is_err(), "two are busy, and one was a moment ago");
         advance(Duration::from_micros(IDLE_MIN)).await;
-        let fifth = guest(&connections, Guest::Client).await.expect("one has become idle");
+        let fifth = guest(&connections, CallerKind::Client).await.expect("one has become idle");
         assert!(must_leave(&clients[2]) && !must_leave(&clients[0]) && !must_leave(&fourth));
         drop((under_way, fifth));
     }
@@ -370,10 +370,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn nodes_and_operators_find_a_place_when_no_client_does_and_take_none_from_each_other() {
         let connections = connections(1);
-        let client = guest(&connections, Guest::Client).await.expect("there is a place");
+        let client = guest(&connections, CallerKind::Client).await.expect("there is a place");
         let under_way = client.visit().asks();
-        assert!(guest(&connections, Guest::Client).await.is_err());
-        let (n2, n3) = (Guest::Node(NodeId(2)), Guest::Node(NodeId(3)));
+        assert!(guest(&connections, CallerKind::Client).await.is_err());
+        let (n2, n3) = (CallerKind::Node(NodeId(2)), CallerKind::Node(NodeId(3)));
         let of_n3 = guest(&connections, n3).await.expect("always");
         let mut of_n2 = Vec::new();
         for _ in 0..=OF_A_NODE_MAX {
@@ -381,7 +381,7 @@ mod tests {
         }
         assert!(must_leave(&of_n2[0]) && !must_leave(&of_n2[1]) && !must_leave(&of_n3));
         for _ in 0..2 * OPERATORS_MAX {
-            guest(&connections, Guest::Operator).await.expect("always");
+            guest(&connections, CallerKind::Operator).await.expect("always");
         }
         assert!(!must_leave(&client) && !must_leave(&of_n3));
         drop(under_way);
@@ -390,14 +390,14 @@ mod tests {
     #[tokio::test]
     async fn callers_who_say_nothing_make_place_for_those_who_come_after_them() {
         let (connections, stranger) = (connections(1), from([203, 0, 113, 9]));
-        let mut node = connections.enter(Guest::Newcomer, from([10, 0, 0, 2])).await;
+        let mut node = connections.enter(CallerKind::Newcomer, from([10, 0, 0, 2])).await;
         let mut silent = Vec::new();
         for _ in 0..2 * NEWCOMERS_MAX {
             silent.retain(|place| !must_leave(place));
-            silent.push(connections.enter(Guest::Newcomer, stranger).await);
+            silent.push(connections.enter(CallerKind::Newcomer, stranger).await);
         }
         assert!(!must_leave(&node), "a stranger who calls again and again drives away himself");
-        node.assign(Guest::Node(NodeId(2))).expect("always");
+        node.assign(CallerKind::Node(NodeId(2))).expect("always");
         drop(silent);
         assert_eq!(connections.open.lock().visits().count(), 1);
     }
@@ -407,7 +407,7 @@ mod tests {
         let connections = connections(3);
         let mut clients = Vec::new();
         for _ in 0..3 {
-            clients.push(guest(&connections, Guest::Client).await.expect("there is a place"));
+            clients.push(guest(&connections, CallerKind::Client).await.expect("there is a place"));
         }
         // An unfinished request, an answer that nobody reads, and a client that does as it should.
         clients[0].visit().holds(2 * MIB);

@@ -12,7 +12,7 @@ use quorate_rpc::login::{Login, LoginRefusal};
 use quorate_rpc::net::{Network, Stream};
 use quorate_rpc::tls::{Accepted, FileError, Files, SECRET_FILE, Tls, TlsTrouble};
 
-use crate::admission::connections::Visit;
+use crate::admission::connections::ConnectionSlot;
 use crate::node::Server;
 
 /// Most memory that the hash of a password may ask for, in KiB, and most passes. Ours take 19 MiB and two.
@@ -44,7 +44,7 @@ impl Server {
     }
 
     /// Encrypts a connection if this node does. None if the handshake has failed.
-    pub(crate) async fn encrypt(&self, stream: Stream, visit: &Visit) -> Option<Accepted> {
+    pub(crate) async fn encrypt(&self, stream: Stream, visit: &ConnectionSlot) -> Option<Accepted> {
         let Some(tls) = &self.tls else { return Some(Accepted::Encrypted(stream, Principal::Anybody)) };
         let accepted = Box::pin(tls.accept(stream)).await;
         let refusal = match &accepted {
@@ -64,7 +64,7 @@ impl Server {
         &self,
         shown: &Principal,
         login: Option<&Login>,
-        visit: &Visit,
+        visit: &ConnectionSlot,
     ) -> Result<Principal, LoginRefusal> {
         self.check_login(shown, login, visit).await.map_err(|denied| {
             self.refuse_login(denied.into(), visit, claimed(&self.node.layout(), shown, login).as_ref())
@@ -72,7 +72,12 @@ impl Server {
     }
 
     /// Counts a refusal, and tells the log of some.
-    pub(crate) fn refuse_login(&self, refusal: LoginRefusal, visit: &Visit, user: Option<&UserName>) -> LoginRefusal {
+    pub(crate) fn refuse_login(
+        &self,
+        refusal: LoginRefusal,
+        visit: &ConnectionSlot,
+        user: Option<&UserName>,
+    ) -> LoginRefusal {
         self.metrics.access.login_refused(refusal);
         if let Some(untold) = self.refusals.turn() {
             let user = user.map(tracing::field::display);
@@ -81,7 +86,12 @@ impl Server {
         refusal
     }
 
-    async fn check_login(&self, shown: &Principal, login: Option<&Login>, visit: &Visit) -> Result<Principal, Denied> {
+    async fn check_login(
+        &self,
+        shown: &Principal,
+        login: Option<&Login>,
+        visit: &ConnectionSlot,
+    ) -> Result<Principal, Denied> {
         let mut turn = None;
         let guess = loop {
             let (layout, now) = (self.node.layout(), self.node.moment());

@@ -35,7 +35,7 @@ pub(crate) async fn wait(server: Arc<Server>) {
     let (identity, directory) = (&server.node.identity, server.directory);
     if tokio::time::timeout(Duration::from_micros(PATIENCE_MICROS), identity.accepted()).await.is_err() {
         let peers_needed = identity.update(|check| {
-            check.patience_is_over();
+            check.time_out();
             check.needed()
         });
         if identity.refusal().is_some() {

@@ -58,7 +58,8 @@ impl Observer for TokioEnv {
 impl TokioEnv {
     #[inline(always)]
     fn observe_step(&self, task: &mut Task<Trace>, step: Step<'_>) {
-        let (metrics, trace, is_read) = (&*self.metrics, &mut task.trace, matches!(task.kind, Kind::Read | Kind::Look));
+        let (metrics, trace, is_read) =
+            (&*self.metrics, &mut task.trace, matches!(task.kind, Kind::Read | Kind::LinearizableRead));
         match step {
             Step::Input(_, Input::BallotRefused) => {
                 tracing::error!("a ballot is too far ahead to be followed: a proposer is broken");
@@ -98,7 +99,7 @@ fn observe_background(server: &Server, event: Event<'_, Trace>) {
                 link.pulled.1.fetch_add(bytes, Ordering::Relaxed);
             }
         }
-        Event::Compared(peer, groups, at) => healing.synced(peer, groups, at),
+        Event::Synced(peer, groups, at) => healing.synced(peer, groups, at),
         Event::Purged(.., is_gone) => _ = metrics.keys_purged.inc_by(is_gone.into()),
         Event::HintsRemoved(_, Removed::Delivered, count) => _ = metrics.hints_replayed.inc_by(count),
         Event::HintsRemoved(peer, Removed::Expired, count) => server.hints_dropped(peer, Dropped::Expired, count),

@@ -99,7 +99,7 @@ pub(crate) fn peers(server: &Server) -> Vec<PeerStatus> {
             hints: hints.count,
             hint_bytes: hints.bytes,
             hint_ms: hint_ms(server, peer.member.id, 0),
-            compared_ms: peer.member.detector().compared_at().map(|at| ms_since(server, at)),
+            compared_ms: peer.member.detector().synced_at().map(|at| ms_since(server, at)),
             pulled: peer.pulled.0.load(Ordering::Relaxed),
             pulled_bytes: peer.pulled.1.load(Ordering::Relaxed),
             hint_dropped_ms: server.healing.hints_dropped.lock().get(&peer.member.id).map(|at| ms_since(server, *at)),

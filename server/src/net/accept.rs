@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quorate_config::Config;
-use quorate_node::admission::connections::{Full, Guest};
+use quorate_node::admission::connections::{CallerKind, Full};
 use quorate_node::service::guard::NodeCall;
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::admission::users::{Credential, Principal};
@@ -34,7 +34,7 @@ use quorate_rpc::transport::{framed_for_client, framed_under};
 use tokio::time::timeout;
 
 use crate::admission::audit::Asker;
-use crate::admission::connections::{Permit, Visit};
+use crate::admission::connections::{ConnectionSlot, Permit};
 use crate::membership::{handshake, identity};
 use crate::metrics::WhyClosed;
 use crate::net::counted::Sent;
@@ -64,7 +64,7 @@ pub(crate) async fn run(server: Arc<Server>, listener: Box<dyn Listener>) {
         };
         match accepted {
             Ok((stream, caller)) => {
-                let place = server.connections.enter(Guest::Newcomer, caller).await;
+                let place = server.connections.enter(CallerKind::Newcomer, caller).await;
                 tokio::spawn(connection(Arc::clone(&server), stream, caller, place));
             }
             Err(error) => {
@@ -170,7 +170,7 @@ async fn greet(
         let run = greet_node(server, (&hello, version), from, stream, place).await?;
         return Ok(Some(Served::Node { node: from, run, version }));
     }
-    let guest = if hello.class == Class::Client { Guest::Client } else { Guest::Operator };
+    let guest = if hello.class == Class::Client { CallerKind::Client } else { CallerKind::Operator };
     if let Err(refusal) = take_permit(server, guest, place) {
         refuse(stream, version, refusal.clone()).await?;
         return Err(HelloError::Refused(refusal));
@@ -182,7 +182,12 @@ async fn greet(
 }
 
 /// Who has sent a hello. A former member is told later that it is one, with a proof.
-async fn identify(server: &Server, hello: &Hello, shown: Principal, visit: &Visit) -> Result<Principal, LoginRefusal> {
+async fn identify(
+    server: &Server,
+    hello: &Hello,
+    shown: Principal,
+    visit: &ConnectionSlot,
+) -> Result<Principal, LoginRefusal> {
     if let Some(from) = hello.from {
         let is_that_node = shown == Principal::Anybody || shown == Principal::Node(from.node);
         return if is_that_node { Ok(shown) } else { Err(server.refuse_login(LoginRefusal::NotThatNode, visit, None)) };
@@ -230,7 +235,7 @@ async fn has_left(server: &Server, other: NodeId, version: ProtocolVersion) {
 }
 
 /// Gives a caller who has shown who it is its place.
-pub(crate) fn take_permit(server: &Server, guest: Guest, place: &mut Permit) -> Result<(), HelloRefusal> {
+pub(crate) fn take_permit(server: &Server, guest: CallerKind, place: &mut Permit) -> Result<(), HelloRefusal> {
     place.assign(guest).map_err(|Full| {
         server.metrics.connection_closed(WhyClosed::Full);
         HelloRefusal::TooManyConnections
@@ -249,7 +254,8 @@ async fn greet_node(
     let speaker = handshake::speaker(server, version);
     let asked = server.store.peer_run(from);
     let said = challenge_node(stream, hello, &speaker, asked).await?;
-    let accepted = match welcome(server, hello, from).and_then(|()| take_permit(server, Guest::Node(from), place)) {
+    let accepted = match welcome(server, hello, from).and_then(|()| take_permit(server, CallerKind::Node(from), place))
+    {
         Ok(()) => handshake::accept(server, from, asked, said.standing).await,
         Err(refusal) => Err(refusal),
     };
@@ -301,7 +307,7 @@ fn check(server: &Server, hello: &Hello, version: ProtocolVersion) -> Result<Opt
     }
 }
 
-async fn serve(server: &Arc<Server>, stream: Connection, served: Served, visit: &Arc<Visit>) {
+async fn serve(server: &Arc<Server>, stream: Connection, served: Served, visit: &Arc<ConnectionSlot>) {
     match served {
         Served::Node { node: from, run, version } => {
             let transport = framed_under(stream, Arc::clone(visit));
@@ -332,7 +338,7 @@ async fn serve_caller(
     stream: Connection,
     (class, version): (Class, ProtocolVersion),
     asker: Arc<Asker>,
-    visit: &Arc<Visit>,
+    visit: &Arc<ConnectionSlot>,
 ) {
     if class == Class::Admin {
         let service = AdminService(Arc::clone(server)).serve();

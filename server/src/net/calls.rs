@@ -23,7 +23,7 @@ use quorate_rpc::tarpc::{ClientMessage, Request, Response, ServerError};
 use tokio::task::coop::unconstrained;
 
 use super::unsent::{Unsent, Weighed};
-use crate::admission::connections::{Unread, Visit};
+use crate::admission::connections::{ConnectionSlot, Unread};
 
 /// The work on one call. It does nothing before it is polled.
 pub(crate) type Work<'a, A> = BoxFuture<'a, Result<A, ServerError>>;
@@ -31,7 +31,7 @@ pub(crate) type Work<'a, A> = BoxFuture<'a, Result<A, ServerError>>;
 /// Serves a connection until it ends or breaks.
 pub(crate) async fn serve_calls<'a, Q, A: Weighed, T>(
     transport: T,
-    visit: &'a Arc<Visit>,
+    visit: &'a Arc<ConnectionSlot>,
     in_flight_max: usize,
     begin: impl Fn(Request<Q>) -> Work<'a, A>,
 ) where
@@ -45,7 +45,7 @@ pub(crate) async fn serve_calls<'a, Q, A: Weighed, T>(
 
 struct Calls<'a, A, T> {
     transport: T,
-    visit: &'a Arc<Visit>,
+    visit: &'a Arc<ConnectionSlot>,
     in_flight_max: usize,
     under_way: FuturesUnordered<Call<'a, A>>,
     /// Answers for which the socket had no room.
@@ -140,7 +140,7 @@ where
 /// A call that has no answer yet. It ends without one if it is cancelled.
 struct Call<'a, A> {
     id: u64,
-    visit: &'a Arc<Visit>,
+    visit: &'a Arc<ConnectionSlot>,
     work: Option<(Work<'a, A>, Unread)>,
     waker: Waker,
     /// Its connection is not idle meanwhile.

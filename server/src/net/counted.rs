@@ -5,7 +5,7 @@
 //! an atomic number.
 
 use prometheus_client::metrics::counter::Counter;
-use quorate_node::message::{Answer, Question};
+use quorate_node::message::{TaskRequest, TaskResponse};
 use quorate_rpc::tarpc::{ClientMessage, Response};
 
 use crate::metrics::{MessageKind, Metrics};
@@ -23,7 +23,9 @@ impl Message for ClientMessage<PeerRequest> {
             Self::Request(request) => match request.message {
                 PeerRequest::Replica { .. }
                 | PeerRequest::Forward { .. }
-                | PeerRequest::Ask { question: Question::Replica(_) | Question::Range(_), .. } => MessageKind::Request,
+                | PeerRequest::Ask { question: TaskRequest::Replica(_) | TaskRequest::Range(_), .. } => {
+                    MessageKind::Request
+                }
                 PeerRequest::Ping { .. } | PeerRequest::Ask { .. } => MessageKind::Heartbeat,
             },
             // tarpc knows one other kind, and may add more.
@@ -36,7 +38,7 @@ impl Message for Response<Unsent<PeerResponse>> {
     fn kind(&self) -> MessageKind {
         match self.message.as_ref().map(Unsent::answer) {
             Ok(PeerResponse::Replica(_) | PeerResponse::Forward(_))
-            | Ok(PeerResponse::Ask((Answer::Replica(_) | Answer::Range(_), _)))
+            | Ok(PeerResponse::Ask((TaskResponse::Replica(_) | TaskResponse::Range(_), _)))
             | Err(_) => MessageKind::Reply,
             Ok(PeerResponse::Ping(_) | PeerResponse::Ask(_)) => MessageKind::Heartbeat,
         }

@@ -22,7 +22,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse};
-use quorate_node::admission::connections::Guest;
+use quorate_node::admission::connections::CallerKind;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -89,7 +89,7 @@ impl axum::serve::Listener for Scrapers {
         loop {
             match self.listener.accept().await {
                 Ok((stream, caller)) => {
-                    let place = self.server.connections.enter(Guest::Scraper, caller).await;
+                    let place = self.server.connections.enter(CallerKind::Scraper, caller).await;
                     let visit = Arc::clone(place.visit());
                     let told_to_leave = async move { visit.told_to_leave().await }.boxed().fuse();
                     return (Scraper { stream, told_to_leave, _place: place }, caller);

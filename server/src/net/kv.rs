@@ -190,7 +190,7 @@ impl KeyValue for KvService {
     }
 
     async fn compare(self, _: Context) {
-        self.act("compare with all peers", |node| node.node.compare_now.raise()).await;
+        self.act("compare with all peers", |node| node.node.sync_now.raise()).await;
     }
 
     async fn scrub(self, _: Context) {

@@ -27,7 +27,7 @@ use heartbeat::Signs;
 use parking_lot::Mutex;
 use quorate_node::admission::memory::Memory;
 use quorate_node::membership::failure_detector;
-use quorate_node::membership::failure_detector::Contact;
+use quorate_node::membership::failure_detector::FailureDetector;
 use quorate_node::membership::peers::Peer;
 use quorate_node::message::NoAnswer;
 use quorate_node::repair::hints;
@@ -218,7 +218,7 @@ impl Link {
     }
 
     /// Feeds the failure detector, and reports if the peer has come up or gone down. `trouble` says why it is down.
-    fn change(&self, trouble: Option<PeerTrouble>, change: impl FnOnce(&mut Contact)) -> Contact {
+    fn change(&self, trouble: Option<PeerTrouble>, change: impl FnOnce(&mut FailureDetector)) -> FailureDetector {
         self.member.update_then(change, |before, after| {
             if before.is_up() != after.is_up() {
                 match &trouble {

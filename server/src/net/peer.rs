@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
-use quorate_node::message::{Answer, Question};
+use quorate_node::message::{TaskRequest, TaskResponse};
 use quorate_node::service;
 use quorate_node::service::peer;
 use quorate_protocol::api::failure::Failure;
@@ -82,10 +82,10 @@ impl Peer for PeerService {
         }
     }
 
-    async fn ask(self, _: Context, question: Question, header: Header) -> (Answer, Header) {
+    async fn ask(self, _: Context, question: TaskRequest, header: Header) -> (TaskResponse, Header) {
         let answer = match self.hear(&header).await {
             Ok(()) => Box::pin(peer::answer(&self.server.node, self.from, question)).await,
-            Err(refusal) => Answer::Refused(refusal),
+            Err(refusal) => TaskResponse::Refused(refusal),
         };
         (answer, layout::header(&self.server, header.epoch))
     }

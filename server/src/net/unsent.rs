@@ -20,7 +20,7 @@ use quorate_rpc::admin::AdminResponse;
 use quorate_rpc::kv::{ChangeReply, Changed, CommitReply, KeyValueResponse, ScannedKey, WriteReply};
 use serde::{Serialize, Serializer};
 
-use crate::admission::connections::{Unread, Visit};
+use crate::admission::connections::{ConnectionSlot, Unread};
 use crate::wire::PeerResponse;
 
 /// An answer that knows how large it is.
@@ -162,7 +162,7 @@ pub(crate) struct Unsent<A> {
 
 impl<A: Weighed> Unsent<A> {
     /// Takes room for an answer beside that of its request, or makes it a refusal.
-    pub(super) fn new(mut answer: A, visit: &Arc<Visit>, request: Unread) -> Self {
+    pub(super) fn new(mut answer: A, visit: &Arc<ConnectionSlot>, request: Unread) -> Self {
         let bytes = answer.bytes();
         let room = (bytes > SMALL_BYTES).then(|| {
             visit.take(bytes).unwrap_or_else(|| {
@@ -187,7 +187,7 @@ impl<A: Serialize> Serialize for Unsent<A> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::admission::connections::Guest;
+    use quorate_node::admission::connections::CallerKind;
     use quorate_protocol::membership::incarnation::Position;
     use quorate_protocol::version::hlc::Hlc;
     use quorate_protocol::{Actor, Body, Context as Seen, Dot, KeyEpoch, Siblings, Version};
@@ -215,7 +215,7 @@ mod tests {
     async fn answers_beyond_the_limit_become_refusals_until_one_was_written() {
         let metrics = Arc::new(Metrics::new(std::iter::empty(), times::histogram()));
         let connections = Connections::new(1, 1, usize::MAX, Arc::clone(&metrics));
-        let place = connections.enter(Guest::Newcomer, ([127, 0, 0, 1], 7400).into()).await;
+        let place = connections.enter(CallerKind::Newcomer, ([127, 0, 0, 1], 7400).into()).await;
         let visit = place.visit();
         let answer = || replies(vec![ReplicaReply::Stored, state(UNSENT_BYTES_MAX / 3)]);
         let refused = replies(vec![ReplicaReply::Stored, ReplicaReply::Refused(Refusal::Overloaded)]);

@@ -271,7 +271,7 @@ fn changes(database: &Database, engine: &Engine, batch: &Batch) -> WriteBatch {
                 changes.put_cf(engine.hints(), hints::entry_key(*target, *seq), value)
             }
             Change::HintGone { target, seq } => changes.delete_cf(engine.hints(), hints::entry_key(*target, *seq)),
-            Change::Anew { parts, .. } => parts.iter().for_each(|(bucket, partition)| {
+            Change::Wipe { parts, .. } => parts.iter().for_each(|(bucket, partition)| {
                 let first = prefix(*partition, *bucket);
                 let end = after_prefix(&first).expect("partitions have lower numbers than a prefix can hold");
                 changes.delete_range(&first[..], &end);
@@ -306,7 +306,7 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
         }
         Change::HintGone { target, seq } => shared.reserve.note_garbage(shared.hints.forget(*target, *seq)),
         Change::Node { reserved, .. } => shared.node.reserved(*reserved),
-        Change::Anew { parts, since } => {
+        Change::Wipe { parts, since } => {
             shared.after_wipe(parts, since);
             shared.reserve.note_garbage(1);
         }

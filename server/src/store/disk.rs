@@ -127,7 +127,7 @@ impl Disk for SharedStore {
 
     async fn build_tree(&self, (bucket, partition): StoredPart) {
         // A damaged file was logged when it was found.
-        if let Err(error) = self.blocking(move |store| store.count_tree(bucket, partition)).await
+        if let Err(error) = self.blocking(move |store| store.build_merkle_tree(bucket, partition)).await
             && !self.is_damaged(bucket, partition)
         {
             tracing::warn!(%partition, %error, "records could not be counted: until they are, the node does not \
@@ -136,7 +136,7 @@ impl Disk for SharedStore {
     }
 
     async fn drop_parts(&self, parts: &[StoredPart]) -> Result<(), Refusal> {
-        Ok(self.begin_anew(parts)?.await?)
+        Ok(self.wipe(parts)?.await?)
     }
 
     async fn reclaim_space(&self) {

@@ -165,7 +165,7 @@ pub(crate) struct Shared {
     /// A disk in memory has none.
     witness: Mutex<Option<witness::Witness>>,
     stripes: stripes::Stripes,
-    node: metadata::NodeLedger,
+    node: metadata::NodeMetadata,
     peers: peers::Peers,
     hints: hints::Hints,
     trees: Mutex<MerkleTrees>,
@@ -276,7 +276,7 @@ impl Store {
         let layout = engine.layout().map_err(damaged)?.map(|bytes| postcard::from_bytes(&bytes));
         let layout = layout.transpose().map_err(|_damaged| unreadable("layout"))?;
         let mut runs = incarnations::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of starts"))?;
-        let (node, record) = metadata::NodeLedger::start(last, &mut runs, &engine).map_err(damaged)?;
+        let (node, record) = metadata::NodeMetadata::start(last, &mut runs, &engine).map_err(damaged)?;
         let opened = Opened {
             boot: record.boot,
             nonce: last.nonce,
@@ -641,7 +641,7 @@ impl Store {
         self.shared.witness.lock().iter_mut().for_each(|witness| witness.advance(database.position()));
         database.flush()?;
         drop(database);
-        self.shared.database.keep_own()
+        self.shared.database.save_metadata()
     }
 }
 

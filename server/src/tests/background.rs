@@ -11,7 +11,7 @@ async fn among_the_silent() -> TestNode {
     let n1 = cluster.start(N1);
     for peer in [N2, N3] {
         let peer = n1.server.links.peer(peer).expect("a member");
-        peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.server.node.compare_now);
+        peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.server.node.sync_now);
         peer.member.update(|detector| detector.compared(n1.server.node.now()));
     }
     n1
@@ -47,6 +47,6 @@ async fn a_sign_of_life_that_changes_nothing_wakes_nobody() {
     let peer = n1.server.links.peer(N2).expect("a member");
     let mut watch = peer.watch();
     assert!(*watch.borrow_and_update());
-    peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.server.node.compare_now);
+    peer.answered(quorate_protocol::membership::incarnation::IncarnationId(1), &n1.server.node.sync_now);
     assert!(!watch.has_changed().expect("it is there"));
 }

@@ -10,7 +10,7 @@ use quorate_node::coordinator::request::Request;
 use quorate_node::coordinator::{self, deliver};
 use quorate_node::env::{Clock, Event, Network, Observer, Step};
 use quorate_node::membership::peers::Peer;
-use quorate_node::message::{Answer, NoAnswer, Question};
+use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::{Boot, Env, Node, Settings};
 use quorate_protocol::api::failure::Failure;
@@ -61,7 +61,7 @@ impl Network for Recorder {
     fn send(&self, request: Outgoing) {
         self.0.borrow_mut().push(request);
     }
-    async fn ask(&self, _: NodeId, _: Question, _: u64) -> Result<Answer, NoAnswer> {
+    async fn ask(&self, _: NodeId, _: TaskRequest, _: u64) -> Result<TaskResponse, NoAnswer> {
         Err(NoAnswer::NobodyThere)
     }
     async fn forward(&self, _: NodeId, _: WriteRequest) -> Result<Result<WriteReply, Failure>, NoAnswer> {
@@ -95,7 +95,7 @@ async fn node() -> Node<Recorder> {
     let settings = Settings { id: NodeId(9), shards: 1, ..settings(&config, options) };
     let node = Node::new(Recorder::default(), SharedStore(store.into()), settings, boot).expect("enough members");
     for peer in node.peers.all() {
-        peer.update(|detector| detector.answered(IncarnationId(1), &node.compare_now));
+        peer.update(|detector| detector.answered(IncarnationId(1), &node.sync_now));
     }
     node
 }

@@ -110,7 +110,8 @@ async fn an_answer_counts_until_its_caller_takes_it() {
     // The first linearizable read needs a proposer, and the second does not.
     for level in [Level::One, Level::Linearizable, Level::Linearizable] {
         super::eventually("nothing is held", || held() == 0).await;
-        let request = quorate_node::coordinator::request::Request::look(key.clone(), node.now().after(60_000_000));
+        let request =
+            quorate_node::coordinator::request::Request::linearizable_read(key.clone(), node.now().after(60_000_000));
         let answer = quorate_node::coordinator::run(
             node,
             quorate_node::coordinator::request::Request { level, ..request },

@@ -266,7 +266,7 @@ impl Client {
 
     /// Has some of the values that it puts expire, soon or a little later; now and then says so of what is there.
     pub(super) fn let_expire(&mut self, intent: &mut Intent, options: &Options, now_ms: u64) {
-        let is_of_chain = options.keys[usize::from(intent.key.0)].workload == Workload::Chain;
+        let is_written_by_paxos = options.keys[usize::from(intent.key.0)].workload == Workload::Chain;
         let at_ms = now_ms + self.random.pick(&[1, 300, 1_500, 5_000]);
         match &mut intent.what {
             Doing::Write { body, .. }
@@ -278,7 +278,9 @@ impl Client {
                 }
             }
             // It puts the value anew: beside an eventual write that replaces it, both would stay.
-            what @ Doing::Read if intent.level == Level::Linearizable && is_of_chain && self.random.chance(200) => {
+            what @ Doing::Read
+                if intent.level == Level::Linearizable && is_written_by_paxos && self.random.chance(200) =>
+            {
                 let at_ms = self.random.chance(700).then_some(at_ms);
                 *what = change(Change::Modify(Function::Expire(at_ms)), Vec::new());
             }

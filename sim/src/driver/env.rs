@@ -9,7 +9,7 @@ use quorate_node::coordinator::operation::{AfterSync, Outgoing, Task};
 use quorate_node::env::{Clock, Network};
 use quorate_node::membership::failure_detector;
 use quorate_node::membership::peers::Peer;
-use quorate_node::message::{Answer, NoAnswer, Question};
+use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::Tick;
 use quorate_protocol::api::failure::Failure;
@@ -85,7 +85,7 @@ impl Network for Handle {
         });
     }
 
-    async fn ask(&self, peer: NodeId, question: Question, micros: u64) -> Result<Answer, NoAnswer> {
+    async fn ask(&self, peer: NodeId, question: TaskRequest, micros: u64) -> Result<TaskResponse, NoAnswer> {
         // A script has nodes compare right after a heal, without a wait for the next heartbeat.
         if !self.with(|node, _| node.is_up(peer)) && !self.options.is_scripted {
             return Err(NoAnswer::NobodyThere);

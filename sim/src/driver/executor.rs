@@ -16,7 +16,7 @@ use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use quorate_anti_entropy::{HandoffOptions, HintLimits};
-use quorate_node::admission::large_requests::Turns;
+use quorate_node::admission::large_requests::AdmissionQueue;
 use quorate_node::coordinator::operation::OperationId;
 use quorate_node::membership::placement::Overrides;
 use quorate_node::replica::undecided::FINISH_MICROS;
@@ -115,7 +115,7 @@ impl Executor {
         let handle = Handle { options: Rc::new(options.clone()), now: Rc::default(), lent: Rc::default() };
         let mut node = SimNode::new(handle.clone(), handle, settings, boot).expect("a stored layout was checked");
         if options.node.takes_turns {
-            node.memory.turns = Turns::new(0);
+            node.memory.turns = AdmissionQueue::new(0);
         }
         let woken = Arc::<Woken>::default();
         let running = Some(Box::new((FuturesUnordered::new(), Waker::from(Arc::clone(&woken)))));
@@ -156,7 +156,7 @@ fn timing(options: &Options) -> Timing {
     Timing {
         compare_every: HEARTBEAT_MICROS * heartbeats,
         step_every: HEARTBEAT_MICROS,
-        end_chains_after: if options.traffic == Traffic::Upgrade { HEARTBEAT_MICROS } else { 0 },
+        end_registers_after: if options.traffic == Traffic::Upgrade { HEARTBEAT_MICROS } else { 0 },
         answer_within,
         agree_within: FINISH_MICROS,
         note_within: 2 * options.network.delay_micros_max + options.node.sync_micros_max / 4,

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use quorate_anti_entropy::tombstones::Purged;
 use quorate_anti_entropy::{Difference, MerkleTrees};
 use quorate_node::env::RecordStore;
-use quorate_node::replica::metadata::Ledger;
+use quorate_node::replica::metadata::Metadata;
 use quorate_node::replica::records::{Keeping, Records, Rest};
 use quorate_node::replica::reserve::refuses_change;
 use quorate_node::replica::write_queue::WriteSeq;
@@ -21,7 +21,7 @@ use crate::message::Key;
 
 pub(crate) struct DiskHost<'a> {
     disk: &'a mut Disk<Waiter>,
-    ledger: &'a mut Ledger,
+    ledger: &'a mut Metadata,
     trees: &'a mut MerkleTrees,
     /// A sync is to be scheduled.
     must_sync: bool,
@@ -30,7 +30,7 @@ pub(crate) struct DiskHost<'a> {
 }
 
 impl DiskHost<'_> {
-    /// See [`Ledger::expect_promises`].
+    /// See [`Metadata::expect_promises`].
     pub(super) fn expect_promises(&mut self, epoch: RingEpoch) {
         self.ledger.expect_promises(epoch, |own| note(self.disk, own, &mut self.must_sync));
     }

@@ -112,7 +112,7 @@ impl Node {
         match payload {
             // It stands for the answer to a ping.
             Payload::Heartbeat { hears_you: true, uses_you, .. } => {
-                link.peer.update(|it| it.answered(run, &handle.compare_now));
+                link.peer.update(|it| it.answered(run, &handle.sync_now));
                 if *uses_you && sender.remembers == Some(own) {
                     link.peer.update(|it| it.uses_this_node(run));
                 }
@@ -159,7 +159,7 @@ impl Node {
         let (mut gone, mut heartbeats, handle) = (Vec::new(), Vec::new(), Rc::clone(self.node()));
         for (node, Link { heard, peer, .. }) in self.process.peers.iter_mut() {
             let was_up = peer.detector().answers();
-            let contact = peer.update(|it| it.beat(env.now, std::mem::take(heard), &handle.compare_now));
+            let contact = peer.update(|it| it.beat(env.now, std::mem::take(heard), &handle.sync_now));
             heartbeats.push((*node, !contact.is_silent(), contact.is_up()));
             gone.extend((was_up && !contact.answers()).then_some(*node));
         }

@@ -161,7 +161,7 @@ impl Teller {
             return self.read_eventually(key, Level::One).await;
         }
         let value = self.value();
-        let op = self.desk.borrow_mut().lanes.name_eventual(0);
+        let op = self.desk.borrow_mut().lanes.issue_eventual(0);
         let body = Body::Value(value.clone());
         let write = self.mutation(key, op, Attempt(0)).write(Level::Quorum, body, WriteContext::Concurrent);
         let is_acknowledged = matches!(self.wait(Wish::Answer(Request::Write(write))).await, Some(Ok(_)));

@@ -65,7 +65,7 @@ impl Scope {
 /// A key as a node in this role lists it for a peer.
 #[must_use]
 pub fn offered(listed: Listed, role: Role) -> Listed {
-    Listed { has_chain: listed.has_chain && role == Role::Home, ..listed }
+    Listed { has_paxos_state: listed.has_paxos_state && role == Role::Home, ..listed }
 }
 
 /// A comparison under way, at the node that takes.
@@ -100,7 +100,7 @@ impl Fetched {
 /// What a comparison has achieved.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Compared {
-    /// Nothing was left out: this node has all that the peer held, see [`crate::membership::failure_detector::Contact::compared`].
+    /// Nothing was left out: this node has all that the peer held, see [`crate::membership::failure_detector::FailureDetector::compared`].
     pub is_whole: bool,
     /// Groups of which nothing was left out.
     pub complete: Vec<Group>,

@@ -39,7 +39,7 @@ use quorate_protocol::{Defect, InvalidLevel, KeyRecord, Level, Options, Siblings
 use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
 use serde::{Deserialize, Serialize};
 
-use crate::coordinator::request::Good;
+use crate::coordinator::request::Response;
 
 /// How many times longer than for a key a node is waited for: it looks into each of its partitions.
 pub const PATIENCE: u64 = 4;
@@ -248,11 +248,11 @@ impl Found {
     /// # Panics
     /// If it was no read.
     #[must_use]
-    pub fn by(read: Good) -> Self {
+    pub fn by(read: Response) -> Self {
         let (siblings, state) = match read {
-            Good::Read(answer) => (answer.siblings, None),
-            Good::State { state, .. } => (state.siblings.clone(), Some(state.token())),
-            Good::Written(_) | Good::Decided(_) => unreachable!("a read finds something"),
+            Response::Read(answer) => (answer.siblings, None),
+            Response::State { state, .. } => (state.siblings.clone(), Some(state.token())),
+            Response::Written(_) | Response::Decided(_) => unreachable!("a read finds something"),
         };
         Self { has_value: siblings.has_value(), siblings, state }
     }

@@ -60,7 +60,7 @@ impl Layout {
             PreferenceList::new(left).ok()
         };
         let old = left(placed.homes.old().iter().collect());
-        // Two at most, so that each keeps its copy (`rebalance::begins_anew`). They pull what further ones hold.
+        // Two at most, so that each keeps its copy (`rebalance::must_wipe`). They pull what further ones hold.
         let former = placed.leaving.iter().copied().filter(|node| !self.is_lost(*node, lost)).take(2);
         old.or_else(|| left(placed.homes.iter().collect())).or_else(|| left(former.collect()))
     }
@@ -186,7 +186,7 @@ mod tests {
             let (before, after) = (moved.of(group), left.of(group));
             for node in nodes(from) {
                 assert!(after.homes.contains(node) || after.leaving.contains(&node));
-                assert!(!crate::membership::rebalance::begins_anew(before, after, node), "{node} of {from:?}");
+                assert!(!crate::membership::rebalance::must_wipe(before, after, node), "{node} of {from:?}");
             }
         }
     }

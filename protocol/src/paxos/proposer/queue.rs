@@ -57,7 +57,7 @@ pub enum RecoveryJob {
     /// Poll the keys of a transaction, and tell them the outcome.
     Settle(Arc<Transaction>),
     /// Copy or delete chunks of the log whose tail this key is.
-    TidyLog,
+    CompactLog,
 }
 
 /// What a proposer knows of the transactions at its key.
@@ -212,8 +212,8 @@ impl Proposer {
             op.is_some() && changes
         };
         let tail = || Tail::of(&steps.last()?.1.next.values().next()?);
-        if self.queue.iter().any(may_push) && tail().is_some_and(|tail| tail.is_untidy(self.plan.options)) {
-            self.holders.recovery_jobs.push(RecoveryJob::TidyLog);
+        if self.queue.iter().any(may_push) && tail().is_some_and(|tail| tail.needs_compaction(self.plan.options)) {
+            self.holders.recovery_jobs.push(RecoveryJob::CompactLog);
         }
     }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::FutureExt;
 use parking_lot::Mutex;
-use quorate_node::membership::failure_detector::Contact;
-use quorate_node::message::{Answer, NoAnswer, Question};
+use quorate_node::membership::failure_detector::FailureDetector;
+use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_protocol::membership::handshake::Unwelcome;
 use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::remote_clock::RemoteClock;
@@ -133,7 +133,7 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     let heard = server.node.now();
     handshake::accept(server, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
     // Before this node may serve: its readiness waits for every peer that has answered.
-    server.links.peer(to).inspect(|peer| _ = peer.member.update(Contact::greeted));
+    server.links.peer(to).inspect(|peer| _ = peer.member.update(FailureDetector::greeted));
     if is_remembered {
         server.node.identity.update(|check| check.heard(to, true));
     }
@@ -213,14 +213,16 @@ pub(crate) fn context(left: Duration) -> quorate_rpc::tarpc::context::Context {
 pub(crate) async fn ask(
     server: &Arc<Server>,
     to: NodeId,
-    question: Question,
+    question: TaskRequest,
     within: Duration,
-) -> Result<Answer, NoAnswer> {
+) -> Result<TaskResponse, NoAnswer> {
     let peer = server.links.peer(to).ok_or(NoAnswer::NobodyThere)?;
     let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
-    let is_short = matches!(question, Question::Ping | Question::Taken(_) | Question::Store(_) | Question::Usage(_));
-    let is_of_clients = matches!(question, Question::Range(_) | Question::Propose(_) | Question::Finished(_));
-    let is_of_members = matches!(question, Question::MarkDirectory(_) | Question::Stopping(_) | Question::Reached);
+    let is_short =
+        matches!(question, TaskRequest::Ping | TaskRequest::Taken(_) | TaskRequest::Store(_) | TaskRequest::Usage(_));
+    let is_of_clients = matches!(question, TaskRequest::Range(_) | TaskRequest::Propose(_) | TaskRequest::Finished(_));
+    let is_of_members =
+        matches!(question, TaskRequest::MarkDirectory(_) | TaskRequest::Stopping(_) | TaskRequest::Reached);
     let is_bulk = !is_short && !is_of_clients && !is_of_members;
     let connection = if is_bulk { bulk(server, &peer, &main).await? } else { Arc::clone(&main) };
     if question.since() > connection.version {

@@ -113,8 +113,8 @@ pub(super) async fn run(
                 Sent::Broken => return PeerTrouble::Broken,
             },
             had_sign = heartbeat.due() => {
-                let (now, compare_now) = (server.node.now(), &server.node.compare_now);
-                let contact = peer.change(Some(PeerTrouble::Silent), |it| it.beat(now, had_sign, compare_now));
+                let (now, sync_now) = (server.node.now(), &server.node.sync_now);
+                let contact = peer.change(Some(PeerTrouble::Silent), |it| it.beat(now, had_sign, sync_now));
                 if contact.is_silent() {
                     messages.clear();
                 }
@@ -156,7 +156,7 @@ async fn hear_beat(server: &Arc<Server>, peer: &Link, connection: &Connection, p
             "the clock of this machine disagrees with those of most nodes, whose time is used: set it"
         );
     }
-    peer.answered(connection.run, &server.node.compare_now);
+    peer.answered(connection.run, &server.node.sync_now);
 }
 
 #[derive(Default)]
@@ -329,7 +329,7 @@ mod tests {
         let n1 = cluster.start(N1);
         let node = &n1.server;
         let peer = node.links.peer(N2).expect("a member");
-        peer.answered(IncarnationId(1), &node.node.compare_now);
+        peer.answered(IncarnationId(1), &node.node.sync_now);
         let (near, mut far) = duplex(PIECE_BYTES);
         let connection = connection(
             node,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_node::admission::memory::Room;
+use quorate_node::admission::memory::Reservation;
 use quorate_node::coordinator;
 use quorate_node::coordinator::operation::OperationId;
 use quorate_protocol::machine::Input;
@@ -17,17 +17,17 @@ pub(crate) struct ReplyTo {
     from: NodeId,
     asker: Option<(Arc<Server>, OperationId)>,
     /// For the request, which waits or is under way until then.
-    room: Room,
+    room: Reservation,
 }
 
 impl ReplyTo {
     /// The answer of `from`, for nobody if the request only tells something.
     pub(crate) fn new(from: NodeId, asker: Option<(Arc<Server>, OperationId)>) -> Self {
-        Self { from, asker, room: Room::default() }
+        Self { from, asker, room: Reservation::default() }
     }
 
     /// Holds room for the request until it is answered.
-    pub(super) fn holding(mut self, room: Room) -> Self {
+    pub(super) fn holding(mut self, room: Reservation) -> Self {
         self.room = room;
         self
     }
@@ -55,7 +55,7 @@ impl ReplyTo {
 
     fn give(&mut self, input: Input) {
         if let Some((server, operation)) = self.asker.take() {
-            self.room = Room::default();
+            self.room = Reservation::default();
             coordinator::deliver(&server.node, operation, input);
         }
     }

@@ -145,7 +145,7 @@ pub(crate) enum Change {
     /// Which deleted keys have no record any more, a part of them; without a part, what was done in their chains.
     Purged { part: Option<PartId>, value: Bytes },
     /// All records of these parts are removed. `since` are the damaged table files that were known before.
-    Anew { parts: Vec<StoredPart>, since: Vec<String> },
+    Wipe { parts: Vec<StoredPart>, since: Vec<String> },
     /// Some records are written once more, as they are.
     Rewrite(Arc<rewrite::Page>),
     /// Damaged table files are taken out of the database. If they are of hints, some up to `last_hint` may go with
@@ -173,7 +173,7 @@ impl Change {
             Self::Record { .. }
             | Self::Hint { .. }
             | Self::HintGone { .. }
-            | Self::Anew { .. }
+            | Self::Wipe { .. }
             | Self::Rewrite(_)
             | Self::Reopen
             | Self::FilesGone { .. } => None,
@@ -188,7 +188,7 @@ impl Change {
             | Self::Peer { value, .. }
             | Self::Layout { value }
             | Self::Purged { value, .. } => value.len(),
-            Self::Anew { parts, .. } => size_of_val(parts.as_slice()),
+            Self::Wipe { parts, .. } => size_of_val(parts.as_slice()),
             Self::HintGone { .. } | Self::Rewrite(_) | Self::Reopen | Self::FilesGone { .. } => 0,
         };
         payload + OVERHEAD_BYTES

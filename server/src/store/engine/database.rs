@@ -120,11 +120,13 @@ impl Database {
     }
 
     /// Saves a copy of the node metadata beside the database, before the store closes.
-    pub(crate) fn keep_own(&self) -> Result<(), StoreError> {
+    pub(crate) fn save_metadata(&self) -> Result<(), StoreError> {
         let Some(path) = &self.path else { return Ok(()) };
         let engine = self.open()?;
-        if let Err(error) =
-            engine.own().map_err(NotOpened::from).and_then(|own| Ok(lost::keep_own(path, engine.position(), &own)?))
+        if let Err(error) = engine
+            .own()
+            .map_err(NotOpened::from)
+            .and_then(|own| Ok(lost::save_metadata(path, engine.position(), &own)?))
         {
             tracing::warn!(%error, "what this node knows of itself is in its database only");
         }
@@ -300,7 +302,7 @@ impl Database {
         gone.retain(|file| files.iter().any(|name| name == engine::file_name(file)));
         let is_metadata = gone.iter().any(engine::is_metadata);
         if is_metadata {
-            lost::keep_own(path, at, &self.own.lock())?;
+            lost::save_metadata(path, at, &self.own.lock())?;
         }
         // The manifest must end in a complete change before another is appended.
         check_logs(path)?;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_node::replica::metadata::{Blocks, Ledger, Reserved};
+use quorate_node::replica::metadata::{Blocks, Metadata, Reserved};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Position, Run};
@@ -86,13 +86,13 @@ impl NodeRecord {
 }
 
 /// The running node's metadata. It allocates key epochs and promise ceilings.
-pub(crate) struct NodeLedger {
+pub(crate) struct NodeMetadata {
     nonce: Nonce,
     state: Mutex<State>,
 }
 
 struct State {
-    metadata: Ledger,
+    metadata: Metadata,
     last_write: WriteSeq,
     stopped: bool,
 }
@@ -115,14 +115,14 @@ fn push(
     Ok(commit)
 }
 
-impl NodeLedger {
+impl NodeMetadata {
     /// Begins a new incarnation after `last`, the previous process's record. Adds it to `history`, and syncs both.
     pub(crate) fn start(
         last: &NodeRecord,
         history: &mut Incarnations,
         engine: &Engine,
     ) -> Result<(Self, quorate_node::replica::metadata::NodeRecord), rocksdb::Error> {
-        let metadata = Ledger::start(&last.own, BLOCKS);
+        let metadata = Metadata::start(&last.own, BLOCKS);
         let record = metadata.record().clone();
         let mut changes = WriteBatch::default();
         let run = Run { id: IncarnationId(rand::random()), began_at: position(record.boot, engine.position()) };

@@ -4,7 +4,7 @@
 //! ([`super::rewrite`]). It wipes the others, and the node rebuilds them from other replicas.
 //!
 //! **Rules.**
-//! - *Upon wiping a part*: one range deletion hides all its records ([`Store::begin_anew`]). Nothing is read. Memory
+//! - *Upon wiping a part*: one range deletion hides all its records ([`Store::wipe`]). Nothing is read. Memory
 //!   forgets the part.
 //! - *Upon a damaged file all of whose parts were rewritten or wiped since it was found*: it is taken out of the
 //!   database unread ([`Store::remove_damaged`]), and compactions begin again if no other file is damaged.
@@ -219,8 +219,8 @@ impl Store {
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: nothing was changed. If the commit says `DiskFull`, they are removed as soon
     /// as there is space.
-    pub fn begin_anew(&self, parts: &[StoredPart]) -> Result<Commit, StoreError> {
-        let change = Change::Anew { parts: parts.to_vec(), since: self.damaged_files() };
+    pub fn wipe(&self, parts: &[StoredPart]) -> Result<Commit, StoreError> {
+        let change = Change::Wipe { parts: parts.to_vec(), since: self.damaged_files() };
         let queued = {
             let mut stripes = self.shared.stripes.lock_all();
             let queued = self.shared.queue.push(change, Durability::Synced);

@@ -6,7 +6,7 @@
 //! - *Upon one that holds records*: its name and its first and last key are written down beside the database. Then it
 //!   is taken out. It is kept under another name: where there are no replicas, an expert may still read some of it.
 //! - *Upon one of hints*: it is taken out. Their targets get the writes by anti-entropy sync.
-//! - *Upon one of node metadata*: it is taken out if a copy was saved beside the database ([`keep_own`]), as it is when
+//! - *Upon one of node metadata*: it is taken out if a copy was saved beside the database ([`save_metadata`]), as it is when
 //!   a store is closed. Else the database does not open.
 //! - *Once all its parts are wiped*: delete the note and the renamed file. See [`super::damage`].
 
@@ -80,7 +80,7 @@ pub(crate) fn read(database: &Path) -> io::Result<Vec<LostFile>> {
 }
 
 /// Saves a copy of the node metadata beside the database. It is valid while the database stays `at` this position.
-pub(crate) fn keep_own(database: &Path, at: Position, own: &Own) -> io::Result<()> {
+pub(crate) fn save_metadata(database: &Path, at: Position, own: &Own) -> io::Result<()> {
     save(&database.with_extension(OWN), &(fs::read(database.join(IDENTITY))?, at, own))
 }
 

@@ -31,7 +31,7 @@ impl Store {
     ///
     /// # Errors
     /// `Engine` if RocksDB cannot read, `DamagedRecord` if something there is no record.
-    pub fn count_tree(&self, bucket: BucketId, partition: PartitionId) -> Result<(), StoreError> {
+    pub fn build_merkle_tree(&self, bucket: BucketId, partition: PartitionId) -> Result<(), StoreError> {
         let prefix = prefix(partition, bucket);
         let database = self.shared.database.open_part((bucket, partition)).inspect_err(|error| {
             if matches!(error, StoreError::LostTable { .. }) {

@@ -130,7 +130,7 @@ fn no_key_is_taken_for_absent_by_the_filter() {
     stop(store);
     let (store, _) = place.reopen();
     for (bucket, partition) in [parts[0], parts[2]] {
-        store.count_tree(bucket, partition).expect("readable");
+        store.build_merkle_tree(bucket, partition).expect("readable");
     }
     for round in 1..=2 {
         fill(&store, &parts[..3]);
@@ -193,8 +193,8 @@ fn concerned(store: &Store) -> Vec<StoredPart> {
     all().into_iter().filter(|(bucket, partition)| store.is_damaged(*bucket, *partition)).collect()
 }
 
-fn begin_anew(store: &Store, parts: &[StoredPart]) {
-    store.begin_anew(parts).expect("the store takes writes").wait().expect("the disk has space");
+fn wipe(store: &Store, parts: &[StoredPart]) {
+    store.wipe(parts).expect("the store takes writes").wait().expect("the disk has space");
 }
 
 fn remove_damaged(store: &Store) {
@@ -208,7 +208,7 @@ fn is_whole(store: &Store, shared: u64, others: u64) {
     for (part, count) in SHARED.map(|part| (part, shared)).into_iter().chain(OTHERS.map(|part| (part, others))) {
         assert_eq!(counts(store, part), vec![count; KEYS], "{part:?}");
         let followed = sum(store, part);
-        store.count_tree(part.0, part.1).expect("readable");
+        store.build_merkle_tree(part.0, part.1).expect("readable");
         assert!(followed.is_none() || followed == sum(store, part), "{part:?}");
         assert_eq!(sum(store, part) == Some(0), count == 0);
     }
@@ -224,7 +224,7 @@ fn the_parts_of_a_damaged_file_begin_anew_and_it_goes_unread() {
         let (store, _) = place.reopen();
         assert_eq!(unreadable_shared(&store) == 2 * KEYS, place_in_file == 100);
         assert_eq!(concerned(&store), SHARED);
-        begin_anew(&store, &SHARED);
+        wipe(&store, &SHARED);
         let killed = place.as_killed();
         assert_eq!((unreadable_shared(&store), concerned(&store)), (0, vec![]));
         assert!(store.has_damage() && SHARED.iter().all(|part| sum(&store, *part) == Some(0)));
@@ -244,7 +244,7 @@ fn the_parts_of_a_damaged_file_begin_anew_and_it_goes_unread() {
             meet_in_compaction(&store);
         }
         assert_eq!(concerned(&store), SHARED);
-        begin_anew(&store, &SHARED);
+        wipe(&store, &SHARED);
         remove_damaged(&store);
         is_whole(&store, 0, 1);
     }
@@ -271,10 +271,10 @@ fn the_parts_of_a_file_that_cannot_be_opened_are_refused_until_they_begin_anew()
             stop(store);
         }
         let (store, _) = place.reopen();
-        begin_anew(&store, &SHARED[..1]);
+        wipe(&store, &SHARED[..1]);
         assert_eq!(concerned(&store), SHARED[1..]);
         remove_damaged(&store);
-        begin_anew(&store, &SHARED[1..]);
+        wipe(&store, &SHARED[1..]);
         fill(&store, &SHARED);
         assert_eq!(place.files("lost").len(), 1, "an expert may need it");
         remove_damaged(&store);
@@ -291,11 +291,11 @@ fn a_damaged_file_stays_until_all_its_parts_have_begun_anew() {
     flip(&table, 20);
     let (store, _) = place.reopen();
     assert!(unreadable_shared(&store) > 0);
-    begin_anew(&store, &SHARED[..1]);
+    wipe(&store, &SHARED[..1]);
     remove_damaged(&store);
     assert!(table.exists() && concerned(&store) == SHARED[1..]);
     assert_eq!((counts(&store, SHARED[0]), counts(&store, SHARED[1])), (vec![0; KEYS], vec![1; KEYS]));
-    begin_anew(&store, &SHARED[1..]);
+    wipe(&store, &SHARED[1..]);
     remove_damaged(&store);
     assert!(!table.exists());
     is_whole(&store, 0, 1);
@@ -326,7 +326,7 @@ fn other_keys_are_written_meanwhile_and_then_table_files_are_compacted_again() {
                 assert_eq!(counted(store.read(&other).expect("readable").as_ref()), count);
             })
         });
-        begin_anew(&store, &SHARED);
+        wipe(&store, &SHARED);
         remove_damaged(&store);
         is_over.store(true, Ordering::Relaxed);
         writers.into_iter().for_each(|writer| writer.join().expect("no write was lost"));
@@ -363,7 +363,7 @@ fn memory_forgets_a_part_that_begins_anew() {
     assert_ne!(store.held(&key_in(part, 0)), Volatile::default());
     let write = |index| store.update(&key_in(part, index), Durability::Buffered, count_up).expect("open").0;
     assert!((1..KEYS).all(|index| write(index) == 2));
-    let commit = store.begin_anew(&[part]).expect("open");
+    let commit = store.wipe(&[part]).expect("open");
     let rest = Rest { sweeps: 0, sweeps_with_room: 0 };
     (0..Store::STRIPES).for_each(|stripe| store.write_back(stripe, rest, KEYS).expect("open"));
     commit.wait().expect("the disk has space");
@@ -375,8 +375,8 @@ fn memory_forgets_a_part_that_begins_anew() {
 
     // Somebody looks at a key after the call, before it has had its effect.
     let (store, _) = Store::prepare(place.path(), &expected(), Init::Existing, &small()).expect("whole");
-    store.count_tree(SHARED[1].0, SHARED[1].1).expect("readable");
-    let commit = store.begin_anew(&SHARED[1..]).expect("open");
+    store.build_merkle_tree(SHARED[1].0, SHARED[1].1).expect("readable");
+    let commit = store.wipe(&SHARED[1..]).expect("open");
     let (looked_at, nothing) = (key_in(SHARED[1], 2), KeyRecord::default());
     let latest = || store.with(&looked_at, |records, host| records.latest(host, &looked_at)).map_err(Refusal::from);
     assert_ne!(latest().expect("readable"), nothing);
@@ -441,7 +441,7 @@ fn damage_to_a_block_that_memory_holds_is_found_once_it_forgets_that() {
     assert_eq!(unreadable_shared(&store), 0);
     flip(&table, index_end(&table) / 2);
     // As a scrub reads them.
-    let are_readable = || SHARED.iter().all(|(bucket, partition)| store.count_tree(*bucket, *partition).is_ok());
+    let are_readable = || SHARED.iter().all(|(bucket, partition)| store.build_merkle_tree(*bucket, *partition).is_ok());
     assert!(are_readable());
     store.forget_blocks();
     assert!(!are_readable());
@@ -492,7 +492,7 @@ fn bytes_that_are_no_record_are_named_and_go_when_their_part_begins_anew() {
     assert!(matches!(store.read(&key), Err(StoreError::DamagedRecord { .. })));
     assert!(store.is_damaged(part.0, part.1) && !store.is_damaged(OTHERS[0].0, OTHERS[0].1));
     assert!(matches!(&store.damaged_files()[..], [name] if name.starts_with("record ")));
-    store.begin_anew(&[part]).and_then(super::Commit::wait).expect("there is room");
+    store.wipe(&[part]).and_then(super::Commit::wait).expect("there is room");
     store.remove_damaged(&[part]).and_then(super::Commit::wait).expect("there is room");
     assert!(store.damaged_files().is_empty() && store.read(&key).is_ok_and(|record| record.is_none()));
 }
@@ -511,7 +511,7 @@ fn what_can_be_read_of_a_damaged_file_is_kept_and_the_rest_is_not_written_over()
     assert!(store.rewrite(damaged).is_err() && store.is_damaged(damaged.0, damaged.1));
     assert!(store.is_damaged(sound.0, sound.1), "the file concerns it too");
     SHARED[1..].iter().for_each(|part| store.rewrite(*part).expect("it can be read"));
-    store.begin_anew(&[damaged]).and_then(super::Commit::wait).expect("there is room");
+    store.wipe(&[damaged]).and_then(super::Commit::wait).expect("there is room");
     store.remove_damaged(&SHARED).and_then(super::Commit::wait).expect("there is room");
     assert!(!store.has_damage() && !table.exists());
     assert_eq!(SHARED.map(|part| all(&store, part))[1..], before[1..]);

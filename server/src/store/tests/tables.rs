@@ -130,7 +130,7 @@ fn damage_without_a_name_is_found_by_a_read_or_a_compaction_and_heals() {
         }
         until(|| is_noted(&store, file));
         let parts = [(BucketId(0), PartitionId(partition))];
-        store.begin_anew(&parts).and_then(Commit::wait).expect("the disk has space");
+        store.wipe(&parts).and_then(Commit::wait).expect("the disk has space");
         store.remove_damaged(&parts).and_then(Commit::wait).expect("the disk has space");
         assert!(!file.exists() && !store.has_damage() && store.compacts());
     }
@@ -162,7 +162,7 @@ fn a_scrub_reads_from_the_disk() {
     let place = TestStore::new();
     let store = place.init();
     put_large(&store, "large", 1 << 20).and_then(|()| store.compact()).expect("the disk has space");
-    let count = || store.count_tree(BucketId(0), PartitionId(7)).expect("readable");
+    let count = || store.build_merkle_tree(BucketId(0), PartitionId(7)).expect("readable");
     count();
     let is_disk = statfs(place.path()).is_ok_and(|disk| disk.filesystem_type() == EXT4_SUPER_MAGIC);
     let Some(before) = read_bytes().filter(|_| is_disk) else { return println!("skipped: reads are not counted here") };

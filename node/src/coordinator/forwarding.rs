@@ -1,0 +1,52 @@
+//! Forwarding: the failure of a write that no replica has coordinated for this node.
+
+use std::collections::BTreeSet;
+
+use quorate_protocol::api::failure::{Failure, Outcome, Reason, ReplicaReport, ReplicaStatus};
+use quorate_protocol::quorum::size::WriteQuorum;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::{Defect, Options};
+use quorate_ring::{NodeId, PreferenceList};
+
+use crate::message::NoAnswer;
+
+/// A write that no home replica can be reached for; nothing was sent. Names those that are away.
+#[must_use]
+pub fn nobody_there(quorum: &WriteQuorum, away: &BTreeSet<NodeId>) -> Failure {
+    let status = |home| if away.contains(&home) { ReplicaStatus::Down } else { ReplicaStatus::NotAsked };
+    let replicas =
+        quorum.homes().iter().map(|home| ReplicaReport { status: status(home), ..ReplicaReport::not_asked(home) });
+    Failure {
+        reason: Reason::Unreachable { needed: quorum.needed().count(), alive: 0 },
+        outcome: Outcome::NotApplied,
+        replicas: replicas.collect(),
+    }
+}
+
+/// What is known of a write that was forwarded to a home replica, of which the level needs so many, and got no answer
+/// after so many microseconds. Once it has left, only that replica knows what became of it.
+#[must_use]
+pub fn unanswered(
+    no_answer: NoAnswer,
+    is_retry: bool,
+    (home, needed): (NodeId, u8),
+    homes: &PreferenceList,
+    micros: u64,
+    options: Options,
+) -> Failure {
+    let answered = 0;
+    let (status, reason, outcome) = match no_answer {
+        NoAnswer::NobodyThere => (ReplicaStatus::Down, Reason::Unreachable { needed, alive: 0 }, Outcome::NotApplied),
+        NoAnswer::Overloaded => (ReplicaStatus::Refused(Refusal::Overloaded), Reason::Overloaded, Outcome::NotApplied),
+        NoAnswer::Broken => (ReplicaStatus::Down, Reason::Unavailable { needed, answered }, Outcome::Unknown),
+        NoAnswer::TimedOut => (ReplicaStatus::TimedOut, Reason::TimedOut { needed, answered }, Outcome::Unknown),
+    };
+    // A retry that was not sent on says nothing about the attempts before it.
+    let outcome = if is_retry { Outcome::Unknown } else { outcome };
+    let outcome = if options.has(Defect::DefiniteFailureAfterForward) { Outcome::NotApplied } else { outcome };
+    let replicas = homes.iter().map(|node| match node == home {
+        true => ReplicaReport { micros, status: status.clone(), ..ReplicaReport::not_asked(node) },
+        false => ReplicaReport::not_asked(node),
+    });
+    Failure { reason, outcome, replicas: replicas.collect() }
+}

@@ -1,0 +1,47 @@
+//! Log compaction: moves the full chunks of a log to keys of their own, and deletes trimmed ones.
+
+use futures::future::try_join_all;
+use quorate_protocol::api::failure::Failure;
+use quorate_protocol::paxos::{Change, Function};
+use quorate_protocol::transaction::log::{LogChange, Tail};
+use quorate_protocol::transaction::votes::KeyName;
+use quorate_protocol::{Body, Defect};
+
+use super::commit::{Registers, is_applied, read};
+
+/// Copies the full chunks of a [log](quorate_protocol::transaction::log) and deletes some trimmed ones. True if it has copied any.
+///
+/// # Errors
+/// The rest is left to the next one who does this.
+pub async fn compact_log(registers: &impl Registers, name: &KeyName) -> Result<bool, Failure> {
+    let (state, options) = (read(registers, name).await?, registers.options());
+    // A key with siblings takes no function, so its chunks would be copied again and again.
+    let [value] = &state.values().collect::<Vec<_>>()[..] else { return Ok(false) };
+    let Some(tail) = Tail::of(value) else { return Ok(false) };
+    // A writer can replace the tail before it is cut, and so have its entries stored again and again.
+    let chunks: Vec<_> = if registers.is_full(name) { Vec::new() } else { tail.full_chunks(options).collect() };
+    let (trimmed, len) = tail.trimmed_chunks(options);
+    let copied = chunks.last().map_or(tail.start, Tail::end);
+    let tidied = |copied| {
+        let change = LogChange::Tidied { id: tail.id, copied, deleted: trimmed.end };
+        registers.change(name, None, Change::Modify(Function::Log(change)))
+    };
+    if options.has(Defect::LogCutBeforeCopied) {
+        tidied(copied).await?;
+    }
+    let mut writes: Vec<_> = trimmed.clone().step_by(len).map(|start| (start, Body::Tombstone)).collect();
+    writes.extend(chunks.iter().map(|chunk| (chunk.start, Body::Value(chunk.value()))));
+    if writes.is_empty() {
+        return Ok(false);
+    }
+    let write = |(start, body)| {
+        let key = KeyName { key: tail.chunk_key(&name.key, start), ..name.clone() };
+        async move { registers.change(&key, None, Change::Write(body)).await }
+    };
+    try_join_all(writes.into_iter().map(write)).await?;
+    if options.has(Defect::LogCutByCount) {
+        let now = read(registers, name).await?.values().next().and_then(|value| Tail::of(&value)).unwrap_or_default();
+        return tidied(now.start + (copied - tail.start)).await.map(|_| false);
+    }
+    tidied(copied).await.map(|said| is_applied(&said.decision) && !chunks.is_empty())
+}
