@@ -100,8 +100,8 @@ pub(super) fn of_recovery(layout: &Layout, gone: &BTreeSet<NodeId>) -> String {
     }
     lines.push(
         "Without a majority, acknowledged writes may be missing: deleted keys may be back, counters may go back, a \
-         lock may be given out twice, and a transaction may be there in part. `quorate ring KEY` tells the partition \
-         of a key."
+         lock may be given out twice, and a transaction may be there in part. `quorate ring --key KEY` tells the \
+         partition of a key."
             .to_owned(),
     );
     lines.push(
