@@ -36,8 +36,6 @@ pub struct Transaction {
     pub(crate) commit: Commit,
     read: BTreeMap<Name, Read>,
     budget: Budget,
-    /// The key of the consumer whose position it moves.
-    pub(crate) position: Option<Name>,
 }
 
 impl Transaction {
@@ -148,7 +146,7 @@ impl Transaction {
             *expect = read.token().map(|token| Expect::Token(token.into()));
         }
         let options = self.commit.bucket.inner.options.options;
-        for parts in commits(std::mem::take(&mut self.commit.parts), self.position.as_ref(), options) {
+        for parts in commits(std::mem::take(&mut self.commit.parts), options) {
             let mut commit = self.commit.clone();
             commit.parts = parts;
             commit.run(self.budget).await?;
@@ -169,7 +167,7 @@ pub(crate) async fn run<T, E: From<TransactionError>>(
     let mut conflicts = 0;
     loop {
         let began = Instant::now();
-        let mut transaction = Transaction { commit: bucket.commit(), read: BTreeMap::new(), budget, position: None };
+        let mut transaction = Transaction { commit: bucket.commit(), read: BTreeMap::new(), budget };
         transaction.commit.since_ms = since_ms;
         let decided = decide(&mut transaction).await;
         let conflict = match transaction.end(decided.is_ok()).await {

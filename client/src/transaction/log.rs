@@ -266,8 +266,8 @@ impl Consumer {
         let Some(last) = entries.last() else { return Ok(Some(position)) };
         let token = read.token().expect("a linearizable read has a token").into();
         let part = log::consumed(token, last.position + 1, self.log.bucket.inner.options.options);
-        let key = transaction.position.insert(transaction.commit.name(&self.key));
-        transaction.commit.parts.insert(key.clone(), (part, None));
+        let key = transaction.commit.name(&self.key);
+        transaction.commit.parts.insert(key, (part, None));
         for entry in &entries {
             effect(transaction, entry).await.map_err(Stop::Effect)?;
         }

@@ -279,13 +279,12 @@ pub fn consumed(read: Token, next: u64, options: Options) -> Part {
     Part { expect, update: Some(Update::Write(Body::Value(next.to_string().into()))) }
 }
 
-/// The commits in which a transaction sends its parts. There is only one: if it moves the `position` of a consumer,
-/// that must go together with the effects.
-pub fn commits<K: Ord, P>(mut parts: BTreeMap<K, P>, position: Option<&K>, options: Options) -> Vec<BTreeMap<K, P>> {
-    let mut moved = || position.and_then(|key| parts.remove_entry(key)).into_iter().collect();
+/// The commits in which a transaction sends its parts. There is only one, so a consumer's position moves together with
+/// the effects. The planted bugs commit key by key; a simulated consumer's position is its first key.
+pub fn commits<K: Ord, P>(parts: BTreeMap<K, P>, options: Options) -> Vec<BTreeMap<K, P>> {
     let mut commits = match options.defect {
-        Some(Defect::OffsetBeforeEffect) => vec![moved(), parts],
-        Some(Defect::OffsetAfterEffect) => [moved(), parts].into_iter().rev().collect(),
+        Some(Defect::OffsetBeforeEffect) => parts.into_iter().map(|part| [part].into()).collect(),
+        Some(Defect::OffsetAfterEffect) => parts.into_iter().rev().map(|part| [part].into()).collect(),
         _ => vec![parts],
     };
     commits.retain(|parts| !parts.is_empty());
