@@ -6,6 +6,7 @@
 //! | rules | module |
 //! |---|---|
 //! | who may import whom; which crate may name which library; what a pure crate may never reach | `imports.rs` |
+//! | the folders of the node, and the size of its seam | `node.rs` |
 //! | words: impure calls in pure crates, leftovers, unwraps, sleeping tests | `words.rs` |
 //! | sizes of files, functions and lines, module docs | `sizes.rs` |
 //! | manifests, lint settings, one build for binary and tests | `manifests.rs` |
@@ -22,6 +23,7 @@ mod tidy {
     pub(crate) mod imports;
     pub(crate) mod links;
     pub(crate) mod manifests;
+    pub(crate) mod node;
     pub(crate) mod pages;
     pub(crate) mod sizes;
     pub(crate) mod source;
@@ -31,7 +33,7 @@ mod tidy {
 
 use tidy::imports::Graph;
 use tidy::tree::{Tree, Violation};
-use tidy::{imports, links, manifests, pages, sizes, words};
+use tidy::{imports, links, manifests, node, pages, sizes, words};
 
 /// Fails with one line per violation.
 #[track_caller]
@@ -43,6 +45,11 @@ fn none(violations: &[Violation]) {
 #[test]
 fn imports_go_strictly_downward() {
     none(&imports::not_downward(&Graph::of_workspace()));
+}
+
+#[test]
+fn the_node_has_layered_folders_and_a_small_seam() {
+    none(&node::misshapen(&Tree::read().sources));
 }
 
 #[test]

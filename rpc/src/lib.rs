@@ -6,7 +6,7 @@
 //! | class of connection | service | who calls |
 //! |---|---|---|
 //! | `Client` | [`kv::KeyValue`] | clients |
-//! | `Peer`, `Bulk` | [`quorate_server::wire::Peer`] | other nodes; bulk traffic has a connection of its own |
+//! | `Peer`, `Bulk` | `quorate_server::wire::Peer` | other nodes; bulk traffic has a connection of its own |
 //! | `Admin` | [`admin::Admin`] | tests and demonstrations, where the node allows it |
 //! | `Operator` | [`kv::KeyValue`], status and metrics only | whoever looks after the cluster |
 //!

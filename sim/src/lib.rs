@@ -15,10 +15,10 @@
 //! **Not simulated.** Other tests run the real ones, or nothing does:
 //! - the wire's encoding, tarpc, RocksDB, threads. A disk's torn page is a shorter log, because the log's checksums
 //!   make it one;
-//! - the server's side of the traits by which the node asks for time, messages and the disk;
+//! - the server's implementation of the node's environment;
 //! - the hello: who accepts which peer and data directory is decided by the node, but each message carries
 //!   what a real node says once for each connection. Nobody lies, and nothing is proven;
-//! - connections between nodes: [`Contact`](quorate_node::membership::failure_detector::Contact) decides who is down, but a heartbeat says whether
+//! - connections between nodes: the failure detector decides who is down, but a heartbeat says whether
 //!   its sender hears the receiver, where a real node answers a ping;
 //! - all tasks at once in every run: some runs do not compare at first, since that hides bugs. Until then no node
 //!   leaves blind writes to another one. Founders, and nodes in scripts, do not wait for the word of their peers;

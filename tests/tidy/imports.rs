@@ -209,6 +209,9 @@ pub(crate) fn not_downward(graph: &Graph) -> Vec<Violation> {
         };
         for import in graph.needs(package).filter(|import| import.member && import.name != package.name) {
             let Some(to) = level(import) else { continue };
+            if import.name == "quorate-node" && ["quorate-client", "quorate-rpc"].contains(&package.name.as_str()) {
+                violations.push(Violation::of(&package.name, "imports the node: move what both need to protocol"));
+            }
             if to >= from && SIDEWAYS != (&package.name, &import.name) {
                 violations.push(Violation::of(
                     &package.name,
@@ -287,6 +290,8 @@ fn an_import_upward_or_sideways_is_found() {
     for (from, to) in [
         ("quorate-ring", "quorate-protocol"),
         ("quorate-client", "quorate-server"),
+        ("quorate-client", "quorate-node"),
+        ("quorate-rpc", "quorate-node"),
         ("quorate-checker", "quorate-ring"),
         ("quorate-protocol", "quorate-sim"),
         ("quorate-unlisted", "quorate-ring"),
