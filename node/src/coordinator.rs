@@ -1,16 +1,16 @@
-//! Coordinating operations: from a checked request to its answer.
+//! The coordinator: from a checked request to its answer.
 //!
 //! **Promise.** Every request is answered once, whether or not its caller still waits. What is left to do then, hints
 //! and repairs, is done after the answer.
 //!
-//! Each operation is a machine of `quorate_protocol`. The coordinator chooses and feeds it, and [`effects`] carries
-//! out what it asks. The entry points are in [`shards`].
+//! Each operation is a state machine of `quorate_protocol`. `plan.rs` chooses it, the coordinator feeds it, and
+//! `effects.rs` carries out its effects. The entry points are in `shards.rs`.
 //!
 //! ```text
 //!   read ──────────────────> Read ──────────────────────────> answer
 //!   write ──> route ───────> Write ─────────────────────────> answer
 //!                  └───────> another node
-//!   linearizable read ─────> ChainRead ── found ────────────> answer
+//!   linearizable read ─────> LinearizableRead ── found ─────> answer
 //!                                └─ a round is needed ─┐
 //!   change, linearizable write ────────────────────────┴────> the key's Proposer ──> answers
 //! ```
@@ -18,9 +18,8 @@
 //! **Rules.**
 //! - *Upon a change of a key*: the key's proposer takes it. A key has one proposer at most, so that operations queue up
 //!   for each other rather than compete.
-//! - *Upon a proposer with nothing left to do*: drop it, and remember where it left off. Its successor then begins in
-//!   one round trip.
-//! - *Upon other homes for a key*: go on with them. A write that was replaced meanwhile is not sent to them.
+//! - *Upon an idle proposer*: drop it, and keep its prepared ballot. Its successor then needs one round trip.
+//! - *Upon new replicas for a key*: go on with them. Do not send them a write that was replaced meanwhile.
 //! - *Upon a read that needs a round*: propose a change that does nothing. If the session has seen more than the state
 //!   that comes of it, try again a few times: a write at a weaker level may be on its way.
 //! - *Upon an undecided reply to a strict read or command*: read the key at `linearizable` for it (`resolve`).
@@ -68,17 +67,17 @@ use crate::{Env, replica};
 /// lacks.
 const ROUNDS_MAX: u8 = 3;
 
-/// Most operations that wait for the proposer of one key: half of what its table can remember for retries, so that the
-/// next round has room for them while clients confirm those of the last.
+/// Most operations that wait for one key's proposer: half of its deduplication table. So those of the next round fit
+/// while clients confirm those of the last.
 pub const WAITING_MAX: usize = 512;
 
-/// Keys of which it is remembered where their last proposer left off.
+/// Most keys for which a shard keeps the last proposer's prepared ballot.
 const PREPARED_MAX: usize = 2_048;
 
 /// The operations of one shard.
 struct Coordinator<E: Env> {
     operations: BTreeMap<u64, Box<Running<E>>>,
-    /// The proposer of each key that somebody changes, among the operations.
+    /// The operation number of each key's proposer.
     proposers: BTreeMap<Key, u64>,
     prepared: BTreeMap<Key, PreparedBallot>,
     last: u64,
@@ -91,16 +90,16 @@ struct Coordinator<E: Env> {
 struct Outboxes {
     read: Outbox<Result<ReadAnswer, Failure>>,
     write: Outbox<Result<Written, WriteFailure>>,
-    look: Outbox<Result<Found, Failure>>,
+    linearizable: Outbox<Result<Found, Failure>>,
     propose: Outbox<Answer>,
 }
 
 impl Outboxes {
-    /// Drops what a step has left behind that panicked. Another operation would apply it to its own key.
+    /// Drops the effects that a panic has left behind. Another operation would apply them to its own key.
     fn clear(&mut self) {
         self.read.clear();
         self.write.clear();
-        self.look.clear();
+        self.linearizable.clear();
         self.propose.clear();
     }
 }
@@ -118,14 +117,14 @@ struct Running<E: Env> {
     machine: Machine,
     undecided: UndecidedReplies,
     /// It continues after its answer.
-    is_behind: bool,
+    is_background: bool,
 }
 
 #[derive(Debug)]
 enum Machine {
     Read(Box<Read>, Option<Caller>),
     Write(Box<Write>, Option<Caller>),
-    Look(Box<LinearizableRead>, Option<Look>),
+    Linearizable(Box<LinearizableRead>, Option<PendingRead>),
     Propose(Box<Proposer>, BTreeMap<Ticket, Waiter>, CommitTracker),
 }
 
@@ -134,8 +133,8 @@ impl Machine {
     fn seen(&self) -> Context {
         match self {
             Self::Read(read, ..) => read.seen().clone(),
-            Self::Look(_, Some(look)) => look.seen.clone(),
-            Self::Look(..) | Self::Write(..) | Self::Propose(..) => Context::empty(),
+            Self::Linearizable(_, Some(read)) => read.seen.clone(),
+            Self::Linearizable(..) | Self::Write(..) | Self::Propose(..) => Context::empty(),
         }
     }
 
@@ -143,7 +142,7 @@ impl Machine {
         match self {
             Self::Read(..) => Kind::Read,
             Self::Write(..) => Kind::Write,
-            Self::Look(..) => Kind::LinearizableRead,
+            Self::Linearizable(..) => Kind::LinearizableRead,
             Self::Propose(..) => Kind::Propose,
         }
     }
@@ -153,12 +152,12 @@ impl Machine {
 #[derive(Debug)]
 enum Waiter {
     Change(Caller),
-    Look(Box<Look>),
+    Read(Box<PendingRead>),
 }
 
-/// A linearizable read.
+/// A linearizable read that has no answer yet.
 #[derive(Debug)]
-struct Look {
+struct PendingRead {
     reader: Reader,
     /// What the session has seen.
     seen: Context,
@@ -167,7 +166,7 @@ struct Look {
 }
 
 impl<E: Env> Coordinator<E> {
-    /// Serves a request, which another node may have handed on.
+    /// Serves a request, which another node may have forwarded.
     fn begin(&mut self, effects: &mut Effects<'_, E>, request: Request<Key>, caller: Caller, was_forwarded: bool) {
         self.out.clear();
         self.dispatch(effects, request, caller, was_forwarded);
@@ -185,7 +184,7 @@ impl<E: Env> Coordinator<E> {
         if let Operation::Read { seen } = &mut request.operation
             && !seen.is_empty()
         {
-            // Nobody can show what was deleted and purged.
+            // No replica can show a purged version, so the read must not wait for one.
             *seen = effects.node.disk.with_purged(|purged| purged.left_in(seen));
         }
         if let Operation::Change { op, attempt, change } = request.operation {
@@ -193,11 +192,11 @@ impl<E: Env> Coordinator<E> {
             return self.propose(effects, &request.key, Waiter::Change(caller), proposal);
         }
         if let Operation::Own(change) = request.operation {
-            return self.propose(effects, &request.key, Waiter::Change(caller), nameless(change, request.deadline));
+            return self.propose(effects, &request.key, Waiter::Change(caller), own_proposal(change, request.deadline));
         }
         let location = effects.node.placement.location(&request.key);
         let plan = match plan(effects.node, &request, &location, was_forwarded) {
-            Ok(Plan::Forward(home, needed)) => return effects.forward(caller, home, needed),
+            Ok(Plan::Forward(replica, needed)) => return effects.forward(caller, replica, needed),
             Ok(plan) => plan,
             Err(failure) => return effects.answer(caller, Err(failure.of(request.operation.attempt()))),
         };
@@ -208,9 +207,9 @@ impl<E: Env> Coordinator<E> {
             None
         };
         let machine = match (plan, operation) {
-            (Plan::Look(plan), Operation::Read { seen }) => {
-                let look = Look { reader: Reader::Caller(caller), seen, began: now, rounds: 0 };
-                Machine::Look(Box::new(LinearizableRead::new(plan, now)), Some(look))
+            (Plan::Linearizable(plan), Operation::Read { seen }) => {
+                let read = PendingRead { reader: Reader::Caller(caller), seen, began: now, rounds: 0 };
+                Machine::Linearizable(Box::new(LinearizableRead::new(plan, now)), Some(read))
             }
             (Plan::Read(plan), _) => Machine::Read(Box::new(Read::new(plan, now)), Some(caller)),
             (Plan::Write(plan), _) => Machine::Write(Box::new(Write::new(plan, now)), Some(caller)),
@@ -219,8 +218,8 @@ impl<E: Env> Coordinator<E> {
         self.start(effects, key, (location, level, deadline, begin_by), machine);
     }
 
-    /// Tells an operation something that it waits for, or that comes late.
-    fn hear(&mut self, effects: &mut Effects<'_, E>, number: u64, input: Input) {
+    /// Gives an operation an input, unless it has ended.
+    fn deliver(&mut self, effects: &mut Effects<'_, E>, number: u64, input: Input) {
         self.out.clear();
         if let Some(mut operation) = self.operations.remove(&number) {
             operation.step(effects, input, &mut self.out);
@@ -229,10 +228,9 @@ impl<E: Env> Coordinator<E> {
         }
     }
 
-    /// The driver places some keys otherwise from now on. What is under way there goes on where they live now: reads
-    /// begin again, writes are sent to whoever lacks them, and proposers propose anew. Those of other keys go on as
-    /// they are, but with ballots of the newest ring epoch: other nodes draw theirs of it, which are above all earlier
-    /// ones.
+    /// Follows a new layout. Operations on moved keys go on with the new replicas: reads restart, writes go to the
+    /// replicas that lack them, and proposers propose again. Other operations only switch to ballots of the newest ring
+    /// epoch: other nodes use those, and they outrank all earlier ones.
     fn moved(&mut self, effects: &mut Effects<'_, E>) {
         self.out.clear();
         let mut moved = Vec::new();
@@ -248,7 +246,7 @@ impl<E: Env> Coordinator<E> {
         for number in moved {
             let Some(mut operation) = self.operations.remove(&number) else { continue };
             if operation.is_read_under_way() {
-                self.begin_again(effects, *operation);
+                self.restart_read(effects, *operation);
             } else {
                 operation.moved(effects, &mut self.out);
                 self.run(effects, operation);
@@ -257,8 +255,8 @@ impl<E: Env> Coordinator<E> {
         self.resume(effects);
     }
 
-    /// Lets a read begin again, under another number: nothing that is still on its way counts for it.
-    fn begin_again(&mut self, effects: &mut Effects<'_, E>, operation: Running<E>) {
+    /// Restarts a read under a new number, so that replies still in flight do not count.
+    fn restart_read(&mut self, effects: &mut Effects<'_, E>, operation: Running<E>) {
         let Running { task, machine, .. } = operation;
         let (seen, now) = (machine.seen(), effects.node.now());
         let request = Request {
@@ -273,19 +271,19 @@ impl<E: Env> Coordinator<E> {
         effects.end(task);
         let machine = match (machine, plan) {
             (Machine::Read(_, caller), Ok(Plan::Read(plan))) => Machine::Read(Box::new(Read::new(plan, now)), caller),
-            (Machine::Look(_, look), Ok(Plan::Look(plan))) => {
-                Machine::Look(Box::new(LinearizableRead::new(plan, now)), look)
+            (Machine::Linearizable(_, read), Ok(Plan::Linearizable(plan))) => {
+                Machine::Linearizable(Box::new(LinearizableRead::new(plan, now)), read)
             }
             (Machine::Read(_, caller), Err(failure)) => return reply(effects, caller, Err(failure)),
-            (Machine::Look(_, Some(look)), Err(failure)) => {
-                return look.reader.tell(effects, &mut self.resolved, Err(failure));
+            (Machine::Linearizable(_, Some(read)), Err(failure)) => {
+                return read.reader.answer(effects, &mut self.resolved, Err(failure));
             }
             _ => unreachable!("a read is planned as what it was"),
         };
         self.start(effects, key, aim, machine);
     }
 
-    /// A number that nothing else here has.
+    /// Draws a number that is unique in this shard.
     fn number(&mut self) -> u64 {
         self.last += 1;
         self.last
@@ -317,7 +315,7 @@ impl<E: Env> Coordinator<E> {
             } else if operation.undecided.begins_read() {
                 self.resolve(effects, &operation.task);
             } else if operation.has_answered()
-                && !std::mem::replace(&mut operation.is_behind, true)
+                && !std::mem::replace(&mut operation.is_background, true)
                 && !operation.task.held.goes_on(&effects.node.memory)
             {
                 effects.observe(&mut operation.task, Step::CutShort);
@@ -351,48 +349,48 @@ impl<E: Env> Coordinator<E> {
                     }
                 }
             }
-            Machine::Look(_, look) => {
-                while let Some(effect) = effects.next(&mut self.out.look) {
-                    match (effects.apply(task, ready, None, effect), look.take()) {
-                        (None, still) => *look = still,
+            Machine::Linearizable(_, read) => {
+                while let Some(effect) = effects.next(&mut self.out.linearizable) {
+                    match (effects.apply(task, ready, None, effect), read.take()) {
+                        (None, still) => *read = still,
                         (Some(_), None) => {}
-                        (Some(Ok(Found::Round)), Some(looking)) => {
+                        (Some(Ok(Found::Round)), Some(read)) => {
                             effects.prepare_answer(task, Step::Answering);
-                            self.propose(effects, &task.key, Waiter::Look(Box::new(looking)), identity(task.deadline));
+                            self.propose(effects, &task.key, Waiter::Read(Box::new(read)), identity(task.deadline));
                         }
-                        (Some(Ok(Found::State { state, receipt })), Some(looking)) => {
+                        (Some(Ok(Found::State { state, receipt })), Some(read)) => {
                             effects.prepare_answer(task, Step::Answering);
-                            looking.reader.tell(effects, &mut self.resolved, Ok(Response::State { state, receipt }));
+                            read.reader.answer(effects, &mut self.resolved, Ok(Response::State { state, receipt }));
                         }
-                        (Some(Err(why)), Some(it)) => it.reader.tell(effects, &mut self.resolved, Err(why)),
+                        (Some(Err(why)), Some(it)) => it.reader.answer(effects, &mut self.resolved, Err(why)),
                     }
                 }
             }
             Machine::Propose(proposer, waiters, tracker) => {
                 while let Some(effect) = effects.next(&mut self.out.propose) {
                     if let Effect::Send { to, request } = &effect {
-                        tracker.asks(*to, request);
+                        tracker.on_request(*to, request);
                     }
                     let Some((ticket, answer)) = effects.apply(task, ready, Some(proposer), effect) else { continue };
                     // A vote changes no value, and its outcome follows at once.
                     if let Ok(done) = &answer
                         && !matches!(done.decision, Decision::Voted { .. })
                     {
-                        tracker.answers(&done.state.siblings);
+                        tracker.on_answer(&done.state.siblings);
                     }
                     if let Ok(done) = &answer {
                         effects.prepare_answer(task, Step::Decided(ticket, done));
                     }
                     let Some(waiter) = waiters.remove(&ticket) else { continue };
                     let answer = answer.map(|done| waiter.shown(done, proposer));
-                    if let Some(look) = self.decided(effects, waiter, answer) {
-                        let (ticket, waiter) = (Ticket(self.number()), Waiter::Look(Box::new(look)));
-                        let at_work = (&mut **proposer, &mut self.out.propose, &mut *waiters);
-                        submit(effects, task, at_work, ticket, waiter, identity(task.deadline));
+                    if let Some(read) = self.decided(effects, waiter, answer) {
+                        let (ticket, waiter) = (Ticket(self.number()), Waiter::Read(Box::new(read)));
+                        let parts = (&mut **proposer, &mut self.out.propose, &mut *waiters);
+                        submit(effects, task, parts, ticket, waiter, identity(task.deadline));
                     }
                 }
                 while let Some((target, delta)) = tracker.take_hint() {
-                    // Nobody waits to hear what becomes of it.
+                    // No caller waits for this hint.
                     effects.keep_hint(task, target, delta, false);
                 }
                 proposer
@@ -411,7 +409,7 @@ impl<E: Env> Coordinator<E> {
         };
         let ticket = Ticket(self.number());
         if let Machine::Propose(proposer, waiters, _) = &mut operation.machine {
-            // Those that fill the queue may wait for the very end of a transaction.
+            // The queued proposals may be waiting for this transaction to end.
             if waiters.len() >= WAITING_MAX * (1 + usize::from(proposal.change.ends_transaction())) {
                 self.overloaded(effects, waiter, &proposal);
             } else {
@@ -428,7 +426,7 @@ impl<E: Env> Coordinator<E> {
         self.run(effects, operation);
     }
 
-    /// The key's proposer, made if there is none and memory has room for the key's state.
+    /// Takes the key's proposer, or makes one. `None` if there is no memory for the key's state.
     fn proposer_of(&mut self, effects: &mut Effects<'_, E>, key: &Key) -> Option<Box<Running<E>>> {
         let known = self.proposers.get(key).copied();
         if let Some(operation) = known.and_then(|number| self.operations.remove(&number)) {
@@ -439,7 +437,7 @@ impl<E: Env> Coordinator<E> {
             effects.node.disk.with_record(stored, |records, store| records.accepted(store, stored)).ok().flatten();
         let bytes = local.as_ref().map_or(0, |local| local.state.bytes());
         let held = Held::of_proposer(&effects.node.memory, bytes)?;
-        // Taking the entry removes it.
+        // Only one proposer may use a prepared ballot.
         let prepared = self.prepared.remove(key);
         let plan = ProposerPlan {
             me: effects.node.me(),
@@ -458,32 +456,37 @@ impl<E: Env> Coordinator<E> {
         let id = effects.id(self.number());
         let mut task = Task { held, ..Task::new(id, Kind::Propose, key.clone(), location, Level::Linearizable, now) };
         let me = effects.node.me();
-        let tracker = CommitTracker::new(task.location.homes.iter().filter(|home| *home != me));
+        let tracker = CommitTracker::new(task.location.homes.iter().filter(|replica| *replica != me));
         effects.observe(&mut task, Step::ProposerStarted(&proposer, prepared));
         self.proposers.insert(key.clone(), task.id.number);
         let machine = Machine::Propose(Box::new(proposer), BTreeMap::new(), tracker);
         Some(Running::new(task, machine))
     }
 
-    /// Refuses a wish that no proposer has room for.
+    /// Refuses a proposal for lack of memory or queue space.
     fn overloaded(&mut self, effects: &mut Effects<'_, E>, waiter: Waiter, proposal: &Proposal) {
         let outcome = if proposal.tainted && proposal.op.is_some() { Outcome::Unknown } else { Outcome::NotApplied };
         self.decided(effects, waiter, Err(Failure { reason: Reason::Overloaded, outcome, replicas: Vec::new() }));
     }
 
-    /// Tells whoever waited for a proposer. A read that the state does not satisfy is returned, for another round.
-    fn decided(&mut self, effects: &mut Effects<'_, E>, waiter: Waiter, answer: Result<Done, Failure>) -> Option<Look> {
+    /// Answers a proposer's waiter. Returns a read whose session is ahead of the state, for another round.
+    fn decided(
+        &mut self,
+        effects: &mut Effects<'_, E>,
+        waiter: Waiter,
+        answer: Result<Done, Failure>,
+    ) -> Option<PendingRead> {
         match waiter {
             Waiter::Change(caller) => effects.answer(caller, answer.map(|done| Response::Decided(Box::new(done)))),
-            Waiter::Look(look) => match answer {
+            Waiter::Read(read) => match answer {
                 Ok(Done { state, receipt, .. }) => {
-                    let is_behind = !state.siblings.context().includes(&look.seen)
+                    let is_behind = !state.siblings.context().includes(&read.seen)
                         && !effects.node.options().has(Defect::SessionNotAwaited);
-                    if is_behind && look.rounds + 1 < ROUNDS_MAX {
-                        return Some(Look { rounds: look.rounds + 1, ..*look });
+                    if is_behind && read.rounds + 1 < ROUNDS_MAX {
+                        return Some(PendingRead { rounds: read.rounds + 1, ..*read });
                     }
-                    let micros = effects.node.now().since(look.began);
-                    look.reader.tell(
+                    let micros = effects.node.now().since(read.began);
+                    read.reader.answer(
                         effects,
                         &mut self.resolved,
                         if is_behind {
@@ -497,7 +500,7 @@ impl<E: Env> Coordinator<E> {
                         },
                     );
                 }
-                Err(failure) => look.reader.tell(
+                Err(failure) => read.reader.answer(
                     effects,
                     &mut self.resolved,
                     Err(Failure { outcome: Outcome::NotApplied, ..failure }),
@@ -513,13 +516,12 @@ impl<E: Env> Coordinator<E> {
         self.proposers.remove(&task.key);
         if let Some(prepared) = proposer.prepared() {
             if self.prepared.len() >= PREPARED_MAX {
-                // Whichever comes first: another round trip is all that it costs.
+                // Evict any entry: that costs only one more round trip.
                 self.prepared.pop_first();
             }
             self.prepared.insert(task.key.clone(), prepared);
         }
-        // A replica that was started anew takes part in nothing below its floor: the next proposer, of whatever key,
-        // draws above it.
+        // A restarted replica rejects ballots below its promise floor. The next proposer of any key draws above it.
         lock(&effects.node.ballots).follow(proposer.seen());
         effects.end(task);
     }
@@ -527,26 +529,26 @@ impl<E: Env> Coordinator<E> {
 
 impl<E: Env> Running<E> {
     fn new(task: Task<E::Trace>, machine: Machine) -> Box<Self> {
-        Box::new(Self { task, machine, undecided: UndecidedReplies::default(), is_behind: false })
+        Box::new(Self { task, machine, undecided: UndecidedReplies::default(), is_background: false })
     }
 
     fn is_read_under_way(&self) -> bool {
-        matches!(self.machine, Machine::Read(_, Some(_)) | Machine::Look(_, Some(_)))
+        matches!(self.machine, Machine::Read(_, Some(_)) | Machine::Linearizable(_, Some(_)))
     }
 
-    /// Its key has other homes.
+    /// Goes on with the key's new replicas.
     fn moved(&mut self, effects: &mut Effects<'_, E>, out: &mut Outboxes) {
         let Self { task, machine, .. } = self;
         let Location { homes, partition, .. } = task.location.clone();
         let down = effects.node.down(&homes);
         let moved = Moved { homes, down, epoch: partition.epoch, since: partition.since };
         match machine {
-            // A new home may not know yet that the write was replaced, or its key purged.
+            // A new replica may not know yet that the write was replaced, or its key purged.
             Machine::Write(write, ..) if write.delta().is_some_and(|delta| is_replaced(effects, task, delta)) => {}
-            // The level was possible with as many replicas; with others it is tried on as it was.
+            // If the new replicas cannot meet the level, the write goes on with the old ones.
             Machine::Write(write, _) => _ = write.moved(effects.node.now(), moved, &mut out.write),
             Machine::Propose(proposer, ..) => proposer.moved(effects.node.now(), moved, &mut out.propose),
-            Machine::Read(..) | Machine::Look(..) => {}
+            Machine::Read(..) | Machine::Linearizable(..) => {}
         }
     }
 
@@ -564,21 +566,21 @@ impl<E: Env> Running<E> {
         self.feed(effects, input, out);
     }
 
-    /// Gives its machine an input that is accounted for.
+    /// Gives its machine an input whose memory is already reserved.
     fn feed(&mut self, effects: &mut Effects<'_, E>, input: Input, out: &mut Outboxes) {
         let needs_chosen = match &self.machine {
             Machine::Read(read, _) => read.needs_chosen(),
             Machine::Write(write, _) => write.needs_chosen(),
-            Machine::Look(..) | Machine::Propose(..) => false,
+            Machine::Linearizable(..) | Machine::Propose(..) => false,
         };
         let Some(input) = self.undecided.filter(input, needs_chosen) else { return };
         let now = effects.node.now();
         match &mut self.machine {
             Machine::Read(read, _) => read.step(now, input, &mut out.read),
             Machine::Write(write, _) => write.step(now, input, &mut out.write),
-            Machine::Look(look, _) => look.step(now, input, &mut out.look),
+            Machine::Linearizable(read, _) => read.step(now, input, &mut out.linearizable),
             Machine::Propose(proposer, _, tracker) => {
-                tracker.hears(&input);
+                tracker.on_input(&input);
                 proposer.step(now, input, &effects.node.confirmed(), &mut out.propose);
             }
         }
@@ -588,23 +590,23 @@ impl<E: Env> Running<E> {
     fn has_answered(&self) -> bool {
         match &self.machine {
             Machine::Read(_, caller) | Machine::Write(_, caller) => caller.is_none(),
-            Machine::Look(_, look) => look.is_none(),
+            Machine::Linearizable(_, read) => read.is_none(),
             Machine::Propose(..) => false,
         }
     }
 
-    /// Whether nothing can come of it any more.
+    /// Whether it has no work left.
     fn is_done(&self) -> bool {
         match &self.machine {
             Machine::Read(read, ..) => read.is_done(),
             Machine::Write(write, ..) => write.is_done(),
-            Machine::Look(look, ..) => look.is_done(),
+            Machine::Linearizable(read, ..) => read.is_done(),
             Machine::Propose(proposer, _, tracker) => proposer.is_idle() && tracker.is_done(),
         }
     }
 }
 
-/// Whether this node knows that what a write brings was replaced.
+/// Whether this node knows that the versions of a write were replaced.
 fn is_replaced<E: Env>(effects: &mut Effects<'_, E>, task: &mut Task<E::Trace>, delta: &Siblings) -> bool {
     if effects.node.disk.with_purged(|purged| purged.left_of(delta)).is_some() {
         return true;
@@ -612,29 +614,29 @@ fn is_replaced<E: Env>(effects: &mut Effects<'_, E>, task: &mut Task<E::Trace>, 
     let held = replica::serve(effects.node, task.key.stored(), &ReplicaRequest::Read { strict: None }, false);
     let Served { reply: ReplicaReply::State { siblings: held }, after: None, .. } = held else { return false };
     let is_live = |dot: Dot| held.live().any(|(live, _)| live == dot);
-    // Of a command it is not known: a removal leaves nothing to look for.
+    // For a command the node cannot know: a removal leaves no version to check.
     delta.is_plain()
         && delta.live_count() > 0
         && delta.live().all(|(dot, _)| held.context().covers(dot) && !is_live(dot))
 }
 
-/// Takes in what is there, and changes nothing else.
+/// A proposal that takes in the key's eventual versions, and changes nothing else.
 fn identity(deadline: Tick) -> Proposal {
-    nameless(paxos::Change::Identity, deadline)
+    own_proposal(paxos::Change::Identity, deadline)
 }
 
-/// What no client asked for.
-fn nameless(change: paxos::Change, deadline: Tick) -> Proposal {
+/// A proposal of the node itself, without an operation id.
+fn own_proposal(change: paxos::Change, deadline: Tick) -> Proposal {
     Proposal { change, op: None::<OpId>, tainted: false, deadline }
 }
 
-/// A proposer, its effects, and who waits for it.
-type AtWork<'a> = (&'a mut Proposer, &'a mut Outbox<Answer>, &'a mut BTreeMap<Ticket, Waiter>);
+/// A proposer, its effects, and its waiters.
+type ProposerParts<'a> = (&'a mut Proposer, &'a mut Outbox<Answer>, &'a mut BTreeMap<Ticket, Waiter>);
 
 fn submit<E: Env>(
     effects: &mut Effects<'_, E>,
     task: &mut Task<E::Trace>,
-    (proposer, out, waiters): AtWork<'_>,
+    (proposer, out, waiters): ProposerParts<'_>,
     ticket: Ticket,
     waiter: Waiter,
     proposal: Proposal,

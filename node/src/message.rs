@@ -1,6 +1,6 @@
-//! What the [`tasks`](crate::task) of one node ask of another node, and what that answers.
+//! Peer messages: the requests that one node sends to another, and their responses.
 //!
-//! Every question may be lost or repeated. A list that is too long does not decode.
+//! Every request may be lost or repeated. A list that is too long does not decode.
 
 use std::sync::Arc;
 
@@ -29,37 +29,37 @@ use crate::transaction::commit::KeyResponse;
 /// take a few bytes each, so a frame could hold millions, and hold up a thread for as long as they take.
 pub const CALLS_MAX: usize = 10_000;
 
-/// Most sums that one message asks for: those of all leaves of a partition, or of all partitions of a bucket.
+/// Most hashes that one message asks for: those of all leaves of a partition, or of all partitions of a bucket.
 const PARTS_MAX: usize = 1 << 16;
 /// Most deleted keys that one message asks about.
 pub const RETIRED_MAX: usize = 512;
 /// Most finished transactions that one message names.
 pub const FINISHED_MAX: usize = 8_192;
 
-/// What a task asks.
+/// The request of a [task](crate::task) to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskRequest {
-    /// Nothing. Both nodes hear of each other's layout.
+    /// Only exchanges layouts.
     Ping,
     /// Serve these requests, and sync what they write: they deliver hints, or fetch records.
     Replica(Calls),
     /// Which are the first keys of a range that you hold?
     Range(RangeRequest),
-    /// What are the sums of these parts of your hash trees?
+    /// What are the hashes of these parts of your Merkle trees?
     Sums(#[serde(deserialize_with = "at_most::<_, _, PARTS_MAX>")] Vec<Part>),
     /// Which keys do you hold in some leaves?
     Keys(KeysRequest),
-    /// Which deleted keys do you remember without a record?
+    /// What is your summary of purged tombstones?
     Purged,
     /// Have you seen these keys deleted? Each comes with all that was ever written to it.
     Retire(BucketId, #[serde(deserialize_with = "at_most::<_, _, RETIRED_MAX>")] Vec<(Bytes, Context)>),
-    /// I have taken this, and it is durable.
+    /// I have pulled these groups, and they are durable.
     Taken(Taken),
-    /// All have agreed on this layout, and nobody acts by it yet. Store it.
+    /// This layout is agreed, and no node uses it yet. Store it.
     Store(Arc<Layout>),
     /// Which versions of this key do you hold, after so many? Together they are too large for one message.
     Versions(BucketId, Bytes, u32),
-    /// How much do you hold of these buckets, and under the prefixes of users with a size?
+    /// How much do you hold of these buckets, and under the prefixes of users with a size quota?
     Usage(#[serde(deserialize_with = "at_most::<_, _, BUCKETS_MAX>")] Vec<BucketId>),
     /// Have your proposer take this step of a transaction.
     Propose(Box<Proposal>),
@@ -109,22 +109,22 @@ pub struct Proposal {
     pub micros_left: u64,
 }
 
-/// The answer to the [`TaskRequest`] of the same name. Lists are in the order of the question.
+/// The response to the [`TaskRequest`] of the same name. Lists are in the order of the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskResponse {
-    /// To a question that asks for no data.
+    /// To a request that asks for no data.
     Done,
-    /// To any question.
+    /// To any request.
     Refused(Refusal),
-    /// What the replica says.
+    /// The replica's replies.
     Replica(Vec<ReplicaReply>),
     /// The keys.
     Range(HeldPage),
-    /// The sums; none where the node has not counted yet.
+    /// The hashes; none where the node has not built its tree yet.
     Sums(Vec<Option<u64>>),
     /// The keys that have a record, deleted ones included; some with their versions, if those were wanted.
     Keys(Page<(Listed, Option<Siblings>)>),
-    /// What the node remembers.
+    /// The node's summary of purged tombstones.
     Purged(PurgedKeys),
     /// What it knows of each key, durably.
     Retire(Vec<Retired>),
@@ -139,10 +139,10 @@ pub enum TaskResponse {
 }
 
 impl TaskResponse {
-    /// Makes it small, because it finds no memory on its way out. A vote that was cast must not pass for refused.
+    /// Replaces it by a small failure, when there is no memory to send it. A cast vote must not pass for refused.
     pub fn shed(&mut self) {
         match self {
-            Self::Proposed(said) => **said = Err(quorate_protocol::api::message::ask_again()),
+            Self::Proposed(response) => **response = Err(quorate_protocol::api::message::ask_again()),
             _ => *self = Self::Refused(Refusal::Overloaded),
         }
     }
@@ -158,12 +158,14 @@ impl TaskResponse {
                 page.entries.iter().map(|entry| size_of_val(entry) + entry.0.key.len()).chain(versions).sum()
             }
             Self::Sums(sums) => size_of_val(sums.as_slice()),
-            Self::Purged(purged) => purged.parts.iter().map(|(.., runs)| runs.len()).sum(),
+            Self::Purged(purged) => purged.parts.iter().map(|(.., epochs)| epochs.len()).sum(),
             Self::Versions(rest, _, page) => {
                 rest.bytes() + page.iter().filter_map(|(_, version)| version.value().map(Bytes::len)).sum::<usize>()
             }
             Self::Usage(held) => held.values().map(|parts| parts.len() * size_of::<(StoredPart, Usage)>()).sum(),
-            Self::Proposed(said) => said.iter().flat_map(|said| &said.siblings).map(Siblings::bytes).sum(),
+            Self::Proposed(response) => {
+                response.iter().flat_map(|response| &response.siblings).map(Siblings::bytes).sum()
+            }
             Self::Done | Self::Refused(_) | Self::Retire(_) | Self::Reached(_) => 0,
         }
     }
@@ -197,7 +199,7 @@ pub struct Calls(#[serde(deserialize_with = "at_most::<_, _, CALLS_MAX>")] pub V
 /// The first keys of a range in some partitions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RangeRequest {
-    /// Answer for a partition only if its keys had the same home replicas at this ring epoch.
+    /// Answer for a partition only if it had the same replicas at this ring epoch.
     pub epoch: RingEpoch,
     /// The bucket.
     pub bucket: BucketId,
@@ -212,43 +214,43 @@ pub struct RangeRequest {
     pub keys_max: u32,
 }
 
-/// A page of the keys in some leaves of a hash tree.
+/// A page of the keys in some leaves of a Merkle tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysRequest {
     /// The leaves.
     pub leaves: Leaves,
     /// Only keys above this one.
     pub after: Option<Bytes>,
-    /// The asker lacks most of the keys: small records are to come along, which spares a lookup of each on both nodes.
+    /// The sender lacks most of the keys. Include small records, which saves both nodes a lookup of each.
     pub with_versions: bool,
 }
 
-/// What a node has taken from another one, of groups that move.
+/// What a node has pulled from a peer during rebalancing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Taken {
-    /// All that this node holds of them.
+    /// The peer. The node has all that this peer holds of the groups.
     pub from: NodeId,
     /// The groups.
     pub groups: Vec<Group>,
-    /// The layout that both knew when it began.
+    /// The layout that both knew when the pull began.
     pub epoch: RingEpoch,
 }
 
-/// Deleted keys whose records are gone, as a node stores what it remembers of them.
+/// The summary of purged tombstones, as a node stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PurgedKeys {
-    /// What was done in their chains.
+    /// What their Paxos registers have done.
     pub past: Past,
-    /// Their runs of dots, in parts: of which node, which start of it, and which number, and the runs.
+    /// Their key epochs, in parts: the node, its boot, the part's number, and the encoded epochs.
     pub parts: Vec<(NodeId, BootId, u64, Bytes)>,
 }
 
 /// Why a peer gave no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoAnswer {
-    /// Nobody listens there: nothing was sent.
+    /// The peer is unreachable: nothing was sent.
     NobodyThere,
-    /// There is too much to do, here or there: nothing was done.
+    /// This node or the peer is overloaded: nothing was done.
     Overloaded,
     /// The connection broke, or its other end is silent.
     Broken,
@@ -284,7 +286,7 @@ mod tests {
     fn a_vote_that_finds_no_memory_does_not_pass_for_refused() {
         let mut answer = TaskResponse::Proposed(Box::new(Ok(KeyResponse::found(PaxosState::default()))));
         answer.shed();
-        let TaskResponse::Proposed(said) = answer else { panic!("{answer:?} says that nothing was done") };
-        assert_eq!(said.expect_err("it is small now").outcome, Outcome::Unknown);
+        let TaskResponse::Proposed(response) = answer else { panic!("{answer:?} says that nothing was done") };
+        assert_eq!(response.expect_err("it is small now").outcome, Outcome::Unknown);
     }
 }

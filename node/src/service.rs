@@ -1,14 +1,14 @@
-//! Serving clients: from a request of the [`api`](quorate_protocol::api::message) to its reply.
+//! Request handling: from a client's request in the [`api`](quorate_protocol::api::message) to its reply.
 //!
 //! ```text
-//!   request ──> guard: rights, quotas ──> check, unseal, take memory and a turn ──> Coordinator, or a task
+//!   request ──> guard: rights, quotas ──> check, unseal, reserve memory, queue ──> coordinator, or a task
 //!   reply <─────────────────────────────────────────────────────── seal, count <──────────┘
 //! ```
 //!
-//! **Promise.** A request is checked completely before any replica is asked. Once it is begun, it goes on whether or
-//! not anybody waits for it.
+//! **Promise.** The node checks a request completely before it asks any replica. An operation that has begun goes on
+//! even if its client leaves.
 //!
-//! These functions run in the task of whoever has brought the request. They need none of their own.
+//! These functions run in their caller's task. [`peer`] serves the requests of other nodes.
 
 pub mod guard;
 pub mod peer;
@@ -37,8 +37,7 @@ use crate::admission::large_requests::QueueEntry;
 use crate::coordinator::request::{Operation, Request};
 use crate::{Env, Node};
 
-/// A bucket that clients can use. Whoever made it told this node, if it was up. Otherwise the node hears of it with the
-/// next message from another one.
+/// A bucket that clients can use. A node that was down when it was created learns of it with a peer's next message.
 fn bucket(node: &Node<impl Env>, id: BucketId) -> Result<Arc<BucketProperties>, Failure> {
     node.placement.bucket(id).filter(|_| id != register::BUCKET).ok_or_else(|| Refusal::UnknownBucket.into())
 }

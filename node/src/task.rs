@@ -19,7 +19,7 @@ use crate::env::{Disk, Page, Walk};
 use crate::message::{NoAnswer, TaskRequest, TaskResponse};
 use crate::{Env, Node};
 
-/// How many times as long as it works a task rests, so that clients hardly notice it.
+/// A task rests this many times as long as it works, so that clients hardly notice it.
 const REST: u64 = 6;
 /// Work after which a task rests, in microseconds. A request may have to wait so long for a core.
 const BURST: u64 = 250;
@@ -27,8 +27,8 @@ const BURST: u64 = 250;
 const BUSY_FOR: u64 = 2_000_000;
 /// Longest rest, in microseconds. Work may seem long only because a process stood still.
 const REST_MAX: u64 = 2_000_000;
-/// Records that a task reads or writes in a row before others have a turn: many more would be felt as latency.
-const IN_A_ROW: usize = 8;
+/// Records that a task reads or writes before it yields. Clients would feel many more as latency.
+const YIELD_EVERY: usize = 8;
 /// Most operations that a task has the coordinator work on at a time.
 pub(crate) const AT_ONCE_MAX: usize = 16;
 
@@ -85,7 +85,7 @@ impl Signal {
         self.waker.wake();
     }
 
-    /// Waits for that.
+    /// Waits until the signal is raised.
     pub fn raised(&self) -> impl Future<Output = ()> {
         poll_fn(|context| {
             self.waker.register(context.waker());
@@ -103,12 +103,12 @@ pub enum Interrupted {
     /// A peer refused.
     #[error("the peer {0}")]
     Refused(Refusal),
-    /// This node did.
+    /// This node refused.
     #[error("this node {0}")]
     RefusedHere(Refusal),
 }
 
-/// The peer's answer was to another kind of question.
+/// The peer's response is for another kind of request.
 pub(crate) const WRONG_ANSWER: Interrupted = Interrupted::Refused(Refusal::Malformed);
 
 impl From<Refusal> for Interrupted {
@@ -117,24 +117,24 @@ impl From<Refusal> for Interrupted {
     }
 }
 
-/// Asks a peer something that takes work.
+/// Sends a peer a request that takes work, and waits for the response.
 pub(crate) async fn ask(
     node: &Node<impl Env>,
     peer: NodeId,
-    question: TaskRequest,
+    request: TaskRequest,
 ) -> Result<TaskResponse, Interrupted> {
-    match node.env.ask(peer, question, node.settings.timing.answer_within).await {
+    match node.env.ask(peer, request, node.settings.timing.answer_within).await {
         Ok(TaskResponse::Refused(refusal)) => Err(Interrupted::Refused(refusal)),
         answer => answer.map_err(Interrupted::NoAnswer),
     }
 }
 
-/// Tells all peers that are up and know the question, and waits for them. Nothing may depend on their hearing it.
-pub(crate) async fn tell_all(node: &Node<impl Env>, question: TaskRequest) {
+/// Notifies all peers that are up and whose version has the request, and waits for them. Delivery is best effort.
+pub(crate) async fn tell_all(node: &Node<impl Env>, request: TaskRequest) {
     let (mut peers, within) = (node.peer_ids(), node.settings.timing.note_within);
-    let knows = |version| question.since() <= version || node.options().has(Defect::NewMessageToOldPeer);
+    let knows = |version| request.since() <= version || node.options().has(Defect::NewMessageToOldPeer);
     peers.retain(|peer| node.version_with(*peer).is_some_and(knows));
-    futures::future::join_all(peers.into_iter().map(|peer| node.env.ask(peer, question.clone(), within))).await;
+    futures::future::join_all(peers.into_iter().map(|peer| node.env.ask(peer, request.clone(), within))).await;
 }
 
 /// Waits for an event, but not beyond `until`. True if it came.
@@ -165,7 +165,7 @@ pub(crate) async fn walk<T: Send + 'static>(
     page
 }
 
-/// Spreads the work on a row of records over time. Only the task's own work counts, not what it waits for.
+/// Throttles work on many records. Only the task's own work counts, not what it waits for.
 pub(crate) struct Throttle {
     records: usize,
     since: Tick,
@@ -177,10 +177,10 @@ impl Throttle {
         Self { records: 0, since, worked: 0 }
     }
 
-    /// Before each record. Others have a turn now and then.
+    /// Called before each record. Yields to other tasks now and then.
     pub(crate) async fn next(&mut self, node: &Node<impl Env>) {
         self.records += 1;
-        if self.records.is_multiple_of(IN_A_ROW) {
+        if self.records.is_multiple_of(YIELD_EVERY) {
             self.worked += node.now().since(self.since);
             if self.worked >= BURST {
                 rest(node, std::mem::take(&mut self.worked)).await;

@@ -1,4 +1,4 @@
-//! Transactions: two-phase commit over Paxos registers, and recovery when a coordinator dies.
+//! Transactions: two-phase commit over Paxos registers, recovery when a coordinator dies, and log compaction.
 
 pub mod commit;
 pub mod coordinator;

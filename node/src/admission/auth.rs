@@ -1,14 +1,13 @@
-//! Who is at the other end of a connection.
+//! Authentication: identifies the caller of a connection, and throttles password guessing.
 //!
-//! **Promise.** With TLS nobody is served who has not shown a certificate, a password or a token that counts. Guessing
-//! is slow.
+//! **Promise.** With TLS the node serves only callers with a valid certificate, password or token. Guessing is slow.
 //!
 //! **Rules.**
-//! - *Upon a wrong secret*: count it for this user and this address. After `FREE_FAILURES`, no secret of that user is
-//!   looked at from there for a time that doubles up to `BLOCK_MAX`. The same wrong secret again is no new guess: a
-//!   program with an old password does not lock out one with the new.
+//! - *Upon a wrong secret*: count it for this user and address. After `FREE_FAILURES`, block that pair for a time that
+//!   doubles up to `BLOCK_MAX`. The same wrong secret again is no new guess: a program with an old password does not
+//!   lock out one with the new.
 //! - *When `GUESSERS_MAX` have failed lately*: all further addresses count as one. None is forgotten early.
-//! - *Upon a token*: it is too long to be guessed, so it always counts.
+//! - *Upon a valid token*: accept it even during a block. It is too long to guess.
 //! - *Upon the right password*: remember its keyed digest in memory. Only the first login pays for Argon2.
 
 use std::collections::BTreeMap;
@@ -34,9 +33,9 @@ const GUESSERS_MAX: usize = 4_096;
 /// A login that is not denied so far.
 #[derive(Debug)]
 pub enum Checked {
-    /// The caller is this.
+    /// The caller is this principal.
     Is(Principal),
-    /// Its password has to be hashed. [`Logins::verified`] is told what came of that.
+    /// The server must hash the password, and pass the result to [`Logins::verified`].
     Unverified(Guess),
 }
 
@@ -59,7 +58,7 @@ pub struct Logins {
     wrong: BTreeMap<Guesser, Failures>,
 }
 
-/// All names that are no user's count as one.
+/// An address and a user. All unknown user names count as one.
 type Guesser = (Network, Option<UserName>);
 
 #[derive(Debug)]
@@ -72,7 +71,7 @@ struct Failures {
     hash: Option<Digest>,
 }
 
-/// The user that a caller claims to be. What is no user's name must not be logged: it may be a password.
+/// The user that a caller claims to be. An unknown name must not be logged: it may be a password.
 #[must_use]
 pub fn claimed(layout: &Layout, shown: &Principal, login: Option<&Login>) -> Option<UserName> {
     match login {
@@ -89,10 +88,10 @@ impl Logins {
         Self { key, right: BTreeMap::new(), wrong: BTreeMap::new() }
     }
 
-    /// Who a caller is that has `shown` a certificate, or none, and may name a login.
+    /// Authenticates a caller by the certificate that it has `shown`, if any, and by its login.
     ///
     /// # Errors
-    /// It is not let in.
+    /// The caller is denied.
     pub fn check(
         &mut self,
         layout: &Layout,
@@ -117,7 +116,7 @@ impl Logins {
         }
     }
 
-    /// A password was hashed.
+    /// Records the result of hashing a password.
     ///
     /// # Errors
     /// It was wrong.
@@ -134,7 +133,7 @@ impl Logins {
     }
 
     fn check_secret(&mut self, layout: &Layout, guesser: Guesser, secret: &str, now: Tick) -> Result<Checked, Denied> {
-        // All others wait meanwhile, so a secret that is too long is not read to its end.
+        // Other logins wait meanwhile, so hash only the start of an overlong secret.
         let keyed = blake3::keyed_hash(&self.key, &secret.as_bytes()[..secret.len().min(SECRET_BYTES_MAX + 1)]);
         let known = guesser.1.clone().filter(|_| secret.len() <= SECRET_BYTES_MAX);
         let known = known.and_then(|name| Some((layout.access().users.get(&name)?, name)));
@@ -154,13 +153,13 @@ impl Logins {
         }
     }
 
-    /// Whose failures those of this one count as.
+    /// The entry that counts this guesser's failures: a shared one if the table is full.
     fn counted_as(&mut self, guesser: Guesser, now: Tick) -> Guesser {
         if self.wrong.len() >= GUESSERS_MAX {
             self.wrong.retain(|_, failures| now.since(failures.last) < FORGET_AFTER);
         }
-        let has_place = self.wrong.len() < GUESSERS_MAX || self.wrong.contains_key(&guesser);
-        if has_place { guesser } else { (Network::default(), guesser.1) }
+        let fits = self.wrong.len() < GUESSERS_MAX || self.wrong.contains_key(&guesser);
+        if fits { guesser } else { (Network::default(), guesser.1) }
     }
 
     fn may_guess(&self, guesser: &Guesser, now: Tick) -> Result<(), Denied> {

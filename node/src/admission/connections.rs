@@ -1,10 +1,9 @@
-//! Connections to this node, and which to close when places or memory run low.
+//! Connection limits: which connection to close when slots or memory run low.
 //!
-//! **Promise.** Other nodes and operators always find a place, whatever clients and strangers do. What connections hold
-//! of messages that have not arrived whole, and of answers that their reader does not take, is at most half of
-//! `node.request_memory` together.
+//! **Promise.** Peers and operators always get a connection slot, whatever other callers do. Partly received messages
+//! and unread replies together take at most half of `node.request_memory`.
 //!
-//! | who | places |
+//! | caller | slots |
 //! |---|---|
 //! | a newcomer, which has not introduced itself | [`NEWCOMERS_MAX`] |
 //! | a client | `node.connections_max` |
@@ -12,20 +11,20 @@
 //! | an operator, who may ask how the node is | [`OPERATORS_MAX`] |
 //! | a scraper, over HTTP | [`SCRAPERS_MAX`] |
 //!
-//! *When all places for newcomers are taken*: close the oldest one from the address that has the most.
+//! *When all slots of a kind other than clients are taken*: close the oldest connection of the address with the most.
 //!
-//! *When all places of another kind are taken*: close a connection that has not asked for anything, again from the
-//! address that has the most of those; or else the one that has been idle longest. If all are busy, refuse the new one.
+//! *When all client slots are taken*: close a connection that has sent no request, again of the address with the most
+//! of those; or else the one that has been idle longest. If all are busy, refuse the new one.
 //!
-//! *Upon too much memory*: close the connection whose bytes have waited the longest, bytes times time. An honest one
-//! takes its answers and finishes its requests, so it is not that one.
+//! *Upon too much memory*: close the connection with the greatest product of bytes and waiting time. A healthy caller
+//! reads its replies and finishes its requests, so its product stays small.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorate_ring::NodeId;
 
-/// Connections whose caller has not been welcomed yet. Each gets as long as it takes so many others to come.
+/// Connections before their handshake. Each may stay until this many others have arrived.
 pub const NEWCOMERS_MAX: usize = 128;
 
 /// Connections of one other node: one for requests, one for hints, and what is left of those that broke silently.
@@ -37,25 +36,25 @@ pub const OPERATORS_MAX: usize = 16;
 /// Connections over HTTP.
 pub const SCRAPERS_MAX: usize = 16;
 
-/// A client that has asked for something keeps its place for so many microseconds while it is idle.
+/// A client that has sent a request keeps its slot for this many idle microseconds.
 pub const IDLE_MIN: u64 = 1_000_000;
 
 /// Who is at the other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CallerKind {
-    /// Nobody knows yet.
+    /// The caller has not introduced itself yet.
     Newcomer,
     /// A client.
     Client,
     /// Another node.
     Node(NodeId),
-    /// Somebody who looks after the cluster.
+    /// An operator of the cluster.
     Operator,
-    /// Somebody who fetches metrics over HTTP.
+    /// A scraper of metrics over HTTP.
     Scraper,
 }
 
-/// There is no place for another client: all are busy.
+/// There is no slot for another client: all are busy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
 
@@ -101,33 +100,33 @@ impl Activity {
 /// # Errors
 /// The new one is refused.
 pub fn make_place(
-    guest: CallerKind,
+    kind: CallerKind,
     clients_max: usize,
     open: impl ExactSizeIterator<Item = (u64, Activity)> + Clone,
 ) -> Result<Option<u64>, Full> {
-    let places = match guest {
+    let slots = match kind {
         CallerKind::Client => clients_max,
         CallerKind::Newcomer => NEWCOMERS_MAX,
         CallerKind::Node(_) => OF_A_NODE_MAX,
         CallerKind::Operator => OPERATORS_MAX,
         CallerKind::Scraper => SCRAPERS_MAX,
     };
-    if open.len() < places {
+    if open.len() < slots {
         return Ok(None);
     }
-    let crowd = open.clone().filter(|(_, it)| guest != CallerKind::Client || !it.has_asked);
+    let evictable = open.clone().filter(|(_, it)| kind != CallerKind::Client || !it.has_asked);
     let idle = open.filter(|(_, it)| !it.is_busy && it.quiet_for >= IDLE_MIN);
     let longest = || idle.max_by_key(|(number, it)| (it.quiet_for, Reverse(*number))).map(|(number, _)| number);
-    oldest_of_the_crowd(crowd).or_else(longest).map(Some).ok_or(Full)
+    oldest_of_busiest_address(evictable).or_else(longest).map(Some).ok_or(Full)
 }
 
 /// The oldest connection of the address that has the most. A caller that floods evicts only its own.
-fn oldest_of_the_crowd(open: impl Iterator<Item = (u64, Activity)>) -> Option<u64> {
-    let mut crowds: BTreeMap<Network, (usize, Reverse<u64>)> = BTreeMap::new();
+fn oldest_of_busiest_address(open: impl Iterator<Item = (u64, Activity)>) -> Option<u64> {
+    let mut by_address: BTreeMap<Network, (usize, Reverse<u64>)> = BTreeMap::new();
     for (number, activity) in open {
-        crowds.entry(activity.from).or_insert((0, Reverse(number))).0 += 1;
+        by_address.entry(activity.from).or_insert((0, Reverse(number))).0 += 1;
     }
-    crowds.into_values().max().map(|(_, Reverse(oldest))| oldest)
+    by_address.into_values().max().map(|(_, Reverse(oldest))| oldest)
 }
 
 /// Connections that are not of clients, at most.

@@ -47,7 +47,7 @@ pub struct Permit {
     /// For the values that it brings.
     memory: Reservation,
     /// Its entry in the admission queue, if it is large.
-    pub(crate) turn: Option<QueueEntry>,
+    pub(crate) queue_entry: Option<QueueEntry>,
 }
 
 impl Permit {
@@ -72,7 +72,7 @@ pub(crate) fn admit(node: &Node<impl Env>) -> Result<Permit, Failure> {
     let InFlight { count, limit, is_closed } = &node.in_flight;
     // Counted first: a process that closes, and then sees no request, has missed none.
     let others = count.fetch_add(1, Ordering::SeqCst);
-    let permit = Permit { count: Some(Arc::clone(count)), memory: Reservation::default(), turn: None };
+    let permit = Permit { count: Some(Arc::clone(count)), memory: Reservation::default(), queue_entry: None };
     if is_closed.load(Ordering::SeqCst) {
         return Err(Reason::ShuttingDown.into());
     }

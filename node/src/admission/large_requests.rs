@@ -1,13 +1,13 @@
-//! Large requests take turns when a node is busy.
+//! Admission queue: large requests wait when a node is busy.
 //!
 //! More of them fit into memory than a node can finish in time. If it began them all, each would get half done and
 //! then time out, and so would the small requests between them (`docs/design/overload.md`).
 //!
 //! **Promise.** The large requests of a class begin in the order of their arrival, a *window* of bytes at a time. Small
-//! ones never wait for a turn. There are four classes: requests on one key and transactions, each large or very large.
+//! ones never queue. There are four classes: requests on one key and transactions, each large or very large.
 //!
 //! **Rules.**
-//! - *Upon a request, while requests hold little memory, few read, and nobody has a turn*: it begins.
+//! - *Upon a request, while requests hold little memory, few read, and the queue is empty*: it begins.
 //! - *Otherwise* it is weighed: its values, and what its keys hold. A small one begins, a large one joins the queue.
 //! - *Upon an answer, or a caller that leaves the queue*: those begin that fit now. The first one always fits. Changes
 //!   of one key share their rounds, so that key counts once.
@@ -37,11 +37,11 @@ const VERY_LARGE_IN_WINDOW: usize = 32;
 /// So many reads at a time make a node busy. Memory does not show them before their replies come.
 const READS_MIN: usize = 16;
 
-/// Nobody waits behind more requests than these: half of what a node lets in by default.
+/// The longest queue: half of the requests that a node admits by default.
 const QUEUE_MAX: usize = 512;
 
-/// Of so many large keys the size is remembered, for so many microseconds. Loading one again for each retry would
-/// take all the time that refusing it has saved.
+/// How many sizes of large keys the node caches, and for how many microseconds. Loading a key again for each retry
+/// would take all the time that refusing it has saved.
 const SIZES_MAX: usize = 4_096;
 const SIZE_MICROS: u64 = 10_000_000;
 
@@ -58,7 +58,7 @@ pub struct AdmissionQueue {
     sizes_until: AtomicU64,
 }
 
-/// Bytes by the hash of the key, with the time when it was so. Keys with the same hash only wait needlessly.
+/// Size and time of measurement, by key hash. A collision only makes a request wait needlessly.
 type Sizes = BTreeMap<u64, (usize, Tick)>;
 
 #[derive(Debug, Default)]
@@ -84,11 +84,11 @@ enum Kind {
     Read,
     /// Of the key with this hash.
     Change(u64),
-    /// It may keep its turn for long, while it waits for another one.
+    /// It may stay in the window for long, while it waits for another transaction.
     Transaction,
 }
 
-/// A place in the queue, until it is dropped.
+/// An entry in the queue, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct QueueEntry(Arc<Mutex<Queue>>, u64);
 
@@ -127,7 +127,7 @@ impl AdmissionQueue {
         bytes > self.window_bytes / LARGE_IN_WINDOW
     }
 
-    /// Remembers what a key holds. A node that is no home of the key learns it only from replies.
+    /// Caches the size of a key. A node that is no replica of the key learns it only from replies.
     pub(crate) fn note(&self, (bucket, key): (BucketId, &[u8]), bytes: usize, now: Tick) {
         let mut sizes = lock(&self.sizes);
         if sizes.len() >= SIZES_MAX {
@@ -142,7 +142,7 @@ impl AdmissionQueue {
         (now.0 < self.sizes_until.load(Ordering::Relaxed)).then(|| lock(&self.sizes))
     }
 
-    /// An answer shows what a key holds, which may have become small.
+    /// Forgets the size of a key if an answer shows that it has become small.
     pub(crate) fn answered(&self, key: &Key, holds: &Siblings, now: Tick) {
         if let Some(mut sizes) = self.sizes(now)
             && !self.is_large(holds.bytes())
@@ -156,9 +156,9 @@ impl AdmissionQueue {
         Arc::clone(&self.reads)
     }
 
-    /// Joins the queue, unless that is full and it would have to wait. The receiver ends when the turn has come.
+    /// Joins the queue, unless that is full and the request would wait. The receiver ends when it may begin.
     fn join(&self, weight: Weight) -> Option<(QueueEntry, oneshot::Receiver<()>)> {
-        let (mut queue, (waits, has_come)) = (lock(&self.queue), oneshot::channel());
+        let (mut queue, (waits, admitted)) = (lock(&self.queue), oneshot::channel());
         queue.last += 1;
         let number = queue.last;
         queue.requests.insert(number, (weight, Some(waits)));
@@ -167,7 +167,7 @@ impl AdmissionQueue {
             queue.requests.remove(&number);
             return None;
         }
-        Some((QueueEntry(Arc::clone(&self.queue), number), has_come))
+        Some((QueueEntry(Arc::clone(&self.queue), number), admitted))
     }
 }
 
@@ -185,7 +185,7 @@ pub(crate) async fn of_key(
     }
     let kind = if is_change { Kind::Change(hash(key.bucket().id, key.name())) } else { Kind::Read };
     // Boxed: it is rare, and would enlarge every request.
-    Box::pin(take(node, Weight { own, stored, kind }, deadline)).await.map(Some)
+    Box::pin(wait_in_queue(node, Weight { own, stored, kind }, deadline)).await.map(Some)
 }
 
 /// The same for a transaction that brings `own` bytes.
@@ -198,18 +198,18 @@ pub(crate) async fn of_transaction(
     if !is_busy(node) {
         return Ok(None);
     }
-    let turns = &node.memory.turns;
+    let queue = &node.memory.turns;
     let keys = transaction.keys.iter().map(|name| node.locate(name.bucket, &name.key));
-    let stored = keys.fold(0, |sum, key| if sum > turns.window_bytes { sum } else { sum + size(node, &key) });
-    if !turns.is_large(own + stored) {
+    let stored = keys.fold(0, |sum, key| if sum > queue.window_bytes { sum } else { sum + size(node, &key) });
+    if !queue.is_large(own + stored) {
         return Ok(None);
     }
-    let turn = take(node, Weight { own, stored, kind: Kind::Transaction }, deadline).await?;
-    // Its answer will not show what they hold.
-    if let Some(mut sizes) = turns.sizes(node.now()) {
+    let entry = wait_in_queue(node, Weight { own, stored, kind: Kind::Transaction }, deadline).await?;
+    // Its answer will not show the new sizes of the keys.
+    if let Some(mut sizes) = queue.sizes(node.now()) {
         transaction.keys.iter().for_each(|name| _ = sizes.remove(&hash(name.bucket, &name.key)));
     }
-    Ok(Some(turn))
+    Ok(Some(entry))
 }
 
 /// Whether large requests must queue.
@@ -220,27 +220,27 @@ pub(crate) fn is_busy(node: &Node<impl Env>) -> bool {
 
 /// About how many bytes a key holds, as far as this node knows.
 fn size(node: &Node<impl Env>, key: &StorageKey) -> usize {
-    let (turns, now) = (&node.memory.turns, node.now());
-    let noted = turns.sizes(now).and_then(|sizes| sizes.get(&hash(key.bucket(), key.key())).copied());
+    let (queue, now) = (&node.memory.turns, node.now());
+    let noted = queue.sizes(now).and_then(|sizes| sizes.get(&hash(key.bucket(), key.key())).copied());
     if let Some((bytes, _)) = noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS) {
         return bytes;
     }
     let bytes = node.disk.with_record(key, |records, store| records.bytes(store, key)).unwrap_or(0);
-    if turns.is_large(bytes) {
-        turns.note((key.bucket(), key.key()), bytes, now);
+    if queue.is_large(bytes) {
+        queue.note((key.bucket(), key.key()), bytes, now);
     }
     bytes
 }
 
-async fn take(node: &Node<impl Env>, weight: Weight, deadline: Tick) -> Result<QueueEntry, Failure> {
-    let (turns, now) = (&node.memory.turns, node.now());
-    if let Some((turn, has_come)) = turns.join(weight)
-        && wait(node, has_come.map(drop), now.after(deadline.since(now) / 4 * 3)).await
+async fn wait_in_queue(node: &Node<impl Env>, weight: Weight, deadline: Tick) -> Result<QueueEntry, Failure> {
+    let (queue, now) = (&node.memory.turns, node.now());
+    if let Some((entry, admitted)) = queue.join(weight)
+        && wait(node, admitted.map(drop), now.after(deadline.since(now) / 4 * 3)).await
     {
         node.env.observe(Event::Mark(Mark::TookTurn));
         // The node may have been quarantined meanwhile.
         node.serves()?;
-        return Ok(turn);
+        return Ok(entry);
     }
     node.env.observe(Event::Mark(Mark::GotNoTurn));
     Err(super::in_flight::overloaded(node))
@@ -256,12 +256,12 @@ mod tests {
 
     type Joined = Vec<(QueueEntry, oneshot::Receiver<()>)>;
 
-    fn join(turns: &AdmissionQueue, weights: &[(usize, Kind)]) -> Joined {
-        weights.iter().map_while(|&(stored, kind)| turns.join(Weight { own: 1, stored, kind })).collect()
+    fn join(queue: &AdmissionQueue, weights: &[(usize, Kind)]) -> Joined {
+        weights.iter().map_while(|&(stored, kind)| queue.join(Weight { own: 1, stored, kind })).collect()
     }
 
     fn begun(joined: &mut Joined) -> Vec<bool> {
-        joined.iter_mut().map(|(_, has_come)| has_come.try_recv().is_err()).collect()
+        joined.iter_mut().map(|(_, admitted)| admitted.try_recv().is_err()).collect()
     }
 
     #[test]
@@ -287,9 +287,9 @@ mod tests {
 
     #[test]
     fn a_full_queue_holds_up_no_other_class() {
-        let turns = AdmissionQueue::new(100);
-        let full = join(&turns, &[(40, Kind::Transaction); QUEUE_MAX + 1]);
+        let queue = AdmissionQueue::new(100);
+        let full = join(&queue, &[(40, Kind::Transaction); QUEUE_MAX + 1]);
         assert_eq!(full.len(), QUEUE_MAX);
-        assert_eq!(begun(&mut join(&turns, &[(99, Kind::Read), (1, Kind::Read), (1, Kind::Transaction)])), [true; 3]);
+        assert_eq!(begun(&mut join(&queue, &[(99, Kind::Read), (1, Kind::Read), (1, Kind::Transaction)])), [true; 3]);
     }
 }

@@ -1,23 +1,22 @@
-//! Memory for requests under way, bounded for the whole node.
+//! Memory budget: bounds the memory of all requests in flight on a node.
 //!
-//! **Promise.** The values of all requests together take at most half of `node.request_memory`; the other half is for
-//! what connections have received or written in part. Whoever asks for more is refused at once, and everybody else goes
-//! on.
+//! **Promise.** The values of all requests together take at most half of `node.request_memory`. The other half is for
+//! the buffers of connections. A request that needs more is refused at once, and the others go on.
 //!
-//! | what takes room | at most |
+//! | reserved for | at most |
 //! |---|---|
 //! | requests: the values they bring, and those that replicas answer | half of the whole |
-//! | of these, what goes on behind answers | a quarter |
+//! | of these, background work after an answer | a quarter |
 //! | of these, the large states that proposers work on | an eighth |
 //! | of these, the values that Redis commands compute | an eighth |
 //! | of these, what waits for one other node or is under way to it | a quarter |
 //!
-//! What is small is not counted, since its number is bounded.
+//! Small values are not counted, since their number is bounded.
 //!
 //! **Rules.**
-//! - *Upon a replica's reply that finds no room*: it counts as refused.
-//! - *Upon an operation that has answered and finds no room to go on*: it ends at once, as at its deadline. A write
-//!   keeps its hints now rather than later, and a read leaves the repair to the next one.
+//! - *Upon a replica's reply that does not fit*: treat it as a refusal.
+//! - *Upon an operation that has answered, and whose background work does not fit*: end it at once, as at its deadline.
+//!   A write keeps its hints now rather than later, and a read leaves the repair to the next one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,7 +25,7 @@ use quorate_protocol::replica::{Refusal, ReplicaReply};
 
 use crate::admission::large_requests::AdmissionQueue;
 
-/// What is no larger is not counted.
+/// Reservations up to this size are not counted.
 pub const SMALL_BYTES: usize = 1 << 10;
 
 /// What a proposer with a small state takes. It is counted with the request that makes it, if that makes several.
@@ -42,7 +41,7 @@ pub struct Budget {
     pub requests: Arc<Memory>,
     /// For those of them that continue after their answer.
     pub background: Arc<Memory>,
-    /// Of large requests. They are worked on a sixty-fourth of the whole at a time.
+    /// The admission queue of large requests. Its window is a sixty-fourth of the whole.
     pub turns: AdmissionQueue,
     states: Arc<Memory>,
     computed: Arc<Memory>,
@@ -58,13 +57,13 @@ impl Budget {
         Self { turns, background, states, computed: requests.part(bytes / 8), requests, part_bytes_max }
     }
 
-    /// Room for a proposer whose key has a state of so many bytes: for that, the next one, and its record. The largest
-    /// state fits if it is alone.
+    /// Reserves memory for a proposer whose key has a state of `bytes`: for that state, the next one, and its record.
+    /// The largest state fits if it is alone.
     pub fn for_state(&self, bytes: usize) -> Option<Reservation> {
         self.states.take((3 * bytes).saturating_sub(PROPOSER_BYTES).min(self.states.bytes_max()))
     }
 
-    /// Room for values that a door has computed. The largest fit if they are alone.
+    /// Reserves memory for values that a gateway has computed. The largest fit if they are alone.
     pub fn for_computed(&self, bytes: usize) -> Option<Reservation> {
         self.computed.take(bytes.min(self.computed.bytes_max()))
     }
@@ -86,40 +85,39 @@ pub struct Held {
 }
 
 impl Held {
-    /// Of a proposer that begins with a state of so many bytes, if there is room.
+    /// Reserves memory for a proposer that begins with a state of `bytes`, if it fits.
     pub(crate) fn of_proposer(budget: &Budget, bytes: usize) -> Option<Self> {
         Some(Self { state: budget.for_state(bytes)?, ..Self::default() })
     }
 
-    /// Takes room for a reply of so many `bytes`, or makes a refusal of it. A proposer keeps only the last one of each
-    /// of its `homes`.
-    pub(crate) fn take(&mut self, budget: &Budget, reply: &mut ReplicaReply, bytes: usize, homes: Option<usize>) {
-        let has_room = match homes {
-            Some(homes) => self.replies.grow_to(&budget.requests, bytes * homes),
+    /// Reserves `bytes` for a reply, or turns it into a refusal. A proposer keeps only the last reply of each of its
+    /// `replicas`.
+    pub(crate) fn take(&mut self, budget: &Budget, reply: &mut ReplicaReply, bytes: usize, replicas: Option<usize>) {
+        let fits = match replicas {
+            Some(replicas) => self.replies.grow_to(&budget.requests, bytes * replicas),
             None => self.replies.grow(&budget.requests, bytes),
         };
-        if has_room {
+        if fits {
             self.bytes += bytes;
         } else {
             *reply = ReplicaReply::Refused(Refusal::Overloaded);
         }
     }
 
-    /// Whether there is room to go on behind the answer.
+    /// Reserves memory for the background work after the answer. False if it does not fit.
     pub(crate) fn goes_on(&mut self, budget: &Budget) -> bool {
         self.replies = Reservation::default();
         self.replies.grow(&budget.background, OPERATION_BYTES + self.bytes)
     }
 
-    /// Its room, to be kept with an answer until the caller has taken that.
+    /// Its reservations, which an answer keeps until the caller receives it.
     #[must_use]
     pub fn for_answer(&self) -> [Reservation; 2] {
         [self.replies.clone(), self.state.clone()]
     }
 }
 
-/// A bounded number of bytes. It can be a part of another one: what is taken from the part is taken from the whole as
-/// well.
+/// A memory pool. It can be part of a larger one: a reservation then counts in both.
 #[derive(Debug)]
 pub struct Memory {
     bytes_max: AtomicUsize,
@@ -128,12 +126,12 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// So many bytes.
+    /// A pool of its own.
     fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self { bytes_max: bytes_max.into(), held: AtomicUsize::new(0), whole: None })
     }
 
-    /// So many of these bytes.
+    /// A pool within this one.
     fn part(self: &Arc<Self>, bytes_max: usize) -> Arc<Self> {
         Arc::new(Self { bytes_max: bytes_max.into(), held: AtomicUsize::new(0), whole: Some(Arc::clone(self)) })
     }
@@ -152,10 +150,10 @@ impl Memory {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Takes room for so many bytes, if there is as much.
+    /// Reserves `bytes`, if they fit.
     pub fn take(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
-        let mut room = Reservation::default();
-        room.grow(self, bytes).then_some(room)
+        let mut reservation = Reservation::default();
+        reservation.grow(self, bytes).then_some(reservation)
     }
 
     fn add(&self, bytes: usize) -> bool {
@@ -167,48 +165,48 @@ impl Memory {
         fits
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.held.fetch_sub(bytes, Ordering::Relaxed);
         if let Some(whole) = &self.whole {
-            whole.give_back(bytes);
+            whole.release(bytes);
         }
     }
 }
 
-/// Room that was taken, until it and all its clones are dropped.
+/// Reserved memory. It is released when the last clone is dropped.
 #[derive(Clone, Debug, Default)]
-pub struct Reservation(Option<Arc<Taken>>);
+pub struct Reservation(Option<Arc<Reserved>>);
 
 #[derive(Debug)]
-struct Taken {
+struct Reserved {
     of: Arc<Memory>,
     bytes: AtomicUsize,
 }
 
 impl Reservation {
-    /// Takes so much more room that it has at least `bytes`, if there is as much.
+    /// Grows to at least `bytes`, if they fit.
     fn grow_to(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
-        let taken = self.0.as_ref().map_or(0, |taken| taken.bytes.load(Ordering::Relaxed));
-        self.grow(memory, bytes.saturating_sub(taken))
+        let reserved = self.0.as_ref().map_or(0, |reserved| reserved.bytes.load(Ordering::Relaxed));
+        self.grow(memory, bytes.saturating_sub(reserved))
     }
 
-    /// Takes further room of the same kind, if there is as much.
+    /// Reserves further `bytes` of the same pool, if they fit.
     fn grow(&mut self, memory: &Arc<Memory>, bytes: usize) -> bool {
         if bytes <= SMALL_BYTES.min(memory.bytes_max()) {
             return true;
         }
         let fits = memory.add(bytes);
         if fits {
-            let taken = self.0.get_or_insert_with(|| Arc::new(Taken { of: Arc::clone(memory), bytes: 0.into() }));
-            taken.bytes.fetch_add(bytes, Ordering::Relaxed);
+            let reserved = self.0.get_or_insert_with(|| Arc::new(Reserved { of: Arc::clone(memory), bytes: 0.into() }));
+            reserved.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         fits
     }
 }
 
-impl Drop for Taken {
+impl Drop for Reserved {
     fn drop(&mut self) {
-        self.of.give_back(*self.bytes.get_mut());
+        self.of.release(*self.bytes.get_mut());
     }
 }
 
@@ -221,13 +219,13 @@ mod tests {
     #[test]
     fn no_more_is_given_out_than_there_is_and_what_is_given_back_can_be_taken_again() {
         let memory = Memory::new(3 * BYTES);
-        let mut rooms: Vec<Reservation> = (0..3).map(|_| memory.take(BYTES).expect("there is room")).collect();
+        let mut reservations: Vec<Reservation> = (0..3).map(|_| memory.take(BYTES).expect("there is room")).collect();
         assert!(memory.take(BYTES).is_none());
         assert!(memory.take(SMALL_BYTES).is_some(), "what is small is not counted");
         assert_eq!(memory.held(), 3 * BYTES);
-        rooms.pop();
+        reservations.pop();
         assert!(memory.take(2 * BYTES).is_none() && memory.take(BYTES).is_some());
-        drop(rooms);
+        drop(reservations);
         assert_eq!(memory.held(), 0);
     }
 

@@ -1,12 +1,11 @@
-//! Counting what buckets and users hold in the whole cluster, for their [quotas](quorate_protocol::admission::quota).
+//! Size [quotas](quorate_protocol::admission::quota): counts what buckets and users hold in the whole cluster.
 //!
-//! Each node asks all others, while somebody has a limit of its size.
+//! While any bucket or user has a size quota, each node polls all others.
 //!
 //! **Rules.**
-//! - A partition counts as much as its fullest home says. One whose homes are all silent counts as much as it did
-//!   before.
-//! - A user holds the keys that it may write, whoever wrote them.
-//! - Hash trees know nothing of prefixes. So a home reads the keys under one again when their partition has changed.
+//! - A partition counts as much as its fullest replica reports. If no replica answers, its last count stays.
+//! - A user holds all keys that it may write, even those that another user wrote.
+//! - Merkle trees do not count by prefix. So a replica reads a prefix again when its partition has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +29,7 @@ const EVERY: u64 = 500_000;
 
 const PAGE: PageLimit = PageLimit { count: 512, bytes: 1 << 20 };
 
-/// The keys of a bucket that begin so.
+/// A bucket and a prefix.
 type Keys = (BucketId, Bytes);
 
 /// What is held of some keys, by partition.
@@ -39,14 +38,14 @@ pub type Held = BTreeMap<Keys, BTreeMap<PartitionId, Usage>>;
 /// The last counts.
 #[derive(Debug, Default)]
 pub struct Counts {
-    /// In the whole cluster, of those who have a size.
+    /// In the whole cluster, for payers with a size quota.
     all: BTreeMap<Payer, Usage>,
     /// At this node, under the prefixes of those users.
     read: Held,
 }
 
 impl Counts {
-    /// What somebody with a size holds.
+    /// What a payer with a size quota holds.
     #[must_use]
     pub fn of(&self, payer: &Payer) -> Usage {
         self.all.get(payer).copied().unwrap_or_default()
@@ -82,7 +81,7 @@ pub async fn run(node: &Node<impl Env>) {
     join(everywhere, here).await;
 }
 
-/// What all buckets hold now, and all users with a size, as far as nodes answer.
+/// Counts all buckets, and all users with a size quota, at the nodes that answer.
 pub async fn count(node: &Node<impl Env>) -> BTreeMap<Payer, Usage> {
     let layout = node.layout();
     let mut wanted = limited(&layout);
@@ -91,7 +90,7 @@ pub async fn count(node: &Node<impl Env>) -> BTreeMap<Payer, Usage> {
     sums(wanted, &held)
 }
 
-/// Which keys count for whom, of those who have a size.
+/// The payers with a size quota, and the prefixes that count for each.
 fn limited(layout: &Layout) -> BTreeSet<(Payer, Keys)> {
     let buckets = layout.access().quotas.iter().filter(|(_, quota)| quota.limits_size());
     let mut all: BTreeSet<_> =
@@ -119,10 +118,10 @@ async fn gather(node: &Node<impl Env>, wanted: &BTreeSet<(Payer, Keys)>) -> Held
     let buckets = Vec::from_iter(whole.collect::<BTreeSet<_>>());
     let ask = |peer| node.env.ask(peer, TaskRequest::Usage(buckets.clone()), EVERY);
     let answers = join_all(node.peer_ids().into_iter().filter(|peer| node.is_up(*peer)).map(ask)).await;
-    let told =
+    let reported =
         answers.into_iter().filter_map(|answer| if let Ok(TaskResponse::Usage(it)) = answer { Some(it) } else { None });
     let mut all = held(node, &buckets);
-    for (keys, parts) in told.flatten() {
+    for (keys, parts) in reported.flatten() {
         let known = all.entry(keys).or_default();
         for (partition, usage) in parts {
             let most = known.entry(partition).or_default();
@@ -132,7 +131,7 @@ async fn gather(node: &Node<impl Env>, wanted: &BTreeSet<(Payer, Keys)>) -> Held
     all
 }
 
-/// What this node holds of some buckets and under all prefixes, where it is a home and has counted.
+/// What this node holds of some buckets and under all prefixes, in the partitions that it owns and has counted.
 pub(crate) fn held(node: &Node<impl Env>, buckets: &[BucketId]) -> Held {
     let mut held = lock(&node.usage).read.clone();
     for (bucket, partition) in own_parts(node, buckets) {
@@ -144,8 +143,8 @@ pub(crate) fn held(node: &Node<impl Env>, buckets: &[BucketId]) -> Held {
 
 fn own_parts(node: &Node<impl Env>, buckets: &[BucketId]) -> Vec<StoredPart> {
     let mut parts = node.layout().parts();
-    let is_home = |part: &StoredPart| node.partition(*part).is_some_and(|partition| partition.role.is_listed());
-    parts.retain(|part| buckets.contains(&part.0) && is_home(part));
+    let is_replica = |part: &StoredPart| node.partition(*part).is_some_and(|partition| partition.role.is_listed());
+    parts.retain(|part| buckets.contains(&part.0) && is_replica(part));
     parts
 }
 
@@ -153,10 +152,10 @@ fn usage(counts: KeyCounts) -> Usage {
     Usage { keys: counts.live, bytes: counts.live_bytes }
 }
 
-/// What was found in a partition, and the sum of its hash tree before that.
+/// For each partition: its Merkle hash before the last count, and that count.
 type TreeSums = BTreeMap<Keys, BTreeMap<PartitionId, (u64, Usage)>>;
 
-/// Counts the keys under each prefix of a user with a size. What cannot be read is left to the other homes.
+/// Counts the keys under each prefix of a user with a size quota. Leaves unreadable partitions to other replicas.
 async fn read_prefixes(node: &Node<impl Env>, before: &TreeSums) -> TreeSums {
     let wanted: BTreeSet<Keys> = limited(&node.layout()).into_iter().map(|(_, keys)| keys).collect();
     let mut after = TreeSums::new();

@@ -1,11 +1,10 @@
-//! Which home replicas still lack the state that a proposer got chosen.
+//! Commit tracker: which replicas still lack a proposer's chosen state.
 //!
-//! **Promise.** Every other home replica accepts the latest chosen state, or is kept a hint with it, unless the
-//! proposer's process dies first. Without a hint, reads there at weak levels would go on to show what was before, until
-//! somebody changes the key again.
+//! **Promise.** Every other replica accepts the latest chosen state or gets a hint with it, unless the proposer's
+//! process dies first. Without a hint, weak reads there would go on showing the old value.
 //!
-//! A majority is enough to answer, so a proposer does not wait for the others. It is watched here: by what it sends,
-//! and by what comes back. What it gave up on and others find to be chosen is brought to a majority only.
+//! A proposer waits for a majority only. The tracker follows the other replicas by watching its requests and replies. A
+//! state that it abandons, and that another proposer finds chosen, reaches only a majority.
 
 use quorate_protocol::Siblings;
 use quorate_protocol::machine::{Input, Timer};
@@ -13,19 +12,19 @@ use quorate_protocol::paxos::{Ballot, PaxosReply, PaxosRequest};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_ring::NodeId;
 
-/// What would say that a replica holds the latest state.
+/// The reply that would prove that a replica holds the latest state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Awaited {
     Nothing,
     Accepted,
-    /// It was sent the state with the news that it is chosen.
+    /// The proposer has sent it a `Learn` with the state.
     Learned,
 }
 
-/// Who is not known to hold the latest state that was proposed.
+/// The replicas that are not known to hold the latest proposed state.
 #[derive(Debug)]
 pub(crate) struct CommitTracker {
-    /// The key's home replicas on other nodes.
+    /// The key's replicas on other nodes.
     others: Vec<NodeId>,
     latest: Ballot,
     versions: Option<Siblings>,
@@ -43,8 +42,8 @@ impl CommitTracker {
         self.lacking.iter_mut().filter(|(other, _)| *other == node).for_each(|(_, awaited)| *awaited = answer);
     }
 
-    /// Something leaves for a replica.
-    pub(crate) fn asks(&mut self, to: NodeId, request: &ReplicaRequest) {
+    /// Notes a request to a replica.
+    pub(crate) fn on_request(&mut self, to: NodeId, request: &ReplicaRequest) {
         let ReplicaRequest::Paxos { request, .. } = request else { return };
         match request {
             PaxosRequest::Accept { proposal, .. } => {
@@ -66,17 +65,17 @@ impl CommitTracker {
         }
     }
 
-    /// The proposer answers from a chosen state with these versions. If it was beaten, and then found its own state
-    /// chosen, it has told nobody.
-    pub(crate) fn answers(&mut self, chosen: &Siblings) {
+    /// Notes that the proposer answers from a chosen state with these versions. If it was pre-empted and then found its
+    /// own state chosen, it has sent no `Learn`.
+    pub(crate) fn on_answer(&mut self, chosen: &Siblings) {
         if !self.is_chosen && self.versions.as_ref() == Some(chosen) {
             self.is_chosen = true;
             self.lacking.iter_mut().for_each(|(_, awaited)| *awaited = Awaited::Nothing);
         }
     }
 
-    /// Something comes back.
-    pub(crate) fn hears(&mut self, input: &Input) {
+    /// Notes an input of the proposer.
+    pub(crate) fn on_input(&mut self, input: &Input) {
         match input {
             Input::Reply { from, reply: ReplicaReply::Paxos(reply) } => match &**reply {
                 PaxosReply::Accepted { ballot } if *ballot == self.latest => {
@@ -95,14 +94,14 @@ impl CommitTracker {
         }
     }
 
-    /// For whom to keep a hint now, and with what.
+    /// Takes the next replica that needs a hint, with the versions for it.
     pub(crate) fn take_hint(&mut self) -> Option<(NodeId, Siblings)> {
         let versions = self.versions.as_ref().filter(|_| self.is_chosen)?;
         let at = self.lacking.iter().position(|(_, awaited)| *awaited == Awaited::Nothing)?;
         Some((self.lacking.swap_remove(at).0, versions.clone()))
     }
 
-    /// Whether everybody has what was chosen, as far as can be told.
+    /// Whether no replica is still owed a chosen state.
     pub(crate) fn is_done(&self) -> bool {
         !self.is_chosen || self.lacking.is_empty()
     }
@@ -124,13 +123,13 @@ mod tests {
         Ballot { epoch: RingEpoch(1), counter, node: NodeId(1), boot: BootId(1) }
     }
 
-    fn chain(request: PaxosRequest) -> ReplicaRequest {
+    fn paxos(request: PaxosRequest) -> ReplicaRequest {
         ReplicaRequest::Paxos { epoch: RingEpoch(1), request }
     }
 
     fn accept(counter: u64) -> ReplicaRequest {
         let proposal = Accepted { ballot: ballot(counter), state: PaxosState::default() };
-        chain(PaxosRequest::Accept { proposal: proposal.into(), next: None, clean: false })
+        paxos(PaxosRequest::Accept { proposal: proposal.into(), next: None, clean: false })
     }
 
     fn accepted(from: NodeId, counter: u64) -> Input {
@@ -138,15 +137,15 @@ mod tests {
         Input::Reply { from, reply }
     }
 
-    /// The state is chosen with N2; of N3 nothing was heard.
+    /// The state is chosen with N2; N3 has not accepted it.
     fn chosen() -> CommitTracker {
         let mut tracker = CommitTracker::new([N2, N3].into_iter());
-        [N2, N3].into_iter().for_each(|node| tracker.asks(node, &accept(1)));
-        tracker.hears(&accepted(N2, 1));
+        [N2, N3].into_iter().for_each(|node| tracker.on_request(node, &accept(1)));
+        tracker.on_input(&accepted(N2, 1));
         assert!(tracker.is_done(), "nothing is owed for a state that is not chosen");
-        tracker.asks(N2, &chain(PaxosRequest::Learn { ballot: ballot(1), state: None }));
+        tracker.on_request(N2, &paxos(PaxosRequest::Learn { ballot: ballot(1), state: None }));
         let learned = Input::Reply { from: N3, reply: ReplicaReply::Paxos(Box::new(PaxosReply::Learned)) };
-        tracker.hears(&learned);
+        tracker.on_input(&learned);
         assert!(
             !tracker.is_done() && tracker.take_hint().is_none(),
             "N3 may accept yet; news without the state is none"
@@ -157,7 +156,7 @@ mod tests {
     #[test]
     fn who_answers_late_needs_no_hint() {
         let mut tracker = chosen();
-        tracker.hears(&accepted(N3, 1));
+        tracker.on_input(&accepted(N3, 1));
         assert!(tracker.is_done() && tracker.take_hint().is_none());
     }
 
@@ -166,7 +165,7 @@ mod tests {
         let refused = Input::Reply { from: N3, reply: ReplicaReply::Refused(Refusal::DiskFull) };
         for input in [refused, Input::PeerDown(N3), Input::Timer(Timer::Deadline)] {
             let mut tracker = chosen();
-            tracker.hears(&input);
+            tracker.on_input(&input);
             assert_eq!(tracker.take_hint().map(|(target, _)| target), Some(N3), "{input:?}");
             assert!(tracker.is_done() && tracker.take_hint().is_none(), "once");
         }
@@ -175,10 +174,10 @@ mod tests {
     #[test]
     fn who_was_not_asked_is_kept_a_hint_and_only_for_the_latest_state() {
         let mut tracker = chosen();
-        tracker.asks(N2, &accept(2));
-        tracker.hears(&accepted(N3, 1));
-        tracker.hears(&accepted(N2, 2));
-        tracker.asks(N2, &chain(PaxosRequest::Learn { ballot: ballot(2), state: None }));
+        tracker.on_request(N2, &accept(2));
+        tracker.on_input(&accepted(N3, 1));
+        tracker.on_input(&accepted(N2, 2));
+        tracker.on_request(N2, &paxos(PaxosRequest::Learn { ballot: ballot(2), state: None }));
         assert_eq!(tracker.take_hint().map(|(target, _)| target), Some(N3));
         assert!(tracker.is_done());
     }

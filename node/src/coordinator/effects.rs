@@ -156,9 +156,9 @@ impl<'a, E: Env> Effects<'a, E> {
         let _ = caller.sender.send((answer, std::mem::take(&mut self.answer_memory)));
     }
 
-    /// Gives a write back to its caller, for `home` to coordinate.
-    pub(super) fn forward(&mut self, caller: Caller, home: NodeId, needed: u8) {
-        self.forward = Some(Forward { home, needed, permit: caller.permit });
+    /// Gives a write back to its caller, for `replica` to coordinate.
+    pub(super) fn forward(&mut self, caller: Caller, replica: NodeId, needed: u8) {
+        self.forward = Some(Forward { replica, needed, permit: caller.permit });
     }
 
     /// Cancels the timers of an operation that has ended.
@@ -193,7 +193,7 @@ impl<'a, E: Env> Effects<'a, E> {
     }
 
     fn send(&mut self, task: &Task<E::Trace>, to: NodeId, request: ReplicaRequest) {
-        // The reply to this says nothing that its sender does not know.
+        // The proposer learns nothing from the reply to such a `Learn`.
         let is_notice =
             matches!(request, ReplicaRequest::Paxos { request: PaxosRequest::Learn { state: None, .. }, .. });
         let deadline = match task.kind {

@@ -10,12 +10,14 @@ use quorate_ring::{NodeId, PreferenceList};
 
 use crate::message::NoAnswer;
 
-/// A write that no home replica can be reached for; nothing was sent. Names those that are away.
+/// The failure of a write that can reach no replica. Nothing was sent.
 #[must_use]
-pub fn nobody_there(quorum: &WriteQuorum, away: &BTreeSet<NodeId>) -> Failure {
-    let status = |home| if away.contains(&home) { ReplicaStatus::Down } else { ReplicaStatus::NotAsked };
-    let replicas =
-        quorum.homes().iter().map(|home| ReplicaReport { status: status(home), ..ReplicaReport::not_asked(home) });
+pub fn nobody_there(quorum: &WriteQuorum, down: &BTreeSet<NodeId>) -> Failure {
+    let status = |replica| if down.contains(&replica) { ReplicaStatus::Down } else { ReplicaStatus::NotAsked };
+    let replicas = quorum
+        .homes()
+        .iter()
+        .map(|replica| ReplicaReport { status: status(replica), ..ReplicaReport::not_asked(replica) });
     Failure {
         reason: Reason::Unreachable { needed: quorum.needed().count(), alive: 0 },
         outcome: Outcome::NotApplied,
@@ -23,13 +25,13 @@ pub fn nobody_there(quorum: &WriteQuorum, away: &BTreeSet<NodeId>) -> Failure {
     }
 }
 
-/// What is known of a write that was forwarded to a home replica, of which the level needs so many, and got no answer
-/// after so many microseconds. Once it has left, only that replica knows what became of it.
+/// The failure of a forwarded write that has no answer after `micros`. Its level needs `needed` replicas. Once the
+/// write is sent, only its receiver knows the outcome.
 #[must_use]
 pub fn unanswered(
     no_answer: NoAnswer,
     is_retry: bool,
-    (home, needed): (NodeId, u8),
+    (replica, needed): (NodeId, u8),
     homes: &PreferenceList,
     micros: u64,
     options: Options,
@@ -44,7 +46,7 @@ pub fn unanswered(
     // A retry that was not sent on says nothing about the attempts before it.
     let outcome = if is_retry { Outcome::Unknown } else { outcome };
     let outcome = if options.has(Defect::DefiniteFailureAfterForward) { Outcome::NotApplied } else { outcome };
-    let replicas = homes.iter().map(|node| match node == home {
+    let replicas = homes.iter().map(|node| match node == replica {
         true => ReplicaReport { micros, status: status.clone(), ..ReplicaReport::not_asked(node) },
         false => ReplicaReport::not_asked(node),
     });

@@ -36,7 +36,7 @@ pub enum Kind {
 /// An operation without its state machine.
 #[derive(Debug)]
 pub struct Task<T> {
-    /// Its name.
+    /// Its id.
     pub id: OperationId,
     /// What it does.
     pub kind: Kind,
@@ -63,7 +63,7 @@ impl<T: Default> Task<T> {
     }
 }
 
-/// What an operation hears once a write of this node is durable.
+/// The input that an operation gets once a local write is durable.
 #[derive(Debug)]
 pub enum AfterSync {
     /// The answer of this node's replica.
@@ -73,7 +73,7 @@ pub enum AfterSync {
 }
 
 impl AfterSync {
-    /// What the operation hears on the node `me`, now that the write is durable or is known not to be.
+    /// The input on the node `me`, now that the write is durable or has failed.
     #[must_use]
     pub fn input(self, me: NodeId, synced: Result<(), Refusal>) -> Input {
         match (self, synced) {

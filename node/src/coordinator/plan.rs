@@ -1,4 +1,4 @@
-//! Who serves a request, and with which machine.
+//! Request planning: which node coordinates a request, and with which state machine.
 
 use std::sync::atomic::Ordering;
 
@@ -24,7 +24,7 @@ use crate::{Env, Node};
 pub(super) enum Plan {
     Read(ReadPlan),
     Write(WritePlan),
-    Look(ReadPlan),
+    Linearizable(ReadPlan),
     Forward(NodeId, u8),
 }
 
@@ -60,7 +60,7 @@ pub(super) fn plan(
                 deadline: request.deadline,
                 options,
             };
-            Ok(if is_linearizable { Plan::Look(plan) } else { Plan::Read(plan) })
+            Ok(if is_linearizable { Plan::Linearizable(plan) } else { Plan::Read(plan) })
         }
         Operation::Write { .. } | Operation::Edit { .. } => {
             let quorum = WriteQuorum::of(request.level, location.homes.clone(), epoch, options).map_err(invalid)?;
@@ -87,14 +87,14 @@ pub(super) fn plan(
                     hint_after_micros: timing.hint_after,
                     options,
                 })),
-                Route::Forward(home) => Ok(Plan::Forward(home, quorum.needed().count())),
+                Route::Forward(replica) => Ok(Plan::Forward(replica, quorum.needed().count())),
                 Route::Here(_) | Route::Nowhere => Err(nobody_there(&quorum, &down)),
             }
         }
     }
 }
 
-/// A write, as it is given its dot.
+/// Builds the request that assigns a write its dot.
 fn mint(node: &Node<impl Env>, operation: &Operation, &Location { siblings_max, may_count, .. }: &Location) -> Mint {
     let (hlc, op) = (node.stamp(), operation.op());
     let blind = Mint { seen: Seen::Blind, body: Body::Tombstone, op, hlc, siblings_max, may_count, edit: None };

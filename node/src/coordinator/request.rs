@@ -1,4 +1,4 @@
-//! What a coordinator is asked, which requests are refused before that, and what it answers.
+//! Coordinator requests: their operations, validation and responses.
 
 use bytes::Bytes;
 use quorate_protocol::api::collection::Command;
@@ -25,11 +25,11 @@ pub struct Request<K> {
     pub level: Level,
     /// When to answer at the latest.
     pub deadline: Tick,
-    /// What it wants.
+    /// The operation.
     pub operation: Operation,
 }
 
-/// What a client wants.
+/// What a request does to its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Read; the answer covers `seen`.
@@ -39,11 +39,11 @@ pub enum Operation {
     },
     /// Put or delete below linearizable.
     Write {
-        /// The client's name for it.
+        /// The operation id.
         op: OpId,
-        /// Whether an earlier sending may have had an effect.
+        /// Whether an earlier attempt may have had an effect.
         attempt: Attempt,
-        /// The last tick at which it may begin, that is, look at what it replaces.
+        /// The last tick at which it may begin, that is, read what it replaces.
         begin_by: Option<Tick>,
         /// What it replaces.
         seen: Seen,
@@ -52,9 +52,9 @@ pub enum Operation {
     },
     /// Change a collection or a counter below linearizable.
     Edit {
-        /// The client's name for it.
+        /// The operation id.
         op: OpId,
-        /// Whether an earlier sending may have had an effect.
+        /// Whether an earlier attempt may have had an effect.
         attempt: Attempt,
         /// The last tick at which it may begin.
         begin_by: Option<Tick>,
@@ -65,24 +65,24 @@ pub enum Operation {
     },
     /// Change the key by consensus.
     Change {
-        /// The client's name for it.
+        /// The operation id.
         op: OpId,
-        /// Whether an earlier sending may have had an effect.
+        /// Whether an earlier attempt may have had an effect.
         attempt: Attempt,
         /// What is to happen.
         change: paxos::Change,
     },
-    /// Change the key by consensus. Nodes want this, not clients. It has no name: done twice, it is as if done once.
+    /// A node's own change by consensus. It is idempotent, so it has no operation id.
     Own(paxos::Change),
 }
 
 impl<K> Request<K> {
-    /// A look for the key's newest chosen state. What was left undecided is decided by it.
+    /// Reads the key's newest chosen state, and resolves any undecided one.
     pub fn linearizable_read(key: K, deadline: Tick) -> Self {
         Self { key, level: Level::Linearizable, deadline, operation: Operation::Read { seen: Context::empty() } }
     }
 
-    /// The end of a deleted key's chain, see [`to_end`](quorate_anti_entropy::tombstones::to_end).
+    /// Ends a deleted key's Paxos register, see [`to_end`](quorate_anti_entropy::tombstones::to_end).
     pub fn end(key: K, deadline: Tick, before_ms: u64) -> Self {
         Self::own(key, deadline, paxos::Change::End { before_ms })
     }
@@ -116,7 +116,7 @@ impl Operation {
         }
     }
 
-    /// The name of a mutation.
+    /// The operation id of a client's mutation.
     #[must_use]
     pub fn op(&self) -> Option<OpId> {
         match self {
@@ -134,7 +134,7 @@ impl Operation {
         }
     }
 
-    /// What a client wants, as it is served. Every write and change of one key passes here.
+    /// Validates an operation, and applies its level and extras. Every client write and change of one key passes here.
     ///
     /// # Errors
     /// A value is too long, a time to live is invalid, or the level or the bucket does not allow it.
@@ -148,7 +148,7 @@ impl Operation {
         self.expiring(extras.ttl_ms, now_ms)?.at(level, bucket)?.fenced(extras.fence)
     }
 
-    /// As it is served at this level: a put, delete or command at linearizable changes the key by consensus.
+    /// Checks it for this level. At `linearizable`, a put, delete or command becomes a change by consensus.
     fn at(self, level: Level, bucket: Takes<'_>) -> Result<Self, Reason> {
         for value in self.values() {
             check_length(Sized::Value, value.len())?;
@@ -182,7 +182,7 @@ impl Operation {
         Ok(Self::Change { op, attempt, change: paxos::Change::Write(body) })
     }
 
-    /// The same, with the value that it puts expiring after `ttl_ms`, if that is given.
+    /// Makes its value expire after `ttl_ms`, if that is given.
     fn expiring(mut self, ttl_ms: Option<u64>, now_ms: impl Fn() -> u64) -> Result<Self, Reason> {
         let Some(ttl_ms) = ttl_ms else { return Ok(self) };
         let at_ms = expiry_ms(ttl_ms, now_ms())?;
@@ -197,7 +197,7 @@ impl Operation {
         Ok(self)
     }
 
-    /// The same, done only if the key was not changed with a greater fencing token.
+    /// Makes it apply only if the key was not changed with a greater fencing token.
     fn fenced(self, fence: Option<Token>) -> Result<Self, Reason> {
         let Some(fence) = fence else { return Ok(self) };
         let Self::Change { op, attempt, change } = self else { return Err(Reason::FencedBelowLinearizable) };
@@ -229,25 +229,25 @@ pub struct Extras {
     pub fence: Option<Token>,
 }
 
-/// Which writes a bucket takes.
+/// The write policy of a bucket.
 #[derive(Clone, Copy, Debug)]
 pub struct Takes<'a> {
-    /// The bucket's name, for whoever is refused.
+    /// The bucket's name, for error messages.
     pub name: &'a str,
-    /// Whether it takes those below linearizable.
+    /// Whether it accepts writes below linearizable.
     pub write_mode: WriteMode,
-    /// Whether it takes those without a context.
+    /// Whether it accepts writes without a context.
     pub blind_writes: bool,
 }
 
 impl<'a> Takes<'a> {
-    /// Those of a bucket.
+    /// The policy of a bucket.
     #[must_use]
     pub fn of(bucket: &'a BucketProperties) -> Self {
         Self { name: bucket.name.as_str(), write_mode: bucket.write_mode, blind_writes: bucket.blind_writes }
     }
 
-    /// What a transaction wants of one key, as it is served.
+    /// Validates one key's part of a transaction, and applies its time to live.
     ///
     /// # Errors
     /// The bucket takes no such write, or the time to live is invalid.
@@ -269,7 +269,7 @@ impl<'a> Takes<'a> {
     }
 }
 
-/// A good answer.
+/// The response to a request that has succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
     /// To a read.
@@ -283,7 +283,7 @@ pub enum Response {
     },
     /// To a write.
     Written(Written),
-    /// To a change: it was decided, which does not say that it did something.
+    /// To a change: it was decided, but not necessarily applied.
     Decided(Box<Done>),
 }
 

@@ -11,7 +11,7 @@ use quorate_protocol::{Context, Level, Siblings, Tick};
 
 use super::effects::{Caller, Effects};
 use super::plan::{Plan, plan};
-use super::{Coordinator, Look, Machine, Waiter};
+use super::{Coordinator, Machine, PendingRead, Waiter};
 use crate::Env;
 use crate::coordinator::operation::Task;
 use crate::coordinator::request::{Request, Response};
@@ -24,11 +24,11 @@ pub(super) enum Reader {
     Operation(u64),
 }
 
-/// What linearizable reads have found for operations that have not been told yet. It is empty between two steps.
+/// Results of linearizable reads that their operations have not received yet. It is empty between two steps.
 pub(super) type Resolved = VecDeque<(u64, Result<Siblings, Failure>)>;
 
 impl Reader {
-    pub(super) fn tell<E: Env>(
+    pub(super) fn answer<E: Env>(
         self,
         effects: &mut Effects<'_, E>,
         resolved: &mut Resolved,
@@ -36,7 +36,9 @@ impl Reader {
     ) {
         match self {
             Self::Caller(caller) => effects.answer(caller, answer),
-            Self::Operation(number) => resolved.push_back((number, answer.map(|good| good.into_state().siblings))),
+            Self::Operation(number) => {
+                resolved.push_back((number, answer.map(|response| response.into_state().siblings)))
+            }
         }
     }
 }
@@ -45,7 +47,7 @@ impl Waiter {
     /// A read that shares its round may be shown a state between two changes. An operation gets the state at the end of
     /// the round instead: it may send it to replicas, which hold versions of chosen states only.
     pub(super) fn shown(&self, done: Done, proposer: &Proposer) -> Done {
-        let is_operation = matches!(self, Self::Look(look) if matches!(look.reader, Reader::Operation(_)));
+        let is_operation = matches!(self, Self::Read(read) if matches!(read.reader, Reader::Operation(_)));
         match proposer.chosen() {
             Some(chosen) if is_operation && !done.state.siblings.is_empty() => Done { state: chosen.clone(), ..done },
             _ => done,
@@ -59,12 +61,12 @@ impl<E: Env> Coordinator<E> {
         // It ends first, so that the operation can say what it was waiting for.
         let deadline = Tick(task.deadline.0.saturating_sub(1));
         let request = Request::linearizable_read(task.key.clone(), deadline);
-        let Ok(Plan::Look(plan)) = plan(effects.node, &request, &task.location, false) else {
+        let Ok(Plan::Linearizable(plan)) = plan(effects.node, &request, &task.location, false) else {
             unreachable!("any key can be read at linearizable")
         };
         let began = effects.node.now();
-        let look = Look { reader: Reader::Operation(task.id.number), seen: Context::empty(), began, rounds: 0 };
-        let machine = Machine::Look(Box::new(LinearizableRead::new(plan, began)), Some(look));
+        let read = PendingRead { reader: Reader::Operation(task.id.number), seen: Context::empty(), began, rounds: 0 };
+        let machine = Machine::Linearizable(Box::new(LinearizableRead::new(plan, began)), Some(read));
         self.start(effects, request.key, (task.location.clone(), Level::Linearizable, deadline, None), machine);
     }
 

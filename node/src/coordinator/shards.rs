@@ -1,4 +1,4 @@
-//! The coordinator's entry points. Operations are spread over shards by key, each with a lock and its timers.
+//! Coordinator shards: the entry points. Operations are sharded by key; each shard has a lock and timers.
 //!
 //! The task that brings an input steps the operation at once, under the shard's lock. What the step sends leaves after
 //! the lock is released, so that an immediate reply finds it free.
@@ -54,7 +54,7 @@ pub(crate) enum Origin<'a> {
 #[derive(Debug)]
 pub(crate) struct Forward {
     /// A replica of its key.
-    pub(crate) home: NodeId,
+    pub(crate) replica: NodeId,
     /// How many replicas the level needs.
     pub(crate) needed: u8,
     /// The write's permit, given back.
@@ -137,7 +137,7 @@ pub fn stopped() -> Failure {
 
 /// Gives an operation an input, unless it has ended. The caller must hold no lock that the operation could need.
 pub fn deliver(node: &Node<impl Env>, to: OperationId, input: Input) {
-    step(node, to.shard, |coordinator, effects| coordinator.hear(effects, to.number, input));
+    step(node, to.shard, |coordinator, effects| coordinator.deliver(effects, to.number, input));
 }
 
 /// Lets all operations go on by the current layout.
@@ -162,7 +162,7 @@ pub async fn run_timers(node: &Node<impl Env>) {
 
 fn fire_due<E: Env>(coordinator: &mut Coordinator<E>, effects: &mut Effects<'_, E>) {
     while let Some((number, timer)) = effects.take_due() {
-        coordinator.hear(effects, number, Input::Timer(timer));
+        coordinator.deliver(effects, number, Input::Timer(timer));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Rights and quotas, checked for each call of a client before it is begun.
+//! Authorisation and quotas: checked for each call of a client before it begins.
 //!
 //! What a right allows and when a quota is reached is in [`quorate_protocol::admission::users`].
 
@@ -33,8 +33,8 @@ const REFUSAL_PAUSE_MS: Range<u64> = 50..250;
 /// So many keys of a scan cost as much as one operation.
 const KEYS_PER_OPERATION: u64 = 10;
 
-/// How long the look at a key of a full bucket may take, in microseconds.
-const LOOK_MICROS: u64 = 100_000;
+/// Time-out for reading a key when a size quota is reached, in microseconds.
+const READ_MICROS: u64 = 100_000;
 
 /// Who pays for a call, each with its rates.
 pub type Payers = SmallVec<[(Payer, Rates); 2]>;
@@ -44,7 +44,7 @@ pub type Payers = SmallVec<[(Payer, Rates); 2]>;
 pub enum Need<'a> {
     /// What this call to the node itself needs.
     Node(NodeCall<'a>),
-    /// To be of the user whose client this is.
+    /// The caller must be the user that owns this client id.
     Client(ClientId),
     /// A right to some keys.
     Keys(Keys<'a>),
@@ -61,7 +61,7 @@ pub enum NodeCall<'a> {
     Status,
     /// To see users, what they hold and what they have done.
     Users,
-    /// To compare with peers, or to scrub.
+    /// To start an anti-entropy sync or a scrub.
     Heal,
     /// To inject faults.
     Faults,
@@ -70,10 +70,10 @@ pub enum NodeCall<'a> {
 }
 
 impl NodeCall<'_> {
-    /// Whether somebody may make it at this second.
+    /// Checks that `principal` may make this call at `now_s`.
     ///
     /// # Errors
-    /// Its login does not count, or it lacks a right.
+    /// Its login is not valid, or it lacks a right.
     pub fn check(self, principal: &Principal, layout: &Layout, now_s: u64) -> Result<(), Reason> {
         let administers = |bucket| principal.may(layout, now_s, (Right::Admin, bucket, b""));
         match self {
@@ -87,28 +87,28 @@ impl NodeCall<'_> {
 /// An answer that is about to leave.
 #[derive(Clone, Copy, Debug)]
 pub enum Leaving<'a> {
-    /// News of these keys. The question may be minutes old.
+    /// The reply to a watch on these keys. The request may be minutes old.
     News(&'a Followed),
-    /// It only shows something: so many bytes, with so many keys of a scan.
+    /// The reply to a read: its bytes, and its number of keys if it is a scan.
     Read(usize, usize),
-    /// Any other one, of so many bytes. Something may have been done, so it is never withheld.
+    /// Any other reply, with its bytes. The call may have changed data, so the guard never withholds it.
     Other(usize),
 }
 
-/// A call about a key, or about all that begin so.
+/// A call about a key or a prefix.
 #[derive(Debug)]
 pub struct Keys<'a> {
     right: Right,
     bucket: BucketId,
     key: &'a Bytes,
-    /// Whose operation it names.
+    /// The client in its operation id.
     client: Option<ClientId>,
     /// Whether it counts against quotas.
     is_metered: bool,
     value: Option<Value<'a>>,
 }
 
-/// What a write brings.
+/// The value of a write.
 #[derive(Clone, Copy, Debug)]
 struct Value<'a> {
     bytes: usize,
@@ -119,13 +119,13 @@ struct Value<'a> {
 }
 
 impl<'a> Need<'a> {
-    /// Of a read of a key, or of all that begin so.
+    /// Of a read of a key or a prefix.
     #[must_use]
     pub fn read(bucket: BucketId, key: &'a Bytes) -> Self {
         Self::Keys(Keys::read(bucket, key))
     }
 
-    /// Of a question for news.
+    /// Of a watch.
     #[must_use]
     pub fn follow(followed: &'a Followed) -> Self {
         Self::Keys(Keys { is_metered: false, ..Keys::read(followed.bucket, &followed.name) })
@@ -153,7 +153,7 @@ impl<'a> Need<'a> {
         Self::Keys(Keys::written(request.bucket, &request.key, request.op.client, value))
     }
 
-    /// Of a question about an operation.
+    /// Of a query for an operation's outcome.
     #[must_use]
     pub fn outcome(request: &'a OutcomeRequest) -> Self {
         Self::Keys(Keys::written(request.bucket, &request.key, request.op.client, None))
@@ -173,7 +173,7 @@ impl<'a> Need<'a> {
         Self::Several(request.parts.iter().map(of_part).collect())
     }
 
-    /// Of a question about a transaction.
+    /// Of a query for a transaction's outcome.
     #[must_use]
     pub fn settle(request: &'a SettleRequest) -> Self {
         let of_key = |key: &'a KeyName| Keys { client: Some(request.id.client), ..Keys::read(key.bucket, &key.key) };
@@ -216,7 +216,7 @@ fn computed(function: &Function) -> Option<Value<'static>> {
     }
 }
 
-/// What commands bring. What they store is taken for more, whatever it replaces.
+/// What commands store. It counts as growth even if it replaces entries; a plain counter does not.
 fn edited(commands: &[Command]) -> Value<'static> {
     let stores =
         |command: &Command| command.only_adds() || matches!(command, Command::AddScore { .. } | Command::Set(..));
@@ -232,7 +232,7 @@ pub fn is_free(principal: &Principal, layout: &Layout) -> bool {
     *principal == Principal::Anybody && layout.access().quotas.is_empty()
 }
 
-/// Whether a caller has to prove the cluster's secret to change the layout. Whoever has logged in does not.
+/// Whether a caller must prove the cluster's secret to change the layout. A logged-in caller need not.
 #[must_use]
 pub fn needs_secret(principal: &Principal) -> bool {
     *principal == Principal::Anybody
@@ -326,14 +326,14 @@ impl<E: Env> Guard<'_, E> {
         }
         if let Some(Value { bytes, replaces: Some(replaces), .. }) = keys.value {
             for (payer, quota) in quotas.iter().filter(|(_, quota)| quota.limits_size()) {
-                self.has_room(&keys, (payer, quota), (bytes, replaces)).await?;
+                self.check_size(&keys, (payer, quota), (bytes, replaces)).await?;
             }
         }
         Ok(payers)
     }
 
-    /// Who is full may still write what adds nothing. Only then is the key looked at.
-    async fn has_room(
+    /// Checks a size quota. A payer at its limit may still write what adds nothing; only then is the key read.
+    async fn check_size(
         &self,
         keys: &Keys<'_>,
         (payer, quota): (&Payer, &Quota),
@@ -343,8 +343,8 @@ impl<E: Env> Guard<'_, E> {
         let Err(full) = quota.takes(payer, held, (true, true)) else { return Ok(()) };
         let (bucket, key) = (keys.bucket, keys.key.clone());
         // Replicas show a linearizable write a moment after it was acknowledged; two of them do so sooner than one.
-        let look = ReadRequest { bucket, key, level: Some(Level::Quorum), seen: None, micros_left: LOOK_MICROS };
-        let Ok(found) = Box::pin(read(self.node, look)).await else { return Err(full) };
+        let request = ReadRequest { bucket, key, level: Some(Level::Quorum), seen: None, micros_left: READ_MICROS };
+        let Ok(found) = Box::pin(read(self.node, request)).await else { return Err(full) };
         let is_replaced = |sibling: &&Sibling| match replaces {
             WriteContext::Seen(sealed) => {
                 self.node.settings.seal.open(bucket, keys.key, sealed).is_ok_and(|seen| seen.covers(sibling.dot))

@@ -1,4 +1,4 @@
-//! Answering other nodes. Whoever runs the node has had it [`hear`] the sender's layout before.
+//! Peer requests: serves other nodes. The environment first passes the sender's layout to [`hear`].
 
 use std::sync::Arc;
 
@@ -19,15 +19,15 @@ use crate::task::Throttle;
 use crate::transaction::coordinator;
 use crate::{Env, Node, replica};
 
-/// Requests of clients that are served in a row before others have a turn.
-const IN_A_ROW: usize = 128;
+/// Replica requests that the node serves for clients before it yields to other tasks.
+const YIELD_EVERY: usize = 128;
 
-/// Learns the layout that has come with a peer's message, before anything else of the message is looked at.
+/// Learns the layout in a peer's message. This must come before any other use of the message.
 ///
 /// The caller must run this to its end, see [`layout::learn`].
 ///
 /// # Errors
-/// What all requests of the message are answered with. Its answers to this node's own requests count all the same.
+/// The refusal for all requests in the message. Its replies to this node's own requests still count.
 pub async fn hear(node: &Node<impl Env>, peer: NodeId, layout: &Arc<Layout>) -> Result<(), Refusal> {
     layout::learn(node, layout).await.map_err(|error| {
         tracing::warn!(%peer, epoch = %layout.epoch(), %error, "a newer layout is not in force here");
@@ -35,9 +35,9 @@ pub async fn hear(node: &Node<impl Env>, peer: NodeId, layout: &Arc<Layout>) -> 
     })
 }
 
-/// Answers what a task of another node asks.
-pub async fn answer(node: &Node<impl Env>, from: NodeId, question: TaskRequest) -> TaskResponse {
-    let answer = match question {
+/// Answers the request of a peer's task.
+pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -> TaskResponse {
+    let answer = match request {
         TaskRequest::Ping => Ok(TaskResponse::Done),
         TaskRequest::Replica(Calls(calls)) => Ok(TaskResponse::Replica(replica(node, &calls, true).await)),
         TaskRequest::Range(request) => scan::held(node, request).await.map(TaskResponse::Range),
@@ -61,8 +61,8 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, question: TaskRequest) 
         TaskRequest::Store(layout) => layout::store_ahead(node, &layout).await.map(|()| TaskResponse::Done),
         TaskRequest::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| TaskResponse::Done),
         TaskRequest::Reached => Ok(TaskResponse::Reached(crate::reconfiguration::reachability::reached_by(node))),
-        TaskRequest::Stopping(run) => {
-            node.peers.get(from).inspect(|peer| _ = peer.update(|detector| detector.stopping(run)));
+        TaskRequest::Stopping(incarnation) => {
+            node.peers.get(from).inspect(|peer| _ = peer.update(|detector| detector.stopping(incarnation)));
             node.env.observe(Event::PeerStopping(from));
             Ok(TaskResponse::Done)
         }
@@ -70,31 +70,31 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, question: TaskRequest) 
     answer.unwrap_or_else(TaskResponse::Refused)
 }
 
-/// Serves the requests of one message, and waits until the replies may leave. What comes from a task (`is_background`)
-/// is synced in any bucket, because the keeper of a hint forgets it upon the reply.
+/// Serves the requests of one message, and waits until the replies may leave. A task's writes (`is_background`) are
+/// synced in any bucket, because the sender of a hint removes it upon the reply.
 pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background: bool) -> Vec<ReplicaReply> {
     let (began, mut bytes) = (node.now(), 0);
     let (mut replies, mut waiting) = (Vec::with_capacity(calls.len()), Vec::new());
     let (mut spent, mut throttle) = (0, Throttle::new(began));
-    for (place, call) in calls.iter().enumerate() {
+    for (index, call) in calls.iter().enumerate() {
         if is_background {
             throttle.next(node).await;
             spent = node.now().since(began);
-        } else if place % IN_A_ROW == IN_A_ROW - 1 {
+        } else if index % YIELD_EVERY == YIELD_EVERY - 1 {
             node.env.yield_now().await;
             spent = node.now().since(began);
         }
         let Served { reply, after, .. } = if spent >= call.micros_left {
             Served::refused(Refusal::Expired)
         } else if bytes > ANSWER_BYTES_MAX && brought(&call.request).is_none() {
-            // The answer is full: what it asks for is not even loaded.
+            // The response is full, so do not even load the record.
             Served::refused(Refusal::Overloaded)
         } else {
             replica::serve(node, &node.locate(call.bucket, &call.key), &call.request, is_background)
         };
         bytes += reply.bytes();
         replies.push(reply);
-        waiting.extend(after.map(|seq| (seq, place)));
+        waiting.extend(after.map(|seq| (seq, index)));
     }
     until_durable(node, &mut replies, waiting).await;
     if bytes > ANSWER_BYTES_MAX {
@@ -103,8 +103,8 @@ pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background
     replies
 }
 
-/// Refuses the states that would make the answer too long: those that come after others may be asked for again, one
-/// that is too long alone cannot be sent at all.
+/// Refuses the states that would make the response too long. The peer may retry those refused as `Overloaded`. A state
+/// that is too long by itself can never be sent.
 fn keep_within(answers: &mut [ReplicaReply], bytes_max: usize) {
     let mut bytes = 0;
     for answer in answers {

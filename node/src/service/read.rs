@@ -1,4 +1,4 @@
-//! A client's reads: of one key, of a page of keys, and of which keys have changed.
+//! Client reads: one key, the local copy of a key, or a page of keys.
 
 use bytes::Bytes;
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
@@ -24,7 +24,7 @@ pub fn read(node: &Node<impl Env>, request: ReadRequest) -> impl Future<Output =
     read_observed(node, request, |_| ())
 }
 
-/// The same. `observe` is shown all that the reply is made of.
+/// Like [`read`]. `observe` gets the siblings from which the reply is built.
 ///
 /// # Errors
 /// The request is refused, or its level was not reached.
@@ -39,7 +39,7 @@ pub async fn read_observed(
     let (level, deadline) = (request.level.unwrap_or(key.bucket().level), deadline(node, begun, request.micros_left));
     let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.turns.reading());
     let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
-    permit.turn = super::queue_if_large(node, &request).await?;
+    permit.queue_entry = super::queue_if_large(node, &request).await?;
     let answer = coordinator::run(node, request, permit).await;
     let answer = answer.map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure });
     node.env.observe(Event::Answered(Op::Get, level, begun, Ending::of(&answer)));
@@ -102,7 +102,7 @@ pub async fn scan(node: &Node<impl Env>, request: ScanRequest) -> Result<ScanRep
     Ok(ScanReply { keys: keys.collect(), next: page.next, receipt: page.receipt })
 }
 
-/// About how many changes of a key whoever had seen so much has missed: none if it had seen all values that there are.
+/// Estimates how many changes of a key a client with this context has missed. Zero if it has seen all live values.
 fn unseen(siblings: &Siblings, had_seen: &Context) -> u64 {
     let mut values = siblings.live().filter(|(_, version)| version.value().is_some()).peekable();
     let has_seen_all = siblings.is_plain() && values.peek().is_some() && values.all(|(dot, _)| had_seen.covers(dot));

@@ -1,4 +1,4 @@
-//! Reading one page of a scan. Whom to ask, and what the page holds, is in [`crate::service::scan::page`].
+//! Range scan: runs the state machine of [`mod@page`] for one page, and serves the range requests of peers.
 
 pub mod page;
 
@@ -20,10 +20,10 @@ use crate::service::scan::page::{
 };
 use crate::{Env, Node, coordinator};
 
-/// How long to wait for news of a newer layout, by which the replicas that were asked act already, in microseconds.
-const HEARS_WITHIN: u64 = 50_000;
+/// How long to wait for the newer layout that some replicas already use, in microseconds.
+const LAYOUT_WAIT_MICROS: u64 = 50_000;
 
-/// Reads a page. It begins again if keys move meanwhile. `reserve` takes memory for the answers of nodes.
+/// Reads a page, and starts again if keys move meanwhile. `reserve` reserves memory for the responses.
 ///
 /// # Errors
 /// Why there is no page.
@@ -46,7 +46,7 @@ pub async fn page<M>(
         if !page.as_ref().is_err_and(has_moved) {
             return page;
         }
-        node.env.sleep_until(deadline.min(node.now().after(HEARS_WITHIN))).await;
+        node.env.sleep_until(deadline.min(node.now().after(LAYOUT_WAIT_MICROS))).await;
         if node.now() >= deadline {
             return page;
         }
@@ -155,7 +155,7 @@ async fn ask(
 /// What this node holds of a range.
 ///
 /// # Errors
-/// It shows nothing.
+/// The node does not serve, the range is invalid, or the disk cannot be read.
 pub async fn held(node: &Node<impl Env>, mut request: RangeRequest) -> Result<HeldPage, Refusal> {
     node.serves()?;
     request.range.check().map_err(|_too_long| Refusal::Malformed)?;

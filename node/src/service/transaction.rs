@@ -1,4 +1,4 @@
-//! A client's transaction. [`tasks::commit`](crate::transaction::commit) decides what becomes of it.
+//! Client transactions: admission and replies. [`crate::transaction::commit`] decides their outcome.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use crate::transaction::commit::{Commit, KeyAnswer, Resolution};
 use crate::transaction::coordinator;
 use crate::{Env, Node};
 
-/// Memory that is set aside for each key whose values are read, up to what a transaction may read.
+/// Memory reserved for each key whose values are read, up to the read limit of a transaction.
 const READ_BYTES: usize = 64 * 1024;
 
-/// The two rounds of one key count as much work as so many bytes of a value.
+/// The work of one key's two rounds, expressed in bytes of a value.
 const KEY_BYTES: usize = 8 * 1024;
 
 /// A transaction that has passed all checks.
@@ -40,7 +40,7 @@ pub struct Checked {
     _permit: Permit,
 }
 
-/// Checks a transaction, and takes memory for what it brings.
+/// Checks a transaction, and reserves memory for its keys and values.
 ///
 /// # Errors
 /// It is refused.
@@ -57,7 +57,7 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
         let reads = parts.iter().filter(|part| only_reads || part.is_get()).count();
         let names: usize = keys.iter().map(|name| name.key.len()).sum();
         let values: usize = parts.iter().flat_map(Part::values).map(Bytes::len).sum();
-        // Each key's vote has the names of all.
+        // Each key's vote lists all keys.
         let further = keys.len() * (names + PROPOSER_BYTES) + TRANSACTION_READ_BYTES_MAX.min(reads * READ_BYTES);
         let work_bytes = values + keys.len() * (names + KEY_BYTES);
         let _permit = permit.with_memory(node, names + values + size_of_val(&parts[..]))?;
@@ -71,9 +71,9 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
 /// Commits a transaction. This goes on after the `answer`, and must be run to its end even if the client leaves.
 pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnce(Result<CommitReply, Failure>)) {
     let (level, begun) = (Level::Linearizable, checked.begun);
-    let turn =
+    let entry =
         large_requests::of_transaction(node, checked.work_bytes, &checked.commit.transaction, checked.deadline).await;
-    let _held = match turn.and_then(|turn| Ok((turn, reserve(node, checked.further_bytes)?))) {
+    let _held = match entry.and_then(|entry| Ok((entry, reserve(node, checked.further_bytes)?))) {
         Ok(held) => held,
         Err(failure) => return answer(Err(failure.of(checked.commit.attempt))),
     };
@@ -94,7 +94,7 @@ pub async fn commit<E: Env>(node: &Node<E>, checked: Checked, answer: impl FnOnc
     coordinator::commit(node, &checked.commit, checked.deadline, checked.until_written, reply).await;
 }
 
-/// Says what became of a transaction, and ends it if that was open.
+/// Returns the outcome of a transaction, and resolves it if it is undecided.
 ///
 /// # Errors
 /// There is no answer now.

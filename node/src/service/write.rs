@@ -1,4 +1,4 @@
-//! A client's writes and changes of one key, and its question what became of one.
+//! Client writes: eventual writes and linearizable changes of one key, and queries for their outcome.
 
 use futures::FutureExt;
 use futures::future::{Either, join, join_all};
@@ -29,7 +29,7 @@ struct Checked {
     pending: Pending,
 }
 
-/// What is kept of it until it is answered.
+/// What the service keeps of a request until it replies.
 struct Pending {
     key: Key,
     /// What its session has seen.
@@ -46,16 +46,16 @@ struct Pending {
 pub async fn write(node: &Node<impl Env>, request: WriteRequest) -> Answer {
     let begun = {
         let mut checked = check_write(node, &request)?;
-        checked.permit.turn = super::queue_if_large(node, &checked.request).await?;
+        checked.permit.queue_entry = super::queue_if_large(node, &checked.request).await?;
         begin(node, checked, request, Origin::Direct)
     };
     begun.await
 }
 
-/// The same for a client of another node.
+/// Like [`write()`], for a write that another node has forwarded.
 ///
 /// # Errors
-/// As there.
+/// As for [`write()`].
 pub async fn forwarded(node: &Node<impl Env>, request: WriteRequest) -> Answer {
     let begun = begin(node, check_write(node, &request)?, request, Origin::Forwarded);
     begun.await
@@ -68,37 +68,36 @@ pub async fn forwarded(node: &Node<impl Env>, request: WriteRequest) -> Answer {
 /// None of its writes is begun.
 pub fn check_batch(node: &Node<impl Env>, writes: &[WriteRequest]) -> Result<bool, Failure> {
     admit(node)?;
-    // What commands tell might not fit into one answer.
+    // The results of commands might not fit into one reply.
     if writes.iter().any(|write| write.edit.is_some()) {
         return Err(Refusal::Malformed.into());
     }
     Ok(writes.iter().all(|write| write.level.is_some_and(|level| level != Level::Linearizable)))
 }
 
-/// Writes many keys. Those that are coordinated here go on by themselves, so their answers are taken one after the
-/// other.
+/// Writes many keys. Writes that this node coordinates need no polling, so it awaits their answers one by one.
 pub async fn write_many(node: &Node<impl Env>, requests: Vec<WriteRequest>) -> Vec<Answer> {
     let (mut here, mut elsewhere, mut first) = (Vec::with_capacity(requests.len()), Vec::new(), None);
-    for (place, request) in requests.into_iter().enumerate() {
+    for (index, request) in requests.into_iter().enumerate() {
         let begun = check_write(node, &request).map(|checked| {
             let first = first.get_or_insert_with(|| checked.request.key.clone());
             begin(node, checked, request, Origin::Batch(first))
         });
         match begun {
             Ok(Either::Left(answer)) => here.push(Ok(answer)),
-            Ok(Either::Right(answer)) => elsewhere.push(answer.map(move |answer| (place, answer))),
+            Ok(Either::Right(answer)) => elsewhere.push(answer.map(move |answer| (index, answer))),
             Err(failure) => here.push(Err(failure)),
         }
     }
-    let in_turn = async {
+    let in_order = async {
         let mut answers = Vec::with_capacity(here.capacity());
         for begun in here {
             answers.push(async { begun?.await }.await);
         }
         answers
     };
-    let (mut answers, others) = join(in_turn, join_all(elsewhere)).await;
-    others.into_iter().for_each(|(place, answer)| answers.insert(place, answer));
+    let (mut answers, others) = join(in_order, join_all(elsewhere)).await;
+    others.into_iter().for_each(|(index, answer)| answers.insert(index, answer));
     answers
 }
 
@@ -108,14 +107,15 @@ pub async fn write_many(node: &Node<impl Env>, requests: Vec<WriteRequest>) -> V
 /// It says whether the change may have been applied.
 pub async fn change(node: &Node<impl Env>, request: ChangeRequest) -> Result<ChangeReply, Failure> {
     let Checked { request, mut permit, mut pending } = check_change(node, request)?;
-    permit.turn = super::queue_if_large(node, &request).await?;
-    let reply = coordinator::run(node, request, permit).await.and_then(|good| pending.changed(node, good.into_done()));
+    permit.queue_entry = super::queue_if_large(node, &request).await?;
+    let reply =
+        coordinator::run(node, request, permit).await.and_then(|response| pending.changed(node, response.into_done()));
     let is_conflict = matches!(reply, Ok(ChangeReply { changed: Changed::Conflict { .. }, .. }));
     pending.ended(node, if is_conflict { Ending::Conflict } else { Ending::of(&reply) });
     reply
 }
 
-/// Says what became of an operation, and settles it if the client wants that. See [`quorate_protocol::api::outcome`].
+/// Returns an operation's outcome, and resolves it if the client asks. See [`quorate_protocol::api::outcome`].
 ///
 /// # Errors
 /// There is no answer now. That says nothing about the operation.
@@ -150,7 +150,7 @@ fn begin<'a, E: Env>(
     let deadline = request.deadline;
     match coordinator::begin(node, request, permit, origin) {
         Ok(answer) => Either::Left(answer.map(move |answer| {
-            let reply = answer.and_then(|good| pending.written(node, good));
+            let reply = answer.and_then(|response| pending.written(node, response));
             pending.ended(node, Ending::of(&reply));
             reply
         })),
@@ -159,20 +159,20 @@ fn begin<'a, E: Env>(
     }
 }
 
-/// Has a home replica coordinate a write. If that answers, it has counted the write.
+/// Forwards a write to a replica. If the replica answers, it has counted the write in its own metrics.
 async fn forward<E: Env>(
     node: &Node<E>,
-    Forward { home, needed, permit: _permit }: Forward,
+    Forward { replica, needed, permit: _permit }: Forward,
     request: WriteRequest,
     deadline: Tick,
     pending: Pending,
 ) -> Answer {
     let is_retry = request.attempt.is_retry();
-    let answer = node.env.forward(home, WriteRequest { micros_left: deadline.since(node.now()), ..request }).await;
+    let answer = node.env.forward(replica, WriteRequest { micros_left: deadline.since(node.now()), ..request }).await;
     answer.unwrap_or_else(|no_answer| {
         let (layout, took) = (node.layout(), node.now().since(pending.begun));
         let homes = &layout.of(layout.group(pending.key.bucket(), pending.key.stored().partition())).homes;
-        let failure = unanswered(no_answer, is_retry, (home, needed), homes, took, node.options());
+        let failure = unanswered(no_answer, is_retry, (replica, needed), homes, took, node.options());
         pending.ended(node, Ending::Failed(&failure));
         Err(failure)
     })
@@ -209,7 +209,7 @@ fn check_change<E: Env>(node: &Node<E>, request: ChangeRequest) -> Result<Checke
     check().map_err(|failure| failure.of(attempt))
 }
 
-/// What a request confirms counts even if it is refused.
+/// Admits a request. Its confirmation counts even if the request is refused.
 fn admit_confirming<E: Env>(node: &Node<E>, op: OpId, confirmed: Option<Confirmation>) -> Result<Permit, Failure> {
     if let Some(confirmation) = confirmed {
         node.confirm(op.client, &[confirmation]);
@@ -217,7 +217,7 @@ fn admit_confirming<E: Env>(node: &Node<E>, op: OpId, confirmed: Option<Confirma
     admit(node)
 }
 
-/// Checks what a client wants, and takes memory for the values that it brings.
+/// Checks an operation, and reserves memory for its values.
 fn check<E: Env>(
     node: &Node<E>,
     permit: Permit,
@@ -248,17 +248,17 @@ fn check<E: Env>(
 }
 
 impl Pending {
-    fn written(&mut self, node: &Node<impl Env>, good: Response) -> Answer {
-        if let Response::Written(written) = good {
+    fn written(&mut self, node: &Node<impl Env>, response: Response) -> Answer {
+        if let Response::Written(written) = response {
             let (context, session) = self.seal(node, &written.context);
             let (dot, result, receipt) = (Some(written.dot), written.result, written.receipt);
             return Ok(WriteReply { dot, context, session, result, token: None, receipt });
         }
-        let done = good.into_done();
+        let done = response.into_done();
         let bytes = done.state.siblings.collection_bytes();
         let ChangeReply { changed, token, context, session, receipt } = self.changed(node, done)?;
         let Changed::Applied { result } = changed else {
-            // Its name was used before, for a compare-and-set.
+            // The client has used this operation id before, for a compare-and-set.
             return Err(Failure { replicas: receipt.replicas, ..Reason::Superseded.into() });
         };
         node.env.observe(Event::Collection(bytes));
@@ -280,7 +280,7 @@ impl Pending {
         Ok(ChangeReply { changed, token, context, session, receipt: done.receipt })
     }
 
-    /// What the client may be told to have seen, and what its session has seen then.
+    /// Seals the context of the reply, and the session's context merged with it.
     fn seal(&mut self, node: &Node<impl Env>, context: &Context) -> (SealedContext, Option<SealedContext>) {
         let session = self.session.as_mut().map(|seen| {
             seen.merge(context);

@@ -1,8 +1,8 @@
-//! Transactions across keys: asking the keys for their votes, and telling them the outcome.
+//! Two-phase commit: collects the votes of a transaction's keys, and sends them the outcome.
 //!
-//! **Promise.** Transactions and linearizable operations have one order that keeps to real time. Whoever runs these
-//! functions may stop anywhere, and any number may run them for the same transaction: the truth is in the
-//! [votes](quorate_protocol::transaction::votes) alone.
+//! **Promise.** Transactions and linearizable operations have one order that respects real time. A node may stop
+//! anywhere in these functions, and many nodes may run them for one transaction: the
+//! [votes](quorate_protocol::transaction::votes) alone decide the outcome.
 //!
 //! ```text
 //!   commit:  vote, at all keys --> all yes: answer --> outcome, to all keys --> finished
@@ -11,11 +11,11 @@
 //!
 //! **Rules.**
 //! - *Upon all keys having voted yes, or one knowing of the commit*: it is committed. *Upon one no*: it is aborted.
-//! - *Upon a key that has forgotten it*: it gets no yes there any more. If it was committed, no key is held by it. So
-//!   the others are told to abort. Its client is told only what some key remembers.
-//! - *Upon all keys having the outcome*: say that it is finished. Its votes may go then.
-//! - *A transaction that changes nothing* looks at all keys, and when all have answered, again. If none has changed,
-//!   that is a snapshot. Only after [`LOOKS_MAX`] does it hold them.
+//! - *Upon a key that has forgotten the transaction*: that key never votes yes again. If the transaction committed, it
+//!   locks no key any more. So send an abort to the others. The client gets only an outcome that some key remembers.
+//! - *Upon all keys having the outcome*: announce that it is finished. The keys may then drop its votes.
+//! - *A read-only transaction* is optimistic: it reads all keys, and then reads them again. If none has changed, that
+//!   is a snapshot. It locks them only after [`LOOKS_MAX`] reads.
 
 use std::sync::Arc;
 
@@ -33,18 +33,18 @@ use quorate_protocol::transaction::votes::{KeyName, Part, Transaction};
 use quorate_protocol::{Attempt, Defect, OpId, Options, Siblings};
 use serde::{Deserialize, Serialize};
 
-/// How often a transaction that changes nothing looks at its keys before it holds them.
+/// How often a read-only transaction reads its keys before it locks them.
 pub const LOOKS_MAX: usize = 3;
 
-/// For how long, in milliseconds.
-const LOOKED_MS: u64 = 200;
+/// For how long its retries stay optimistic, in milliseconds.
+const OPTIMISTIC_MS: u64 = 200;
 
 /// Keys that are asked at a time. Each may have a megabyte to read or to write.
 const KEYS_AT_ONCE: usize = 32;
 
-/// The chains of all keys.
+/// The Paxos registers of all keys.
 pub trait Registers {
-    /// How to behave.
+    /// Planted bugs, and unusual but legal behaviour.
     fn options(&self) -> Options;
     /// Has a key decide a change, and tries again until the time for this step is up. [`Change::Identity`] is a read.
     fn change(
@@ -53,11 +53,11 @@ pub trait Registers {
         id: Option<OpId>,
         change: Change,
     ) -> impl Future<Output = Result<KeyResponse, Failure>>;
-    /// Whether the key's bucket holds as much as its quota allows, or all users do who may write the key.
+    /// Whether the key's bucket is at its size quota, or all users that may write the key are at theirs.
     fn is_full(&self, _: &KeyName) -> bool {
         false
     }
-    /// Says that all keys of a transaction have its outcome. It may get lost.
+    /// Announces that all keys of a transaction have its outcome. The message may get lost.
     fn finished(&self, transaction: &Transaction);
 }
 
@@ -80,7 +80,7 @@ impl KeyResponse {
         Self { decision, siblings: Some(state.siblings), was_sent: false }
     }
 
-    /// What came of a change. `is_get`: it was the vote on a part that asks for the key's values.
+    /// The response to a change. `is_get`: it was the vote on a part that asks for the key's values.
     #[must_use]
     pub fn decided(Done { decision, state, sent, .. }: Done, is_get: bool) -> Self {
         let siblings = (is_get && matches!(decision, Decision::Voted { .. })).then_some(state.siblings);
@@ -98,11 +98,11 @@ impl KeyResponse {
 /// A client's transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Commit {
-    /// Its name and its keys.
+    /// Its id and its keys.
     pub transaction: Arc<Transaction>,
     /// What it does to each.
     pub parts: Vec<Part>,
-    /// Whether an earlier sending may have had an effect.
+    /// Whether an earlier attempt may have had an effect.
     pub attempt: Attempt,
 }
 
@@ -126,47 +126,49 @@ pub struct KeyAnswer {
     pub siblings: Option<Siblings>,
 }
 
-/// What the keys of a transaction have said so far, in their order.
-struct Count(Vec<Option<Result<KeyResponse, Failure>>>);
+/// The responses of a transaction's keys so far, in their order.
+struct Tally(Vec<Option<Result<KeyResponse, Failure>>>);
 
-impl Count {
-    /// Asks the keys, until the outcome is known and, if it is a commit, all have answered. It drops the values that
-    /// are more than a transaction may read.
+impl Tally {
+    /// Asks the keys until one aborts or all have answered. Drops values beyond the read limit of a transaction.
     async fn of(registers: &impl Registers, id: OpId, keys: &[KeyName], change: impl Fn(usize) -> Change) -> Self {
-        let ask = |(place, key)| {
-            let said = registers.change(key, Some(id), change(place));
-            async move { (place, said.await) }
+        let ask = |(index, key)| {
+            let response = registers.change(key, Some(id), change(index));
+            async move { (index, response.await) }
         };
         let asked: Vec<_> = keys.iter().enumerate().map(ask).collect();
         let mut asked = stream::iter(asked).buffer_unordered(KEYS_AT_ONCE);
-        let mut count = Self(vec![None; keys.len()]);
+        let mut tally = Self(vec![None; keys.len()]);
         let mut bytes = 0;
-        while let Some((place, mut said)) = asked.next().await {
-            if let Ok(KeyResponse { siblings, .. }) = &mut said {
+        while let Some((index, mut response)) = asked.next().await {
+            if let Ok(KeyResponse { siblings, .. }) = &mut response {
                 bytes += siblings.as_ref().map_or(0, value_bytes);
                 siblings.take_if(|_| bytes > TRANSACTION_READ_BYTES_MAX);
             }
-            count.0[place] = Some(said);
-            if count.aborted().is_some() {
+            tally.0[index] = Some(response);
+            if tally.aborted().is_some() {
                 break;
             }
         }
-        count
+        tally
     }
 
     fn decisions(&self) -> impl Iterator<Item = (usize, &Decision)> {
-        self.0.iter().enumerate().filter_map(|(place, said)| Some((place, &said.as_ref()?.as_ref().ok()?.decision)))
+        self.0
+            .iter()
+            .enumerate()
+            .filter_map(|(index, response)| Some((index, &response.as_ref()?.as_ref().ok()?.decision)))
     }
 
     fn has(&self, is_it: impl Fn(&Decision) -> bool) -> bool {
         self.decisions().any(|(_, decision)| is_it(decision))
     }
 
-    fn has_values(&self, place: usize) -> bool {
-        matches!(self.0[place], Some(Ok(KeyResponse { siblings: Some(_), .. })))
+    fn has_values(&self, index: usize) -> bool {
+        matches!(self.0[index], Some(Ok(KeyResponse { siblings: Some(_), .. })))
     }
 
-    /// The transaction, as a key that it holds knows it.
+    /// The transaction, as recorded by a key that it locks.
     fn holder(&self) -> Option<&Arc<Transaction>> {
         self.decisions().find_map(|(_, it)| if let Decision::Voted { to, .. } = it { Some(to) } else { None })
     }
@@ -177,23 +179,24 @@ impl Count {
     }
 
     fn aborted(&self) -> Option<Aborted> {
-        self.decisions().find_map(|(place, decision)| match decision {
-            Decision::Conflict { .. } => Some(Aborted::Conflict(place)),
-            Decision::Inapplicable { why, .. } => Some(Aborted::Inapplicable(place, *why)),
+        self.decisions().find_map(|(index, decision)| match decision {
+            Decision::Conflict { .. } => Some(Aborted::Conflict(index)),
+            Decision::Inapplicable { why, .. } => Some(Aborted::Inapplicable(index, *why)),
             Decision::Settled => Some(Aborted::Settled),
             _ => None,
         })
     }
 
-    /// What to tell the keys, if that is known.
+    /// Whether the keys must commit or abort, if that is known.
     fn outcome(&self) -> Option<bool> {
         let is_refused = self.aborted().is_some() || self.has(is_forgotten);
         (self.is_committed() || is_refused).then(|| self.is_committed())
     }
 
-    /// Why nothing is known. It was not applied if no key has heard of it, or one refuses it that never has.
+    /// Why there is no outcome. It was not applied if it reached no key, or if a key that it never reached finds its id
+    /// too old.
     fn failure(&self) -> Failure {
-        let failures = self.0.iter().flatten().filter_map(|said| match said {
+        let failures = self.0.iter().flatten().filter_map(|response| match response {
             Err(failure) => Some(failure.clone()),
             Ok(KeyResponse { decision, was_sent, .. }) => {
                 let outcome = if *was_sent { Outcome::Unknown } else { Outcome::NotApplied };
@@ -205,9 +208,9 @@ impl Count {
         let is_old = |failure: &Failure| matches!(failure.reason, Reason::OpIdTooOld { .. }) && is_unheard(failure);
         let unheard = failures.iter().filter(|failure| is_unheard(failure)).count();
         match failures.iter().position(is_old) {
-            Some(place) => failures.swap_remove(place),
+            Some(index) => failures.swap_remove(index),
             None if unheard == self.0.len() => failures.swap_remove(0),
-            // Another sending may get the missing votes, and those of this one count for it.
+            // Another attempt may get the missing votes, and the votes of this one count for it.
             None => Failure { outcome: Outcome::Unknown, ..failures.swap_remove(0) },
         }
     }
@@ -238,7 +241,7 @@ impl Rest {
     /// Tells the keys the outcome, or finds it out first.
     pub async fn finish(self, registers: &impl Registers) {
         match self.0 {
-            Some((transaction, Some(is_committed))) => tell(registers, &transaction, is_committed).await,
+            Some((transaction, Some(is_committed))) => send_outcome(registers, &transaction, is_committed).await,
             Some((transaction, None)) => settle(registers, &transaction).await,
             None => {}
         }
@@ -249,66 +252,66 @@ impl Rest {
 pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Resolution, Failure>, Rest) {
     let Commit { transaction, parts, attempt } = commit;
     let (options, only_reads) = (registers.options(), parts.iter().all(|part| part.update.is_none()));
-    // One that has been tried under another name for a while has looked in vain already.
-    let has_looked = parts.len() > 1 && transaction.id.issued_ms.saturating_sub(transaction.since_ms) > LOOKED_MS;
+    // After 200 ms of retries the optimistic read has already failed. Lock the keys at once.
+    let is_contended = parts.len() > 1 && transaction.id.issued_ms.saturating_sub(transaction.since_ms) > OPTIMISTIC_MS;
     if only_reads
-        && !has_looked
+        && !is_contended
         && let Some(resolution) = snapshot(registers, commit).await.transpose()
     {
         return (resolution, Rest::NOTHING);
     }
     // Once all keys have voted, it is too late to refuse it for reading too much.
-    let gets = || parts.iter().enumerate().filter(|(_, part)| part.is_get()).map(|(place, _)| place);
+    let gets = || parts.iter().enumerate().filter(|(_, part)| part.is_get()).map(|(index, _)| index);
     if !only_reads && !attempt.is_retry() && gets().count() > TRANSACTION_READ_BYTES_MAX / VALUE_BYTES_MAX {
-        let keys: Vec<_> = gets().map(|place| transaction.keys[place].clone()).collect();
-        if let Err(failure) = look(registers, &keys).await {
+        let keys: Vec<_> = gets().map(|index| transaction.keys[index].clone()).collect();
+        if let Err(failure) = read_all(registers, &keys).await {
             return (Err(Failure { outcome: Outcome::NotApplied, ..failure }), Rest::NOTHING);
         }
     }
-    let vote = |place: usize| Change::Vote(Arc::clone(transaction), parts[place].clone());
-    let count = Count::of(registers, transaction.id, &transaction.keys, vote).await;
-    if count.has(|decision| matches!(decision, Decision::Voted { to, .. } if to.keys != transaction.keys)) {
+    let vote = |index: usize| Change::Vote(Arc::clone(transaction), parts[index].clone());
+    let tally = Tally::of(registers, transaction.id, &transaction.keys, vote).await;
+    if tally.has(|decision| matches!(decision, Decision::Voted { to, .. } if to.keys != transaction.keys)) {
         return (Err(Failure { outcome: Outcome::Unknown, ..Failure::refused(Reason::OtherKeys) }), Rest::NOTHING);
     }
-    // One that only reads leaves no votes behind.
-    let outcome = if only_reads && count.is_committed() { Some(false) } else { count.outcome() };
-    let resolution = match count.aborted() {
+    // A read-only transaction leaves no votes behind.
+    let outcome = if only_reads && tally.is_committed() { Some(false) } else { tally.outcome() };
+    let resolution = match tally.aborted() {
         Some(aborted) => Ok(Resolution::Aborted(aborted)),
-        // Somebody else has ended it, and what it read is not remembered.
-        None if only_reads && count.has(is_applied) => Ok(Resolution::Aborted(Aborted::Settled)),
-        None if only_reads && count.is_committed() && gets().any(|place| !count.has_values(place)) => {
+        // Recovery has resolved it, and the keys do not remember what it read.
+        None if only_reads && tally.has(is_applied) => Ok(Resolution::Aborted(Aborted::Settled)),
+        None if only_reads && tally.is_committed() && gets().any(|index| !tally.has_values(index)) => {
             Err(Failure::refused(Reason::Excess(Excess::Read)))
         }
-        None if count.is_committed() => {
-            Ok(Resolution::Committed(count.0.into_iter().map(|said| said?.ok()?.answer()).collect()))
+        None if tally.is_committed() => {
+            Ok(Resolution::Committed(tally.0.into_iter().map(|response| response?.ok()?.answer()).collect()))
         }
-        None if count.has(is_forgotten) && options.has(Defect::ForgottenTakenForAborted) => {
+        None if tally.has(is_forgotten) && options.has(Defect::ForgottenTakenForAborted) => {
             Ok(Resolution::Aborted(Aborted::Settled))
         }
-        None if only_reads => Err(Failure { outcome: Outcome::NotApplied, ..count.failure() }),
-        None => Err(count.failure().of(*attempt)),
+        None if only_reads => Err(Failure { outcome: Outcome::NotApplied, ..tally.failure() }),
+        None => Err(tally.failure().of(*attempt)),
     };
     let is_unheard = outcome.is_none() && matches!(&resolution, Err(failure) if failure.outcome == Outcome::NotApplied);
     let is_over = transaction.keys.len() == 1 || (is_unheard && !only_reads);
     (resolution, Rest((!is_over).then(|| (Arc::clone(transaction), outcome))))
 }
 
-/// Reads the keys of a transaction that changes nothing, without holding them. None if they keep changing.
+/// Reads the keys of a read-only transaction without locks. `None` if they keep changing.
 async fn snapshot(
     registers: &impl Registers,
     Commit { transaction, parts, .. }: &Commit,
 ) -> Result<Option<Resolution>, Failure> {
-    // A version that the client names was there before it asked: that is as good as a first look.
+    // A version that the client expects existed before its request, so it counts as a first read.
     let named = |part: &Part| if let Some(Expect::Token(token)) = part.expect { Some(token) } else { None };
     let is_enough = parts.len() == 1 || parts.iter().all(|part| named(part).is_some());
     let mut before = None;
     for _ in 0..LOOKS_MAX {
-        let found = look(registers, &transaction.keys).await?;
+        let found = read_all(registers, &transaction.keys).await?;
         let is_broken = |(part, state): (&Part, &PaxosState)| part.expect.as_ref().is_some_and(|it| !state.meets(it));
-        if let Some(place) = parts.iter().zip(&found).position(is_broken) {
-            return Ok(Some(Resolution::Aborted(Aborted::Conflict(place))));
+        if let Some(index) = parts.iter().zip(&found).position(is_broken) {
+            return Ok(Some(Resolution::Aborted(Aborted::Conflict(index))));
         }
-        // A chain may begin without a change of the key.
+        // A Paxos register may begin without a change of the key.
         let tokens: Vec<_> = found.iter().map(|state| (state.seq > 0).then(|| state.token())).collect();
         if is_enough || before.as_ref() == Some(&tokens) || registers.options().has(Defect::SnapshotReadOnce) {
             let answer = |(part, state): (&Part, PaxosState)| {
@@ -326,9 +329,9 @@ async fn snapshot(
 }
 
 /// The versions of some keys, each read by itself.
-async fn look(registers: &impl Registers, keys: &[KeyName]) -> Result<Vec<PaxosState>, Failure> {
-    let looks: Vec<_> = keys.iter().map(|key| read(registers, key)).collect();
-    let (mut found, mut bytes) = (stream::iter(looks).buffered(KEYS_AT_ONCE), 0);
+async fn read_all(registers: &impl Registers, keys: &[KeyName]) -> Result<Vec<PaxosState>, Failure> {
+    let reads: Vec<_> = keys.iter().map(|key| read(registers, key)).collect();
+    let (mut found, mut bytes) = (stream::iter(reads).buffered(KEYS_AT_ONCE), 0);
     let mut states = Vec::with_capacity(keys.len());
     while let Some(state) = found.try_next().await? {
         bytes += value_bytes(&state.siblings);
@@ -348,47 +351,47 @@ pub(crate) async fn read(registers: &impl Registers, key: &KeyName) -> Result<Pa
     Ok(PaxosState { inc: token.inc, seq: token.seq, siblings: siblings.unwrap_or_default(), ..PaxosState::default() })
 }
 
-/// Ends a transaction to which some key has voted yes. If too few replicas answer, it stays as it is.
+/// Resolves a transaction for which some key has voted yes. If too few replicas answer, it stays undecided.
 pub async fn settle(registers: &impl Registers, transaction: &Transaction) {
     if registers.options().has(Defect::AbortedByTimeout) {
-        return tell(registers, transaction, false).await;
+        return send_outcome(registers, transaction, false).await;
     }
     if let Some(is_committed) =
-        Count::of(registers, transaction.id, &transaction.keys, |_| Change::Poll).await.outcome()
+        Tally::of(registers, transaction.id, &transaction.keys, |_| Change::Poll).await.outcome()
     {
-        tell(registers, transaction, is_committed).await;
+        send_outcome(registers, transaction, is_committed).await;
     }
 }
 
-async fn tell(registers: &impl Registers, transaction: &Transaction, is_committed: bool) {
-    let tell = |key| registers.change(key, Some(transaction.id), Change::Outcome { is_committed });
+async fn send_outcome(registers: &impl Registers, transaction: &Transaction, is_committed: bool) {
+    let send = |key| registers.change(key, Some(transaction.id), Change::Outcome { is_committed });
     let mut all_know = true;
     for keys in transaction.keys.chunks(KEYS_AT_ONCE) {
-        all_know &= join_all(keys.iter().map(tell)).await.iter().all(Result::is_ok);
+        all_know &= join_all(keys.iter().map(send)).await.iter().all(Result::is_ok);
     }
     if all_know {
         registers.finished(transaction);
     }
 }
 
-/// Says what became of a transaction. If that was open, it is ended.
+/// Returns the outcome of a transaction, and resolves it if it is undecided.
 ///
 /// # Errors
 /// Too few keys have answered.
 pub async fn outcome(registers: &impl Registers, id: OpId, keys: &[KeyName]) -> Result<OutcomeReply, Failure> {
-    let count = Count::of(registers, id, keys, |_| Change::Settle).await;
-    match count.holder() {
-        // Keys that are not those of the transaction say no to anything.
+    let tally = Tally::of(registers, id, keys, |_| Change::Settle).await;
+    match tally.holder() {
+        // Keys outside the transaction always vote no, which proves nothing.
         Some(holder) if holder.keys != keys => return Err(Failure::refused(Reason::OtherKeys)),
-        Some(holder) => Rest(Some((Arc::clone(holder), count.outcome()))).finish(registers).await,
+        Some(holder) => Rest(Some((Arc::clone(holder), tally.outcome()))).finish(registers).await,
         None => {}
     }
-    Ok(match count.aborted() {
+    Ok(match tally.aborted() {
         Some(Aborted::Conflict(_)) => OutcomeReply::NotApplied(NotAppliedWhy::Conflict),
         Some(Aborted::Inapplicable(_, why)) => OutcomeReply::NotApplied(NotAppliedWhy::Inapplicable(why)),
         Some(Aborted::Settled) => OutcomeReply::NotApplied(NotAppliedWhy::Settled),
-        None if count.is_committed() => OutcomeReply::Applied { token: None, result: None },
-        None if count.has(is_forgotten) => OutcomeReply::Unknown(UnknownWhy::Forgotten),
-        None => return Err(Failure { outcome: Outcome::NotApplied, ..count.failure() }),
+        None if tally.is_committed() => OutcomeReply::Applied { token: None, result: None },
+        None if tally.has(is_forgotten) => OutcomeReply::Unknown(UnknownWhy::Forgotten),
+        None => return Err(Failure { outcome: Outcome::NotApplied, ..tally.failure() }),
     })
 }

@@ -26,19 +26,19 @@ use crate::transaction::commit;
 use crate::transaction::commit::{Commit, KeyResponse, Registers, Resolution};
 use crate::{Env, Node, coordinator};
 
-/// Steps that other nodes work on for this one. They may wait long, and share connections with the messages of rounds.
+/// Most forwarded steps in flight. They may wait long, and share connections with Paxos messages.
 const FORWARDED_MAX: usize = 1_024;
 
 /// Pause before a step is tried again, in microseconds.
-const AGAIN_AFTER: u64 = 20_000;
+const RETRY_AFTER: u64 = 20_000;
 
 /// It doubles up to this while nodes are overloaded: each try may load a large record.
-const AGAIN_AFTER_MAX: u64 = 320_000;
+const RETRY_AFTER_MAX: u64 = 320_000;
 
 /// Checks a client's transaction.
 ///
 /// # Errors
-/// It is beyond a limit, or its name is far ahead of the clock.
+/// It is beyond a limit, or the time in its id is far ahead of the clock.
 pub fn check(node: &Node<impl Env>, id: OpId, keys: &[KeyName], parts: &[Part]) -> Result<(), Failure> {
     check_transaction(keys, parts).and(check_issued(&id, node.latest_ms())).map_err(Failure::refused)
 }
@@ -52,7 +52,7 @@ pub async fn commit(
     until_written: bool,
     answer: impl FnOnce(Result<Resolution, Failure>),
 ) {
-    // A key that cannot vote would keep the others held until it can.
+    // A key that cannot vote would keep the others locked until it can.
     if let Some(reason) = commit.transaction.keys.iter().find_map(|key| out_of_reach(node, key)) {
         return answer(Err(Failure::refused(reason).of(commit.attempt)));
     }
@@ -81,20 +81,21 @@ pub async fn outcome(
     commit::outcome(&Cluster { node, deadline: Some(deadline) }, id, keys).await
 }
 
-fn homes(node: &Node<impl Env>, key: &KeyName) -> Option<PreferenceList> {
+fn replicas(node: &Node<impl Env>, key: &KeyName) -> Option<PreferenceList> {
     Some(node.layout().of_part(node.locate(key.bucket, &key.key).part())?.homes.clone())
 }
 
 fn out_of_reach(node: &Node<impl Env>, key: &KeyName) -> Option<Reason> {
-    let Some(homes) = homes(node, key) else { return Some(Reason::Refused { refusal: Refusal::UnknownBucket }) };
-    let needed = Needed::majority(&homes);
-    let alive = homes.iter().filter(|home| node.is_up(*home)).fold(0, |alive, _| alive + 1);
-    (!needed.is_met(&homes, |home| node.is_up(home))).then(|| Reason::Unreachable { needed: needed.count(), alive })
+    let Some(replicas) = replicas(node, key) else { return Some(Reason::Refused { refusal: Refusal::UnknownBucket }) };
+    let needed = Needed::majority(&replicas);
+    let alive = replicas.iter().filter(|replica| node.is_up(*replica)).fold(0, |alive, _| alive + 1);
+    (!needed.is_met(&replicas, |replica| node.is_up(replica)))
+        .then(|| Reason::Unreachable { needed: needed.count(), alive })
 }
 
-/// The node at which all who want a key meet.
-fn first_home(node: &Node<impl Env>, key: &KeyName) -> NodeId {
-    homes(node, key).and_then(|homes| homes.iter().find(|home| node.is_up(*home))).unwrap_or(node.me())
+/// The key's first replica that is up, or else this node.
+fn first_replica(node: &Node<impl Env>, key: &KeyName) -> NodeId {
+    replicas(node, key).and_then(|replicas| replicas.iter().find(|replica| node.is_up(*replica))).unwrap_or(node.me())
 }
 
 /// Has this node's coordinator take a step at a key.
@@ -124,7 +125,7 @@ pub(crate) async fn propose(node: &Node<impl Env>, proposal: Proposal) -> Result
 /// The keys of the cluster, as one node reaches them.
 pub(crate) struct Cluster<'a, E: Env> {
     node: &'a Node<E>,
-    /// That of a client. Without one each step has the same time.
+    /// The client's deadline. Without one, each step gets a time-out of its own.
     deadline: Option<Tick>,
 }
 
@@ -133,8 +134,8 @@ impl<'a, E: Env> Cluster<'a, E> {
         Self { node, deadline: None }
     }
 
-    /// Has a home take a step. It gets half of the time, so that this node can try after it.
-    async fn forward(&self, home: NodeId, proposal: Proposal) -> Result<KeyResponse, Failure> {
+    /// Forwards a step to a replica. It gets half of the time, so that this node can try after it.
+    async fn forward(&self, replica: NodeId, proposal: Proposal) -> Result<KeyResponse, Failure> {
         struct Counted<'a>(&'a AtomicUsize);
         impl Drop for Counted<'_> {
             fn drop(&mut self) {
@@ -147,9 +148,9 @@ impl<'a, E: Env> Cluster<'a, E> {
             return propose(self.node, proposal).await;
         }
         let within = proposal.micros_left / 2;
-        let question = TaskRequest::Propose(Box::new(Proposal { micros_left: within - within / 8, ..proposal }));
-        let outcome = match self.node.env.ask(home, question, within).await {
-            Ok(TaskResponse::Proposed(said)) => return *said,
+        let request = TaskRequest::Propose(Box::new(Proposal { micros_left: within - within / 8, ..proposal }));
+        let outcome = match self.node.env.ask(replica, request, within).await {
+            Ok(TaskResponse::Proposed(response)) => return *response,
             Ok(TaskResponse::Refused(_)) | Err(NoAnswer::NobodyThere | NoAnswer::Overloaded) => Outcome::NotApplied,
             Ok(_) | Err(NoAnswer::Broken | NoAnswer::TimedOut) => Outcome::Unknown,
         };
@@ -165,20 +166,23 @@ impl<E: Env> Registers for Cluster<'_, E> {
     async fn change(&self, key: &KeyName, id: Option<OpId>, change: Change) -> Result<KeyResponse, Failure> {
         let node = self.node;
         let deadline = self.deadline.unwrap_or_else(|| node.now().after(node.settings.timing.agree_within));
-        let (mut home, mut was_sent, mut pause) = (first_home(node, key), false, AGAIN_AFTER);
+        let (mut replica, mut was_sent, mut pause) = (first_replica(node, key), false, RETRY_AFTER);
         loop {
             let micros_left = deadline.since(node.now());
             let proposal = Proposal { key: key.clone(), id, change: change.clone(), micros_left };
-            let said =
-                if home == node.me() { propose(node, proposal).await } else { self.forward(home, proposal).await };
-            let failure = match said {
-                Ok(said) => return Ok(KeyResponse { was_sent: said.was_sent || was_sent, ..said }),
+            let response = if replica == node.me() {
+                propose(node, proposal).await
+            } else {
+                self.forward(replica, proposal).await
+            };
+            let failure = match response {
+                Ok(response) => return Ok(KeyResponse { was_sent: response.was_sent || was_sent, ..response }),
                 Err(failure) => failure,
             };
             was_sent |= failure.outcome == Outcome::Unknown;
-            pause = if failure.reason == Reason::Overloaded { AGAIN_AFTER_MAX.min(2 * pause) } else { AGAIN_AFTER };
+            pause = if failure.reason == Reason::Overloaded { RETRY_AFTER_MAX.min(2 * pause) } else { RETRY_AFTER };
             let again = node.now().after(pause);
-            let is_lost = home == node.me() && out_of_reach(node, key).is_some();
+            let is_lost = replica == node.me() && out_of_reach(node, key).is_some();
             if !failure.reason.is_retryable() || again >= deadline || is_lost {
                 return Err(Failure {
                     outcome: if was_sent { Outcome::Unknown } else { Outcome::NotApplied },
@@ -186,9 +190,9 @@ impl<E: Env> Registers for Cluster<'_, E> {
                 });
             }
             if failure.reason != Reason::Held {
-                // A home that is overloaded is not helped by a second proposer.
-                let tries_here = home != node.me() && failure.reason != Reason::Overloaded;
-                home = if tries_here { node.me() } else { first_home(node, key) };
+                // A second proposer does not help an overloaded replica.
+                let tries_here = replica != node.me() && failure.reason != Reason::Overloaded;
+                replica = if tries_here { node.me() } else { first_replica(node, key) };
                 node.env.sleep_until(again).await;
             }
         }
@@ -212,10 +216,10 @@ impl<E: Env> Registers for Cluster<'_, E> {
     fn finished(&self, transaction: &Transaction) {
         let (node, shared) = (self.node, &self.node.transactions);
         node.finished(&[transaction.id]);
-        let homes: BTreeSet<NodeId> = transaction.keys.iter().map(|key| first_home(node, key)).collect();
-        for home in homes.into_iter().filter(|home| *home != node.me()) {
+        let replicas: BTreeSet<NodeId> = transaction.keys.iter().map(|key| first_replica(node, key)).collect();
+        for replica in replicas.into_iter().filter(|replica| *replica != node.me()) {
             let mut finished = shared.finished();
-            let ids = finished.entry(home).or_default();
+            let ids = finished.entry(replica).or_default();
             ids.extend((ids.len() < FINISHED_MAX).then_some(transaction.id));
             shared.has_finished.raise();
         }

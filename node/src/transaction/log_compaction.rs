@@ -9,10 +9,11 @@ use quorate_protocol::{Body, Defect};
 
 use super::commit::{Registers, is_applied, read};
 
-/// Copies the full chunks of a [log](quorate_protocol::transaction::log) and deletes some trimmed ones. True if it has copied any.
+/// Copies the full chunks of a [log](quorate_protocol::transaction::log) and deletes some trimmed ones. True if it has
+/// copied any.
 ///
 /// # Errors
-/// The rest is left to the next one who does this.
+/// A step has failed. The next compaction does the rest.
 pub async fn compact_log(registers: &impl Registers, name: &KeyName) -> Result<bool, Failure> {
     let (state, options) = (read(registers, name).await?, registers.options());
     // A key with siblings takes no function, so its chunks would be copied again and again.
@@ -43,5 +44,5 @@ pub async fn compact_log(registers: &impl Registers, name: &KeyName) -> Result<b
         let now = read(registers, name).await?.values().next().and_then(|value| Tail::of(&value)).unwrap_or_default();
         return tidied(now.start + (copied - tail.start)).await.map(|_| false);
     }
-    tidied(copied).await.map(|said| is_applied(&said.decision) && !chunks.is_empty())
+    tidied(copied).await.map(|response| is_applied(&response.decision) && !chunks.is_empty())
 }

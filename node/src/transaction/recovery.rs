@@ -22,25 +22,25 @@ use crate::task::Signal;
 use crate::transaction::commit;
 use crate::{Env, Node};
 
-/// Chores that wait, and that are done at a time. One that is dropped comes up again.
-const CHORES_MAX: usize = 4_096;
-const CHORES_AT_ONCE: usize = 256;
+/// Most recovery jobs that wait, and that run at a time. A proposer finds a dropped job again.
+const JOBS_MAX: usize = 4_096;
+const JOBS_AT_ONCE: usize = 256;
 
-/// How long finished transactions are collected before others are told, in microseconds.
-const TELL_AFTER: u64 = 10_000;
+/// How long the node collects finished transactions before it notifies peers, in microseconds.
+const NOTIFY_AFTER: u64 = 10_000;
 
 /// What the transactions of one process share.
 #[derive(Debug, Default)]
 pub struct Transactions {
-    chores: Mutex<Chores>,
-    has_chores: Signal,
-    /// Whom to tell that which are finished.
+    jobs: Mutex<Jobs>,
+    has_jobs: Signal,
+    /// The finished transactions to announce to each peer.
     finished: Mutex<BTreeMap<NodeId, Vec<OpId>>>,
     pub(super) has_finished: Signal,
     pub(super) forwarded: AtomicUsize,
 }
 
-/// What a chore is about.
+/// What a recovery job is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Transaction(OpId),
@@ -48,34 +48,34 @@ enum Subject {
 }
 
 #[derive(Debug, Default)]
-struct Chores {
+struct Jobs {
     waiting: VecDeque<(Subject, RecoveryJob)>,
-    /// Those that wait or are being done.
+    /// The subjects of waiting and running jobs.
     open: BTreeSet<Subject>,
 }
 
-impl Chores {
+impl Jobs {
     fn take(&mut self, count_max: usize) -> Vec<(Subject, RecoveryJob)> {
         self.waiting.drain(..count_max.min(self.waiting.len())).collect()
     }
 }
 
 impl Transactions {
-    /// The proposer of a key has come across something.
-    pub fn add(&self, key: &StorageKey, chore: RecoveryJob) {
-        let subject = match &chore {
+    /// Queues a job that a key's proposer has found, unless it is a duplicate or the queue is full.
+    pub fn add(&self, key: &StorageKey, job: RecoveryJob) {
+        let subject = match &job {
             RecoveryJob::Settle(transaction) => Subject::Transaction(transaction.id),
             RecoveryJob::CompactLog => Subject::Log(KeyName { bucket: key.bucket(), key: key.key().to_vec().into() }),
         };
-        let mut chores = self.chores();
-        if chores.waiting.len() < CHORES_MAX && chores.open.insert(subject.clone()) {
-            chores.waiting.push_back((subject, chore));
-            self.has_chores.raise();
+        let mut jobs = self.jobs();
+        if jobs.waiting.len() < JOBS_MAX && jobs.open.insert(subject.clone()) {
+            jobs.waiting.push_back((subject, job));
+            self.has_jobs.raise();
         }
     }
 
-    fn chores(&self) -> MutexGuard<'_, Chores> {
-        self.chores.lock().expect("nobody panics while it notes a chore")
+    fn jobs(&self) -> MutexGuard<'_, Jobs> {
+        self.jobs.lock().expect("nobody panics while it notes a chore")
     }
 
     pub(crate) fn finished(&self) -> MutexGuard<'_, BTreeMap<NodeId, Vec<OpId>>> {
@@ -83,45 +83,45 @@ impl Transactions {
     }
 }
 
-/// Does chores, and tells others which transactions are finished, as long as the node runs.
+/// Runs recovery jobs and announces finished transactions, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
     let shared = &node.transactions;
     let work = async {
         let mut running = FuturesUnordered::new();
         loop {
-            let room = CHORES_AT_ONCE - running.len();
-            let next: Vec<_> = shared.chores().take(room);
-            for (subject, chore) in next {
-                running.push(do_chore(node, subject, chore));
+            let free = JOBS_AT_ONCE - running.len();
+            let next: Vec<_> = shared.jobs().take(free);
+            for (subject, job) in next {
+                running.push(run_job(node, subject, job));
             }
             if running.is_empty() {
-                shared.has_chores.raised().await;
+                shared.has_jobs.raised().await;
             } else {
-                select(pin!(shared.has_chores.raised()), running.next()).await;
+                select(pin!(shared.has_jobs.raised()), running.next()).await;
             }
         }
     };
-    let tell = async {
+    let notify = async {
         loop {
             shared.has_finished.raised().await;
-            node.env.sleep_until(node.now().after(TELL_AFTER)).await;
+            node.env.sleep_until(node.now().after(NOTIFY_AFTER)).await;
             let (finished, within) = (std::mem::take(&mut *shared.finished()), node.settings.timing.note_within);
             join_all(finished.into_iter().map(|(to, ids)| node.env.ask(to, TaskRequest::Finished(ids), within))).await;
         }
     };
-    join(work, tell).await;
+    join(work, notify).await;
 }
 
-async fn do_chore(node: &Node<impl Env>, subject: Subject, chore: RecoveryJob) {
-    match (&subject, chore) {
+async fn run_job(node: &Node<impl Env>, subject: Subject, job: RecoveryJob) {
+    match (&subject, job) {
         (_, RecoveryJob::Settle(transaction)) => settle(node, &transaction).await,
         (Subject::Log(name), _) => while compact_log(&Cluster::own(node), name).await == Ok(true) {},
         (Subject::Transaction(_), RecoveryJob::CompactLog) => unreachable!("a log has a key"),
     }
-    node.transactions.chores().open.remove(&subject);
+    node.transactions.jobs().open.remove(&subject);
 }
 
-/// Ends a transaction that has left a vote behind.
+/// Resolves a transaction that has left a vote behind.
 pub(crate) async fn settle(node: &Node<impl Env>, transaction: &Transaction) {
     node.env.observe(Event::Settling);
     commit::settle(&Cluster::own(node), transaction).await;

@@ -1,4 +1,4 @@
-//! Scanning: the next page of a bucket's keys, in byte order over all partitions.
+//! Range scan: the state machine for one page of a bucket's keys, in byte order over all partitions.
 //!
 //! **Promise.** A page shows each key as a read of it at the level does. It holds every key of its range that was there
 //! all along, each once, in order; one that is written or deleted meanwhile may be on it or not. Pages are read one
@@ -11,19 +11,19 @@
 //! ```
 //!
 //! **Rules.**
-//! - *Upon start*: for each partition, choose as many home replicas as the level needs. Ask each node once, for all
-//!   partitions for which it was chosen. It answers with its first keys of the range in all of them.
-//! - *Upon a failure or a refusal*: ask another home replica for those partitions. If there are not enough, fail.
-//! - *Upon a slow node*: ask further ones as well.
-//! - *Upon enough answers for every partition*: unite them up to where the shortest ends. Beyond that, its node is not
-//!   known yet.
-//! - *Upon a key of which all that were asked hold the same*: show that. A read would find it, too.
+//! - *Upon start*: for each partition, choose as many replicas as the level needs. Ask each node once, for all its
+//!   chosen partitions. It answers with its first keys of the range in all of them.
+//! - *Upon a failure or a refusal*: ask another replica for those partitions. If there are not enough, fail.
+//! - *Upon a slow node*: hedge by asking further replicas.
+//! - *Upon enough responses for every partition*: merge them up to where the shortest ends. That node's further keys
+//!   are not known yet.
+//! - *Upon a key on which all responses agree*: show it. A read would find the same.
 //! - *Upon any other key*, and upon every key at `linearizable`: read it. That repairs what is stale.
-//! - *In a scan that finishes*, as a backup does: unite what those asked hold of a key, and repair nothing. Read the
-//!   key at `linearizable` only if one of them has an undecided state. So it misses no linearizable write either.
+//! - *In a scan that `finishes`*, as for a backup: merge the responses for a key, and repair nothing. Read the key at
+//!   `linearizable` only if a replica has an undecided state. So the scan misses no linearizable write.
 //! - *Upon the deadline*: answer with what is known from the beginning of the range on.
 //!
-//! The cursor is the last key of a page. No node remembers a scan, so it survives them all.
+//! The cursor is the last key of a page. Nodes keep no state between pages, so a scan survives their restarts.
 //!
 //! **Missing.** A scan takes no account of sessions.
 
@@ -41,7 +41,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::coordinator::request::Response;
 
-/// How many times longer than for a key a node is waited for: it looks into each of its partitions.
+/// A scan waits this many times longer than a read before it hedges: a node reads many partitions.
 pub const PATIENCE: u64 = 4;
 
 /// Most keys of one page.
@@ -53,8 +53,8 @@ pub const PAGE_BYTES: usize = 1 << 20;
 /// Keys of a page that are read at a time.
 const READS_MAX: usize = 64;
 
-/// Of so many parts of the time, one is left for the answer's way to the client.
-const WAY_BACK: u64 = 8;
+/// One part in this many of a request's time is left for the reply to reach the client.
+const REPLY_TIME_DIVISOR: u64 = 8;
 
 /// What a replica holds of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -67,8 +67,8 @@ pub struct HeldKey {
     pub siblings: Siblings,
     /// Whether one of them is a value.
     pub has_value: bool,
-    /// Whether the replica knows what became of the last state that it has accepted in the key's chain, and of a
-    /// transaction that is to change the key. Not so if it holds a collection that has expired.
+    /// Whether the replica knows the outcome of its last accepted Paxos state, and of any transaction that writes the
+    /// key. False if it holds a collection that has expired.
     pub is_decided: bool,
 }
 
@@ -98,7 +98,7 @@ impl HeldKey {
 pub struct HeldPage {
     /// The first keys of the range in all of these partitions, in byte order. Deleted ones are among them.
     pub keys: Vec<HeldKey>,
-    /// Up to which key that is all; `None` if it is all there is.
+    /// The last key that the page covers; `None` if it covers the whole range.
     pub until: Option<Bytes>,
     /// The partitions for which it does not answer.
     pub refused: Vec<(PartitionId, Refusal)>,
@@ -112,18 +112,18 @@ impl HeldPage {
         self.keys.len() < keys_max as usize && *bytes < PAGE_BYTES
     }
 
-    /// There may be more keys behind its last one.
+    /// Notes that more keys may follow the last one.
     pub fn cut(&mut self) {
         self.until = self.keys.last().map(|last| last.key.clone());
     }
 
-    /// Does not answer for a partition after all.
+    /// Refuses a partition, and drops its keys from the page.
     pub fn refuse(&mut self, partition: PartitionId, why: Refusal) {
         self.keys.retain(|key| key.partition != partition);
         self.refused.push((partition, why));
     }
 
-    /// The first keys of both, which are of different partitions.
+    /// Merges two pages of different partitions, and keeps the first keys.
     #[must_use]
     pub fn joined(mut self, other: Self, keys_max: u32) -> Self {
         self.refused.extend(other.refused);
@@ -146,10 +146,10 @@ impl HeldPage {
     }
 }
 
-/// Whether a replica may say what it holds of a partition to somebody who acts at `epoch`.
+/// Checks that a replica may list a partition for a coordinator at `epoch`.
 ///
 /// # Errors
-/// Why not.
+/// It does not own the partition at that epoch, or is repairing it.
 pub fn may_list(partition: &PartitionRecord, epoch: RingEpoch) -> Result<(), Refusal> {
     match partition.role {
         Role::Home if epoch < partition.since || epoch > partition.epoch => {
@@ -157,12 +157,12 @@ pub fn may_list(partition: &PartitionRecord, epoch: RingEpoch) -> Result<(), Ref
         }
         Role::Home => Ok(()),
         Role::Refilling => Err(Refusal::Damaged),
-        // What was written since is elsewhere.
+        // Newer writes go to other nodes.
         Role::Leaving | Role::Stranger => Err(Refusal::Stranger),
     }
 }
 
-/// Whether a scan failed because keys live elsewhere by now: the node is about to hear where.
+/// Whether a scan failed because keys have moved. The node is about to learn the new layout.
 #[must_use]
 pub fn has_moved(failure: &Failure) -> bool {
     let is_past = |status: &ReplicaStatus| {
@@ -182,7 +182,7 @@ pub struct ScanPlan {
     pub finishes: bool,
     /// The ring epoch that this node acts under.
     pub epoch: RingEpoch,
-    /// The home replicas of each partition that matters.
+    /// The replicas of each partition to scan.
     pub homes: BTreeMap<PartitionId, PreferenceList>,
     /// All of them, in the order in which to ask them.
     pub preferred: Vec<NodeId>,
@@ -194,16 +194,16 @@ pub struct ScanPlan {
     pub hedge_after: u64,
     /// When to answer at the latest.
     pub deadline: Tick,
-    /// How to behave.
+    /// Planted bugs, and unusual but legal behaviour.
     pub options: Options,
 }
 
-/// What a scan is told.
+/// An input of a scan.
 #[derive(Clone, Debug)]
 pub enum ScanInput {
     /// Begin. Given once, first.
     Start,
-    /// What came of a question.
+    /// The response to the peer request with this index.
     Held(usize, Result<HeldPage, ReplicaStatus>),
     /// What a read of a key found.
     Read(Bytes, Result<Found, Failure>),
@@ -211,16 +211,16 @@ pub enum ScanInput {
     Timer(Timer),
 }
 
-/// What a scan wants done.
+/// An effect of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScanEffect {
     /// Ask a node, which may be this one, for its first keys in these partitions.
     Ask {
-        /// Which question this is.
+        /// The index of this peer request.
         question: usize,
-        /// Whom.
+        /// The node.
         to: NodeId,
-        /// Where.
+        /// The partitions.
         partitions: Vec<PartitionId>,
     },
     /// Read a key at the level.
@@ -269,11 +269,11 @@ pub struct ScanPage {
     pub receipt: Receipt,
 }
 
-/// What became of a home replica's part in one partition.
+/// The state of the request to one replica of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Standing {
+enum Progress {
     Asked,
-    /// Somebody else was asked because it is slow. It may still answer.
+    /// The scan has hedged with another replica. This one may still answer.
     Slow,
     Answered,
     Failed(ReplicaStatus),
@@ -282,21 +282,21 @@ enum Standing {
 #[derive(Debug)]
 struct Part {
     quorum: ReadQuorum,
-    replicas: BTreeMap<NodeId, Standing>,
+    replicas: BTreeMap<NodeId, Progress>,
 }
 
 impl Part {
-    fn is_met(&self, counts: impl Fn(Option<&Standing>) -> bool) -> bool {
+    fn is_met(&self, counts: impl Fn(Option<&Progress>) -> bool) -> bool {
         self.quorum.needed().is_met(self.quorum.homes(), |node| counts(self.replicas.get(&node)))
     }
 
     fn answered(&self) -> usize {
-        self.replicas.values().filter(|standing| **standing == Standing::Answered).count()
+        self.replicas.values().filter(|progress| **progress == Progress::Answered).count()
     }
 }
 
 #[derive(Debug)]
-struct Question {
+struct PeerRequest {
     to: NodeId,
     partitions: Vec<PartitionId>,
     answer: Option<HeldPage>,
@@ -311,12 +311,12 @@ pub struct Scan {
     plan: ScanPlan,
     began: Tick,
     parts: BTreeMap<PartitionId, Part>,
-    questions: Vec<Question>,
+    requests: Vec<PeerRequest>,
     reports: BTreeMap<NodeId, ReplicaReport>,
-    /// The page, once the answers are united: what is not read yet has nothing.
+    /// The page, once the responses are merged. A key has `None` until its read ends.
     keys: Option<Keys>,
     next: Option<Bytes>,
-    /// Keys from the first on whose reads have begun, if they need one.
+    /// The index of the next key that may need a read.
     begun: usize,
     reading: usize,
     is_over: bool,
@@ -332,8 +332,8 @@ impl Scan {
     pub fn new(plan: ScanPlan, now: Tick) -> Result<Self, InvalidLevel> {
         let part = |(partition, homes): (&PartitionId, &PreferenceList)| {
             let quorum = ReadQuorum::of(plan.level, homes.clone(), plan.epoch, plan.options)?;
-            let down = homes.iter().filter(|home| plan.down.contains(home));
-            let replicas = down.map(|node| (node, Standing::Failed(ReplicaStatus::Down))).collect();
+            let down = homes.iter().filter(|replica| plan.down.contains(replica));
+            let replicas = down.map(|node| (node, Progress::Failed(ReplicaStatus::Down))).collect();
             Ok((*partition, Part { quorum, replicas }))
         };
         let parts = plan.homes.iter().map(part).collect::<Result<_, _>>()?;
@@ -341,7 +341,7 @@ impl Scan {
             plan,
             began: now,
             parts,
-            questions: Vec::new(),
+            requests: Vec::new(),
             reports: BTreeMap::new(),
             keys: None,
             next: None,
@@ -358,9 +358,9 @@ impl Scan {
         }
         match input {
             ScanInput::Start => self.start(now, out),
-            ScanInput::Held(question, answer) if self.keys.is_none() => self.hear(now, question, answer, out),
+            ScanInput::Held(question, answer) if self.keys.is_none() => self.on_response(now, question, answer, out),
             ScanInput::Held(..) => {}
-            ScanInput::Read(key, found) => self.has_read(now, &key, found, out),
+            ScanInput::Read(key, found) => self.on_read(now, &key, found, out),
             ScanInput::Timer(Timer::Hedge) if self.keys.is_none() => self.hedge(out),
             ScanInput::Timer(Timer::Deadline) => self.deadline(now, out),
             ScanInput::Timer(_) => {}
@@ -369,44 +369,44 @@ impl Scan {
 
     fn start(&mut self, now: Tick, out: &mut Out) {
         let left = self.plan.deadline.since(now);
-        out.push(ScanEffect::SetTimer(Timer::Deadline, now.after(left - left / WAY_BACK)));
+        out.push(ScanEffect::SetTimer(Timer::Deadline, now.after(left - left / REPLY_TIME_DIVISOR)));
         out.push(ScanEffect::SetTimer(Timer::Hedge, now.after(self.plan.hedge_after)));
         self.ask(self.parts.keys().copied().collect(), out);
         if self.parts.is_empty() {
-            self.unite(now, out);
+            self.merge(now, out);
         }
     }
 
-    /// Asks as many further home replicas of these partitions as their level needs. Fails if there are too few.
+    /// Asks as many further replicas of these partitions as the level needs. Fails if there are too few.
     fn ask(&mut self, partitions: Vec<PartitionId>, out: &mut Out) {
         let mut next: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
         for partition in partitions {
             let part = self.parts.get_mut(&partition).expect("only partitions that matter are asked for");
-            let is_expected = |of: Option<&Standing>| matches!(of, Some(Standing::Asked | Standing::Answered));
+            let is_expected = |of: Option<&Progress>| matches!(of, Some(Progress::Asked | Progress::Answered));
             let is_free = |part: &Part, node| part.quorum.homes().contains(node) && !part.replicas.contains_key(&node);
             while !part.is_met(is_expected)
                 && let Some(node) = self.plan.preferred.iter().copied().find(|node| is_free(part, *node))
             {
-                part.replicas.insert(node, Standing::Asked);
+                part.replicas.insert(node, Progress::Asked);
                 next.entry(node).or_default().push(partition);
             }
-            if !part.is_met(|of| !matches!(of, Some(Standing::Failed(_)))) {
+            if !part.is_met(|of| !matches!(of, Some(Progress::Failed(_)))) {
                 let failure = self.failure(partition, false);
                 return self.finish(Err(failure), out);
             }
         }
         for (to, partitions) in next {
-            let question = self.questions.len();
+            let question = self.requests.len();
             self.reports
                 .entry(to)
                 .or_insert_with(|| ReplicaReport { status: ReplicaStatus::Waiting, ..ReplicaReport::not_asked(to) });
-            self.questions.push(Question { to, partitions: partitions.clone(), answer: None });
+            self.requests.push(PeerRequest { to, partitions: partitions.clone(), answer: None });
             out.push(ScanEffect::Ask { question, to, partitions });
         }
     }
 
-    fn hear(&mut self, now: Tick, question: usize, answer: Result<HeldPage, ReplicaStatus>, out: &mut Out) {
-        let Some(Question { to, partitions, answer: None }) = self.questions.get(question) else { return };
+    fn on_response(&mut self, now: Tick, question: usize, answer: Result<HeldPage, ReplicaStatus>, out: &mut Out) {
+        let Some(PeerRequest { to, partitions, answer: None }) = self.requests.get(question) else { return };
         let (to, partitions) = (*to, partitions.clone());
         let (mut failed, status) = match &answer {
             Ok(page) => {
@@ -421,35 +421,35 @@ impl Scan {
         }
         let mut again = Vec::new();
         for partition in partitions {
-            let standing = failed.remove(&partition).map_or(Standing::Answered, Standing::Failed);
-            if standing != Standing::Answered {
+            let progress = failed.remove(&partition).map_or(Progress::Answered, Progress::Failed);
+            if progress != Progress::Answered {
                 again.push(partition);
             }
-            self.parts.get_mut(&partition).and_then(|part| part.replicas.insert(to, standing));
+            self.parts.get_mut(&partition).and_then(|part| part.replicas.insert(to, progress));
         }
-        self.questions[question].answer = Some(answer.unwrap_or_default());
+        self.requests[question].answer = Some(answer.unwrap_or_default());
         self.ask(again, out);
-        let is_answered = |of: Option<&Standing>| of == Some(&Standing::Answered);
+        let is_answered = |of: Option<&Progress>| of == Some(&Progress::Answered);
         if !self.is_over && self.parts.values().all(|part| part.is_met(is_answered)) {
-            self.unite(now, out);
+            self.merge(now, out);
         }
     }
 
-    /// Asks others beside those that have not answered yet.
+    /// Asks further replicas beside those that have not answered yet.
     fn hedge(&mut self, out: &mut Out) {
         let mut slow = Vec::new();
         for (partition, part) in &mut self.parts {
-            let waiting = part.replicas.values_mut().filter(|standing| **standing == Standing::Asked);
-            if waiting.map(|standing| *standing = Standing::Slow).count() > 0 {
+            let waiting = part.replicas.values_mut().filter(|progress| **progress == Progress::Asked);
+            if waiting.map(|progress| *progress = Progress::Slow).count() > 0 {
                 slow.push(*partition);
             }
         }
         self.ask(slow, out);
     }
 
-    /// Unites the answers up to where the shortest ends, and begins to read what they do not agree on.
-    fn unite(&mut self, now: Tick, out: &mut Out) {
-        let answers = self.questions.iter_mut().filter_map(|question| question.answer.take());
+    /// Merges the responses up to where the shortest ends, and begins to read the keys on which they differ.
+    fn merge(&mut self, now: Tick, out: &mut Out) {
+        let answers = self.requests.iter_mut().filter_map(|question| question.answer.take());
         let (mut ends, mut held) = (Vec::new(), BTreeMap::<Bytes, Vec<HeldKey>>::new());
         for answer in answers {
             ends.extend(answer.until);
@@ -478,7 +478,7 @@ impl Scan {
         self.read_on(now, out);
     }
 
-    /// What a read of the key finds for sure: what all who answered for its partition hold.
+    /// What a read of the key would find, if the responses are enough to know that.
     fn agreed(&self, mut held: Vec<HeldKey>) -> Option<Found> {
         let first = held.pop()?;
         if self.plan.finishes && self.plan.level != Level::Linearizable {
@@ -510,11 +510,11 @@ impl Scan {
         }
     }
 
-    fn has_read(&mut self, now: Tick, key: &Bytes, found: Result<Found, Failure>, out: &mut Out) {
+    fn on_read(&mut self, now: Tick, key: &Bytes, found: Result<Found, Failure>, out: &mut Out) {
         let Some(keys) = &mut self.keys else { return };
-        let Ok(place) = keys.binary_search_by(|(other, _)| other.cmp(key)) else { return };
-        if keys[place].1.is_none() {
-            keys[place].1 = Some(found);
+        let Ok(index) = keys.binary_search_by(|(other, _)| other.cmp(key)) else { return };
+        if keys[index].1.is_none() {
+            keys[index].1 = Some(found);
             self.reading -= 1;
             self.read_on(now, out);
         }
@@ -522,7 +522,7 @@ impl Scan {
 
     /// Answers with the keys up to the first that is not known yet.
     fn deadline(&mut self, now: Tick, out: &mut Out) {
-        let is_answered = |of: Option<&Standing>| of == Some(&Standing::Answered);
+        let is_answered = |of: Option<&Progress>| of == Some(&Progress::Answered);
         let Some(keys) = &mut self.keys else {
             let late = self.parts.iter().find(|(_, part)| !part.is_met(is_answered)).map(|(partition, _)| *partition);
             let failure = late.map(|partition| self.failure(partition, true));
@@ -564,15 +564,15 @@ impl Scan {
         out.push(ScanEffect::Finish(answer));
     }
 
-    /// Why too few home replicas of a partition have answered.
+    /// Why too few replicas of a partition have answered.
     fn failure(&self, partition: PartitionId, is_late: bool) -> Failure {
         let part = &self.parts[&partition];
         let needed = part.quorum.needed().count();
         let answered = u8::try_from(part.answered()).unwrap_or(u8::MAX);
         let reason = if is_late {
             Reason::TimedOut { needed, answered }
-        } else if self.questions.is_empty() {
-            let alive = part.quorum.homes().iter().filter(|home| !self.plan.down.contains(home)).count();
+        } else if self.requests.is_empty() {
+            let alive = part.quorum.homes().iter().filter(|replica| !self.plan.down.contains(replica)).count();
             Reason::Unreachable { needed, alive: u8::try_from(alive).unwrap_or(u8::MAX) }
         } else {
             Reason::Unavailable { needed, answered }
@@ -580,11 +580,11 @@ impl Scan {
         let report = |node| {
             let status = match part.replicas.get(&node) {
                 None => ReplicaStatus::NotAsked,
-                Some(Standing::Answered) => ReplicaStatus::Answered,
-                Some(Standing::Failed(status)) => status.clone(),
-                Some(Standing::Asked | Standing::Slow) if self.questions.is_empty() => ReplicaStatus::NotAsked,
-                Some(Standing::Asked | Standing::Slow) if is_late => ReplicaStatus::TimedOut,
-                Some(Standing::Asked | Standing::Slow) => ReplicaStatus::Waiting,
+                Some(Progress::Answered) => ReplicaStatus::Answered,
+                Some(Progress::Failed(status)) => status.clone(),
+                Some(Progress::Asked | Progress::Slow) if self.requests.is_empty() => ReplicaStatus::NotAsked,
+                Some(Progress::Asked | Progress::Slow) if is_late => ReplicaStatus::TimedOut,
+                Some(Progress::Asked | Progress::Slow) => ReplicaStatus::Waiting,
             };
             let micros = self.reports.get(&node).map_or(0, |report| report.micros);
             ReplicaReport { status, micros, ..ReplicaReport::not_asked(node) }

@@ -1,5 +1,4 @@
-//! A scan against a cluster of maps: whatever fails, and whatever is asked, each page is what reading every key would
-//! show.
+//! Scan tests on a cluster of maps: under any failure, each page equals the result of reading every key.
 
 use quorate_protocol::api::range::Range;
 
@@ -35,7 +34,7 @@ fn partition(key: &Bytes) -> PartitionId {
 }
 
 fn homes(partition: PartitionId) -> PreferenceList {
-    let nodes: Vec<NodeId> = (0..3).map(|place| NodeId(1 + (u64::from(partition.0) + place) % 5)).collect();
+    let nodes: Vec<NodeId> = (0..3).map(|index| NodeId(1 + (u64::from(partition.0) + index) % 5)).collect();
     PreferenceList::new(nodes).expect("distinct")
 }
 
@@ -45,7 +44,7 @@ fn written(n: u64, body: Body) -> Siblings {
     Siblings::delta(seen, dot, Version { body, hlc: Hlc(n), op: None })
 }
 
-/// Keys that all homes hold, keys of which one home lacks the last write, and deleted keys.
+/// Keys that all replicas hold, keys of which one replica lacks the last write, and deleted keys.
 fn filled(draw: &mut Draw) -> Held {
     let mut held: Held = (1..=5).map(|node| (NodeId(node), BTreeMap::new())).collect();
     for number in 0..200 {
@@ -54,11 +53,11 @@ fn filled(draw: &mut Draw) -> Held {
         let last = if draw.below(4) == 0 { Body::Tombstone } else { Body::Value(key.clone()) };
         let late = homes[usize::try_from(draw.below(3)).expect("small")];
         let is_late = draw.below(3) == 0;
-        for home in homes {
-            let lags = is_late && home == late;
+        for replica in homes {
+            let lags = is_late && replica == late;
             let siblings = if lags { written(1, Body::Value("old".into())) } else { written(2, last.clone()) };
             if !lags || draw.below(2) == 0 {
-                held.get_mut(&home).expect("a node").insert(key.clone(), siblings);
+                held.get_mut(&replica).expect("a node").insert(key.clone(), siblings);
             }
         }
     }
@@ -66,7 +65,7 @@ fn filled(draw: &mut Draw) -> Held {
 }
 
 fn merged(held: &Held, key: &Bytes) -> Siblings {
-    homes(partition(key)).iter().filter_map(|home| held[&home].get(key)).fold(Siblings::empty(), Siblings::merged)
+    homes(partition(key)).iter().filter_map(|replica| held[&replica].get(key)).fold(Siblings::empty(), Siblings::merged)
 }
 
 fn plan(range: &Range, level: Level, keys_max: u32, down: BTreeSet<NodeId>) -> ScanPlan {
@@ -105,7 +104,7 @@ fn answer(held: &BTreeMap<Bytes, Siblings>, partitions: &[PartitionId], range: &
     page
 }
 
-/// Carries out a page. Nodes that `fails` names break off when they are asked, and answers come in any order.
+/// Reads a page. The nodes in `fails` are down when asked, and responses arrive in any order.
 fn run(held: &Held, plan: ScanPlan, range: &Range, fails: &[NodeId], draw: &mut Draw) -> Result<ScanPage, Failure> {
     let keys_max = plan.keys_max;
     let mut scan = Scan::new(plan, Tick(0)).expect("a level for reads");
