@@ -480,8 +480,8 @@ impl<E: Env> Coordinator<E> {
             Waiter::Change(caller) => effects.answer(caller, answer.map(|done| Response::Decided(Box::new(done)))),
             Waiter::Read(read) => match answer {
                 Ok(Done { state, receipt, .. }) => {
-                    let is_behind = !state.siblings.context().includes(&read.seen)
-                        && !effects.node.options().has(Defect::SessionNotAwaited);
+                    let covers_session = state.siblings.context().includes(&read.seen);
+                    let is_behind = !covers_session && !effects.node.options().has(Defect::SessionNotAwaited);
                     if is_behind && read.rounds + 1 < ROUNDS_MAX {
                         return Some(PendingRead { rounds: read.rounds + 1, ..*read });
                     }

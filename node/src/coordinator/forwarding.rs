@@ -44,8 +44,8 @@ pub fn unanswered(
         NoAnswer::TimedOut => (ReplicaStatus::TimedOut, Reason::TimedOut { needed, answered }, Outcome::Unknown),
     };
     // A retry that was not sent on says nothing about the attempts before it.
-    let outcome = if is_retry { Outcome::Unknown } else { outcome };
-    let outcome = if options.has(Defect::DefiniteFailureAfterForward) { Outcome::NotApplied } else { outcome };
+    let is_in_doubt = (is_retry || outcome == Outcome::Unknown) && !options.has(Defect::DefiniteFailureAfterForward);
+    let outcome = if is_in_doubt { Outcome::Unknown } else { Outcome::NotApplied };
     let replicas = homes.iter().map(|node| match node == replica {
         true => ReplicaReport { micros, status: status.clone(), ..ReplicaReport::not_asked(node) },
         false => ReplicaReport::not_asked(node),

@@ -273,7 +273,8 @@ impl Pending {
             _ => return Err(done.failure().expect("it was not applied, and met no conflict")),
         };
         // A repeated answer has an empty context, but its session must see the change (`docs/design/paxos.md`).
-        if done.context.is_empty() && !node.options().has(Defect::RepeatedAnswerNotInSession) {
+        let is_repeated = done.context.is_empty();
+        if is_repeated && !node.options().has(Defect::RepeatedAnswerNotInSession) {
             self.session.get_or_insert_default().merge(done.state.siblings.context());
         }
         let (context, session) = self.seal(node, &done.context);

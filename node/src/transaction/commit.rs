@@ -313,7 +313,8 @@ async fn snapshot(
         }
         // A Paxos register may begin without a change of the key.
         let tokens: Vec<_> = found.iter().map(|state| (state.seq > 0).then(|| state.token())).collect();
-        if is_enough || before.as_ref() == Some(&tokens) || registers.options().has(Defect::SnapshotReadOnce) {
+        let is_unchanged = before.as_ref() == Some(&tokens) || registers.options().has(Defect::SnapshotReadOnce);
+        if is_enough || is_unchanged {
             let answer = |(part, state): (&Part, PaxosState)| {
                 Some(KeyAnswer {
                     token: state.token(),

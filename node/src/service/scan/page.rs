@@ -457,8 +457,9 @@ impl Scan {
                 held.entry(key.key.clone()).or_default().push(key);
             }
         }
-        let goes_too_far = self.plan.options.has(Defect::PagesUnitedTooFar);
-        self.next = if goes_too_far { ends.into_iter().max() } else { ends.into_iter().min() };
+        let shortest = ends.iter().min();
+        let all_cover = |end: &&Bytes| Some(*end) == shortest || self.plan.options.has(Defect::PagesUnitedTooFar);
+        self.next = ends.iter().filter(all_cover).max().cloned();
         let (mut keys, mut bytes) = (Vec::new(), 0);
         for (key, held) in held {
             if self.next.as_ref().is_some_and(|end| key > *end) {
@@ -489,8 +490,8 @@ impl Scan {
         let answered = self.parts.get(&first.partition).map_or(0, Part::answered);
         let is_same = |other: &HeldKey| other.is_decided && other.siblings == first.siblings;
         let is_agreed = first.is_decided && held.len() + 1 == answered && held.iter().all(is_same);
-        let is_read = self.plan.level == Level::Linearizable
-            || !(is_agreed || self.plan.options.has(Defect::DisagreementNotRead));
+        let is_disputed = !is_agreed && !self.plan.options.has(Defect::DisagreementNotRead);
+        let is_read = self.plan.level == Level::Linearizable || is_disputed;
         (!is_read).then_some(Found { siblings: first.siblings, has_value: first.has_value, state: None })
     }
 
