@@ -1,4 +1,4 @@
-//! The environment: the one seam between a [`Node`](crate::Node) and the world.
+//! Environment: the one interface between a [`Node`](crate::Node) and the world.
 //!
 //! `quorate-server` implements it with tokio, tarpc and RocksDB, and `quorate-sim` under virtual time. Every method
 //! does I/O, tells the time, draws a number or reports an event. None decides anything about the protocol.
@@ -203,11 +203,11 @@ pub trait RecordStore {
 pub struct Walk {
     /// Where they lie.
     pub part: StoredPart,
-    /// Only keys that begin so.
+    /// Only keys with this prefix.
     pub prefix: Bytes,
     /// Only keys above this one.
     pub after: Option<Bytes>,
-    /// Only keys in these leaves of the hash tree, which are in order.
+    /// Only keys in these leaves of the Merkle tree, which are sorted.
     pub leaves: Option<Vec<u16>>,
     /// How many.
     pub limit: PageLimit,
@@ -278,7 +278,7 @@ pub enum Event<'a, T> {
     LayoutSwitched(&'a Layout, &'a Arc<Layout>, &'a [StoredPart]),
     /// The replica serves by this layout, and has wiped what it had to.
     LayoutApplied(&'a Arc<Layout>),
-    /// All operations in flight use it too, so peers may be told.
+    /// All operations in flight use it too, so peers may rely on it.
     LayoutAnnounced,
     /// A peer has said that it is about to stop.
     PeerStopping(NodeId),

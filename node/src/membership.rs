@@ -1,4 +1,7 @@
 //! Membership: this node's view of the cluster. [`reconfiguration`](crate::reconfiguration) changes it.
+//!
+//! [`placement`] locates keys, [`peers`] has a [`failure_detector`] for each member, and [`clock`] tells the time of
+//! day. [`identity`] and [`readiness`] say whether this node serves and is ready.
 
 pub mod clock;
 pub mod failure_detector;

@@ -125,25 +125,25 @@ pub struct Boot<'a> {
     pub epoch_floor: KeyEpoch,
     /// This process.
     pub incarnation: IncarnationId,
-    /// Whose acceptance it waits for.
+    /// Which peers must accept the data directory.
     pub identity: IdentityCheck,
 }
 
 /// How often tasks work and how long they wait, in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between two comparisons with the same peer.
+    /// Between two anti-entropy syncs with the same peer.
     pub compare_every: u64,
-    /// Between two looks whether a move can go on, and between two comparisons that something waits for.
+    /// Between two checks whether rebalancing can advance, and between two urgent syncs.
     pub step_every: u64,
-    /// From a start until the first chain of a deleted key is ended. All of them have aged while the cluster was down:
-    /// a client that comes back with the token of such a key still finds it for so long.
+    /// From a start until the node first ends the Paxos register of a deleted key. These registers aged while the
+    /// cluster was down. A client that returns with the token of such a key still finds it for this long.
     pub end_registers_after: u64,
     /// For an answer that takes work.
     pub answer_within: u64,
-    /// For a read or a write of the register of layouts.
+    /// For a read or a write of the layout register.
     pub agree_within: u64,
-    /// For a peer to take note of something.
+    /// For a peer to acknowledge a notification.
     pub note_within: u64,
     /// For a replica's answer to a read, before a further one is asked.
     pub hedge_after: u64,

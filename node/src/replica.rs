@@ -60,7 +60,7 @@ pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, 
     served
 }
 
-/// The sum of all that a part holds; none if it is not counted yet.
+/// The Merkle hash of a part. None if its tree is not built.
 pub fn sum(node: &Node<impl Env>, (bucket, partition): StoredPart) -> Option<u64> {
     node.disk.with_trees(|trees| trees.sum(Part::whole(bucket, partition), &[]))
 }
@@ -68,32 +68,32 @@ pub fn sum(node: &Node<impl Env>, (bucket, partition): StoredPart) -> Option<u64
 /// Under which conditions a replica serves a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
-    /// What the node is to the key's partition.
+    /// The node's role in the key's partition.
     pub partition: PartitionRecord,
-    /// Whether the bucket acknowledges also a write below `quorum` only when it is durable.
+    /// Whether the bucket acknowledges even a write below `quorum` only when it is durable.
     pub syncs_weak: bool,
-    /// A delivered hint: its keeper forgets it upon the answer.
+    /// The request comes from repair, not from a client. The sender of a hint deletes it after the reply.
     pub is_hint: bool,
-    /// How to behave.
+    /// Planted bugs, and unusual but legal behaviour.
     pub options: Options,
 }
 
 impl Terms {
-    /// The same, of a replica that has removed records with this past.
+    /// Adds the Paxos history of the records that the replica has purged.
     fn with(self, past: Past) -> Self {
         let partition = PartitionRecord { past: self.partition.past.and(past), ..self.partition };
         Self { partition, ..self }
     }
 }
 
-/// A replica's answer.
+/// A replica's reply, and what it waits for.
 #[derive(Clone, Debug)]
 pub struct Served {
-    /// What it says.
+    /// The reply.
     pub reply: ReplicaReply,
-    /// The write that must be durable before the answer leaves.
+    /// The write that must be durable before the reply leaves.
     pub after: Option<WriteSeq>,
-    /// Of a home replica whose part in the key's chain was looked at: what is left to finish.
+    /// What Paxos repair has left to finish. Set when a replica of the key serves a prepare, accept or learn.
     pub left: Option<Left>,
 }
 
@@ -122,25 +122,27 @@ impl Records {
         let takes_all = terms.options.has(Defect::PurgedValueTaken);
         let terms = &terms.with(store.purged().past());
         let served = match request {
-            ReplicaRequest::Read { .. } => self.show(store, key, request, terms, notes),
+            ReplicaRequest::Read { .. } => self.serve_read(store, key, request, terms, notes),
             ReplicaRequest::Replicate { strict, delta } => {
                 let left = if takes_all { None } else { store.purged().left_of(delta) };
                 let left = left.map(|delta| ReplicaRequest::Replicate { strict: *strict, delta });
-                self.act(store, key, left.as_ref().unwrap_or(request), terms, Keeping::OnDisk, notes)
+                self.apply_request(store, key, left.as_ref().unwrap_or(request), terms, Keeping::OnDisk, notes)
             }
-            // It was chosen before the key was deleted.
+            // The state was chosen before the key was deleted.
             ReplicaRequest::Paxos { request: PaxosRequest::Learn { ballot, state: Some(state) }, .. }
-                if !takes_all && self.is_left_behind(store, key, *ballot, state) =>
+                if !takes_all && self.is_purged_state(store, key, *ballot, state) =>
             {
                 Ok(Served::now(ReplicaReply::Paxos(Box::new(PaxosReply::Learned))))
             }
-            // Its proposer does not know that the key was purged. Whoever is still there begins again.
+            // The proposer does not know that the key was purged. If it still runs, it starts over.
             ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. }
                 if !takes_all && store.purged().has_state(&proposal.state) =>
             {
                 Ok(Served::now(ReplicaReply::Paxos(Box::new(PaxosReply::Dirty { ballot: proposal.ballot }))))
             }
-            ReplicaRequest::Paxos { request: chain, .. } => self.take_part(store, key, (request, chain), terms, notes),
+            ReplicaRequest::Paxos { request: paxos, .. } => {
+                self.serve_paxos(store, key, (request, paxos), terms, notes)
+            }
         };
         let mut served = match served {
             Ok(served) => served,
@@ -152,8 +154,8 @@ impl Records {
         served
     }
 
-    /// Whether a state that was chosen at `ballot` is one that a purged key has left behind.
-    fn is_left_behind<S: RecordStore>(
+    /// Whether a state that was chosen at `ballot` belongs to a key that was purged since.
+    fn is_purged_state<S: RecordStore>(
         &mut self,
         store: &mut S,
         key: &StorageKey,
@@ -161,11 +163,11 @@ impl Records {
         state: &PaxosState,
     ) -> bool {
         let is_end = store.purged().has(Actor::Chain(ballot));
-        let was_written_anew = |record: KeyRecord| !record.eventual.is_empty();
-        store.purged().has_state(state) || (is_end && !self.latest(store, key).is_ok_and(was_written_anew))
+        let was_rewritten = |record: KeyRecord| !record.eventual.is_empty();
+        store.purged().has_state(state) || (is_end && !self.latest(store, key).is_ok_and(was_rewritten))
     }
 
-    fn show<S: RecordStore>(
+    fn serve_read<S: RecordStore>(
         &mut self,
         store: &mut S,
         key: &StorageKey,
@@ -179,9 +181,9 @@ impl Records {
         }
         let mut durable = self.durable(store, key)?;
         if self.held(key).shows_more_than(&durable) {
-            // What was learnt of the key's chain is shown, and so must survive a crash from now on. What cannot be
-            // written is not shown.
-            let written = self.act(store, key, request, terms, Keeping::OnDisk, notes);
+            // The read returns a chosen Paxos state, so that state must survive a crash from now on. If the write
+            // fails, the read returns the durable record.
+            let written = self.apply_request(store, key, request, terms, Keeping::OnDisk, notes);
             if written.is_ok() {
                 return written;
             }
@@ -189,17 +191,17 @@ impl Records {
         Ok(Served::now(apply(&mut durable, &terms.partition, request, terms.options, notes)))
     }
 
-    /// Takes part in a key's chain. Promises, and that a state was chosen, are left to memory if that is safe.
-    fn take_part<S: RecordStore>(
+    /// Acts as the key's Paxos acceptor. Promises, and that a state was chosen, stay in memory if that is safe.
+    fn serve_paxos<S: RecordStore>(
         &mut self,
         store: &mut S,
         key: &StorageKey,
-        (request, chain): (&ReplicaRequest, &PaxosRequest),
+        (request, paxos): (&ReplicaRequest, &PaxosRequest),
         terms: &Terms,
         notes: &mut Notes,
     ) -> Result<Served, S::Error> {
-        let is_home = terms.partition.role.is_listed();
-        match chain {
+        let is_replica = terms.partition.role.is_listed();
+        match paxos {
             PaxosRequest::Read { .. } => {
                 let mut record = if terms.options.has(Defect::UnsyncedStateShown) {
                     self.latest(store, key)?
@@ -211,20 +213,20 @@ impl Records {
                 Ok(Served::now(apply(&mut record, &terms.partition, request, terms.options, notes)))
             }
             PaxosRequest::Prepare { .. } | PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. } => {
-                if let (PaxosRequest::Learn { ballot, state: None }, true) = (chain, is_home)
+                if let (PaxosRequest::Learn { ballot, state: None }, true) = (paxos, is_replica)
                     && let Some(has_open_votes) = self.learn(store, key, *ballot)?
                 {
                     let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Learned));
-                    return Ok(Served { left: Some(Left::after(chain, has_open_votes)), ..Served::now(reply) });
+                    return Ok(Served { left: Some(Left::after(paxos, has_open_votes)), ..Served::now(reply) });
                 }
-                let served = self.act(store, key, request, terms, Keeping::InMemoryIfSafe, notes)?;
-                Ok(Served { left: served.left.filter(|_| is_home), ..served })
+                let served = self.apply_request(store, key, request, terms, Keeping::InMemoryIfSafe, notes)?;
+                Ok(Served { left: served.left.filter(|_| is_replica), ..served })
             }
         }
     }
 
     /// Changes the key's record as the request says.
-    fn act<S: RecordStore>(
+    fn apply_request<S: RecordStore>(
         &mut self,
         store: &mut S,
         key: &StorageKey,
@@ -238,8 +240,8 @@ impl Records {
             (reply, record.is_unfinished())
         };
         let ((reply, is_unfinished), after) = self.change(store, key, keeping, terms.options, transition)?;
-        let chain = if let ReplicaRequest::Paxos { request, .. } = request { Some(request) } else { None };
-        Ok(Served { reply, after, left: chain.map(|chain| Left::after(chain, is_unfinished)) })
+        let paxos = if let ReplicaRequest::Paxos { request, .. } = request { Some(request) } else { None };
+        Ok(Served { reply, after, left: paxos.map(|paxos| Left::after(paxos, is_unfinished)) })
     }
 
     fn refuse<S: RecordStore>(
@@ -260,7 +262,7 @@ impl Records {
     }
 }
 
-/// The versions that a request brings: their clocks are followed.
+/// The versions that a request carries. The hybrid clock observes their stamps.
 pub(crate) fn brought(request: &ReplicaRequest) -> Option<&Siblings> {
     match request {
         ReplicaRequest::Replicate { delta, .. } => Some(delta),

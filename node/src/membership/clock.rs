@@ -1,4 +1,4 @@
-//! What time of day it is, for whatever needs it: stamps of versions, and how old a hint is.
+//! Cluster clock: the time of day, for stamps of versions, expiry and the age of hints.
 //!
 //! **Promise.** One wrong clock among several members changes nothing: a node goes by the time that most of them show.
 //! Nothing is stored, so a wrong time does not survive a restart.
@@ -20,7 +20,7 @@ const AGE_MICROS_MAX: u64 = AHEAD_MS_MAX * 1_000 / 2;
 pub struct Moment {
     /// The monotonic clock.
     pub tick: Tick,
-    /// The one that tells the time of day, in milliseconds since 1970. It may be wrong, and jump.
+    /// The wall clock, in milliseconds since 1970. It may be wrong, and jump.
     pub wall_ms: u64,
 }
 
@@ -30,12 +30,12 @@ pub struct ClusterClock {
     options: Options,
     hybrid: HybridClock,
     majority: MajorityTime,
-    /// This machine's clock disagrees with most members', which was said.
+    /// This machine's clock disagrees with the majority, and `hear` has reported that.
     is_off: bool,
 }
 
 impl ClusterClock {
-    /// One that knows no other yet.
+    /// A clock with no readings from peers yet.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self { options, ..Self::default() }
@@ -47,26 +47,26 @@ impl ClusterClock {
         self.majority.now_ms(now.tick, now.wall_ms)
     }
 
-    /// The earliest that the time of day can be, as far as clocks are known: what has expired by then has.
+    /// A lower bound of the time of day, by the known clocks. A value that expires by then has surely expired.
     #[must_use]
     pub fn earliest_ms(&self, now: Moment) -> u64 {
         self.majority.bounds_ms(now.tick, now.wall_ms).0
     }
 
-    /// The latest that it can be: what is to expire in a while does not before then.
+    /// An upper bound of the time of day. A lifetime counted from it does not end early.
     #[must_use]
     pub fn latest_ms(&self, now: Moment) -> u64 {
         self.majority.bounds_ms(now.tick, now.wall_ms).1
     }
 
-    /// Whether the clock of any peer was heard.
+    /// Whether there is a reading from any peer.
     #[must_use]
     pub fn has_heard(&self) -> bool {
         self.majority.has_heard()
     }
 
-    /// A peer's wall clock has shown `shown_ms`, at most `age_micros` ago. Returns how far ahead this machine's own is,
-    /// in milliseconds, when it has turned out to disagree with most members'.
+    /// Notes that a peer's wall clock read `shown_ms`, at most `age_micros` ago. When this machine's clock begins to
+    /// disagree with the majority, returns how many milliseconds it is ahead.
     pub fn hear(&mut self, peer: NodeId, shown_ms: u64, age_micros: u64, now: Moment) -> Option<i64> {
         if age_micros > AGE_MICROS_MAX {
             return None;
@@ -83,7 +83,7 @@ impl ClusterClock {
         self.hybrid.tick(self.majority.now_ms(now.tick, now.wall_ms), self.options)
     }
 
-    /// Follows the stamps of versions that another node has sent, but for those from too far ahead.
+    /// Advances the hybrid clock to the stamps of received versions, except those that are too far ahead.
     pub fn follow(&mut self, sent: &Siblings, now: Moment) {
         let now_ms = self.now_ms(now);
         for hlc in sent.stamps() {

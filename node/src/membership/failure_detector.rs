@@ -1,15 +1,14 @@
-//! Whether a peer is up, and whether this node has what the peer was told while the two had no contact.
+//! Failure detector: whether a peer is up, and whether this node has caught up with it since either was unreachable.
 //!
 //! **Rules.**
-//! - *Upon an answer of the peer*: it is up. If it was not, compare with it at once.
-//! - *Upon a heartbeat that is due*: look whether there was a sign of life since the last one. After so many looks
-//!   without one as the time-out has intervals, the peer is down. Looks are counted, not time: while this process does
-//!   not run, it cannot see a sign either.
+//! - *Upon a response of the peer*: it is up. If it was down, start an anti-entropy sync at once.
+//! - *Upon a heartbeat that is due*: check for a sign of life since the last one. The peer is down when the silent
+//!   intervals add up to the time-out. The detector counts intervals, not time, because a paused process sees no signs.
 //! - *Upon a broken connection*: the peer is down.
-//! - *Upon its notice that it stops*: send that process no new requests. It still answers those under way.
-//! - *After an absence*, of either node: a home replica leaves blind writes to another one, until it has compared with
-//!   so many that every majority includes one of them or itself alone. A blind write replaces what its coordinator has.
-//!   A delete coordinated by a replica that lacks acknowledged writes would leave them alive.
+//! - *Upon its notice that it stops*: send that process no new requests. It still answers those in flight.
+//! - *After either node was unreachable*: a replica forwards blind writes until every majority includes itself or a
+//!   replica that it has synced with. A blind write replaces only what its coordinator has. So a delete at a replica
+//!   that lacks acknowledged writes would leave them alive.
 
 use quorate_protocol::Tick;
 use quorate_protocol::membership::incarnation::IncarnationId;
@@ -18,15 +17,15 @@ use quorate_ring::{NodeId, PreferenceList};
 
 use crate::task::Signal;
 
-/// Silence, in time-outs, after which a connection is given up and made anew. When a partition ends, TCP may stay
-/// silent for as long again as the partition has lasted, since it tries ever more seldom; a new connection does not.
+/// Time-outs of silence after which the node reconnects. TCP backs off, so after a partition an old connection may stay
+/// silent for as long as the partition lasted. A new connection does not.
 const TIMEOUTS_MAX: u64 = 4;
 
 /// Shorter round-trip times count as equal, and so do longer ones for a proposer. In microseconds.
 const RTT_MICROS_MIN: u64 = 500;
 const RTT_MICROS_MAX: u64 = 50_000;
 
-/// Contact with one peer.
+/// The failure detector for one peer.
 #[derive(Clone, Copy, Debug)]
 pub struct FailureDetector {
     every_micros: u64,
@@ -35,22 +34,22 @@ pub struct FailureDetector {
     answering: Option<IncarnationId>,
     /// The last process of the peer that said that it stops.
     stopping: Option<IncarnationId>,
-    /// It has shown that it lives, since it was last down.
+    /// The peer has given a sign of life since it was last down.
     is_alive: bool,
-    /// The process of the peer that has shown that it takes this node for up, since the peer was last down.
+    /// The process of the peer that has shown that it considers this node up, since the peer was last down.
     used_by: Option<IncarnationId>,
     /// Heartbeats since the last sign of life.
     silent_beats: u64,
     /// When the last heartbeat was due.
     last_beat: Option<Tick>,
-    /// When it was last known to be interrupted.
+    /// When either node was last known to be unreachable.
     interrupted: Option<Tick>,
-    /// When the last comparison began after which this node had all that the peer held.
-    compared: Option<Tick>,
+    /// When the last complete anti-entropy sync with the peer began.
+    synced: Option<Tick>,
 }
 
 impl FailureDetector {
-    /// With a peer that has not answered yet. A heartbeat is due every so often.
+    /// A detector for a peer that has not answered yet. A heartbeat is due every `every_micros`.
     #[must_use]
     pub fn new(every_micros: u64, timeout_micros: u64) -> Self {
         Self {
@@ -63,7 +62,7 @@ impl FailureDetector {
             silent_beats: 0,
             last_beat: None,
             interrupted: None,
-            compared: None,
+            synced: None,
         }
     }
 
@@ -73,24 +72,24 @@ impl FailureDetector {
     }
 
     /// A process of the peer has answered a heartbeat.
-    pub fn answered(&mut self, run: IncarnationId, sync_now: &Signal) {
+    pub fn answered(&mut self, incarnation: IncarnationId, sync_now: &Signal) {
         self.is_alive = true;
-        if self.answering.replace(run).is_none() {
+        if self.answering.replace(incarnation).is_none() {
             sync_now.raise();
         }
     }
 
-    /// A process of the peer takes this node for up: it has had an answer to a heartbeat of its own.
-    pub fn uses_this_node(&mut self, run: IncarnationId) {
-        (self.is_alive, self.used_by) = (true, Some(run));
+    /// A process of the peer considers this node up: one of its own heartbeats was answered.
+    pub fn uses_this_node(&mut self, incarnation: IncarnationId) {
+        (self.is_alive, self.used_by) = (true, Some(incarnation));
     }
 
     /// A process of the peer is about to stop.
-    pub fn stopping(&mut self, run: IncarnationId) {
-        self.stopping = Some(run);
+    pub fn stopping(&mut self, incarnation: IncarnationId) {
+        self.stopping = Some(incarnation);
     }
 
-    /// A heartbeat is due. The peer has given a sign of life since the last one, or not.
+    /// A heartbeat is due. `had_sign` says whether the peer has given a sign of life since the last one.
     pub fn beat(&mut self, now: Tick, had_sign: bool, sync_now: &Signal) {
         self.silent_beats = if had_sign { 0 } else { self.silent_beats.saturating_add(1) };
         let was_paused = self.last_beat.replace(now).is_some_and(|last| now.since(last) >= self.timeout_micros);
@@ -136,7 +135,7 @@ impl FailureDetector {
         self.is_alive && !self.is_stopping()
     }
 
-    /// Whether each of the two nodes takes the other for up.
+    /// Whether each of the two nodes considers the other up.
     #[must_use]
     pub fn is_mutual(&self) -> bool {
         self.is_up() && self.used_by == self.answering
@@ -154,18 +153,18 @@ impl FailureDetector {
         self.every_micros.saturating_mul(self.silent_beats) >= self.timeout_micros.saturating_mul(TIMEOUTS_MAX)
     }
 
-    /// This node has all that the peer held at this time.
+    /// Notes a complete anti-entropy sync: this node has all that the peer held at `began`.
     pub fn compared(&mut self, began: Tick) {
-        self.compared = Some(began);
+        self.synced = Some(began);
     }
 
-    /// When they last compared, if that was since the last interruption.
+    /// When the last complete sync began, if that was after the last interruption.
     #[must_use]
     pub fn synced_at(&self) -> Option<Tick> {
-        self.compared.filter(|compared| Some(*compared) > self.interrupted)
+        self.synced.filter(|synced| Some(*synced) > self.interrupted)
     }
 
-    /// Whether they have compared since the last interruption.
+    /// Whether this node has synced with the peer since the last interruption.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         self.synced_at().is_some()
@@ -173,24 +172,24 @@ impl FailureDetector {
 }
 
 /// Orders replicas for a read by their round-trip time: this node, which has none, comes first. Times are grouped by
-/// powers of two, so that noise between equals does not send everybody to one replica.
+/// powers of two, so that noise does not send all reads to one replica.
 #[must_use]
 pub fn distance(rtt_micros: Option<u64>) -> impl Ord {
     rtt_micros.map(|micros| (micros / RTT_MICROS_MIN).checked_ilog2())
 }
 
-/// What a round takes with this round-trip time to the slowest replica: the measure of how long a beaten proposer waits.
+/// The length of a Paxos round, given the round-trip time to the slowest replica. A rejected proposer backs off by it.
 pub fn round_trip(rtt_micros: u64) -> u64 {
     rtt_micros.clamp(RTT_MICROS_MIN, RTT_MICROS_MAX)
 }
 
-/// Whether a home replica may lack writes that a majority has acknowledged. `has_caught_up` says so of its contact with
-/// another one.
+/// Whether a replica may lack writes that a majority has acknowledged. `has_caught_up` says whether it has caught up
+/// with another replica.
 #[must_use]
-pub fn may_lack_writes(me: NodeId, homes: &PreferenceList, has_caught_up: impl Fn(NodeId) -> bool) -> bool {
-    let replicas = u8::try_from(homes.len()).unwrap_or(u8::MAX);
-    let made_up = homes.iter().filter(|home| *home != me && has_caught_up(*home)).count();
-    made_up < usize::from(replicas - majority(replicas))
+pub fn may_lack_writes(me: NodeId, replicas: &PreferenceList, has_caught_up: impl Fn(NodeId) -> bool) -> bool {
+    let count = u8::try_from(replicas.len()).unwrap_or(u8::MAX);
+    let caught_up = replicas.iter().filter(|replica| *replica != me && has_caught_up(*replica)).count();
+    caught_up < usize::from(count - majority(count))
 }
 
 #[cfg(test)]
@@ -201,31 +200,31 @@ mod tests {
 
     #[test]
     fn an_interruption_is_made_up_for_by_a_comparison_that_began_after_it() {
-        let (mut contact, compare) = (FailureDetector::new(50, 100), Signal::default());
+        let (mut detector, sync_now) = (FailureDetector::new(50, 100), Signal::default());
         let mut after = |change: &dyn Fn(&mut FailureDetector)| {
-            change(&mut contact);
-            contact.has_caught_up()
+            change(&mut detector);
+            detector.has_caught_up()
         };
         assert!(!after(&|_| {}), "this process has only begun");
-        assert!(after(&|contact| contact.compared(Tick(10))));
-        assert!(!after(&|contact| contact.lost(Tick(20))));
-        assert!(!after(&|contact| contact.compared(Tick(15))));
-        assert!(after(&|contact| contact.compared(Tick(25))));
-        assert!(after(&|contact| contact.beat(Tick(30), true, &compare)));
-        assert!(after(&|contact| contact.beat(Tick(129), true, &compare)));
-        assert!(!after(&|contact| contact.beat(Tick(229), true, &compare)), "this process did not run");
-        assert!(compare.raised().now_or_never().is_some());
+        assert!(after(&|detector| detector.compared(Tick(10))));
+        assert!(!after(&|detector| detector.lost(Tick(20))));
+        assert!(!after(&|detector| detector.compared(Tick(15))));
+        assert!(after(&|detector| detector.compared(Tick(25))));
+        assert!(after(&|detector| detector.beat(Tick(30), true, &sync_now)));
+        assert!(after(&|detector| detector.beat(Tick(129), true, &sync_now)));
+        assert!(!after(&|detector| detector.beat(Tick(229), true, &sync_now)), "this process did not run");
+        assert!(sync_now.raised().now_or_never().is_some());
     }
 
     #[test]
     fn a_peer_is_up_from_its_answer_until_it_has_been_silent_for_the_time_out() {
-        let (mut contact, compare) = (FailureDetector::new(50, 100), Signal::default());
-        assert!(!contact.is_up());
-        contact.answered(IncarnationId(1), &compare);
-        assert!(contact.is_up() && compare.raised().now_or_never().is_some());
+        let (mut detector, sync_now) = (FailureDetector::new(50, 100), Signal::default());
+        assert!(!detector.is_up());
+        detector.answered(IncarnationId(1), &sync_now);
+        assert!(detector.is_up() && sync_now.raised().now_or_never().is_some());
         let silent = (1..=8).map(|beat| {
-            contact.beat(Tick(beat * 50), false, &compare);
-            (contact.is_up(), contact.needs_new_connection())
+            detector.beat(Tick(beat * 50), false, &sync_now);
+            (detector.is_up(), detector.needs_new_connection())
         });
         let silent: Vec<_> = silent.collect();
         assert_eq!(
@@ -236,9 +235,9 @@ mod tests {
 
     #[test]
     fn one_of_three_homes_and_two_of_five_must_be_made_up_with() {
-        let lacks = |homes: u64, made_up: u64| {
-            let list = PreferenceList::new((1..=homes).map(NodeId).collect::<Vec<_>>()).expect("distinct");
-            may_lack_writes(NodeId(1), &list, |home| home.0 <= 1 + made_up)
+        let lacks = |replicas: u64, caught_up: u64| {
+            let list = PreferenceList::new((1..=replicas).map(NodeId).collect::<Vec<_>>()).expect("distinct");
+            may_lack_writes(NodeId(1), &list, |replica| replica.0 <= 1 + caught_up)
         };
         assert_eq!([lacks(1, 0), lacks(2, 0), lacks(3, 0), lacks(3, 1)], [false, false, true, false]);
         assert_eq!([lacks(5, 1), lacks(5, 2)], [true, false]);

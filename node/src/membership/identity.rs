@@ -14,7 +14,7 @@ use crate::{Env, Node};
 #[derive(Debug)]
 pub struct Identity {
     check: Mutex<IdentityCheck>,
-    /// Every request reads this, so it needs no lock.
+    /// A copy of the verdict, so that requests need no lock.
     is_accepted: AtomicBool,
     changed: Signal,
 }

@@ -23,7 +23,7 @@ pub struct Peer {
     /// Wakes the hinted handoff to it. The environment raises this when further hints may be durable.
     pub handoff_now: Signal,
     detector: Mutex<FailureDetector>,
-    /// The detector's verdict. Every request reads this, so it needs no lock.
+    /// A copy of the detector's verdict, so that requests need no lock.
     is_up: AtomicBool,
     version: Mutex<ProtocolVersion>,
 }
@@ -125,7 +125,7 @@ impl<E: Env> Node<E> {
         node == self.me() || self.peers.0.load().get(&node).is_some_and(|peer| peer.is_up())
     }
 
-    /// Those of `nodes` that do not.
+    /// Those of `nodes` that take no requests.
     pub fn down(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let peers = self.peers.0.load();
         nodes.into_iter().filter(|id| *id != self.me() && !peers.get(id).is_some_and(|peer| peer.is_up())).collect()

@@ -57,9 +57,9 @@ pub struct Map {
 /// Where a key lives, and what its bucket allows.
 #[derive(Clone, Debug)]
 pub struct Location {
-    /// Its home replicas.
+    /// Its replicas.
     pub homes: PreferenceList,
-    /// What this node is to its partition.
+    /// This node's role in its partition.
     pub partition: PartitionRecord,
     /// Most live versions.
     pub siblings_max: usize,
@@ -74,7 +74,7 @@ pub struct Overrides {
     pub locate: fn(&[u8]) -> StorageKey,
     /// The rules of each part. Its name and replica count stay those of its bucket.
     pub rules: BTreeMap<StoredPart, BucketProperties>,
-    /// All nodes of the run, members or not.
+    /// All simulated nodes, members or not.
     pub nodes: Vec<NodeId>,
     /// Whether a ring places the keys.
     pub has_ring: bool,

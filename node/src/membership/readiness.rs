@@ -33,7 +33,7 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    /// Looks whether a node that serves is ready now.
+    /// Checks whether a node that serves is ready now.
     ///
     /// # Errors
     /// Why it is not.
@@ -43,8 +43,8 @@ impl Readiness {
         peers: impl IntoIterator<Item = (NodeId, FailureDetector)>,
         options: Options,
     ) -> Result<(), NotReady> {
-        let alive = peers.into_iter().filter(|(_, contact)| contact.is_alive());
-        let (using, waiting): (Vec<_>, Vec<_>) = alive.partition(|(_, contact)| contact.is_mutual());
+        let alive = peers.into_iter().filter(|(_, detector)| detector.is_alive());
+        let (using, waiting): (Vec<_>, Vec<_>) = alive.partition(|(_, detector)| detector.is_mutual());
         let waiting = waiting.first().map(|(peer, _)| *peer).filter(|_| !options.has(Defect::ReadyBeforeUsed));
         let verdict = match waiting {
             Some(peer) if !self.is_ready || using.is_empty() => Err(NotReady::NotUsedBy(peer)),
@@ -75,8 +75,8 @@ mod tests {
     use super::*;
     use crate::task::Signal;
 
-    fn check(readiness: &mut Readiness, contacts: [FailureDetector; 2]) -> Result<(), NotReady> {
-        let peers = [NodeId(2), NodeId(3)].into_iter().zip(contacts);
+    fn check(readiness: &mut Readiness, detectors: [FailureDetector; 2]) -> Result<(), NotReady> {
+        let peers = [NodeId(2), NodeId(3)].into_iter().zip(detectors);
         readiness.check((&Layout::default(), NodeId(1)), peers, Options::default())
     }
 

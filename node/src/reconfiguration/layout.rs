@@ -1,14 +1,14 @@
-//! From one layout to the next: agreeing on it, putting it in force, and dropping what lives elsewhere.
+//! Layout changes: a node agrees on the next layout, applies it, and drops the records that live elsewhere.
 //!
 //! **Rules.**
-//! - *Upon a message from a node that acts by a newer layout*: it comes with that layout. [`learn`] it before anything
-//!   else of the message.
-//! - *Upon a newer layout in the register*: have all that are up store it, synced. Then act by it, and tell them.
-//! - *Upon a newer layout*: store it, synced, unless that was done. Put it in force, and wait for those who still act
-//!   by the one before. Then let operations under way go on by it.
-//! - *Upon a part that cannot be read*: have it agreed on that this node begins anew with it.
-//! - *Meanwhile*: whoever is first of the members that are up takes the steps that are due
-//!   ([`Rebalancer::next`](quorate_protocol::membership::rebalance::Rebalancer::next)), by the [`register`]. The last step of a member that leaves is its own.
+//! - *Upon a message from a node with a newer layout*: the message carries that layout. [`learn`] it first.
+//! - *Upon a newer layout in the register*: ask all peers that are up to store it, synced. Then apply and broadcast it.
+//! - *Upon a newer layout*: store it, synced, unless that was done. Switch to it, and wait until no code holds the old
+//!   one. Then move the operations in flight to it.
+//! - *Upon an unreadable part*: propose a layout in which this node wipes and rebuilds it.
+//! - *Periodically*: the first member that is up proposes the rebalancing steps that are due
+//!   ([`Rebalancer::next`](quorate_protocol::membership::rebalance::Rebalancer::next)) to the [`register`]. A leaving
+//!   member proposes its last step itself.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,10 +38,10 @@ use crate::replica::sum;
 use crate::task::{Signal, lock, tell_all, wait};
 use crate::{Env, Node, coordinator};
 
-/// Why a layout could not be put in force.
+/// Why a layout could not be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum LearnError {
-    /// The disk did not take it.
+    /// The disk refused it.
     #[error("it could not be stored: this node {0}")]
     Store(Refusal),
     /// It has too few members.
@@ -52,21 +52,21 @@ pub enum LearnError {
     Replaced,
 }
 
-/// Why another layout did not come about. It may still do so.
+/// Why agreement on a layout failed. The layout may still be chosen.
 #[derive(Debug, thiserror::Error)]
 pub enum AgreeError {
     /// The register could not be read or written.
     #[error("{0}")]
     Failed(Reason),
-    /// It is of another build.
+    /// The register holds a layout that this build cannot decode.
     #[error("the layout that they keep cannot be read")]
     Unreadable(#[from] postcard::Error),
-    /// This node cannot act by it.
+    /// This node cannot apply the layout.
     #[error(transparent)]
     NotLearnt(#[from] LearnError),
 }
 
-/// How far something has come that an operator has asked for.
+/// The progress of an operator's request, for the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// It is about to be done.
@@ -77,20 +77,20 @@ pub enum Stage {
     Unknown,
 }
 
-/// Takes the steps that are due, as long as the node runs.
+/// Proposes the layouts that are due, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
     let mut began = node.now();
-    for turn in 1.. {
+    for round in 1.. {
         node.env.sleep_until(began.after(node.settings.timing.step_every)).await;
         began = node.now();
         if node.serves().is_err() {
             continue;
         }
         let next = match without_damaged(node).await {
-            None => next_step(node, turn).await,
+            None => next_step(node, round).await,
             refilling => refilling,
         };
-        if (next.is_some() || register::is_to_read(&node.layout(), node.me(), turn))
+        if (next.is_some() || register::is_to_read(&node.layout(), node.me(), round))
             && let Err(error) = agree(node, next.as_ref()).await
         {
             tracing::debug!(%error, "the register of layouts could not be read or written");
@@ -102,11 +102,11 @@ pub async fn run(node: &Node<impl Env>) {
     }
 }
 
-/// The layout after all steps of moves that are due, if they are up to this node.
-async fn next_step(node: &Node<impl Env>, turn: u64) -> Option<Layout> {
+/// The layout after all rebalancing steps that are due, if this node is the one to propose them.
+async fn next_step(node: &Node<impl Env>, round: u64) -> Option<Layout> {
     let (layout, is_up) = (node.layout(), |other| node.is_up(other));
     let gone = without(&layout, node.me(), || !node.disk.hint_targets().is_empty(), node.options());
-    if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, turn) {
+    if gone.is_some() || !register::is_to_propose(&layout, node.me(), is_up, round) {
         return gone;
     }
     let ring = Some(node.placement.map()).filter(|map| map.layout.epoch() == layout.epoch())?.ring.clone();
@@ -129,7 +129,7 @@ async fn next_step(node: &Node<impl Env>, turn: u64) -> Option<Layout> {
     next(&|member| reached.contains(&member))
 }
 
-/// The layout in which this node begins anew with what it cannot read, as far as [`Damage`] allows it.
+/// The layout in which this node wipes and rebuilds its unreadable parts, as far as [`Damage`] allows it.
 async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
     let layout = node.layout();
     let mut damaged = layout.parts();
@@ -137,9 +137,9 @@ async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
     if damaged.is_empty() {
         return None;
     }
-    let nothing_is_counted = node.placement.lock().await;
+    let no_tree_builds = node.placement.lock().await;
     damaged.retain(|part| is_unreadable(node, *part));
-    drop(nothing_is_counted);
+    drop(no_tree_builds);
     let is_damaged = |group| layout.parts_of(group).iter().any(|part| damaged.contains(part));
     let mut damage = Damage::new(&layout, node.me(), is_damaged);
     for peer in node.peer_ids() {
@@ -152,11 +152,11 @@ async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
     damage.next()
 }
 
-/// Looks at the register. If this node wants another layout, all are to agree on it. What came of it is in force then.
-/// Returns whether this node has tried to write the register.
+/// Reads the layout register, proposes `next` if given, and applies the chosen layout. Returns whether this node has
+/// tried to write the register.
 ///
 /// # Errors
-/// It may yet come about.
+/// `next` may still be chosen.
 pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool, AgreeError> {
     let key = node.locate(register::BUCKET, register::KEY);
     let deadline = || node.now().after(node.settings.timing.agree_within);
@@ -164,7 +164,7 @@ pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool,
     let mut step = register::step(&node.layout(), &held, next, node.options())?;
     let has_proposed = matches!(step, Step::Write(_));
     if let Step::Write(change) = step {
-        // Nothing could follow a layout that nobody can put in force.
+        // A layout that no node can apply would block all later ones.
         next.map_or(Ok(None), |next| node.placement.map().ring_of(next)).map_err(LearnError::from)?;
         let written = chosen(node, Request::own(key, deadline(), change)).await?;
         step = register::step(&node.layout(), &written, None, node.options())?;
@@ -185,13 +185,13 @@ async fn chosen(node: &Node<impl Env>, request: Request<StorageKey>) -> Result<P
         .map_err(|failure| AgreeError::Failed(failure.reason))
 }
 
-/// An operator wants a change of the layout of `epoch`. Returns when all members that are up know of it.
+/// Makes an operator's change to the layout of `epoch`. Returns when all members that are up know of it.
 ///
-/// `is_at` tells whether a member answers at an address: with a wrong one it is cut off, and those who would have to
-/// agree on the right one may be cut off like it. `audit` writes a line of the audit log.
+/// `is_at` checks that a member answers at an address. A wrong address cuts the member off, and the members that must
+/// agree on a correction may be cut off too. `audit` writes a line of the audit log.
 ///
 /// # Errors
-/// Why it was not made, or is not known to be.
+/// Why the change was not made, or its outcome is unknown.
 pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
     node: &Node<impl Env>,
     (change, epoch): (&LayoutChange, RingEpoch),
@@ -232,7 +232,7 @@ pub async fn change<A: Future<Output = bool>, B: Future<Output = ()>>(
     Ok(())
 }
 
-/// Goes on by a layout that the register has not chosen, because most of its homes may be gone for good.
+/// Applies a layout that the register has not chosen, because most of the register's replicas may be lost.
 async fn recover(node: &Node<impl Env>, layout: Layout) -> Result<(), AgreeError> {
     tracing::warn!(epoch = %layout.epoch(), "an operator has the cluster go on without most copies of some keys");
     learn(node, &Arc::new(layout)).await?;
@@ -242,28 +242,25 @@ async fn recover(node: &Node<impl Env>, layout: Layout) -> Result<(), AgreeError
     Ok(())
 }
 
-/// Tells the layout in force to all members that are up, and waits until they act by it.
+/// Sends the current layout to all members that are up, and waits until they have applied it.
 pub async fn tell(node: &Node<impl Env>) {
     tell_all(node, TaskRequest::Ping).await;
 }
 
-/// Puts a layout in force, if it is a newer one of this cluster. The future must not be dropped while the node runs:
-/// a layout that is half applied stays so. That holds for [`agree`] and [`change`] too, which call this.
+/// Applies a layout, if it is a newer one of this cluster. The future must not be dropped while the node runs: a layout
+/// that is half applied stays so. That holds for [`agree`] and [`change`] too, which call this.
 ///
 /// # Errors
-/// The node goes on by the one that it has, and must not answer whoever acts by the newer one.
+/// The node keeps its layout, and must not answer a peer that uses the newer one.
 pub async fn learn(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), LearnError> {
     if layout.epoch() <= node.epoch() || layout.origin() != node.layout().origin() {
         return Ok(());
     }
-    Box::pin(put_in_force(node, Arc::clone(layout))).await
+    Box::pin(apply(node, Arc::clone(layout))).await
 }
 
-/// The steps of [`learn`]. They must not be given up half way.
-///
-/// # Errors
-/// As there.
-async fn put_in_force(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnError> {
+/// The steps of [`learn`]. They must not be cancelled.
+async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnError> {
     let mut stored = node.placement.lock().await;
     if layout.epoch() <= node.layout().epoch() {
         return Ok(());
@@ -276,8 +273,8 @@ async fn put_in_force(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), 
         store(node, &layout).await.map_err(LearnError::Store)?;
         *stored = layout.epoch();
     }
-    // Somebody may ask for what this node has lost until the layout is in force here.
-    let lost = anew(node, &layout, Role::Refilling);
+    // Requests can reach the damaged parts until the switch, so the node wipes them after it.
+    let lost = parts_to_wipe(node, &layout, Role::Refilling);
     node.switch(&layout, &lost).await;
     if !lost.is_empty() {
         if let Err(refusal) = drop_parts(node, &lost).await {
@@ -287,7 +284,7 @@ async fn put_in_force(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), 
     }
     node.env.observe(Event::LayoutApplied(&layout));
     node.disk.expect_promises(layout.epoch());
-    // Operations may need new members. Peers may count on this node only once no operation goes by an older layout.
+    // Operations may need new members. Peers may rely on this node only once no operation uses an older layout.
     node.identity.update(|check| check.members(layout.others(node.me())));
     node.peers.set(&layout, &node.settings);
     node.env.connect(&node.peers.all());
@@ -299,8 +296,8 @@ async fn put_in_force(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), 
     Ok(())
 }
 
-/// Stores a layout that nobody acts by yet, so that no request has to wait for the disk once somebody does. A node that
-/// has missed the one before learns both in one go, later.
+/// Stores the next layout before any node uses it, so that no request waits for the disk at the switch. A node that has
+/// missed the previous layout catches up later, in one step.
 pub(crate) async fn store_ahead(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Refusal> {
     let mut stored = node.placement.lock().await;
     let known = node.layout();
@@ -322,18 +319,18 @@ fn is_replaced(node: &Node<impl Env>, newer: &Layout) -> bool {
     newer.generation(me) != node.layout().generation(me) && !node.options().has(Defect::ReplacedDirectoryServes)
 }
 
-/// Stores a layout, durably. First it drops what this node comes back to: nobody asks it for that.
+/// Stores a layout, durably. First wipes the parts that this node replicates again; no request reads them yet.
 async fn store(node: &Node<impl Env>, layout: &Arc<Layout>) -> Result<(), Refusal> {
     upgrade::mark(node, layout.version()).await?;
-    drop_parts(node, &anew(node, layout, Role::Home)).await?;
+    drop_parts(node, &parts_to_wipe(node, layout, Role::Home)).await?;
     if !node.options().has(Defect::LayoutNotStored) {
         node.disk.write_layout(layout)?;
     }
     node.disk.sync().await
 }
 
-/// The parts with which this node begins anew by a newer layout, and in which it then has this role.
-fn anew(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<StoredPart> {
+/// The parts that this node must wipe for a newer layout, and in which it then has this role.
+fn parts_to_wipe(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<StoredPart> {
     let (known, me) = (node.layout(), node.me());
     let is_new = |part: &StoredPart| {
         let placed = known.of_part(*part).zip(next.of_part(*part));
@@ -342,13 +339,13 @@ fn anew(node: &Node<impl Env>, next: &Layout, wanted: Role) -> Vec<StoredPart> {
     known.parts().into_iter().filter(is_new).collect()
 }
 
-/// Drops the records of keys that live elsewhere, as long as the node runs: once nobody can need them, or once damage
-/// keeps this node from showing them.
+/// Drops the records of keys that live elsewhere, as long as the node runs: once no peer can need them, or once they
+/// are unreadable.
 pub async fn keep_dropping(node: &Node<impl Env>) {
     let first = node.layout();
     loop {
         {
-            // A layout that makes this node a home once more waits.
+            // The lock delays a layout that makes this node a replica again.
             let _layout_stays = node.placement.lock().await;
             let parts = left_behind(node);
             if let Err(refusal) = drop_parts(node, &parts).await {
@@ -376,7 +373,7 @@ fn left_behind(node: &Node<impl Env>) -> Vec<StoredPart> {
     layout.parts().into_iter().filter(is_left).collect()
 }
 
-/// Nobody else may look at the parts meanwhile.
+/// The caller must keep other tasks from using the parts meanwhile.
 async fn drop_parts(node: &Node<impl Env>, parts: &[StoredPart]) -> Result<(), Refusal> {
     if !parts.is_empty() {
         node.undecided().dropped(parts);

@@ -1,7 +1,7 @@
 //! Reachability: whether the members reach a node at its address, before it becomes a replica.
 //!
-//! A node behind a firewall, or with a mistyped address, still dials the others. It could begin a move to itself, take
-//! the keys, and serve them to nobody. So its own view does not count.
+//! A node behind a firewall, or with a mistyped address, still dials the others. It could begin a move to itself, pull
+//! the keys, and get no requests for them. So its own view does not count.
 //!
 //! **Rules.**
 //! - *Before a move begins*: ask each replica that is up which members it reaches over connections that it has dialled.

@@ -1,6 +1,7 @@
-//! Delivering hints. When one is sent and when it is removed is in [`quorate_anti_entropy::handoff`].
+//! Hinted handoff: the task that delivers hints. [`quorate_anti_entropy::handoff`] decides when to send and remove one.
 //!
-//! *Upon a newer layout, and now and then*: a hint whose target is no home of its key any more goes to its [`new_hint_targets`].
+//! *Upon a newer layout, and periodically*: a hint whose target no longer replicates its key goes to its
+//! [`new_hint_targets`].
 
 use std::collections::VecDeque;
 
@@ -19,7 +20,7 @@ use crate::{Env, Node, replica};
 
 /// Bytes after which a message of hints is closed. The hint that reaches it still belongs to it.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
-/// How often all hints are looked through, in microseconds.
+/// How often the node checks the targets of all hints, in microseconds.
 const READDRESS_EVERY: u64 = 60_000_000;
 /// Hints read at a time for that.
 const PAGE: usize = 64;
@@ -58,7 +59,7 @@ struct Delivery {
 }
 
 impl Delivery {
-    /// Tells the machine something, and all that follows from it.
+    /// Gives the state machine an input, and carries out its effects until none is left.
     async fn step(&mut self, node: &Node<impl Env>, input: HandoffInput) {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
@@ -110,7 +111,7 @@ impl Delivery {
     }
 }
 
-/// Looks after hints for nodes that are no homes of their keys any more, as long as the node runs.
+/// Readdresses hints whose targets no longer replicate their keys, as long as the node runs.
 pub async fn keep_readdressing(node: &Node<impl Env>) {
     loop {
         let mut pause = READDRESS_EVERY;
@@ -124,10 +125,10 @@ pub async fn keep_readdressing(node: &Node<impl Env>) {
     }
 }
 
-/// Gives the hints for a node to their heirs, as far as it is no home of their keys.
+/// Readdresses the hints for `target` whose keys it no longer replicates.
 ///
 /// # Errors
-/// The rest stays.
+/// The remaining hints keep their target.
 pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refusal> {
     let mut after = 0;
     loop {
@@ -137,7 +138,7 @@ pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refu
         for (seq, found) in page {
             let layout = node.layout();
             let Found::Hint(hint) = found else {
-                // No delivery will come across it.
+                // A former member has no delivery task that would remove it.
                 if layout.is_former_member(target) {
                     node.disk.remove_hint(target, seq)?;
                 }
@@ -148,8 +149,8 @@ pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refu
             let Some(new_hint_targets) = new_hint_targets(placed, target, hint.only_copy && !is_purged) else {
                 continue;
             };
-            new_hint_targets.iter().try_for_each(|heir| hand_to(node, *heir, &hint))?;
-            // Writes become durable in their order: no crash keeps this one without those for the heirs.
+            new_hint_targets.iter().try_for_each(|new_target| hand_to(node, *new_target, &hint))?;
+            // Writes become durable in order, so no crash keeps the removal and loses the new hints.
             node.disk.remove_hint(target, seq)?;
         }
         node.disk.sync().await?;
@@ -157,9 +158,9 @@ pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refu
     }
 }
 
-fn hand_to(node: &Node<impl Env>, heir: NodeId, hint: &Hint) -> Result<(), Refusal> {
-    if heir != node.me() {
-        return node.disk.write_hint(heir, hint).map(drop);
+fn hand_to(node: &Node<impl Env>, new_target: NodeId, hint: &Hint) -> Result<(), Refusal> {
+    if new_target != node.me() {
+        return node.disk.write_hint(new_target, hint).map(drop);
     }
     let request = ReplicaRequest::Replicate { strict: None, delta: hint.delta.clone() };
     match replica::serve(node, &node.locate(hint.bucket, &hint.key), &request, true).reply {

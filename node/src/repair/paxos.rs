@@ -1,4 +1,4 @@
-//! Finishing what dead coordinators left undecided. Which keys, and when, is in [`crate::replica::undecided`].
+//! Paxos repair: finishes what dead coordinators left undecided. [`crate::replica::undecided`] has the schedule.
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -15,7 +15,7 @@ use crate::task::{AT_ONCE_MAX, Signal};
 use crate::transaction::recovery;
 use crate::{Env, Node, coordinator};
 
-/// How often to look, in microseconds.
+/// How often to check for keys that are due, in microseconds.
 const EVERY: u64 = 500_000;
 /// Undecided keys that are noted in one go.
 const PAGE: PageLimit = PageLimit { count: 256, bytes: 1 << 20 };
@@ -64,7 +64,7 @@ pub async fn finish_due(node: &Node<impl Env>, now: Tick) {
     stream::iter(due).for_each_concurrent(AT_ONCE_MAX, finish_one).await;
 }
 
-/// A read decides the key, and waits for a transaction that is to change it. Other votes are left to settle.
+/// A read decides the key, and waits for a transaction that writes it. Recovery then resolves the remaining votes.
 async fn finish(node: &Node<impl Env>, key: StorageKey) -> Result<(), Failure> {
     let deadline = || node.now().after(FINISH_MICROS);
     let votes =
@@ -87,7 +87,7 @@ pub async fn find(node: &Node<impl Env>, part: StoredPart) -> Result<(), Refusal
         let pick = move |key: &[u8], record| is_undecided(&record).then(|| (Bytes::copy_from_slice(key), key.len()));
         let mut page = crate::task::walk(node, from.clone(), pick).await?;
         for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
-            // That it was chosen may be known in memory only.
+            // Only the volatile state may say that the state was chosen.
             if is_undecided(&node.disk.with_record(&key, |records, store| records.latest(store, &key))?) {
                 node.undecided().note(&key, Left::Waiting, node.now());
             }

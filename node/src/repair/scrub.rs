@@ -1,11 +1,10 @@
-//! Reading everything again, so that a damaged file is found while other replicas are whole.
+//! Scrub: reads all data again, to find a damaged file while the other replicas are intact.
 //!
-//! *Once a week, and when an operator asks*: forget the blocks that memory holds, and count all records anew, a
-//! partition at a time. That reads their table files. Then try whether the store would open again. Whoever meets a
-//! damaged file notes it.
+//! *Once a week, and when an operator asks*: clear the block cache and rebuild the Merkle trees, a partition at a time.
+//! That reads the table files. Then check that the store would open again. The disk notes each damaged file it meets.
 //!
-//! *Upon a damaged file*: write anew each part that it concerns and that can still be read. Only the others have to
-//! come from other nodes. The store itself replaces a file of what the node knows of itself.
+//! *Upon a damaged file*: rewrite each affected part that is still readable. Only the other parts must come from peers.
+//! The store itself replaces a file of node metadata.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,32 +16,32 @@ use crate::env::Disk;
 use crate::task::{Signal, rest, wait};
 use crate::{Env, Node, replica};
 
-/// How often everything is read unless somebody asks, in microseconds. A start does so, too.
+/// The interval between scrubs, in microseconds. A start reads all records too.
 const EVERY: u64 = 7 * 24 * 60 * 60 * 1_000_000;
 
-/// How often to look whether a damaged file was found, in microseconds.
-const MEND_EVERY: u64 = 250_000;
+/// How often to check whether a damaged file was found, in microseconds.
+const REPAIR_EVERY: u64 = 250_000;
 
 /// Pause after a check that could not be made, in microseconds. The scrub has not ended until it is made.
 const RETRY_AFTER: u64 = 5_000_000;
 
-/// When this node reads everything.
+/// The trigger and the progress of the scrub.
 #[derive(Debug, Default)]
 pub struct Scrub {
-    /// Has it begin at once.
+    /// Starts a scrub at once.
     pub now: Signal,
     /// [`Scrub::began`] plus one, or 0.
     began: AtomicU64,
 }
 
 impl Scrub {
-    /// When it began to, the last time that it came to the end.
+    /// When the last completed scrub began.
     pub fn began(&self) -> Option<Tick> {
         self.began.load(Ordering::Relaxed).checked_sub(1).map(Tick)
     }
 }
 
-/// Reads everything now and then, as long as the node runs.
+/// Scrubs periodically, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
     let scrub = &node.scrub;
     loop {
@@ -61,11 +60,11 @@ pub async fn run(node: &Node<impl Env>) {
     }
 }
 
-/// Keeps what can still be read of damaged files, and removes them once nothing needs them, as long as the node runs.
-/// What cannot be read is left without a sum, and the node has it refilled.
+/// Rewrites the readable parts of damaged files, and removes the files once no part needs them, as long as the node
+/// runs. An unreadable part is left without a Merkle hash, and the node has it refilled.
 pub async fn mend(node: &Node<impl Env>) {
     loop {
-        node.env.sleep_until(node.now().after(MEND_EVERY)).await;
+        node.env.sleep_until(node.now().after(REPAIR_EVERY)).await;
         if node.disk.has_damage()
             && let Err(refusal) = rewrite_readable(node).await
         {

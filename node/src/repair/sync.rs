@@ -1,9 +1,7 @@
-//! Comparing with peers what this node holds, and taking what it lacks. What counts as taken is in
-//! [`crate::repair::sync::scope`].
+//! Anti-entropy sync: a node compares Merkle trees with its peers, and pulls what it lacks. [`scope`] has the rules.
 //!
-//! *Upon start*: count what there is, a partition at a time. *From then on*: compare with one peer after the other, all
-//! of them once in an interval, and then remove the records of deleted keys. While there are clients, both nodes rest
-//! several times as long as they work.
+//! *Upon start*: build the trees, a partition at a time. *Once per interval*: sync with one peer after the other, then
+//! purge tombstones. Under client load, both nodes pause several times as long as they work.
 
 pub mod scope;
 
@@ -27,26 +25,26 @@ use super::tombstones;
 use super::tombstones::Purger;
 use crate::env::{Disk, Event, Page, PageLimit, Walk};
 use crate::message::{Calls, KeysRequest, ReplicaCall, Taken, TaskRequest, TaskResponse};
-use crate::repair::sync::scope::{Compared, Comparison, Fetched, Scope, offered};
+use crate::repair::sync::scope::{Fetched, Scope, SyncOutcome, SyncSession, offered};
 use crate::replica::sum;
 use crate::replica::write_queue::WriteSeq;
 use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, rest, tell_all, wait, walk};
 use crate::{Env, Node, replica};
 
-/// When to compare again if something was left out, in microseconds: what is undecided is finished by then.
+/// When to repeat an incomplete sync, in microseconds. Paxos repair has finished undecided keys by then.
 pub(crate) const AGAIN: u64 = 5_000_000;
 /// Records asked for in one message, and bytes after which none is added: both nodes hold all of them in memory.
 const BATCH_MAX: usize = 64;
 const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// Most messages for the versions of one key. Each carries as much as one coordinator lets a key hold.
 const VERSION_PAGES_MAX: usize = 32;
-/// How long to count before a rest, in microseconds: most partitions take far less.
-const COUNT_FOR: u64 = 10_000;
+/// How long to build trees before a pause, in microseconds. Most partitions take far less.
+const BUILD_FOR: u64 = 10_000;
 /// Keys of one page. It is read and decoded in one go, so a larger one would be felt as latency.
 const PAGE: PageLimit = PageLimit { count: 512, bytes: 256 << 10 };
 const PAGE_WITH_VERSIONS: PageLimit = PageLimit { count: 128, ..PAGE };
 
-/// Compares and purges, as long as the node runs.
+/// Syncs and purges, as long as the node runs.
 pub async fn run(node: &Node<impl Env>) {
     let (timing, mut purger, mut all_due) = (node.settings.timing, Purger::new(node), node.now());
     let mut again = AGAIN;
@@ -74,23 +72,23 @@ pub async fn run(node: &Node<impl Env>) {
     }
 }
 
-/// Whether something waits until this node has compared with a peer: keys that move, or blind writes.
+/// Whether rebalancing or blind writes wait for a sync with this peer.
 fn is_awaited(node: &Node<impl Env>, peer: NodeId) -> bool {
     !node.peers.has_caught_up_with(peer) || lock(&node.rebalancer).wait_for(&node.layout(), node.me(), peer)
 }
 
-/// Whether nothing moves that this node holds or is to hold.
+/// Whether no group that this node holds, or will hold, is being rebalanced.
 fn is_settled(node: &Node<impl Env>) -> bool {
     node.layout().iter().all(|(_, placed)| placed.is_settled() || role(placed, node.me()) == Role::Stranger)
 }
 
-/// Counts all that was not counted yet.
+/// Builds all missing Merkle trees.
 pub async fn count_all(node: &Node<impl Env>) {
     let mut began = node.now();
     for part in node.layout().parts() {
         if sum(node, part).is_none() {
             count(node, part).await;
-            if node.now().since(began) >= COUNT_FOR {
+            if node.now().since(began) >= BUILD_FOR {
                 rest(node, node.now().since(began)).await;
                 began = node.now();
             }
@@ -99,25 +97,25 @@ pub async fn count_all(node: &Node<impl Env>) {
     node.is_counted.store(true, Ordering::Relaxed);
 }
 
-/// Reads and counts one part. Nothing is dropped meanwhile.
+/// Builds the Merkle tree of one part. The node drops no part meanwhile.
 pub async fn count(node: &Node<impl Env>, part: StoredPart) {
     let _layout_stays = node.placement.lock().await;
     node.disk.build_tree(part).await;
 }
 
-/// Whether a damaged file concerns a part, and counting it has failed. For a moment also while it is counted.
+/// Whether a part is in a damaged file, and building its tree has failed. Also true while that tree is being built.
 pub(crate) fn is_unreadable(node: &Node<impl Env>, part: StoredPart) -> bool {
     node.disk.is_part_damaged(part) && node.is_counted.load(Ordering::Relaxed) && sum(node, part).is_none()
 }
 
-/// The groups of which this node cannot read something.
+/// The groups that have an unreadable part.
 pub fn unreadable(node: &Node<impl Env>) -> Vec<Group> {
     let layout = node.layout();
     let is_unreadable = |part: &StoredPart| is_unreadable(node, *part);
     layout.iter().map(|(group, _)| group).filter(|group| layout.parts_of(*group).iter().any(is_unreadable)).collect()
 }
 
-/// Takes from one peer what this node lacks. False if it may still lack something.
+/// Pulls from one peer what this node lacks. False if it may still lack something.
 pub async fn with(node: &Node<impl Env>, peer: NodeId) -> bool {
     let pulled = pull(node, peer).await;
     pulled.inspect_err(|error| tracing::debug!(%peer, %error, "what the peer holds was not compared")).unwrap_or(false)
@@ -127,36 +125,36 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
     node.serves()?;
     // The peer learns this layout before it answers. From then on neither acts by an earlier one.
     let (began, epoch) = (node.now(), node.epoch());
-    let (comparison, mut next) = Comparison::begin(Scope::new(node.layout(), node.me(), peer), node.options());
-    if comparison.needs_purged() {
-        tombstones::take_remembered(node, peer).await?;
+    let (session, mut next) = SyncSession::begin(Scope::new(node.layout(), node.me(), peer), node.options());
+    if session.needs_purged() {
+        tombstones::pull_purged(node, peer).await?;
     }
-    let mut taker = Taker { node, peer, comparison, written: None };
+    let mut puller = Puller { node, peer, session, written: None };
     loop {
         next = match next {
             Ask::Sums(parts) => {
                 let theirs = ask_sums(node, peer, parts).await?;
-                node.disk.with_trees(|trees| taker.comparison.after_sums(&theirs, trees))
+                node.disk.with_trees(|trees| puller.session.after_sums(&theirs, trees))
             }
             Ask::Keys(leaves) => {
                 let part = (leaves.bucket, leaves.partition);
-                let taken = taker.take_leaves(leaves).await;
-                taker.pass_over_damage(part, taken)?;
-                taker.comparison.after_keys()
+                let taken = puller.pull_leaves(leaves).await;
+                puller.skip_damaged(part, taken)?;
+                puller.session.after_keys()
             }
             Ask::Nothing => break,
         }
     }
     let layout = node.layout();
     let is_taken = |group| lock(&node.rebalancer).has_taken(&layout, group, (node.me(), peer));
-    let filling: Vec<Group> = taker.comparison.filling().filter(|group| !is_taken(*group)).collect();
+    let filling: Vec<Group> = puller.session.filling().filter(|group| !is_taken(*group)).collect();
     for part in filling.into_iter().flat_map(|group| layout.parts_of(group)) {
-        let taken = taker.take_chosen(part).await;
-        taker.pass_over_damage(part, taken)?;
+        let taken = puller.pull_chosen(part).await;
+        puller.skip_damaged(part, taken)?;
     }
-    let Compared { is_whole, complete, taken, to_clean, needs_sync } = taker.comparison.end();
+    let SyncOutcome { is_whole, complete, taken, to_clean, needs_sync } = puller.session.end();
     // Reads show only what is durable.
-    if let Some(written) = taker.written.filter(|_| needs_sync) {
+    if let Some(written) = puller.written.filter(|_| needs_sync) {
         node.disk.durable(written).await?;
     }
     node.env.observe(Event::Synced(peer, &complete, began));
@@ -173,7 +171,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
         let taken = Taken { from: peer, groups: taken, epoch };
         node.env.observe(Event::Taken(peer));
         note_taken(node, node.me(), &taken);
-        // Whoever does not hear it hears the next one.
+        // A peer that misses this report gets the next one.
         tell_all(node, TaskRequest::Taken(taken)).await;
     }
     Ok(is_whole)
@@ -188,18 +186,18 @@ pub(crate) async fn ask_sums(
     Ok(sums)
 }
 
-/// Takes records from one peer.
-struct Taker<'a, E: Env> {
+/// Pulls records from one peer.
+struct Puller<'a, E: Env> {
     node: &'a Node<E>,
     peer: NodeId,
-    comparison: Comparison,
-    /// The last write of a record that was taken.
+    session: SyncSession,
+    /// The last write of a pulled record.
     written: Option<WriteSeq>,
 }
 
-impl<E: Env> Taker<'_, E> {
-    /// Takes what differs in some leaves.
-    async fn take_leaves(&mut self, leaves: Leaves) -> Result<(), Interrupted> {
+impl<E: Env> Puller<'_, E> {
+    /// Pulls the records that differ in some leaves.
+    async fn pull_leaves(&mut self, leaves: Leaves) -> Result<(), Interrupted> {
         let (node, part) = (self.node, (leaves.bucket, leaves.partition));
         let empty = node.disk.with_trees(|trees| {
             leaves.leaves.iter().filter(|leaf| trees.sum(Part::leaf(part.0, part.1, **leaf), &[]) == Some(0)).count()
@@ -215,7 +213,7 @@ impl<E: Env> Taker<'_, E> {
             for (listed, versions) in page.entries {
                 throttle.next(node).await;
                 match versions {
-                    Some(siblings) => self.take(part, &listed, ReplicaReply::State { siblings }, asked)?,
+                    Some(siblings) => self.store(part, &listed, ReplicaReply::State { siblings }, asked)?,
                     None => left.extend(self.if_differs(part, listed)),
                 }
             }
@@ -228,8 +226,8 @@ impl<E: Env> Taker<'_, E> {
         }
     }
 
-    /// Takes the versions of the keys that are undecided here.
-    async fn take_chosen(&mut self, part: StoredPart) -> Result<(), Interrupted> {
+    /// Pulls the versions of the keys that are undecided here.
+    async fn pull_chosen(&mut self, part: StoredPart) -> Result<(), Interrupted> {
         let node = self.node;
         if node.disk.with_trees(|trees| trees.counts(part.0, part.1).undecided) == 0 {
             return Ok(());
@@ -254,16 +252,16 @@ impl<E: Env> Taker<'_, E> {
         }
     }
 
-    /// Damage in one part, here or at the peer, does not keep the others from being compared.
-    fn pass_over_damage(&mut self, part: StoredPart, taken: Result<(), Interrupted>) -> Result<(), Interrupted> {
+    /// Skips a part that is damaged here or at the peer, so that the other parts are still synced.
+    fn skip_damaged(&mut self, part: StoredPart, taken: Result<(), Interrupted>) -> Result<(), Interrupted> {
         let Err(Interrupted::Refused(Refusal::Damaged) | Interrupted::RefusedHere(Refusal::Damaged)) = taken else {
             return taken;
         };
-        self.comparison.leave_out(part);
+        self.session.leave_out(part);
         Ok(())
     }
 
-    /// Lets the disk catch up. Returns what this node is to the part then.
+    /// Waits until the pulled records are durable. Returns this node's role in the part after that.
     async fn before_asking(&mut self, part: StoredPart) -> Result<PartitionRecord, Refusal> {
         if let Some(written) = self.written.take() {
             self.node.disk.durable(written).await?;
@@ -274,11 +272,11 @@ impl<E: Env> Taker<'_, E> {
     /// A key of the peer, unless its record is the same here.
     fn if_differs(&mut self, (bucket, partition): StoredPart, listed: Listed) -> Option<Listed> {
         let key = StorageKey::new(partition, bucket, &listed.key);
-        let ours = latest(self.node, &key).inspect_err(|_unreadable| self.comparison.leave_out(key.part())).ok()?;
+        let ours = latest(self.node, &key).inspect_err(|_unreadable| self.session.leave_out(key.part())).ok()?;
         (print(&listed.key, &ours) != listed.print).then_some(listed)
     }
 
-    /// Takes the records of the next keys. What must be asked for again goes back into `left`.
+    /// Pulls the next batch of records. Keys that need another request go back into `left`.
     async fn fetch(&mut self, part: StoredPart, left: &mut VecDeque<Listed>) -> Result<(), Interrupted> {
         const DID_NOT_FIT: ReplicaReply = ReplicaReply::Refused(Refusal::Overloaded);
         let asked = self.before_asking(part).await?;
@@ -311,7 +309,7 @@ impl<E: Env> Taker<'_, E> {
             if reply == DID_NOT_FIT {
                 left.push_back(listed);
             } else {
-                self.take(part, &listed, reply, asked)?;
+                self.store(part, &listed, reply, asked)?;
                 left.extend(listed.rest().and_then(|rest| self.if_differs(part, rest)));
             }
         }
@@ -323,9 +321,9 @@ impl<E: Env> Taker<'_, E> {
     async fn fetch_in_pages(&self, bucket: BucketId, listed: &Listed) -> Result<Option<Siblings>, Interrupted> {
         let (mut first, mut live) = (None, Vec::new());
         for _ in 0..VERSION_PAGES_MAX {
-            let question =
+            let request =
                 TaskRequest::Versions(bucket, listed.key.clone(), u32::try_from(live.len()).unwrap_or(u32::MAX));
-            let TaskResponse::Versions(rest, count, page) = ask(self.node, self.peer, question).await? else {
+            let TaskResponse::Versions(rest, count, page) = ask(self.node, self.peer, request).await? else {
                 return Err(WRONG_ANSWER);
             };
             // Under one context versions can only become fewer.
@@ -340,8 +338,8 @@ impl<E: Env> Taker<'_, E> {
         Ok(None)
     }
 
-    /// Takes what the peer has shown of a key. `asked` is what this node was to its part when it asked.
-    fn take(
+    /// Stores the peer's record of a key. `asked` is this node's role in the part at the time of the request.
+    fn store(
         &mut self,
         part @ (bucket, partition): StoredPart,
         listed: &Listed,
@@ -352,7 +350,7 @@ impl<E: Env> Taker<'_, E> {
         let accepted = if listed.has_paxos_state { latest(node, &key)?.paxos.accepted_at() } else { Ballot::ZERO };
         let _layout_stays = node.placement.map();
         let fetched = Fetched { reply, accepted, asked, now: node.partition(part).ok_or(Refusal::Stranger)? };
-        let Some(request) = self.comparison.take(&key, fetched) else { return Ok(()) };
+        let Some(request) = self.session.take(&key, fetched) else { return Ok(()) };
         node.env.observe(Event::Mark(Mark::Pulled));
         let served = replica::serve(node, &node.locate(bucket, &listed.key), &request, true);
         if let ReplicaReply::Refused(refusal) = served.reply {
@@ -371,7 +369,7 @@ fn latest(node: &Node<impl Env>, key: &StorageKey) -> Result<KeyRecord, Refusal>
     node.disk.with_record(key, |records, store| records.latest(store, key))
 }
 
-/// The sums that a peer asks for.
+/// The Merkle hashes that a peer asks for.
 pub(crate) fn sums(node: &Node<impl Env>, peer: NodeId, parts: &[Part]) -> Result<Vec<Option<u64>>, Refusal> {
     node.serves()?;
     let scope = Scope::new(node.layout(), peer, node.me());
@@ -389,7 +387,7 @@ pub(crate) async fn keys(
     }
     let part = (leaves.bucket, leaves.partition);
     let role = node.partition(part).ok_or(Refusal::UnknownBucket)?.role;
-    // Only what is durable is listed, and the sums have counted all that was written.
+    // A walk lists only durable records, but the hashes include pending writes.
     node.disk.sync().await?;
     let with_versions = with_versions && matches!(role, Role::Home | Role::Leaving);
     let limit = if with_versions { PAGE_WITH_VERSIONS } else { PAGE };
@@ -402,7 +400,7 @@ pub(crate) async fn keys(
     };
     let page = walk(node, Walk { after, leaves: Some(leaves.leaves), ..Walk::over(part, limit) }, pick).await;
     if page == Err(Refusal::Damaged) {
-        // This fails too, and leaves the part without a sum: nobody takes it for whole any more.
+        // This fails too, and leaves the part without a hash, so that no node considers it intact.
         count(node, part).await;
     }
     page
@@ -433,8 +431,8 @@ pub(crate) async fn versions(
     Ok(TaskResponse::Versions(siblings.without_versions(), siblings.live_count() as u64, page))
 }
 
-/// A node, perhaps this one, says what it has taken.
+/// Notes that a node, perhaps this one, has pulled some groups completely.
 pub(crate) fn note_taken(node: &Node<impl Env>, by: NodeId, Taken { from, groups, epoch }: &Taken) {
-    let (layout, mut moves) = (node.layout(), lock(&node.rebalancer));
-    groups.iter().for_each(|group| moves.taken(&layout, *group, *epoch, (by, *from), node.options()));
+    let (layout, mut rebalancer) = (node.layout(), lock(&node.rebalancer));
+    groups.iter().for_each(|group| rebalancer.taken(&layout, *group, *epoch, (by, *from), node.options()));
 }

@@ -1,4 +1,4 @@
-//! Removing the records of deleted keys, a page at a time. Why that is safe is in [`quorate_anti_entropy::tombstones`].
+//! Tombstone garbage collection, a page at a time. [`quorate_anti_entropy::tombstones`] says why it is safe.
 
 use std::sync::Arc;
 
@@ -26,31 +26,31 @@ use crate::{Env, Node, coordinator};
 
 /// Keys that are asked about in one message.
 const PAGE: PageLimit = PageLimit { count: RETIRED_MAX, bytes: 1 << 20 };
-/// After how many intervals expired values are looked for again: where any value expires, all are read for it.
+/// Intervals between two searches for expired values. A search reads every part in which any value expires.
 const EXPIRED_SELDOM: u64 = 10;
-/// Removed records after which their space is to come back; and the same if no deleted key is left.
+/// Removed records after which the node reclaims their space. The second limit applies if no tombstone is left.
 const RECLAIM_AFTER: u64 = 10_000;
 const RECLAIM_LAST: u64 = 1_000;
 
 /// What is kept from one round of purging to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Purger {
-    /// No chain is ended before.
+    /// The node ends no Paxos register before this tick.
     ends_from: Tick,
     expired_due: Tick,
     /// The first part that the last round had no time for, and whether it looked for expired values.
     left: Option<(usize, bool)>,
-    /// Records removed since their space came back last.
+    /// Records removed since space was last reclaimed.
     removed: u64,
 }
 
 impl Purger {
-    /// Of a process that starts now.
+    /// The purger of a process that starts now.
     pub(crate) fn new(node: &Node<impl Env>) -> Self {
         Self { ends_from: node.now().after(node.settings.timing.end_registers_after), ..Self::default() }
     }
 
-    /// One round. What is left one interval after it `began` is for the next one, which begins there.
+    /// Runs one round. It starts no part after one sync interval; the next round continues there.
     pub(crate) async fn purge(&mut self, node: &Node<impl Env>, began: Tick) {
         let every = node.settings.timing.compare_every;
         let until = node.now().after(every);
@@ -58,16 +58,16 @@ impl Purger {
         if with_expired {
             self.expired_due = began.after(every.saturating_mul(EXPIRED_SELDOM));
         }
-        for (place, part) in node.layout().parts().into_iter().enumerate().skip(first) {
+        for (index, part) in node.layout().parts().into_iter().enumerate().skip(first) {
             let counts = node.disk.with_trees(|trees| trees.counts(part.0, part.1));
             let is_worth_it = counts.deleted > 0 || (with_expired && counts.expiring > 0);
             if is_worth_it && node.now() >= until {
-                self.left = Some((place, with_expired));
+                self.left = Some((index, with_expired));
                 break;
             }
             if is_worth_it && let Err(error) = self.purge_part(node, part).await {
                 tracing::debug!(%error, "records of deleted keys stay for now");
-                // Anything else would stop the next part too.
+                // Any other error would stop the next part too.
                 if !matches!(error, Interrupted::RefusedHere(Refusal::Damaged)) {
                     break;
                 }
@@ -93,7 +93,7 @@ impl Purger {
             let page = crate::task::walk(node, walk.clone(), gone).await?;
             walk.after = page.entries.last().map(|gone| Bytes::copy_from_slice(gone.key.key()));
             if node.now() >= self.ends_from && ends_registers(&placed.homes, &node.down(&placed.homes), node.me()) {
-                end_chains(node, &page.entries).await;
+                end_registers(node, &page.entries).await;
             }
             let keys = seen_by_all(node, part.0, &placed.homes, page.entries).await?;
             let began = node.now();
@@ -120,7 +120,7 @@ struct Gone {
     key: StorageKey,
     /// See [`to_end`].
     end_before_ms: Option<u64>,
-    /// All that was ever written to it, if no chain goes on.
+    /// The context of its tombstone. None while its Paxos register has not ended.
     deleted: Option<Context>,
 }
 
@@ -139,14 +139,14 @@ fn purgeable(node: &Node<impl Env>, part: StoredPart) -> Option<Placed> {
     node.layout().of_part(part).filter(|placed| may_purge(placed, node.me())).cloned()
 }
 
-/// While a home is away, a key can be purged only if it was purged elsewhere. Then some other home differs.
-async fn can_succeed(node: &Node<impl Env>, part: StoredPart, homes: &PreferenceList) -> Result<bool, Interrupted> {
-    if homes.iter().all(|home| node.is_up(home)) {
+/// While a replica is down, a key can be purged only if another replica has purged it. Their hashes then differ.
+async fn can_succeed(node: &Node<impl Env>, part: StoredPart, replicas: &PreferenceList) -> Result<bool, Interrupted> {
+    if replicas.iter().all(|replica| node.is_up(replica)) {
         return Ok(true);
     }
-    for home in homes.as_slice().iter().copied() {
-        if home != node.me() && node.is_up(home) {
-            match ask_sums(node, home, vec![Part::whole(part.0, part.1)]).await {
+    for replica in replicas.as_slice().iter().copied() {
+        if replica != node.me() && node.is_up(replica) {
+            match ask_sums(node, replica, vec![Part::whole(part.0, part.1)]).await {
                 Ok(theirs) if theirs != [sum(node, part)] => return Ok(true),
                 Ok(_) | Err(Interrupted::Refused(_)) => {}
                 Err(error) => return Err(error),
@@ -156,8 +156,8 @@ async fn can_succeed(node: &Node<impl Env>, part: StoredPart, homes: &Preference
     Ok(false)
 }
 
-/// Ends the chains that can end now. One that does not is looked at again later.
-async fn end_chains(node: &Node<impl Env>, keys: &[Gone]) {
+/// Ends the Paxos registers that can end now. A later round retries those that fail.
+async fn end_registers(node: &Node<impl Env>, keys: &[Gone]) {
     let ends: Vec<_> = keys.iter().filter_map(|gone| Some((gone.key.clone(), gone.end_before_ms?))).collect();
     let end = |(key, before_ms)| async move {
         let _ = coordinator::run_own(node, Request::end(key, node.now().after(FINISH_MICROS), before_ms)).await;
@@ -165,45 +165,45 @@ async fn end_chains(node: &Node<impl Env>, keys: &[Gone]) {
     stream::iter(ends).for_each_concurrent(AT_ONCE_MAX, end).await;
 }
 
-/// Those of the keys that all home replicas have seen deleted.
+/// The keys whose tombstones all replicas have seen.
 async fn seen_by_all(
     node: &Node<impl Env>,
     bucket: BucketId,
-    homes: &PreferenceList,
+    replicas: &PreferenceList,
     keys: Vec<Gone>,
 ) -> Result<Vec<(StorageKey, Purge)>, Interrupted> {
-    let begin = |gone: Gone| Some((gone.key, Purging::begin(gone.deleted?, homes, node.me(), node.options())));
+    let begin = |gone: Gone| Some((gone.key, Purging::begin(gone.deleted?, replicas, node.me(), node.options())));
     let mut purging: Vec<(StorageKey, Purging)> = keys.into_iter().filter_map(begin).collect();
-    for home in homes.as_slice().repeat(Purging::ROUNDS) {
-        let open: Vec<_> = purging.iter_mut().filter(|(_, purging)| purging.missing().contains(&home)).collect();
-        if open.is_empty() || !node.is_up(home) {
+    for replica in replicas.as_slice().repeat(Purging::ROUNDS) {
+        let open: Vec<_> = purging.iter_mut().filter(|(_, purging)| purging.missing().contains(&replica)).collect();
+        if open.is_empty() || !node.is_up(replica) {
             continue;
         }
         let keys: Vec<_> =
             open.iter().map(|(key, purging)| (Bytes::copy_from_slice(key.key()), purging.deleted().clone())).collect();
-        let answer = if home == node.me() {
+        let answer = if replica == node.me() {
             TaskResponse::Retire(retire(node, bucket, &keys).await?)
         } else {
-            match ask(node, home, TaskRequest::Retire(bucket, keys)).await {
-                // Another home may have purged the keys already, which is enough.
+            match ask(node, replica, TaskRequest::Retire(bucket, keys)).await {
+                // Another replica may have purged the keys already, which is enough.
                 Err(Interrupted::Refused(_)) => continue,
                 answer => answer?,
             }
         };
         let TaskResponse::Retire(answers) = answer else { return Err(WRONG_ANSWER) };
-        open.into_iter().zip(answers).for_each(|((_, purging), answer)| purging.hear(home, answer));
+        open.into_iter().zip(answers).for_each(|((_, purging), answer)| purging.hear(replica, answer));
     }
     purging.retain(|(_, purging)| purging.is_seen_by_all());
     Ok(purging.into_iter().map(|(key, purging)| (key, purging.into_purge())).collect())
 }
 
-/// Removes the records of keys that all home replicas have seen deleted. Tells `done` of each, and whether its record
-/// is gone: it stays if the key was written anew.
+/// Removes tombstones that all replicas have seen. Calls `done` for each key, with whether its record is gone: it stays
+/// if the key was written again.
 ///
 /// # Errors
 /// Some may be gone.
 pub fn remove(
-    storage: &impl Disk,
+    disk: &impl Disk,
     keys: &[(StorageKey, Purge)],
     now_ms: u64,
     options: Options,
@@ -214,21 +214,21 @@ pub fn remove(
     }
     let mut past = Past::default();
     for (key, _) in keys {
-        past = past.and(storage.with_record(key, |records, store| records.past(store, key, options))?);
+        past = past.and(disk.with_record(key, |records, store| records.past(store, key, options))?);
     }
-    // This is written before any record goes, so no crash keeps the removal without it.
-    storage.change_purged(|purged| {
+    // The summary is written first, so no crash keeps a removal without it.
+    disk.change_purged(|purged| {
         purged.add_past(past);
         purged.add(keys.iter().map(|(_, purge)| purge))
     })?;
     for (key, purge) in keys {
         let deleted = (&purge.deleted, now_ms);
-        done(key, purge, storage.with_record(key, |records, store| records.purge(store, key, deleted, options))?);
+        done(key, purge, disk.with_record(key, |records, store| records.purge(store, key, deleted, options))?);
     }
     Ok(())
 }
 
-/// What this node knows of keys that were deleted. The answer is durable.
+/// Says for each tombstone whether this node has seen it. Returns once that is durable.
 pub(crate) async fn retire(
     node: &Node<impl Env>,
     bucket: BucketId,
@@ -256,7 +256,7 @@ pub(crate) async fn retire(
     Ok(answers)
 }
 
-/// The deleted keys that this node remembers without a record.
+/// This node's purge summary, for a peer.
 pub(crate) fn remembered(node: &Node<impl Env>) -> Result<PurgedKeys, Refusal> {
     node.serves()?;
     Ok(node.disk.with_purged(|purged| {
@@ -265,9 +265,8 @@ pub(crate) fn remembered(node: &Node<impl Env>) -> Result<PurgedKeys, Refusal> {
     }))
 }
 
-/// Takes over which deleted keys a peer remembers, before any of its records: what was deleted there must not come back
-/// here.
-pub(crate) async fn take_remembered(node: &Node<impl Env>, peer: NodeId) -> Result<(), Interrupted> {
+/// Pulls a peer's purge summary. This precedes its records, so that values deleted there do not come back here.
+pub(crate) async fn pull_purged(node: &Node<impl Env>, peer: NodeId) -> Result<(), Interrupted> {
     let TaskResponse::Purged(PurgedKeys { past, parts }) = ask(node, peer, TaskRequest::Purged).await? else {
         return Err(WRONG_ANSWER);
     };
@@ -282,7 +281,7 @@ pub(crate) async fn take_remembered(node: &Node<impl Env>, peer: NodeId) -> Resu
     })?)
 }
 
-/// Drops what came to a new home before it had heard that it was deleted.
+/// Drops the purged versions that a new replica received before it had the purge summary.
 pub(crate) async fn clean(node: &Node<impl Env>, parts: Vec<StoredPart>) -> Result<(), Refusal> {
     let (purged, options) = (Arc::new(node.disk.with_purged(Purged::clone)), node.options());
     if purged.parts().next().is_none() {

@@ -1,13 +1,13 @@
 //! Durable acknowledgements: which reply of a replica waits for the disk, and the wait itself.
 //!
-//! **Promise.** A reply never speaks of something that a crash can take away.
+//! **Promise.** A reply never acknowledges what a crash can lose.
 //!
 //! | answer | waits for |
 //! |---|---|
 //! | a state, shown to an eventual read | nothing: it is durable. If more was learnt since, the write of that |
 //! | *stored* | the write, unless the bucket gave that up for its weak levels; a hint waits in any bucket |
 //! | *promised*, *accepted* | the key's last write: the answer shows it |
-//! | a view, a rejection, *learned* | nothing: nobody counts on them |
+//! | a view, a rejection, *learned* | nothing: safety does not depend on them |
 //!
 //! [`waits`] decides, and [`Served::after`](super::Served::after) then names the write. Replies to a peer wait in
 //! [`until_durable`]. The reply to this node's own coordinator waits in [`Env::resume_when_durable`].
@@ -23,7 +23,7 @@ use crate::{Env, Node};
 
 /// Whether a reply says something that must be durable.
 pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Terms) -> bool {
-    let says_so = match reply {
+    let needs_sync = match reply {
         ReplicaReply::State { .. } | ReplicaReply::Undecided { .. } => true,
         ReplicaReply::Stored => {
             let is_strict = matches!(request, ReplicaRequest::Replicate { strict: Some(_), .. });
@@ -36,7 +36,7 @@ pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Term
         },
         ReplicaReply::Refused(_) => false,
     };
-    says_so && !terms.options.has(Defect::UnsyncedWriteAcknowledged)
+    needs_sync && !terms.options.has(Defect::UnsyncedWriteAcknowledged)
 }
 
 /// Whether *stored* waits for its write, at the coordinator and at any other replica.

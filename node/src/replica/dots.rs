@@ -19,33 +19,32 @@ use crate::{Env, Node};
 /// over all of them.
 pub const FALLBACK_KEYS_MAX: usize = 40;
 
-/// Who gives out dots.
+/// What a node needs to assign a dot.
 #[derive(Clone, Copy, Debug)]
 pub struct Minter {
     /// This node.
     pub me: NodeId,
-    /// What it is to the key. A stranger acts as a fallback: it keeps no record.
+    /// Its role for the key. A [`Role::Stranger`] acts as a fallback: it keeps no record.
     pub role: Role,
     /// Most keys of which a fallback remembers its dots.
     pub fallback_keys_max: usize,
-    /// No run of dots older than this is continued.
+    /// The node continues no key epoch below this one.
     pub epoch_floor: KeyEpoch,
     /// The write's level.
     pub level: Level,
-    /// As in [`Terms`].
+    /// As in [`Terms`](super::Terms).
     pub syncs_weak: bool,
-    /// How to behave.
+    /// Planted bugs, and unusual but legal behaviour.
     pub options: Options,
 }
 
 impl Minter {
     /// Gives a write its dot in a record that has just been loaded.
     ///
-    /// The write must have begun in time: after that its client may have sent it again elsewhere and been answered, and
-    /// others may have replaced it. This sending must not bring it back, nor, if it is blind, replace in turn what the
-    /// record holds. So `is_late` looks at the clock here, when the record is loaded and nothing is changed yet. A
-    /// pause of the process before this look refuses the write; one after it changes nothing, because what the write
-    /// replaces is settled. The look must never move ahead of the load.
+    /// The write must begin in time. Later, a retry may have succeeded elsewhere, and other writes may have replaced
+    /// it. This attempt must not bring it back or, if it is blind, replace them. So `is_late` reads the clock after the
+    /// load and before any change. If the process pauses before that check, the write is refused. A pause after it is
+    /// harmless, because what the write replaces is fixed. Never move the check ahead of the load.
     ///
     /// # Errors
     /// The record is unchanged, and no dot was given out.
@@ -72,23 +71,22 @@ impl Minter {
             let write = Mint { edit: Some(Box::new(Edit { found, ..Edit::clone(edit) })), ..write.clone() };
             return mint(record, self.me, fresh, &write, self.options, notes);
         }
-        let seen = left_to_replace(&store.purged(), record, &write.seen);
+        let seen = without_purged(&store.purged(), record, &write.seen);
         let shorter = seen.map(|seen| Mint { seen: Seen::Context(seen), ..write.clone() });
         mint(record, self.me, fresh, shorter.as_ref().unwrap_or(write), self.options, notes)
     }
 }
 
-/// What a client has seen, without the runs of dots that are purged and of which the record holds nothing, if there are
-/// any. A client that goes on with the context of its last write would carry ever more of them along.
-fn left_to_replace(purged: &Purged, record: &KeyRecord, seen: &Seen) -> Option<Context> {
+/// A client's context without the purged actors that have no version in the record. None if it has no such actor.
+/// Otherwise a client that reuses the context of its last write would collect ever more of them.
+fn without_purged(purged: &Purged, record: &KeyRecord, seen: &Seen) -> Option<Context> {
     let Seen::Context(seen) = seen else { return None };
     let is_gone = |actor| purged.has_all_of(actor, seen) && record.eventual.live().all(|(dot, _)| dot.actor != actor);
     seen.each_actor().any(is_gone).then(|| seen.without_actors(is_gone))
 }
 
 impl Records {
-    /// Gives a write its dot. Returns the write after which this replica, if it is a home of the key, holds it durably:
-    /// none if it does already.
+    /// Gives a write its dot. Also returns the disk write that this replica's acknowledgement waits for, if any.
     ///
     /// # Errors
     /// The record is unchanged.
@@ -109,7 +107,7 @@ impl Records {
         let transition = |record: &mut KeyRecord, store: &mut S| minter.mint(store, record, write, is_late, notes);
         match self.change(store, key, Keeping::OnDisk, options, transition) {
             Ok((minted, after)) => Ok((minted?, after.filter(|_| waits))),
-            Err(error) => self.mint_in_vain(store, key, minter, write, error.into()),
+            Err(error) => self.refuse_mint(store, key, minter, write, error.into()),
         }
     }
 
@@ -136,7 +134,7 @@ impl Records {
         Ok(minted)
     }
 
-    fn mint_in_vain<S: RecordStore>(
+    fn refuse_mint<S: RecordStore>(
         &mut self,
         store: &mut S,
         key: &StorageKey,

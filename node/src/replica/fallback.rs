@@ -1,4 +1,4 @@
-//! What a node has given out for keys that it is no home of, at level `any`.
+//! Fallback dots: the dots that a node has assigned at level `any` for keys that it does not replicate.
 //!
 //! A fallback keeps no record of such keys, only hints. Without any memory every one of its writes would be a sibling
 //! of the one before, under an actor of its own. So it remembers, for a bounded number of keys and until it stops, its
@@ -12,8 +12,8 @@ use quorate_protocol::machine::MintRefusal;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
 
-/// Counts and entries are remembered as they are, up to so many bytes of a key: a count must be known to be added to.
-/// Beyond that a write is refused. If they were forgotten, nothing would limit how much piles up at the key.
+/// Most bytes of counts and entries that a fallback remembers for a key. It must know a count to add to it. Beyond this
+/// it refuses a write: if it forgot them, nothing would limit the size of the key.
 const ITEMS_BYTES_MAX: usize = 4_096;
 
 /// The dots of a fallback, without their plain values.

@@ -1,21 +1,18 @@
-//! What a node durably knows about itself: how often it was started, and which numbers it has used up.
+//! Node metadata: how often a node was started, and which numbers it has used.
 //!
-//! **Promise.** A boot id and a key epoch are never used twice, whatever happens to the process: each is reserved,
-//! synced, before it is given out. Nothing is kept of its clock: a wrong one would be wrong for long.
+//! **Promise.** A node never uses a boot id or a key epoch twice, even after a crash: it reserves each with a synced
+//! write first. It stores no clock reading, because a wrong one would last.
 //!
 //! **Rules.**
-//! - *Upon start*: boot + 1, the clean-stop mark cleared and a first block of key epochs reserved, in one synced write
-//!   before anything is served.
-//! - *Upon start after a stop that was not clean*: the floor of key epochs rises above everything reserved so far. Dots
-//!   of lower epochs may have left the process before their record was durable, so no run of dots below the floor is
-//!   continued.
-//! - *Upon a clean stop*: everything queued is synced first, then the mark and the next unused epoch, in one synced
-//!   write.
-//! - *Upon running low*: the next block is reserved in the background; an epoch is given out only from durable blocks.
-//! - *Upon promises that come near the ceiling*: a higher one, in the background, see
-//!   [`quorate_protocol::paxos::volatile`]. What it was at the start is the floor, until a clean stop after a start
-//!   without one.
-//! - *Upon the node's peers vouching for its directory*: that they did, synced. It is never taken back.
+//! - *Upon start*: increment the boot id, clear the clean-stop mark and reserve a block of key epochs, in one synced
+//!   write before serving.
+//! - *Upon start after a crash*: raise the floor of key epochs above all that were reserved. Dots of lower epochs may
+//!   have left the process before their record was durable, so the node continues none of those epochs.
+//! - *Upon a clean stop*: sync all queued writes. Then write the mark and the next unused epoch, in one synced write.
+//! - *Upon running low*: reserve the next block in the background. Use epochs of durable blocks only.
+//! - *Upon promises near the ceiling*: raise it in the background, see [`quorate_protocol::paxos::volatile`]. The
+//!   ceiling found at a start is the promise floor. A clean stop that has written everything stores that floor again.
+//! - *Upon passing the identity check*: record that, synced. The mark is never cleared.
 //!
 //! Sources: basho/riak_kv issue 679 (dots repeated after a forgotten counter).
 
@@ -27,18 +24,18 @@ use quorate_protocol::{BootId, Defect, KeyEpoch, Options};
 use quorate_ring::{NodeId, RingEpoch};
 use serde::{Deserialize, Serialize};
 
-/// What is written of it. The order of the fields is that on disks.
+/// The stored metadata. The order of the fields is part of the disk format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     /// How often the node was started.
     pub boot: BootId,
     /// The last process stopped in an orderly way.
     pub clean_shutdown: bool,
-    /// No run of dots below it is continued.
+    /// The node continues no key epoch below this one.
     pub epoch_floor: KeyEpoch,
     /// Epochs below it may have been used.
     pub epochs_reserved: KeyEpoch,
-    /// Nobody reads it. It keeps its place in the layout: older versions kept the clock's highest stamp there.
+    /// Unused, but part of the disk format: older versions kept the clock's highest stamp here.
     pub unused: u64,
     /// Enough peers remember the directory for no other one to be accepted under this node's id.
     pub vouched: bool,
@@ -47,7 +44,7 @@ pub struct NodeRecord {
 }
 
 impl Default for NodeRecord {
-    /// That of a node that was never started.
+    /// The record of a node that was never started.
     fn default() -> Self {
         Self {
             boot: BootId(0),
@@ -62,7 +59,7 @@ impl Default for NodeRecord {
 }
 
 impl NodeRecord {
-    /// That of a new data directory. Its numbers are above those of the node's earlier generations.
+    /// The record of a new data directory. Its numbers are above those of the node's earlier generations.
     #[must_use]
     pub fn of_generation(generation: Generation, options: Options) -> Self {
         let base = if options.has(Defect::RebuiltCountsAnew) { KeyEpoch(0) } else { generation.key_epoch_base() };
@@ -70,7 +67,7 @@ impl NodeRecord {
         Self { boot: generation.boot_base(), epoch_floor: first, epochs_reserved: first, ..Self::default() }
     }
 
-    /// What a process that finds this record takes its data directory for.
+    /// The state of the data directory, for the identity check.
     #[must_use]
     pub fn directory(&self, is_moved: bool) -> Directory {
         match (self.vouched, is_moved) {
@@ -80,7 +77,7 @@ impl NodeRecord {
         }
     }
 
-    /// The ballot below which a process that finds this record takes part in nothing.
+    /// A process that starts from this record rejects all ballots below this one.
     #[must_use]
     pub fn promise_floor(&self, options: Options) -> Ballot {
         let forgets = options.has(Defect::PromiseNotSynced) || options.has(Defect::LayoutDroppedWithRegister);
@@ -134,7 +131,7 @@ pub struct Blocks {
     pub promises: u64,
 }
 
-/// The running node's record: where numbers are drawn from.
+/// The metadata of a running node. It hands out key epochs and raises the promise ceiling.
 #[derive(Debug, Default)]
 pub struct Metadata {
     /// As last written.
@@ -145,13 +142,12 @@ pub struct Metadata {
     durable_epochs: KeyEpoch,
     /// How far promises may be given from memory.
     promises: Ceiling,
-    /// What it was at the start.
+    /// The promise ceiling at the start.
     promise_floor: Ballot,
 }
 
 impl Metadata {
-    /// Counts a start of the process that finds `last`. What [`Metadata::record`] says then must be synced before
-    /// anything else happens.
+    /// Counts a start from the record `last`. The caller must sync [`Metadata::record`] before it does anything else.
     #[must_use]
     pub fn start(last: &NodeRecord, blocks: Blocks) -> Self {
         let record = last.started(blocks);
@@ -171,11 +167,11 @@ impl Metadata {
         &self.record
     }
 
-    /// A key epoch that this node has never used. `write` takes a record to the disk, and is told later when that is
-    /// durable. Nothing if a whole block was used up within one sync.
+    /// A key epoch that this node has never used. None if a whole block was used up within one sync. `write` queues a
+    /// record for the disk; call [`Metadata::reserved`] when it is durable.
     ///
     /// # Errors
-    /// Nothing is left, and the disk takes no record.
+    /// No epoch is left, and `write` has failed.
     pub fn key_epoch<E>(&mut self, write: impl FnOnce(&NodeRecord) -> Result<(), E>) -> Result<Option<KeyEpoch>, E> {
         if self.is_running_low() {
             let epochs_reserved = KeyEpoch(self.record.epochs_reserved.0 + self.blocks.epochs);
@@ -198,7 +194,7 @@ impl Metadata {
             && self.next_epoch.0 + self.blocks.epochs / 2 > self.durable_epochs.0
     }
 
-    /// Up to which ballot promises may be given from memory, now that one of `promised` is to be.
+    /// Raises the ceiling if `promised` is near it. Returns the durable ceiling, up to which promises need no write.
     pub fn promise_ceiling<E>(&mut self, promised: Ballot, write: impl FnOnce(&NodeRecord) -> Result<(), E>) -> Ballot {
         if let Some(promise_ceiling) = self.promises.extend(promised)
             && self.write(NodeRecord { promise_ceiling, ..self.record.clone() }, write).is_err()
@@ -208,12 +204,12 @@ impl Metadata {
         self.promises.durable()
     }
 
-    /// The process is about to take part at a ring epoch: has the ceiling raised before the first promise needs it.
+    /// Raises the ceiling for a new ring epoch, before the first promise needs it.
     pub fn expect_promises<E>(&mut self, epoch: RingEpoch, write: impl FnOnce(&NodeRecord) -> Result<(), E>) {
         self.promise_ceiling(Ballot { epoch, ..self.promise_floor }, write);
     }
 
-    /// Notes that the node's peers vouch for its directory. Nothing if that is noted already.
+    /// Records that the data directory has passed the identity check. None if that is recorded already.
     ///
     /// # Errors
     /// It could not be written.
@@ -236,7 +232,7 @@ impl Metadata {
         self.promises.reserved(reserved.promises);
     }
 
-    /// The record of a clean stop. `all_written` says that memory holds nothing of any key that is not written.
+    /// The record of a clean stop. `all_written` says that no key has volatile state left.
     #[must_use]
     pub fn stopped(&self, all_written: bool) -> NodeRecord {
         let promise_ceiling = if all_written { self.promise_floor } else { self.record.promise_ceiling };
@@ -264,26 +260,26 @@ mod tests {
 
     #[test]
     fn epochs_are_reserved_ahead_of_need_and_given_out_only_when_that_is_durable() {
-        let mut ledger = Metadata::start(&NodeRecord::default(), BLOCKS);
+        let mut metadata = Metadata::start(&NodeRecord::default(), BLOCKS);
         let mut written = Vec::new();
-        let mut draw = |ledger: &mut Metadata| {
+        let mut draw = |metadata: &mut Metadata| {
             let write = |record: &NodeRecord| {
                 written.push(record.reserved());
                 Ok::<_, Infallible>(())
             };
-            let Ok(epoch) = ledger.key_epoch(write);
+            let Ok(epoch) = metadata.key_epoch(write);
             epoch.map(|epoch| epoch.0)
         };
-        assert_eq!([(); 5].map(|()| draw(&mut ledger)), [Some(1), Some(2), Some(3), Some(4), None]);
+        assert_eq!([(); 5].map(|()| draw(&mut metadata)), [Some(1), Some(2), Some(3), Some(4), None]);
         let [reserved] = written[..] else { panic!("one block was asked for") };
-        ledger.reserved(reserved);
-        assert_eq!(ledger.key_epoch(|_| Ok::<_, Infallible>(())), Ok(Some(KeyEpoch(5))));
+        metadata.reserved(reserved);
+        assert_eq!(metadata.key_epoch(|_| Ok::<_, Infallible>(())), Ok(Some(KeyEpoch(5))));
     }
 
     #[test]
     fn a_disk_that_takes_nothing_is_felt_when_the_last_epoch_is_used_up() {
-        let mut ledger = Metadata::start(&NodeRecord::default(), BLOCKS);
-        let drawn = [(); 5].map(|()| ledger.key_epoch(|_| Err("full")));
+        let mut metadata = Metadata::start(&NodeRecord::default(), BLOCKS);
+        let drawn = [(); 5].map(|()| metadata.key_epoch(|_| Err("full")));
         assert_eq!(drawn[3..], [Ok(Some(KeyEpoch(4))), Err("full")]);
     }
 }

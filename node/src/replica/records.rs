@@ -1,21 +1,20 @@
-//! The records of some of a replica's keys: what is on its way to the disk, what only memory holds, and what is cached.
+//! Record table: the pending writes, volatile state and cached records of some of a replica's keys.
 //!
-//! **Promise.** A change starts from the key's latest record, durable or not. What it changes is written in the order
-//! in which changes were made, or left to memory if no crash can take away what somebody counts on ([`Volatile`]).
+//! **Promise.** A change starts from the key's latest record, durable or not. Changes are written in their order. One
+//! stays in memory only if it is safe to lose it in a crash ([`Volatile`]).
 //!
 //! **Rules.**
-//! - *Upon a change*: read the latest record, apply the transition to a copy, write the copy if it differs. It contains
-//!   what memory held.
-//! - *Upon a change that may be left to memory*: nothing is written. The next write of the key contains it.
-//! - *Upon the sync of a write*: it is on its way no more, unless a later one of its key is.
-//! - *Upon too many keys of which memory alone holds something*, and *upon closing*: nothing more is left to memory.
+//! - *Upon a change*: read the latest record, apply the transition to a copy, and write the copy if it differs. The
+//!   write includes the key's volatile state.
+//! - *Upon a change that may stay volatile*: write nothing. The next write of the key includes it.
+//! - *Upon the sync of a write*: the key has no pending write any more, unless a later one is queued.
+//! - *Upon too many keys with volatile state*, and *upon closing*: write further changes to the disk.
 //!
-//! Records that were used lately are kept decoded: a round of consensus comes back to its key two or three times. Of
-//! too many, one goes that was not used lately (see `slots`).
+//! Recently used records stay decoded, because a Paxos round uses its key two or three times. `slots` evicts them.
 //!
 //! **Invariants.**
-//! - For every key with a write on its way, its last written record is here; for every other key, the disk has it. Upon
-//!   either applies what memory alone holds of the key.
+//! - The table has the last written record of every key with a pending write. The disk has that of every other key.
+//!   Volatile state applies on top of either.
 //! - An absent record and the default record are the same thing.
 
 mod slots;
@@ -35,8 +34,8 @@ use crate::env::RecordStore;
 use crate::replica::fallback::Fallback;
 use crate::replica::write_queue::WriteSeq;
 
-/// Keys of which only memory holds something. The server has 256 of these tables: some thirty megabytes over all of
-/// them, several times as much if all keys are as long as keys may be.
+/// Most keys with volatile state. The server has 256 of these tables: some thirty megabytes in all, and several times
+/// as much if all keys have the maximum length.
 const HELD_MAX: usize = 256;
 
 /// Where a change of a record is kept.
@@ -48,18 +47,18 @@ pub enum Keeping {
     InMemoryIfSafe,
 }
 
-/// How long a key may rest in memory, in sweeps.
+/// The write-back delay of volatile state, in sweeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rest {
-    /// When more than half of the room is taken.
+    /// When the table holds more than half of its limit.
     pub sweeps: u32,
-    /// When less is.
+    /// Otherwise.
     pub sweeps_with_room: u32,
 }
 
 impl Rest {
-    /// While so many `writes` wait for the disk. Keys that rest must not crowd them out, and so rest longer while the
-    /// disk is busy. Most are written again meanwhile anyway.
+    /// The delay while `writes` writes wait for the disk. It is longer on a busy disk, so that write-back does not slow
+    /// them. Most keys are written again meanwhile anyway.
     #[must_use]
     pub fn new(sweeps: u32, writes: usize) -> Self {
         const BUSY_MIN: usize = 4;
@@ -73,14 +72,13 @@ pub struct Records {
     slots: Slots,
     sweep: u32,
     is_closed: bool,
-    /// Of keys whose home this node is not.
+    /// The dots of keys that this node does not replicate.
     pub(crate) fallback: Fallback,
 }
 
 impl Records {
-    /// Applies `transition` to the key's latest record and writes what it changed, with what only memory held of the
-    /// key. Returns what the transition returned, and the write after which the record that it left behind is durable,
-    /// if it is not.
+    /// Applies `transition` to the key's latest record, and writes the change together with the key's volatile state.
+    /// Returns the transition's result, and the key's pending write, if any.
     ///
     /// # Errors
     /// Nothing was changed. The transition may have been called.
@@ -95,14 +93,14 @@ impl Records {
         store.admit()?;
         let (holding, since) = (self.holding(), self.sweep);
         self.slots.update(key, |slot| {
-            let (held, on_its_way, may_hold) = (slot.volatile(), slot.on_its_way, holding(slot.held));
+            let (held, pending, may_hold) = (slot.volatile(), slot.pending, holding(slot.held));
             let stored = slot.load(store)?;
             let mut record = stored.clone();
             held.apply(&mut record);
             let result = transition(&mut record, store);
             if record == *stored {
                 slot.held = None;
-                return Ok((result, on_its_way));
+                return Ok((result, pending));
             }
             if keeping == Keeping::InMemoryIfSafe && may_hold {
                 let promised = record.paxos.promised;
@@ -110,10 +108,10 @@ impl Records {
                     if options.has(Defect::PromiseNotSynced) { promised } else { store.promise_ceiling(promised) };
                 if let Some(volatile) = Volatile::between(stored, &record, ceiling) {
                     slot.held = Some(Held { volatile, since });
-                    if volatile.decided > held.decided && on_its_way.is_none() {
+                    if volatile.decided > held.decided && pending.is_none() {
                         store.shows(key);
                     }
-                    return Ok((result, on_its_way));
+                    return Ok((result, pending));
                 }
             }
             store.admit_change(key, stored, &record)?;
@@ -126,9 +124,9 @@ impl Records {
         })
     }
 
-    /// Leaves to memory that what a key accepted at `ballot` was chosen, unless that is written already. Says whether
-    /// the key has open votes. None if it was not what the key accepted last, or memory holds as much as it may: then
-    /// the record must be changed. Nothing is promised, so no ceiling is asked for.
+    /// Notes in memory that the state accepted at `ballot` was chosen, unless that is written already. Returns whether
+    /// the key has open votes. None if that is not the last accepted state, or the table takes no more volatile state:
+    /// the caller must then change the record. This promises nothing, so it needs no ceiling.
     ///
     /// # Errors
     /// The disk takes no writes, or the record cannot be read.
@@ -150,7 +148,7 @@ impl Records {
                     return Ok(None);
                 }
                 slot.held = Some(Held { volatile, since });
-                if slot.on_its_way.is_none() {
+                if slot.pending.is_none() {
                     store.shows(key);
                 }
             }
@@ -158,11 +156,11 @@ impl Records {
         })
     }
 
-    /// What this replica knows of a key that another one holds as `deleted`. If it holds the same, it gives out no
-    /// further dot of its run. The answer may leave once the write is durable.
+    /// Checks whether this replica has the tombstone `deleted` too. If so, it assigns no further dot in the key's
+    /// epoch. The response may leave once the write is durable.
     ///
-    /// `is_known` is whether all other home replicas have accepted this run of the node. Until then one of them may
-    /// take a write that an earlier run sent and has lost.
+    /// `is_known` says whether all other replicas have accepted this incarnation. Until then, one of them may store a
+    /// write that an earlier incarnation sent and then lost.
     ///
     /// # Errors
     /// As for [`Records::change`].
@@ -189,7 +187,7 @@ impl Records {
         })
     }
 
-    /// What must be noted as purged before the record of a key may go.
+    /// The Paxos history that the purge summary must have before the key's record is removed.
     ///
     /// # Errors
     /// It cannot be read.
@@ -202,8 +200,8 @@ impl Records {
         Ok(self.latest(store, key)?.paxos.past(options))
     }
 
-    /// Removes the record of a key that all home replicas have seen deleted, and whose runs of dots and past are noted
-    /// as purged. False if there is something newer: then only that is left, as on the replicas that were faster.
+    /// Removes a tombstone that all replicas have seen, and whose dots and Paxos history are in the purge summary.
+    /// False if the record has something newer: then only that stays, as on the replicas that purged earlier.
     ///
     /// # Errors
     /// As for [`Records::change`].
@@ -230,8 +228,8 @@ impl Records {
         Ok(is_purged)
     }
 
-    /// Takes out of a key's record what belongs to purged runs of dots. It came before this replica knew that they are:
-    /// with a hint, say, while it began anew. The end of a purged chain stays: it goes once all homes have seen it.
+    /// Removes purged dots from a key's record. They arrived before this replica knew of the purge, as in a hint during
+    /// a rebuild. The last state of a purged Paxos register stays until all replicas have seen it.
     ///
     /// # Errors
     /// As for [`Records::change`].
@@ -258,13 +256,13 @@ impl Records {
     /// # Errors
     /// It cannot be read.
     pub fn durable<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<KeyRecord, S::Error> {
-        self.slots.update(key, |slot| match slot.on_its_way {
+        self.slots.update(key, |slot| match slot.pending {
             None => slot.load(store).cloned(),
             Some(_) => store.record(key).map(|(record, _)| record),
         })
     }
 
-    /// A key's latest record, durable or not. Not to be shown to anybody.
+    /// A key's latest record, durable or not. A read must not return it.
     ///
     /// # Errors
     /// It cannot be read.
@@ -276,7 +274,7 @@ impl Records {
         })
     }
 
-    /// The chain state that a key accepted last, durable or not.
+    /// The Paxos state that a key accepted last, durable or not.
     ///
     /// # Errors
     /// It cannot be read.
@@ -291,45 +289,44 @@ impl Records {
     /// About how many bytes a key's values have.
     pub(crate) fn bytes<S: RecordStore>(&mut self, store: &mut S, key: &StorageKey) -> Result<usize, S::Error> {
         self.slots.update(key, |slot| {
-            let KeyRecord { eventual, paxos: chain, .. } = slot.load(store)?;
-            Ok(eventual.bytes().max(chain.accepted.as_ref().map_or(0, |last| last.state.siblings.bytes())))
+            let KeyRecord { eventual, paxos, .. } = slot.load(store)?;
+            Ok(eventual.bytes().max(paxos.accepted.as_ref().map_or(0, |last| last.state.siblings.bytes())))
         })
     }
 
-    /// The keys of a bucket in a partition whose last write is not durable yet, with that.
+    /// The keys of a part that have a pending write, each with the record of that write.
     pub fn on_their_way(
         &self,
         bucket: BucketId,
         partition: PartitionId,
     ) -> impl Iterator<Item = (&StorageKey, &KeyRecord)> {
-        let slots = self.slots.of_part(bucket, partition).filter(|slot| slot.on_its_way.is_some());
+        let slots = self.slots.of_part(bucket, partition).filter(|slot| slot.pending.is_some());
         slots.filter_map(|slot| Some((&slot.key, slot.written.as_ref()?)))
     }
 
-    /// What only memory holds of a key: beyond its durable record, or beyond a write on its way.
+    /// A key's volatile state: what memory holds beyond its last write, durable or pending.
     #[must_use]
     pub fn held(&self, key: &StorageKey) -> Volatile {
         self.slots.volatile(key)
     }
 
-    /// The write `seq` of `key` is durable. A later one may be on its way. Returns whether readers may find something
-    /// new: not if all that is new is a state of which nobody knows whether it was chosen.
+    /// Notes that the write `seq` of `key` is durable. A later one may be pending. Returns whether readers may see a
+    /// change. They do not see an accepted state until the replica knows that it was chosen.
     pub fn synced(&mut self, key: &StorageKey, seq: WriteSeq, options: Options) -> bool {
         let is_shown = self.slots.update(key, |slot| {
             let learnt = slot.volatile().decided;
             let is_shown = |record: &KeyRecord| record.paxos.accepted_at() <= record.paxos.decided.max(learnt);
-            slot.on_its_way.take_if(|last| *last == seq).is_some() && slot.written.as_ref().is_some_and(is_shown)
+            slot.pending.take_if(|last| *last == seq).is_some() && slot.written.as_ref().is_some_and(is_shown)
         });
         is_shown && !options.has(Defect::ChangeToldEarly)
     }
 
-    /// Forgets all that memory holds of a bucket's keys in a partition, which are gone from the disk or will be: also
-    /// what is on its way there.
+    /// Forgets the keys of a part that the disk drops, with their pending writes.
     pub fn forget(&mut self, bucket: BucketId, partition: PartitionId) {
         self.slots.forget(bucket, partition);
     }
 
-    /// Keys, at most `count_max`, that memory has held something of for long enough. Counts the sweep.
+    /// Counts a sweep. Returns at most `count_max` keys whose volatile state is due for write-back.
     pub fn sweep(&mut self, rest: Rest, count_max: usize) -> Vec<StorageKey> {
         self.sweep += 1;
         let sweeps = if self.slots.held() <= HELD_MAX / 2 { rest.sweeps_with_room } else { rest.sweeps };
@@ -338,16 +335,16 @@ impl Records {
         due
     }
 
-    /// Leaves nothing more to memory. Returns the keys of which it holds something.
+    /// Stops taking volatile state. Returns the keys that have some.
     pub fn close(&mut self) -> Vec<StorageKey> {
         self.is_closed = true;
         self.slots.held_keys(|_| true)
     }
 
-    /// Whether memory may hold something more of a key of which it holds this.
+    /// Returns a test: may a key with this volatile state get more?
     fn holding(&self) -> impl Fn(Option<Held>) -> bool + use<> {
-        let (is_closed, has_room) = (self.is_closed, self.slots.held() < HELD_MAX);
-        move |held| !is_closed && (has_room || held.is_some())
+        let (is_closed, has_space) = (self.is_closed, self.slots.held() < HELD_MAX);
+        move |held| !is_closed && (has_space || held.is_some())
     }
 }
 
@@ -356,7 +353,7 @@ mod tests {
     use super::slots::tests::{hold, key, queue};
     use super::*;
 
-    /// Sweeps until a key that is held is to be written, among `count` in all.
+    /// Sweeps until the first of `count` keys with volatile state is due.
     fn rests(count: usize) -> u32 {
         let mut records = Records::default();
         (0..count).for_each(|n| hold(&mut records.slots, n));
@@ -371,9 +368,9 @@ mod tests {
     #[test]
     fn the_end_of_a_write_says_nothing_of_a_later_one() {
         let mut records = Records::default();
-        let is_on_its_way = |records: &Records| records.on_their_way(BucketId(0), PartitionId(0)).count() == 1;
+        let is_pending = |records: &Records| records.on_their_way(BucketId(0), PartitionId(0)).count() == 1;
         [1, 2].map(WriteSeq).iter().for_each(|seq| queue(&mut records.slots, 0, *seq, 100));
-        assert!(!records.synced(&key(0), WriteSeq(1), Options::default()) && is_on_its_way(&records));
-        assert!(records.synced(&key(0), WriteSeq(2), Options::default()) && !is_on_its_way(&records));
+        assert!(!records.synced(&key(0), WriteSeq(1), Options::default()) && is_pending(&records));
+        assert!(records.synced(&key(0), WriteSeq(2), Options::default()) && !is_pending(&records));
     }
 }

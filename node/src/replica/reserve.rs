@@ -1,4 +1,4 @@
-//! The disk reserve: which changes a replica refuses when its disk has no other room, so that deletes still fit.
+//! Disk reserve: which changes a replica refuses on a nearly full disk, so that deletes still fit.
 
 use quorate_protocol::membership::register;
 use quorate_protocol::replica::key::StorageKey;
@@ -17,7 +17,7 @@ pub fn refuses_hint(delta: &Siblings) -> bool {
     delta.has_value()
 }
 
-/// Whether a record holds more values than before, or than it was bound to by what it had accepted.
+/// Whether a record's values grow, beyond what its accepted Paxos state has already committed it to.
 fn adds_values(before: &KeyRecord, after: &KeyRecord) -> bool {
     let accepted = before.paxos.accepted.as_ref().map(|accepted| &accepted.state);
     // A transaction that holds the key must be able to end.
@@ -39,7 +39,7 @@ fn record_bytes(record: &KeyRecord) -> usize {
     value_bytes(&record.eventual).max(accepted)
 }
 
-/// What a reader gets, so that the notes which a removal leaves do not count. An empty value does.
+/// The bytes that a reader gets. Removal markers do not count; an empty value does.
 fn value_bytes(siblings: &Siblings) -> usize {
     siblings.visible().iter().filter_map(|(_, version)| version.value()).map(|value| value.len() + 1).sum()
 }

@@ -1,17 +1,15 @@
-//! Finishing what dead coordinators left undecided.
+//! Paxos repair schedule: which keys are undecided at this replica, and when it finishes them.
 //!
-//! **Promise.** A state that was accepted somewhere and is not known to be chosen does not stay so for long, whoever
-//! proposed it: it becomes chosen, or is replaced by what was. Nothing depends on this for its correctness; without it,
-//! the first linearizable operation on the key would have to do it, perhaps months later, and until then reads below
-//! `quorum` would not see the write.
+//! **Promise.** An accepted state does not stay undecided for long, even if its proposer dies: it is chosen, or
+//! replaced by the chosen one. Safety does not depend on this. Without it, the next linearizable operation on the key
+//! would decide it, perhaps months later, and until then reads below `quorum` would not see the write.
 //!
 //! **Rules.**
 //! - *Upon accepting a state*: note the key. *Upon learning that it is chosen, or dropping its record*: forget it.
-//! - *Upon a key that has been noted for [`AFTER`]*, and a while longer for each place on the preference list, so that
-//!   not all its replicas do it at once: read it linearizably, which finishes it. *If it is noted after as long again*:
-//!   once more.
-//! - A key that a transaction holds stays noted although its state is chosen. Whoever finishes it settles that.
-//! - *Upon start*, and after more keys were noted than fit: look through all records for those that nobody remembers.
+//! - *Upon a key that has been noted for `AFTER`*: read it linearizably, which finishes it. Repeat at that interval
+//!   while it stays noted. Replicas later on the preference list wait longer, so that they do not all read at once.
+//! - A key that a transaction holds stays noted although its state is chosen. Paxos repair resolves the transaction.
+//! - *Upon start*, and after the table has overflowed: search all records for undecided keys.
 //!
 //! Source: Cassandra's automatic repair of uncommitted Paxos state (CEP-14).
 
@@ -31,13 +29,13 @@ const AFTER_RANK: u64 = 1_000_000;
 /// How long finishing one key may take, in microseconds.
 pub const FINISH_MICROS: u64 = 2_000_000;
 
-/// Most keys that are remembered: a few megabytes. Beyond it they are found by looking through all records.
+/// Most keys in the table: a few megabytes. Paxos repair finds further ones by searching all records.
 const KEYS_MAX: usize = 65_536;
 
-/// A node's place among those that finish a key. A former home comes after all present ones.
+/// A node's index among those that finish a key. A former replica comes after all current ones.
 #[must_use]
-pub fn rank(homes: &PreferenceList, me: NodeId) -> usize {
-    homes.iter().position(|home| home == me).unwrap_or(homes.len())
+pub fn rank(replicas: &PreferenceList, me: NodeId) -> usize {
+    replicas.iter().position(|replica| replica == me).unwrap_or(replicas.len())
 }
 
 /// What is left to finish of a key, see [`KeyRecord::is_unfinished`](quorate_protocol::KeyRecord::is_unfinished).
@@ -45,14 +43,14 @@ pub fn rank(homes: &PreferenceList, me: NodeId) -> usize {
 pub enum Left {
     /// Nothing.
     Nothing,
-    /// Something, and a proposer has just been at work on it.
+    /// The key is unfinished, and a proposer has just worked on it.
     AtWork,
-    /// Something.
+    /// The key is unfinished, with no sign of a proposer.
     Waiting,
 }
 
 impl Left {
-    /// News of a state that was chosen does not mean that somebody is at work: comparing brings it again and again.
+    /// A `Learn` is no sign of an active proposer: anti-entropy repeats it.
     pub(crate) fn after(request: &PaxosRequest, is_unfinished: bool) -> Self {
         match request {
             _ if !is_unfinished => Self::Nothing,
@@ -65,13 +63,13 @@ impl Left {
 /// Keys with an accepted state that is not known to be chosen, or with open votes.
 #[derive(Debug, Default)]
 pub struct Undecided {
-    /// Since when, or since they were due last.
+    /// When each key was noted, or was last due.
     since: BTreeMap<StorageKey, Tick>,
     has_overflowed: bool,
 }
 
 impl Undecided {
-    /// Notes what a key is, as of `now`.
+    /// Notes the state of a key at `now`.
     pub fn note(&mut self, key: &StorageKey, left: Left, now: Tick) {
         if left == Left::Nothing {
             self.since.remove(key);
@@ -84,7 +82,7 @@ impl Undecided {
         }
     }
 
-    /// Forgets the keys of parts whose records were dropped. Nobody would tell this node that they are decided.
+    /// Forgets the keys of dropped parts. This node would never learn that they are decided.
     pub fn dropped(&mut self, parts: &[(BucketId, PartitionId)]) {
         self.since.retain(|key, _| !parts.contains(&key.part()));
     }
@@ -109,13 +107,13 @@ impl Undecided {
         self.since.len()
     }
 
-    /// Whether none is.
+    /// Whether no key is remembered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.since.is_empty()
     }
 
-    /// Whether some key did not fit since this was asked last.
+    /// Whether the table has overflowed since the last call.
     pub fn take_overflow(&mut self) -> bool {
         std::mem::take(&mut self.has_overflowed)
     }

@@ -1,15 +1,15 @@
-//! Keys that have changed at a node's replica, for those who follow some of them.
+//! Watches: the keys that have recently changed at a replica, and the clients that wait for changes.
 //!
-//! **Promise.** Whoever asks from a position on is told each key that may show readers something new since then, or
-//! that this is not known any more. It may be told of keys that show nothing new.
+//! **Promise.** A watch gets every key that may have changed for readers since its position, or learns that the list is
+//! incomplete. It may also get keys that have not changed.
 //!
 //! **Rules.**
-//! - *Upon a change that readers can see*: note the key, and answer everybody who waits for it.
-//! - *Upon a question*: answer at once if one of the keys has changed since, or if the position is none of this
-//!   process, or too old; otherwise once one changes.
-//! - *Upon other homes for some keys*: tell everybody that not all changes are known. Others have seen them.
+//! - *Upon a change that readers can see*: note the key, and answer all watches of it.
+//! - *Upon a new watch*: answer at once if one of its keys has changed, or if its position is too old or from another
+//!   process. Otherwise answer at the next change.
+//! - *Upon a new layout*: answer all watches that the list is incomplete. Other replicas may have seen more changes.
 //!
-//! Nothing is noted before somebody has asked.
+//! The node notes no changes before its first watch.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
@@ -24,24 +24,24 @@ use quorate_protocol::{Defect, Options};
 
 use crate::task::lock;
 
-/// Changes that are remembered for those who are about to ask again: one megabyte, or eight if all keys are long.
+/// Changes kept for clients that are between two requests: one megabyte, or eight if all keys are long.
 const RECENT_MAX: usize = 8_192;
 
 /// Most keys that one answer names.
 const KEYS_MAX: usize = 256;
 
-/// Which question it is, of those that wait.
+/// Identifies a waiting watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchId(u64);
 
-/// What has changed, and who waits for more: `W` says how to answer them.
+/// Recent changes and waiting watches. `W` is the handle that answers a watch.
 #[derive(Debug)]
 pub struct Watched<W> {
-    run: u64,
+    incarnation: u64,
     changes: u64,
     recent: VecDeque<StorageKey>,
     waiting: BTreeMap<Followed, BTreeMap<WatchId, W>>,
-    /// Lengths of the prefixes that somebody waits for, and how many do.
+    /// The number of waiting watches for each prefix length.
     lengths: BTreeMap<usize, usize>,
     asked: u64,
     options: Options,
@@ -54,14 +54,14 @@ impl<W> Default for Watched<W> {
 }
 
 impl<W> Watched<W> {
-    /// That of a process which is named by `run`, as no other of the node.
+    /// An empty table. `incarnation` must differ from that of every other process of the node.
     #[must_use]
-    pub fn new(run: u64, options: Options) -> Self {
+    pub fn new(incarnation: u64, options: Options) -> Self {
         let (recent, waiting, lengths) = (VecDeque::new(), BTreeMap::new(), BTreeMap::new());
-        Self { run, changes: 0, recent, waiting, lengths, asked: 0, options }
+        Self { incarnation, changes: 0, recent, waiting, lengths, asked: 0, options }
     }
 
-    /// Readers may find something new of a key. Returns whom to tell what.
+    /// Notes that readers may see a change of a key. Returns the watches to wake, with their responses.
     #[must_use]
     pub fn changed(&mut self, key: &StorageKey) -> Vec<(W, News<Bytes>)> {
         if self.asked == 0 {
@@ -78,41 +78,41 @@ impl<W> Watched<W> {
         let all: Vec<Followed> = prefixes.chain([followed(name, true)]).collect();
         let waiting: Vec<W> = all.iter().flat_map(|followed| self.take(followed)).collect();
         let news = News { position: self.position(), keys: vec![Bytes::copy_from_slice(name)], is_all: true };
-        waiting.into_iter().map(|who| (who, news.clone())).collect()
+        waiting.into_iter().map(|watcher| (watcher, news.clone())).collect()
     }
 
-    /// Other nodes may have seen changes that this one has not. Returns whom to tell so.
+    /// Notes that other nodes may have seen changes that this one has not. Returns all watches, with their responses.
     #[must_use]
     pub fn moved(&mut self) -> Vec<(W, News<Bytes>)> {
         // Earlier positions are no longer valid.
-        self.run = self.run.wrapping_add(1);
+        self.incarnation = self.incarnation.wrapping_add(1);
         let news = News { is_all: false, ..self.nothing() };
         self.lengths.clear();
         let waiting = std::mem::take(&mut self.waiting).into_values().flatten();
-        waiting.map(|(_, who)| (who, news.clone())).collect()
+        waiting.map(|(_, watcher)| (watcher, news.clone())).collect()
     }
 
-    /// Somebody asks. Returns the answer, or the name of the question if it has to wait.
+    /// Registers a watch, and returns its id.
     ///
     /// # Errors
-    /// There is news. Nobody waits.
-    pub fn ask(&mut self, followed: Followed, since: Option<Position>, who: W) -> Result<WatchId, News<Bytes>> {
+    /// The response, if there is one already. The watch is then not registered.
+    pub fn ask(&mut self, followed: Followed, since: Option<Position>, watcher: W) -> Result<WatchId, News<Bytes>> {
         self.asked += 1;
         if let Some(news) = self.since(&followed, since) {
             return Err(news);
         }
-        let question = WatchId(self.asked);
+        let id = WatchId(self.asked);
         if !followed.is_key {
             *self.lengths.entry(followed.name.len()).or_default() += 1;
         }
-        self.waiting.entry(followed).or_default().insert(question, who);
-        Ok(question)
+        self.waiting.entry(followed).or_default().insert(id, watcher);
+        Ok(id)
     }
 
-    /// Nobody waits for the answer to a question any more. Returns what it would be now, if it had none.
-    pub fn give_up(&mut self, followed: &Followed, question: WatchId) -> Option<News<Bytes>> {
+    /// Cancels a watch. Returns an empty response at the current position, unless the watch was answered already.
+    pub fn give_up(&mut self, followed: &Followed, id: WatchId) -> Option<News<Bytes>> {
         let waiting = self.waiting.get_mut(followed)?;
-        waiting.remove(&question)?;
+        waiting.remove(&id)?;
         if waiting.is_empty() {
             self.waiting.remove(followed);
         }
@@ -120,7 +120,7 @@ impl<W> Watched<W> {
         Some(self.nothing())
     }
 
-    /// How many wait.
+    /// How many watches wait.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.waiting.values().map(BTreeMap::len).sum()
@@ -144,7 +144,7 @@ impl<W> Watched<W> {
     }
 
     fn position(&self) -> Position {
-        Position { run: self.run, changes: self.changes }
+        Position { run: self.incarnation, changes: self.changes }
     }
 
     fn nothing(&self) -> News<Bytes> {
@@ -153,8 +153,9 @@ impl<W> Watched<W> {
 
     /// The changes since a position, if there are any.
     fn since(&self, followed: &Followed, since: Option<Position>) -> Option<News<Bytes>> {
-        let known =
-            since.filter(|since| since.run == self.run).and_then(|since| self.changes.checked_sub(since.changes));
+        let known = since
+            .filter(|since| since.run == self.incarnation)
+            .and_then(|since| self.changes.checked_sub(since.changes));
         let missed =
             known.and_then(|missed| usize::try_from(missed).ok()).filter(|missed| *missed <= self.recent.len());
         let Some(missed) = missed else { return Some(News { is_all: false, ..self.nothing() }) };
@@ -235,14 +236,18 @@ mod tests {
         watched.ask(followed("user:", false), since, "prefix").expect("nothing has changed");
         watched.ask(followed("user:1", true), since, "key").expect("nothing has changed");
         watched.ask(followed("", false), since, "all").expect("nothing has changed");
-        let told: BTreeSet<&str> = watched.changed(&key("user:12")).into_iter().map(|(who, _)| who).collect();
-        assert_eq!(told, BTreeSet::from(["all", "prefix"]));
-        assert_eq!(watched.changed(&key("user:1")).into_iter().map(|(who, _)| who).collect::<Vec<_>>(), ["key"]);
+        let notified: BTreeSet<&str> =
+            watched.changed(&key("user:12")).into_iter().map(|(watcher, _)| watcher).collect();
+        assert_eq!(notified, BTreeSet::from(["all", "prefix"]));
+        assert_eq!(
+            watched.changed(&key("user:1")).into_iter().map(|(watcher, _)| watcher).collect::<Vec<_>>(),
+            ["key"]
+        );
         assert_eq!((watched.waiting(), watched.lengths.len()), (0, 0));
         let missed = watched.ask(followed("user:", false), since, "prefix").expect_err("both have changed");
         assert!(missed.is_all && names(&missed) == ["user:1", "user:12"]);
-        let question = watched.ask(followed("user:", false), Some(missed.position), "prefix").expect("it knows all");
-        assert_eq!(watched.give_up(&followed("user:", false), question), Some(News { keys: vec![], ..missed }));
+        let id = watched.ask(followed("user:", false), Some(missed.position), "prefix").expect("it knows all");
+        assert_eq!(watched.give_up(&followed("user:", false), id), Some(News { keys: vec![], ..missed }));
         assert_eq!((watched.waiting(), watched.lengths.len()), (0, 0));
     }
 
@@ -259,16 +264,16 @@ mod tests {
         assert!(!watched.ask(all(), Some(since), ()).expect_err("too long ago").is_all);
         let later = Position { changes: since.changes + 1, ..since };
         let mut news = watched.ask(all(), Some(later), ()).expect_err("much has changed");
-        let mut told = BTreeSet::new();
-        while told.len() < RECENT_MAX {
+        let mut notified = BTreeSet::new();
+        while notified.len() < RECENT_MAX {
             assert!(news.is_all && news.keys.len() <= KEYS_MAX);
-            told.extend(news.keys);
+            notified.extend(news.keys);
             match watched.ask(all(), Some(news.position), ()) {
                 Ok(_waits) => break,
                 Err(more) => news = more,
             }
         }
-        assert_eq!(told.len(), RECENT_MAX);
+        assert_eq!(notified.len(), RECENT_MAX);
         assert!(watched.moved().into_iter().all(|((), news)| !news.is_all));
         assert!(!watched.ask(all(), Some(news.position), ()).expect_err("homes have moved").is_all);
     }

@@ -1,24 +1,24 @@
-//! Writes on their way to a disk, and who waits for them.
+//! Write queue: the writes that wait for the disk, and their waiters.
 //!
-//! **Promise.** Writes reach the disk in the order in which they were queued. Whoever waits for one is told once: that
-//! it and all before it are durable, or that the disk is full. What waits for room stays in its place: what it gave
-//! out, such as dots and promises, is used up.
+//! **Promise.** Writes reach the disk in queue order. Each waiter gets one result: its write and all earlier ones are
+//! durable, or the disk is full. A write that finds the disk full stays in the queue, because its dots and promises are
+//! used up.
 //!
-//! The disk and whatever takes the writes to it are the driver's.
+//! The environment takes the writes from here to its disk.
 
 use std::collections::VecDeque;
 
 use quorate_protocol::{Defect, Options};
 
-/// There is no room on the disk: the write is not durable, and may become so later.
+/// The disk is full: the write is not durable, but may become so later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Full;
 
-/// Changes `C`, and whoever `W` waits for them.
+/// A queue of changes `C`, with waiters `W`.
 #[derive(Clone, Debug)]
 pub struct Queue<C, W> {
     writes: VecDeque<(WriteSeq, C)>,
-    /// In the order of what they wait for.
+    /// Sorted by the write that they wait for.
     waiters: VecDeque<(WriteSeq, W)>,
     last: WriteSeq,
     durable: WriteSeq,
@@ -29,15 +29,15 @@ pub struct Queue<C, W> {
 /// What a write is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// What this node holds.
+    /// This node's own data.
     Own,
-    /// What a peer has said of itself.
+    /// What a peer has reported about itself.
     Peer,
 }
 
 impl Subject {
-    /// Whether the write moves the position that peers are told. What they say does not: they would write down in turn
-    /// that this was written, and so on for ever.
+    /// Whether the write advances the position that this node reports to peers. Storing a peer's report does not:
+    /// otherwise two nodes would record each other's positions for ever.
     #[must_use]
     pub fn moves_position(self) -> bool {
         self == Self::Own
@@ -45,7 +45,7 @@ impl Subject {
 }
 
 impl<C, W> Queue<C, W> {
-    /// An empty queue to a disk with room.
+    /// An empty queue for a disk that is not full.
     #[must_use]
     pub fn new(options: Options) -> Self {
         let (last, durable) = (WriteSeq::default(), WriteSeq::default());
@@ -58,7 +58,7 @@ impl<C, W> Queue<C, W> {
         self.is_full
     }
 
-    /// Whether a write may be queued. The run of a peer waits for room, so that its earlier runs are refused meanwhile.
+    /// Whether a write may be queued. A peer's incarnation always may, so that its earlier ones are refused meanwhile.
     #[must_use]
     pub fn takes(&self, subject: Subject) -> bool {
         !self.is_full || subject == Subject::Peer
@@ -82,18 +82,18 @@ impl<C, W> Queue<C, W> {
         self.writes.len()
     }
 
-    /// Whether none is.
+    /// Whether no write is queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 
-    /// They themselves.
+    /// The queued writes.
     pub fn writes(&self) -> impl Iterator<Item = &(WriteSeq, C)> {
         self.writes.iter()
     }
 
-    /// How many wait.
+    /// The number of waiters.
     #[must_use]
     pub fn waiters(&self) -> usize {
         self.waiters.len()
@@ -106,7 +106,7 @@ impl<C, W> Queue<C, W> {
         self.last
     }
 
-    /// Has somebody told what becomes of a write. True if it is durable already: then nobody is told.
+    /// Registers a waiter for a write. Returns true, and registers none, if the write is durable already.
     ///
     /// # Errors
     /// The disk is full.
@@ -117,8 +117,8 @@ impl<C, W> Queue<C, W> {
         if self.is_full {
             return Err(Full);
         }
-        let place = self.waiters.partition_point(|(other, _)| *other <= seq);
-        self.waiters.insert(place, (seq, waiter()));
+        let index = self.waiters.partition_point(|(other, _)| *other <= seq);
+        self.waiters.insert(index, (seq, waiter()));
         Ok(false)
     }
 
@@ -127,23 +127,22 @@ impl<C, W> Queue<C, W> {
         self.writes.drain(..count)
     }
 
-    /// What was taken is durable, up to this write. Returns whom to tell, in the order of what they wait for.
+    /// Notes that all writes up to this one are durable. Returns their waiters, in the order of the writes.
     pub fn synced(&mut self, upto: WriteSeq) -> Vec<W> {
         self.durable = self.durable.max(upto);
-        let told = self.waiters.partition_point(|(seq, _)| *seq <= upto);
-        self.waiters.drain(..told).map(|(_, waiter)| waiter).collect()
+        let woken = self.waiters.partition_point(|(seq, _)| *seq <= upto);
+        self.waiters.drain(..woken).map(|(_, waiter)| waiter).collect()
     }
 
-    /// The disk had no room for what was taken: it comes back in front of everything else. Returns all who wait, and
-    /// what to tell them.
+    /// Puts writes that found the disk full back at the front. Returns all waiters, and their result.
     pub fn hold_back(&mut self, taken: impl DoubleEndedIterator<Item = (WriteSeq, C)>) -> (Vec<W>, Result<(), Full>) {
         self.is_full = true;
         taken.rev().for_each(|write| self.writes.push_front(write));
-        let told = self.waiters.drain(..).map(|(_, waiter)| waiter).collect();
-        (told, if self.options.has(Defect::FullDiskAcknowledged) { Ok(()) } else { Err(Full) })
+        let woken = self.waiters.drain(..).map(|(_, waiter)| waiter).collect();
+        (woken, if self.options.has(Defect::FullDiskAcknowledged) { Ok(()) } else { Err(Full) })
     }
 
-    /// There is room again: what was held back is taken next.
+    /// Notes that the disk has space again. The writes that were held back go first.
     pub fn resume(&mut self) {
         self.is_full = false;
         if self.options.has(Defect::FullDiskForgets) {
@@ -157,7 +156,7 @@ impl<C, W> Queue<C, W> {
         (self.durable == self.last && !self.is_full) || self.options.has(Defect::CleanStopAfterFullDisk)
     }
 
-    /// Everything that is not durable is gone, with the process that knew of it.
+    /// Drops all waiters and all writes that are not durable, as a crash does.
     pub fn forget(&mut self) {
         self.writes.clear();
         self.waiters.clear();
@@ -165,7 +164,7 @@ impl<C, W> Queue<C, W> {
     }
 }
 
-/// The place of a write in the order in which a disk takes them. Once one is durable, all before it are.
+/// The sequence number of a write. Once a write is durable, all earlier ones are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteSeq(pub u64);
 

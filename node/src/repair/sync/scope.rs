@@ -1,21 +1,21 @@
-//! One comparison with one peer: what is compared, what is taken, and what the node may claim at the end.
+//! Anti-entropy scope: what one sync with one peer covers, and what the node may report at its end.
 //!
-//! **Promise.** A node says that it has taken a group from a peer only if it left out nothing of that group. Moves rest
-//! on this, see [`quorate_protocol::membership::rebalance`]. How differences are found is in [`quorate_anti_entropy::sync`].
+//! **Promise.** A node reports a group as pulled from a peer only if it skipped nothing of that group. Rebalancing
+//! relies on this, see [`quorate_protocol::membership::rebalance`]. [`quorate_anti_entropy::sync`] finds differences.
 //!
 //! **Rules.**
-//! - *Upon start*: compare the groups that this node is to take from the peer, by the layout of that moment. If a home
-//!   of one of them may have begun with nothing, first take what the peer remembers of purged keys.
-//! - *Upon a question for keys*: only a home offers the state of a chain. The chain goes on with the present homes.
-//! - *Upon a record*: leave it out if the homes have changed since it was asked for. This node may have left meanwhile
-//!   and come back with nothing, and the record may hold a value that was purged since.
-//! - *Upon the last difference*, in a group that a home is being filled with: take the peer's versions of each key that
-//!   is undecided here. The peer may know that its state was chosen, which sums do not show, and may have shown it to a
-//!   read at `quorum`. The next such read must find it, also when that peer is no home any more.
-//! - *Upon the end*: the groups that move and of which nothing was left out are taken. A new home drops what
-//!   it got of purged keys before it knew of them. When all that is durable, it tells everybody.
+//! - *Upon start*: sync the groups that this node pulls from the peer, by the current layout. If a replica of one of
+//!   them may have started empty, first pull the peer's purge summary.
+//! - *Upon a request for keys*: only a current replica offers Paxos state, because the register continues on those.
+//! - *Upon a record*: skip it if the replicas have changed since the request. This node may have left meanwhile and
+//!   come back empty, and the record may hold a value that was purged since.
+//! - *Upon the last difference*, in a group with a bootstrapping replica: pull the peer's versions of each key that is
+//!   undecided here. The peer may know that its state was chosen, which hashes do not show, and may have returned it to
+//!   a read at `quorum`. The next such read must find it, even when that peer is no longer a replica.
+//! - *Upon the end*: the moving groups with nothing skipped count as pulled. A new replica drops the purged versions
+//!   that it received before the purge summary. When all that is durable, the node reports to its peers.
 //!
-//! If this node cannot store something, it drops the comparison, and nothing counts as taken.
+//! If this node cannot store a record, it abandons the sync, and no group counts as pulled.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{BucketId, Defect, Options};
 use quorate_ring::{NodeId, PartitionId};
 
-/// What one node is to take from another one.
+/// The groups that one node pulls from another.
 #[derive(Debug)]
 pub struct Scope {
     layout: Arc<Layout>,
@@ -39,14 +39,14 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// What `by` is to take from `from`.
+    /// The groups that `by` pulls from `from`.
     #[must_use]
     pub fn new(layout: Arc<Layout>, by: NodeId, from: NodeId) -> Self {
         let groups = layout.iter().filter(|(_, placed)| takes(placed, by, from)).map(|(group, _)| group).collect();
         Self { buckets: layout.groups_by_bucket().collect(), layout, groups }
     }
 
-    /// The sum of a part, for the node that takes; none if it is not counted yet.
+    /// The Merkle hash of a part, for the node that pulls. None if a tree is not built.
     #[must_use]
     pub fn sum(&self, part: Part, trees: &MerkleTrees) -> Option<u64> {
         let whole = self.buckets.iter().find(|(bucket, _)| part == Part::Bucket(*bucket));
@@ -68,9 +68,9 @@ pub fn offered(listed: Listed, role: Role) -> Listed {
     Listed { has_paxos_state: listed.has_paxos_state && role == Role::Home, ..listed }
 }
 
-/// A comparison under way, at the node that takes.
+/// A sync in progress, at the node that pulls.
 #[derive(Debug)]
-pub struct Comparison {
+pub struct SyncSession {
     scope: Scope,
     pull: Pull,
     options: Options,
@@ -81,7 +81,7 @@ pub struct Comparison {
 pub struct Fetched {
     /// The answer.
     pub reply: ReplicaReply,
-    /// The ballot at which this node has accepted a state of the key's chain.
+    /// The ballot of the Paxos state that this node has accepted for the key.
     pub accepted: Ballot,
     /// The key's partition when this node asked.
     pub asked: PartitionRecord,
@@ -90,30 +90,30 @@ pub struct Fetched {
 }
 
 impl Fetched {
-    /// Whether the key's homes have changed since this node asked.
+    /// Whether the key's replicas have changed since this node asked.
     #[must_use]
     pub fn has_moved(&self) -> bool {
         self.asked.since != self.now.since
     }
 }
 
-/// What a comparison has achieved.
+/// The result of a sync.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Compared {
+pub struct SyncOutcome {
     /// Nothing was left out: this node has all that the peer held, see [`crate::membership::failure_detector::FailureDetector::compared`].
     pub is_whole: bool,
     /// Groups of which nothing was left out.
     pub complete: Vec<Group>,
     /// Those of them that move, for [`quorate_protocol::membership::rebalance::Rebalancer::taken`].
     pub taken: Vec<Group>,
-    /// Those of them whose records need [`crate::replica::records::Records::drop_purged`] before anybody is told.
+    /// Those of them that need [`crate::replica::records::Records::drop_purged`] before the node reports them.
     pub to_clean: Vec<Group>,
     /// Whether all that this node has written must be durable before anybody is told.
     pub needs_sync: bool,
 }
 
-impl Comparison {
-    /// Begins a comparison. Returns its first question too.
+impl SyncSession {
+    /// Begins a sync. Also returns its first request.
     #[must_use]
     pub fn begin(scope: Scope, options: Options) -> (Self, Ask) {
         let partitions = scope.buckets.iter().map(|(bucket, buckets)| (*bucket, scope.partitions(*buckets)));
@@ -122,28 +122,28 @@ impl Comparison {
         (Self { scope, pull, options }, ask)
     }
 
-    /// Whether this node must take what the peer remembers of purged keys before it takes any record.
+    /// Whether this node must pull the peer's purge summary before any record.
     #[must_use]
     pub fn needs_purged(&self) -> bool {
         self.filling().next().is_some()
     }
 
-    /// The groups that some home is being filled with.
+    /// The groups that have a bootstrapping replica.
     pub fn filling(&self) -> impl Iterator<Item = Group> {
         self.scope.groups.iter().copied().filter(|group| self.scope.has_newcomers(*group))
     }
 
-    /// The next question, after the peer's sums.
+    /// The next request, after the peer's hashes.
     pub fn after_sums(&mut self, theirs: &[Option<u64>], ours: &MerkleTrees) -> Ask {
         self.pull.compare(theirs, ours)
     }
 
-    /// The next question, after the peer's keys.
+    /// The next request, after the peer's keys.
     pub fn after_keys(&mut self) -> Ask {
         self.pull.go_on()
     }
 
-    /// The request by which this node's replica takes what the peer has shown of a key, if there is anything to take.
+    /// The request that stores the peer's record of a key at the local replica, if there is anything to store.
     pub fn take(&mut self, key: &StorageKey, fetched: Fetched) -> Option<ReplicaRequest> {
         let taking = if fetched.has_moved() {
             Taking::LeftOut
@@ -158,14 +158,14 @@ impl Comparison {
         None
     }
 
-    /// This node may lack what the peer holds of a part: it cannot read its own records, say.
+    /// Marks a part as incomplete, for example because this node cannot read its own records.
     pub fn leave_out(&mut self, (bucket, partition): StoredPart) {
         self.pull.leave_out(bucket, partition);
     }
 
     /// The result, when nothing is left to ask and every record that was asked for has come.
     #[must_use]
-    pub fn end(self) -> Compared {
+    pub fn end(self) -> SyncOutcome {
         let Self { scope, pull, options } = self;
         let is_complete = |group: &Group| {
             let mut of_group = scope.buckets.iter().filter(|(_, buckets)| *buckets == group.buckets);
@@ -176,7 +176,7 @@ impl Comparison {
             complete.iter().copied().filter(|group| !scope.layout.of(*group).is_settled()).collect();
         let to_clean = taken.iter().copied().filter(|group| scope.has_newcomers(*group)).collect();
         let needs_sync = !options.has(Defect::TakenNotSynced);
-        Compared { is_whole: !pull.has_left_out(), complete, taken, to_clean, needs_sync }
+        SyncOutcome { is_whole: !pull.has_left_out(), complete, taken, to_clean, needs_sync }
     }
 }
 
@@ -191,14 +191,14 @@ mod tests {
 
     #[test]
     fn a_record_asked_for_under_other_homes_keeps_only_its_own_group_from_being_taken() {
-        let homes = |nodes: [u64; 2]| PreferenceList::new(nodes.map(NodeId).to_vec()).expect("distinct");
+        let replicas = |nodes: [u64; 2]| PreferenceList::new(nodes.map(NodeId).to_vec()).expect("distinct");
         let groups = [0, 1, 2].map(|partition| Group::keeping(2, PartitionId(partition)));
-        let layout = Layout::of_groups(RingEpoch(1), groups.map(|group| (group, homes([1, 2]))));
-        let layout = layout.after(|next| groups[..2].iter().all(|group| next.begin(*group, &homes([2, 3]))));
+        let layout = Layout::of_groups(RingEpoch(1), groups.map(|group| (group, replicas([1, 2]))));
+        let layout = layout.after(|next| groups[..2].iter().all(|group| next.begin(*group, &replicas([2, 3]))));
         let bucket = BucketProperties { id: BucketId(0), replicas: 2, ..register::bucket() };
         let scope = Scope::new(Arc::new(layout.expect("two groups move").with_bucket(bucket)), NodeId(2), NodeId(1));
-        let (mut comparison, _) = Comparison::begin(scope, Options::default());
-        assert!(comparison.needs_purged());
+        let (mut session, _) = SyncSession::begin(scope, Options::default());
+        assert!(session.needs_purged());
         let at = |since| PartitionRecord {
             version: quorate_protocol::ProtocolVersion::NEWEST,
             epoch: RingEpoch(since),
@@ -210,12 +210,12 @@ mod tests {
         let mut takes = |partition, since| {
             let reply = ReplicaReply::State { siblings: Siblings::empty() };
             let fetched = Fetched { reply, accepted: Ballot::ZERO, asked: at(2), now: at(since) };
-            comparison.take(&StorageKey::new(PartitionId(partition), BucketId(0), b"k"), fetched).is_some()
+            session.take(&StorageKey::new(PartitionId(partition), BucketId(0), b"k"), fetched).is_some()
         };
         assert!(takes(0, 2) && !takes(1, 3));
         assert_eq!(
-            comparison.end(),
-            Compared {
+            session.end(),
+            SyncOutcome {
                 is_whole: false,
                 complete: vec![groups[0], groups[2]],
                 taken: vec![groups[0]],

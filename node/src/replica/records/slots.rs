@@ -1,9 +1,9 @@
-//! What memory knows of some keys: a small table, made so that finding a key touches little memory.
+//! Record cache: a small table in which a lookup touches little memory.
 //!
-//! **Promise.** What is on its way to the disk, and what only memory holds, stays. Other records are a cache: of too
-//! many, one goes that was not used since the search for such a one last passed it (the *clock* algorithm).
+//! **Promise.** Pending writes and volatile state are never evicted. Other records are, by the *clock* algorithm: the
+//! hand evicts a record that was not used since it last passed.
 //!
-//! A table has some dozens of keys. Their short hashes lie side by side and are looked through from the first one on.
+//! A table has some dozens of keys. A lookup scans an array of their short hashes.
 
 use quorate_protocol::paxos::volatile::Volatile;
 use quorate_protocol::replica::key::StorageKey;
@@ -14,17 +14,17 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::env::RecordStore;
 use crate::replica::write_queue::WriteSeq;
 
-/// Records that are kept decoded, beside those on their way. These count from when the next record is loaded.
+/// Most decoded records, apart from pending writes. A write that has become durable counts from the next load on.
 const CACHED_MAX: usize = 64;
 
 /// Largest record, in bytes as it is stored, that is kept decoded.
 const CACHED_BYTES_MAX: usize = 4 << 10;
 
-/// What only memory holds of a key.
+/// A key's volatile state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
     pub(super) volatile: Volatile,
-    /// The sweep after which it came.
+    /// The last sweep before it changed.
     pub(super) since: u32,
 }
 
@@ -32,11 +32,11 @@ pub(super) struct Held {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) key: StorageKey,
-    /// As it was written last. There while that is on its way.
+    /// The last written record. Always present while its write is pending.
     pub(super) written: Option<KeyRecord>,
-    pub(super) on_its_way: Option<WriteSeq>,
+    pub(super) pending: Option<WriteSeq>,
     pub(super) held: Option<Held>,
-    goes_when_durable: bool,
+    evict_when_durable: bool,
     was_used: bool,
 }
 
@@ -48,18 +48,18 @@ impl Slot {
             Some(written) => Ok(written),
             absent @ None => {
                 let (record, bytes) = store.record(&self.key)?;
-                self.goes_when_durable = bytes > CACHED_BYTES_MAX;
+                self.evict_when_durable = bytes > CACHED_BYTES_MAX;
                 Ok(absent.insert(record))
             }
         }
     }
 
-    /// Enters a write of so many bytes, which contains what memory held. The first eventual write of a key is not
-    /// cached: a load or a move would drive out the keys that are in use.
+    /// Notes a pending write, which includes the volatile state. The first eventual write of a key is not cached: a
+    /// bulk load or a rebalancing would evict the keys that are in use.
     pub(super) fn queued(&mut self, seq: WriteSeq, record: KeyRecord, bytes: usize) {
         let is_new = self.written.as_ref().is_some_and(KeyRecord::is_empty) && record.paxos.accepted.is_none();
-        (self.written, self.goes_when_durable) = (Some(record), is_new || bytes > CACHED_BYTES_MAX);
-        (self.on_its_way, self.held) = (Some(seq), None);
+        (self.written, self.evict_when_durable) = (Some(record), is_new || bytes > CACHED_BYTES_MAX);
+        (self.pending, self.held) = (Some(seq), None);
     }
 
     /// What memory holds beyond the last write.
@@ -69,7 +69,7 @@ impl Slot {
 
     /// Whether its record is only cached.
     fn is_cached(&self) -> bool {
-        self.written.is_some() && self.on_its_way.is_none()
+        self.written.is_some() && self.pending.is_none()
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) struct Slots {
     /// One for each slot.
     tags: Vec<Tag>,
     slots: Vec<Slot>,
-    /// How many have something that only memory holds.
+    /// How many slots have volatile state.
     held: usize,
     /// How many have a record that can be evicted.
     cached: usize,
@@ -102,26 +102,26 @@ impl Slots {
     pub(super) fn update<T>(&mut self, key: &StorageKey, work: impl FnOnce(&mut Slot) -> T) -> T {
         let mut at = self.find(key);
         if at.is_none_or(|at| self.slots[at].written.is_none()) {
-            self.make_room();
-            // Slots have changed places.
+            self.evict();
+            // Eviction may have moved the slot.
             at = at.and_then(|_| self.find(key));
         }
         let at = at.unwrap_or_else(|| self.add(key));
         self.update_at(at, work)
     }
 
-    /// What only memory holds of a key.
+    /// A key's volatile state.
     pub(super) fn volatile(&self, key: &StorageKey) -> Volatile {
         let at = (self.held > 0).then(|| self.find(key)).flatten();
         at.map_or_else(Volatile::default, |at| self.slots[at].volatile())
     }
 
-    /// Of how many keys memory alone holds something.
+    /// How many keys have volatile state.
     pub(super) fn held(&self) -> usize {
         self.held
     }
 
-    /// Some of these keys, in their order.
+    /// The keys whose volatile state passes `is_wanted`, sorted.
     pub(super) fn held_keys(&self, is_wanted: impl Fn(Held) -> bool) -> Vec<StorageKey> {
         let held = self.iter().filter(|slot| slot.held.is_some()).take(self.held);
         let mut keys: Vec<_> =
@@ -136,7 +136,7 @@ impl Slots {
         slots.map(|(_, slot)| slot).filter(move |slot| slot.key.bucket() == bucket)
     }
 
-    /// Removes them.
+    /// Removes the slots of a bucket's keys in a partition.
     pub(super) fn forget(&mut self, bucket: BucketId, partition: PartitionId) {
         let gone: Vec<StorageKey> = self.of_part(bucket, partition).map(|slot| slot.key.clone()).collect();
         gone.iter().for_each(|key| self.update(key, |slot| (slot.written, slot.held) = (None, None)));
@@ -157,9 +157,9 @@ impl Slots {
         self.slots.push(Slot {
             key,
             written: None,
-            on_its_way: None,
+            pending: None,
             held: None,
-            goes_when_durable: false,
+            evict_when_durable: false,
             was_used: false,
         });
         self.slots.len() - 1
@@ -169,7 +169,7 @@ impl Slots {
         let slot = &mut self.slots[at];
         let (was_held, was_cached) = (slot.held.is_some(), slot.is_cached());
         let result = work(slot);
-        if slot.goes_when_durable && slot.is_cached() {
+        if slot.evict_when_durable && slot.is_cached() {
             slot.written = None;
         }
         self.held = self.held + usize::from(slot.held.is_some()) - usize::from(was_held);
@@ -181,8 +181,8 @@ impl Slots {
         result
     }
 
-    /// Evicts records until there is room for another one.
-    fn make_room(&mut self) {
+    /// Evicts records until another one fits.
+    fn evict(&mut self) {
         while self.cached >= CACHED_MAX {
             self.hand = (self.hand + 1) % self.slots.len();
             self.update_at(self.hand, |slot| {
@@ -210,7 +210,7 @@ pub(super) mod tests {
         slots.update(&key(n), |slot| slot.queued(seq, KeyRecord::default(), bytes));
     }
 
-    /// Asking counts as using it.
+    /// Also marks the record as used.
     fn is_cached(slots: &mut Slots, n: usize) -> bool {
         slots.update(&key(n), |slot| {
             slot.was_used = true;
@@ -220,10 +220,10 @@ pub(super) mod tests {
 
     fn keep(slots: &mut Slots, n: usize, bytes: usize) {
         queue(slots, n, WriteSeq(1), bytes);
-        slots.update(&key(n), |slot| slot.on_its_way = None);
+        slots.update(&key(n), |slot| slot.pending = None);
     }
 
-    /// What the counters say is what is there.
+    /// Checks the tags and counters against the slots.
     fn audit(slots: &Slots) {
         assert!(slots.iter().map(|slot| Tag::of(&slot.key)).eq(slots.tags.iter().copied()));
         assert_eq!(slots.iter().filter(|slot| slot.held.is_some()).count(), slots.held);
@@ -242,7 +242,7 @@ pub(super) mod tests {
             assert!(is_cached(&mut slots, 2));
             audit(&slots);
         }
-        assert!(slots.update(&key(0), |slot| slot.written.is_some() && slot.on_its_way == Some(WriteSeq(7))));
+        assert!(slots.update(&key(0), |slot| slot.written.is_some() && slot.pending == Some(WriteSeq(7))));
         assert!(!is_cached(&mut slots, 1) && slots.held_keys(|_| true) == [key(1)]);
     }
 
@@ -262,7 +262,7 @@ pub(super) mod tests {
         let mut slots = Slots::default();
         queue(&mut slots, 0, WriteSeq(1), CACHED_BYTES_MAX + 1);
         assert!(slots.iter().any(|slot| slot.written.is_some()));
-        slots.update(&key(0), |slot| slot.on_its_way = None);
+        slots.update(&key(0), |slot| slot.pending = None);
         assert!(slots.slots.is_empty());
     }
 }
