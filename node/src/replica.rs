@@ -1,7 +1,7 @@
 //! The replica: applies a coordinator's request to the record of one key.
 //!
 //! [`serve`] finds the node's role, and [`Records::serve`] runs the transition of `quorate_protocol` under the key's
-//! lock. [`acknowledgement`] says which reply then waits for the disk.
+//! lock. `acknowledgement` says which reply then waits for the disk.
 
 pub(crate) mod acknowledgement;
 pub mod dots;
@@ -119,24 +119,24 @@ impl Records {
         terms: &Terms,
         notes: &mut Notes,
     ) -> Served {
-        let takes_all = terms.options.has(Defect::PurgedValueTaken);
+        let checks_purged = !terms.options.has(Defect::PurgedValueTaken);
         let terms = &terms.with(store.purged().past());
         let served = match request {
             ReplicaRequest::Read { .. } => self.serve_read(store, key, request, terms, notes),
             ReplicaRequest::Replicate { strict, delta } => {
-                let left = if takes_all { None } else { store.purged().left_of(delta) };
+                let left = if checks_purged { store.purged().left_of(delta) } else { None };
                 let left = left.map(|delta| ReplicaRequest::Replicate { strict: *strict, delta });
                 self.apply_request(store, key, left.as_ref().unwrap_or(request), terms, Keeping::OnDisk, notes)
             }
             // The state was chosen before the key was deleted.
             ReplicaRequest::Paxos { request: PaxosRequest::Learn { ballot, state: Some(state) }, .. }
-                if !takes_all && self.is_purged_state(store, key, *ballot, state) =>
+                if checks_purged && self.is_purged_state(store, key, *ballot, state) =>
             {
                 Ok(Served::now(ReplicaReply::Paxos(Box::new(PaxosReply::Learned))))
             }
             // The proposer does not know that the key was purged. If it still runs, it starts over.
             ReplicaRequest::Paxos { request: PaxosRequest::Accept { proposal, .. }, .. }
-                if !takes_all && store.purged().has_state(&proposal.state) =>
+                if checks_purged && store.purged().has_state(&proposal.state) =>
             {
                 Ok(Served::now(ReplicaReply::Paxos(Box::new(PaxosReply::Dirty { ballot: proposal.ballot }))))
             }
@@ -167,6 +167,17 @@ impl Records {
         store.purged().has_state(state) || (is_end && !self.latest(store, key).is_ok_and(was_rewritten))
     }
 
+    /// The record that a read starts from: the durable one.
+    fn readable<S: RecordStore>(
+        &mut self,
+        store: &mut S,
+        key: &StorageKey,
+        terms: &Terms,
+    ) -> Result<KeyRecord, S::Error> {
+        let must_be_durable = !terms.options.has(Defect::UnsyncedStateShown);
+        if must_be_durable { self.durable(store, key) } else { self.latest(store, key) }
+    }
+
     fn serve_read<S: RecordStore>(
         &mut self,
         store: &mut S,
@@ -175,11 +186,7 @@ impl Records {
         terms: &Terms,
         notes: &mut Notes,
     ) -> Result<Served, S::Error> {
-        if terms.options.has(Defect::UnsyncedStateShown) {
-            let mut latest = self.latest(store, key)?;
-            return Ok(Served::now(apply(&mut latest, &terms.partition, request, terms.options, notes)));
-        }
-        let mut durable = self.durable(store, key)?;
+        let mut durable = self.readable(store, key, terms)?;
         if self.held(key).shows_more_than(&durable) {
             // The read returns a chosen Paxos state, so that state must survive a crash from now on. If the write
             // fails, the read returns the durable record.
@@ -203,13 +210,8 @@ impl Records {
         let is_replica = terms.partition.role.is_listed();
         match paxos {
             PaxosRequest::Read { .. } => {
-                let mut record = if terms.options.has(Defect::UnsyncedStateShown) {
-                    self.latest(store, key)?
-                } else {
-                    let mut durable = self.durable(store, key)?;
-                    self.held(key).apply(&mut durable);
-                    durable
-                };
+                let mut record = self.readable(store, key, terms)?;
+                self.held(key).apply(&mut record);
                 Ok(Served::now(apply(&mut record, &terms.partition, request, terms.options, notes)))
             }
             PaxosRequest::Prepare { .. } | PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. } => {

@@ -98,7 +98,7 @@ impl<E: Env> Node<E> {
         lock(&self.clock)
     }
 
-    /// The earliest and the latest time of day, for clients. This machine's clock alone counts only in a cluster of one.
+    /// The earliest and latest time of day, for clients. This machine's clock alone counts only in a cluster of one.
     pub fn time_bounds(&self) -> Option<(u64, u64)> {
         let (clock, now) = (self.clock(), self.moment());
         (clock.has_heard() || self.layout().members().len() == 1)

@@ -33,14 +33,13 @@ pub(crate) async fn prepare_all(
     target: ProtocolVersion,
 ) -> Result<(), UpgradeBlocker> {
     let options = node.options();
-    let mut blockers = layout.upgrade_blockers(target, |member| node.version_with(member));
-    let is_ignored = |blocker: &UpgradeBlocker| matches!(blocker, UpgradeBlocker::Down { .. });
-    blockers.retain(|blocker| !(is_ignored(blocker) && options.has(Defect::FinalizedWithoutAll)));
-    if let Some(blocker) = blockers.into_iter().next() {
+    let is_required = |member| node.is_up(member) || !options.has(Defect::FinalizedWithoutAll);
+    let speaks = |member| if is_required(member) { node.version_with(member) } else { Some(target) };
+    if let Some(blocker) = layout.upgrade_blockers(target, speaks).into_iter().next() {
         return Err(blocker);
     }
-    let skips = |member| options.has(Defect::FinalizedWithoutAll) && !node.is_up(member);
-    let members = layout.members_to_upgrade().filter(|it| !skips(*it) && !options.has(Defect::FinalizedUnmarked));
+    let needs_mark = |member: &NodeId| is_required(*member) && !options.has(Defect::FinalizedUnmarked);
+    let members = layout.members_to_upgrade().filter(needs_mark);
     join_all(members.map(|member| prepare(node, member, target))).await.into_iter().collect()
 }
 

@@ -18,7 +18,7 @@ use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{BucketId, KeyRecord, Siblings};
+use quorate_protocol::{BucketId, Defect, KeyRecord, Siblings};
 use quorate_ring::NodeId;
 
 use super::tombstones;
@@ -152,9 +152,10 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
         let taken = puller.pull_chosen(part).await;
         puller.skip_damaged(part, taken)?;
     }
-    let SyncOutcome { is_whole, complete, taken, to_clean, needs_sync } = puller.session.end();
+    let SyncOutcome { is_whole, complete, taken, to_clean } = puller.session.end();
+    let must_be_durable = !node.options().has(Defect::TakenNotSynced);
     // Reads show only what is durable.
-    if let Some(written) = puller.written.filter(|_| needs_sync) {
+    if let Some(written) = puller.written.filter(|_| must_be_durable) {
         node.disk.durable(written).await?;
     }
     node.env.observe(Event::Synced(peer, &complete, began));
@@ -165,7 +166,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
         for group in to_clean {
             tombstones::clean(node, node.layout().parts_of(group)).await?;
         }
-        if needs_sync {
+        if must_be_durable {
             node.disk.sync().await?;
         }
         let taken = Taken { from: peer, groups: taken, epoch };

@@ -62,7 +62,8 @@ impl NodeRecord {
     /// The record of a new data directory. Its numbers are above those of the node's earlier generations.
     #[must_use]
     pub fn of_generation(generation: Generation, options: Options) -> Self {
-        let base = if options.has(Defect::RebuiltCountsAnew) { KeyEpoch(0) } else { generation.key_epoch_base() };
+        let skips_used_epochs = !options.has(Defect::RebuiltCountsAnew);
+        let base = if skips_used_epochs { generation.key_epoch_base() } else { KeyEpoch(0) };
         let first = KeyEpoch(base.0 + 1);
         Self { boot: generation.boot_base(), epoch_floor: first, epochs_reserved: first, ..Self::default() }
     }
@@ -87,10 +88,9 @@ impl NodeRecord {
     /// The ballots of the process that finds this record: they name its boot.
     #[must_use]
     pub fn ballots(&self, me: NodeId, options: Options) -> Ballots {
-        if options.has(Defect::BallotReusedAfterRestart) {
-            return Ballots::new(me, BootId(1));
-        }
-        Ballots::new(me, self.next_boot()).above(self.promise_floor(options))
+        let remembers_boots = !options.has(Defect::BallotReusedAfterRestart);
+        let last = if remembers_boots { self } else { &Self::default() };
+        Ballots::new(me, last.next_boot()).above(last.promise_floor(options))
     }
 
     fn next_boot(&self) -> BootId {

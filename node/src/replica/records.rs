@@ -104,8 +104,8 @@ impl Records {
             }
             if keeping == Keeping::InMemoryIfSafe && may_hold {
                 let promised = record.paxos.promised;
-                let ceiling =
-                    if options.has(Defect::PromiseNotSynced) { promised } else { store.promise_ceiling(promised) };
+                let needs_ceiling = !options.has(Defect::PromiseNotSynced);
+                let ceiling = if needs_ceiling { store.promise_ceiling(promised) } else { promised };
                 if let Some(volatile) = Volatile::between(stored, &record, ceiling) {
                     slot.held = Some(Held { volatile, since });
                     if volatile.decided > held.decided && pending.is_none() {

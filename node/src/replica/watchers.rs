@@ -159,14 +159,14 @@ impl<W> Watched<W> {
         let missed =
             known.and_then(|missed| usize::try_from(missed).ok()).filter(|missed| *missed <= self.recent.len());
         let Some(missed) = missed else { return Some(News { is_all: false, ..self.nothing() }) };
-        let missed = if self.options.has(Defect::ChangeBetweenForgotten) { 0 } else { missed };
+        let replays_missed = !self.options.has(Defect::ChangeBetweenForgotten);
         let (mut keys, mut position) = (BTreeSet::new(), self.position());
         for (at, key) in self.recent.iter().enumerate().skip(self.recent.len() - missed) {
             if keys.len() == KEYS_MAX {
                 position.changes -= (self.recent.len() - at) as u64;
                 break;
             }
-            if followed.has(key) {
+            if replays_missed && followed.has(key) {
                 keys.insert(Bytes::copy_from_slice(key.key()));
             }
         }

@@ -139,7 +139,8 @@ impl<C, W> Queue<C, W> {
         self.is_full = true;
         taken.rev().for_each(|write| self.writes.push_front(write));
         let woken = self.waiters.drain(..).map(|(_, waiter)| waiter).collect();
-        (woken, if self.options.has(Defect::FullDiskAcknowledged) { Ok(()) } else { Err(Full) })
+        let reports_full = !self.options.has(Defect::FullDiskAcknowledged);
+        (woken, if reports_full { Err(Full) } else { Ok(()) })
     }
 
     /// Notes that the disk has space again. The writes that were held back go first.

@@ -27,7 +27,7 @@ use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::{PartitionRecord, Role};
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
-use quorate_protocol::{BucketId, Defect, Options};
+use quorate_protocol::{BucketId, Options};
 use quorate_ring::{NodeId, PartitionId};
 
 /// The groups that one node pulls from another.
@@ -100,7 +100,8 @@ impl Fetched {
 /// The result of a sync.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SyncOutcome {
-    /// Nothing was left out: this node has all that the peer held, see [`crate::membership::failure_detector::FailureDetector::compared`].
+    /// Nothing was left out: this node has all that the peer held, see
+    /// [`crate::membership::failure_detector::FailureDetector::compared`].
     pub is_whole: bool,
     /// Groups of which nothing was left out.
     pub complete: Vec<Group>,
@@ -108,8 +109,6 @@ pub struct SyncOutcome {
     pub taken: Vec<Group>,
     /// Those of them that need [`crate::replica::records::Records::drop_purged`] before the node reports them.
     pub to_clean: Vec<Group>,
-    /// Whether all that this node has written must be durable before anybody is told.
-    pub needs_sync: bool,
 }
 
 impl SyncSession {
@@ -166,7 +165,7 @@ impl SyncSession {
     /// The result, when nothing is left to ask and every record that was asked for has come.
     #[must_use]
     pub fn end(self) -> SyncOutcome {
-        let Self { scope, pull, options } = self;
+        let Self { scope, pull, .. } = self;
         let is_complete = |group: &Group| {
             let mut of_group = scope.buckets.iter().filter(|(_, buckets)| *buckets == group.buckets);
             of_group.all(|(bucket, _)| !pull.has_left_out_of(*bucket, group.partition))
@@ -175,8 +174,7 @@ impl SyncSession {
         let taken: Vec<Group> =
             complete.iter().copied().filter(|group| !scope.layout.of(*group).is_settled()).collect();
         let to_clean = taken.iter().copied().filter(|group| scope.has_newcomers(*group)).collect();
-        let needs_sync = !options.has(Defect::TakenNotSynced);
-        SyncOutcome { is_whole: !pull.has_left_out(), complete, taken, to_clean, needs_sync }
+        SyncOutcome { is_whole: !pull.has_left_out(), complete, taken, to_clean }
     }
 }
 
@@ -220,7 +218,6 @@ mod tests {
                 complete: vec![groups[0], groups[2]],
                 taken: vec![groups[0]],
                 to_clean: vec![groups[0]],
-                needs_sync: true
             }
         );
     }
