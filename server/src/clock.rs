@@ -1,7 +1,7 @@
 //! This machine's clocks.
 //!
-//! The wall clock can be set wrong on purpose (the `skew` fault); ticks cannot. They follow the runtime's clock, as all
-//! timers do, so a runtime with a clock of its own has the whole node on it, but for the wall clock.
+//! The `skew` fault shifts the wall clock, but not the ticks. Ticks and timers follow tokio's clock, so virtual time
+//! drives all of the node except its wall clock.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -22,7 +22,7 @@ impl Clock {
         Self { start: Instant::now(), skew_ms: AtomicI64::new(skew_ms) }
     }
 
-    /// Ticks that are ahead of what they would be by so much.
+    /// Moves the ticks forward.
     #[cfg(test)]
     pub(crate) fn set_ahead(&mut self, ahead: Duration) {
         self.start -= ahead;
@@ -51,7 +51,7 @@ impl Clock {
     }
 }
 
-/// A time as the cores count it.
+/// A duration in microseconds, the unit of ticks.
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

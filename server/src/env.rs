@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use quorate_node::coordinator;
 use quorate_node::coordinator::operation::{AfterSync, Outgoing, Task};
-use quorate_node::coordinator::{self};
 use quorate_node::env::{Clock, Env, Network};
 use quorate_node::membership::peers::Peer;
 use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
@@ -114,7 +114,7 @@ impl Network for TokioEnv {
     ) -> Result<Result<WriteReply, Failure>, NoAnswer> {
         let link = self.links.peer(replica).ok_or(NoAnswer::NobodyThere)?;
         let connection = link.connection().ok_or(NoAnswer::NobodyThere)?;
-        // If it has passed meanwhile, it has passed there too.
+        // A deadline that has passed here has passed on the replica's clock too.
         request.begin_by = request.begin_by.map(|begin_by| connection.tick_at(Tick(begin_by)));
         link.answer(connection.calls.forward(context(Duration::from_micros(request.micros_left)), request)).await
     }

@@ -74,7 +74,7 @@ pub(crate) struct Metrics {
     pub(crate) lin_rounds: Histogram,
     /// Rounds beaten by another proposer.
     pub(crate) lin_contention: Counter,
-    /// Rounds that took eventual versions into a chain.
+    /// Rounds that absorbed eventual versions into a Paxos register.
     pub(crate) lin_absorptions: Counter,
     /// Rounds of one round trip.
     pub(crate) lin_sticky: Counter,
@@ -116,9 +116,8 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Metrics of a node whose buckets have these levels. What can be counted at a level of its own name, or at one of
-    /// these, begins at zero, so that rules about it never meet a series that is not there yet. The store fills
-    /// `commit_durations`.
+    /// The series of all named levels and of `levels` start at zero, so that alert rules never meet a missing series.
+    /// The store fills `commit_durations`.
     pub(crate) fn new(levels: impl Iterator<Item = Level>, commit_durations: Histogram) -> Self {
         let mut metrics = Self {
             registry: Registry::with_prefix("quorate"),
@@ -212,7 +211,7 @@ impl Metrics {
         r.register("hints_dropped", "Hints not kept, or given up", self.hints_dropped.clone());
         r.register("hints_pending", "Hints kept here, by whom they are for", self.hints_pending.clone());
         self.access.register(r);
-        self.register_chains();
+        self.register_paxos();
         self.register_keys();
         self.register_node();
     }
@@ -298,7 +297,7 @@ impl Metrics {
         );
     }
 
-    fn register_chains(&mut self) {
+    fn register_paxos(&mut self) {
         let r = &mut self.registry;
         r.register(
             "lin_rounds",
@@ -396,7 +395,7 @@ impl Metrics {
         }
     }
 
-    /// A page of a scan has so many keys.
+    /// Counts the keys of one page of a scan.
     pub(crate) fn scanned(&self, level: Level, keys: usize) {
         self.scanned.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc_by(keys as u64);
     }
@@ -406,12 +405,12 @@ impl Metrics {
         self.hints_stored.get_or_create(&LevelLabels { level: LevelLabel(level) }).inc();
     }
 
-    /// So many hints are not kept, or no longer.
+    /// Counts hints that the node refused or discarded.
     pub(crate) fn hints_dropped(&self, reason: Dropped, count: u64) {
         self.hints_dropped.get_or_create(&DroppedLabels { reason }).inc_by(count);
     }
 
-    /// Somebody else's connection was closed, or not begun.
+    /// The node closed or refused an incoming connection.
     pub(crate) fn connection_closed(&self, reason: WhyClosed) {
         self.connections_closed.get_or_create(&ClosedLabels { reason }).inc();
     }
@@ -430,7 +429,7 @@ impl Metrics {
         }
     }
 
-    /// Brings what is read rather than counted up to date.
+    /// Updates the metrics that are sampled rather than counted.
     pub(crate) fn refresh(
         &self,
         store: &Store,
@@ -452,7 +451,7 @@ impl Metrics {
             self.peer_up.get_or_create(&PeerLabels { peer: node.to_string() }).set(i64::from(up));
             hints.entry(node).or_default();
         }
-        // Those that were there before and are gone now belong to nodes that are no members.
+        // This removes the series of former members that have no hints left.
         self.hints_pending.clear();
         for (node, stats) in hints {
             let pending = i64::try_from(stats.count).unwrap_or(i64::MAX);

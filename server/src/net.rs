@@ -1,4 +1,4 @@
-//! The services of `quorate_rpc`, as this node provides them.
+//! Networking: the accept loop, the RPC services, the links to peers, HTTP probes and fault injection.
 
 pub(crate) mod accept;
 mod admin;

@@ -1,4 +1,4 @@
-//! The server: a [`Node`], and the connections, files and metrics around it.
+//! The server: a [`Node`](quorate_node::Node), and the connections, files and metrics around it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,12 +40,12 @@ pub(crate) struct Server {
     pub(crate) config: Config,
     /// How often it was started.
     pub(crate) boot: BootId,
-    /// All starts on its data directory, this one last.
+    /// All incarnations on its data directory, this one last.
     pub(crate) runs: Incarnations,
     pub(crate) store: Arc<Store>,
     /// How nodes prove to each other who they are, if the cluster has a secret.
     pub(crate) peer_key: Option<PeerKey>,
-    /// Through which it reaches others.
+    /// Opens connections to other nodes.
     pub(crate) network: Arc<dyn Network>,
     /// Its certificates, if it has some. Then they are in `network` too.
     pub(crate) tls: Option<Arc<Tls>>,
@@ -53,22 +53,22 @@ pub(crate) struct Server {
     /// Held while a password is hashed.
     pub(crate) hashing: Arc<Mutex<()>>,
     pub(crate) audit: Audit,
-    /// Where else it is reached.
+    /// The addresses of its gateways.
     pub(crate) doors: Doors,
     pub(crate) links: Arc<Links>,
     pub(crate) faults: FaultTable,
     pub(crate) faults_enabled: bool,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) started: Instant,
-    /// Whose turn it is to look at the whole node.
+    /// Serialises requests for the status and the metrics.
     pub(crate) inspections: Inspections,
-    /// Callers that were refused, for the log.
+    /// Limits the rate of log lines about refused callers.
     pub(crate) refusals: Seldom,
     /// Incoming connections.
     pub(crate) connections: Arc<Connections>,
-    /// Tells whenever a newer layout is in force.
+    /// Signals each newer layout, once it is in force.
     pub(crate) layout_changed: watch::Sender<()>,
-    /// How far healing has come.
+    /// The progress of repair and rebalancing.
     pub(crate) healing: Healing,
     /// Set when the node is about to stop: it is not ready any more, and tells its peers.
     pub(crate) is_leaving: AtomicBool,
@@ -76,8 +76,8 @@ pub(crate) struct Server {
     pub(crate) stopping: CancellationToken,
 }
 
-/// Looks at the whole node are expensive, so there is one at a time. Clients, who may ask without end, wait for each
-/// other and hold up no operator or scraper.
+/// Inspecting the whole node is expensive, so inspections run one at a time. Clients have a lock of their own, so they
+/// cannot delay an operator or a scraper.
 #[derive(Debug, Default)]
 pub(crate) struct Inspections {
     by_clients: Arc<Mutex<()>>,
@@ -112,7 +112,7 @@ impl Server {
         server
     }
 
-    /// Runs `work` to its end, also if the caller stops waiting. None if the runtime shuts down first.
+    /// Runs `work` to its end, even if the caller stops waiting. None if it panics or the runtime shuts down.
     pub(crate) async fn detach<F>(self: &Arc<Self>, work: impl FnOnce(Arc<Self>) -> F) -> Option<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
@@ -134,24 +134,24 @@ impl Server {
         self.node.check_ready().err().map(|why| why.to_string())
     }
 
-    /// Looks at the whole node on a thread that may block, in the turn of whoever asks.
+    /// Runs `read` on a thread that may block, after earlier inspections by the same kind of caller.
     ///
     /// # Panics
-    /// If the look does.
+    /// If `read` does.
     pub(crate) async fn inspect<T: Send + 'static>(
         self: &Arc<Self>,
         is_operators: bool,
-        look: impl FnOnce(&Self) -> T + Send + 'static,
+        read: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> T {
         let Inspections { by_clients, by_operators } = &self.inspections;
-        let turn = Arc::clone(if is_operators { by_operators } else { by_clients }).lock_owned().await;
+        let guard = Arc::clone(if is_operators { by_operators } else { by_clients }).lock_owned().await;
         let server = Arc::clone(self);
-        let look = move || {
-            // Also if nobody waits for it any more.
-            let _turn = turn;
-            look(&server)
+        let read = move || {
+            // Held until the work ends, even if the caller has left.
+            let _guard = guard;
+            read(&server)
         };
-        match tokio::task::spawn_blocking(look).await {
+        match tokio::task::spawn_blocking(read).await {
             Ok(seen) => seen,
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         }

@@ -1,4 +1,4 @@
-//! A node that runs, as the rest of its process sees it. The doors are built on this.
+//! The handle of a running node. The gateways are built on it.
 
 use std::fmt;
 use std::io::Write;
@@ -37,11 +37,11 @@ use crate::server::{ServeError, stop};
 #[derive(Clone)]
 pub struct Running(KvService);
 
-/// A caller at a door.
+/// A connection to a gateway.
 pub struct Visitor {
     /// Its connection, encrypted if the node has certificates.
     pub stream: Stream,
-    /// Its share of the node's places and memory.
+    /// Its connection slot, which also counts its memory.
     pub visit: Arc<ConnectionSlot>,
     /// Whose certificate it has shown. That may be revoked: see [`Running::log_in`].
     pub shown: Principal,
@@ -54,7 +54,7 @@ impl Running {
         Self(KvService { server, is_operators: false, asker, version: ProtocolVersion::NEWEST })
     }
 
-    /// The same node, which serves calls with the rights of somebody else.
+    /// The same node, which serves calls with the rights of `principal`.
     #[must_use]
     pub fn serving(&self, principal: Principal) -> Self {
         Self(KvService { asker: Arc::new(Asker { principal, from: None }), ..self.0.clone() })
@@ -65,25 +65,25 @@ impl Running {
         &self.0.server.network
     }
 
-    /// Who a caller is that has `shown` a certificate, or none, and may name a login.
+    /// Authenticates a caller by the certificate that it has `shown` and by its login. Both are optional.
     ///
     /// # Errors
-    /// It is not let in. That was counted.
+    /// The node refuses the caller, and has counted that.
     pub async fn log_in(
         &self,
         shown: &Principal,
         login: Option<&Login>,
-        visit: &ConnectionSlot,
+        slot: &ConnectionSlot,
     ) -> Result<Principal, LoginRefusal> {
-        self.0.server.log_in(shown, login, visit).await
+        self.0.server.log_in(shown, login, slot).await
     }
 
-    /// Whether somebody's login counts at present.
+    /// Whether the login of `principal` is still valid.
     pub fn knows(&self, principal: &Principal) -> bool {
         *principal == Principal::Anybody || principal.logged_in(&self.layout(), self.0.server.now_s()).is_ok()
     }
 
-    /// Whether somebody has the right to inject faults.
+    /// Whether `principal` may inject faults.
     ///
     /// # Errors
     /// Why not.
@@ -97,12 +97,12 @@ impl Running {
         &self.0.server.config
     }
 
-    /// Members, buckets and the homes of keys, as far as it has heard.
+    /// Its current layout: members, buckets and the replicas of keys.
     pub fn layout(&self) -> Arc<Layout> {
         self.0.server.node.layout()
     }
 
-    /// Whether a member answers it. It answers itself.
+    /// Whether a member is up. This node always is.
     pub fn reaches(&self, member: NodeId) -> bool {
         self.0.server.node.is_up(member)
     }
@@ -112,7 +112,7 @@ impl Running {
         self.0.server.node.latest_ms()
     }
 
-    /// Memory for values that a door has computed and not yet written, if there is as much.
+    /// Reserves memory for values that a gateway has computed and not yet written. None if too little is free.
     pub fn room(&self, bytes: usize) -> Option<Reservation> {
         let room = self.0.server.node.memory.for_computed(bytes);
         if room.is_none() {
@@ -131,9 +131,9 @@ impl Running {
         self.0.server.why_not_ready()
     }
 
-    /// Serves each caller in a task of its own, until the node stops. Callers are clients like any other: they share
-    /// the places and the memory of [`ConnectionSlot`]s, and lose them by the same rules. One that finds no place is told
-    /// `when_full`, and one that should speak TLS and does not, `when_plain`.
+    /// Serves each caller in a task of its own, until the node stops. Each takes a [`ConnectionSlot`], and can lose it
+    /// like any other client. The node sends `when_full` if it has no slot, and `when_plain` to a caller that should
+    /// use TLS and does not.
     pub async fn accept<F>(
         self,
         listener: TcpListener,
@@ -142,26 +142,28 @@ impl Running {
     ) where
         F: Future + Send + 'static,
     {
-        let (node, serve) = (&self.0.server, Arc::new(serve));
-        while let Some(accepted) = node.stopping.run_until_cancelled(listener.accept()).await {
+        let (server, serve) = (&self.0.server, Arc::new(serve));
+        while let Some(accepted) = server.stopping.run_until_cancelled(listener.accept()).await {
             let Ok((stream, caller)) =
                 accepted.inspect_err(|error| tracing::warn!(%error, "connection could not be accepted"))
             else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let mut place = node.connections.enter(CallerKind::Newcomer, caller).await;
-            if take_permit(node, CallerKind::Client, &mut place).is_err() {
-                let when_full = if node.tls.is_some() { "" } else { when_full };
+            let mut permit = server.connections.enter(CallerKind::Newcomer, caller).await;
+            if take_permit(server, CallerKind::Client, &mut permit).is_err() {
+                let when_full = if server.tls.is_some() { "" } else { when_full };
                 let _it_may_have_left = stream.into_std().and_then(|mut stream| stream.write(when_full.as_bytes()));
                 continue;
             }
             let _its_first_read_tells = transport::prepare(&stream);
-            let (visit, stopping) = (Arc::clone(place.visit()), node.stopping.child_token());
-            let (node, serve) = (Arc::clone(node), Arc::clone(&serve));
+            let (slot, stopping) = (Arc::clone(permit.slot()), server.stopping.child_token());
+            let (server, serve) = (Arc::clone(server), Arc::clone(&serve));
             let serving = async move {
-                match timeout(HELLO_TIMEOUT, node.encrypt(Box::new(stream), &visit)).await {
-                    Ok(Some(Accepted::Encrypted(stream, shown))) => drop(serve(Visitor { stream, visit, shown }).await),
+                match timeout(HELLO_TIMEOUT, server.encrypt(Box::new(stream), &slot)).await {
+                    Ok(Some(Accepted::Encrypted(stream, shown))) => {
+                        drop(serve(Visitor { stream, visit: slot, shown }).await)
+                    }
                     Ok(Some(Accepted::Plain(stream))) => {
                         drop(timeout(HELLO_TIMEOUT, turn_away(stream, when_plain)).await)
                     }
@@ -170,7 +172,7 @@ impl Running {
             };
             tokio::spawn(async move {
                 let serving = pin!(serving);
-                place.visit().until_told_to_leave(&stopping, serving).await;
+                permit.slot().until_evicted(&stopping, serving).await;
             });
         }
     }
@@ -189,10 +191,10 @@ impl Running {
     }
 }
 
-async fn turn_away(mut stream: Stream, words: &str) -> std::io::Result<u64> {
-    stream.write_all(words.as_bytes()).await?;
+async fn turn_away(mut stream: Stream, message: &str) -> std::io::Result<u64> {
+    stream.write_all(message.as_bytes()).await?;
     stream.shutdown().await?;
-    // Bytes left unread would reset the connection, and the caller might not see the words.
+    // Unread bytes would reset the connection, and the caller might not see the message.
     tokio::io::copy(&mut stream.take(1 << 20), &mut tokio::io::sink()).await
 }
 

@@ -1,4 +1,4 @@
-//! Log lines about what strangers do: a handful per second, however often they do it.
+//! Log rate limiting: a few lines per second about events that any caller can cause.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// So many lines per second.
+/// Most lines per second.
 const LINES_MAX: u32 = 8;
 
-/// Something that may happen very often.
+/// The rate limiter for one kind of event.
 #[derive(Debug, Default)]
 pub(crate) struct Seldom(Mutex<State>);
 
@@ -18,23 +18,23 @@ pub(crate) struct Seldom(Mutex<State>);
 struct State {
     /// When the present second began.
     since: Option<Instant>,
-    told: u32,
-    untold: u64,
+    logged: u32,
+    suppressed: u64,
 }
 
 impl Seldom {
-    /// It happened once more. If that is to be told, returns how often it was not told before.
-    pub(crate) fn turn(&self) -> Option<u64> {
+    /// Counts an event. If the caller should log it, returns how many were suppressed since the last line.
+    pub(crate) fn admit(&self) -> Option<u64> {
         let (now, mut state) = (Instant::now(), self.0.lock());
         if state.since.is_none_or(|since| now.duration_since(since) >= SECOND) {
-            (state.since, state.told) = (Some(now), 0);
+            (state.since, state.logged) = (Some(now), 0);
         }
-        if state.told == LINES_MAX {
-            state.untold += 1;
+        if state.logged == LINES_MAX {
+            state.suppressed += 1;
             return None;
         }
-        state.told += 1;
-        Some(std::mem::take(&mut state.untold))
+        state.logged += 1;
+        Some(std::mem::take(&mut state.suppressed))
     }
 }
 
@@ -47,9 +47,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_happens_often_is_told_a_few_times_a_second_and_then_with_its_number() {
         let refusals = Seldom::default();
-        let told = (0..100).filter_map(|_| refusals.turn()).collect::<Vec<_>>();
-        assert_eq!(told, [0; LINES_MAX as usize]);
+        let logged = (0..100).filter_map(|_| refusals.admit()).collect::<Vec<_>>();
+        assert_eq!(logged, [0; LINES_MAX as usize]);
         advance(SECOND).await;
-        assert_eq!([refusals.turn(), refusals.turn()], [Some(100 - u64::from(LINES_MAX)), Some(0)]);
+        assert_eq!([refusals.admit(), refusals.admit()], [Some(100 - u64::from(LINES_MAX)), Some(0)]);
     }
 }

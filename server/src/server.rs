@@ -1,10 +1,10 @@
 //! Starting and stopping a node.
 //!
 //! **Rules.**
-//! - *Upon start*: listen, and [bootstrap](crate::membership::bootstrap) an empty data directory. Open the store (which counts the
-//!   boot, synced), connect, and serve once peers accept the data directory.
-//! - *Upon being told to stop*: turn unready and tell the peers. Then take no new requests, finish those in flight
-//!   within a grace period, and close the store cleanly.
+//! - *Upon start*: listen, and [bootstrap](crate::membership::bootstrap) an empty data directory. Open the store (which
+//!   counts the boot, synced), connect, and serve once peers accept the data directory.
+//! - *Upon stop*: become unready and notify the peers. Then refuse new requests, finish those in flight within a grace
+//!   period, and close the store cleanly.
 
 use std::future::Future;
 use std::io;
@@ -56,10 +56,10 @@ use crate::seldom::Seldom;
 use crate::store::{Expected, Init, MemoryDisk, OpenError, Opened, SharedStore, Store, StoreError, StoreOptions};
 use crate::write_back;
 
-/// How often it is written down what peers say that they hold.
+/// How often the node stores the positions that its peers report.
 const REMEMBER_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a node that joins waits for the others before it listens to anybody.
+/// How long a joining node waits for its links before it accepts connections.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Nodes that may join while this one runs, for which it keeps connections free.
@@ -69,7 +69,7 @@ const NEWCOMERS: usize = 8;
 const GRACE: Duration = Duration::from_secs(5);
 
 /// How long a connection may take to write the answers that it was given last.
-const LAST_WORDS: Duration = Duration::from_millis(10);
+const FLUSH_WITHIN: Duration = Duration::from_millis(10);
 
 /// What the command line decides about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub struct ServeOptions {
     /// The one rule that the node breaks, so that a checker can show that it would notice. The log and the status say
     /// so.
     pub defect: Option<Defect>,
-    /// Where else this process listens. The node tells whoever asks.
+    /// The addresses of this process's gateways. Clients can ask for them.
     pub doors: Doors,
 }
 
@@ -98,8 +98,8 @@ pub struct ServeOptions {
 pub struct Surroundings {
     /// Where nodes and clients are reached. Metrics over HTTP are not part of it.
     pub network: Arc<dyn Network>,
-    /// A disk in memory in place of the data directory. Writes to it are committed by whoever makes them, so the node
-    /// needs no thread but those that run its tasks.
+    /// A disk in memory in place of the data directory. Each writer commits its own writes, so the node needs no
+    /// committing thread.
     pub disk: Option<MemoryDisk>,
 }
 
@@ -210,9 +210,9 @@ async fn start_node(
     }
     Links::start(&server);
     if is_joining {
-        // Clients hear of it at once. It would answer that it reaches nobody.
-        let peers = server.links.all();
-        let are_up = join_all(peers.iter().map(async |peer| peer.watch().wait_for(|up| *up).await.is_ok()));
+        // Clients learn of this node at once. Without links it would fail their requests.
+        let links = server.links.all();
+        let are_up = join_all(links.iter().map(async |link| link.watch().wait_for(|up| *up).await.is_ok()));
         let _some_may_be_down = timeout(CONNECT_WITHIN, are_up).await;
     }
     tokio::spawn(accept::run(Arc::clone(&server), listener));
@@ -223,7 +223,7 @@ async fn start_node(
     Ok(Running::new(server))
 }
 
-/// The layout to begin with: of a new data directory, or the one that the member behind `--join` tells.
+/// The first layout: that of a new data directory, or that of the member behind `--join`.
 async fn first_layout(
     Surroundings { network, disk }: &Surroundings,
     (config, options): (&Config, &ServeOptions),
@@ -232,7 +232,7 @@ async fn first_layout(
     tls: Option<&Tls>,
 ) -> Result<Option<Arc<Layout>>, ServeError> {
     if disk.is_none() && (options.init || options.join.is_some()) {
-        // A node that was let in and does not start would be waited for.
+        // Check first: the cluster would wait for an admitted node that cannot start.
         Store::check_directory(&config.node.data_dir, init(options.init)).map_err(Box::new)?;
     }
     let first = founding.founded_at(ProtocolVersion::NEWEST);
@@ -254,7 +254,7 @@ async fn first_layout(
     Ok(Some(Arc::new(layout)))
 }
 
-/// The layout that the member behind `--join` tells.
+/// Gets the layout from the member behind `--join`.
 async fn join(
     network: &dyn Network,
     config: &Config,
@@ -263,7 +263,7 @@ async fn join(
 ) -> Result<Option<Arc<Layout>>, JoinError> {
     let node = config.node.id;
     match join::ask(network, config, member, |_| join::joining(config)).await {
-        // A member finds the others by what it has stored. If it is none any more, they tell it.
+        // A member finds its peers in its stored layout. If it was removed, they refuse it.
         Err(error) if !is_new => {
             tracing::warn!(%error, "--join has failed: going on with the members that this node knows");
             Ok(None)
@@ -429,7 +429,7 @@ fn store_options(config: &Config, shares: Shares, rules: Options) -> StoreOption
     }
 }
 
-/// Keeps on the disk what peers say that they hold.
+/// Stores the positions that peers report.
 async fn remember_peers(server: Arc<Server>) {
     loop {
         tokio::time::sleep(REMEMBER_EVERY).await;
@@ -446,13 +446,13 @@ pub(crate) async fn stop(server: &Arc<Server>) -> Result<(), ServeError> {
     server.node.in_flight.close();
     server.node.env.background.close();
     let requests = async {
-        // Every permit back means that every client has its answer.
+        // Once all permits are back, every request has its answer.
         while server.node.in_flight.count() > 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         server.node.env.background.wait().await;
-        // Or rather that it is on its way through the connection's task.
-        tokio::time::sleep(LAST_WORDS).await;
+        // The connections' tasks may still be writing those answers.
+        tokio::time::sleep(FLUSH_WITHIN).await;
     };
     if tokio::time::timeout(GRACE, requests).await.is_err() {
         tracing::warn!("some requests were still in flight when the node stopped");
@@ -470,7 +470,7 @@ pub(crate) async fn stop(server: &Arc<Server>) -> Result<(), ServeError> {
 impl Server {
     /// All metrics, brought up to date.
     pub(crate) fn render_metrics(&self) -> String {
-        let peers = self.links.all().into_iter().map(|peer| (peer.member.id, peer.is_up()));
+        let peers = self.links.all().into_iter().map(|link| (link.member.id, link.is_up()));
         self.metrics.in_flight.set(i64::try_from(self.node.in_flight.count()).unwrap_or(i64::MAX));
         self.metrics.watches.set(i64::try_from(self.node.watchers.waiting()).unwrap_or(i64::MAX));
         self.metrics.request_bytes.set(i64::try_from(self.node.memory.requests.held()).unwrap_or(i64::MAX));

@@ -1,4 +1,4 @@
-//! What nodes ask of each other.
+//! The peer protocol: RPCs between nodes.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub const IN_FLIGHT_MAX: usize = 4_096;
 /// copied several times.
 pub type PeerChannel = tarpc::client::Channel<PeerRequest, PeerResponse>;
 
-/// What a node says of itself with messages to another one.
+/// The sender's state, which travels with messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Header {
     /// What its data directory holds, as of its last sync.
@@ -38,7 +38,7 @@ pub struct Pong {
     pub wall_ms: u64,
     /// Its monotonic clock, in microseconds.
     pub tick: u64,
-    /// What it says of itself.
+    /// Its position and ring epoch.
     pub header: Header,
 }
 
@@ -47,7 +47,7 @@ pub struct Pong {
 pub struct Replies {
     /// The answers.
     pub replies: Vec<ReplicaReply>,
-    /// What the replica says of itself. Its position covers all that the answers promise to be durable.
+    /// The replica's state. Its position covers all that the answers promise to be durable.
     pub header: Header,
 }
 
@@ -60,6 +60,6 @@ pub trait Peer {
     async fn forward(request: WriteRequest) -> Result<WriteReply, Failure>;
     /// Shows that both nodes live.
     async fn ping(header: Header) -> Pong;
-    /// Answers what another node's task asks.
+    /// Answers a request from a task of another node.
     async fn ask(question: TaskRequest, header: Header) -> (TaskResponse, Header);
 }

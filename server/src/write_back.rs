@@ -1,8 +1,7 @@
-//! Writing what the store has left to memory for a while.
+//! Write-back: stores the Paxos state that only memory holds.
 //!
-//! **Promise.** What a replica promised, or was told to be chosen, does not rest in memory for much longer than
-//! [`AFTER`] sweeps, so that a restart has little to find out again. Nothing depends on it: see
-//! [`quorate_protocol::paxos::volatile`].
+//! **Promise.** A replica's promises, and what it has learnt to be chosen, reach the disk after about [`AFTER`] sweeps,
+//! so a restart has little to recover. Safety does not depend on it: see [`quorate_protocol::paxos::volatile`].
 //!
 //! *Upon a sweep*: write, of each stripe of the store, a few keys that have rested for long enough.
 

@@ -24,18 +24,18 @@ const FILE: &str = "audit.jsonl";
 /// A file that has reached this size becomes `audit.jsonl.1`, in place of the one before.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// How much of its end is shown to who asks.
+/// How much of the file's end [`Audit::newest`] reads.
 const SHOWN_BYTES_MAX: u64 = 1 << 20;
 
 /// Where the log is. A node with a disk in memory has none.
 #[derive(Debug, Default)]
 pub(crate) struct Audit(Mutex<Option<PathBuf>>);
 
-/// Who asks.
+/// The identity and address of a caller.
 #[derive(Debug)]
 pub(crate) struct Asker {
     pub(crate) principal: Principal,
-    /// None at a door.
+    /// None for a call through a gateway.
     pub(crate) from: Option<SocketAddr>,
 }
 
@@ -65,7 +65,7 @@ impl Audit {
 }
 
 impl Server {
-    /// What writes the lines of one act of an administrator.
+    /// Returns a function that logs each stage of an administrator's command.
     pub(crate) fn auditor(&self, asker: &Asker, what: String) -> impl Fn(Stage) -> BoxFuture<'static, ()> + use<> {
         let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(self.node.now_ms())).to_string();
         let from = asker.from.map_or_else(|| "a door".to_owned(), |from| from.to_string());

@@ -1,4 +1,4 @@
-//! Connections to this node, with the places and the memory that they hold. [`connections`] decides which to close.
+//! Connection slots: incoming connections and the memory that they hold. [`connections`] decides which to evict.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,15 +19,14 @@ use tokio_util::sync::CancellationToken;
 use crate::clock::micros;
 use crate::metrics::{Metrics, WhyClosed};
 
-/// Connections that have been told to close and may not have done so yet. Beyond, new ones wait for them.
+/// Most evicted connections that are still open. Beyond that, new ones wait.
 pub(crate) const LEAVING_MAX: usize = 32;
 
 /// Most bytes of one connection that wait for its reader: a few of the longest answers, so that a quick reader never
 /// meets the limit.
 pub(crate) const UNSENT_BYTES_MAX: usize = 4 * FRAME_BYTES_MAX;
 
-/// What each request takes until its answer is written, however small both are: its task, its place in tables, and a
-/// receipt.
+/// What even the smallest request reserves until its answer is written: for its task, table entries and receipt.
 pub(crate) const REQUEST_BYTES: usize = 4 << 10;
 
 /// All connections that others have made to a node.
@@ -44,7 +43,7 @@ pub(crate) struct Connections {
 
 #[derive(Debug, Default)]
 struct Open {
-    by_guest: BTreeMap<CallerKind, BTreeMap<u64, Arc<ConnectionSlot>>>,
+    by_kind: BTreeMap<CallerKind, BTreeMap<u64, Arc<ConnectionSlot>>>,
     entered: u64,
 }
 
@@ -54,27 +53,26 @@ pub struct ConnectionSlot {
     connections: Arc<Connections>,
     caller: SocketAddr,
     begun: Instant,
-    /// Microseconds after `begun` at which it last asked for something; 0 if it never has.
+    /// Microseconds from `begun` to its last request; 0 if it has sent none.
     asked: AtomicU64,
     /// Cloned for each request under way.
     requests: Arc<()>,
     /// What it holds altogether, and in the buffers of its transport.
     bytes: AtomicUsize,
     buffer_bytes: AtomicUsize,
-    leave: CancellationToken,
+    eviction: CancellationToken,
 }
 
-/// A connection's place, until it is dropped.
+/// Holds a connection slot until it is dropped.
 pub(crate) struct Permit {
-    visit: Arc<ConnectionSlot>,
-    guest: CallerKind,
+    slot: Arc<ConnectionSlot>,
+    kind: CallerKind,
     number: u64,
     _socket: OwnedSemaphorePermit,
 }
 
 impl Connections {
-    /// None yet. There is room for `clients_max` clients, for `members` other nodes, and for `bytes_max` of what they
-    /// hold.
+    /// An empty table with slots for `clients_max` clients and `members` peers, which share `bytes_max` of memory.
     pub(crate) fn new(clients_max: usize, members: usize, bytes_max: usize, metrics: Arc<Metrics>) -> Arc<Self> {
         let sockets = clients_max + others_max(members) + LEAVING_MAX;
         Arc::new(Self {
@@ -87,13 +85,13 @@ impl Connections {
         })
     }
 
-    /// A place for a connection that was just accepted. Waits only for those to close that have been told to.
+    /// Takes a slot for a new connection. Waits only for evicted connections to close.
     ///
     /// # Panics
     /// For a client: it was a newcomer first.
-    pub(crate) async fn enter(self: &Arc<Self>, guest: CallerKind, caller: SocketAddr) -> Permit {
+    pub(crate) async fn enter(self: &Arc<Self>, kind: CallerKind, caller: SocketAddr) -> Permit {
         let socket = Arc::clone(&self.sockets).acquire_owned().await.expect("the semaphore is never closed");
-        let visit = Arc::new(ConnectionSlot {
+        let slot = Arc::new(ConnectionSlot {
             connections: Arc::clone(self),
             caller,
             begun: Instant::now(),
@@ -101,46 +99,46 @@ impl Connections {
             requests: Arc::new(()),
             bytes: AtomicUsize::new(0),
             buffer_bytes: AtomicUsize::new(0),
-            leave: CancellationToken::new(),
+            eviction: CancellationToken::new(),
         });
         let mut open = self.open.lock();
-        self.make_place(&mut open, guest).expect("only clients are refused");
+        self.free_slot(&mut open, kind).expect("only clients are refused");
         open.entered += 1;
         let number = open.entered;
-        open.by_guest.entry(guest).or_default().insert(number, Arc::clone(&visit));
+        open.by_kind.entry(kind).or_default().insert(number, Arc::clone(&slot));
         drop(open);
-        Permit { visit, guest, number, _socket: socket }
+        Permit { slot, kind, number, _socket: socket }
     }
 
-    /// Sees to it that there is a place for one more.
-    fn make_place(&self, open: &mut Open, guest: CallerKind) -> Result<(), Full> {
-        let visits = open.by_guest.entry(guest).or_default();
+    /// Evicts a connection of this kind, if no slot is free.
+    fn free_slot(&self, open: &mut Open, kind: CallerKind) -> Result<(), Full> {
+        let slots = open.by_kind.entry(kind).or_default();
         let now = Instant::now();
-        let open = visits.iter().map(|(number, visit)| (*number, visit.activity(now)));
-        let leaves = connections::make_place(guest, self.clients_max, open)?;
-        let Some(visit) = leaves.and_then(|number| visits.remove(&number)) else { return Ok(()) };
-        visit.leave.cancel();
+        let open = slots.iter().map(|(number, slot)| (*number, slot.activity(now)));
+        let leaves = connections::make_place(kind, self.clients_max, open)?;
+        let Some(slot) = leaves.and_then(|number| slots.remove(&number)) else { return Ok(()) };
+        slot.eviction.cancel();
         self.metrics.connection_closed(WhyClosed::Place);
-        tracing::debug!(?guest, "connection closed: others need its place");
+        tracing::debug!(guest = ?kind, "connection closed: others need its place");
         Ok(())
     }
 
-    /// Has those connections closed whose bytes have waited the longest, until the rest holds no more than allowed.
+    /// Evicts the connections whose bytes have waited longest, until the rest is within the limit.
     fn free_memory(&self) {
         let (mut open, now) = (self.open.lock(), Instant::now());
-        // Connections told to close are not listed; their bytes are freed soon.
-        let mut held: usize = open.visits().map(|(.., visit)| visit.bytes.load(Ordering::Relaxed)).sum();
+        // Evicted connections are not listed; their bytes are freed soon.
+        let mut held: usize = open.slots().map(|(.., slot)| slot.bytes.load(Ordering::Relaxed)).sum();
         while held > self.bytes_max {
-            let Some((guest, number, _)) = open.visits().max_by_key(|(.., visit)| visit.activity(now).burden()) else {
+            let Some((kind, number, _)) = open.slots().max_by_key(|(.., slot)| slot.activity(now).burden()) else {
                 return;
             };
-            let Some(visit) = open.by_guest.get_mut(&guest).and_then(|visits| visits.remove(&number)) else { return };
-            let bytes = visit.bytes.load(Ordering::Relaxed);
+            let Some(slot) = open.by_kind.get_mut(&kind).and_then(|slots| slots.remove(&number)) else { return };
+            let bytes = slot.bytes.load(Ordering::Relaxed);
             held -= bytes.min(held);
-            visit.leave.cancel();
+            slot.eviction.cancel();
             self.metrics.connection_closed(WhyClosed::Memory);
             tracing::warn!(
-                ?guest,
+                guest = ?kind,
                 bytes,
                 "connection closed: it does not finish its requests, or does not read its answers"
             );
@@ -154,38 +152,38 @@ impl Connections {
 }
 
 impl Open {
-    fn visits(&self) -> impl Iterator<Item = (CallerKind, u64, &Arc<ConnectionSlot>)> {
-        self.by_guest.iter().flat_map(|(guest, visits)| visits.iter().map(|(number, visit)| (*guest, *number, visit)))
+    fn slots(&self) -> impl Iterator<Item = (CallerKind, u64, &Arc<ConnectionSlot>)> {
+        self.by_kind.iter().flat_map(|(kind, slots)| slots.iter().map(|(number, slot)| (*kind, *number, slot)))
     }
 }
 
 impl Permit {
-    /// The caller has identified itself.
+    /// Moves the connection to a slot of another kind, once its caller is known.
     ///
     /// # Errors
-    /// [`Full`]; it stays what it was.
-    pub(crate) fn assign(&mut self, guest: CallerKind) -> Result<(), Full> {
-        let connections = &self.visit.connections;
+    /// [`Full`]; it keeps its old slot.
+    pub(crate) fn assign(&mut self, kind: CallerKind) -> Result<(), Full> {
+        let connections = &self.slot.connections;
         let mut open = connections.open.lock();
-        connections.make_place(&mut open, guest)?;
-        // One that was told to go meanwhile has no place to give up, and gets none.
-        if let Some(visit) = open.by_guest.get_mut(&self.guest).and_then(|visits| visits.remove(&self.number)) {
-            open.by_guest.entry(guest).or_default().insert(self.number, visit);
+        connections.free_slot(&mut open, kind)?;
+        // A connection that was evicted meanwhile gets no new slot.
+        if let Some(slot) = open.by_kind.get_mut(&self.kind).and_then(|slots| slots.remove(&self.number)) {
+            open.by_kind.entry(kind).or_default().insert(self.number, slot);
         }
-        self.guest = guest;
+        self.kind = kind;
         Ok(())
     }
 
     /// The connection.
-    pub(crate) fn visit(&self) -> &Arc<ConnectionSlot> {
-        &self.visit
+    pub(crate) fn slot(&self) -> &Arc<ConnectionSlot> {
+        &self.slot
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        if let Some(visits) = self.visit.connections.open.lock().by_guest.get_mut(&self.guest) {
-            visits.remove(&self.number);
+        if let Some(slots) = self.slot.connections.open.lock().by_kind.get_mut(&self.kind) {
+            slots.remove(&self.number);
         }
     }
 }
@@ -204,22 +202,22 @@ impl ConnectionSlot {
         })
     }
 
-    /// Waits until others need its place or its memory more.
-    pub(crate) async fn told_to_leave(&self) {
-        self.leave.cancelled().await;
+    /// Waits until the node evicts this connection, for its slot or its memory.
+    pub(crate) async fn evicted(&self) {
+        self.eviction.cancelled().await;
     }
 
-    /// Does the work of a whole task, until the caller is to leave or the node stops. A task keeps its waker, so it
-    /// waits for the two once, and not anew with each request.
-    pub(crate) async fn until_told_to_leave(&self, stopping: &CancellationToken, mut work: Pin<&mut impl Future>) {
-        let (mut told, mut stopped) = (pin!(self.told_to_leave()), pin!(stopping.cancelled()));
-        let _looked_at_below = (poll!(&mut told), poll!(&mut stopped));
-        while !self.leave.is_cancelled() && poll!(&mut work).is_pending() && !stopping.is_cancelled() {
+    /// Runs `work` until the connection is evicted or the node stops. It must be all that its task does: it registers
+    /// the task's waker once, and not for each request.
+    pub(crate) async fn until_evicted(&self, stopping: &CancellationToken, mut work: Pin<&mut impl Future>) {
+        let (mut evicted, mut stopped) = (pin!(self.evicted()), pin!(stopping.cancelled()));
+        let _checked_below = (poll!(&mut evicted), poll!(&mut stopped));
+        while !self.eviction.is_cancelled() && poll!(&mut work).is_pending() && !stopping.is_cancelled() {
             pending!();
         }
     }
 
-    /// It asks for something, for as long as the token is kept. The room is for until the answer is written.
+    /// Begins a request. The token marks the connection as busy. Keep the reservation until the answer is written.
     pub fn asks(self: &Arc<Self>) -> (Arc<()>, Unread) {
         self.asked.store(micros(self.begun.elapsed()).max(1), Ordering::Relaxed);
         (Arc::clone(&self.requests), self.hold(REQUEST_BYTES))
@@ -236,22 +234,22 @@ impl ConnectionSlot {
         }
     }
 
-    /// Takes room for an answer until it is written, unless too many wait already.
+    /// Reserves memory for an answer until it is written, unless too many bytes wait already.
     pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Option<Unread> {
         if self.bytes.load(Ordering::Relaxed) + bytes > UNSENT_BYTES_MAX {
             self.connections.metrics.answers_refused.inc();
             return None;
         }
         self.connections.metrics.unsent_answer_bytes.inc_by(bytes as i64);
-        let mut room = self.hold(bytes);
-        room.answer_bytes = bytes;
-        Some(room)
+        let mut reservation = self.hold(bytes);
+        reservation.answer_bytes = bytes;
+        Some(reservation)
     }
 
-    /// Takes room for what cannot be left out.
+    /// Reserves memory even beyond the connection's limit.
     pub fn hold(self: &Arc<Self>, bytes: usize) -> Unread {
         self.add(bytes);
-        Unread { visit: Arc::clone(self), bytes, answer_bytes: 0 }
+        Unread { slot: Arc::clone(self), bytes, answer_bytes: 0 }
     }
 
     fn add(&self, bytes: usize) {
@@ -287,19 +285,19 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// Room for an answer that waits for its reader, until it is dropped.
+/// A memory reservation for an answer that waits for its reader.
 #[derive(Debug)]
 pub struct Unread {
-    visit: Arc<ConnectionSlot>,
+    slot: Arc<ConnectionSlot>,
     bytes: usize,
     /// How many of them count in the metric `unsent_answer_bytes`.
     answer_bytes: usize,
 }
 
 impl Unread {
-    /// Takes room for so many bytes more; returns for how many it has room then.
+    /// Reserves `bytes` more, and returns the total.
     pub fn grow(&mut self, bytes: usize) -> usize {
-        self.visit.add(bytes);
+        self.slot.add(bytes);
         self.bytes += bytes;
         self.bytes
     }
@@ -307,9 +305,9 @@ impl Unread {
 
 impl Drop for Unread {
     fn drop(&mut self) {
-        self.visit.give_back(self.bytes);
+        self.slot.give_back(self.bytes);
         if self.answer_bytes > 0 {
-            self.visit.connections.metrics.unsent_answer_bytes.dec_by(self.answer_bytes as i64);
+            self.slot.connections.metrics.unsent_answer_bytes.dec_by(self.answer_bytes as i64);
         }
     }
 }
@@ -337,13 +335,13 @@ mod tests {
         (address, 7400).into()
     }
 
-    async fn guest(connections: &Arc<Connections>, guest: CallerKind) -> Result<Permit, Full> {
-        let mut place = connections.enter(CallerKind::Newcomer, from([10, 0, 0, 1])).await;
-        place.assign(guest).map(|()| place)
+    async fn connect(connections: &Arc<Connections>, kind: CallerKind) -> Result<Permit, Full> {
+        let mut permit = connections.enter(CallerKind::Newcomer, from([10, 0, 0, 1])).await;
+        permit.assign(kind).map(|()| permit)
     }
 
-    fn must_leave(place: &Permit) -> bool {
-        place.visit().told_to_leave().now_or_never().is_some()
+    fn is_evicted(permit: &Permit) -> bool {
+        permit.slot().evicted().now_or_never().is_some()
     }
 
     #[tokio::test(start_paused = true)]
@@ -351,39 +349,38 @@ mod tests {
         let connections = connections(3);
         let mut clients = Vec::new();
         for _ in 0..3 {
-            clients.push(guest(&connections, CallerKind::Client).await.expect("there is a place"));
+            clients.push(connect(&connections, CallerKind::Client).await.expect("there is a place"));
             advance(Duration::from_millis(1)).await;
         }
-        drop((clients[0].visit().asks(), clients[2].visit().asks()));
-        let fourth = guest(&connections, CallerKind::Client).await.expect("one has asked nothing");
-        assert_eq!(clients.iter().map(must_leave).collect::<Vec<_>>(), [false, true, false]);
-        let under_way = (clients[0].visit().asks(), fourth.visit().asks());
-        assert!(guest(&connections, CallerKind::Client).await.is_err(), "two are busy, and one was a moment ago");
+        drop((clients[0].slot().asks(), clients[2].slot().asks()));
+        let fourth = connect(&connections, CallerKind::Client).await.expect("one has asked nothing");
+        assert_eq!(clients.iter().map(is_evicted).collect::<Vec<_>>(), [false, true, false]);
+        let under_way = (clients[0].slot().asks(), fourth.slot().asks());
+        assert!(connect(&connections, CallerKind::Client).await.is_err(), "two are busy, and one was a moment ago");
         advance(Duration::from_micros(IDLE_MIN)).await;
-        let fifth = guest(&connections, CallerKind::Client).await.expect("one has become idle");
-        assert!(must_leave(&clients[2]) && !must_leave(&clients[0]) && !must_leave(&fourth));
+        let fifth = connect(&connections, CallerKind::Client).await.expect("one has become idle");
+        assert!(is_evicted(&clients[2]) && !is_evicted(&clients[0]) && !is_evicted(&fourth));
         drop((under_way, fifth));
     }
 
-    /// 1,022 idle clients once took every place: nodes that were restarted could not come back, and nobody could ask
-    /// why.
+    /// 1,022 idle clients once took every slot: neither restarted nodes nor operators could connect.
     #[tokio::test(start_paused = true)]
     async fn nodes_and_operators_find_a_place_when_no_client_does_and_take_none_from_each_other() {
         let connections = connections(1);
-        let client = guest(&connections, CallerKind::Client).await.expect("there is a place");
-        let under_way = client.visit().asks();
-        assert!(guest(&connections, CallerKind::Client).await.is_err());
+        let client = connect(&connections, CallerKind::Client).await.expect("there is a place");
+        let under_way = client.slot().asks();
+        assert!(connect(&connections, CallerKind::Client).await.is_err());
         let (n2, n3) = (CallerKind::Node(NodeId(2)), CallerKind::Node(NodeId(3)));
-        let of_n3 = guest(&connections, n3).await.expect("always");
+        let of_n3 = connect(&connections, n3).await.expect("always");
         let mut of_n2 = Vec::new();
         for _ in 0..=OF_A_NODE_MAX {
-            of_n2.push(guest(&connections, n2).await.expect("always"));
+            of_n2.push(connect(&connections, n2).await.expect("always"));
         }
-        assert!(must_leave(&of_n2[0]) && !must_leave(&of_n2[1]) && !must_leave(&of_n3));
+        assert!(is_evicted(&of_n2[0]) && !is_evicted(&of_n2[1]) && !is_evicted(&of_n3));
         for _ in 0..2 * OPERATORS_MAX {
-            guest(&connections, CallerKind::Operator).await.expect("always");
+            connect(&connections, CallerKind::Operator).await.expect("always");
         }
-        assert!(!must_leave(&client) && !must_leave(&of_n3));
+        assert!(!is_evicted(&client) && !is_evicted(&of_n3));
         drop(under_way);
     }
 
@@ -393,13 +390,13 @@ mod tests {
         let mut node = connections.enter(CallerKind::Newcomer, from([10, 0, 0, 2])).await;
         let mut silent = Vec::new();
         for _ in 0..2 * NEWCOMERS_MAX {
-            silent.retain(|place| !must_leave(place));
+            silent.retain(|permit| !is_evicted(permit));
             silent.push(connections.enter(CallerKind::Newcomer, stranger).await);
         }
-        assert!(!must_leave(&node), "a stranger who calls again and again drives away himself");
+        assert!(!is_evicted(&node), "a stranger who calls again and again drives away himself");
         node.assign(CallerKind::Node(NodeId(2))).expect("always");
         drop(silent);
-        assert_eq!(connections.open.lock().visits().count(), 1);
+        assert_eq!(connections.open.lock().slots().count(), 1);
     }
 
     #[tokio::test(start_paused = true)]
@@ -407,18 +404,18 @@ mod tests {
         let connections = connections(3);
         let mut clients = Vec::new();
         for _ in 0..3 {
-            clients.push(guest(&connections, CallerKind::Client).await.expect("there is a place"));
+            clients.push(connect(&connections, CallerKind::Client).await.expect("there is a place"));
         }
         // An unfinished request, an answer that nobody reads, and a client that does as it should.
-        clients[0].visit().holds(2 * MIB);
-        let _unread = clients[1].visit().take(MIB).expect("there is room");
+        clients[0].slot().holds(2 * MIB);
+        let _unread = clients[1].slot().take(MIB).expect("there is room");
         advance(Duration::from_secs(1)).await;
-        drop(clients[2].visit().asks());
+        drop(clients[2].slot().asks());
         advance(Duration::from_millis(1)).await;
-        let answer = clients[2].visit().take(MIB).expect("there is room");
-        assert!(!clients.iter().any(must_leave), "all of it is in use, and no more");
-        let another = clients[2].visit().take(MIB).expect("others make room");
-        assert_eq!(clients.iter().map(must_leave).collect::<Vec<_>>(), [true, false, false]);
+        let answer = clients[2].slot().take(MIB).expect("there is room");
+        assert!(!clients.iter().any(is_evicted), "all of it is in use, and no more");
+        let another = clients[2].slot().take(MIB).expect("others make room");
+        assert_eq!(clients.iter().map(is_evicted).collect::<Vec<_>>(), [true, false, false]);
         clients.remove(0);
         drop((answer, another));
         assert_eq!(connections.bytes(), MIB, "what the closed one held is given back");

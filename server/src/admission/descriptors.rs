@@ -19,7 +19,7 @@ const CLIENTS_MIN: usize = 16;
 /// For all else: logs, directories, the runtime, listeners, connections that this node makes, files that a scrub tries.
 const OTHER: usize = 128;
 
-/// Who gets how many.
+/// How the descriptors are divided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shares {
     /// Table files that the store may keep open.
@@ -79,7 +79,7 @@ fn raise(needed: usize) -> usize {
             setrlimit(Resource::RLIMIT_NOFILE, raised, hard).map_or(soft, |()| raised)
         }
         Ok((soft, _)) => soft,
-        // A system that tells no limit is taken to have the usual one.
+        // If the system reports no limit, assume the usual one.
         Err(_) => 1024,
     };
     usize::try_from(limit).unwrap_or(usize::MAX)

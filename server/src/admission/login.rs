@@ -1,4 +1,4 @@
-//! Encrypts connections, and hashes passwords, one at a time. [`quorate_node::admission::auth`] decides who is let in.
+//! Authentication: TLS, and password hashing, one hash at a time. [`quorate_node::admission::auth`] has the rules.
 
 use std::fs;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Server {
     }
 
     /// Encrypts a connection if this node does. None if the handshake has failed.
-    pub(crate) async fn encrypt(&self, stream: Stream, visit: &ConnectionSlot) -> Option<Accepted> {
+    pub(crate) async fn encrypt(&self, stream: Stream, slot: &ConnectionSlot) -> Option<Accepted> {
         let Some(tls) = &self.tls else { return Some(Accepted::Encrypted(stream, Principal::Anybody)) };
         let accepted = Box::pin(tls.accept(stream)).await;
         let refusal = match &accepted {
@@ -52,36 +52,36 @@ impl Server {
             Ok(Accepted::Plain(_)) => Some(LoginRefusal::NoTls),
             Err(error) => TlsTrouble::of(error).map(LoginRefusal::Tls),
         };
-        refusal.map(|refusal| self.refuse_login(refusal, visit, None));
+        refusal.map(|refusal| self.refuse_login(refusal, slot, None));
         accepted.ok()
     }
 
-    /// Who a caller is that has `shown` a certificate, or none, and may name a login.
+    /// Authenticates a caller by the certificate that it has `shown` and by its login. Both are optional.
     ///
     /// # Errors
-    /// It is not let in. That was counted.
+    /// The node refuses the caller, and has counted that.
     pub(crate) async fn log_in(
         &self,
         shown: &Principal,
         login: Option<&Login>,
-        visit: &ConnectionSlot,
+        slot: &ConnectionSlot,
     ) -> Result<Principal, LoginRefusal> {
-        self.check_login(shown, login, visit).await.map_err(|denied| {
-            self.refuse_login(denied.into(), visit, claimed(&self.node.layout(), shown, login).as_ref())
+        self.check_login(shown, login, slot).await.map_err(|denied| {
+            self.refuse_login(denied.into(), slot, claimed(&self.node.layout(), shown, login).as_ref())
         })
     }
 
-    /// Counts a refusal, and tells the log of some.
+    /// Counts a refusal, and logs it at a limited rate.
     pub(crate) fn refuse_login(
         &self,
         refusal: LoginRefusal,
-        visit: &ConnectionSlot,
+        slot: &ConnectionSlot,
         user: Option<&UserName>,
     ) -> LoginRefusal {
         self.metrics.access.login_refused(refusal);
-        if let Some(untold) = self.refusals.turn() {
+        if let Some(untold) = self.refusals.admit() {
             let user = user.map(tracing::field::display);
-            tracing::warn!(caller = %visit.caller(), user, %refusal, untold, "login refused");
+            tracing::warn!(caller = %slot.caller(), user, %refusal, untold, "login refused");
         }
         refusal
     }
@@ -90,25 +90,25 @@ impl Server {
         &self,
         shown: &Principal,
         login: Option<&Login>,
-        visit: &ConnectionSlot,
+        slot: &ConnectionSlot,
     ) -> Result<Principal, Denied> {
-        let mut turn = None;
+        let mut guard = None;
         let guess = loop {
             let (layout, now) = (self.node.layout(), self.node.moment());
-            let checked = self.logins.lock().check(&layout, (shown, login), visit.network(), now)?;
+            let checked = self.logins.lock().check(&layout, (shown, login), slot.network(), now)?;
             match checked {
                 Checked::Is(principal) => return Ok(principal),
-                Checked::Unverified(guess) if turn.is_some() => break guess,
-                // Others may have failed or succeeded meanwhile: look again.
-                Checked::Unverified(_) => turn = Some(Arc::clone(&self.hashing).lock_owned().await),
+                Checked::Unverified(guess) if guard.is_some() => break guess,
+                // Other logins may fail or succeed during the wait: check again.
+                Checked::Unverified(_) => guard = Some(Arc::clone(&self.hashing).lock_owned().await),
             }
         };
         let (server, Some(Login::Secret { secret, .. })) = (self.node.env.server(), login.cloned()) else {
             unreachable!("only a secret is hashed")
         };
-        // All of it also if the caller leaves: a guess counts, and the turn lasts as long as the work.
+        // This runs even if the caller leaves: the guess counts, and the lock is held until the hash is done.
         let verified = tokio::task::spawn_blocking(move || {
-            let (is_right, _turn) = (matches(&guess.hash, &secret), turn);
+            let (is_right, _guard) = (matches(&guess.hash, &secret), guard);
             server.logins.lock().verified(&server.node.layout(), guess, is_right, server.node.now())
         });
         verified.await.unwrap_or(Err(Denied::Wrong))

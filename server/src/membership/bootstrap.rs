@@ -1,5 +1,5 @@
-//! Bootstrapping a node whose data directory is empty. [`quorate_protocol::membership::bootstrap`] decides; this driver asks the other
-//! nodes, and answers those that are empty too.
+//! Bootstrap of a node whose data directory is empty. [`quorate_protocol::membership::bootstrap`] decides; this module
+//! asks the other nodes, and answers those that are empty too.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,7 +26,7 @@ use crate::membership::join;
 use crate::membership::join::JoinError;
 use crate::net::accept::{ACCEPT_PAUSE, HELLO_TIMEOUT, is_for_this_node};
 
-/// Pause between two rounds of questions.
+/// Pause between two rounds of discovery.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// How long `--init` waits for founders that are started at about the same time, and how often it asks them.
@@ -72,7 +72,7 @@ impl Bootstrap<'_> {
     }
 
     /// For `--auto`: waits until the node may make its data directory, and returns the layout to begin with. With a
-    /// `seed` it never founds a cluster. `waiting` is told why it waits.
+    /// `seed` it never founds a cluster. It publishes in `waiting` why it waits.
     ///
     /// # Errors
     /// The cluster refuses the node for good.
@@ -158,7 +158,7 @@ impl Bootstrap<'_> {
         }
     }
 
-    /// Answers other empty nodes while `work` runs. All other callers are hung up on, as if nobody listened.
+    /// Answers other empty nodes while `work` runs. Closes all other connections without an answer.
     async fn answering<T>(&self, work: impl Future<Output = T>) -> T {
         let answer_all = async {
             let callers = stream::repeat(()).then(|()| self.listener.accept());

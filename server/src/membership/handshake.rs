@@ -1,4 +1,4 @@
-//! Which process of a node this is, and whether another one is the node it says it is; see [`quorate_protocol::membership::incarnation`].
+//! Peer handshake: nodes exchange and check their [incarnations](quorate_protocol::membership::incarnation).
 
 use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::handshake;
@@ -10,20 +10,20 @@ use quorate_rpc::hello::{HelloRefusal, Once, Speaker, Standing};
 use crate::node::Server;
 use crate::store::PeerError;
 
-/// What this node says of itself to a peer that remembers one of its runs.
+/// This node's incarnation and position, for a peer that last accepted the incarnation `remembered`.
 pub(crate) fn standing(server: &Server, remembered: Option<IncarnationId>) -> Standing {
-    let since = remembered.map_or(Since::Same, |run| server.runs.since(run));
+    let since = remembered.map_or(Since::Same, |incarnation| server.runs.since(incarnation));
     Standing { run: server.runs.current(), since, position: server.store.position() }
 }
 
-/// How this node speaks for itself on a new connection.
+/// This node's key, nonce and version for a new connection.
 pub(crate) fn speaker(server: &Server, version: ProtocolVersion) -> Speaker<'_> {
     let once: Once = rand::random();
     Speaker { key: server.peer_key.as_ref(), once, version }
 }
 
-/// Accepts a run of a peer that was asked what became of the run `remembered`, or says why not. Returns whether it is
-/// durably remembered, which it is unless the disk is full.
+/// Accepts a peer's incarnation, given its account of the `remembered` one. Returns whether the store has it durably,
+/// which it does unless the disk is full.
 ///
 /// # Errors
 /// A refusal when the peer's data directory lacks what it had, or when the store cannot remember it now.
@@ -41,19 +41,19 @@ pub(crate) async fn accept(
         Err(PeerError::Unwelcome(why)) => return Err(HelloRefusal::of(peer, why)),
         Err(PeerError::Store(error)) => Err(error),
     };
-    // Also if it could not be written: the runs before are refused from now on.
-    if let Some(peer) = server.links.peer(peer) {
-        peer.met();
+    // Even if the write failed: this node refuses earlier incarnations from now on.
+    if let Some(link) = server.links.peer(peer) {
+        link.met();
     }
     let stored = stored.inspect_err(|error| tracing::debug!(%peer, %error, "peer could not be remembered"));
     handshake::vouches(&stored.map_err(Refusal::from)).map_err(|why| HelloRefusal::of(peer, why))
 }
 
-/// Resolves when a newer run of a peer was accepted than this one, of which a connection speaks. Of two processes on
-/// copies of one data directory at most one is heard.
-pub(crate) async fn replaced(server: &Server, peer: NodeId, run: IncarnationId) {
-    let Some(mut met) = server.links.peer(peer).map(|peer| peer.meetings()) else { return };
-    while server.store.peer_run(peer).is_none_or(|accepted| accepted == run) {
+/// Resolves when this node has accepted a newer incarnation of the peer. So it talks to at most one of two processes
+/// that run on copies of one data directory.
+pub(crate) async fn replaced(server: &Server, peer: NodeId, incarnation: IncarnationId) {
+    let Some(mut met) = server.links.peer(peer).map(|link| link.meetings()) else { return };
+    while server.store.peer_run(peer).is_none_or(|accepted| accepted == incarnation) {
         if met.changed().await.is_err() {
             return;
         }

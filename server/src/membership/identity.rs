@@ -1,7 +1,7 @@
-//! Asking the peers whether this node's data directory is the one that they know, after every start.
+//! Identity check: after every start, the peers must recognise this node's data directory.
 //!
-//! [`quorate_protocol::membership::identity`] decides when the node may serve. This driver keeps its time, tells it what peers say
-//! as connections to them are made, and writes down what the next start is to find.
+//! [`quorate_protocol::membership::identity`] decides when the node may serve. This module runs the time-out, reports
+//! refusals by peers, and stores the result for the next start.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use quorate_rpc::hello::HelloRefusal;
 
 use crate::node::Server;
 
-/// Pause before what could not be written down is tried again.
+/// Pause before a failed write of the result is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether this process or an earlier one has served from the data directory.
@@ -51,7 +51,7 @@ pub(crate) async fn wait(server: Arc<Server>) {
     }
 }
 
-/// Writes down what the next start is to find.
+/// Stores for the next start that the peers have accepted the directory.
 async fn note(server: &Arc<Server>, directory: Directory) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     match directory {
         Directory::New => Ok(server.store.mark_vouched()?.await?),

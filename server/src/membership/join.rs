@@ -1,7 +1,7 @@
-//! Joining a cluster that runs: a new node asks any member to be let in, and begins with the layout that it is told.
+//! Joining: a new node asks any member of a running cluster to admit it, and starts with the layout in the reply.
 //!
-//! It asks with every start with `--join`. An existing member is told the newest layout. A member that has lost its
-//! data directory asks in the same way to be rebuilt, see [`crate::membership::bootstrap`].
+//! It asks at every start with `--join`. An existing member gets the newest layout. A member that has lost its data
+//! directory asks in the same way to be rebuilt, see [`crate::membership::bootstrap`].
 
 use std::error::Error;
 use std::sync::Arc;
@@ -24,19 +24,19 @@ use crate::net::links::context;
 const GREET_WITHIN: Duration = Duration::from_secs(5);
 const AGREE_WITHIN: Duration = Duration::from_secs(20);
 
-/// How often to ask again when keys were given other homes meanwhile, and how long to wait before.
+/// How often to retry if the layout has changed or the members did not agree, and the pause before each retry.
 const TRIES: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A node could not join.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// Nobody answers at the address.
+    /// No member answers at the address.
     #[error("no member answers at {address}")]
     Unreachable {
         /// Where it was tried.
         address: String,
-        /// What became of it.
+        /// The cause.
         source: HelloError,
     },
     /// The member broke off.
@@ -44,10 +44,10 @@ pub enum JoinError {
     Broken {
         /// Where it is.
         address: String,
-        /// What became of it.
+        /// The cause.
         source: RpcError,
     },
-    /// Whoever answered may be no member.
+    /// The reply lacks the proof that it comes from a member.
     #[error("whoever answers at {address} does not know this node's cluster.secret")]
     Unproven {
         /// Where it is.
@@ -65,7 +65,7 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    /// Whether asking again is of no use until somebody changes this node's configuration.
+    /// Whether a retry is useless until an operator changes this node's configuration.
     pub(crate) fn is_final(&self) -> bool {
         match self {
             Self::Refused(NotChanged::Refused(LayoutRefusal::Rebuild(refusal))) => {

@@ -1,5 +1,5 @@
-//! Layouts on the wire: what peers say of theirs, and what operators ask for. How one follows the other is in
-//! [`quorate_node::reconfiguration::layout`].
+//! Layout exchange: the headers of peers, and changes that operators request. [`quorate_node::reconfiguration::layout`]
+//! agrees on layouts and applies them.
 
 use std::sync::Arc;
 
@@ -20,13 +20,13 @@ use crate::admission::audit::Asker;
 use crate::node::Server;
 use crate::wire::Header;
 
-/// What this node says of itself to another one, which knows no later layout than that of `known`.
+/// The header for a peer that is at the ring epoch `known`.
 pub(crate) fn header(server: &Server, known: RingEpoch) -> Header {
     let layout = server.node.placement.layout_after(known);
     Header { position: server.store.position(), epoch: server.node.placement.announced(), layout }
 }
 
-/// Tells the operator what a newer layout means to this node.
+/// Logs what a newer layout means to this node.
 pub(crate) fn log_change(me: NodeId, before: &Layout, layout: &Layout, dropping: &[StoredPart]) {
     tracing::debug!(epoch = %layout.epoch(), "keys live by another layout now");
     if before.members() != layout.members() {
@@ -44,10 +44,10 @@ pub(crate) fn log_change(me: NodeId, before: &Layout, layout: &Layout, dropping:
     }
 }
 
-/// Hears what a peer says of the layout, see [`peer::hear`].
+/// Applies a newer layout in a peer's header ([`peer::hear`]). That must not stop half way, so it is detached.
 pub(crate) async fn hear(server: &Arc<Server>, peer: NodeId, header: &Header) -> Result<(), Refusal> {
-    if let Some(peer) = server.links.peer(peer) {
-        peer.acts_by(header.epoch);
+    if let Some(link) = server.links.peer(peer) {
+        link.acts_by(header.epoch);
     }
     let Some(layout) = header.layout.clone().filter(|layout| layout.epoch() > server.node.epoch()) else {
         return Ok(());
@@ -56,8 +56,8 @@ pub(crate) async fn hear(server: &Arc<Server>, peer: NodeId, header: &Header) ->
     heard.await.unwrap_or(Err(Refusal::StoreFailed))
 }
 
-/// Somebody wants a member to come or go, or a bucket to be made or changed. Keys begin to move by themselves. Returns
-/// when all members that are up know it.
+/// Changes the layout, even if the caller leaves. Rebalancing follows by itself. Returns when all members that are up
+/// know the new layout.
 pub(crate) async fn change(
     server: &Arc<Server>,
     (asker, version): (Arc<Asker>, ProtocolVersion),

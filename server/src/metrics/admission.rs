@@ -24,7 +24,7 @@ const REASONS: [&str; 9] = [
 
 const LIMITS: [&str; 4] = ["operations_per_second", "bytes_per_second", "keys", "bytes"];
 
-/// What was refused because of who asked.
+/// Counts refused logins, missing rights and exceeded quotas.
 #[derive(Debug, Default)]
 pub(crate) struct AccessMetrics {
     logins: Counters,

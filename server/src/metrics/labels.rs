@@ -1,4 +1,4 @@
-//! What samples of the node's metrics are told apart by, and how that is spelled.
+//! Metric labels, and how their values are spelled.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use quorate_node::env::Op;
@@ -95,7 +95,7 @@ impl EncodeLabelValue for RepairKind {
     }
 }
 
-/// Why a hint is not kept, or no longer.
+/// Why the node dropped a hint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Dropped {
     /// Its peer has as many as it may, or the store took none.
@@ -117,14 +117,14 @@ impl EncodeLabelValue for Dropped {
     }
 }
 
-/// Why somebody else's connection was closed, or not begun.
+/// Why the node closed or refused an incoming connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum WhyClosed {
-    /// It was idle, or had not introduced itself, and others needed its place.
+    /// It was idle, or had sent no hello, and another connection needed its slot.
     Place,
     /// It did not finish its requests, or did not read its answers, and memory was scarce.
     Memory,
-    /// As many clients as may be are connected, and all of them are busy.
+    /// Busy clients hold all client slots.
     Full,
 }
 
@@ -181,7 +181,7 @@ pub(crate) enum MessageKind {
     Reply,
     /// It says that an answer is no longer waited for.
     Cancel,
-    /// A heartbeat, a question about buckets, hash trees or deleted keys, or the answer to one.
+    /// A heartbeat, a request about buckets, Merkle trees or tombstones, or the answer to one.
     Heartbeat,
 }
 

@@ -1,6 +1,6 @@
-//! How far healing and moves have come, by peer and by partition: what `quorate status` and the metrics tell.
+//! Progress of repair and rebalancing, by peer and by partition, for `quorate status` and the metrics.
 //!
-//! Nothing is decided by it. It is kept in memory, and begins anew with each start.
+//! No decision depends on it. It lives in memory, and a restart resets it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -20,21 +20,21 @@ use crate::node::Server;
 /// What has happened since the start.
 #[derive(Default)]
 pub(crate) struct Healing {
-    /// When the last comparison of a group with a peer began that left nothing out.
-    compared: Mutex<BTreeMap<(Group, NodeId), Tick>>,
-    /// Records taken from peers, and their bytes.
+    /// When the last complete anti-entropy sync of a group with a peer began.
+    synced: Mutex<BTreeMap<(Group, NodeId), Tick>>,
+    /// Records pulled from peers, and their bytes.
     pulled: Mutex<BTreeMap<PartitionId, (u64, u64)>>,
     /// When a hint for a peer was last dropped.
     hints_dropped: Mutex<BTreeMap<NodeId, Tick>>,
     pace: Mutex<Pace>,
 }
 
-/// How fast partitions arrive where they belong.
+/// The speed of rebalancing.
 #[derive(Default)]
 struct Pace {
-    /// How many had not at the last layout.
+    /// Partitions that still had to move at the last layout.
     left: u64,
-    /// When that was, unless they were paused.
+    /// When that was, unless rebalancing was paused.
     since: Option<Tick>,
     moved: u64,
     micros: u64,
@@ -61,7 +61,7 @@ impl Healing {
 
     /// Notes a complete sync of some groups with a peer.
     pub(crate) fn synced(&self, peer: NodeId, groups: &[Group], at: Tick) {
-        self.compared.lock().extend(groups.iter().map(|group| ((*group, peer), at)));
+        self.synced.lock().extend(groups.iter().map(|group| ((*group, peer), at)));
     }
 
     /// How many partitions have arrived, and in how many milliseconds.
@@ -78,31 +78,31 @@ fn departed(server: &Server) -> impl Iterator<Item = (NodeId, HintLoad)> {
 }
 
 impl Server {
-    /// So many hints for a peer are not kept, or no longer: it gets their writes by comparing.
+    /// Counts dropped hints for a peer. Anti-entropy brings it their writes.
     pub(crate) fn hints_dropped(&self, peer: NodeId, reason: Dropped, count: u64) {
         self.metrics.hints_dropped(reason, count);
         self.healing.hints_dropped.lock().insert(peer, self.node.now());
     }
 }
 
-/// The other members, and nodes that are none but for which hints are kept. Reads the store.
+/// The other members, and former members that still have hints here. Reads the store.
 pub(crate) fn peers(server: &Server) -> Vec<PeerStatus> {
-    let peers = server.links.all().into_iter().map(|peer| {
-        let hints = server.store.hint_load(peer.member.id);
-        let rtt = peer.rtt_micros();
+    let peers = server.links.all().into_iter().map(|link| {
+        let hints = server.store.hint_load(link.member.id);
+        let rtt = link.rtt_micros();
         PeerStatus {
-            node: peer.member.id,
-            address: peer.member.address.clone(),
-            up: peer.is_up(),
-            trouble: peer.trouble(),
+            node: link.member.id,
+            address: link.member.address.clone(),
+            up: link.is_up(),
+            trouble: link.trouble(),
             rtt_micros: (rtt > 0).then_some(rtt),
             hints: hints.count,
             hint_bytes: hints.bytes,
-            hint_ms: hint_ms(server, peer.member.id, 0),
-            compared_ms: peer.member.detector().synced_at().map(|at| ms_since(server, at)),
-            pulled: peer.pulled.0.load(Ordering::Relaxed),
-            pulled_bytes: peer.pulled.1.load(Ordering::Relaxed),
-            hint_dropped_ms: server.healing.hints_dropped.lock().get(&peer.member.id).map(|at| ms_since(server, *at)),
+            hint_ms: hint_ms(server, link.member.id, 0),
+            compared_ms: link.member.detector().synced_at().map(|at| ms_since(server, at)),
+            pulled: link.pulled.0.load(Ordering::Relaxed),
+            pulled_bytes: link.pulled.1.load(Ordering::Relaxed),
+            hint_dropped_ms: server.healing.hints_dropped.lock().get(&link.member.id).map(|at| ms_since(server, *at)),
         }
     });
     let departed = departed(server).map(|(gone, hints)| PeerStatus {
@@ -122,7 +122,7 @@ pub(crate) fn peers(server: &Server) -> Vec<PeerStatus> {
     peers.chain(departed).collect()
 }
 
-/// The partitions that the node is a home replica of.
+/// The partitions that this node replicates.
 pub(crate) fn partitions(server: &Server) -> Vec<PartitionStatus> {
     let layout = server.node.layout();
     let partitions = layout.partitions();
@@ -130,21 +130,25 @@ pub(crate) fn partitions(server: &Server) -> Vec<PartitionStatus> {
     let status = |partition: PartitionId| {
         let hints = hints[usize::from(partition.0)];
         let groups = layout.buckets().values().map(|bucket| (bucket.id, layout.group(bucket, partition)));
-        let (mut counts, mut compared, mut waits_for) = (KeyCounts::default(), Vec::new(), BTreeSet::<NodeId>::new());
+        let (mut counts, mut synced, mut waits_for) = (KeyCounts::default(), Vec::new(), BTreeSet::<NodeId>::new());
         for (bucket, group) in groups.filter(|(_, group)| layout.of(*group).homes.contains(server.node.me())) {
             let Placed { homes, next, leaving, refilling, .. } = layout.of(group);
             counts = counts.and(server.store.with_trees(|trees| trees.counts(bucket, partition)));
-            let new = next.iter().flatten().filter(|home| !homes.old().contains(*home));
+            let new = next.iter().flatten().filter(|replica| !homes.old().contains(*replica));
             waits_for.extend(server.node.down(homes.iter()).into_iter().chain(new));
             waits_for.extend(leaving.iter().chain(refilling));
-            let known = server.healing.compared.lock();
-            let at = |home| {
-                if home == server.node.me() { Some(server.node.now()) } else { known.get(&(group, home)).copied() }
+            let known = server.healing.synced.lock();
+            let at = |replica| {
+                if replica == server.node.me() {
+                    Some(server.node.now())
+                } else {
+                    known.get(&(group, replica)).copied()
+                }
             };
-            compared.extend(homes.iter().map(at));
+            synced.extend(homes.iter().map(at));
         }
-        // There is none if the node is no home.
-        let oldest = compared.into_iter().min()?;
+        // None if this node is not a replica.
+        let oldest = synced.into_iter().min()?;
         let (pulled, pulled_bytes) = server.healing.pulled.lock().get(&partition).copied().unwrap_or_default();
         Some(PartitionStatus {
             partition,
@@ -161,7 +165,7 @@ pub(crate) fn partitions(server: &Server) -> Vec<PartitionStatus> {
     partitions.iter().filter_map(status).collect()
 }
 
-/// How long the oldest hint for a node has been kept, of those behind a sequence number.
+/// The age of the oldest hint for `target` with a sequence number above `after`.
 fn hint_ms(server: &Server, target: NodeId, after: u64) -> Option<u64> {
     let (_, bytes) = server.store.hints(target, after, 1).ok()?.into_iter().next()?;
     let hint: Hint = postcard::from_bytes(&bytes).ok()?;
@@ -174,9 +178,8 @@ pub(crate) fn ms_since(server: &Server, at: Tick) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorate_node::env::Disk;
-
     use bytes::Bytes;
+    use quorate_node::env::Disk;
     use quorate_protocol::{BucketId, Siblings};
     use quorate_ring::RingEpoch;
 

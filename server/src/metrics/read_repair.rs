@@ -1,5 +1,4 @@
-//! Which replicas a read found stale, and which of them it brought up to date: counted when it happens, not when it is
-//! planned.
+//! Read repair metrics: stale replicas and completed repairs, counted when they happen and not when they are planned.
 //!
 //! A read sends a replica the merge exactly because its answer lacked something, so a repair sent is a stale answer
 //! found. It has repaired the replica once the replica says that it stored the merge. A linearizable read sends the
@@ -23,7 +22,7 @@ pub(crate) struct Repairs {
 }
 
 impl Repairs {
-    /// The read has its answer; repairs from here on are behind it.
+    /// The read has answered; further repairs count as background repairs.
     pub(crate) fn answered(&mut self) {
         self.answered = true;
     }

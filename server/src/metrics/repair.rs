@@ -1,4 +1,4 @@
-//! Metrics by peer and by partition. They are made anew for each reader, because peers and partitions come and go.
+//! Repair metrics by peer and by partition. Each scrape builds them again, because peers and partitions come and go.
 
 use std::sync::atomic::AtomicU64;
 

@@ -1,5 +1,5 @@
-//! Accepting connections: one task each, the hello within a time-out, then the service of its class. Who finds a place
-//! is decided in [`quorate_node::admission::connections`].
+//! The accept loop: one task for each connection, the hello within a time-out, then the service of its class.
+//! [`quorate_node::admission::connections`] decides which connections get a slot.
 //!
 //! **Promise.** A caller that speaks another protocol, is slow, floods or lies costs a bounded number of connections,
 //! requests and bytes, and a few log lines per second at most; it never stops the loop or disturbs the other
@@ -64,8 +64,8 @@ pub(crate) async fn run(server: Arc<Server>, listener: Box<dyn Listener>) {
         };
         match accepted {
             Ok((stream, caller)) => {
-                let place = server.connections.enter(CallerKind::Newcomer, caller).await;
-                tokio::spawn(connection(Arc::clone(&server), stream, caller, place));
+                let permit = server.connections.enter(CallerKind::Newcomer, caller).await;
+                tokio::spawn(connection(Arc::clone(&server), stream, caller, permit));
             }
             Err(error) => {
                 tracing::warn!(%error, "connection could not be accepted");
@@ -75,19 +75,19 @@ pub(crate) async fn run(server: Arc<Server>, listener: Box<dyn Listener>) {
     }
 }
 
-async fn connection(server: Arc<Server>, stream: Connection, caller: SocketAddr, place: Permit) {
-    let visit = Arc::clone(place.visit());
+async fn connection(server: Arc<Server>, stream: Connection, caller: SocketAddr, permit: Permit) {
+    let slot = Arc::clone(permit.slot());
     tokio::select! {
-        () = attend(&server, stream, caller, place) => {}
-        () = visit.told_to_leave() => {}
+        () = attend(&server, stream, caller, permit) => {}
+        () = slot.evicted() => {}
         () = server.stopping.cancelled() => {}
     }
 }
 
-async fn attend(server: &Arc<Server>, stream: Connection, caller: SocketAddr, mut place: Permit) {
+async fn attend(server: &Arc<Server>, stream: Connection, caller: SocketAddr, mut permit: Permit) {
     let mut claims = None;
     let greeted = async {
-        let (mut stream, shown) = match server.encrypt(stream, place.visit()).await {
+        let (mut stream, shown) = match server.encrypt(stream, permit.slot()).await {
             Some(Accepted::Encrypted(stream, shown)) => (stream, shown),
             Some(Accepted::Plain(mut stream)) => {
                 let (_, version) = receive_hello(&mut stream).await?;
@@ -95,21 +95,21 @@ async fn attend(server: &Arc<Server>, stream: Connection, caller: SocketAddr, mu
             }
             None => return Ok(None),
         };
-        Ok(greet(server, &mut stream, (&mut place, shown), &mut claims).await?.map(|served| (stream, served)))
+        Ok(greet(server, &mut stream, (&mut permit, shown), &mut claims).await?.map(|served| (stream, served)))
     };
     match timeout(HELLO_TIMEOUT, greeted).await {
-        Ok(Ok(Some((stream, served)))) => serve(server, stream, served, place.visit()).await,
-        // A fault cuts this caller off, it has its answer, or the log was told of it already.
+        Ok(Ok(Some((stream, served)))) => serve(server, stream, served, permit.slot()).await,
+        // A fault cuts this caller off, it has its answer, or its refusal is logged already.
         Ok(Ok(None) | Err(HelloError::Refused(HelloRefusal::Login(_)))) => {}
         Ok(Err(HelloError::Io(_))) => tracing::debug!(%caller, "caller left before its hello"),
         Ok(Err(error)) => {
-            if let Some(untold) = server.refusals.turn() {
+            if let Some(untold) = server.refusals.admit() {
                 let peer = claims.map(tracing::field::display);
                 tracing::warn!(peer, %caller, %error, untold, "connection refused");
             }
         }
         Err(_elapsed) => {
-            if let Some(untold) = server.refusals.turn() {
+            if let Some(untold) = server.refusals.admit() {
                 tracing::warn!(%caller, untold, "connection refused: no hello in time");
             }
         }
@@ -125,13 +125,13 @@ enum Served {
     Caller {
         class: Class,
         principal: Principal,
-        /// The node that has connected, perhaps in the name of somebody else.
+        /// The node that has connected, perhaps on behalf of a user.
         by: Option<NodeId>,
         version: ProtocolVersion,
     },
     Node {
         node: NodeId,
-        run: IncarnationId,
+        incarnation: IncarnationId,
         version: ProtocolVersion,
     },
 }
@@ -141,7 +141,7 @@ enum Served {
 async fn greet(
     server: &Server,
     stream: &mut Connection,
-    (place, shown): (&mut Permit, Principal),
+    (permit, shown): (&mut Permit, Principal),
     claims: &mut Option<NodeId>,
 ) -> Result<Option<Served>, HelloError> {
     let (hello, version) = receive_hello(stream).await?;
@@ -150,7 +150,7 @@ async fn greet(
         return Ok(None);
     }
     let by = if let Principal::Node(by) = shown { Some(by) } else { None };
-    let checked = identify(server, &hello, shown, place.visit()).await.map_err(HelloRefusal::Login);
+    let checked = identify(server, &hello, shown, permit.slot()).await.map_err(HelloRefusal::Login);
     let (principal, from) = match checked.and_then(|principal| Ok((principal, check(server, &hello, version)?))) {
         Ok(checked) => checked,
         Err(refusal) => {
@@ -167,11 +167,11 @@ async fn greet(
             let presence = Presence::of(&server.node.layout(), identity::has_served(server), has_met);
             return answer(stream, version, &HelloReply::Presence(presence)).await.map(|()| None);
         }
-        let run = greet_node(server, (&hello, version), from, stream, place).await?;
-        return Ok(Some(Served::Node { node: from, run, version }));
+        let incarnation = greet_node(server, (&hello, version), from, stream, permit).await?;
+        return Ok(Some(Served::Node { node: from, incarnation, version }));
     }
-    let guest = if hello.class == Class::Client { CallerKind::Client } else { CallerKind::Operator };
-    if let Err(refusal) = take_permit(server, guest, place) {
+    let kind = if hello.class == Class::Client { CallerKind::Client } else { CallerKind::Operator };
+    if let Err(refusal) = take_permit(server, kind, permit) {
         refuse(stream, version, refusal.clone()).await?;
         return Err(HelloError::Refused(refusal));
     }
@@ -181,32 +181,32 @@ async fn greet(
     Ok(Some(Served::Caller { class: hello.class, principal, by, version }))
 }
 
-/// Who has sent a hello. A former member is told later that it is one, with a proof.
+/// Authenticates the sender of a hello. A former member is refused later, with a proof.
 async fn identify(
     server: &Server,
     hello: &Hello,
     shown: Principal,
-    visit: &ConnectionSlot,
+    slot: &ConnectionSlot,
 ) -> Result<Principal, LoginRefusal> {
     if let Some(from) = hello.from {
         let is_that_node = shown == Principal::Anybody || shown == Principal::Node(from.node);
-        return if is_that_node { Ok(shown) } else { Err(server.refuse_login(LoginRefusal::NotThatNode, visit, None)) };
+        return if is_that_node { Ok(shown) } else { Err(server.refuse_login(LoginRefusal::NotThatNode, slot, None)) };
     }
-    let principal = server.log_in(&shown, hello.login.as_ref(), visit).await?;
+    let principal = server.log_in(&shown, hello.login.as_ref(), slot).await?;
     if may_stay(server, hello.class, &principal) {
         Ok(principal)
     } else {
-        Err(server.refuse_login(LoginRefusal::NoAdmin, visit, principal.user_name()))
+        Err(server.refuse_login(LoginRefusal::NoAdmin, slot, principal.user_name()))
     }
 }
 
-/// Whether somebody may have a connection of this class at present.
+/// Whether `principal` may have a connection of this class now.
 fn may_stay(server: &Server, class: Class, principal: &Principal) -> bool {
     let call = if class == Class::Admin { NodeCall::Faults } else { NodeCall::Connect };
     call.check(principal, &server.node.layout(), server.now_s()).is_ok()
 }
 
-/// Waits until a login does not count any more. Its client then connects again, perhaps with a newer certificate.
+/// Waits until a login is no longer valid. Its client then reconnects, perhaps with a newer certificate.
 async fn logged_out(server: &Server, class: Class, principal: &Principal) {
     let mut layouts = server.layout_changed.subscribe();
     while may_stay(server, class, principal) {
@@ -223,8 +223,8 @@ async fn logged_out(server: &Server, class: Class, principal: &Principal) {
     tokio::time::sleep(LAST_ANSWERS).await;
 }
 
-/// Waits until another node is no member any more, or its connection is below the cluster version. It is told so when
-/// it connects again.
+/// Waits until a peer is no longer a member, or its connection is below the cluster version. The peer learns the reason
+/// when it reconnects.
 async fn has_left(server: &Server, other: NodeId, version: ProtocolVersion) {
     let mut layouts = server.layout_changed.subscribe();
     let takes_part = |layout: Arc<Layout>| !layout.is_former_member(other) && version >= layout.version();
@@ -234,36 +234,36 @@ async fn has_left(server: &Server, other: NodeId, version: ProtocolVersion) {
     tokio::time::sleep(LAST_ANSWERS).await;
 }
 
-/// Gives a caller who has shown who it is its place.
-pub(crate) fn take_permit(server: &Server, guest: CallerKind, place: &mut Permit) -> Result<(), HelloRefusal> {
-    place.assign(guest).map_err(|Full| {
+/// Gives a caller a connection slot of its kind.
+pub(crate) fn take_permit(server: &Server, kind: CallerKind, permit: &mut Permit) -> Result<(), HelloRefusal> {
+    permit.assign(kind).map_err(|Full| {
         server.metrics.connection_closed(WhyClosed::Full);
         HelloRefusal::TooManyConnections
     })
 }
 
-/// Accepts a process of another node, and returns its run. Nothing is remembered of one that does not prove who it is,
-/// where nodes can.
+/// Accepts a peer, and returns its incarnation. If the cluster has a secret, the node stores nothing about a peer that
+/// does not prove its identity.
 async fn greet_node(
     server: &Server,
     (hello, version): (&Hello, ProtocolVersion),
     from: NodeId,
     stream: &mut Connection,
-    place: &mut Permit,
+    permit: &mut Permit,
 ) -> Result<IncarnationId, HelloError> {
     let speaker = handshake::speaker(server, version);
     let asked = server.store.peer_run(from);
-    let said = challenge_node(stream, hello, &speaker, asked).await?;
-    let accepted = match welcome(server, hello, from).and_then(|()| take_permit(server, CallerKind::Node(from), place))
+    let response = challenge_node(stream, hello, &speaker, asked).await?;
+    let accepted = match welcome(server, hello, from).and_then(|()| take_permit(server, CallerKind::Node(from), permit))
     {
-        Ok(()) => handshake::accept(server, from, asked, said.standing).await,
+        Ok(()) => handshake::accept(server, from, asked, response.standing).await,
         Err(refusal) => Err(refusal),
     };
     let remembered = hello.from.and_then(|caller| caller.remembers);
     let host =
         |remembers| Host { standing: handshake::standing(server, remembered), tick: server.node.now().0, remembers };
-    answer_node(stream, hello, &speaker, &said, accepted.clone().map(host)).await?;
-    accepted.map(|_| said.standing.run).map_err(HelloError::Refused)
+    answer_node(stream, hello, &speaker, &response, accepted.clone().map(host)).await?;
+    accepted.map(|_| response.standing.run).map_err(HelloError::Refused)
 }
 
 fn welcome(server: &Server, hello: &Hello, from: NodeId) -> Result<(), HelloRefusal> {
@@ -296,9 +296,9 @@ fn check(server: &Server, hello: &Hello, version: ProtocolVersion) -> Result<Opt
             Err(HelloRefusal::Version { theirs: PROTOCOL_VERSION })
         }
         (Class::Peer | Class::Bulk, Some(from)) => match welcome(server, hello, from.node) {
-            // The layout with it is only half in force.
+            // The layout that adds this peer is only partly applied.
             Ok(()) if server.links.peer(from.node).is_none() => Err(HelloRefusal::UnknownNode { node: from.node }),
-            // That is said later, with a proof: it stops the caller from serving.
+            // A former member is refused later, with a proof, because that refusal stops it from serving.
             Ok(()) | Err(HelloRefusal::FormerMember { .. }) => Ok(Some(from.node)),
             Err(refusal) => Err(refusal),
         },
@@ -307,25 +307,26 @@ fn check(server: &Server, hello: &Hello, version: ProtocolVersion) -> Result<Opt
     }
 }
 
-async fn serve(server: &Arc<Server>, stream: Connection, served: Served, visit: &Arc<ConnectionSlot>) {
+async fn serve(server: &Arc<Server>, stream: Connection, served: Served, slot: &Arc<ConnectionSlot>) {
     match served {
-        Served::Node { node: from, run, version } => {
-            let transport = framed_under(stream, Arc::clone(visit));
+        Served::Node { node: from, incarnation, version } => {
+            let transport = framed_under(stream, Arc::clone(slot));
             let transport = Faulty::new(transport, server.faults.link(from), Sent::new(&server.metrics));
-            let service = PeerService { server: Arc::clone(server), from, run, has_answered_ping: Arc::default() };
+            let service =
+                PeerService { server: Arc::clone(server), from, incarnation, has_answered_ping: Arc::default() };
             tokio::select! {
-                // Looked at first: nothing that is still to be read of an older process may be taken.
+                // In this order: the node must not serve further requests of a replaced incarnation.
                 biased;
-                () = handshake::replaced(server, from, run) => {}
+                () = handshake::replaced(server, from, incarnation) => {}
                 () = has_left(server, from, version) => {}
-                () = serve_calls(transport, visit, wire::IN_FLIGHT_MAX, |request| service.begin(request)) => {}
+                () = serve_calls(transport, slot, wire::IN_FLIGHT_MAX, |request| service.begin(request)) => {}
             }
         }
         Served::Caller { class, principal, by, version } => {
-            let asker = Arc::new(Asker { principal, from: Some(visit.caller()) });
+            let asker = Arc::new(Asker { principal, from: Some(slot.caller()) });
             let connected = by.map_or(Principal::Anybody, Principal::Node);
             tokio::select! {
-                () = serve_caller(server, stream, (class, version), Arc::clone(&asker), visit) => {}
+                () = serve_caller(server, stream, (class, version), Arc::clone(&asker), slot) => {}
                 () = logged_out(server, class, &asker.principal) => {}
                 () = logged_out(server, class, &connected) => {}
             }
@@ -338,14 +339,14 @@ async fn serve_caller(
     stream: Connection,
     (class, version): (Class, ProtocolVersion),
     asker: Arc<Asker>,
-    visit: &Arc<ConnectionSlot>,
+    slot: &Arc<ConnectionSlot>,
 ) {
     if class == Class::Admin {
         let service = AdminService(Arc::clone(server)).serve();
         let begin = |request: Request<_>| service.clone().serve(request.context, request.message).boxed();
-        return serve_calls(framed_for_client(stream, Arc::clone(visit)), visit, ADMIN_IN_FLIGHT_MAX, begin).await;
+        return serve_calls(framed_for_client(stream, Arc::clone(slot)), slot, ADMIN_IN_FLIGHT_MAX, begin).await;
     }
-    let transport = framed_for_client(stream, Arc::clone(visit));
+    let transport = framed_for_client(stream, Arc::clone(slot));
     let service = KvService { server: Arc::clone(server), is_operators: class == Class::Operator, asker, version };
-    serve_calls(transport, visit, kv::IN_FLIGHT_MAX, |request| service.begin(request.message)).await;
+    serve_calls(transport, slot, kv::IN_FLIGHT_MAX, |request| service.begin(request.message)).await;
 }

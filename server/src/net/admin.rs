@@ -1,4 +1,4 @@
-//! Fault injection.
+//! The admin service: RPCs that inject faults.
 
 use std::sync::Arc;
 use std::thread::sleep;

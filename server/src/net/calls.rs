@@ -1,12 +1,12 @@
-//! The calls of one connection, served in the connection's own task.
+//! RPC dispatch: serves the calls of one connection in that connection's task.
 //!
 //! **Promise.** A call is answered once, unless its caller cancels it or leaves. It counts from its arrival until its
-//! answer is written; those above the limit are refused before they are looked at. One that arrives together with its
-//! cancellation, as after a network has stalled, is not begun.
+//! answer is written; calls above the limit are refused at once. A call that arrives together with its cancellation, as
+//! after a network stall, never begins.
 //!
-//! What arrives together is worked on together, and the answers that are ready then leave together. The messages are
-//! tarpc's. Its own server gives each call a span, a timer, a handle to abort it and a place in a channel. Ours need
-//! none of these: they carry deadlines of their own (`docs/design/overload.md`).
+//! Calls that arrive together run together, and their ready answers share a flush. The messages are tarpc's. Its own
+//! server gives each call a span, a timer, an abort handle and a channel slot. Our calls need none of these: they carry
+//! their own deadlines (`docs/design/overload.md`).
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -31,24 +31,24 @@ pub(crate) type Work<'a, A> = BoxFuture<'a, Result<A, ServerError>>;
 /// Serves a connection until it ends or breaks.
 pub(crate) async fn serve_calls<'a, Q, A: Weighed, T>(
     transport: T,
-    visit: &'a Arc<ConnectionSlot>,
+    slot: &'a Arc<ConnectionSlot>,
     in_flight_max: usize,
     begin: impl Fn(Request<Q>) -> Work<'a, A>,
 ) where
     T: Stream<Item = io::Result<ClientMessage<Q>>> + Sink<Response<Unsent<A>>, Error = io::Error> + Unpin,
 {
     let (under_way, unsent) = (FuturesUnordered::new(), VecDeque::new());
-    let mut calls = Calls { transport, visit, in_flight_max, under_way, unsent };
+    let mut calls = Calls { transport, slot, in_flight_max, under_way, unsent };
     let Err(error) = poll_fn(move |cx| calls.poll(cx, &begin)).await;
     tracing::debug!(%error, "connection ended");
 }
 
 struct Calls<'a, A, T> {
     transport: T,
-    visit: &'a Arc<ConnectionSlot>,
+    slot: &'a Arc<ConnectionSlot>,
     in_flight_max: usize,
     under_way: FuturesUnordered<Call<'a, A>>,
-    /// Answers for which the socket had no room.
+    /// Answers that wait because the socket is full.
     unsent: VecDeque<Response<Unsent<A>>>,
 }
 
@@ -64,11 +64,11 @@ where
         self.send_unsent(cx)?;
         let mut arrived = Vec::new();
         // A refusal is an answer too: stop reading if the caller reads none.
-        while (self.has_room(arrived.len()) || self.unsent.is_empty())
+        while (self.has_capacity(arrived.len()) || self.unsent.is_empty())
             && let Poll::Ready(message) = self.transport.poll_next_unpin(cx)
         {
             match message.ok_or(io::ErrorKind::UnexpectedEof)?? {
-                ClientMessage::Request(request) if self.has_room(arrived.len()) => {
+                ClientMessage::Request(request) if self.has_capacity(arrived.len()) => {
                     arrived.push((request.id, begin(request)))
                 }
                 ClientMessage::Request(request) => {
@@ -92,15 +92,15 @@ where
         Poll::Pending
     }
 
-    fn has_room(&self, arrived: usize) -> bool {
+    fn has_capacity(&self, arrived: usize) -> bool {
         arrived + self.under_way.len() + self.unsent.len() < self.in_flight_max
     }
 
     fn begin(&mut self, cx: &mut Context<'_>, id: u64, work: Work<'a, A>) -> io::Result<()> {
-        let (busy, room) = self.visit.asks();
+        let (busy, reservation) = self.slot.asks();
         let mut call =
-            Call { id, visit: self.visit, work: Some((work, room)), waker: Waker::noop().clone(), _busy: busy };
-        // Many need no other node and no disk. The others are looked at again before the task sleeps.
+            Call { id, slot: self.slot, work: Some((work, reservation)), waker: Waker::noop().clone(), _busy: busy };
+        // Many calls need no peer and no disk. The task polls the others again before it sleeps.
         // An answer that is ready must not wait for tokio's budget: hundreds would, and take all memory for requests.
         match unconstrained(&mut call).now_or_never().flatten() {
             Some(response) => self.send(cx, response)?,
@@ -109,7 +109,7 @@ where
         Ok(())
     }
 
-    /// Lets all calls go on that can.
+    /// Polls the calls that were woken.
     fn work(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         while let Poll::Ready(Some(response)) = self.under_way.poll_next_unpin(cx) {
             response.map_or(Ok(()), |response| self.send(cx, response))?;
@@ -130,7 +130,7 @@ where
             self.transport.start_send_unpin(self.unsent.pop_front().expect("there is one"))?;
         }
         if self.unsent.is_empty() {
-            // An idle connection keeps no room for them.
+            // An idle connection keeps no buffer.
             self.unsent.shrink_to_fit();
         }
         Ok(())
@@ -140,7 +140,7 @@ where
 /// A call that has no answer yet. It ends without one if it is cancelled.
 struct Call<'a, A> {
     id: u64,
-    visit: &'a Arc<ConnectionSlot>,
+    slot: &'a Arc<ConnectionSlot>,
     work: Option<(Work<'a, A>, Unread)>,
     waker: Waker,
     /// Its connection is not idle meanwhile.
@@ -158,13 +158,13 @@ impl<A: Weighed> Future for Call<'_, A> {
     type Output = Option<Response<Unsent<A>>>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Some((mut work, room)) = self.work.take() else { return Poll::Ready(None) };
+        let Some((mut work, reservation)) = self.work.take() else { return Poll::Ready(None) };
         let Poll::Ready(answer) = work.poll_unpin(cx) else {
-            self.work = Some((work, room));
+            self.work = Some((work, reservation));
             self.waker.clone_from(cx.waker());
             return Poll::Pending;
         };
-        let message = answer.map(|answer| Unsent::new(answer, self.visit, room));
+        let message = answer.map(|answer| Unsent::new(answer, self.slot, reservation));
         Poll::Ready(Some(Response { request_id: self.id, message }))
     }
 }

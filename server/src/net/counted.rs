@@ -1,4 +1,4 @@
-//! Messages to other nodes, counted where they leave this one.
+//! Message counters for traffic to other nodes.
 //!
 //! **Promise.** Every frame that this node sends to another one after their greeting counts once, whatever it is about:
 //! requests that share a frame are one message. One that a fault loses counts too: it was sent. Costs one addition to
@@ -12,7 +12,7 @@ use crate::metrics::{MessageKind, Metrics};
 use crate::net::Unsent;
 use crate::wire::{PeerRequest, PeerResponse};
 
-/// A message that knows what it is.
+/// A message that the metrics count by its kind.
 pub(crate) trait Message {
     fn kind(&self) -> MessageKind;
 }

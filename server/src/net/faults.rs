@@ -1,4 +1,4 @@
-//! Faults made on purpose, where messages leave the node.
+//! Fault injection: cuts or delays messages as they leave the node.
 //!
 //! **Promise.** A cut link loses every message from this node to the other one, requests and answers alike, without an
 //! error: as a network that drops packets does. A delay holds messages back in order. Setting faults is possible only

@@ -1,15 +1,15 @@
-//! Passes each call of a client through the node's [`guard`]. The calls of the doors come here too.
+//! Authorisation and quotas: passes each call of a client or a gateway through the node's [`guard`].
 
 use quorate_node::service::guard::{self, Guard, Leaving, Need, NodeCall};
 use quorate_protocol::api::failure::{Failure, Reason};
 use quorate_protocol::membership::layout::Layout;
-use quorate_rpc::kv::{KeyValueRequest as Call, KeyValueResponse as Said};
+use quorate_rpc::kv::{KeyValueRequest as Call, KeyValueResponse as Response};
 use quorate_rpc::tarpc::ServerError;
 
 use super::KvService;
 use super::unsent::Weighed;
 
-type Answer = Result<Said, ServerError>;
+type Answer = Result<Response, ServerError>;
 
 fn need(request: &Call) -> Need<'_> {
     match request {
@@ -38,7 +38,7 @@ impl KvService {
         guard::is_free(&self.asker.principal, &self.server.node.placement.map().layout)
     }
 
-    /// Serves a call if its caller may ask for it, and when it is its turn.
+    /// Serves a call if its caller has the right, once its quotas admit it.
     pub(super) async fn guarded(&self, request: Call) -> Answer {
         let node = &self.server.node;
         let guard = || Guard { node, principal: &self.asker.principal, now_s: self.server.now_s() };
@@ -50,8 +50,8 @@ impl KvService {
         let answer = self.serve_call(request).await?;
         let leaving = match (&followed, &answer) {
             (Some(followed), _) => Leaving::News(followed),
-            (_, Said::Scan(Ok(page))) => Leaving::Read(answer.bytes(), page.keys.len()),
-            (_, Said::Read(Ok(_)) | Said::Copy(Ok(_))) => Leaving::Read(answer.bytes(), 0),
+            (_, Response::Scan(Ok(page))) => Leaving::Read(answer.bytes(), page.keys.len()),
+            (_, Response::Read(Ok(_)) | Response::Copy(Ok(_))) => Leaving::Read(answer.bytes(), 0),
             _ => Leaving::Other(answer.bytes()),
         };
         let Err(reason) = guard().release(&payers, leaving).await else { return Ok(answer) };
@@ -69,7 +69,7 @@ impl KvService {
         self.server.metrics.access.refused(&reason);
         if let Reason::OverQuota { retry_after_ms, .. } = &mut reason {
             guard::hold_back(&self.server.node, retry_after_ms, rand::random_range).await;
-        } else if let Some(untold) = self.server.refusals.turn() {
+        } else if let Some(untold) = self.server.refusals.admit() {
             tracing::warn!(who = %self.asker.principal, %reason, untold, "request denied");
         }
         reason
@@ -77,12 +77,12 @@ impl KvService {
 }
 
 /// Drops the answer to a read. Returns what makes its refusal.
-fn withheld(answer: Said) -> fn(Failure) -> Said {
+fn withheld(answer: Response) -> fn(Failure) -> Response {
     match answer {
-        Said::Scan(_page) => |failure| Said::Scan(Err(failure)),
-        Said::Copy(_) => |failure| Said::Copy(Err(failure)),
-        Said::News(_) => |failure| Said::News(Err(failure)),
-        _ => |failure| Said::Read(Err(failure)),
+        Response::Scan(_page) => |failure| Response::Scan(Err(failure)),
+        Response::Copy(_) => |failure| Response::Copy(Err(failure)),
+        Response::News(_) => |failure| Response::News(Err(failure)),
+        _ => |failure| Response::Read(Err(failure)),
     }
 }
 
@@ -90,18 +90,18 @@ fn withheld(answer: Said) -> fn(Failure) -> Said {
 fn refusal(request: &Call, reason: Reason) -> Answer {
     let failure = Failure::refused(reason);
     Ok(match request {
-        Call::Read { .. } => Said::Read(Err(failure)),
-        Call::Write { request } => Said::Write(Err(failure.of(request.attempt))),
-        Call::WriteMany { .. } => Said::WriteMany(Err(failure)),
-        Call::Change { request } => Said::Change(Err(failure.of(request.attempt))),
-        Call::Outcome { .. } => Said::Outcome(Err(failure)),
-        Call::Commit { request } => Said::Commit(Err(failure.of(request.attempt))),
-        Call::Settle { .. } => Said::Settle(Err(failure)),
-        Call::Scan { .. } => Said::Scan(Err(failure)),
-        Call::News { .. } => Said::News(Err(failure)),
-        Call::Copy { .. } => Said::Copy(Err(failure)),
-        Call::Usage {} => Said::Usage(Err(failure)),
-        Call::Audit {} => Said::Audit(Err(failure)),
+        Call::Read { .. } => Response::Read(Err(failure)),
+        Call::Write { request } => Response::Write(Err(failure.of(request.attempt))),
+        Call::WriteMany { .. } => Response::WriteMany(Err(failure)),
+        Call::Change { request } => Response::Change(Err(failure.of(request.attempt))),
+        Call::Outcome { .. } => Response::Outcome(Err(failure)),
+        Call::Commit { request } => Response::Commit(Err(failure.of(request.attempt))),
+        Call::Settle { .. } => Response::Settle(Err(failure)),
+        Call::Scan { .. } => Response::Scan(Err(failure)),
+        Call::News { .. } => Response::News(Err(failure)),
+        Call::Copy { .. } => Response::Copy(Err(failure)),
+        Call::Usage {} => Response::Usage(Err(failure)),
+        Call::Audit {} => Response::Audit(Err(failure)),
         _ => return Err(quorate_rpc::kv::refusal(&failure.reason)),
     })
 }

@@ -5,7 +5,7 @@
 //! - `/readyz`: the node takes requests: its peers know it by its data directory and
 //!   [use it](quorate_node::membership::readiness), its store takes writes and it is not stopping.
 //!
-//! A connection stays open until others need its place: see [`crate::admission::connections`].
+//! A connection stays open until another needs its slot: see [`crate::admission::connections`].
 
 use std::io;
 use std::net::SocketAddr;
@@ -64,18 +64,18 @@ pub(crate) fn run_while_waiting(listener: &TcpListener, waiting: watch::Receiver
     Ok(())
 }
 
-async fn metrics(State(node): State<Arc<Server>>) -> impl IntoResponse {
-    ([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], node.inspect(true, Server::render_metrics).await)
+async fn metrics(State(server): State<Arc<Server>>) -> impl IntoResponse {
+    ([(CONTENT_TYPE, METRICS_MEDIA_TYPE)], server.inspect(true, Server::render_metrics).await)
 }
 
-async fn ready(State(node): State<Arc<Server>>) -> (StatusCode, String) {
-    match node.why_not_ready() {
+async fn ready(State(server): State<Arc<Server>>) -> (StatusCode, String) {
+    match server.why_not_ready() {
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         None => (StatusCode::OK, "ready\n".to_owned()),
     }
 }
 
-/// Accepts connections that have a place.
+/// A listener that gives each connection a slot.
 struct Scrapers {
     server: Arc<Server>,
     listener: TcpListener,
@@ -89,10 +89,10 @@ impl axum::serve::Listener for Scrapers {
         loop {
             match self.listener.accept().await {
                 Ok((stream, caller)) => {
-                    let place = self.server.connections.enter(CallerKind::Scraper, caller).await;
-                    let visit = Arc::clone(place.visit());
-                    let told_to_leave = async move { visit.told_to_leave().await }.boxed().fuse();
-                    return (Scraper { stream, told_to_leave, _place: place }, caller);
+                    let permit = self.server.connections.enter(CallerKind::Scraper, caller).await;
+                    let slot = Arc::clone(permit.slot());
+                    let evicted = async move { slot.evicted().await }.boxed().fuse();
+                    return (Scraper { stream, evicted, _permit: permit }, caller);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "connection for metrics could not be accepted");
@@ -107,17 +107,17 @@ impl axum::serve::Listener for Scrapers {
     }
 }
 
-/// A connection that breaks when others need its place.
+/// A connection that breaks when it is evicted.
 struct Scraper {
     stream: TcpStream,
-    told_to_leave: Fuse<BoxFuture<'static, ()>>,
-    _place: Permit,
+    evicted: Fuse<BoxFuture<'static, ()>>,
+    _permit: Permit,
 }
 
 impl Scraper {
-    /// The stream, unless the place is needed.
+    /// The stream, unless the connection was evicted.
     fn stream(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
-        match self.told_to_leave.poll_unpin(cx) {
+        match self.evicted.poll_unpin(cx) {
             Poll::Ready(()) => Err(io::ErrorKind::ConnectionAborted.into()),
             Poll::Pending => Ok(Pin::new(&mut self.stream)),
         }

@@ -1,4 +1,4 @@
-//! What clients may ask.
+//! The key-value service: RPCs of clients and operators.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,14 +37,13 @@ use crate::admission::audit::Asker;
 use crate::env::TokioEnv;
 use crate::membership::layout;
 use crate::metrics::progress;
-use crate::net::kv::layout::topology;
 use crate::node::Server;
 
 /// One client's connection.
 #[derive(Clone)]
 pub(crate) struct KvService {
     pub(crate) server: Arc<Server>,
-    /// It is an operator's, who asks how the node is and nothing else.
+    /// An operator's connection. It cannot read or write keys.
     pub(crate) is_operators: bool,
     pub(crate) asker: Arc<Asker>,
     /// No answer may hold anything of a later version.
@@ -57,8 +56,8 @@ impl KvService {
         if self.is_free() { self.serve_call(message) } else { self.guarded(message).boxed() }
     }
 
-    /// Begins a call that may be made. The frequent ones go straight to the coordinator: the work that tarpc makes of a
-    /// call has room for the largest of all, which would be copied several times.
+    /// Begins an authorised call. Frequent calls bypass tarpc's dispatch: its future is as large as that of the largest
+    /// call, and would be copied several times.
     pub(super) fn serve_call(&self, message: KeyValueRequest) -> Work<'_, KeyValueResponse> {
         match (self.serving(), message) {
             (Ok(node), KeyValueRequest::Read { request }) => {
@@ -74,7 +73,7 @@ impl KvService {
         }
     }
 
-    /// Does what is done at once for an operator, with a line in the audit log.
+    /// Runs an operator's command, and records it in the audit log.
     async fn act(&self, what: &str, act: impl FnOnce(&Server)) {
         if self.is_operators {
             let audit = self.server.auditor(&self.asker, what.to_owned());
@@ -96,7 +95,7 @@ impl KvService {
         if self.may(&layout, NodeCall::Users).is_ok() { layout } else { Arc::new(layout.without_users()) }
     }
 
-    /// The node, for who may read and write.
+    /// The node, unless this is an operator's connection.
     fn serving(&self) -> Result<&quorate_node::Node<TokioEnv>, Failure> {
         if self.is_operators { Err(Refusal::Malformed.into()) } else { Ok(&self.server.node) }
     }
@@ -166,7 +165,7 @@ impl KeyValue for KvService {
     }
 
     async fn topology(self, _: Context) -> Topology {
-        topology(&self.server)
+        layout::topology(&self.server)
     }
 
     async fn status(self, _: Context) -> Status {
@@ -190,11 +189,11 @@ impl KeyValue for KvService {
     }
 
     async fn compare(self, _: Context) {
-        self.act("compare with all peers", |node| node.node.sync_now.raise()).await;
+        self.act("compare with all peers", |server| server.node.sync_now.raise()).await;
     }
 
     async fn scrub(self, _: Context) {
-        self.act("scrub", |node| node.node.scrub.now.raise()).await;
+        self.act("scrub", |server| server.node.scrub.now.raise()).await;
     }
 
     async fn layout(self, _: Context) -> Option<Arc<Layout>> {
@@ -209,7 +208,7 @@ impl KeyValue for KvService {
             return Err(NotChanged::Denied(self.refused(reason).await));
         }
         let layout = Box::pin(layout::change(&self.server, (Arc::clone(&self.asker), self.version), request)).await?;
-        // A proof of a layout without its users would let somebody pass that off as the real one.
+        // No proof for a layout without its users: the caller could pass it off as the real one.
         let key = self.server.peer_key.as_ref().filter(|_| self.may(&layout, NodeCall::Users).is_ok());
         Ok(LayoutReply::new(self.shown(layout), key))
     }
@@ -231,7 +230,7 @@ impl KeyValue for KvService {
     }
 }
 
-/// Says which keys have changed, once some have.
+/// Serves a watch, until the node stops.
 async fn news(server: &Server, request: NewsRequest) -> Result<News<Bytes>, Failure> {
     let news = server.stopping.run_until_cancelled(service::watch(&server.node, request)).await;
     news.unwrap_or_else(|| Err(Reason::ShuttingDown.into()))

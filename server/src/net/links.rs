@@ -1,13 +1,12 @@
-//! The other nodes, as this one reaches them.
+//! Peer links: a connection and a request queue for each other member.
 //!
 //! **Promise.** A request to a peer is answered once: by its reply, or by `PeerDown` as soon as the peer is known not
 //! to answer. Nothing waits for a peer that is down, requests wait in a bounded queue, and answers are no more than
 //! requests.
 //!
-//! A peer is *up* while it is connected, has answered a heartbeat, and gives signs of life; a connection that stays
-//! silent for long is given up and made anew. Requests to it are gathered: whatever waits when the connection's task
-//! has yielded goes out in one message, reads apart from mutations, so that a read does not wait for a
-//! sync.
+//! A peer is *up* while it is connected, has answered a heartbeat, and gives signs of life. The link replaces a
+//! connection that stays silent for long. It batches requests: all that wait after its task has yielded share a
+//! message. Reads travel apart from mutations, so that they do not wait for a sync.
 
 mod connection;
 mod heartbeat;
@@ -56,18 +55,18 @@ pub(crate) struct Queued {
     pub(crate) reply: ReplyTo,
 }
 
-/// A connection to one process of another node. What is known of that process's clock ends with it.
+/// A connection to one incarnation of a peer. The remote clock bound ends with it.
 pub(crate) struct Connection {
     pub(crate) calls: PeerClient,
     /// The same, for calls that are made for every request.
     channel: PeerChannel,
-    /// Which process it is.
-    pub(crate) run: IncarnationId,
+    /// The peer's incarnation.
+    pub(crate) incarnation: IncarnationId,
     /// It carries no message of a later version.
     pub(crate) version: ProtocolVersion,
     clock: Mutex<RemoteClock>,
     signs: Arc<Signs>,
-    /// A second one for hints and comparisons, once there were any.
+    /// A second connection for hints and anti-entropy, opened on first use.
     bulk: tokio::sync::Mutex<Option<Arc<Connection>>>,
 }
 
@@ -82,23 +81,23 @@ impl Connection {
 pub(crate) struct Link {
     /// Its entry in the node's peer table.
     pub(crate) member: Arc<Peer>,
-    /// Whether it answers, which one that is about to stop still does.
+    /// Whether the peer answers. One that is about to stop still does.
     up: watch::Sender<bool>,
     trouble: Mutex<Option<PeerTrouble>>,
     rtt_micros: AtomicU64,
     queue: mpsc::Sender<Queued>,
     /// The other end, until the link is started.
     waiting: Mutex<Option<mpsc::Receiver<Queued>>>,
-    /// The newest ring epoch that it is known to have heard of.
+    /// The newest ring epoch that the peer has reported.
     epoch: AtomicU64,
     /// Cancelled when it is no member any more, or has another address, or this node stops.
     pub(crate) ended: CancellationToken,
     /// For requests that wait or are under way.
     memory: Arc<Memory>,
     connection: ArcSwapOption<Connection>,
-    /// Changes whenever a process of the peer was accepted.
+    /// Signals each accepted handshake of the peer.
     met: watch::Sender<()>,
-    /// Records taken from it by comparing, and their bytes.
+    /// Records that anti-entropy has pulled from the peer, and their bytes.
     pub(crate) pulled: (AtomicU64, AtomicU64),
 }
 
@@ -145,17 +144,17 @@ impl Link {
         self.rtt_micros.load(Ordering::Relaxed)
     }
 
-    /// Tells whenever it begins or ceases to answer, and not at every sign of life.
+    /// Signals when the peer starts or stops answering, and not at every sign of life.
     pub(crate) fn watch(&self) -> watch::Receiver<bool> {
         self.up.subscribe()
     }
 
-    /// The peer says by which ring epoch it acts.
+    /// Notes the ring epoch that the peer reports.
     pub(crate) fn acts_by(&self, epoch: RingEpoch) {
         self.epoch.fetch_max(epoch.0, Ordering::Relaxed);
     }
 
-    /// What this node says of itself to the peer.
+    /// The header of the next message to the peer.
     pub(crate) fn header(&self, server: &Server) -> Header {
         layout::header(server, RingEpoch(self.epoch.load(Ordering::Relaxed)))
     }
@@ -165,7 +164,7 @@ impl Link {
         self.trouble.lock().clone()
     }
 
-    /// The connection, for calls that are not gathered.
+    /// The connection, for calls that are not batched.
     pub(crate) fn connection(&self) -> Option<Arc<Connection>> {
         self.is_up().then(|| self.connection.load_full()).flatten()
     }
@@ -185,28 +184,28 @@ impl Link {
         if !self.is_up() {
             return outgoing.reply.down();
         }
-        let Some(room) = self.memory.take(outgoing.call.bytes()) else {
+        let Some(reservation) = self.memory.take(outgoing.call.bytes()) else {
             return outgoing.reply.overloaded();
         };
-        let outgoing = Queued { reply: outgoing.reply.holding(room), ..outgoing };
+        let outgoing = Queued { reply: outgoing.reply.holding(reservation), ..outgoing };
         if let Err(mpsc::error::TrySendError::Full(outgoing)) = self.queue.try_send(outgoing) {
             outgoing.reply.overloaded();
         }
     }
 
-    /// A process of the peer was accepted.
+    /// Notes that this node has accepted a handshake of the peer.
     pub(crate) fn met(&self) {
         self.met.send_replace(());
     }
 
-    /// Tells whenever a process of the peer is accepted from now on.
+    /// Signals each further accepted handshake.
     pub(crate) fn meetings(&self) -> watch::Receiver<()> {
         self.met.subscribe()
     }
 
-    /// A process of it has answered a heartbeat.
-    pub(crate) fn answered(&self, run: IncarnationId, sync_now: &Signal) {
-        self.change(None, |contact| contact.answered(run, sync_now));
+    /// Notes that an incarnation of the peer has answered a heartbeat.
+    pub(crate) fn answered(&self, incarnation: IncarnationId, sync_now: &Signal) {
+        self.change(None, |detector| detector.answered(incarnation, sync_now));
     }
 
     /// Logs that the peer is about to stop.
@@ -232,7 +231,7 @@ impl Link {
     }
 
     fn went_down(&self, trouble: PeerTrouble, now: Tick) {
-        self.change(Some(trouble.clone()), |contact| contact.lost(now));
+        self.change(Some(trouble.clone()), |detector| detector.lost(now));
         *self.trouble.lock() = Some(trouble);
     }
 }

@@ -1,4 +1,4 @@
-//! What other nodes may ask.
+//! The peer service: RPCs of other nodes.
 //!
 //! Mutations go on when the caller gives up: only the wait for their sync is aborted, never the store's commit.
 
@@ -27,11 +27,11 @@ use crate::wire::{Calls, Header, Peer, PeerRequest, PeerResponse, Pong, Replies}
 #[derive(Clone)]
 pub(crate) struct PeerService {
     pub(crate) server: Arc<Server>,
-    /// The other node, and which process of it.
+    /// The other node, and its incarnation.
     pub(crate) from: NodeId,
-    pub(crate) run: IncarnationId,
-    /// A node of any version sends its next heartbeat once it has taken in the answer to the last one. So a second
-    /// heartbeat on a connection shows that it takes this node for up.
+    pub(crate) incarnation: IncarnationId,
+    /// A node of any version sends its next heartbeat only after it has handled the last answer. So a second heartbeat
+    /// on a connection shows that it sees this node as up.
     pub(crate) has_answered_ping: Arc<AtomicBool>,
 }
 
@@ -47,9 +47,9 @@ impl PeerService {
         }
     }
 
-    /// Hears what the other node says of itself, and may refuse what it asks.
+    /// Applies the peer's header. Fails if this node cannot apply the layout in it.
     async fn hear(&self, header: &Header) -> Result<(), Refusal> {
-        self.server.store.peer_told(self.from, self.run, header.position);
+        self.server.store.peer_told(self.from, self.incarnation, header.position);
         layout::hear(&self.server, self.from, header).await
     }
 }
@@ -69,22 +69,22 @@ impl Peer for PeerService {
 
     async fn ping(self, _: Context, header: Header) -> Pong {
         let _it_asks_nothing = self.hear(&header).await;
-        let node = &self.server;
+        let server = &self.server;
         if self.has_answered_ping.swap(true, Ordering::Relaxed)
-            && let Some(peer) = node.links.peer(self.from)
+            && let Some(link) = server.links.peer(self.from)
         {
-            peer.member.update(|detector| detector.uses_this_node(self.run));
+            link.member.update(|detector| detector.uses_this_node(self.incarnation));
         }
         Pong {
-            wall_ms: node.node.env.clock.wall_ms(),
-            tick: node.node.now().0,
-            header: layout::header(node, header.epoch),
+            wall_ms: server.node.env.clock.wall_ms(),
+            tick: server.node.now().0,
+            header: layout::header(server, header.epoch),
         }
     }
 
-    async fn ask(self, _: Context, question: TaskRequest, header: Header) -> (TaskResponse, Header) {
+    async fn ask(self, _: Context, request: TaskRequest, header: Header) -> (TaskResponse, Header) {
         let answer = match self.hear(&header).await {
-            Ok(()) => Box::pin(peer::answer(&self.server.node, self.from, question)).await,
+            Ok(()) => Box::pin(peer::answer(&self.server.node, self.from, request)).await,
             Err(refusal) => TaskResponse::Refused(refusal),
         };
         (answer, layout::header(&self.server, header.epoch))

@@ -1,13 +1,13 @@
-//! Answers that have not been written to their connection yet, bounded in bytes.
+//! Backpressure for slow readers: bounds the bytes of unsent answers.
 //!
 //! **Promise.** However many requests a caller sends and however slowly it reads, the node holds at most
-//! [`UNSENT_BYTES_MAX`](crate::admission::connections::UNSENT_BYTES_MAX) of large answers for its connection. Beyond it, an answer
-//! is replaced by `Overloaded`, which is small. What all connections hold together is bounded by
-//! [`crate::admission::connections`].
+//! [`UNSENT_BYTES_MAX`](crate::admission::connections::UNSENT_BYTES_MAX) of large answers for its connection. Beyond
+//! that, it answers `Overloaded`, which is small. [`crate::admission::connections`] bounds the sum over all
+//! connections.
 //!
-//! **How.** An answer takes room when it is made, and carries it with it until it is written to the transport's buffer,
-//! which takes room of its own, or dropped on the way, because its caller gave up or left. A request takes some room
-//! from its beginning, however small it and its answer are: a thousand connections may have a thousand each.
+//! **How.** An answer reserves memory until it is in the transport's buffer, which is counted separately, or until its
+//! caller cancels or leaves. Even the smallest request reserves some memory from its start: a thousand connections may
+//! have a thousand each.
 
 use std::sync::Arc;
 
@@ -25,22 +25,24 @@ use crate::wire::PeerResponse;
 
 /// An answer that knows how large it is.
 pub(crate) trait Weighed {
-    /// Roughly how many bytes of it another answer could do without.
+    /// Roughly how many bytes a refusal would save.
     fn bytes(&self) -> usize;
     /// Replaces what is large by a refusal, as far as the node allows that.
     fn refuse(&mut self);
 }
 
-/// The bytes of what a client is told to have seen.
-fn told(context: &SealedContext, session: Option<&SealedContext>) -> usize {
+/// The bytes of an answer's context and session.
+fn context_bytes(context: &SealedContext, session: Option<&SealedContext>) -> usize {
     context.as_bytes().len() + session.map_or(0, |session| session.as_bytes().len())
 }
 
 /// The bytes of the contexts in the answer to a write.
 fn written(answer: &Result<WriteReply, Failure>) -> usize {
     match answer {
-        Ok(reply) => told(&reply.context, reply.session.as_ref()) + reply.result.as_ref().map_or(0, Bytes::len),
-        Err(Failure { reason: Reason::TooManySiblings { context, .. }, .. }) => told(context, None),
+        Ok(reply) => {
+            context_bytes(&reply.context, reply.session.as_ref()) + reply.result.as_ref().map_or(0, Bytes::len)
+        }
+        Err(Failure { reason: Reason::TooManySiblings { context, .. }, .. }) => context_bytes(context, None),
         Err(_) => 0,
     }
 }
@@ -58,7 +60,8 @@ impl Weighed for KeyValueResponse {
         match self {
             Self::Partitions(partitions) => size_of_val(&partitions[..]),
             Self::Read(Ok(reply)) => {
-                told(&reply.context, None) + reply.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>()
+                context_bytes(&reply.context, None)
+                    + reply.siblings.iter().map(|sibling| sibling.value.len()).sum::<usize>()
             }
             Self::Write(answer) => written(answer),
             Self::WriteMany(Ok(answers)) => answers.iter().map(|answer| SMALL_BYTES + written(answer)).sum(),
@@ -68,7 +71,7 @@ impl Weighed for KeyValueResponse {
                     Changed::Applied { result: Some(result) } => result.len(),
                     Changed::Conflict { current: None, .. } | Changed::Applied { .. } => 0,
                 };
-                found + told(&reply.context, reply.session.as_ref())
+                found + context_bytes(&reply.context, reply.session.as_ref())
             }
             Self::Scan(Ok(page)) => page.keys.iter().map(ScannedKey::bytes).sum(),
             Self::Commit(Ok(reply)) => reply.bytes(),
@@ -154,23 +157,23 @@ impl Weighed for PeerResponse {
     }
 }
 
-/// An answer on its way, with the room that it takes. On the wire it is the answer.
+/// An answer with its memory reservations. It serialises as the answer alone.
 pub(crate) struct Unsent<A> {
     answer: A,
-    _room: [Option<Unread>; 2],
+    _reservations: [Option<Unread>; 2],
 }
 
 impl<A: Weighed> Unsent<A> {
-    /// Takes room for an answer beside that of its request, or makes it a refusal.
-    pub(super) fn new(mut answer: A, visit: &Arc<ConnectionSlot>, request: Unread) -> Self {
+    /// Reserves memory for an answer, or replaces it by a refusal. Keeps the request's reservation too.
+    pub(super) fn new(mut answer: A, slot: &Arc<ConnectionSlot>, request: Unread) -> Self {
         let bytes = answer.bytes();
-        let room = (bytes > SMALL_BYTES).then(|| {
-            visit.take(bytes).unwrap_or_else(|| {
+        let reservation = (bytes > SMALL_BYTES).then(|| {
+            slot.take(bytes).unwrap_or_else(|| {
                 answer.refuse();
-                visit.hold(answer.bytes())
+                slot.hold(answer.bytes())
             })
         });
-        Self { answer, _room: [Some(request), room] }
+        Self { answer, _reservations: [Some(request), reservation] }
     }
 
     /// What is answered.
@@ -215,16 +218,16 @@ mod tests {
     async fn answers_beyond_the_limit_become_refusals_until_one_was_written() {
         let metrics = Arc::new(Metrics::new(std::iter::empty(), times::histogram()));
         let connections = Connections::new(1, 1, usize::MAX, Arc::clone(&metrics));
-        let place = connections.enter(CallerKind::Newcomer, ([127, 0, 0, 1], 7400).into()).await;
-        let visit = place.visit();
+        let permit = connections.enter(CallerKind::Newcomer, ([127, 0, 0, 1], 7400).into()).await;
+        let slot = permit.slot();
         let answer = || replies(vec![ReplicaReply::Stored, state(UNSENT_BYTES_MAX / 3)]);
         let refused = replies(vec![ReplicaReply::Stored, ReplicaReply::Refused(Refusal::Overloaded)]);
-        let mut waiting: Vec<_> = (0..4).map(|_| Unsent::new(answer(), visit, visit.hold(0))).collect();
+        let mut waiting: Vec<_> = (0..4).map(|_| Unsent::new(answer(), slot, slot.hold(0))).collect();
         let is_refused = |unsent: &Unsent<PeerResponse>| format!("{:?}", unsent.answer) == format!("{refused:?}");
         assert_eq!(waiting.iter().map(is_refused).collect::<Vec<_>>(), [false, false, true, true]);
         assert!((1..=UNSENT_BYTES_MAX).contains(&connections.bytes()));
         waiting.remove(0);
-        assert!(!is_refused(&Unsent::new(answer(), visit, visit.hold(0))), "what was written makes room");
+        assert!(!is_refused(&Unsent::new(answer(), slot, slot.hold(0))), "what was written makes room");
         drop(waiting);
         assert_eq!(connections.bytes(), 0);
         assert_eq!(metrics.answers_refused.get(), 2);

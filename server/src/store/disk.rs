@@ -80,12 +80,12 @@ impl Disk for SharedStore {
         Ok(self.queued(self.with(key, work))?)
     }
 
-    fn with_trees<T>(&self, look: impl FnOnce(&MerkleTrees) -> T) -> T {
-        Store::with_trees(self, look)
+    fn with_trees<T>(&self, read: impl FnOnce(&MerkleTrees) -> T) -> T {
+        Store::with_trees(self, read)
     }
 
-    fn with_purged<T>(&self, look: impl FnOnce(&Purged) -> T) -> T {
-        look(&self.shared.purged.read())
+    fn with_purged<T>(&self, read: impl FnOnce(&Purged) -> T) -> T {
+        read(&self.shared.purged.read())
     }
 
     fn change_purged(&self, change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>) -> Result<(), Refusal> {
@@ -116,10 +116,10 @@ impl Disk for SharedStore {
     }
 
     async fn read_range(&self, request: RangeRequest, now_ms: u64) -> Result<HeldPage, Refusal> {
-        let turn = Arc::clone(&self.range_reads).acquire_owned().await;
+        let permit = Arc::clone(&self.range_reads).acquire_owned().await;
         let read = move |store: &Store| {
-            // Also if nobody waits for it any more.
-            let _turn = turn;
+            // Held until the read ends, even if the caller has left.
+            let _permit = permit;
             store.range(&request.partitions, &request, now_ms)
         };
         Ok(self.blocking(read).await?)
@@ -240,7 +240,7 @@ impl RecordStore for &Shared {
 
     fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), StoreError> {
         let database = self.database.open_part((key.bucket(), key.partition()))?;
-        // A count that is under way may add the key, and end, between these looks: so there is a third.
+        // A Merkle tree build may add the key and finish between the first two checks. So there is a third.
         let is_unknown = || !self.written.may_have(key.as_bytes());
         if is_unknown() && self.trees.lock().counted_keys(key.bucket(), key.partition()).is_some() && is_unknown() {
             return Ok((self.absent.clone(), 0));

@@ -22,10 +22,10 @@
 //! - *Upon an update whose change may be left to memory*: nothing is queued. The next write of the key contains it.
 //! - *Upon an update that changes nothing*: it is durable when the key's last write is; an acknowledgement never speaks
 //!   of a state that could still be lost.
-//! - *Upon an update beyond a limit, on a full disk or after closing*: refused, without effect. A disk that has room
-//!   again is used again. On one that is nearly full, only new values are refused; see `reserve`.
-//! - *Upon a damaged table file*: what lies elsewhere is read and written; see `database`. The parts that it concerns
-//!   can begin anew, and the file go; see `damage`.
+//! - *Upon an update beyond a limit, on a full disk or after closing*: refused, without effect. Writes resume when the
+//!   disk has space again. A nearly full disk refuses only new values; see `reserve`.
+//! - *Upon a damaged table file*: other data stays readable and writable; see `database`. The node can wipe and rebuild
+//!   the affected parts, and remove the file; see `repair`.
 //! - *Upon closing*: what only memory holds is queued, everything queued is synced, then the clean-stop mark. Dropping
 //!   a store without closing it also writes what is queued but leaves the mark off.
 //!
@@ -34,7 +34,7 @@
 //!   To either, what memory alone holds of the key is applied.
 //! - An absent record and the default record are the same thing, and stored as the former.
 //! - Locks are taken in this order: a stripe, or all in their order; the node record, peers, hints, trees, purged keys
-//!   or who follows keys; the queue.
+//!   or watchers; the queue.
 //!
 //! **Deliberately missing.** Snapshots across keys, transactions, expiry: one key's record is the unit of everything.
 
@@ -111,15 +111,15 @@ pub struct Opened {
     pub nonce: Nonce,
     /// Whether the process before closed its store; true for a new directory.
     pub clean: bool,
-    /// No run of dots of a lower key epoch may be continued.
+    /// The node must not mint further dots in a lower key epoch.
     pub epoch_floor: KeyEpoch,
-    /// All starts on this directory, this one last.
+    /// All incarnations on this directory, this one last.
     pub runs: Incarnations,
     /// Whether it has served before, and is where it was.
     pub standing: Directory,
     /// The newest layout that it had learnt.
     pub layout: Option<Layout>,
-    /// What the process before knew of its node.
+    /// The node metadata that the previous process left.
     pub last: quorate_node::replica::metadata::NodeRecord,
 }
 
@@ -140,11 +140,11 @@ pub struct Store {
     _lock: Option<File>,
 }
 
-/// Who takes writes to the disk.
+/// Which thread commits writes.
 enum Committer {
     /// A thread that does nothing else.
     Thread(JoinHandle<()>),
-    /// Whoever has queued one, before its call returns.
+    /// The thread that queued the write, before its call returns.
     Callers,
 }
 
@@ -172,9 +172,9 @@ pub(crate) struct Shared {
     written: bloom::Written,
     /// The record of a key that has none. A clone of it needs no allocation.
     absent: KeyRecord,
-    /// Is told of each key that readers may find changed.
+    /// Notified of each key that readers may find changed.
     watchers: OnceLock<Arc<Watchers>>,
-    /// Deleted keys whose records are gone.
+    /// What remains of purged tombstones.
     purged: RwLock<Purged>,
     rules: Options,
     tally: commit::Tally,
@@ -335,10 +335,10 @@ impl Store {
         self.upkeep.lock().start(&self.shared)
     }
 
-    /// Has what was queued committed: here, if no thread does it. The caller holds none of the store's locks.
+    /// Commits the queue if there is no committing thread. The caller holds none of the store's locks.
     fn queued<T>(&self, result: T) -> T {
         if self.commits_in_place {
-            let _turn = self.committer.lock();
+            let _guard = self.committer.lock();
             while let Some(batch) = self.shared.queue.take_queued() {
                 assert!(commit::commit(&self.shared, batch), "memory is no full disk");
             }
@@ -356,10 +356,10 @@ impl Store {
         self.shared.queue.after(seq)
     }
 
-    /// Has `listener` told when what was written up to `seq` is durable. True if it is already: then nobody is told.
+    /// Calls the listener once all writes up to `seq` are durable. If they are already, returns true instead.
     ///
     /// # Errors
-    /// `DiskFull`: it waits for room, and nobody is told.
+    /// `DiskFull`: the write waits for space. The listener is not called.
     pub fn listen(&self, seq: WriteSeq, listener: impl FnOnce() -> Listener) -> Result<bool, StoreError> {
         self.shared.queue.listen(seq, listener)
     }
@@ -398,7 +398,7 @@ impl Store {
         held.iter().try_for_each(|key| self.update(key, Durability::Buffered, |_| ()).map(|((), _commit)| ()))
     }
 
-    /// Keeps a layout that is newer than the one before. Whoever acts by it waits for the commit.
+    /// Stores a newer layout. The caller must wait for the commit before it acts on the layout.
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: it is not kept.
@@ -416,7 +416,7 @@ impl Store {
         self.queued(self.shared.node.mark_vouched(&self.shared.queue))
     }
 
-    /// Writes down that a directory that was moved belongs where it is now. Takes as long as two syncs.
+    /// Records the new location of a moved directory. Takes as long as two syncs.
     ///
     /// # Errors
     /// What the system says; the next start then finds it moved again.
@@ -450,14 +450,14 @@ impl Store {
         metadata::position(self.shared.boot, Position(self.shared.position.load(Ordering::Acquire)))
     }
 
-    /// The last run of a peer that was accepted.
+    /// The last accepted incarnation of a peer.
     #[must_use]
     pub fn peer_run(&self, node: NodeId) -> Option<IncarnationId> {
         self.shared.peers.run(node)
     }
 
-    /// Accepts a run of a peer that was asked about its past, see [`Store::peer_run`]. It may be trusted once the
-    /// commit has resolved.
+    /// Accepts an incarnation of a peer that was asked about the last one ([`Store::peer_run`]). The node may trust it
+    /// once the commit has resolved.
     ///
     /// # Errors
     /// `Copied` if its data directory lacks what it had, `Overtaken` if it must be asked again, `TooMany` if too many
@@ -472,15 +472,15 @@ impl Store {
         self.queued(self.shared.peers.meet(node, now, asked, options, &self.shared.queue))
     }
 
-    /// Notes what a run of a peer says that it holds; on the disk with the next [`Store::write_peers`].
-    pub fn peer_told(&self, node: NodeId, run: IncarnationId, position: Position) {
-        self.shared.peers.told(node, run, position);
+    /// Notes the position that a peer reports. The next [`Store::write_peers`] stores it.
+    pub fn peer_told(&self, node: NodeId, incarnation: IncarnationId, position: Position) {
+        self.shared.peers.told(node, incarnation, position);
     }
 
-    /// Queues what peers have said that they hold. It is written with whatever is synced next.
+    /// Queues the positions that peers have reported, for the next sync.
     ///
     /// # Errors
-    /// `Overloaded`, `DiskFull`, `Closed`: memory goes on to know it.
+    /// `Overloaded`, `DiskFull`, `Closed`: they stay in memory.
     pub fn write_peers(&self) -> Result<(), StoreError> {
         self.queued(self.shared.peers.write_back(&self.shared.queue))
     }
@@ -516,19 +516,19 @@ impl Store {
         }))
     }
 
-    /// What is kept for `target`, including hints on their way to the disk.
+    /// The number and size of the hints for `target`, including queued ones.
     #[must_use]
     pub fn hint_load(&self, target: NodeId) -> HintLoad {
         self.shared.hints.stats(target)
     }
 
-    /// What is kept of each partition. Time grows with the number of hints.
+    /// The hints of each partition. Time grows with the number of hints.
     #[must_use]
     pub fn partition_hints(&self, partitions: Partitions) -> Vec<PartitionHints> {
         self.shared.hints.by_partition(partitions)
     }
 
-    /// What is kept for every node that anything is kept for.
+    /// The hint load of every node that has hints here.
     #[must_use]
     pub fn hint_loads(&self) -> BTreeMap<NodeId, HintLoad> {
         self.shared.hints.all_stats()
@@ -579,14 +579,13 @@ impl Store {
         self.shared.tally.read()
     }
 
-    /// How long records took from their entry into the queue until they were durable and their writers told, in
-    /// seconds.
+    /// Seconds from a record's entry into the queue until it is durable and its writer is notified.
     #[must_use]
     pub(crate) fn commit_durations(&self) -> Histogram {
         self.shared.durations.clone()
     }
 
-    /// RocksDB's measures by name, in the order of [`PROPERTIES`]; none while the database is opened anew.
+    /// RocksDB's properties by name, in the order of [`PROPERTIES`]; none while the database reopens.
     #[must_use]
     pub fn properties(&self) -> Vec<(&'static str, u64)> {
         self.shared.database.properties()
@@ -595,7 +594,7 @@ impl Store {
     /// Bytes of all files of the database, logs included.
     ///
     /// # Errors
-    /// Whatever the system says about the directory.
+    /// The directory cannot be read.
     pub fn disk_bytes(&self) -> io::Result<u64> {
         let files = fs::read_dir(directory::database_path(&self.directory))?;
         files.map(|file| file_bytes(&file?)).sum()
@@ -627,7 +626,7 @@ impl Store {
     /// `DiskFull` if the disk is or was full, `Engine` if the mark could not be written: the next start then takes the
     /// stop for a crash, which is safe.
     pub fn close(&self) -> Result<(), StoreError> {
-        // The lock is not kept: whoever commits in place takes it, too.
+        // Release the lock at once: `queued` takes it too.
         let Some(committer) = self.committer.lock().take() else { return Ok(()) };
         let written = self.write_all_held();
         self.shared.queue.close();

@@ -1,4 +1,4 @@
-//! Making the connection to a peer, and making it again.
+//! Peer connections: dialling, the handshake, and reconnecting with backoff.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -38,47 +38,47 @@ const WAITING_MAX: usize = 4_096;
 const GREET_EVERY: Duration = Duration::from_secs(2);
 
 /// Keeps a peer connected until the node stops.
-pub(super) async fn keep(server: Arc<Server>, peer: Arc<Link>, mut queue: mpsc::Receiver<Queued>) {
+pub(super) async fn keep(server: Arc<Server>, link: Arc<Link>, mut queue: mpsc::Receiver<Queued>) {
     loop {
         let connection = tokio::select! {
-            connection = dial_until_welcome(&server, &peer) => Arc::new(connection),
+            connection = dial_until_welcome(&server, &link) => Arc::new(connection),
             () = turn_away(&mut queue) => return,
-            () = peer.ended.cancelled() => return,
+            () = link.ended.cancelled() => return,
         };
-        peer.member.set_version(connection.version);
-        peer.connection.store(Some(Arc::clone(&connection)));
+        link.member.set_version(connection.version);
+        link.connection.store(Some(Arc::clone(&connection)));
         let trouble = tokio::select! {
-            trouble = pump::run(&server, &peer, &connection, &mut queue) => trouble,
-            never = greet_until_remembered(&server, &peer) => match never {},
-            () = handshake::replaced(&server, peer.member.id, connection.run) => PeerTrouble::Broken,
-            () = peer.ended.cancelled() => {
-                peer.connection.store(None);
+            trouble = pump::run(&server, &link, &connection, &mut queue) => trouble,
+            never = greet_until_remembered(&server, &link) => match never {},
+            () = handshake::replaced(&server, link.member.id, connection.incarnation) => PeerTrouble::Broken,
+            () = link.ended.cancelled() => {
+                link.connection.store(None);
                 let trouble = if server.stopping.is_cancelled() { PeerTrouble::Broken } else { PeerTrouble::NoMember };
-                return peer.went_down(trouble, server.node.now());
+                return link.went_down(trouble, server.node.now());
             }
         };
-        peer.connection.store(None);
-        peer.went_down(trouble, server.node.now());
+        link.connection.store(None);
+        link.went_down(trouble, server.node.now());
     }
 }
 
-/// A peer says in its hello only whether it remembers this process. While its disk is full it cannot.
-async fn greet_until_remembered(server: &Server, peer: &Link) -> Infallible {
-    while !server.node.identity.is_accepted_by([peer.member.id]) {
+/// Repeats the handshake until the peer has stored this incarnation. It cannot while its disk is full.
+async fn greet_until_remembered(server: &Server, link: &Link) -> Infallible {
+    while !server.node.identity.is_accepted_by([link.member.id]) {
         tokio::time::sleep(GREET_EVERY).await;
-        drop(dial(server, peer.member.id, &peer.member.address, Class::Bulk).await);
+        drop(dial(server, link.member.id, &link.member.address, Class::Bulk).await);
     }
     std::future::pending().await
 }
 
-/// Answers with `PeerDown` whatever is still queued, or is put there yet by somebody who saw the peer up a moment ago.
+/// Answers queued requests with `PeerDown`, also those of operations that saw the peer up a moment ago.
 async fn turn_away(queue: &mut mpsc::Receiver<Queued>) {
     while let Some(outgoing) = queue.recv().await {
         outgoing.reply.down();
     }
 }
 
-async fn dial_until_welcome(server: &Server, peer: &Link) -> Connection {
+async fn dial_until_welcome(server: &Server, link: &Link) -> Connection {
     let config = &server.config.peer;
     let builder = ExponentialBuilder::default()
         .with_min_delay(config.reconnect_min)
@@ -87,26 +87,26 @@ async fn dial_until_welcome(server: &Server, peer: &Link) -> Connection {
         .with_jitter();
     let mut waits = builder.build();
     loop {
-        match dial(server, peer.member.id, &peer.member.address, Class::Peer).await {
+        match dial(server, link.member.id, &link.member.address, Class::Peer).await {
             Ok(connection) => return connection,
             Err(trouble) => {
-                if peer.trouble().as_ref() != Some(&trouble) {
+                if link.trouble().as_ref() != Some(&trouble) {
                     match &trouble {
                         PeerTrouble::Refused(_) | PeerTrouble::Tls(_) => {
-                            tracing::error!(peer = %peer.member.id, reason = %trouble, "peer refused")
+                            tracing::error!(peer = %link.member.id, reason = %trouble, "peer refused")
                         }
                         PeerTrouble::UnknownHost => {
-                            tracing::error!(peer = %peer.member.id, address = peer.member.address, "peer's address has a name that \
-                                is not known")
+                            let (peer, address) = (link.member.id, &link.member.address);
+                            tracing::error!(%peer, address, "peer's address has a name that is not known")
                         }
                         _ => {}
                     }
                 }
-                peer.went_down(trouble, server.node.now());
+                link.went_down(trouble, server.node.now());
             }
         }
         // A peer that starts dials this node. It is not ready before this node has dialled back.
-        let (wait, mut met) = (waits.next().unwrap_or(config.reconnect_max), peer.meetings());
+        let (wait, mut met) = (waits.next().unwrap_or(config.reconnect_max), link.meetings());
         tokio::time::sleep(config.reconnect_min).await;
         let _either = timeout(wait.saturating_sub(config.reconnect_min), met.changed()).await;
     }
@@ -133,7 +133,7 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     let heard = server.node.now();
     handshake::accept(server, to, remembers, standing).await.map_err(PeerTrouble::Refused)?;
     // Before this node may serve: its readiness waits for every peer that has answered.
-    server.links.peer(to).inspect(|peer| _ = peer.member.update(FailureDetector::greeted));
+    server.links.peer(to).inspect(|link| _ = link.member.update(FailureDetector::greeted));
     if is_remembered {
         server.node.identity.update(|check| check.heard(to, true));
     }
@@ -163,7 +163,7 @@ fn trouble(server: &Server, peer: NodeId, error: NotWelcome) -> PeerTrouble {
 pub(super) fn connection(
     server: &Server,
     to: NodeId,
-    (run, version): (IncarnationId, ProtocolVersion),
+    (incarnation, version): (IncarnationId, ProtocolVersion),
     stream: Stream,
     clock: RemoteClock,
 ) -> Connection {
@@ -176,7 +176,7 @@ pub(super) fn connection(
     let channel = client::new(config, transport).spawn();
     Connection {
         calls: PeerClient::from(channel.clone()),
-        run,
+        incarnation,
         version,
         channel,
         clock: Mutex::new(clock),
@@ -208,42 +208,41 @@ pub(crate) fn context(left: Duration) -> quorate_rpc::tarpc::context::Context {
     context
 }
 
-/// Asks a peer for a task of this node. What is large and can wait travels over a connection of its own, so that
-/// requests do not queue up behind it.
+/// Sends a task's request to a peer. Bulk traffic has its own connection, so that it does not delay other requests.
 pub(crate) async fn ask(
     server: &Arc<Server>,
     to: NodeId,
-    question: TaskRequest,
+    request: TaskRequest,
     within: Duration,
 ) -> Result<TaskResponse, NoAnswer> {
-    let peer = server.links.peer(to).ok_or(NoAnswer::NobodyThere)?;
-    let main = peer.connection().ok_or(NoAnswer::NobodyThere)?;
+    let link = server.links.peer(to).ok_or(NoAnswer::NobodyThere)?;
+    let main = link.connection().ok_or(NoAnswer::NobodyThere)?;
     let is_short =
-        matches!(question, TaskRequest::Ping | TaskRequest::Taken(_) | TaskRequest::Store(_) | TaskRequest::Usage(_));
-    let is_of_clients = matches!(question, TaskRequest::Range(_) | TaskRequest::Propose(_) | TaskRequest::Finished(_));
+        matches!(request, TaskRequest::Ping | TaskRequest::Taken(_) | TaskRequest::Store(_) | TaskRequest::Usage(_));
+    let is_of_clients = matches!(request, TaskRequest::Range(_) | TaskRequest::Propose(_) | TaskRequest::Finished(_));
     let is_of_members =
-        matches!(question, TaskRequest::MarkDirectory(_) | TaskRequest::Stopping(_) | TaskRequest::Reached);
+        matches!(request, TaskRequest::MarkDirectory(_) | TaskRequest::Stopping(_) | TaskRequest::Reached);
     let is_bulk = !is_short && !is_of_clients && !is_of_members;
-    let connection = if is_bulk { bulk(server, &peer, &main).await? } else { Arc::clone(&main) };
-    if question.since() > connection.version {
-        // Since the task has looked, the peer was restarted with an older binary.
+    let connection = if is_bulk { bulk(server, &link, &main).await? } else { Arc::clone(&main) };
+    if request.since() > connection.version {
+        // The peer has restarted with an older binary since the task checked its version.
         return Err(NoAnswer::NobodyThere);
     }
-    let answered = peer.answer(connection.calls.ask(context(within), question, peer.header(server))).await;
+    let answered = link.answer(connection.calls.ask(context(within), request, link.header(server))).await;
     if is_bulk && answered.is_err() {
         main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));
     }
     let (answer, header) = answered?;
-    server.store.peer_told(to, connection.run, header.position);
+    server.store.peer_told(to, connection.incarnation, header.position);
     let _answers_count = layout::hear(server, to, &header).await;
     Ok(answer)
 }
 
 /// The second connection to a peer. It is made once, however many tasks want it.
-async fn bulk(server: &Server, peer: &Link, main: &Connection) -> Result<Arc<Connection>, NoAnswer> {
+async fn bulk(server: &Server, link: &Link, main: &Connection) -> Result<Arc<Connection>, NoAnswer> {
     let mut bulk = main.bulk.lock().await;
     if bulk.is_none() {
-        *bulk = dial(server, peer.member.id, &peer.member.address, Class::Bulk).await.ok().map(Arc::new);
+        *bulk = dial(server, link.member.id, &link.member.address, Class::Bulk).await.ok().map(Arc::new);
     }
     bulk.clone().ok_or(NoAnswer::NobodyThere)
 }
@@ -252,7 +251,7 @@ async fn bulk(server: &Server, peer: &Link, main: &Connection) -> Result<Arc<Con
 pub(super) fn no_answer(error: RpcError) -> NoAnswer {
     tracing::debug!(%error, "a call to a peer got no answer");
     match error {
-        // For the number of calls, before it was looked at.
+        // The peer has not served the call: it has too many, or the call was never sent.
         RpcError::Server(_) | RpcError::Send(_) => NoAnswer::Overloaded,
         RpcError::DeadlineExceeded => NoAnswer::TimedOut,
         RpcError::Shutdown | RpcError::Channel(_) => NoAnswer::Broken,

@@ -6,8 +6,9 @@
 //! **Rules.**
 //! - *A heartbeat* tests an idle connection. On a busy one the heartbeat and its answer wait behind data.
 //! - *A sign of life* is an answer in time. So is a piece of a large message that arrives, and a full socket that takes
-//!   bytes again: somebody has read what lay before them.
-//! - *Upon a heartbeat that is due*: look whether there was a sign since the last one (`quorate_node::membership::failure_detector`).
+//!   bytes again, because the peer has read from it.
+//! - *Upon a heartbeat that is due*: report to [`quorate_node::membership::failure_detector`] whether there was a sign
+//!   since the last one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,12 +21,12 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use super::connection::context;
 use crate::wire::{Header, PeerClient, Pong};
 
-/// Whether a connection's far side has given a sign of life since somebody looked.
+/// Whether the peer has given a sign of life since the last heartbeat.
 #[derive(Debug)]
 pub(super) struct Signs(AtomicBool);
 
 impl Signs {
-    /// The far side has just given one.
+    /// Starts as true: the handshake was a sign.
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self(AtomicBool::new(true)))
     }

@@ -1,13 +1,12 @@
-//! Moving requests from a peer's queue onto its connection, several in one message, and answers back.
+//! Request batching: moves requests from a link's queue onto its connection, and delivers the answers.
 //!
-//! A message costs both sides more than what is in it. So before one goes its task yields to the scheduler, which as a
-//! rule runs what else is ready, and does so up to [`TURNS_MAX`] times, as long as each turn brings more requests. On
-//! an idle node nothing else is ready, and a request goes at once; the busier the node, the longer a turn, and the more
-//! requests share a message. Answers and heartbeats that come meanwhile end a turn early and are handled after it.
-//! While turns bring nothing, they are mostly left out: the rounds of a busy key must not wait until the answers of the
-//! last round are written.
+//! A message costs both sides more than its requests do. So the task yields before it sends one, up to [`YIELDS_MAX`]
+//! times, as long as each yield brings more requests. On an idle node no other task is ready, and a request leaves at
+//! once. The busier the node, the longer a yield takes, and the more requests share a message. Answers and heartbeats
+//! end a yield early, and are handled after it. While yields bring nothing, the task skips most of them: the next round
+//! of a busy key must not wait until the answers of the last one are written.
 //!
-//! A notification, which nobody waits for, goes with the next message for the peer, or after [`TOLD_WITHIN`] alone.
+//! A notification needs no answer. It goes with the next message, or alone after [`NOTIFY_WITHIN`].
 //! Requests whose answers wait for the disk go in other messages than those whose answers do not.
 
 use std::sync::Arc;
@@ -45,22 +44,21 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const MESSAGES_MAX: usize = 256;
 
 /// Most yields before a message is sent.
-const TURNS_MAX: usize = 3;
+const YIELDS_MAX: usize = 3;
 
 /// After so many messages in a row for which yielding brought nothing, only one in [`TRY_AGAIN_EVERY`] waits.
 const IN_VAIN_MAX: u64 = 8;
 const TRY_AGAIN_EVERY: u64 = 16;
 
-/// Longest delay of a notification that a state was chosen, which eventual reads then
-/// show.
-const TOLD_WITHIN: Duration = Duration::from_millis(2);
+/// Longest delay of a notification that a state was chosen, which eventual reads then show.
+const NOTIFY_WITHIN: Duration = Duration::from_millis(2);
 
 /// What became of one message.
 enum Sent {
     /// It was answered, by a replica whose data directory holds this much.
     Answered(Position),
-    /// It ran out of time, or could not be sent, alone.
-    Settled,
+    /// It timed out or was refused. The connection still works.
+    Failed,
     /// The connection is gone.
     Broken,
 }
@@ -68,7 +66,7 @@ enum Sent {
 /// Serves a connection until it breaks; returns why. Requests in flight then are answered with `PeerDown`.
 pub(super) async fn run(
     server: &Arc<Server>,
-    peer: &Link,
+    link: &Link,
     connection: &Connection,
     queue: &mut mpsc::Receiver<Queued>,
 ) -> PeerTrouble {
@@ -79,61 +77,61 @@ pub(super) async fn run(
     let mut ways = Ways::new(Instant::now());
     let mut messages = FuturesUnordered::new();
     let mut waiting = Vec::with_capacity(config.batch_max);
-    let (mut told, mut turns) = (Notifications::default(), Turns::default());
+    let (mut notifications, mut yields) = (Notifications::default(), Yields::default());
     let mut layouts = server.layout_changed.subscribe();
     let begin = |batch: Batch| {
         server.metrics.messages.inc();
         server.metrics.replica_requests.inc_by(batch.calls.len() as u64);
-        send(server, peer, &connection.channel, batch)
+        send(server, link, &connection.channel, batch)
     };
     loop {
-        let has_room = messages.len() < MESSAGES_MAX;
+        let has_capacity = messages.len() < MESSAGES_MAX;
         tokio::select! {
-            received = queue.recv_many(&mut waiting, config.batch_max), if has_room => {
+            received = queue.recv_many(&mut waiting, config.batch_max), if has_capacity => {
                 if received == 0 {
                     return PeerTrouble::Broken;
                 }
-                turns.gather(queue, &mut waiting, config.batch_max).await;
-                if !peer.is_up() {
-                    // Sent by somebody who saw it up a moment ago. Dropped, they are answered with `PeerDown`.
+                yields.gather(queue, &mut waiting, config.batch_max).await;
+                if !link.is_up() {
+                    // Their operations saw the peer up a moment ago. Dropping them delivers `PeerDown`.
                     waiting.clear();
                 }
-                told.set_aside(&mut waiting, config.batch_max);
+                notifications.set_aside(&mut waiting, config.batch_max);
                 messages.extend(batches(&mut waiting, server.node.now()).into_iter().map(begin));
             }
-            () = sleep_until(told.due), if has_room && !told.requests.is_empty() => {
-                messages.extend(batches(&mut told.requests, server.node.now()).into_iter().map(begin));
+            () = sleep_until(notifications.due), if has_capacity && !notifications.requests.is_empty() => {
+                messages.extend(batches(&mut notifications.requests, server.node.now()).into_iter().map(begin));
             }
             Some(sent) = messages.next() => match sent {
                 Sent::Answered(position) => {
                     heartbeat.heard();
-                    server.store.peer_told(peer.member.id, connection.run, position);
+                    server.store.peer_told(link.member.id, connection.incarnation, position);
                 }
-                Sent::Settled => {}
+                Sent::Failed => {}
                 Sent::Broken => return PeerTrouble::Broken,
             },
             had_sign = heartbeat.due() => {
                 let (now, sync_now) = (server.node.now(), &server.node.sync_now);
-                let contact = peer.change(Some(PeerTrouble::Silent), |it| it.beat(now, had_sign, sync_now));
-                if contact.is_silent() {
+                let detector = link.change(Some(PeerTrouble::Silent), |it| it.beat(now, had_sign, sync_now));
+                if detector.is_silent() {
                     messages.clear();
                 }
-                if contact.needs_new_connection() {
+                if detector.needs_new_connection() {
                     return PeerTrouble::Silent;
                 }
                 if pings.is_empty() {
-                    pings.push(beat(connection.calls.clone(), peer.header(server), heartbeat.timeout()));
+                    pings.push(beat(connection.calls.clone(), link.header(server), heartbeat.timeout()));
                 }
             }
             Ok(()) = layouts.changed() => {
-                // Whoever hears of it late turns away nobody meanwhile, and is turned away by others.
-                pings.push(beat(connection.calls.clone(), peer.header(server), heartbeat.timeout()));
+                // Send the layout at once. Until the peer has it, it accepts stale requests and has its own refused.
+                pings.push(beat(connection.calls.clone(), link.header(server), heartbeat.timeout()));
             }
             Some(outcome) = pings.next() => match outcome {
                 Beat::Heard(pong, exchange) => {
                     heartbeat.heard();
-                    server.metrics.peer_delays(peer.member.id, ways.measure(&exchange));
-                    hear_beat(server, peer, connection, &pong, &exchange).await;
+                    server.metrics.peer_delays(link.member.id, ways.measure(&exchange));
+                    hear_beat(server, link, connection, &pong, &exchange).await;
                 }
                 Beat::Missed => {}
                 Beat::Broken => return PeerTrouble::Broken,
@@ -143,36 +141,36 @@ pub(super) async fn run(
 }
 
 /// A peer has answered a heartbeat.
-async fn hear_beat(server: &Arc<Server>, peer: &Link, connection: &Connection, pong: &Pong, exchange: &Exchange) {
-    peer.rtt_micros.store(exchange.round_trip_micros(), Ordering::Relaxed);
-    server.store.peer_told(peer.member.id, connection.run, pong.header.position);
-    let _answers_count = layout::hear(server, peer.member.id, &pong.header).await;
+async fn hear_beat(server: &Arc<Server>, link: &Link, connection: &Connection, pong: &Pong, exchange: &Exchange) {
+    link.rtt_micros.store(exchange.round_trip_micros(), Ordering::Relaxed);
+    server.store.peer_told(link.member.id, connection.incarnation, pong.header.position);
+    let _answers_count = layout::hear(server, link.member.id, &pong.header).await;
     connection.clock.lock().hear(Tick(pong.tick), server.node.now());
     let ahead_ms =
-        server.node.clock().hear(peer.member.id, pong.wall_ms, exchange.round_trip_micros(), server.node.moment());
+        server.node.clock().hear(link.member.id, pong.wall_ms, exchange.round_trip_micros(), server.node.moment());
     if let Some(ahead_ms) = ahead_ms {
         tracing::warn!(
             ahead_ms,
             "the clock of this machine disagrees with those of most nodes, whose time is used: set it"
         );
     }
-    peer.answered(connection.run, &server.node.sync_now);
+    link.answered(connection.incarnation, &server.node.sync_now);
 }
 
 #[derive(Default)]
-struct Turns {
-    /// Messages since a turn has brought a request.
+struct Yields {
+    /// Messages since a yield has brought a request.
     in_vain: u64,
 }
 
-impl Turns {
+impl Yields {
     /// Yields, and collects the requests that arrive meanwhile.
     async fn gather<T>(&mut self, queue: &mut mpsc::Receiver<T>, waiting: &mut Vec<T>, count_max: usize) {
         self.in_vain += 1;
         if self.in_vain > IN_VAIN_MAX && !self.in_vain.is_multiple_of(TRY_AGAIN_EVERY) {
             return;
         }
-        for _ in 0..TURNS_MAX {
+        for _ in 0..YIELDS_MAX {
             let before = waiting.len();
             if before >= count_max {
                 return;
@@ -214,7 +212,7 @@ impl Notifications {
             waiting.splice(..0, self.requests.drain(..));
         } else if !waiting.is_empty() {
             if self.requests.is_empty() {
-                self.due = Instant::now() + TOLD_WITHIN;
+                self.due = Instant::now() + NOTIFY_WITHIN;
             }
             self.requests.append(waiting);
         }
@@ -234,14 +232,14 @@ struct Batch {
 fn batches(waiting: &mut Vec<Queued>, now: Tick) -> Vec<Batch> {
     let (mut batches, mut quick_and_slow) = (Vec::new(), [Batch::default(), Batch::default()]);
     let count = waiting.len();
-    for (place, Queued { mut call, deadline, reply }) in waiting.drain(..).enumerate() {
+    for (index, Queued { mut call, deadline, reply }) in waiting.drain(..).enumerate() {
         let (batch, more) = (&mut quick_and_slow[usize::from(call.request.is_slow())], call.bytes());
         if !batch.calls.is_empty() && (batch.bytes + more > MESSAGE_BYTES_MAX || batch.calls.len() == CALLS_MAX) {
             batches.push(std::mem::take(batch));
         }
         call.micros_left = deadline.since(now);
-        batch.calls.reserve_exact(count - place);
-        batch.replies.reserve_exact(count - place);
+        batch.calls.reserve_exact(count - index);
+        batch.replies.reserve_exact(count - index);
         batch.calls.push(call);
         batch.replies.push(reply);
         batch.bytes += more;
@@ -251,13 +249,13 @@ fn batches(waiting: &mut Vec<Queued>, now: Tick) -> Vec<Batch> {
     batches
 }
 
-async fn send(server: &Arc<Server>, peer: &Link, channel: &PeerChannel, Batch { calls, replies, .. }: Batch) -> Sent {
+async fn send(server: &Arc<Server>, link: &Link, channel: &PeerChannel, Batch { calls, replies, .. }: Batch) -> Sent {
     let within = Duration::from_micros(calls.iter().map(|call| call.micros_left).max().unwrap_or(0)) + MESSAGE_SLACK;
-    match channel.call(context(within), PeerRequest::Replica { calls: Calls(calls), header: peer.header(server) }).await
+    match channel.call(context(within), PeerRequest::Replica { calls: Calls(calls), header: link.header(server) }).await
     {
         Ok(PeerResponse::Replica(answers)) => {
             // Before the answers: they may be refusals of what was asked by an earlier layout.
-            let _answers_count = layout::hear(server, peer.member.id, &answers.header).await;
+            let _answers_count = layout::hear(server, link.member.id, &answers.header).await;
             for (reply, answer) in replies.into_iter().zip(answers.replies) {
                 reply.answer(answer);
             }
@@ -265,19 +263,19 @@ async fn send(server: &Arc<Server>, peer: &Link, channel: &PeerChannel, Batch { 
         }
         // No answer to what was asked.
         Ok(_) => Sent::Broken,
-        // Their operations are over: nobody waits for these answers any more.
-        Err(RpcError::DeadlineExceeded) => Sent::Settled,
+        // Their operations have ended already.
+        Err(RpcError::DeadlineExceeded) => Sent::Failed,
         // The peer has too many calls of this connection: this message's trouble, not the connection's.
         Err(RpcError::Server(_)) => {
             replies.into_iter().for_each(ReplyTo::overloaded);
-            Sent::Settled
+            Sent::Failed
         }
         // Too long for a frame.
         Err(RpcError::Send(_)) => {
             for reply in replies {
                 reply.answer(ReplicaReply::Refused(Refusal::TooLarge));
             }
-            Sent::Settled
+            Sent::Failed
         }
         Err(RpcError::Shutdown | RpcError::Channel(_)) => Sent::Broken,
     }
@@ -312,10 +310,10 @@ mod tests {
     #[tokio::test]
     async fn what_was_set_aside_goes_first() {
         let n1 = TestCluster::of(1, &[]).await.start(N1);
-        let (mut told, mut waiting) = (Notifications::default(), Vec::new());
+        let (mut notifications, mut waiting) = (Notifications::default(), Vec::new());
         for deadline in [Tick(1), Tick(2)] {
             waiting.push(Queued { deadline, ..large(&n1.server) });
-            told.set_aside(&mut waiting, 2);
+            notifications.set_aside(&mut waiting, 2);
         }
         assert!(waiting.iter().map(|outgoing| outgoing.deadline).eq([Tick(1), Tick(2)]));
     }
@@ -327,44 +325,44 @@ mod tests {
         const PIECE_BYTES: usize = 64 << 10;
         let mut cluster = TestCluster::of(2, &[]).await;
         let n1 = cluster.start(N1);
-        let node = &n1.server;
-        let peer = node.links.peer(N2).expect("a member");
-        peer.answered(IncarnationId(1), &node.node.sync_now);
+        let server = &n1.server;
+        let link = server.links.peer(N2).expect("a member");
+        link.answered(IncarnationId(1), &server.node.sync_now);
         let (near, mut far) = duplex(PIECE_BYTES);
         let connection = connection(
-            node,
+            server,
             N2,
             (IncarnationId(1), quorate_protocol::ProtocolVersion::NEWEST),
             Box::new(near),
-            RemoteClock::new(Tick(0), node.node.now()),
+            RemoteClock::new(Tick(0), server.node.now()),
         );
         let (sender, mut queue) = mpsc::channel(8);
-        (0..8).for_each(|_| sender.try_send(large(node)).unwrap_or_else(|_| panic!("room")));
+        (0..8).for_each(|_| sender.try_send(large(server)).unwrap_or_else(|_| panic!("room")));
         let slow_reader = async {
             let mut piece = vec![0; PIECE_BYTES];
             for _ in 0..50 {
                 far.read_exact(&mut piece).await.expect("there is more");
-                assert!(peer.is_up());
-                // waits for: its next turn, less than a heartbeat later
-                sleep(node.config.peer.heartbeat_interval * 4 / 5).await;
+                assert!(link.is_up());
+                // waits for: its next read, less than a heartbeat later
+                sleep(server.config.peer.heartbeat_interval * 4 / 5).await;
             }
             let stopped = Instant::now();
-            peer.watch().wait_for(|up| !up).await.expect("the node runs");
+            link.watch().wait_for(|up| !up).await.expect("the node runs");
             stopped.elapsed()
         };
         let noticed_after = tokio::select! {
             after = slow_reader => after,
-            trouble = run(node, &peer, &connection, &mut queue) => panic!("{trouble}"),
+            trouble = run(server, &link, &connection, &mut queue) => panic!("{trouble}"),
         };
-        let config = &node.config.peer;
+        let config = &server.config.peer;
         assert!(noticed_after <= config.heartbeat_timeout + config.heartbeat_interval, "{noticed_after:?}");
     }
 
     #[tokio::test]
     async fn a_message_waits_for_company_a_few_turns_and_takes_no_more_than_fits() {
         let (sender, mut queue) = mpsc::channel(64);
-        let (mut waiting, mut turns) = (vec![0], Turns::default());
-        turns.gather(&mut queue, &mut waiting, 64).await;
+        let (mut waiting, mut yields) = (vec![0], Yields::default());
+        yields.gather(&mut queue, &mut waiting, 64).await;
         assert_eq!(waiting, [0], "nobody else is ready");
 
         let producer = sender.clone();
@@ -374,26 +372,26 @@ mod tests {
                 yield_now().await;
             }
         });
-        turns.gather(&mut queue, &mut waiting, 64).await;
-        assert_eq!(waiting.len(), 1 + TURNS_MAX, "one a turn");
+        yields.gather(&mut queue, &mut waiting, 64).await;
+        assert_eq!(waiting.len(), 1 + YIELDS_MAX, "one a turn");
 
         while queue.recv().await != Some(10) {}
         (1..=3).for_each(|n| sender.try_send(n).expect("room"));
         let mut waiting = vec![0];
-        turns.gather(&mut queue, &mut waiting, 2).await;
+        yields.gather(&mut queue, &mut waiting, 2).await;
         assert_eq!((waiting, queue.len()), (vec![0, 1], 2));
     }
 
     #[tokio::test]
     async fn messages_stop_waiting_while_nobody_comes_and_wait_again_once_somebody_does() {
-        let ((sender, mut queue), mut turns) = (mpsc::channel(1), Turns::default());
+        let ((sender, mut queue), mut yields) = (mpsc::channel(1), Yields::default());
         for _ in 0..IN_VAIN_MAX {
-            turns.gather(&mut queue, &mut vec![()], 64).await;
+            yields.gather(&mut queue, &mut vec![()], 64).await;
         }
         let mut shared = Vec::new();
         for _ in IN_VAIN_MAX..TRY_AGAIN_EVERY + 2 {
             let (_one_may_wait_already, mut waiting) = (sender.try_send(()), vec![()]);
-            turns.gather(&mut queue, &mut waiting, 64).await;
+            yields.gather(&mut queue, &mut waiting, 64).await;
             shared.push(waiting.len() > 1);
         }
         assert_eq!(shared, [false, false, false, false, false, false, false, true, true, true]);

@@ -1,4 +1,4 @@
-//! Where the answer to a replica request goes.
+//! Reply routing: delivers a replica's answer to its operation.
 
 use std::sync::Arc;
 
@@ -11,28 +11,28 @@ use quorate_ring::NodeId;
 
 use crate::node::Server;
 
-/// Answers one request of one operation, exactly once: dropping it unanswered says that the peer is down. Not to be
-/// dropped by whoever works on the operation.
+/// Answers one request of one operation, exactly once. Dropping it unanswered delivers `PeerDown`, so never drop it
+/// under the lock of the operation's shard.
 pub(crate) struct ReplyTo {
     from: NodeId,
     asker: Option<(Arc<Server>, OperationId)>,
-    /// For the request, which waits or is under way until then.
-    room: Reservation,
+    /// The request's memory, until the answer.
+    reservation: Reservation,
 }
 
 impl ReplyTo {
-    /// The answer of `from`, for nobody if the request only tells something.
+    /// Expects the answer of `from`. A notification has no `asker`.
     pub(crate) fn new(from: NodeId, asker: Option<(Arc<Server>, OperationId)>) -> Self {
-        Self { from, asker, room: Reservation::default() }
+        Self { from, asker, reservation: Reservation::default() }
     }
 
-    /// Holds room for the request until it is answered.
-    pub(super) fn holding(mut self, room: Reservation) -> Self {
-        self.room = room;
+    /// Holds the request's reservation until the answer.
+    pub(super) fn holding(mut self, reservation: Reservation) -> Self {
+        self.reservation = reservation;
         self
     }
 
-    /// Whether somebody waits for the answer.
+    /// Whether an operation waits for the answer.
     pub(crate) fn is_awaited(&self) -> bool {
         self.asker.is_some()
     }
@@ -55,7 +55,7 @@ impl ReplyTo {
 
     fn give(&mut self, input: Input) {
         if let Some((server, operation)) = self.asker.take() {
-            self.room = Reservation::default();
+            self.reservation = Reservation::default();
             coordinator::deliver(&server.node, operation, input);
         }
     }

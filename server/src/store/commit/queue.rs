@@ -1,12 +1,11 @@
-//! The bounded queue of writes on their way to the disk, and what their callers wait for.
+//! The commit queue: a bounded queue of writes, and the callers that wait for their sync.
 //!
-//! **Promise.** A [`Commit`] that resolves well means that the write it speaks of, and every write queued before it, is
-//! synced. In which order writes are taken, and what a full disk means to them, is decided in [`quorate_node::replica::write_queue`].
+//! **Promise.** If a [`Commit`] succeeds, its write and every write queued before it are synced.
+//! [`quorate_node::replica::write_queue`] decides the order of writes, and what a full disk means to them.
 //!
 //! **Rules.**
 //! - *Upon a write beyond a limit*: refused at once, without effect.
-//! - *Upon what a node must not forget of a peer, while the disk is full*: it is queued all the same, and told to be
-//!   not durable.
+//! - *Upon a peer's incarnation, while the disk is full*: queue it anyway, and report that it is not durable.
 //! - *Upon closing*: nothing is taken any more; what is queued is still written, unless the disk is full.
 
 use std::future::Future;
@@ -36,8 +35,8 @@ use crate::store::{StoredPart, engine};
 /// Memory that a queued write takes beside its key and value, roughly.
 const OVERHEAD_BYTES: usize = 128;
 
-/// Starts of peers that the queue takes beyond its limits. On a full disk it may stay at them, and a peer whose start
-/// is not queued cannot connect.
+/// Peer incarnations that the queue takes beyond its limits. A full disk may keep it at those limits, and a peer cannot
+/// connect unless its incarnation is queued.
 const PEER_STARTS_MAX: usize = 4_096;
 
 /// What a caller waits for.
@@ -55,7 +54,7 @@ pub enum Durability {
 /// Dropping it changes nothing about the write.
 ///
 /// # Errors
-/// [`StoreError::DiskFull`] if the write waits for room, [`StoreError::Closed`] if the store went away before. In both
+/// [`StoreError::DiskFull`] if the write waits for space, [`StoreError::Closed`] if the store closed first. In both
 /// cases nothing shows the write yet, and it may be found later: its outcome is unknown.
 #[derive(Debug)]
 #[must_use = "the write is not durable before its commit has resolved"]
@@ -67,10 +66,10 @@ enum Waiting {
     For(oneshot::Receiver<Synced>),
 }
 
-/// Somebody who wants to be told, once, whether a write is durable.
+/// A callback that learns, once, whether a write is durable.
 pub type Listener = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
-/// What became of the writes up to one that somebody waits for.
+/// The result of all writes up to an awaited one.
 type Synced = Result<(), Full>;
 
 impl Commit {
@@ -94,7 +93,7 @@ impl Commit {
     pub fn wait(self) -> Result<(), StoreError> {
         match self.0 {
             Waiting::Durable => Ok(()),
-            Waiting::For(verdict) => judge(verdict.blocking_recv()),
+            Waiting::For(verdict) => commit_result(verdict.blocking_recv()),
         }
     }
 }
@@ -105,12 +104,12 @@ impl Future for Commit {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
             Waiting::Durable => Poll::Ready(Ok(())),
-            Waiting::For(verdict) => Pin::new(verdict).poll(cx).map(judge),
+            Waiting::For(verdict) => Pin::new(verdict).poll(cx).map(commit_result),
         }
     }
 }
 
-fn judge(received: Result<Synced, oneshot::error::RecvError>) -> Result<(), StoreError> {
+fn commit_result(received: Result<Synced, oneshot::error::RecvError>) -> Result<(), StoreError> {
     match received {
         Ok(Ok(())) => Ok(()),
         Ok(Err(Full)) => Err(StoreError::DiskFull),
@@ -142,7 +141,7 @@ pub(crate) enum Change {
     Peer { node: NodeId, value: Bytes },
     /// A newer layout is known.
     Layout { value: Bytes },
-    /// Which deleted keys have no record any more, a part of them; without a part, what was done in their chains.
+    /// One part of the set of purged tombstones; without a part, the past of their Paxos registers.
     Purged { part: Option<PartId>, value: Bytes },
     /// All records of these parts are removed. `since` are the damaged table files that were known before.
     Wipe { parts: Vec<StoredPart>, since: Vec<String> },
@@ -151,7 +150,7 @@ pub(crate) enum Change {
     /// Damaged table files are taken out of the database. If they are of hints, some up to `last_hint` may go with
     /// them.
     FilesGone { files: Vec<String>, last_hint: Option<u64> },
-    /// The database is opened anew after this batch, and compacts unless a file is damaged.
+    /// The database reopens after this batch, and compacts unless a file is damaged.
     Reopen,
 }
 
@@ -160,7 +159,7 @@ impl Change {
         if matches!(self, Self::Peer { .. }) { Subject::Peer } else { Subject::Own }
     }
 
-    /// What it says of the node itself, and under which key of the table `meta`.
+    /// Its key and value in the table `meta`, if it changes node metadata.
     pub(crate) fn own(&self) -> Option<(Vec<u8>, &Bytes)> {
         match self {
             Self::Node { value, .. } => Some((engine::NODE_KEY.to_vec(), value)),
@@ -211,18 +210,18 @@ pub(crate) struct Batch {
     pub(crate) waiters: usize,
 }
 
-/// Who wants to know what becomes of a write.
+/// A caller that waits for a write.
 pub(crate) enum Waiter {
     Awaits(oneshot::Sender<Synced>),
     Listens(Listener, Handle),
 }
 
-/// Tells them. Listeners have a lot to do then, so one task does it for all of them.
+/// Notifies waiters. Listeners do much work, so one task runs them all, off the committing thread.
 pub(crate) fn tell(waiters: Vec<Waiter>, verdict: Synced) {
     let (mut listeners, mut runtime) = (Vec::new(), None);
     for waiter in waiters {
         match waiter {
-            // Whoever dropped its commit does not want to know.
+            // The caller may have dropped its commit.
             Waiter::Awaits(sender) => drop(sender.send(verdict)),
             Waiter::Listens(listener, handle) => {
                 listeners.push(listener);
@@ -234,7 +233,7 @@ pub(crate) fn tell(waiters: Vec<Waiter>, verdict: Synced) {
         runtime.spawn(async move {
             for listener in listeners {
                 consume_budget().await;
-                listener(judge(Ok(verdict)));
+                listener(commit_result(Ok(verdict)));
             }
         });
     }
@@ -243,7 +242,7 @@ pub(crate) fn tell(waiters: Vec<Waiter>, verdict: Synced) {
 pub(crate) struct Queue {
     state: Mutex<State>,
     work: Condvar,
-    /// True whenever writes are refused, soon after; `push` looks at the state itself.
+    /// Set soon after the queue begins to refuse writes. `push` checks the state itself.
     refusing: AtomicBool,
     pending_writes_max: usize,
     pending_bytes_max: usize,
@@ -337,7 +336,7 @@ impl Queue {
         self.state.lock().wait_for(seq)
     }
 
-    /// Has somebody told when the write `seq` is durable. True if it is already.
+    /// Calls the listener once the write `seq` is durable. If it is already, returns true instead.
     pub(crate) fn listen(&self, seq: WriteSeq, listener: impl FnOnce() -> Listener) -> Result<bool, StoreError> {
         let waiter = || Waiter::Listens(listener(), Handle::current());
         self.state.lock().queue.wait(seq, waiter).map_err(|Full| StoreError::DiskFull)
@@ -406,7 +405,7 @@ impl Queue {
         Batch { size_bytes, waiters: state.queue.waiters(), writes: state.queue.take(count).collect() }
     }
 
-    /// Records that `batch` is synced. Returns whoever waited for it.
+    /// Records that `batch` is synced. Returns its waiters.
     pub(crate) fn synced(&self, batch: &Batch) -> Vec<Waiter> {
         let mut state = self.state.lock();
         state.pending.writes -= batch.writes.len();
@@ -414,8 +413,7 @@ impl Queue {
         batch.writes.last().map_or_else(Vec::new, |(last, _)| state.queue.synced(*last))
     }
 
-    /// Puts `batch` back in front of everything queued behind it and takes no more writes. Tells whoever waits that
-    /// none of it is durable.
+    /// Puts `batch` back at the front, and refuses further writes. Notifies the waiters that nothing of it is durable.
     pub(crate) fn hold_back(&self, batch: Batch) {
         let mut state = self.state.lock();
         let (waiters, verdict) = state.queue.hold_back(batch.writes.into_iter());
@@ -433,7 +431,7 @@ impl Queue {
         !state.is_closed
     }
 
-    /// There is room: what was held back is taken next, and more is queued behind it.
+    /// The disk has space again: retries the held writes first, and accepts new ones.
     pub(crate) fn resume(&self) {
         let mut state = self.state.lock();
         state.queue.resume();
