@@ -208,12 +208,16 @@ impl Link {
         self.change(None, |detector| detector.answered(incarnation, sync_now));
     }
 
-    /// Logs that the peer is about to stop.
+    /// Reports, once, that a peer that was up is about to stop.
     pub(crate) fn stopping(&self) {
-        if self.member.detector().is_stopping() {
-            tracing::info!(peer = %self.member.id, "peer is stopping");
-            *self.trouble.lock() = Some(PeerTrouble::Broken);
-        }
+        let report = |_, detector: FailureDetector| {
+            if detector.is_stopping() && self.trouble().is_none() {
+                tracing::info!(peer = %self.member.id, "peer is stopping");
+                *self.trouble.lock() = Some(PeerTrouble::Broken);
+            }
+        };
+        // Under the detector's lock, so that this cannot overwrite a later change.
+        self.member.update_then(|_| (), report);
     }
 
     /// Feeds the failure detector, and reports if the peer has come up or gone down. `trouble` says why it is down.
