@@ -7,7 +7,8 @@
 //! - *The version* is negotiated. The caller offers its newest. A listener that speaks it answers in it; any other
 //!   refuses in its own newest. The caller then dials again with that one, if it may speak it ([`negotiate`]).
 //! - *Between nodes* each says which run of the other it remembers, and is told what became of that run: so either can
-//!   tell whether the other comes with the data directory that it knows ([`quorate_protocol::membership::incarnation`]).
+//!   tell whether the other comes with the data directory that it knows
+//!   ([`quorate_protocol::membership::incarnation`]).
 //! - *In a cluster with a secret* each side proves that it knows the secret, with a [`Proof`] over all that both have
 //!   said, from version 19 on also over the version. Nothing that a node says of itself or of the other is believed
 //!   without.
@@ -126,7 +127,8 @@ pub struct Welcome {
     pub cluster: String,
     /// The node.
     pub node: NodeId,
-    /// What its monotonic clock shows, in microseconds: for [`RemoteClock`](quorate_protocol::membership::remote_clock::RemoteClock).
+    /// What its monotonic clock shows, in microseconds: for
+    /// [`RemoteClock`](quorate_protocol::membership::remote_clock::RemoteClock).
     pub tick: u64,
     /// The user who has logged in.
     pub user: Option<UserName>,

@@ -19,8 +19,8 @@
 //! In a cluster with certificates all of that is inside [`tls`], and a caller must [log in](login).
 //!
 //! postcard is positional: methods and variants are added at the end only, and a new field is a new variant. Each says
-//! since which [version](quorate_protocol::membership::protocol_version) a connection may carry it. Golden tests hold the bytes,
-//! and those of a release never change.
+//! since which [version](quorate_protocol::membership::protocol_version) a connection may carry it. Golden tests hold
+//! the bytes, and those of a release never change.
 
 pub mod admin;
 pub mod codec;

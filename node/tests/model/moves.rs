@@ -1,7 +1,8 @@
-//! Other home replicas for the key: the model's driver of `quorate_protocol::membership::layout` and `quorate_protocol::membership::rebalance`.
+//! Other home replicas for the key: the model's driver of `quorate_protocol::membership::layout` and
+//! `quorate_protocol::membership::rebalance`.
 //!
-//! **Agreeing.** Layouts follow one another as if by themselves. Each is made by `Rebalancer::next`, which knows all that
-//! anybody has taken. A home that is not full yet may as well be down, so nobody waits for it.
+//! **Agreeing.** Layouts follow one another as if by themselves. Each is made by `Rebalancer::next`, which knows all
+//! that anybody has taken. A home that is not full yet may as well be down, so nobody waits for it.
 //!
 //! **Taking.** A replica takes what another one holds of the key at once, by the layout that was agreed on last. Both
 //! know it from then on.

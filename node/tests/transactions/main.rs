@@ -1,8 +1,8 @@
 //! Every order in which the steps of a few transactions can reach their keys, tried in stateright.
 //!
-//! **Promise.** What is explored is what a node runs: the functions of `quorate_node::transaction::commit`, and what a key
-//! makes of their steps. A key is one state here; that its replicas act as one is shown by the models in `../model/`.
-//! Anybody may stop at any step, and a step that nobody waits for any more may still arrive.
+//! **Promise.** What is explored is what a node runs: the functions of `quorate_node::transaction::commit`, and what a
+//! key makes of their steps. A key is one state here; that its replicas act as one is shown by the models in
+//! `../model/`. Anybody may stop at any step, and a step that nobody waits for any more may still arrive.
 //!
 //! Read in this order: `task` (how an `async` function becomes a state), `world` (the model and its rules), and the
 //! configurations below. `docs/model-checking.md` has the results.

@@ -1,4 +1,5 @@
-//! Nodes that start with an empty data directory, and found, join or are rebuilt by [`quorate_protocol::membership::bootstrap`].
+//! Nodes that start with an empty data directory, and found, join or are rebuilt by
+//! [`quorate_protocol::membership::bootstrap`].
 //!
 //! A round of questions takes no time here: each node that runs and is not cut off answers, unless the answer is lost.
 //! The request for admission goes to a member's own tasks, and a later round fetches the answer. Now

@@ -1,6 +1,7 @@
 //! Keys that move while the run goes on: who wants it, and which layouts there have been.
 //!
-//! Nodes agree on the next layout by their register, see `quorate_protocol::membership::register`. Here it is only seen that they do.
+//! Nodes agree on the next layout by their register, see `quorate_protocol::membership::register`. Here it is only seen
+//! that they do.
 
 use std::collections::BTreeSet;
 use std::fmt;

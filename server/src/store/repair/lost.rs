@@ -6,8 +6,8 @@
 //! - *Upon one that holds records*: its name and its first and last key are written down beside the database. Then it
 //!   is taken out. It is kept under another name: where there are no replicas, an expert may still read some of it.
 //! - *Upon one of hints*: it is taken out. Their targets get the writes by anti-entropy sync.
-//! - *Upon one of node metadata*: it is taken out if a copy was saved beside the database ([`save_metadata`]), as it is when
-//!   a store is closed. Else the database does not open.
+//! - *Upon one of node metadata*: it is taken out if a copy was saved beside the database ([`save_metadata`]), as it is
+//!   when a store is closed. Else the database does not open.
 //! - *Once all its parts are wiped*: delete the note and the renamed file. See [`super::damage`].
 
 use std::path::{Path, PathBuf};
