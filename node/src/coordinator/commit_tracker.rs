@@ -38,6 +38,11 @@ impl CommitTracker {
         Self { others: others.collect(), latest, versions: None, is_chosen: false, lacking }
     }
 
+    /// Notes that the key has moved. Later states are owed to these replicas.
+    pub(crate) fn on_move(&mut self, others: impl Iterator<Item = NodeId>) {
+        self.others = others.collect();
+    }
+
     fn awaits(&mut self, node: NodeId, answer: Awaited) {
         self.lacking.iter_mut().filter(|(other, _)| *other == node).for_each(|(_, awaited)| *awaited = answer);
     }
@@ -151,6 +156,16 @@ mod tests {
             "N3 may accept yet; news without the state is none"
         );
         tracker
+    }
+
+    #[test]
+    fn after_a_move_the_new_replica_gets_a_hint_and_the_former_one_none() {
+        let mut tracker = CommitTracker::new([N2].into_iter());
+        tracker.on_move([N3].into_iter());
+        tracker.on_request(N3, &accept(1));
+        tracker.on_answer(&Siblings::empty());
+        assert_eq!(tracker.take_hint(), Some((N3, Siblings::empty())));
+        assert!(tracker.is_done());
     }
 
     #[test]

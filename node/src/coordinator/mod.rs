@@ -547,7 +547,10 @@ impl<E: Env> Running<E> {
             Machine::Write(write, ..) if write.delta().is_some_and(|delta| is_replaced(effects, task, delta)) => {}
             // If the new replicas cannot meet the level, the write goes on with the old ones.
             Machine::Write(write, _) => _ = write.moved(effects.node.now(), moved, &mut out.write),
-            Machine::Propose(proposer, ..) => proposer.moved(effects.node.now(), moved, &mut out.propose),
+            Machine::Propose(proposer, _, tracker) => {
+                tracker.on_move(moved.homes.iter().filter(|replica| *replica != effects.node.me()));
+                proposer.moved(effects.node.now(), moved, &mut out.propose);
+            }
             Machine::Read(..) | Machine::Linearizable(..) => {}
         }
     }
