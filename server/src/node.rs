@@ -17,7 +17,7 @@ use quorate_rpc::kv::Doors;
 use quorate_rpc::net::Network;
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::Tls;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -50,6 +50,8 @@ pub(crate) struct Server {
     /// Its certificates, if it has some. Then they are in `network` too.
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) logins: parking_lot::Mutex<Logins>,
+    /// Limits the layout changes in progress, which outlive their callers.
+    pub(crate) layout_changes: Arc<Semaphore>,
     /// Held while a password is hashed.
     pub(crate) hashing: Arc<Mutex<()>>,
     pub(crate) audit: Audit,

@@ -31,7 +31,7 @@ use quorate_rpc::net::{Listener, Network, Tcp};
 use quorate_rpc::proof::PeerKey;
 use quorate_rpc::tls::{FileError, Tls};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -64,6 +64,9 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Nodes that may join while this one runs, for which it keeps connections free.
 const NEWCOMERS: usize = 8;
+
+/// Layout changes that a node works on at a time. Further ones wait.
+const LAYOUT_CHANGES_MAX: usize = 64;
 
 /// How long requests in flight may take to finish when the node stops.
 const GRACE: Duration = Duration::from_secs(5);
@@ -327,6 +330,7 @@ pub(crate) fn open(
         refusals: Seldom::default(),
         tls: None,
         logins: Logins::new(rand::random()).into(),
+        layout_changes: Arc::new(Semaphore::new(LAYOUT_CHANGES_MAX)),
         hashing: Arc::default(),
         audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
         connections: Connections::new(

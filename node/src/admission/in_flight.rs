@@ -71,14 +71,14 @@ pub(crate) fn admit(node: &Node<impl Env>) -> Result<Permit, Failure> {
     node.serves()?;
     let InFlight { count, limit, is_closed } = &node.in_flight;
     // Counted first: a process that closes, and then sees no request, has missed none.
-    let others = count.fetch_add(1, Ordering::SeqCst);
-    let permit = Permit { count: Some(Arc::clone(count)), memory: Reservation::default(), queue_entry: None };
+    let one_more = |others| (others < limit.load(Ordering::Relaxed)).then_some(others + 1);
+    let counted = count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_more).ok();
+    let permit =
+        counted.map(|_| Permit { count: Some(Arc::clone(count)), memory: Reservation::default(), queue_entry: None });
     if is_closed.load(Ordering::SeqCst) {
         return Err(Reason::ShuttingDown.into());
     }
-    if others >= limit.load(Ordering::Relaxed) {
-        return Err(overloaded(node));
-    }
+    let permit = permit.ok_or_else(|| overloaded(node))?;
     node.client_load.note();
     Ok(permit)
 }

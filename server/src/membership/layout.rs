@@ -72,7 +72,9 @@ pub(crate) async fn change(
         let why = format!("the cluster is at version {needed}, and this node speaks {version}: give it a newer binary");
         return Err(NotChanged::Disagreed { why });
     }
+    let permit = Arc::clone(&server.layout_changes).acquire_owned().await;
     let changed = server.detach(|server| async move {
+        let _permit = permit;
         let audit = server.auditor(&asker, request.change.to_string());
         layout::change(&server.node, (&request.change, request.epoch), |member, at| is_at(&server, member, at), audit)
             .await?;
