@@ -32,7 +32,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::routing::{get, post};
 use quorate_client::Client;
 use quorate_rpc::kv::Local;
-use quorate_server::{Running, Visitor};
+use quorate_server::{GatewayConnection, Running};
 use tokio::sync::{Mutex, Semaphore};
 use utoipa::OpenApi;
 
@@ -97,7 +97,7 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
     });
     for Bound { socket, level, .. } in listeners {
         let (gateway, routes) = (Arc::clone(&gateway), routes());
-        let serve = move |Visitor { stream, visit, shown }| {
+        let serve = move |GatewayConnection { stream, visit, shown }| {
             let logins = login::Logins::new(&gateway, level, visit, shown);
             Arc::clone(&gateway.pace).run(connection::serve(stream, routes.clone(), logins))
         };

@@ -44,7 +44,7 @@ use std::sync::atomic::AtomicI64;
 use quorate_client::{Client, Doors, NodeId};
 use quorate_ring::Partitions;
 use quorate_rpc::kv::Local;
-use quorate_server::{Running, Visitor};
+use quorate_server::{GatewayConnection, Running};
 
 use crate::Bound;
 use crate::cached::Cached;
@@ -98,7 +98,7 @@ pub(crate) fn serve(node: &Running, clients: &Arc<Clients>, listeners: Vec<Bound
     }
     for Bound { socket, level, .. } in listeners {
         let gateway = Arc::clone(&gateway);
-        let serve = move |Visitor { stream, visit, shown }| {
+        let serve = move |GatewayConnection { stream, visit, shown }| {
             gateway.pace.clone().run(connection::serve(stream, session::Session::new(&gateway, level, visit, shown)))
         };
         tokio::spawn(node.clone().accept(socket, [WHEN_FULL, WHEN_PLAIN], serve));

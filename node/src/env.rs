@@ -296,7 +296,7 @@ pub enum Event<'a, T> {
     /// Paxos repair has decided a key.
     Finished,
     /// Recovery polls the keys of a transaction that its coordinator has not ended.
-    Settling,
+    Resolving,
 }
 
 /// A step of one operation. The [`Proposer`] is given if the operation is one.

@@ -249,7 +249,7 @@ pub struct PurgedKeys {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoAnswer {
     /// The peer is unreachable: nothing was sent.
-    NobodyThere,
+    Unreachable,
     /// This node or the peer is overloaded: nothing was done.
     Overloaded,
     /// The connection broke, or its other end is silent.

@@ -130,7 +130,7 @@ pub(crate) async fn ask(
 }
 
 /// Notifies all peers that are up and whose version has the request, and waits for them. Delivery is best effort.
-pub(crate) async fn tell_all(node: &Node<impl Env>, request: TaskRequest) {
+pub(crate) async fn notify_all(node: &Node<impl Env>, request: TaskRequest) {
     let (mut peers, within) = (node.peer_ids(), node.settings.timing.note_within);
     let knows = |version| request.since() <= version || node.options().has(Defect::NewMessageToOldPeer);
     peers.retain(|peer| node.version_with(*peer).is_some_and(knows));

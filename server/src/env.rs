@@ -112,8 +112,8 @@ impl Network for TokioEnv {
         replica: NodeId,
         mut request: WriteRequest,
     ) -> Result<Result<WriteReply, Failure>, NoAnswer> {
-        let link = self.links.peer(replica).ok_or(NoAnswer::NobodyThere)?;
-        let connection = link.connection().ok_or(NoAnswer::NobodyThere)?;
+        let link = self.links.peer(replica).ok_or(NoAnswer::Unreachable)?;
+        let connection = link.connection().ok_or(NoAnswer::Unreachable)?;
         // A deadline that has passed here has passed on the replica's clock too.
         request.begin_by = request.begin_by.map(|begin_by| connection.tick_at(Tick(begin_by)));
         link.answer(connection.calls.forward(context(Duration::from_micros(request.micros_left)), request)).await

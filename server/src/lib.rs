@@ -30,5 +30,5 @@ pub use admission::login::open_tls;
 pub use membership::join::{JoinError, joining};
 pub use net::http::METRICS_MEDIA_TYPE;
 pub use quorate_node::admission::memory::Reservation;
-pub use running::{Running, Visitor};
+pub use running::{GatewayConnection, Running};
 pub use server::{ServeError, ServeOptions, Surroundings, serve_in, start};

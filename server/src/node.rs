@@ -97,7 +97,7 @@ impl Server {
         self.spawn(|server| async move { layout::run(&server.node).await });
         self.spawn(|server| async move { layout::keep_dropping(&server.node).await });
         self.spawn(|server| async move { scrub::run(&server.node).await });
-        self.spawn(|server| async move { scrub::mend(&server.node).await });
+        self.spawn(|server| async move { scrub::repair_damage(&server.node).await });
     }
 
     /// Runs a task until the node stops.

@@ -38,7 +38,7 @@ use crate::server::{ServeError, stop};
 pub struct Running(KvService);
 
 /// A connection to a gateway.
-pub struct Visitor {
+pub struct GatewayConnection {
     /// Its connection, encrypted if the node has certificates.
     pub stream: Stream,
     /// Its connection slot, which also counts its memory.
@@ -138,7 +138,7 @@ impl Running {
         self,
         listener: TcpListener,
         [when_full, when_plain]: [&'static str; 2],
-        serve: impl Fn(Visitor) -> F + Send + Sync + 'static,
+        serve: impl Fn(GatewayConnection) -> F + Send + Sync + 'static,
     ) where
         F: Future + Send + 'static,
     {
@@ -162,7 +162,7 @@ impl Running {
             let serving = async move {
                 match timeout(HELLO_TIMEOUT, server.encrypt(Box::new(stream), &slot)).await {
                     Ok(Some(Accepted::Encrypted(stream, shown))) => {
-                        drop(serve(Visitor { stream, visit: slot, shown }).await)
+                        drop(serve(GatewayConnection { stream, visit: slot, shown }).await)
                     }
                     Ok(Some(Accepted::Plain(stream))) => {
                         drop(timeout(HELLO_TIMEOUT, turn_away(stream, when_plain)).await)

@@ -316,7 +316,7 @@ impl Node {
 
     fn start_tasks(&mut self, options: &Options) {
         self.spawn(async |node| coordinator::run_timers(node).await);
-        self.spawn(async |node| sync::count_all(node).await);
+        self.spawn(async |node| sync::build_trees(node).await);
         self.spawn(async |node| paxos::run(node).await);
         self.spawn(async |node| recovery::run(node).await);
         for peer in self.node().peers.all() {
@@ -481,7 +481,7 @@ impl Node {
             Payload::Call { call, request } => self.call(call, request),
             Payload::Confirmed { client, confirmed } => self.node().confirm(client, &confirmed),
             Payload::Answer { call, answer } => self.forward_ended(call, Ok(*answer)),
-            Payload::NobodyThere { call } => self.forward_ended(call, Err(NoAnswer::NobodyThere)),
+            Payload::NobodyThere { call } => self.forward_ended(call, Err(NoAnswer::Unreachable)),
             Payload::CallLost { call } => self.forward_ended(call, Err(NoAnswer::Broken)),
             Payload::Replica { ticket, key, deadline, request } => match refusal {
                 Some(it) => self.send(env, message.from, Payload::Reply { ticket, reply: ReplicaReply::Refused(it) }),

@@ -99,7 +99,7 @@ impl Activity {
 ///
 /// # Errors
 /// The new one is refused.
-pub fn make_place(
+pub fn choose_eviction(
     kind: CallerKind,
     clients_max: usize,
     open: impl ExactSizeIterator<Item = (u64, Activity)> + Clone,

@@ -180,7 +180,7 @@ pub(crate) async fn of_key(
     deadline: Tick,
 ) -> Result<Option<QueueEntry>, Failure> {
     let stored = size(node, key.stored());
-    if !node.memory.turns.is_large(own + stored) {
+    if !node.memory.large_requests.is_large(own + stored) {
         return Ok(None);
     }
     let kind = if is_change { Kind::Change(hash(key.bucket().id, key.name())) } else { Kind::Read };
@@ -198,7 +198,7 @@ pub(crate) async fn of_transaction(
     if !is_busy(node) {
         return Ok(None);
     }
-    let queue = &node.memory.turns;
+    let queue = &node.memory.large_requests;
     let keys = transaction.keys.iter().map(|name| node.locate(name.bucket, &name.key));
     let stored = keys.fold(0, |sum, key| if sum > queue.window_bytes { sum } else { sum + size(node, &key) });
     if !queue.is_large(own + stored) {
@@ -214,13 +214,13 @@ pub(crate) async fn of_transaction(
 
 /// Whether large requests must queue.
 pub(crate) fn is_busy(node: &Node<impl Env>) -> bool {
-    let AdmissionQueue { window_bytes, queue, reads, .. } = &node.memory.turns;
+    let AdmissionQueue { window_bytes, queue, reads, .. } = &node.memory.large_requests;
     node.memory.requests.held() >= *window_bytes || Arc::strong_count(queue) > 1 || Arc::strong_count(reads) > READS_MIN
 }
 
 /// About how many bytes a key holds, as far as this node knows.
 fn size(node: &Node<impl Env>, key: &StorageKey) -> usize {
-    let (queue, now) = (&node.memory.turns, node.now());
+    let (queue, now) = (&node.memory.large_requests, node.now());
     let noted = queue.sizes(now).and_then(|sizes| sizes.get(&hash(key.bucket(), key.key())).copied());
     if let Some((bytes, _)) = noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS) {
         return bytes;
@@ -233,7 +233,7 @@ fn size(node: &Node<impl Env>, key: &StorageKey) -> usize {
 }
 
 async fn wait_in_queue(node: &Node<impl Env>, weight: Weight, deadline: Tick) -> Result<QueueEntry, Failure> {
-    let (queue, now) = (&node.memory.turns, node.now());
+    let (queue, now) = (&node.memory.large_requests, node.now());
     if let Some((entry, admitted)) = queue.join(weight)
         && wait(node, admitted.map(drop), now.after(deadline.since(now) / 4 * 3)).await
     {

@@ -42,7 +42,7 @@ pub struct Budget {
     /// For those of them that continue after their answer.
     pub background: Arc<Memory>,
     /// The admission queue of large requests. Its window is a sixty-fourth of the whole.
-    pub turns: AdmissionQueue,
+    pub large_requests: AdmissionQueue,
     states: Arc<Memory>,
     computed: Arc<Memory>,
     part_bytes_max: usize,
@@ -53,8 +53,8 @@ impl Budget {
     pub fn new(bytes: usize) -> Self {
         let (requests, part_bytes_max) = (Memory::new(bytes / 2), bytes / 4);
         let (background, states) = (requests.part(part_bytes_max), requests.part(bytes / 8));
-        let turns = AdmissionQueue::new(bytes / 64);
-        Self { turns, background, states, computed: requests.part(bytes / 8), requests, part_bytes_max }
+        let large_requests = AdmissionQueue::new(bytes / 64);
+        Self { large_requests, background, states, computed: requests.part(bytes / 8), requests, part_bytes_max }
     }
 
     /// Reserves memory for a proposer whose key has a state of `bytes`: for that state, the next one, and its record.

@@ -12,7 +12,7 @@ use crate::message::NoAnswer;
 
 /// The failure of a write that can reach no replica. Nothing was sent.
 #[must_use]
-pub fn nobody_there(quorum: &WriteQuorum, down: &BTreeSet<NodeId>) -> Failure {
+pub fn no_replica_reachable(quorum: &WriteQuorum, down: &BTreeSet<NodeId>) -> Failure {
     let status = |replica| if down.contains(&replica) { ReplicaStatus::Down } else { ReplicaStatus::NotAsked };
     let replicas = quorum
         .homes()
@@ -38,7 +38,7 @@ pub fn unanswered(
 ) -> Failure {
     let answered = 0;
     let (status, reason, outcome) = match no_answer {
-        NoAnswer::NobodyThere => (ReplicaStatus::Down, Reason::Unreachable { needed, alive: 0 }, Outcome::NotApplied),
+        NoAnswer::Unreachable => (ReplicaStatus::Down, Reason::Unreachable { needed, alive: 0 }, Outcome::NotApplied),
         NoAnswer::Overloaded => (ReplicaStatus::Refused(Refusal::Overloaded), Reason::Overloaded, Outcome::NotApplied),
         NoAnswer::Broken => (ReplicaStatus::Down, Reason::Unavailable { needed, answered }, Outcome::Unknown),
         NoAnswer::TimedOut => (ReplicaStatus::TimedOut, Reason::TimedOut { needed, answered }, Outcome::Unknown),

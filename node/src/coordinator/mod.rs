@@ -559,8 +559,8 @@ impl<E: Env> Running<E> {
         let Self { task, machine, .. } = self;
         if let Input::Reply { reply, .. } = &mut input {
             let (memory, bytes) = (&effects.node.memory, reply.bytes());
-            if memory.turns.is_large(bytes) {
-                memory.turns.note((task.key.bucket().id, task.key.name()), bytes, effects.node.now());
+            if memory.large_requests.is_large(bytes) {
+                memory.large_requests.note((task.key.bucket().id, task.key.name()), bytes, effects.node.now());
             }
             task.held.take(memory, reply, bytes, (task.kind == Kind::Propose).then(|| task.location.homes.len()));
         }

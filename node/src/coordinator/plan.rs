@@ -14,7 +14,7 @@ use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Body, Level, Siblings};
 use quorate_ring::NodeId;
 
-use super::forwarding::nobody_there;
+use super::forwarding::no_replica_reachable;
 use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::may_lack_writes;
 use crate::membership::placement::Location;
@@ -88,7 +88,7 @@ pub(super) fn plan(
                     options,
                 })),
                 Route::Forward(replica) => Ok(Plan::Forward(replica, quorum.needed().count())),
-                Route::Here(_) | Route::Nowhere => Err(nobody_there(&quorum, &down)),
+                Route::Here(_) | Route::Nowhere => Err(no_replica_reachable(&quorum, &down)),
             }
         }
     }

@@ -142,14 +142,14 @@ impl Operation {
         self,
         level: Level,
         extras: Extras,
-        bucket: Takes<'_>,
+        bucket: WritePolicy<'_>,
         now_ms: impl Fn() -> u64,
     ) -> Result<Self, Reason> {
         self.expiring(extras.ttl_ms, now_ms)?.at(level, bucket)?.fenced(extras.fence)
     }
 
     /// Checks it for this level. At `linearizable`, a put, delete or command becomes a change by consensus.
-    fn at(self, level: Level, bucket: Takes<'_>) -> Result<Self, Reason> {
+    fn at(self, level: Level, bucket: WritePolicy<'_>) -> Result<Self, Reason> {
         for value in self.values() {
             check_length(Sized::Value, value.len())?;
         }
@@ -231,7 +231,7 @@ pub struct Extras {
 
 /// The write policy of a bucket.
 #[derive(Clone, Copy, Debug)]
-pub struct Takes<'a> {
+pub struct WritePolicy<'a> {
     /// The bucket's name, for error messages.
     pub name: &'a str,
     /// Whether it accepts writes below linearizable.
@@ -240,7 +240,7 @@ pub struct Takes<'a> {
     pub blind_writes: bool,
 }
 
-impl<'a> Takes<'a> {
+impl<'a> WritePolicy<'a> {
     /// The policy of a bucket.
     #[must_use]
     pub fn of(bucket: &'a BucketProperties) -> Self {

@@ -35,7 +35,7 @@ use crate::env::{Disk, Event};
 use crate::message::TaskRequest;
 use crate::repair::sync::{AGAIN, ask_sums, is_unreadable};
 use crate::replica::sum;
-use crate::task::{Signal, lock, tell_all, wait};
+use crate::task::{Signal, lock, notify_all, wait};
 use crate::{Env, Node, coordinator};
 
 /// Why a layout could not be applied.
@@ -171,7 +171,7 @@ pub async fn agree(node: &Node<impl Env>, next: Option<&Layout>) -> Result<bool,
     }
     if let Step::Learn(newer) = step {
         let newer = Arc::new(newer);
-        tell_all(node, TaskRequest::Store(Arc::clone(&newer))).await;
+        notify_all(node, TaskRequest::Store(Arc::clone(&newer))).await;
         learn(node, &newer).await?;
         tell(node).await;
     }
@@ -244,7 +244,7 @@ async fn recover(node: &Node<impl Env>, layout: Layout) -> Result<(), AgreeError
 
 /// Sends the current layout to all members that are up, and waits until they have applied it.
 pub async fn tell(node: &Node<impl Env>) {
-    tell_all(node, TaskRequest::Ping).await;
+    notify_all(node, TaskRequest::Ping).await;
 }
 
 /// Applies a layout, if it is a newer one of this cluster. The future must not be dropped while the node runs: a layout

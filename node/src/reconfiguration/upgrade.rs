@@ -18,12 +18,12 @@ use quorate_ring::NodeId;
 
 use crate::env::Disk;
 use crate::message::TaskRequest;
-use crate::task::{ask, tell_all};
+use crate::task::{ask, notify_all};
 use crate::{Env, Node};
 
 /// Tells the peers that this process is about to stop, and waits until they send it no new requests.
 pub async fn announce_stop(node: &Node<impl Env>, incarnation: IncarnationId) {
-    tell_all(node, TaskRequest::Stopping(incarnation)).await;
+    notify_all(node, TaskRequest::Stopping(incarnation)).await;
 }
 
 /// Steps 1 and 2, for the members of `layout`.

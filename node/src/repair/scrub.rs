@@ -62,7 +62,7 @@ pub async fn run(node: &Node<impl Env>) {
 
 /// Rewrites the readable parts of damaged files, and removes the files once no part needs them, as long as the node
 /// runs. An unreadable part is left without a Merkle hash, and the node has it refilled.
-pub async fn mend(node: &Node<impl Env>) {
+pub async fn repair_damage(node: &Node<impl Env>) {
     loop {
         node.env.sleep_until(node.now().after(REPAIR_EVERY)).await;
         if node.disk.has_damage()

@@ -28,7 +28,7 @@ use crate::message::{Calls, KeysRequest, ReplicaCall, Taken, TaskRequest, TaskRe
 use crate::repair::sync::scope::{Fetched, Scope, SyncOutcome, SyncSession, offered};
 use crate::replica::sum;
 use crate::replica::write_queue::WriteSeq;
-use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, rest, tell_all, wait, walk};
+use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, notify_all, rest, wait, walk};
 use crate::{Env, Node, replica};
 
 /// When to repeat an incomplete sync, in microseconds. Paxos repair has finished undecided keys by then.
@@ -49,7 +49,7 @@ pub async fn run(node: &Node<impl Env>) {
     let (timing, mut purger, mut all_due) = (node.settings.timing, Purger::new(node), node.now());
     let mut again = AGAIN;
     loop {
-        count_all(node).await;
+        build_trees(node).await;
         let (began, peers) = (node.now(), node.peer_ids());
         let (is_with_all, mut is_whole) = (began >= all_due, true);
         for peer in peers.iter().copied() {
@@ -83,7 +83,7 @@ fn is_settled(node: &Node<impl Env>) -> bool {
 }
 
 /// Builds all missing Merkle trees.
-pub async fn count_all(node: &Node<impl Env>) {
+pub async fn build_trees(node: &Node<impl Env>) {
     let mut began = node.now();
     for part in node.layout().parts() {
         if sum(node, part).is_none() {
@@ -171,9 +171,9 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
         }
         let taken = Taken { from: peer, groups: taken, epoch };
         node.env.observe(Event::Taken(peer));
-        note_taken(node, node.me(), &taken);
+        note_pulled(node, node.me(), &taken);
         // A peer that misses this report gets the next one.
-        tell_all(node, TaskRequest::Taken(taken)).await;
+        notify_all(node, TaskRequest::Taken(taken)).await;
     }
     Ok(is_whole)
 }
@@ -433,7 +433,7 @@ pub(crate) async fn versions(
 }
 
 /// Notes that a node, perhaps this one, has pulled some groups completely.
-pub(crate) fn note_taken(node: &Node<impl Env>, by: NodeId, Taken { from, groups, epoch }: &Taken) {
+pub(crate) fn note_pulled(node: &Node<impl Env>, by: NodeId, Taken { from, groups, epoch }: &Taken) {
     let (layout, mut rebalancer) = (node.layout(), lock(&node.rebalancer));
     groups.iter().for_each(|group| rebalancer.taken(&layout, *group, *epoch, (by, *from), node.options()));
 }

@@ -295,7 +295,7 @@ impl Records {
     }
 
     /// The keys of a part that have a pending write, each with the record of that write.
-    pub fn on_their_way(
+    pub fn pending_writes(
         &self,
         bucket: BucketId,
         partition: PartitionId,
@@ -368,7 +368,7 @@ mod tests {
     #[test]
     fn the_end_of_a_write_says_nothing_of_a_later_one() {
         let mut records = Records::default();
-        let is_pending = |records: &Records| records.on_their_way(BucketId(0), PartitionId(0)).count() == 1;
+        let is_pending = |records: &Records| records.pending_writes(BucketId(0), PartitionId(0)).count() == 1;
         [1, 2].map(WriteSeq).iter().for_each(|seq| queue(&mut records.slots, 0, *seq, 100));
         assert!(!records.synced(&key(0), WriteSeq(1), Options::default()) && is_pending(&records));
         assert!(records.synced(&key(0), WriteSeq(2), Options::default()) && !is_pending(&records));

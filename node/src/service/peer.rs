@@ -48,7 +48,7 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Retire(bucket, keys) => tombstones::retire(node, bucket, &keys).await.map(TaskResponse::Retire),
         TaskRequest::Usage(buckets) => Ok(TaskResponse::Usage(quota::held(node, &buckets))),
         TaskRequest::Taken(taken) => {
-            sync::note_taken(node, from, &taken);
+            sync::note_pulled(node, from, &taken);
             Ok(TaskResponse::Done)
         }
         TaskRequest::Propose(proposal) => {

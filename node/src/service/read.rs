@@ -37,7 +37,7 @@ pub async fn read_observed(
     let key = locate(node, request.bucket, &request.key)?;
     let seen = request.seen.as_ref().map_or(Ok(Context::empty()), |sealed| open(node, &key, sealed))?;
     let (level, deadline) = (request.level.unwrap_or(key.bucket().level), deadline(node, begun, request.micros_left));
-    let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.turns.reading());
+    let (mut permit, _counted) = (permit.with_memory(node, 0)?, node.memory.large_requests.reading());
     let request = Request { key: key.clone(), level, deadline, operation: Operation::Read { seen: seen.clone() } };
     permit.queue_entry = super::queue_if_large(node, &request).await?;
     let answer = coordinator::run(node, request, permit).await;
@@ -52,7 +52,7 @@ pub async fn read_observed(
         let reason = Reason::state_too_large(siblings.bytes(), ANSWER_BYTES_MAX);
         return Err(Failure { reason, outcome: Outcome::NotApplied, replicas: receipt.replicas });
     }
-    node.memory.turns.answered(&key, &siblings, begun);
+    node.memory.large_requests.answered(&key, &siblings, begun);
     observe(&siblings);
     let (context, unseen) = (key.seal(&node.settings.seal, siblings.context()), unseen(&siblings, &seen));
     Ok(ReadReply { siblings: shown(node, level, &siblings), context, token, unseen, receipt })

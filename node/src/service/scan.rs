@@ -15,7 +15,7 @@ use crate::coordinator::request::{Operation, Request};
 use crate::env::Disk;
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::service::scan::page::{
-    Found, HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, PATIENCE, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan,
+    Found, HEDGE_FACTOR, HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan,
     has_moved, may_list,
 };
 use crate::{Env, Node, coordinator};
@@ -70,7 +70,7 @@ fn plan(node: &Node<impl Env>, request: &RangeRequest, level: Level, deadline: T
         down: node.down(nodes.iter().copied()),
         preferred: node.preferred(nodes),
         keys_max: request.keys_max,
-        hedge_after: node.settings.timing.hedge_after.saturating_mul(PATIENCE),
+        hedge_after: node.settings.timing.hedge_after.saturating_mul(HEDGE_FACTOR),
         deadline,
         options: node.options(),
     })
@@ -148,7 +148,7 @@ async fn ask(
         Ok(_) => Err(ReplicaStatus::Refused(Refusal::Malformed)),
         Err(NoAnswer::TimedOut) => Err(ReplicaStatus::TimedOut),
         Err(NoAnswer::Overloaded) => Err(ReplicaStatus::Refused(Refusal::Overloaded)),
-        Err(NoAnswer::NobodyThere | NoAnswer::Broken) => Err(ReplicaStatus::Down),
+        Err(NoAnswer::Unreachable | NoAnswer::Broken) => Err(ReplicaStatus::Down),
     }
 }
 

@@ -14,7 +14,7 @@ use super::{bucket, deadline};
 use crate::admission::in_flight::{Permit, admit, reserve};
 use crate::admission::large_requests;
 use crate::admission::memory::PROPOSER_BYTES;
-use crate::coordinator::request::Takes;
+use crate::coordinator::request::WritePolicy;
 use crate::env::{Ending, Event, Op};
 use crate::transaction::commit::{Commit, KeyAnswer, Resolution};
 use crate::transaction::coordinator;
@@ -49,8 +49,9 @@ pub fn check_commit<E: Env>(node: &Node<E>, request: CommitRequest) -> Result<Ch
     let check = || {
         let (begun, permit, now_ms) = (node.now(), admit(node)?, node.latest_ms());
         let keys: Vec<_> = parts.iter().map(|part| part.key.clone()).collect();
-        let admit =
-            |KeyPart { key, part, ttl_ms }| Ok(Takes::of(&*bucket(node, key.bucket)?).admit(part, ttl_ms, now_ms)?);
+        let admit = |KeyPart { key, part, ttl_ms }| {
+            Ok(WritePolicy::of(&*bucket(node, key.bucket)?).admit(part, ttl_ms, now_ms)?)
+        };
         let parts = parts.into_iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
         coordinator::check(node, id, &keys, &parts)?;
         let only_reads = parts.iter().all(|part| part.update.is_none());

@@ -15,7 +15,7 @@ use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, SealedContex
 use super::{deadline, locate, open};
 use crate::admission::in_flight::{Permit, admit};
 use crate::coordinator::forwarding::unanswered;
-use crate::coordinator::request::{Extras, Operation, Request, Response, Takes};
+use crate::coordinator::request::{Extras, Operation, Request, Response, WritePolicy};
 use crate::coordinator::{Forward, Origin};
 use crate::env::{Ending, Event, Op};
 use crate::{Env, Node, coordinator};
@@ -240,7 +240,7 @@ fn check<E: Env>(
         node.env.observe(Event::Answered(op, level, begun, Ending::Failed(&failure)));
         failure
     };
-    let operation = operation.admit(level, extras, Takes::of(key.bucket()), || node.latest_ms());
+    let operation = operation.admit(level, extras, WritePolicy::of(key.bucket()), || node.latest_ms());
     let operation = operation.map_err(|reason| refused(reason.into()))?;
     let permit = permit.with_memory(node, operation.values().map(|value| value.len()).sum()).map_err(refused)?;
     let request = Request { key: key.clone(), level, deadline: deadline(node, begun, micros_left), operation };
@@ -266,7 +266,7 @@ impl Pending {
     }
 
     fn changed(&mut self, node: &Node<impl Env>, done: Done) -> Result<ChangeReply, Failure> {
-        node.memory.turns.answered(&self.key, &done.state.siblings, self.begun);
+        node.memory.large_requests.answered(&self.key, &done.state.siblings, self.begun);
         let (changed, token) = match done.decision {
             Decision::Applied { token, result } => (Changed::Applied { result }, token),
             Decision::Conflict { token, current, recorded } => (Changed::Conflict { current, recorded }, token),

@@ -15,7 +15,7 @@
 //!   locks no key any more. So send an abort to the others. The client gets only an outcome that some key remembers.
 //! - *Upon all keys having the outcome*: announce that it is finished. The keys may then drop its votes.
 //! - *A read-only transaction* is optimistic: it reads all keys, and then reads them again. If none has changed, that
-//!   is a snapshot. It locks them only after [`LOOKS_MAX`] reads.
+//!   is a snapshot. It locks them only after [`OPTIMISTIC_READS_MAX`] reads.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ use quorate_protocol::{Attempt, Defect, OpId, Options, Siblings};
 use serde::{Deserialize, Serialize};
 
 /// How often a read-only transaction reads its keys before it locks them.
-pub const LOOKS_MAX: usize = 3;
+pub const OPTIMISTIC_READS_MAX: usize = 3;
 
 /// For how long its retries stay optimistic, in milliseconds.
 const OPTIMISTIC_MS: u64 = 200;
@@ -305,7 +305,7 @@ async fn snapshot(
     let named = |part: &Part| if let Some(Expect::Token(token)) = part.expect { Some(token) } else { None };
     let is_enough = parts.len() == 1 || parts.iter().all(|part| named(part).is_some());
     let mut before = None;
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..OPTIMISTIC_READS_MAX {
         let found = read_all(registers, &transaction.keys).await?;
         let is_broken = |(part, state): (&Part, &PaxosState)| part.expect.as_ref().is_some_and(|it| !state.meets(it));
         if let Some(index) = parts.iter().zip(&found).position(is_broken) {

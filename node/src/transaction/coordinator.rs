@@ -151,7 +151,7 @@ impl<'a, E: Env> Cluster<'a, E> {
         let request = TaskRequest::Propose(Box::new(Proposal { micros_left: within - within / 8, ..proposal }));
         let outcome = match self.node.env.ask(replica, request, within).await {
             Ok(TaskResponse::Proposed(response)) => return *response,
-            Ok(TaskResponse::Refused(_)) | Err(NoAnswer::NobodyThere | NoAnswer::Overloaded) => Outcome::NotApplied,
+            Ok(TaskResponse::Refused(_)) | Err(NoAnswer::Unreachable | NoAnswer::Overloaded) => Outcome::NotApplied,
             Ok(_) | Err(NoAnswer::Broken | NoAnswer::TimedOut) => Outcome::Unknown,
         };
         Err(Failure { outcome, ..Failure::refused(Reason::TimedOut { needed: 1, answered: 0 }) })

@@ -123,6 +123,6 @@ async fn run_job(node: &Node<impl Env>, subject: Subject, job: RecoveryJob) {
 
 /// Resolves a transaction that has left a vote behind.
 pub(crate) async fn settle(node: &Node<impl Env>, transaction: &Transaction) {
-    node.env.observe(Event::Settling);
+    node.env.observe(Event::Resolving);
     commit::settle(&Cluster::own(node), transaction).await;
 }

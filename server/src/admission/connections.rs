@@ -115,7 +115,7 @@ impl Connections {
         let slots = open.by_kind.entry(kind).or_default();
         let now = Instant::now();
         let open = slots.iter().map(|(number, slot)| (*number, slot.activity(now)));
-        let leaves = connections::make_place(kind, self.clients_max, open)?;
+        let leaves = connections::choose_eviction(kind, self.clients_max, open)?;
         let Some(slot) = leaves.and_then(|number| slots.remove(&number)) else { return Ok(()) };
         slot.eviction.cancel();
         self.metrics.connection_closed(WhyClosed::Place);

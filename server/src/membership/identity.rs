@@ -54,7 +54,7 @@ pub(crate) async fn wait(server: Arc<Server>) {
 /// Stores for the next start that the peers have accepted the directory.
 async fn note(server: &Arc<Server>, directory: Directory) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     match directory {
-        Directory::New => Ok(server.store.mark_vouched()?.await?),
+        Directory::New => Ok(server.store.mark_accepted()?.await?),
         Directory::Known => Ok(()),
         Directory::Moved => {
             let server = Arc::clone(server);

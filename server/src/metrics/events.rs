@@ -107,7 +107,7 @@ fn observe_background(server: &Server, event: Event<'_, Trace>) {
             tracing::warn!(%peer, count, "hints are given up: the peer will never take them");
             server.hints_dropped(peer, Dropped::Refused, count);
         }
-        Event::Settling => _ = metrics.transactions_settled.inc(),
+        Event::Resolving => _ = metrics.transactions_settled.inc(),
         Event::Finished => _ = metrics.lin_finished.inc(),
         _ => {}
     }

@@ -301,7 +301,7 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
     match &write.change {
         Change::Record { key, .. } => {
             if shared.stripes.synced(key, seq, shared.rules) {
-                shared.tell_of(key);
+                shared.notify_watchers(key);
             }
         }
         Change::HintGone { target, seq } => shared.reserve.note_garbage(shared.hints.forget(*target, *seq)),

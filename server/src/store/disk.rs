@@ -63,7 +63,7 @@ impl Store {
 
 impl Shared {
     /// Reports that readers may find a key changed.
-    pub(super) fn tell_of(&self, key: &StorageKey) {
+    pub(super) fn notify_watchers(&self, key: &StorageKey) {
         self.watchers.get().inspect(|watchers| watchers.changed(key));
     }
 }
@@ -268,7 +268,7 @@ impl RecordStore for &Shared {
     }
 
     fn shows(&mut self, key: &StorageKey) {
-        self.tell_of(key);
+        self.notify_watchers(key);
     }
 
     fn purged(&self) -> impl Deref<Target = Purged> {

@@ -412,8 +412,8 @@ impl Store {
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: it is not noted.
-    pub fn mark_vouched(&self) -> Result<Commit, StoreError> {
-        self.queued(self.shared.node.mark_vouched(&self.shared.queue))
+    pub fn mark_accepted(&self) -> Result<Commit, StoreError> {
+        self.queued(self.shared.node.mark_accepted(&self.shared.queue))
     }
 
     /// Records the new location of a moved directory. Takes as long as two syncs.
@@ -452,12 +452,12 @@ impl Store {
 
     /// The last accepted incarnation of a peer.
     #[must_use]
-    pub fn peer_run(&self, node: NodeId) -> Option<IncarnationId> {
+    pub fn peer_incarnation(&self, node: NodeId) -> Option<IncarnationId> {
         self.shared.peers.run(node)
     }
 
-    /// Accepts an incarnation of a peer that was asked about the last one ([`Store::peer_run`]). The node may trust it
-    /// once the commit has resolved.
+    /// Accepts an incarnation of a peer that was asked about the last one ([`Store::peer_incarnation`]). The node may
+    /// trust it once the commit has resolved.
     ///
     /// # Errors
     /// `Copied` if its data directory lacks what it had, `Overtaken` if it must be asked again, `TooMany` if too many
@@ -473,7 +473,7 @@ impl Store {
     }
 
     /// Notes the position that a peer reports. The next [`Store::write_peers`] stores it.
-    pub fn peer_told(&self, node: NodeId, incarnation: IncarnationId, position: Position) {
+    pub fn note_peer_position(&self, node: NodeId, incarnation: IncarnationId, position: Position) {
         self.shared.peers.told(node, incarnation, position);
     }
 

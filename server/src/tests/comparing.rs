@@ -1,7 +1,7 @@
 //! Comparing what does not fit into one message, which the simulator's few small keys always do.
 
 use bytes::Bytes;
-use quorate_node::repair::sync::{count_all, with};
+use quorate_node::repair::sync::{build_trees, with};
 use quorate_protocol::replica::ReplicaRequest;
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Actor, Context, Dot, KeyEpoch, Siblings, Version};
@@ -22,7 +22,7 @@ async fn is_taken(writes: impl Iterator<Item = (String, Bytes)>) {
         keys.push(key);
     }
     for node in &nodes {
-        count_all(&node.server.node).await;
+        build_trees(&node.server.node).await;
     }
     nodes[1].connect();
     nodes[1].until_up(N1).await;

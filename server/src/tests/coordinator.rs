@@ -62,10 +62,10 @@ impl Network for Recorder {
         self.0.borrow_mut().push(request);
     }
     async fn ask(&self, _: NodeId, _: TaskRequest, _: u64) -> Result<TaskResponse, NoAnswer> {
-        Err(NoAnswer::NobodyThere)
+        Err(NoAnswer::Unreachable)
     }
     async fn forward(&self, _: NodeId, _: WriteRequest) -> Result<Result<WriteReply, Failure>, NoAnswer> {
-        Err(NoAnswer::NobodyThere)
+        Err(NoAnswer::Unreachable)
     }
     fn sort_by_distance(&self, _: &mut [NodeId]) {}
     fn rtt_micros(&self, _: &PreferenceList) -> u64 {

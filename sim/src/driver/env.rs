@@ -88,7 +88,7 @@ impl Network for Handle {
     async fn ask(&self, peer: NodeId, question: TaskRequest, micros: u64) -> Result<TaskResponse, NoAnswer> {
         // A script has nodes compare right after a heal, without a wait for the next heartbeat.
         if !self.with(|node, _| node.is_up(peer)) && !self.options.is_scripted {
-            return Err(NoAnswer::NobodyThere);
+            return Err(NoAnswer::Unreachable);
         }
         let (answer, answered) = oneshot::channel();
         self.with(|node, env| {

@@ -115,7 +115,7 @@ impl Executor {
         let handle = Handle { options: Rc::new(options.clone()), now: Rc::default(), lent: Rc::default() };
         let mut node = SimNode::new(handle.clone(), handle, settings, boot).expect("a stored layout was checked");
         if options.node.takes_turns {
-            node.memory.turns = AdmissionQueue::new(0);
+            node.memory.large_requests = AdmissionQueue::new(0);
         }
         let woken = Arc::<Woken>::default();
         let running = Some(Box::new((FuturesUnordered::new(), Waker::from(Arc::clone(&woken)))));

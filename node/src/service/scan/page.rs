@@ -42,7 +42,7 @@ use serde::{Deserialize, Serialize};
 use crate::coordinator::request::Response;
 
 /// A scan waits this many times longer than a read before it hedges: a node reads many partitions.
-pub const PATIENCE: u64 = 4;
+pub const HEDGE_FACTOR: u64 = 4;
 
 /// Most keys of one page.
 pub const KEYS_MAX: u32 = 4_096;

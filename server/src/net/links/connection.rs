@@ -120,7 +120,7 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     if server.faults.is_cut(to) {
         return Err(PeerTrouble::Unreachable);
     }
-    let remembers = server.store.peer_run(to);
+    let remembers = server.store.peer_incarnation(to);
     let hello = Hello {
         cluster: Some(server.config.cluster.id.to_string()),
         class,
@@ -215,8 +215,8 @@ pub(crate) async fn ask(
     request: TaskRequest,
     within: Duration,
 ) -> Result<TaskResponse, NoAnswer> {
-    let link = server.links.peer(to).ok_or(NoAnswer::NobodyThere)?;
-    let main = link.connection().ok_or(NoAnswer::NobodyThere)?;
+    let link = server.links.peer(to).ok_or(NoAnswer::Unreachable)?;
+    let main = link.connection().ok_or(NoAnswer::Unreachable)?;
     let is_short =
         matches!(request, TaskRequest::Ping | TaskRequest::Taken(_) | TaskRequest::Store(_) | TaskRequest::Usage(_));
     let is_of_clients = matches!(request, TaskRequest::Range(_) | TaskRequest::Propose(_) | TaskRequest::Finished(_));
@@ -226,14 +226,14 @@ pub(crate) async fn ask(
     let connection = if is_bulk { bulk(server, &link, &main).await? } else { Arc::clone(&main) };
     if request.since() > connection.version {
         // The peer has restarted with an older binary since the task checked its version.
-        return Err(NoAnswer::NobodyThere);
+        return Err(NoAnswer::Unreachable);
     }
     let answered = link.answer(connection.calls.ask(context(within), request, link.header(server))).await;
     if is_bulk && answered.is_err() {
         main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));
     }
     let (answer, header) = answered?;
-    server.store.peer_told(to, connection.incarnation, header.position);
+    server.store.note_peer_position(to, connection.incarnation, header.position);
     let _answers_count = layout::hear(server, to, &header).await;
     Ok(answer)
 }
@@ -244,7 +244,7 @@ async fn bulk(server: &Server, link: &Link, main: &Connection) -> Result<Arc<Con
     if bulk.is_none() {
         *bulk = dial(server, link.member.id, &link.member.address, Class::Bulk).await.ok().map(Arc::new);
     }
-    bulk.clone().ok_or(NoAnswer::NobodyThere)
+    bulk.clone().ok_or(NoAnswer::Unreachable)
 }
 
 /// What it means to the node that a call has failed.

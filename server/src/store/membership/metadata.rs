@@ -162,7 +162,7 @@ impl NodeMetadata {
     }
 
     /// Records that the directory has passed the identity check, unless that is recorded already.
-    pub(crate) fn mark_vouched(&self, queue: &Queue) -> Result<Commit, StoreError> {
+    pub(crate) fn mark_accepted(&self, queue: &Queue) -> Result<Commit, StoreError> {
         let State { metadata, last_write, .. } = &mut *self.state.lock();
         let commit = metadata.vouch(|record| push(self.nonce, record, last_write, queue))?;
         Ok(commit.unwrap_or_else(|| queue.after(*last_write)))

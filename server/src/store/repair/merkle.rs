@@ -43,9 +43,9 @@ impl Store {
             // Under all locks: snapshot the durable and the queued records, and begin a tree for all later changes.
             let stripes = self.shared.stripes.lock_all();
             self.shared.trees.lock().begin(bucket, partition);
-            let on_their_way = stripes.iter().flat_map(|records| records.on_their_way(bucket, partition));
+            let pending_writes = stripes.iter().flat_map(|records| records.pending_writes(bucket, partition));
             let ahead: BTreeMap<StorageKey, Counted> =
-                on_their_way.map(|(key, record)| (key.clone(), Counted::of(key.key(), record))).collect();
+                pending_writes.map(|(key, record)| (key.clone(), Counted::of(key.key(), record))).collect();
             (database.records_between(&prefix, after_prefix(&prefix)), ahead)
         };
         let (mut leaves, mut counts) = (BTreeMap::<u16, u64>::new(), KeyCounts::default());

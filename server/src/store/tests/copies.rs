@@ -7,7 +7,7 @@ fn served() -> Option<(TestStore, TestStore, Store)> {
     let place = TestStore::new();
     fs::metadata(place.path()).and_then(|it| it.created()).inspect_err(|error| println!("skipped: {error}")).ok()?;
     let store = place.init();
-    store.mark_vouched().and_then(Commit::wait).expect("the disk has space");
+    store.mark_accepted().and_then(Commit::wait).expect("the disk has space");
     Some((place, TestStore::new(), store))
 }
 

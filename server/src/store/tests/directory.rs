@@ -88,7 +88,7 @@ fn another_cluster_or_node_is_refused_and_named() {
 fn a_directory_that_was_copied_says_so_until_it_is_settled() {
     let place = stopped();
     let (store, opened) = place.reopen();
-    store.mark_vouched().expect("the store takes writes").wait().expect("the disk has space");
+    store.mark_accepted().expect("the store takes writes").wait().expect("the disk has space");
     assert_eq!(opened.standing, Directory::New);
     drop(store);
     assert_eq!(place.reopen().1.standing, Directory::Known);

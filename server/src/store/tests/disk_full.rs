@@ -125,7 +125,12 @@ fn write_until_refused(store: &Store, filler: &Path) -> String {
 /// Meets a run of a peer that knows nothing of any other run.
 fn meet(store: &Store, run: u64) -> Result<Commit, PeerError> {
     let (peer, now) = (NodeId(7), Sighting { run: IncarnationId(run), position: Position(1) });
-    store.remember_peer(peer, now, Asked { run: store.peer_run(peer), since: Since::Unknown }, Options::default())
+    store.remember_peer(
+        peer,
+        now,
+        Asked { run: store.peer_incarnation(peer), since: Since::Unknown },
+        Options::default(),
+    )
 }
 
 #[test]

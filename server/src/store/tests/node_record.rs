@@ -101,7 +101,7 @@ fn a_new_directory_is_not_vouched_for_and_stays_so_until_it_is_marked() {
     drop(store);
     let (store, opened) = place.reopen();
     assert_eq!(opened.standing, Directory::New, "a restart vouches for nothing");
-    store.mark_vouched().expect("the store takes writes").wait().expect("the disk has space");
+    store.mark_accepted().expect("the store takes writes").wait().expect("the disk has space");
     // What `as_killed` copies is another file.
     assert_eq!(place.as_killed().reopen().1.standing, Directory::Moved, "it survives a kill");
     store.close().expect("the disk has space");
@@ -140,19 +140,19 @@ fn a_peer_that_lacks_what_it_had_is_refused_for_ever() {
     let peer = NodeId(9);
     let meet = |store: &Store, run, position, since| {
         let now = Sighting { run: IncarnationId(run), position: Position(position) };
-        store.remember_peer(peer, now, Asked { run: store.peer_run(peer), since }, Options::default())
+        store.remember_peer(peer, now, Asked { run: store.peer_incarnation(peer), since }, Options::default())
     };
-    assert_eq!(store.peer_run(peer), None);
+    assert_eq!(store.peer_incarnation(peer), None);
     meet(&store, 4, 10, Since::Same).expect("a new peer").wait().expect("the disk has space");
     assert!(meet(&store, 4, 12, Since::Same).expect("the same again").is_durable());
-    store.peer_told(peer, IncarnationId(4), Position(70));
-    store.peer_told(peer, IncarnationId(3), Position(900));
+    store.note_peer_position(peer, IncarnationId(4), Position(70));
+    store.note_peer_position(peer, IncarnationId(3), Position(900));
     store.write_peers().expect("the store takes writes");
     bump(&store, "takes it along");
     let killed = place.as_killed();
     let (after, _) = killed.reopen();
     for store in [&store, &after] {
-        assert_eq!(store.peer_run(peer), Some(IncarnationId(4)));
+        assert_eq!(store.peer_incarnation(peer), Some(IncarnationId(4)));
         for since in [Since::NextBeganAt(Position(69)), Since::Unknown] {
             assert!(matches!(meet(store, 5, 100, since), Err(PeerError::Unwelcome(Unwelcome::Copied))), "{since:?}");
         }
