@@ -30,18 +30,21 @@ pub(super) fn waits(reply: &ReplicaReply, request: &ReplicaRequest, terms: &Term
             return stored_waits(is_strict || terms.is_hint, terms.syncs_weak, terms.options);
         }
         ReplicaReply::Paxos(reply) => match **reply {
-            PaxosReply::Accepted { .. } => true,
-            PaxosReply::Promised { .. } => !terms.options.has(Defect::PromiseNotSynced),
+            PaxosReply::Accepted { .. } | PaxosReply::Promised { .. } => true,
             PaxosReply::View(_) | PaxosReply::Rejected(_) | PaxosReply::Dirty { .. } | PaxosReply::Learned => false,
         },
         ReplicaReply::Refused(_) => false,
     };
-    needs_sync && !terms.options.has(Defect::UnsyncedWriteAcknowledged)
+    needs_sync && syncs_before_reply(terms.options)
 }
 
 /// Whether *stored* waits for its write, at the coordinator and at any other replica.
 pub(super) fn stored_waits(is_strict: bool, syncs_weak: bool, options: Options) -> bool {
-    (is_strict || syncs_weak) && !options.has(Defect::UnsyncedWriteAcknowledged)
+    (is_strict || syncs_weak) && syncs_before_reply(options)
+}
+
+fn syncs_before_reply(options: Options) -> bool {
+    !options.has(Defect::UnsyncedWriteAcknowledged)
 }
 
 /// Waits until replies may leave. `waiting` has the write that each waits for, with its index. A reply whose write

@@ -62,6 +62,8 @@ impl Minter {
         }
         let fresh = if needs_fresh_epoch(record, self.epoch_floor, self.options) {
             let epoch = store.key_epoch().map_err(|error| MintRefusal::Store(error.into()))?;
+            let is_unique = self.role != Role::Stranger || !self.options.has(Defect::FallbackRepeatsDots);
+            let epoch = if is_unique { epoch } else { KeyEpoch(0) };
             Some(if self.role == Role::Stranger { epoch.of_fallback() } else { epoch })
         } else {
             None
@@ -107,7 +109,7 @@ impl Records {
         let transition = |record: &mut KeyRecord, store: &mut S| minter.mint(store, record, write, is_late, notes);
         match self.change(store, key, Keeping::OnDisk, options, transition) {
             Ok((minted, after)) => Ok((minted?, after.filter(|_| waits))),
-            Err(error) => self.refuse_mint(store, key, minter, write, error.into()),
+            Err(error) => Err(MintRefusal::Store(error.into())),
         }
     }
 
@@ -120,9 +122,6 @@ impl Records {
         is_late: impl FnOnce() -> bool,
         notes: &mut Notes,
     ) -> Result<Minted, MintRefusal> {
-        if minter.options.has(Defect::FallbackRepeatsDots) {
-            return mint(&mut KeyRecord::default(), minter.me, Some(KeyEpoch(1)), write, minter.options, notes);
-        }
         let minted = self.fallback.change(key, minter.fallback_keys_max, |record| {
             // The delta of a command may repeat versions, and their values are not remembered.
             if write.edit.is_some() && record.eventual.live_count() > 0 {
@@ -132,25 +131,6 @@ impl Records {
         })?;
         notes.sometimes(Mark::FallbackMinted);
         Ok(minted)
-    }
-
-    fn refuse_mint<S: RecordStore>(
-        &mut self,
-        store: &mut S,
-        key: &StorageKey,
-        minter: Minter,
-        write: &Mint,
-        refusal: Refusal,
-    ) -> Result<(Minted, Option<WriteSeq>), MintRefusal> {
-        if refusal == Refusal::DiskFull
-            && minter.options.has(Defect::FullDiskAcknowledged)
-            && let Ok(mut record) = self.latest(store, key)
-        {
-            return minter
-                .mint(store, &mut record, write, || false, &mut Notes::default())
-                .map(|minted| (minted, None));
-        }
-        Err(MintRefusal::Store(refusal))
     }
 }
 

@@ -81,8 +81,8 @@ impl NodeRecord {
     /// A process that starts from this record rejects all ballots below this one.
     #[must_use]
     pub fn promise_floor(&self, options: Options) -> Ballot {
-        let forgets = options.has(Defect::PromiseNotSynced) || options.has(Defect::LayoutDroppedWithRegister);
-        if forgets { Ballot::ZERO } else { self.promise_ceiling }
+        let keeps_promises = !options.has(Defect::PromiseNotSynced);
+        if keeps_promises { self.promise_ceiling } else { Ballot::ZERO }
     }
 
     /// The ballots of the process that finds this record: they name its boot.

@@ -119,7 +119,7 @@ impl Records {
         terms: &Terms,
         notes: &mut Notes,
     ) -> Served {
-        let checks_purged = !terms.options.has(Defect::PurgedValueTaken);
+        let checks_purged = records::checks_purged(terms.options);
         let terms = &terms.with(store.purged().past());
         let served = match request {
             ReplicaRequest::Read { .. } => self.serve_read(store, key, request, terms, notes),
@@ -144,10 +144,7 @@ impl Records {
                 self.serve_paxos(store, key, (request, paxos), terms, notes)
             }
         };
-        let mut served = match served {
-            Ok(served) => served,
-            Err(error) => self.refuse(store, key, request, terms, error.into()),
-        };
+        let mut served = served.unwrap_or_else(|error| Served::refused(error.into()));
         if !waits(&served.reply, request, terms) {
             served.after = None;
         }
@@ -216,7 +213,7 @@ impl Records {
             }
             PaxosRequest::Prepare { .. } | PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. } => {
                 if let (PaxosRequest::Learn { ballot, state: None }, true) = (paxos, is_replica)
-                    && let Some(has_open_votes) = self.learn(store, key, *ballot)?
+                    && let Some(has_open_votes) = self.learn(store, key, *ballot, terms.options)?
                 {
                     let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Learned));
                     return Ok(Served { left: Some(Left::after(paxos, has_open_votes)), ..Served::now(reply) });
@@ -244,23 +241,6 @@ impl Records {
         let ((reply, is_unfinished), after) = self.change(store, key, keeping, terms.options, transition)?;
         let paxos = if let ReplicaRequest::Paxos { request, .. } = request { Some(request) } else { None };
         Ok(Served { reply, after, left: paxos.map(|paxos| Left::after(paxos, is_unfinished)) })
-    }
-
-    fn refuse<S: RecordStore>(
-        &mut self,
-        store: &mut S,
-        key: &StorageKey,
-        request: &ReplicaRequest,
-        terms: &Terms,
-        refusal: Refusal,
-    ) -> Served {
-        if refusal == Refusal::DiskFull
-            && terms.options.has(Defect::FullDiskAcknowledged)
-            && let Ok(mut record) = self.latest(store, key)
-        {
-            return Served::now(apply(&mut record, &terms.partition, request, terms.options, &mut Notes::default()));
-        }
-        Served::refused(refusal)
     }
 }
 

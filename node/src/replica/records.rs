@@ -103,12 +103,10 @@ impl Records {
                 return Ok((result, pending));
             }
             if keeping == Keeping::InMemoryIfSafe && may_hold {
-                let promised = record.paxos.promised;
-                let needs_ceiling = !options.has(Defect::PromiseNotSynced);
-                let ceiling = if needs_ceiling { store.promise_ceiling(promised) } else { promised };
+                let ceiling = store.promise_ceiling(record.paxos.promised);
                 if let Some(volatile) = Volatile::between(stored, &record, ceiling) {
                     slot.held = Some(Held { volatile, since });
-                    if volatile.decided > held.decided && pending.is_none() {
+                    if volatile.decided > held.decided && pending.is_none() && notifies_when_chosen(options) {
                         store.shows(key);
                     }
                     return Ok((result, pending));
@@ -116,9 +114,6 @@ impl Records {
             }
             store.admit_change(key, stored, &record)?;
             let (seq, bytes) = store.write(key, &record, Difference::between(key.key(), stored, &record, options))?;
-            if options.has(Defect::ChangeToldEarly) {
-                store.shows(key);
-            }
             slot.queued(seq, record, bytes);
             Ok((result, Some(seq)))
         })
@@ -135,6 +130,7 @@ impl Records {
         store: &mut S,
         key: &StorageKey,
         ballot: Ballot,
+        options: Options,
     ) -> Result<Option<bool>, S::Error> {
         store.admit()?;
         let (holding, since) = (self.holding(), self.sweep);
@@ -148,7 +144,7 @@ impl Records {
                     return Ok(None);
                 }
                 slot.held = Some(Held { volatile, since });
-                if slot.pending.is_none() {
+                if slot.pending.is_none() && notifies_when_chosen(options) {
                     store.shows(key);
                 }
             }
@@ -244,7 +240,7 @@ impl Records {
             let purged = store.purged();
             let is_end =
                 record.paxos.accepted.as_ref().is_some_and(|last| purged.has_all(last.state.siblings.context()));
-            purged.left_of(&record.eventual).filter(|_| !is_end && !options.has(Defect::PurgedValueTaken))
+            purged.left_of(&record.eventual).filter(|_| !is_end && checks_purged(options))
         };
         let Some(left) = left else { return Ok(()) };
         let replace = |record: &mut KeyRecord, _: &mut S| record.eventual = left;
@@ -313,12 +309,12 @@ impl Records {
     /// Notes that the write `seq` of `key` is durable. A later one may be pending. Returns whether readers may see a
     /// change. They do not see an accepted state until the replica knows that it was chosen.
     pub fn synced(&mut self, key: &StorageKey, seq: WriteSeq, options: Options) -> bool {
-        let is_shown = self.slots.update(key, |slot| {
+        self.slots.update(key, |slot| {
             let learnt = slot.volatile().decided;
-            let is_shown = |record: &KeyRecord| record.paxos.accepted_at() <= record.paxos.decided.max(learnt);
+            let is_chosen = |record: &KeyRecord| record.paxos.accepted_at() <= record.paxos.decided.max(learnt);
+            let is_shown = |record: &KeyRecord| is_chosen(record) || !notifies_when_chosen(options);
             slot.pending.take_if(|last| *last == seq).is_some() && slot.written.as_ref().is_some_and(is_shown)
-        });
-        is_shown && !options.has(Defect::ChangeToldEarly)
+        })
     }
 
     /// Forgets the keys of a part that the disk drops, with their pending writes.
@@ -346,6 +342,16 @@ impl Records {
         let (is_closed, has_space) = (self.is_closed, self.slots.held() < HELD_MAX);
         move |held| !is_closed && (has_space || held.is_some())
     }
+}
+
+/// Whether a replica checks versions and states against the purge summary.
+pub(super) fn checks_purged(options: Options) -> bool {
+    !options.has(Defect::PurgedValueTaken)
+}
+
+/// Whether watches hear of a Paxos state when it is chosen, rather than when it is accepted.
+fn notifies_when_chosen(options: Options) -> bool {
+    !options.has(Defect::ChangeToldEarly)
 }
 
 #[cfg(test)]

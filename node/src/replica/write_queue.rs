@@ -135,9 +135,10 @@ impl<C, W> Queue<C, W> {
     }
 
     /// Puts writes that found the disk full back at the front. Returns all waiters, and their result.
-    pub fn hold_back(&mut self, taken: impl DoubleEndedIterator<Item = (WriteSeq, C)>) -> (Vec<W>, Result<(), Full>) {
+    pub fn hold_back(&mut self, taken: impl Iterator<Item = (WriteSeq, C)>) -> (Vec<W>, Result<(), Full>) {
         self.is_full = true;
-        taken.rev().for_each(|write| self.writes.push_front(write));
+        let keeps_writes = !self.options.has(Defect::FullDiskForgets);
+        self.writes = taken.chain(self.writes.drain(..)).filter(|_| keeps_writes).collect();
         let woken = self.waiters.drain(..).map(|(_, waiter)| waiter).collect();
         let reports_full = !self.options.has(Defect::FullDiskAcknowledged);
         (woken, if reports_full { Err(Full) } else { Ok(()) })
@@ -146,9 +147,6 @@ impl<C, W> Queue<C, W> {
     /// Notes that the disk has space again. The writes that were held back go first.
     pub fn resume(&mut self) {
         self.is_full = false;
-        if self.options.has(Defect::FullDiskForgets) {
-            self.forget();
-        }
     }
 
     /// Whether a process that stops now leaves nothing unwritten.
@@ -208,8 +206,7 @@ mod tests {
         let mut acknowledges = queue(Some(Defect::FullDiskAcknowledged));
         assert_eq!(acknowledges.hold_back(std::iter::empty()).1, Ok(()));
         let mut forgets = queue(Some(Defect::FullDiskForgets));
-        forgets.resume();
-        assert_eq!((forgets.len(), forgets.is_durable(WriteSeq(3))), (0, true));
+        assert_eq!((forgets.hold_back(std::iter::empty()).1, forgets.len()), (Err(Full), 0));
         assert!(queue(Some(Defect::CleanStopAfterFullDisk)).is_written());
     }
 }
