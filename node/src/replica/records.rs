@@ -130,7 +130,6 @@ impl Records {
         store: &mut S,
         key: &StorageKey,
         ballot: Ballot,
-        options: Options,
     ) -> Result<Option<bool>, S::Error> {
         store.admit()?;
         let (holding, since) = (self.holding(), self.sweep);
@@ -144,7 +143,7 @@ impl Records {
                     return Ok(None);
                 }
                 slot.held = Some(Held { volatile, since });
-                if slot.pending.is_none() && notifies_when_chosen(options) {
+                if slot.pending.is_none() {
                     store.shows(key);
                 }
             }
@@ -350,7 +349,7 @@ pub(super) fn checks_purged(options: Options) -> bool {
 }
 
 /// Whether watches hear of a Paxos state when it is chosen, rather than when it is accepted.
-fn notifies_when_chosen(options: Options) -> bool {
+pub(super) fn notifies_when_chosen(options: Options) -> bool {
     !options.has(Defect::ChangeToldEarly)
 }
 
