@@ -4,31 +4,30 @@
 //! does I/O, tells the time, draws a number or reports an event. None decides anything about the protocol.
 
 use std::collections::BTreeSet;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged};
-use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, MerkleTrees, Removed};
+use quorate_anti_entropy::{Found, Hint, HintLoad, Removed};
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::message::{WriteReply, WriteRequest};
 use quorate_protocol::machine::Input;
+use quorate_protocol::membership::incarnation::Sighting;
 use quorate_protocol::membership::layout::{Group, Layout};
 use quorate_protocol::notes::Mark;
-use quorate_protocol::paxos::Ballot;
 use quorate_protocol::paxos::operation::{Done, Ticket};
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer};
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Mint, Minted, Refusal, ReplicaReply, ReplicaRequest};
-use quorate_protocol::{KeyEpoch, KeyRecord, Level, ProtocolVersion, Tick};
-use quorate_ring::{NodeId, PartitionId, PreferenceList, RingEpoch};
+use quorate_protocol::{KeyRecord, Level, ProtocolVersion, Tick};
+use quorate_ring::{NodeId, PartitionId, PreferenceList};
 
 use crate::coordinator::operation::{AfterSync, Outgoing, Task};
 use crate::membership::peers::Peer;
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
 use crate::replica::Terms;
-use crate::replica::records::Records;
+use crate::replica::metadata::NodeRecord;
 use crate::replica::write_queue::WriteSeq;
 use crate::service::scan::page::HeldPage;
 
@@ -93,19 +92,15 @@ pub trait Observer {
     fn observe(&self, event: Event<'_, Self::Trace>);
 }
 
-/// Stored state, with its caches and indexes. Writes become durable in their order. After an error nothing was done.
+/// Stored state. Writes become durable in their order. After an error nothing was done.
 pub trait Disk {
     /// Why a record cannot be read or written.
-    type Error;
-    /// Reads and writes records under a key's lock.
-    type Store<'a>: RecordStore<Error = Self::Error>;
+    type Error: Into<Refusal> + From<Refusal>;
+    /// Its calls that do not wait.
+    type Tables<'a>: Tables<Error = Self::Error>;
 
-    /// Works on the record of a key, under its lock.
-    fn with_record<T>(
-        &self,
-        key: &StorageKey,
-        work: impl FnOnce(&mut Records, &mut Self::Store<'_>) -> Result<T, Self::Error>,
-    ) -> Result<T, Refusal>;
+    /// Reads records and queues writes. The disk may commit those before it returns, so the caller holds no key lock.
+    fn access<T>(&self, work: impl FnOnce(&mut Self::Tables<'_>) -> Result<T, Self::Error>) -> Result<T, Refusal>;
     /// Reads one page of durable records. `pick` returns what to keep of each, and its size in bytes.
     fn walk<T: Send + 'static>(
         &self,
@@ -114,8 +109,6 @@ pub trait Disk {
     ) -> impl Future<Output = Result<Page<T>, Refusal>>;
     /// Reads the first durable records of a range, without the values that have expired by `now_ms`.
     fn read_range(&self, request: RangeRequest, now_ms: u64) -> impl Future<Output = Result<HeldPage, Refusal>>;
-    /// Drops all records of some parts, durably.
-    fn drop_parts(&self, parts: &[StoredPart]) -> impl Future<Output = Result<(), Refusal>>;
     /// Frees the space of removed records.
     fn reclaim_space(&self) -> impl Future<Output = ()>;
 
@@ -124,19 +117,11 @@ pub trait Disk {
     /// Waits until all writes so far are durable.
     fn sync(&self) -> impl Future<Output = Result<(), Refusal>>;
 
-    /// Builds the Merkle tree of a part from its records. It stays without a hash if they cannot be read.
+    /// Reads all records of a part into a [`Count`](crate::replica::storage::Count), which builds its Merkle tree.
     fn build_tree(&self, part: StoredPart) -> impl Future<Output = ()>;
-    /// Reads the Merkle trees. Writes wait meanwhile.
-    fn with_trees<T>(&self, read: impl FnOnce(&MerkleTrees) -> T) -> T;
-    /// Reads the summary of purged tombstones.
-    fn with_purged<T>(&self, read: impl FnOnce(&Purged) -> T) -> T;
-    /// Changes that summary, and writes the parts that `change` returns.
-    fn change_purged(&self, change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>) -> Result<(), Refusal>;
 
     /// Writes the layout for the next start.
     fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal>;
-    /// Writes a promise ceiling for the ballots of a new ring epoch, before one is needed.
-    fn expect_promises(&self, epoch: RingEpoch);
     /// The oldest version whose binary opens the data directory.
     fn directory_version(&self) -> ProtocolVersion;
     /// Raises that version, durably.
@@ -168,34 +153,37 @@ pub trait Disk {
     fn remove_damaged_files(&self, parts: &[StoredPart]) -> impl Future<Output = Result<(), Refusal>>;
 }
 
-/// The disk as [`Records`] uses it inside [`Disk::with_record`].
-pub trait RecordStore {
+/// The calls of a disk that do not wait, so that [`Storage`](crate::replica::storage::Storage) can make them under its
+/// locks. The disk reports to it each record, wipe and node record that becomes durable.
+pub trait Tables {
     /// Why nothing was read or written.
-    type Error: Into<Refusal>;
+    type Error: Into<Refusal> + From<Refusal>;
 
     /// Checks that the disk takes writes.
     fn admit(&self) -> Result<(), Self::Error>;
     /// Checks that the disk has space for this change of a record.
-    fn admit_change(&self, _key: &StorageKey, _before: &KeyRecord, _after: &KeyRecord) -> Result<(), Self::Error> {
-        Ok(())
-    }
-    /// Reads a key's record as of the last sync, and its size in bytes. An absent one is the default record.
-    fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), Self::Error>;
-    /// Queues a record for the disk, and returns its size in bytes. The Merkle tree changes by `difference`.
-    fn write(
-        &mut self,
-        key: &StorageKey,
-        record: &KeyRecord,
-        difference: Option<Difference>,
-    ) -> Result<(WriteSeq, usize), Self::Error>;
-    /// Reports a change that readers see without a write, for [`Watchers`](crate::replica::watchers::Watchers).
-    fn shows(&mut self, key: &StorageKey);
-    /// Reads the summary of purged tombstones.
-    fn purged(&self) -> impl Deref<Target = Purged>;
-    /// Reserves ballots above `promised` on the disk. Returns the durable ceiling: promises below it need no write.
-    fn promise_ceiling(&mut self, promised: Ballot) -> Ballot;
-    /// Draws a key epoch that this node has never used, from those reserved on the disk.
-    fn key_epoch(&mut self) -> Result<KeyEpoch, Self::Error>;
+    fn admit_change(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), Self::Error>;
+    /// Reads a key's record as of the last sync, and its size in bytes.
+    fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, Self::Error>;
+    /// Queues a record, and returns its size in bytes.
+    fn write_record(&mut self, key: &StorageKey, record: &KeyRecord) -> Result<(WriteSeq, usize), Self::Error>;
+    /// Queues any other write.
+    fn write(&mut self, write: Write<'_>) -> Result<WriteSeq, Self::Error>;
+}
+
+/// A write that is no record and no hint.
+#[derive(Clone, Copy, Debug)]
+pub enum Write<'a> {
+    /// The node metadata.
+    Node(&'a NodeRecord),
+    /// A peer's new incarnation. A full disk keeps it in the queue.
+    Peer(NodeId, Sighting),
+    /// A later position of the same incarnation.
+    Position(NodeId, Sighting),
+    /// These parts of the summary of purged tombstones, and its Paxos history.
+    Purged(&'a Purged, &'a BTreeSet<PartId>),
+    /// All records of these parts are removed.
+    Wipe(&'a [StoredPart]),
 }
 
 /// Which records to read, in the byte order of their keys.

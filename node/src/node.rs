@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use quorate_anti_entropy::{HandoffOptions, HintLimits};
 use quorate_protocol::admission::quota::Meters;
 use quorate_protocol::membership::identity::IdentityCheck;
-use quorate_protocol::membership::incarnation::IncarnationId;
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::membership::protocol_version::Versions;
 use quorate_protocol::membership::rebalance::Rebalancer;
@@ -16,6 +15,7 @@ use quorate_protocol::version::sealed::ContextSeal;
 use quorate_protocol::{ClientId, KeyEpoch, OpId, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PlacementError};
 
+use crate::admission::auth::Logins;
 use crate::admission::in_flight::InFlight;
 use crate::admission::memory::Budget;
 use crate::admission::quota;
@@ -28,8 +28,8 @@ use crate::membership::placement::{Overrides, Placement};
 use crate::membership::readiness::Readiness;
 use crate::repair::scrub::Scrub;
 use crate::replica::metadata::NodeRecord;
+use crate::replica::storage::Storage;
 use crate::replica::undecided::Undecided;
-use crate::replica::watchers::Watchers;
 use crate::task::{ClientLoad, Signal, lock};
 use crate::transaction::recovery::Transactions;
 
@@ -50,12 +50,13 @@ pub struct Node<E: Env> {
     pub(crate) clock: Mutex<ClusterClock>,
     pub(crate) readiness: Mutex<Readiness>,
 
-    /// Clients that wait for keys to change. The disk reports each commit to it.
-    pub watchers: Arc<Watchers>,
+    /// What the replica keeps in memory of its disk. The disk reports each commit to it.
+    pub storage: Arc<Storage>,
     /// The replica continues no key epoch below this one.
     pub(crate) epoch_floor: KeyEpoch,
     undecided: Mutex<Undecided>,
 
+    logins: Mutex<Logins>,
     /// The client requests in flight.
     pub in_flight: InFlight,
     /// Their memory.
@@ -123,8 +124,10 @@ pub struct Boot<'a> {
     pub last: &'a NodeRecord,
     /// The lowest key epoch that this process may continue.
     pub epoch_floor: KeyEpoch,
-    /// This process.
-    pub incarnation: IncarnationId,
+    /// The replica's state.
+    pub storage: Arc<Storage>,
+    /// A random key of this process, for the passwords that it remembers.
+    pub secret: [u8; 32],
     /// Which peers must accept the data directory.
     pub identity: IdentityCheck,
 }
@@ -179,7 +182,8 @@ impl<E: Env> Node<E> {
             identity: Identity::new(boot.identity),
             clock: ClusterClock::new(options).into(),
             readiness: Mutex::default(),
-            watchers: Arc::new(Watchers::new(boot.incarnation, options)),
+            storage: boot.storage,
+            logins: Logins::new(boot.secret).into(),
             epoch_floor: boot.epoch_floor,
             undecided: Mutex::default(),
             in_flight: InFlight::new(settings.requests_max),
@@ -224,6 +228,11 @@ impl<E: Env> Node<E> {
     /// Keys for which the replica has accepted a Paxos state without knowing that it is chosen.
     pub fn undecided(&self) -> MutexGuard<'_, Undecided> {
         lock(&self.undecided)
+    }
+
+    /// Verified passwords, and failed logins.
+    pub fn logins(&self) -> MutexGuard<'_, Logins> {
+        lock(&self.logins)
     }
 
     /// Notes that a client has the answers to some operations, so that keys may forget them.

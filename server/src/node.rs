@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_config::Config;
-use quorate_node::admission::auth::Logins;
 use quorate_node::admission::quota;
 use quorate_node::coordinator;
 use quorate_node::reconfiguration::layout;
@@ -49,7 +48,6 @@ pub(crate) struct Server {
     pub(crate) network: Arc<dyn Network>,
     /// Its certificates, if it has some. Then they are in `network` too.
     pub(crate) tls: Option<Arc<Tls>>,
-    pub(crate) logins: parking_lot::Mutex<Logins>,
     /// Limits the layout changes in progress, which outlive their callers.
     pub(crate) layout_changes: Arc<Semaphore>,
     /// Held while a password is hashed.

@@ -15,8 +15,6 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use quorate_anti_entropy::{HandoffOptions, HintLimits};
 use quorate_config::{Address, ByteSize, Config, Secret};
-use quorate_node::admission::auth::Logins;
-use quorate_node::env::Disk;
 use quorate_node::reconfiguration::{layout, upgrade};
 use quorate_node::replica::dots::FALLBACK_KEYS_MAX;
 use quorate_node::{Boot, Settings, Timing};
@@ -310,16 +308,15 @@ pub(crate) fn open(
     }
     // A newer layout than the stored one must be applied step by step.
     let (layout, store) = (opened.layout.map_or(first, Arc::new), SharedStore(Arc::new(store)));
-    store.expect_promises(layout.epoch());
     let metrics =
         Arc::new(Metrics::new(layout.buckets().values().map(|bucket| bucket.level), store.commit_durations()));
     let identity = IdentityCheck::new(layout.others(config.node.id), opened.standing, protocol);
-    let (epoch_floor, incarnation) = (opened.epoch_floor, opened.runs.current());
-    let boot = Boot { layout, last: &opened.last, epoch_floor, incarnation, identity };
+    let (epoch_floor, storage) = (opened.epoch_floor, opened.storage);
+    let boot = Boot { layout, last: &opened.last, epoch_floor, storage, secret: rand::random(), identity };
     let (clock, links) = (Clock::start(options.initial_faults.skew_ms), Arc::default());
     let env = TokioEnv::new(clock, Arc::clone(&links), Arc::clone(&metrics));
     let node = quorate_node::Node::new(env, store.clone(), settings(&config, protocol), boot)?;
-    store.report_changes_to(Arc::clone(&node.watchers));
+    node.expect_promises();
     Ok(Server {
         node,
         directory: opened.standing,
@@ -329,7 +326,6 @@ pub(crate) fn open(
         inspections: Inspections::default(),
         refusals: Seldom::default(),
         tls: None,
-        logins: Logins::new(rand::random()).into(),
         layout_changes: Arc::new(Semaphore::new(LAYOUT_CHANGES_MAX)),
         hashing: Arc::default(),
         audit: if disk.is_some() { Audit::default() } else { Audit::in_directory(&config.node.data_dir) },
@@ -476,7 +472,7 @@ impl Server {
     pub(crate) fn render_metrics(&self) -> String {
         let peers = self.links.all().into_iter().map(|link| (link.member.id, link.is_up()));
         self.metrics.in_flight.set(i64::try_from(self.node.in_flight.count()).unwrap_or(i64::MAX));
-        self.metrics.watches.set(i64::try_from(self.node.watchers.waiting()).unwrap_or(i64::MAX));
+        self.metrics.watches.set(i64::try_from(self.node.storage.watchers.waiting()).unwrap_or(i64::MAX));
         self.metrics.request_bytes.set(i64::try_from(self.node.memory.requests.held()).unwrap_or(i64::MAX));
         self.metrics.connection_bytes.set(i64::try_from(self.connections.bytes()).unwrap_or(i64::MAX));
         self.metrics.refresh(&self.store, self.node.layout().epoch().0, self.node.undecided().len(), peers);

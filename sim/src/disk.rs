@@ -65,6 +65,7 @@ pub(crate) enum Change {
     Peer(NodeId, Sighting),
     /// All that is remembered of deleted keys.
     Purged(Box<Purged>),
+    Wipe(Vec<Key>),
 }
 
 impl Change {
@@ -87,6 +88,7 @@ impl Image {
             }
             Change::Node(node) => self.node = node.clone(),
             Change::Peer(peer, sighting) => self.node.known.insert(*peer, *sighting),
+            Change::Wipe(keys) => self.records.retain(|key, _| !keys.contains(key)),
             Change::Purged(purged) => self.purged.clone_from(purged),
         }
     }

@@ -36,7 +36,7 @@ use quorate_node::message::{NoAnswer, TaskRequest, TaskResponse};
 use quorate_node::reconfiguration::layout;
 use quorate_node::repair::{hints, paxos, sync};
 use quorate_node::replica::metadata::{Blocks, Metadata};
-use quorate_node::replica::records::Records;
+use quorate_node::replica::storage::{Loaded, Storage};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::peer;
 use quorate_node::transaction::recovery;
@@ -204,8 +204,6 @@ struct Process {
     is_stopping: bool,
     /// Its answers to nodes that have asked to be admitted, by the numbers of their requests.
     admissions: BTreeMap<u64, Poll<Option<Arc<Layout>>>>,
-    records: Records,
-    ledger: Metadata,
     /// Replica requests without a reply yet: the number of the operation, and the peer.
     awaited: Vec<(u64, NodeId)>,
     /// The record that the replica is about to change, for the checker.
@@ -214,7 +212,6 @@ struct Process {
     /// Counts them.
     forwards: u64,
     peers: ByNode<Link>,
-    trees: MerkleTrees,
     executor: Option<Executor>,
     asked: Vec<Asked>,
     /// Counts the questions of its tasks.
@@ -259,7 +256,9 @@ impl Node {
     /// What its replica acts on: what is durable of a key, with what only memory holds of it.
     pub(crate) fn view(&self, key: Key) -> KeyRecord {
         let mut record = self.disk.durable().records.get(&key).cloned().unwrap_or_default();
-        self.process.records.held(&key.stored()).apply(&mut record);
+        if let Some(Executor { node, .. }) = &self.process.executor {
+            node.storage.records(&key.stored()).held(&key.stored()).apply(&mut record);
+        }
         record
     }
 
@@ -297,16 +296,20 @@ impl Node {
         self.disk.write_synced(Change::Node(record));
         // An older binary refuses the directory, and the operator goes back to the newer one.
         let binary = self.installed.max(last.version);
+        let (epoch_floor, purged) = (ledger.record().epoch_floor, self.disk.durable().purged.clone());
+        let peers = last.known.keys().map(|peer| (*peer, last.known[peer])).collect();
+        let loaded = Loaded { metadata: ledger, incarnation: self.identity().run, peers, purged };
         let boot = Boot {
             layout: Arc::clone(&last.layout),
             last: &last.own,
-            epoch_floor: ledger.record().epoch_floor,
-            incarnation: self.identity().run,
+            epoch_floor,
+            storage: Arc::new(Storage::new(loaded, 1, 0, env.options.core)),
+            secret: [0; 32],
             identity: self.vouching(env, &last),
         };
         let executor = Executor::new(self.id, binary, boot, env.options);
         let peers = executor.node.peers.all().into_iter().map(|peer| (peer.id, Link::new(peer))).collect();
-        self.process = Process { binary, ledger, peers, executor: Some(executor), ..Process::default() };
+        self.process = Process { binary, peers, executor: Some(executor), ..Process::default() };
         self.layout = last.layout;
         self.state = State::Running;
         self.take_stock(env, last.own.promise_floor(env.options.core));
@@ -365,7 +368,7 @@ impl Node {
     pub(crate) fn has_true_trees(&self, options: &Options) -> bool {
         let mut counted = MerkleTrees::default();
         Key::all(options).for_each(|key| self.disk.current().count(key, &mut counted));
-        counted == self.process.trees
+        self.node().storage.with_trees(|trees| counted == *trees)
     }
 
     /// What peers have to say before a process serves, which has found `last`.
@@ -392,7 +395,7 @@ impl Node {
             self.disk.synced(self.disk.queue().last());
         }
         if self.disk.queue().is_written() && !self.disk.is_full {
-            let own = self.process.ledger.stopped(true);
+            let own = self.node().storage.stop(true);
             self.disk.mark(NodeRecord { own, ..self.disk.durable().node.clone() });
         }
         if self.disk.has_unsynced() {

@@ -26,7 +26,7 @@ use quorate_protocol::transaction::votes::Transaction;
 use quorate_protocol::{BucketId, Siblings, Tick};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::env::{Disk, Event};
+use crate::env::Event;
 use crate::task::{lock, wait};
 use crate::{Env, Node};
 
@@ -225,7 +225,7 @@ fn size(node: &Node<impl Env>, key: &StorageKey) -> usize {
     if let Some((bytes, _)) = noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS) {
         return bytes;
     }
-    let bytes = node.disk.with_record(key, |records, store| records.bytes(store, key)).unwrap_or(0);
+    let bytes = node.with_record(key, |records, store| records.bytes(store, key)).unwrap_or(0);
     if queue.is_large(bytes) {
         queue.note((key.bucket(), key.key()), bytes, now);
     }

@@ -135,7 +135,7 @@ async fn gather(node: &Node<impl Env>, wanted: &BTreeSet<(Payer, Keys)>) -> Held
 pub(crate) fn held(node: &Node<impl Env>, buckets: &[BucketId]) -> Held {
     let mut held = lock(&node.usage).read.clone();
     for (bucket, partition) in own_parts(node, buckets) {
-        let counts = node.disk.with_trees(|trees| trees.counted_keys(bucket, partition));
+        let counts = node.storage.with_trees(|trees| trees.counted_keys(bucket, partition));
         held.entry((bucket, Bytes::new())).or_default().extend(counts.map(|counts| (partition, usage(counts))));
     }
     held

@@ -56,7 +56,7 @@ use crate::admission::memory::Held;
 use crate::coordinator::commit_tracker::CommitTracker;
 use crate::coordinator::operation::{Kind, Task};
 use crate::coordinator::request::{Operation, Request, Response};
-use crate::env::{Disk, Step};
+use crate::env::Step;
 use crate::membership::failure_detector::round_trip;
 use crate::membership::placement::Location;
 use crate::replica::Served;
@@ -185,7 +185,7 @@ impl<E: Env> Coordinator<E> {
             && !seen.is_empty()
         {
             // No replica can show a purged version, so the read must not wait for one.
-            *seen = effects.node.disk.with_purged(|purged| purged.left_in(seen));
+            *seen = effects.node.storage.purged().left_in(seen);
         }
         if let Operation::Change { op, attempt, change } = request.operation {
             let proposal = Proposal { change, op: Some(op), tainted: attempt.is_retry(), deadline: request.deadline };
@@ -433,8 +433,7 @@ impl<E: Env> Coordinator<E> {
             return Some(operation);
         }
         let (location, stored) = (effects.node.placement.location(key), key.stored());
-        let local =
-            effects.node.disk.with_record(stored, |records, store| records.accepted(store, stored)).ok().flatten();
+        let local = effects.node.with_record(stored, |records, store| records.accepted(store, stored)).ok().flatten();
         let bytes = local.as_ref().map_or(0, |local| local.state.bytes());
         let held = Held::of_proposer(&effects.node.memory, bytes)?;
         // Only one proposer may use a prepared ballot.
@@ -611,7 +610,7 @@ impl<E: Env> Running<E> {
 
 /// Whether this node knows that the versions of a write were replaced.
 fn is_replaced<E: Env>(effects: &mut Effects<'_, E>, task: &mut Task<E::Trace>, delta: &Siblings) -> bool {
-    if effects.node.disk.with_purged(|purged| purged.left_of(delta)).is_some() {
+    if effects.node.storage.purged().left_of(delta).is_some() {
         return true;
     }
     let held = replica::serve(effects.node, task.key.stored(), &ReplicaRequest::Read { strict: None }, false);

@@ -283,7 +283,7 @@ async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnEr
         node.switch(&layout, &[]).await;
     }
     node.env.observe(Event::LayoutApplied(&layout));
-    node.disk.expect_promises(layout.epoch());
+    node.expect_promises();
     // Operations may need new members. Peers may rely on this node only once no operation uses an older layout.
     node.identity.update(|check| check.members(layout.others(node.me())));
     node.peers.set(&layout, &node.settings);
@@ -291,7 +291,7 @@ async fn apply(node: &Node<impl Env>, layout: Arc<Layout>) -> Result<(), LearnEr
     coordinator::move_operations(node);
     node.placement.announce(layout.epoch());
     node.env.observe(Event::LayoutAnnounced);
-    node.watchers.moved();
+    node.storage.watchers.moved();
     [&node.sync_now, &node.drop_now, &node.readdress_now].into_iter().for_each(Signal::raise);
     Ok(())
 }
@@ -377,7 +377,7 @@ fn left_behind(node: &Node<impl Env>) -> Vec<StoredPart> {
 async fn drop_parts(node: &Node<impl Env>, parts: &[StoredPart]) -> Result<(), Refusal> {
     if !parts.is_empty() {
         node.undecided().dropped(parts);
-        node.disk.drop_parts(parts).await?;
+        node.disk.durable(node.disk.access(|disk| node.storage.wipe(disk, parts))?).await?;
         node.disk.remove_damaged_files(&node.layout().parts()).await?;
     }
     Ok(())

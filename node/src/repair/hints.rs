@@ -145,7 +145,7 @@ pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refu
                 continue;
             };
             let Some(placed) = layout.of_part(node.locate(hint.bucket, &hint.key).part()) else { continue };
-            let is_purged = node.disk.with_purged(|purged| purged.left_of(&hint.delta).is_some());
+            let is_purged = node.storage.purged().left_of(&hint.delta).is_some();
             let Some(new_hint_targets) = new_hint_targets(placed, target, hint.only_copy && !is_purged) else {
                 continue;
             };

@@ -9,7 +9,7 @@ use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::{KeyRecord, Tick};
 
 use crate::coordinator::request::Request;
-use crate::env::{Disk, Event, PageLimit, Walk};
+use crate::env::{Event, PageLimit, Walk};
 use crate::replica::undecided::{FINISH_MICROS, Left, rank};
 use crate::task::{AT_ONCE_MAX, Signal};
 use crate::transaction::recovery;
@@ -88,7 +88,7 @@ pub async fn find(node: &Node<impl Env>, part: StoredPart) -> Result<(), Refusal
         let mut page = crate::task::walk(node, from.clone(), pick).await?;
         for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
             // Only the volatile state may say that the state was chosen.
-            if is_undecided(&node.disk.with_record(&key, |records, store| records.latest(store, &key))?) {
+            if is_undecided(&node.with_record(&key, |records, store| records.latest(store, &key))?) {
                 node.undecided().note(&key, Left::Waiting, node.now());
             }
         }

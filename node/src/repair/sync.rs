@@ -134,7 +134,7 @@ async fn pull(node: &Node<impl Env>, peer: NodeId) -> Result<bool, Interrupted> 
         next = match next {
             Ask::Sums(parts) => {
                 let theirs = ask_sums(node, peer, parts).await?;
-                node.disk.with_trees(|trees| puller.session.after_sums(&theirs, trees))
+                node.storage.with_trees(|trees| puller.session.after_sums(&theirs, trees))
             }
             Ask::Keys(leaves) => {
                 let part = (leaves.bucket, leaves.partition);
@@ -200,7 +200,7 @@ impl<E: Env> Puller<'_, E> {
     /// Pulls the records that differ in some leaves.
     async fn pull_leaves(&mut self, leaves: Leaves) -> Result<(), Interrupted> {
         let (node, part) = (self.node, (leaves.bucket, leaves.partition));
-        let empty = node.disk.with_trees(|trees| {
+        let empty = node.storage.with_trees(|trees| {
             leaves.leaves.iter().filter(|leaf| trees.sum(Part::leaf(part.0, part.1, **leaf), &[]) == Some(0)).count()
         });
         let mut request = KeysRequest { with_versions: 2 * empty > leaves.leaves.len(), leaves, after: None };
@@ -230,7 +230,7 @@ impl<E: Env> Puller<'_, E> {
     /// Pulls the versions of the keys that are undecided here.
     async fn pull_chosen(&mut self, part: StoredPart) -> Result<(), Interrupted> {
         let node = self.node;
-        if node.disk.with_trees(|trees| trees.counts(part.0, part.1).undecided) == 0 {
+        if node.storage.with_trees(|trees| trees.counts(part.0, part.1).undecided) == 0 {
             return Ok(());
         }
         // A walk shows only what is durable.
@@ -367,14 +367,14 @@ impl<E: Env> Puller<'_, E> {
 }
 
 fn latest(node: &Node<impl Env>, key: &StorageKey) -> Result<KeyRecord, Refusal> {
-    node.disk.with_record(key, |records, store| records.latest(store, key))
+    node.with_record(key, |records, store| records.latest(store, key))
 }
 
 /// The Merkle hashes that a peer asks for.
 pub(crate) fn sums(node: &Node<impl Env>, peer: NodeId, parts: &[Part]) -> Result<Vec<Option<u64>>, Refusal> {
     node.serves()?;
     let scope = Scope::new(node.layout(), peer, node.me());
-    Ok(parts.iter().map(|part| node.disk.with_trees(|trees| scope.sum(*part, trees))).collect())
+    Ok(parts.iter().map(|part| node.storage.with_trees(|trees| scope.sum(*part, trees))).collect())
 }
 
 /// The keys that a peer asks for.

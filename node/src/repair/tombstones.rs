@@ -19,6 +19,7 @@ use super::sync::ask_sums;
 use crate::coordinator::request::Request;
 use crate::env::{Disk, Event, PageLimit, Walk};
 use crate::message::{PurgedKeys, RETIRED_MAX, TaskRequest, TaskResponse};
+use crate::replica::storage::Storage;
 use crate::replica::sum;
 use crate::replica::undecided::FINISH_MICROS;
 use crate::task::{AT_ONCE_MAX, Interrupted, Throttle, WRONG_ANSWER, ask, rest};
@@ -59,7 +60,7 @@ impl Purger {
             self.expired_due = began.after(every.saturating_mul(EXPIRED_SELDOM));
         }
         for (index, part) in node.layout().parts().into_iter().enumerate().skip(first) {
-            let counts = node.disk.with_trees(|trees| trees.counts(part.0, part.1));
+            let counts = node.storage.with_trees(|trees| trees.counts(part.0, part.1));
             let is_worth_it = counts.deleted > 0 || (with_expired && counts.expiring > 0);
             if is_worth_it && node.now() >= until {
                 self.left = Some((index, with_expired));
@@ -73,7 +74,7 @@ impl Purger {
                 }
             }
         }
-        let is_last = || node.disk.with_trees(MerkleTrees::all_deleted) == 0;
+        let is_last = || node.storage.with_trees(MerkleTrees::all_deleted) == 0;
         if self.removed >= RECLAIM_AFTER || (self.removed >= RECLAIM_LAST && is_last()) {
             self.removed = 0;
             node.disk.reclaim_space().await;
@@ -102,7 +103,7 @@ impl Purger {
                 if purgeable(node, part).as_ref() != Some(&placed) {
                     return Ok(());
                 }
-                remove(&node.disk, &keys, now_ms, options, |key, purge, is_gone| {
+                remove((&node.storage, &node.disk), &keys, now_ms, options, |key, purge, is_gone| {
                     self.removed += u64::from(is_gone);
                     node.env.observe(Event::Purged(key, purge, is_gone));
                 })?;
@@ -203,7 +204,7 @@ async fn seen_by_all(
 /// # Errors
 /// Some may be gone.
 pub fn remove(
-    disk: &impl Disk,
+    (storage, disk): (&Storage, &impl Disk),
     keys: &[(StorageKey, Purge)],
     now_ms: u64,
     options: Options,
@@ -214,16 +215,22 @@ pub fn remove(
     }
     let mut past = Past::default();
     for (key, _) in keys {
-        past = past.and(disk.with_record(key, |records, store| records.past(store, key, options))?);
+        past = past.and(
+            disk.access(|disk| storage.with_record(disk, key, |records, store| records.past(store, key, options)))?,
+        );
     }
     // The summary is written first, so no crash keeps a removal without it.
-    disk.change_purged(|purged| {
+    let note = |purged: &mut Purged| {
         purged.add_past(past);
         purged.add(keys.iter().map(|(_, purge)| purge))
-    })?;
+    };
+    disk.access(|disk| storage.change_purged(disk, note))?;
     for (key, purge) in keys {
         let deleted = (&purge.deleted, now_ms);
-        done(key, purge, disk.with_record(key, |records, store| records.purge(store, key, deleted, options))?);
+        let is_gone = disk.access(|disk| {
+            storage.with_record(disk, key, |records, store| records.purge(store, key, deleted, options))
+        })?;
+        done(key, purge, is_gone);
     }
     Ok(())
 }
@@ -244,9 +251,8 @@ pub(crate) async fn retire(
         let _layout_stays = node.placement.map();
         let key = node.locate(bucket, key);
         let is_known = node.identity.is_accepted_by(&purgeable(node, key.part()).ok_or(Refusal::Stranger)?.homes);
-        let (retired, after) = node
-            .disk
-            .with_record(&key, |records, store| records.retire(store, &key, (deleted, now_ms), is_known, options))?;
+        let (retired, after) =
+            node.with_record(&key, |records, store| records.retire(store, &key, (deleted, now_ms), is_known, options))?;
         answers.push(retired);
         last = last.max(after);
     }
@@ -259,10 +265,9 @@ pub(crate) async fn retire(
 /// This node's purge summary, for a peer.
 pub(crate) fn remembered(node: &Node<impl Env>) -> Result<PurgedKeys, Refusal> {
     node.serves()?;
-    Ok(node.disk.with_purged(|purged| {
-        let parts = purged.parts().map(|part| (part.node, part.boot, part.number, purged.part(part).into()));
-        PurgedKeys { past: purged.past(), parts: parts.collect() }
-    }))
+    let purged = node.storage.purged();
+    let parts = purged.parts().map(|part| (part.node, part.boot, part.number, purged.part(part).into()));
+    Ok(PurgedKeys { past: purged.past(), parts: parts.collect() })
 }
 
 /// Pulls a peer's purge summary. This precedes its records, so that values deleted there do not come back here.
@@ -275,15 +280,16 @@ pub(crate) async fn pull_purged(node: &Node<impl Env>, peer: NodeId) -> Result<(
     if !parts.iter().all(|&(node, boot, number, ref runs)| theirs.load(PartId { node, boot, number }, runs)) {
         return Err(WRONG_ANSWER);
     }
-    Ok(node.disk.change_purged(|purged| {
+    let merge = |purged: &mut Purged| {
         purged.merge(&theirs);
         theirs.parts().collect()
-    })?)
+    };
+    Ok(node.disk.access(|disk| node.storage.change_purged(disk, merge))?)
 }
 
 /// Drops the purged versions that a new replica received before it had the purge summary.
 pub(crate) async fn clean(node: &Node<impl Env>, parts: Vec<StoredPart>) -> Result<(), Refusal> {
-    let (purged, options) = (Arc::new(node.disk.with_purged(Purged::clone)), node.options());
+    let (purged, options) = (Arc::new(node.storage.purged().clone()), node.options());
     if purged.parts().next().is_none() {
         return Ok(());
     }
@@ -298,7 +304,7 @@ pub(crate) async fn clean(node: &Node<impl Env>, parts: Vec<StoredPart>) -> Resu
             };
             let mut page = crate::task::walk(node, from.clone(), pick).await?;
             for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
-                node.disk.with_record(&key, |records, store| records.drop_purged(store, &key, options))?;
+                node.with_record(&key, |records, store| records.drop_purged(store, &key, options))?;
             }
             walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });
         }

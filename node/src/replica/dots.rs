@@ -10,8 +10,8 @@ use quorate_protocol::{Context, Defect, KeyEpoch, KeyRecord, Level, Options, Tic
 use quorate_ring::NodeId;
 
 use super::acknowledgement::stored_waits;
-use crate::env::{Disk, Event, RecordStore};
-use crate::replica::records::{Keeping, Records};
+use crate::env::Event;
+use crate::replica::records::{Keeping, RecordStore, Records};
 use crate::replica::write_queue::WriteSeq;
 use crate::{Env, Node};
 
@@ -148,7 +148,7 @@ pub(crate) fn assign(
     let is_late = || begin_by.is_some_and(|begin_by| begin_by < node.now());
     node.env.observe(Event::Minting(key, role));
     let minted =
-        node.disk.with_record(key, |records, store| Ok(records.mint(store, key, minter, write, is_late, &mut notes)));
+        node.with_record(key, |records, store| Ok(records.mint(store, key, minter, write, is_late, &mut notes)));
     node.observe_marks(notes.take());
     minted.map_err(MintRefusal::Store)?.inspect(|(minted, _)| node.env.observe(Event::Minted(key, write, minted)))
 }

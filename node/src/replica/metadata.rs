@@ -191,7 +191,7 @@ impl Metadata {
 
     fn is_running_low(&self) -> bool {
         self.record.epochs_reserved == self.durable_epochs
-            && self.next_epoch.0 + self.blocks.epochs / 2 > self.durable_epochs.0
+            && self.next_epoch.0.saturating_add(self.blocks.epochs / 2) > self.durable_epochs.0
     }
 
     /// Raises the ceiling if `promised` is near it. Returns the durable ceiling, up to which promises need no write.
@@ -232,11 +232,13 @@ impl Metadata {
         self.promises.reserved(reserved.promises);
     }
 
-    /// The record of a clean stop. `all_written` says that no key has volatile state left.
+    /// Gives out no more key epochs, and returns the record of a clean stop.
+    /// `all_written` says that no key has volatile state left.
     #[must_use]
-    pub fn stopped(&self, all_written: bool) -> NodeRecord {
+    pub fn stop(&mut self, all_written: bool) -> NodeRecord {
         let promise_ceiling = if all_written { self.promise_floor } else { self.record.promise_ceiling };
-        NodeRecord { clean_shutdown: true, epochs_reserved: self.next_epoch, promise_ceiling, ..self.record.clone() }
+        let epochs_reserved = std::mem::replace(&mut self.next_epoch, KeyEpoch(u64::MAX));
+        NodeRecord { clean_shutdown: true, epochs_reserved, promise_ceiling, ..self.record.clone() }
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod fallback;
 pub mod metadata;
 pub mod records;
 pub mod reserve;
+pub mod storage;
 pub mod undecided;
 pub mod watchers;
 pub mod write_queue;
@@ -24,8 +25,8 @@ use quorate_protocol::replica::{Refusal, ReplicaReply, ReplicaRequest, apply};
 use quorate_protocol::{Actor, Defect, KeyRecord, Options, Siblings};
 
 use self::acknowledgement::waits;
-use crate::env::{Disk, Event, RecordStore};
-use crate::replica::records::{Keeping, Records};
+use crate::env::Event;
+use crate::replica::records::{Keeping, RecordStore, Records};
 use crate::replica::undecided::Left;
 use crate::replica::write_queue::WriteSeq;
 use crate::{Env, Node};
@@ -46,8 +47,7 @@ pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, 
     let terms = Terms { partition, syncs_weak: bucket.fsync_before_ack, is_hint, options: node.options() };
     let mut notes = Notes::default();
     node.env.observe(Event::Serving(key, request));
-    let served =
-        node.disk.with_record(key, |records, store| Ok(records.serve(store, key, request, &terms, &mut notes)));
+    let served = node.with_record(key, |records, store| Ok(records.serve(store, key, request, &terms, &mut notes)));
     let served = served.unwrap_or_else(Served::refused);
     node.observe_marks(notes.take());
     node.env.observe(Event::Served(key, request, &terms, &served.reply));
@@ -62,7 +62,7 @@ pub fn serve(node: &Node<impl Env>, key: &StorageKey, request: &ReplicaRequest, 
 
 /// The Merkle hash of a part. None if its tree is not built.
 pub fn sum(node: &Node<impl Env>, (bucket, partition): StoredPart) -> Option<u64> {
-    node.disk.with_trees(|trees| trees.sum(Part::whole(bucket, partition), &[]))
+    node.storage.with_trees(|trees| trees.sum(Part::whole(bucket, partition), &[]))
 }
 
 /// Under which conditions a replica serves a request.

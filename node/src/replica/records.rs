@@ -19,18 +19,19 @@
 
 mod slots;
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use quorate_anti_entropy::Difference;
-use quorate_anti_entropy::tombstones::Retired;
+use quorate_anti_entropy::tombstones::{Purged, Retired};
 use quorate_protocol::paxos::volatile::Volatile;
 use quorate_protocol::paxos::{Accepted, Ballot, Past};
+use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StorageKey;
-use quorate_protocol::{BucketId, Context, Defect, KeyRecord, Options};
+use quorate_protocol::{BucketId, Context, Defect, KeyEpoch, KeyRecord, Options};
 use quorate_ring::PartitionId;
 
 use self::slots::{Held, Slots};
-use crate::env::RecordStore;
 use crate::replica::fallback::Fallback;
 use crate::replica::write_queue::WriteSeq;
 
@@ -64,6 +65,37 @@ impl Rest {
         const BUSY_MIN: usize = 4;
         Self { sweeps, sweeps_with_room: if writes >= BUSY_MIN { 12 * sweeps } else { sweeps } }
     }
+}
+
+/// What lies below [`Records`]: the rest of the [`Storage`](super::storage::Storage), or the state of a model.
+#[expect(clippy::missing_errors_doc, reason = "after any error nothing was done")]
+pub trait RecordStore {
+    /// Why nothing was read or written.
+    type Error: Into<Refusal>;
+
+    /// Checks that the disk takes writes.
+    fn admit(&self) -> Result<(), Self::Error>;
+    /// Checks that the disk has space for this change of a record.
+    fn admit_change(&self, _key: &StorageKey, _before: &KeyRecord, _after: &KeyRecord) -> Result<(), Self::Error> {
+        Ok(())
+    }
+    /// Reads a key's record as of the last sync, and its size in bytes. An absent one is the default record.
+    fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), Self::Error>;
+    /// Queues a record for the disk, and returns its size in bytes. The Merkle tree changes by `difference`.
+    fn write(
+        &mut self,
+        key: &StorageKey,
+        record: &KeyRecord,
+        difference: Option<Difference>,
+    ) -> Result<(WriteSeq, usize), Self::Error>;
+    /// Reports a change that readers see without a write, for [`Watchers`](crate::replica::watchers::Watchers).
+    fn shows(&mut self, key: &StorageKey);
+    /// Reads the summary of purged tombstones.
+    fn purged(&self) -> impl Deref<Target = Purged>;
+    /// Reserves ballots above `promised` on the disk. Returns the durable ceiling: promises below it need no write.
+    fn promise_ceiling(&mut self, promised: Ballot) -> Ballot;
+    /// Draws a key epoch that this node has never used, from those reserved on the disk.
+    fn key_epoch(&mut self) -> Result<KeyEpoch, Self::Error>;
 }
 
 /// The records of some keys.

@@ -28,9 +28,9 @@ pub async fn watch(node: &Node<impl Env>, request: NewsRequest) -> Result<News<B
     admit(node)?;
     bucket(node, followed.bucket)?;
     let (listener, news) = oneshot::channel();
-    let asked = lock(&node.watchers.0).ask(followed.clone(), since, listener);
+    let asked = lock(&node.storage.watchers.0).ask(followed.clone(), since, listener);
     let waiting = match asked {
-        Ok(id) => Waiting { watchers: &node.watchers, followed, id },
+        Ok(id) => Waiting { watchers: &node.storage.watchers, followed, id },
         Err(news) => return Ok(news),
     };
     let until = node.now().after(micros_left.min(WAIT_MICROS_MAX) * 9 / 10);

@@ -6,8 +6,7 @@ use std::ops::Deref;
 
 use quorate_anti_entropy::Difference;
 use quorate_anti_entropy::tombstones::{Purge, Purged};
-use quorate_node::env::RecordStore;
-use quorate_node::replica::records::Records;
+use quorate_node::replica::records::{RecordStore, Records};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_protocol::paxos::{Ballot, Past};
 use quorate_protocol::replica::Refusal;

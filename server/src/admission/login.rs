@@ -95,7 +95,7 @@ impl Server {
         let mut guard = None;
         let guess = loop {
             let (layout, now) = (self.node.layout(), self.node.moment());
-            let checked = self.logins.lock().check(&layout, (shown, login), slot.network(), now)?;
+            let checked = self.node.logins().check(&layout, (shown, login), slot.network(), now)?;
             match checked {
                 Checked::Is(principal) => return Ok(principal),
                 Checked::Unverified(guess) if guard.is_some() => break guess,
@@ -109,7 +109,7 @@ impl Server {
         // This runs even if the caller leaves: the guess counts, and the lock is held until the hash is done.
         let verified = tokio::task::spawn_blocking(move || {
             let (is_right, _guard) = (matches(&guess.hash, &secret), guard);
-            server.logins.lock().verified(&server.node.layout(), guess, is_right, server.node.now())
+            server.node.logins().verified(&server.node.layout(), guess, is_right, server.node.now())
         });
         verified.await.unwrap_or(Err(Denied::Wrong))
     }

@@ -53,7 +53,7 @@ pub(crate) async fn accept(
 /// that run on copies of one data directory.
 pub(crate) async fn replaced(server: &Server, peer: NodeId, incarnation: IncarnationId) {
     let Some(mut met) = server.links.peer(peer).map(|link| link.meetings()) else { return };
-    while server.store.peer_incarnation(peer).is_none_or(|accepted| accepted == incarnation) {
+    while server.node.storage.peers.incarnation(peer).is_none_or(|accepted| accepted == incarnation) {
         if met.changed().await.is_err() {
             return;
         }

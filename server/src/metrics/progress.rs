@@ -133,7 +133,7 @@ pub(crate) fn partitions(server: &Server) -> Vec<PartitionStatus> {
         let (mut counts, mut synced, mut waits_for) = (KeyCounts::default(), Vec::new(), BTreeSet::<NodeId>::new());
         for (bucket, group) in groups.filter(|(_, group)| layout.of(*group).homes.contains(server.node.me())) {
             let Placed { homes, next, leaving, refilling, .. } = layout.of(group);
-            counts = counts.and(server.store.with_trees(|trees| trees.counts(bucket, partition)));
+            counts = counts.and(server.node.storage.with_trees(|trees| trees.counts(bucket, partition)));
             let new = next.iter().flatten().filter(|replica| !homes.old().contains(*replica));
             waits_for.extend(server.node.down(homes.iter()).into_iter().chain(new));
             waits_for.extend(leaving.iter().chain(refilling));

@@ -163,7 +163,7 @@ async fn greet(
     };
     if let Some(from) = from {
         if hello.class == Class::Discovery {
-            let has_met = server.store.peer_incarnation(from).is_some();
+            let has_met = server.node.storage.peers.incarnation(from).is_some();
             let presence = Presence::of(&server.node.layout(), identity::has_served(server), has_met);
             return answer(stream, version, &HelloReply::Presence(presence)).await.map(|()| None);
         }
@@ -252,7 +252,7 @@ async fn greet_node(
     permit: &mut Permit,
 ) -> Result<IncarnationId, HelloError> {
     let speaker = handshake::speaker(server, version);
-    let asked = server.store.peer_incarnation(from);
+    let asked = server.node.storage.peers.incarnation(from);
     let response = challenge_node(stream, hello, &speaker, asked).await?;
     let accepted = match welcome(server, hello, from).and_then(|()| take_permit(server, CallerKind::Node(from), permit))
     {

@@ -262,7 +262,7 @@ fn status(server: &Server) -> Status {
         faults_enabled: server.faults_enabled,
         partitions: replica_count(&server.node.layout(), server.node.me()),
         records: records.map_or(0, |(_, count)| count),
-        records_deleted: server.store.with_trees(MerkleTrees::all_deleted),
+        records_deleted: server.node.storage.with_trees(MerkleTrees::all_deleted),
         disk_bytes: server.store.disk_bytes().unwrap_or(0),
         requests_in_flight: server.node.in_flight.count() as u64,
         peers: progress::peers(server),

@@ -49,7 +49,7 @@ impl PeerService {
 
     /// Applies the peer's header. Fails if this node cannot apply the layout in it.
     async fn hear(&self, header: &Header) -> Result<(), Refusal> {
-        self.server.store.note_peer_position(self.from, self.incarnation, header.position);
+        self.server.node.storage.peers.note_position(self.from, self.incarnation, header.position);
         layout::hear(&self.server, self.from, header).await
     }
 }

@@ -299,15 +299,12 @@ fn note_waits(durations: &Histogram, batch: &Batch) {
 
 fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
     match &write.change {
-        Change::Record { key, .. } => {
-            if shared.stripes.synced(key, seq, shared.rules) {
-                shared.notify_watchers(key);
-            }
-        }
+        Change::Record { key, .. } => shared.storage.synced(key, seq),
         Change::HintGone { target, seq } => shared.reserve.note_garbage(shared.hints.forget(*target, *seq)),
-        Change::Node { reserved, .. } => shared.node.reserved(*reserved),
+        Change::Node { reserved, .. } => shared.storage.reserved(*reserved),
         Change::Wipe { parts, since } => {
-            shared.after_wipe(parts, since);
+            shared.database.damages.not_needed_for(parts, since);
+            shared.storage.wiped(seq);
             shared.reserve.note_garbage(1);
         }
         Change::FilesGone { last_hint: Some(last), .. } => {

@@ -1,29 +1,25 @@
 //! The node's [`Disk`] on RocksDB. Calls that can take long run on threads that may block.
 
-use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_anti_entropy::tombstones::{PartId, Purged};
-use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, MerkleTrees};
-use quorate_node::env::{Disk, Page, RecordStore, Walk};
+use quorate_anti_entropy::{Found, Hint, HintLoad, MerkleTrees};
+use quorate_node::env::{Disk, Page, Tables, Walk, Write};
 use quorate_node::message::RangeRequest;
-use quorate_node::replica::records::Records;
-use quorate_node::replica::watchers::Watchers;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::HeldPage;
 use quorate_protocol::membership::layout::Layout;
-use quorate_protocol::paxos::Ballot;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
-use quorate_protocol::{KeyEpoch, KeyRecord, ProtocolVersion};
-use quorate_ring::{NodeId, RingEpoch};
+use quorate_protocol::{KeyRecord, ProtocolVersion};
+use quorate_ring::NodeId;
 use serde::Serialize;
 
 use super::commit::queue::Change;
 use super::records::encoding;
 use super::{Durability, Shared, Store, StoreError};
+use crate::store::membership::metadata::NodeRecord;
 
 /// Ranges of keys that are read at a time. Further ones wait.
 pub(super) const RANGE_READS_MAX: usize = 16;
@@ -41,14 +37,9 @@ impl Deref for SharedStore {
 }
 
 impl Store {
-    /// Reports changed keys to `watchers` from now on.
-    pub(crate) fn report_changes_to(&self, watchers: Arc<Watchers>) {
-        self.shared.watchers.set(watchers).expect("a store has one node");
-    }
-
     /// Reads the Merkle trees. Writes wait meanwhile.
     pub(crate) fn with_trees<T>(&self, read: impl FnOnce(&MerkleTrees) -> T) -> T {
-        read(&self.shared.trees.lock())
+        self.shared.storage.with_trees(read)
     }
 
     /// Works on the store on a thread that may block.
@@ -61,50 +52,16 @@ impl Store {
     }
 }
 
-impl Shared {
-    /// Reports that readers may find a key changed.
-    pub(super) fn notify_watchers(&self, key: &StorageKey) {
-        self.watchers.get().inspect(|watchers| watchers.changed(key));
-    }
-}
-
 impl Disk for SharedStore {
     type Error = StoreError;
-    type Store<'a> = &'a Shared;
+    type Tables<'a> = &'a Shared;
 
-    fn with_record<T>(
-        &self,
-        key: &StorageKey,
-        work: impl FnOnce(&mut Records, &mut &Shared) -> Result<T, StoreError>,
-    ) -> Result<T, Refusal> {
-        Ok(self.queued(self.with(key, work))?)
-    }
-
-    fn with_trees<T>(&self, read: impl FnOnce(&MerkleTrees) -> T) -> T {
-        Store::with_trees(self, read)
-    }
-
-    fn with_purged<T>(&self, read: impl FnOnce(&Purged) -> T) -> T {
-        read(&self.shared.purged.read())
-    }
-
-    fn change_purged(&self, change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>) -> Result<(), Refusal> {
-        let write =
-            |part, value| self.shared.queue.push(Change::Purged { part, value }, Durability::Buffered).map(drop);
-        let mut purged = self.shared.purged.write();
-        change(&mut purged).into_iter().try_for_each(|part| write(Some(part), purged.part(part).into()))?;
-        let written = write(None, encode(&purged.past()));
-        drop(purged);
-        Ok(self.queued(written)?)
+    fn access<T>(&self, work: impl FnOnce(&mut &Shared) -> Result<T, StoreError>) -> Result<T, Refusal> {
+        Ok(self.queued(work(&mut &*self.shared))?)
     }
 
     fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal> {
         Ok(self.keep_layout(layout).map(drop)?)
-    }
-
-    fn expect_promises(&self, epoch: RingEpoch) {
-        self.shared.node.expect_promises(epoch, &self.shared.queue);
-        self.queued(());
     }
 
     async fn walk<T: Send + 'static>(
@@ -133,10 +90,6 @@ impl Disk for SharedStore {
             tracing::warn!(%partition, %error, "records could not be counted: until they are, the node does not \
                 notice what it lacks of them");
         }
-    }
-
-    async fn drop_parts(&self, parts: &[StoredPart]) -> Result<(), Refusal> {
-        Ok(self.wipe(parts)?.await?)
     }
 
     async fn reclaim_space(&self) {
@@ -227,7 +180,7 @@ impl Disk for SharedStore {
     }
 }
 
-impl RecordStore for &Shared {
+impl Tables for &Shared {
     type Error = StoreError;
 
     fn admit(&self) -> Result<(), StoreError> {
@@ -238,49 +191,47 @@ impl RecordStore for &Shared {
         self.reserve.admit(key, before, after)
     }
 
-    fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), StoreError> {
+    fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, StoreError> {
         let database = self.database.open_part((key.bucket(), key.partition()))?;
         // A Merkle tree build may add the key and finish between the first two checks. So there is a third.
         let is_unknown = || !self.written.may_have(key.as_bytes());
-        if is_unknown() && self.trees.lock().counted_keys(key.bucket(), key.partition()).is_some() && is_unknown() {
-            return Ok((self.absent.clone(), 0));
+        if is_unknown()
+            && self.storage.with_trees(|trees| trees.counted_keys(key.bucket(), key.partition())).is_some()
+            && is_unknown()
+        {
+            return Ok(None);
         }
         let stored = database.record(key.as_bytes()).map_err(|error| self.database.failed(&database, error))?;
-        let record =
-            stored.as_deref().map(|bytes| self.database.decode(key.as_bytes(), bytes)).transpose()?.unwrap_or_default();
-        Ok((record, stored.map_or(0, |bytes| bytes.len())))
+        stored.map(|bytes| Ok((self.database.decode(key.as_bytes(), &bytes)?, bytes.len()))).transpose()
     }
 
-    fn write(
-        &mut self,
-        key: &StorageKey,
-        record: &KeyRecord,
-        difference: Option<Difference>,
-    ) -> Result<(WriteSeq, usize), StoreError> {
+    fn write_record(&mut self, key: &StorageKey, record: &KeyRecord) -> Result<(WriteSeq, usize), StoreError> {
         let value = (!record.is_empty()).then(|| encoding::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
         self.written.add(key.as_bytes());
         let (seq, _commit) = self.queue.push(Change::Record { key: key.clone(), value }, Durability::Buffered)?;
-        if let Some(difference) = difference {
-            self.trees.lock().change((key.bucket(), key.partition()), difference);
-        }
         Ok((seq, bytes))
     }
 
-    fn shows(&mut self, key: &StorageKey) {
-        self.notify_watchers(key);
-    }
-
-    fn purged(&self) -> impl Deref<Target = Purged> {
-        self.purged.read()
-    }
-
-    fn promise_ceiling(&mut self, promised: Ballot) -> Ballot {
-        self.node.promise_ceiling(promised, &self.queue)
-    }
-
-    fn key_epoch(&mut self) -> Result<KeyEpoch, StoreError> {
-        self.node.next_epoch(&self.queue)
+    fn write(&mut self, write: Write<'_>) -> Result<WriteSeq, StoreError> {
+        let durability = if matches!(write, Write::Peer(..)) { Durability::Synced } else { Durability::Buffered };
+        let push = |change| self.queue.push(change, durability).map(|(seq, _commit)| seq);
+        push(match write {
+            Write::Node(own) => {
+                let value = NodeRecord { nonce: self.nonce, own: own.clone() }.encode();
+                Change::Node { value, reserved: own.reserved() }
+            }
+            Write::Peer(node, sighting) | Write::Position(node, sighting) => {
+                Change::Peer { node, value: encode(&sighting) }
+            }
+            Write::Purged(purged, parts) => {
+                for part in parts {
+                    push(Change::Purged { part: Some(*part), value: purged.part(*part).into() })?;
+                }
+                Change::Purged { part: None, value: encode(&purged.past()) }
+            }
+            Write::Wipe(parts) => Change::Wipe { parts: parts.to_vec(), since: self.database.damages.names() },
+        })
     }
 }
 

@@ -31,6 +31,9 @@ pub enum StoreError {
     /// The store is being closed. Nothing was changed.
     #[error("the store is closed")]
     Closed,
+    /// The node has refused for a reason of its own. Nothing was changed.
+    #[error("this node {0}")]
+    Refused(Refusal),
     /// The bytes stored for a key are no record. Nothing was changed.
     #[error("a stored record cannot be read")]
     DamagedRecord {
@@ -68,6 +71,7 @@ impl StoreError {
     pub fn refusal(&self) -> Refusal {
         match self {
             Self::Overloaded { .. } | Self::Reopening => Refusal::Overloaded,
+            Self::Refused(refusal) => refusal.clone(),
             Self::DiskFull => Refusal::DiskFull,
             Self::DamagedRecord { .. } | Self::DamagedTable { .. } | Self::LostTable { .. } => Refusal::Damaged,
             Self::Closed | Self::Unchecked | Self::Engine { .. } => Refusal::StoreFailed,
@@ -82,6 +86,12 @@ impl From<StoreError> for Refusal {
             tracing::error!(%error, "store failed");
         }
         error.refusal()
+    }
+}
+
+impl From<Refusal> for StoreError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
     }
 }
 

@@ -33,8 +33,6 @@
 //! - For every key with a write on its way, the overlay holds the last one; for every other key, RocksDB is the latest.
 //!   To either, what memory alone holds of the key is applied.
 //! - An absent record and the default record are the same thing, and stored as the former.
-//! - Locks are taken in this order: a stripe, or all in their order; the node record, peers, hints, trees, purged keys
-//!   or watchers; the queue.
 //!
 //! **Deliberately missing.** Snapshots across keys, transactions, expiry: one key's record is the unit of everything.
 
@@ -55,8 +53,8 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -73,17 +71,16 @@ pub use format1::ConversionError;
 pub(crate) use format1::convert;
 pub use membership::peers::PeerError;
 pub use options::StoreOptions;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;
-use quorate_anti_entropy::tombstones::Purged;
-use quorate_anti_entropy::{HintLoad, MerkleTrees};
+use quorate_anti_entropy::HintLoad;
 pub use quorate_node::env::{Page, PageLimit, Walk};
 use quorate_node::replica::records::{Keeping, Records, Rest};
-use quorate_node::replica::watchers::Watchers;
+use quorate_node::replica::storage::{Access, Loaded, Storage};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::HeldPage;
 use quorate_protocol::membership::identity::Directory;
-use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Incarnations, Position, Sighting};
+use quorate_protocol::membership::incarnation::{Asked, Incarnations, Position, Sighting};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::key::StorageKey;
 pub use quorate_protocol::replica::key::StoredPart;
@@ -97,14 +94,16 @@ use self::commit::{queue, reserve, upkeep};
 use self::directory::{identity, witness};
 use self::engine::{database, memory};
 use self::membership::{incarnations, metadata, peers};
-use self::records::{bloom, range, scan, stripes};
+use self::records::{bloom, range, scan};
 use self::repair::{hints, tombstones};
 use crate::metrics::times;
 use crate::wire::RangeRequest;
 
 /// What a store found and did when it was opened.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Opened {
+    /// The replica's state, for the node.
+    pub storage: Arc<Storage>,
     /// The boot id of this process: durable, and one higher than the last.
     pub boot: BootId,
     /// The directory's random name.
@@ -164,18 +163,11 @@ pub(crate) struct Shared {
     reserve: reserve::Reserve,
     /// A disk in memory has none.
     witness: Mutex<Option<witness::Witness>>,
-    stripes: stripes::Stripes,
-    node: metadata::NodeMetadata,
-    peers: peers::Peers,
+    /// The node's state, to which commits are reported.
+    storage: Arc<Storage>,
+    nonce: Nonce,
     hints: hints::Hints,
-    trees: Mutex<MerkleTrees>,
     written: bloom::Written,
-    /// The record of a key that has none. A clone of it needs no allocation.
-    absent: KeyRecord,
-    /// Notified of each key that readers may find changed.
-    watchers: OnceLock<Arc<Watchers>>,
-    /// What remains of purged tombstones.
-    purged: RwLock<Purged>,
     rules: Options,
     tally: commit::Tally,
     /// This start.
@@ -268,7 +260,7 @@ impl Store {
     ) -> Result<(Self, Opened), OpenError> {
         let damaged = |error| directory::engine_failed(directory, error);
         let unreadable = |entry| OpenError::EntryDamaged { directory: directory.to_owned(), entry };
-        let peers = peers::Peers::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of peers"))?;
+        let peers = peers::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of peers"))?;
         let (engine, hints) = hints::load_readable(engine, path.as_deref(), options)
             .map_err(|error| directory::not_opened(directory, error))?;
         let hints = hints.ok_or_else(|| unreadable("list of hints"))?;
@@ -276,8 +268,12 @@ impl Store {
         let layout = engine.layout().map_err(damaged)?.map(|bytes| postcard::from_bytes(&bytes));
         let layout = layout.transpose().map_err(|_damaged| unreadable("layout"))?;
         let mut runs = incarnations::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of starts"))?;
-        let (node, record) = metadata::NodeMetadata::start(last, &mut runs, &engine).map_err(damaged)?;
+        let metadata = metadata::start(last, &mut runs, &engine).map_err(damaged)?;
+        let record = metadata.record().clone();
+        let loaded = Loaded { metadata, incarnation: runs.current(), peers, purged };
+        let storage = Arc::new(Storage::new(loaded, Self::STRIPES, rand::random(), options.rules));
         let opened = Opened {
+            storage: Arc::clone(&storage),
             boot: record.boot,
             nonce: last.nonce,
             clean: last.own.clean_shutdown,
@@ -297,15 +293,10 @@ impl Store {
             database: database::Database::new(engine, path, options)
                 .map_err(|error| directory::not_opened(directory, error))?,
             queue: queue::Queue::new(options),
-            stripes: stripes::Stripes::new(),
-            node,
-            peers,
+            storage,
+            nonce: last.nonce,
             hints,
-            trees: Mutex::default(),
             written: bloom::Written::new(),
-            absent: KeyRecord::default(),
-            watchers: OnceLock::new(),
-            purged,
             rules: options.rules,
             tally: commit::Tally::default(),
             boot: record.boot,
@@ -326,8 +317,8 @@ impl Store {
         Ok((store, opened))
     }
 
-    /// Number of stripes that keys are spread over.
-    pub const STRIPES: usize = stripes::Stripes::COUNT;
+    /// Locks over which keys are spread. Two of a few hundred concurrent writers seldom share one.
+    pub const STRIPES: usize = 256;
 
     /// Starts the committing thread, and the upkeep.
     fn begin(&self) -> io::Result<()> {
@@ -347,8 +338,8 @@ impl Store {
     }
 
     /// Works on a key under its lock.
-    fn with<T>(&self, key: &StorageKey, work: impl FnOnce(&mut Records, &mut &Shared) -> T) -> T {
-        work(&mut self.shared.stripes.lock(key), &mut &*self.shared)
+    fn with<T>(&self, key: &StorageKey, work: impl FnOnce(&mut Records, &mut Access<'_, &Shared>) -> T) -> T {
+        self.shared.storage.with_record(&mut &*self.shared, key, work)
     }
 
     /// When what was written up to `seq` is durable.
@@ -379,7 +370,7 @@ impl Store {
         durability: Durability,
         transition: impl FnOnce(&mut KeyRecord) -> T,
     ) -> Result<(T, Commit), StoreError> {
-        let change = |records: &mut Records, host: &mut &Shared| {
+        let change = |records: &mut Records, host: &mut Access<'_, &Shared>| {
             records.change(host, key, Keeping::OnDisk, self.shared.rules, |record, _| transition(record))
         };
         let (result, after) = self.with(key, change)?;
@@ -394,8 +385,7 @@ impl Store {
     /// # Errors
     /// As for [`Store::update`]; memory goes on to hold the rest.
     pub fn write_back(&self, stripe: usize, rest: Rest, count_max: usize) -> Result<(), StoreError> {
-        let held = self.shared.stripes.sweep(stripe, rest, count_max);
-        held.iter().try_for_each(|key| self.update(key, Durability::Buffered, |_| ()).map(|((), _commit)| ()))
+        self.queued(self.shared.storage.write_back(&mut &*self.shared, stripe, rest, count_max))
     }
 
     /// Stores a newer layout. The caller must wait for the commit before it acts on the layout.
@@ -413,7 +403,8 @@ impl Store {
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: it is not noted.
     pub fn mark_accepted(&self) -> Result<Commit, StoreError> {
-        self.queued(self.shared.node.mark_accepted(&self.shared.queue))
+        self.queued(self.shared.storage.mark_accepted(&mut &*self.shared))?;
+        Ok(self.after(self.shared.queue.last()))
     }
 
     /// Records the new location of a moved directory. Takes as long as two syncs.
@@ -450,13 +441,7 @@ impl Store {
         metadata::position(self.shared.boot, Position(self.shared.position.load(Ordering::Acquire)))
     }
 
-    /// The last accepted incarnation of a peer.
-    #[must_use]
-    pub fn peer_incarnation(&self, node: NodeId) -> Option<IncarnationId> {
-        self.shared.peers.run(node)
-    }
-
-    /// Accepts an incarnation of a peer that was asked about the last one ([`Store::peer_incarnation`]). The node may
+    /// Accepts an incarnation of a peer that was asked about the last one. The node may
     /// trust it once the commit has resolved.
     ///
     /// # Errors
@@ -469,12 +454,8 @@ impl Store {
         asked: Asked,
         options: Options,
     ) -> Result<Commit, PeerError> {
-        self.queued(self.shared.peers.meet(node, now, asked, options, &self.shared.queue))
-    }
-
-    /// Notes the position that a peer reports. The next [`Store::write_peers`] stores it.
-    pub fn note_peer_position(&self, node: NodeId, incarnation: IncarnationId, position: Position) {
-        self.shared.peers.told(node, incarnation, position);
+        let met = self.queued(self.shared.storage.peers.meet(&mut &*self.shared, (node, now), asked, options))?;
+        Ok(self.after(met.map_err(PeerError::Unwelcome)?))
     }
 
     /// Queues the positions that peers have reported, for the next sync.
@@ -482,7 +463,7 @@ impl Store {
     /// # Errors
     /// `Overloaded`, `DiskFull`, `Closed`: they stay in memory.
     pub fn write_peers(&self) -> Result<(), StoreError> {
-        self.queued(self.shared.peers.write_back(&self.shared.queue))
+        self.queued(self.shared.storage.peers.write_back(&mut &*self.shared))
     }
 
     /// Keeps a hint for `target`. How many there may be is the caller's to decide, see [`Store::hint_load`].
@@ -603,7 +584,7 @@ impl Store {
     /// Leaves nothing more to memory, and queues what it holds alone.
     fn write_all_held(&self) -> Result<(), StoreError> {
         let mut last = None;
-        for key in self.shared.stripes.close() {
+        for key in self.shared.storage.close() {
             loop {
                 match self.update(&key, Durability::Synced, |_| ()) {
                     Ok(((), commit)) => break last = Some(commit),
@@ -630,7 +611,7 @@ impl Store {
         let Some(committer) = self.committer.lock().take() else { return Ok(()) };
         let written = self.write_all_held();
         self.shared.queue.close();
-        let mark = self.shared.node.stop(written.is_ok());
+        let mark = metadata::NodeRecord { nonce: self.shared.nonce, own: self.shared.storage.stop(written.is_ok()) };
         committer.finish();
         if !self.shared.queue.is_written() {
             return Err(StoreError::DiskFull);

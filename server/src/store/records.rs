@@ -1,7 +1,6 @@
-//! Records: their [`encoding`], lock [`stripes`], a [`bloom`] filter, and reads in key order ([`scan`], [`range`]).
+//! Records: their [`encoding`], a [`bloom`] filter, and reads in key order ([`scan`], [`range`]).
 
 pub(crate) mod bloom;
 pub(crate) mod encoding;
 pub(crate) mod range;
 pub(crate) mod scan;
-pub(crate) mod stripes;

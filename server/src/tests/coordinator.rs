@@ -89,7 +89,8 @@ async fn node() -> Node<Recorder> {
         layout: founding(&config).expect("enough members").into(),
         last: &opened.last,
         epoch_floor: opened.epoch_floor,
-        incarnation: IncarnationId(1),
+        storage: opened.storage,
+        secret: [0; 32],
         identity: IdentityCheck::new([].into(), Directory::Known, options),
     };
     let settings = Settings { id: NodeId(9), shards: 1, ..settings(&config, options) };

@@ -50,7 +50,7 @@ async fn a_forged_hello_leaves_no_trace_and_the_real_node_is_welcome_after_it() 
         let refused = claim(&n1, caller(N2), standing(5, Since::Same), key).await.expect_err("nothing is proven");
         assert!(matches!(refused, NotWelcome::Refused(HelloRefusal::Unproven) | NotWelcome::Trouble(_)), "{refused}");
     }
-    assert_eq!(n1.server.store.peer_incarnation(N2), None);
+    assert_eq!(n1.server.node.storage.peers.incarnation(N2), None);
     n1.connect();
     n2.connect();
     n1.until_up(N2).await;

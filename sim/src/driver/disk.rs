@@ -1,26 +1,23 @@
 //! The node's [`Disk`] under simulation: a map of records, and a queue of writes that a crash can lose.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::channel::oneshot;
-use quorate_anti_entropy::tombstones::{PartId, Purged};
-use quorate_anti_entropy::{Found, Hint, HintLoad, MerkleTrees};
+use quorate_anti_entropy::{Found, Hint, HintLoad};
 use quorate_node::env::{Disk, Page, Walk};
 use quorate_node::message::RangeRequest;
-use quorate_node::replica::records::{Keeping, Records};
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::{HeldKey, HeldPage};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{KeyRecord, ProtocolVersion};
-use quorate_ring::{NodeId, RingEpoch};
+use quorate_ring::NodeId;
 
 use super::env::SAME_PROCESS;
 use super::executor::Handle;
 use super::host::DiskHost;
-use super::{Action, Env, Node, Waiter};
+use super::{Env, Node, Waiter};
 use crate::disk::{Change, NodeRecord};
 use crate::message::Key;
 
@@ -40,38 +37,14 @@ impl Handle {
 
 impl Disk for Handle {
     type Error = Refusal;
-    type Store<'a> = DiskHost<'a>;
+    type Tables<'a> = DiskHost<'a>;
 
-    fn with_record<T>(
-        &self,
-        _: &StorageKey,
-        work: impl FnOnce(&mut Records, &mut DiskHost<'_>) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
-        self.with(|node, env| node.with_records(env, work))
-    }
-
-    fn with_trees<T>(&self, look: impl FnOnce(&MerkleTrees) -> T) -> T {
-        self.with(|node, _| look(&node.process.trees))
-    }
-
-    fn with_purged<T>(&self, look: impl FnOnce(&Purged) -> T) -> T {
-        self.with(|node, _| look(&node.disk.current().purged))
-    }
-
-    fn change_purged(&self, change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>) -> Result<(), Refusal> {
-        self.write(|node| {
-            let mut purged = Box::new(node.disk.current().purged.clone());
-            change(&mut purged);
-            Change::Purged(purged)
-        })
+    fn access<T>(&self, work: impl FnOnce(&mut DiskHost<'_>) -> Result<T, Refusal>) -> Result<T, Refusal> {
+        self.with(|node, env| node.access(env, |_, disk| work(disk)))
     }
 
     fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal> {
         self.write(|node| Change::Node(NodeRecord { layout: Arc::clone(layout), ..node.disk.current().node.clone() }))
-    }
-
-    fn expect_promises(&self, epoch: RingEpoch) {
-        self.with(|node, env| node.with_records(env, |_, host| host.expect_promises(epoch)));
     }
 
     async fn walk<T: Send + 'static>(
@@ -104,20 +77,12 @@ impl Disk for Handle {
     }
 
     async fn build_tree(&self, part: StoredPart) {
-        self.with(|node, _| node.disk.current().count(Key::in_part(part), &mut node.process.trees));
-    }
-
-    async fn drop_parts(&self, parts: &[StoredPart]) -> Result<(), Refusal> {
-        for key in parts.iter().map(|part| Key::in_part(*part)) {
-            let (stored, options) = (key.stored(), self.options.core);
-            let (held, _) = self.with_record(&stored, |records, host| {
-                records.change(host, &stored, Keeping::OnDisk, options, |record, _| std::mem::take(record))
-            })?;
-            if held != KeyRecord::default() {
-                self.with(|_, env| env.actions.push(Action::Dropped(key)));
-            }
-        }
-        self.sync().await
+        self.with(|node, _| {
+            let (key, storage) = (Key::in_part(part), &node.node().storage);
+            let (mut count, record) = storage.begin_count(part, || node.disk.durable().records.get(&key));
+            record.inspect(|record| count.add(key.stored().key(), record));
+            storage.end_count(count);
+        });
     }
 
     async fn reclaim_space(&self) {}

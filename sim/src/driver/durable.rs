@@ -54,12 +54,10 @@ impl Node {
                     if record.paxos.accepted_at() > record.paxos.decided {
                         env.actions.push(Action::Chain(key, Sight::Voted(record.paxos.accepted_at())));
                     }
-                    let key = key.stored();
-                    if self.process.records.synced(&key, seq, env.options.core) {
-                        self.node().watchers.changed(&key);
-                    }
+                    self.node().storage.synced(&key.stored(), seq);
                 }
-                Change::Node(node) => self.process.ledger.reserved(node.own.reserved()),
+                Change::Wipe(_) => self.node().storage.wiped(seq),
+                Change::Node(node) => self.node().storage.reserved(node.own.reserved()),
                 Change::Hint(target, ..) => self.process.peers[&target].peer.handoff_now.raise(),
                 Change::HintGone(..) | Change::Peer(..) | Change::Purged(_) => {}
             }

@@ -1,7 +1,6 @@
 //! Whom a node hears, and whose data directory it accepts.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use quorate_protocol::machine::Input;
 use quorate_protocol::membership::handshake;
 use quorate_protocol::membership::handshake::Unwelcome;
 use quorate_protocol::membership::identity::IdentityCheck;
-use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Meeting, Sighting, Since};
+use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Sighting, Since};
 use quorate_protocol::replica::Refusal;
 use quorate_ring::NodeId;
 
@@ -40,15 +39,15 @@ impl Node {
     /// Whether the sender comes with all that this node was told it holds. Remembers its run and how much it holds now.
     pub(super) fn accept(&mut self, env: &mut Env<'_>, sender: &Sender, has_position: bool) -> Result<(), Unwelcome> {
         let Sender { identity: Identity { node, run, .. }, runs, position, .. } = sender;
-        let known = self.disk.current().node.known.get(node).copied();
-        let sighting = Sighting { run: *run, position: *position };
-        let since = known.map_or(Since::Same, |known| runs.since(known.run));
-        let meeting = Meeting::with(*run, Asked { run: known.map(|known| known.run), since }, known, env.options.core);
-        let is_new =
-            handshake::meet(meeting, || self.disk.current().node.known.keys().filter(|it| *it != node).count())?;
+        let (known, options) = (self.node().storage.peers.incarnation(*node), env.options.core);
+        let asked = Asked { run: known, since: known.map_or(Since::Same, |known| runs.since(known)) };
+        let (now, is_new) = (Sighting { run: *run, position: *position }, known != Some(*run));
+        let met = self.access(env, |storage, disk| storage.peers.meet(disk, (*node, now), asked, options));
+        met.expect("even a full disk queues it")?;
         if !is_new && has_position {
-            self.disk.told(*node, sighting);
-        } else if is_new && handshake::vouches(&self.remember(env, Change::Peer(*node, sighting)))? {
+            self.node().storage.peers.note_position(*node, *run, *position);
+            self.access(env, |storage, disk| storage.peers.write_back(disk)).expect("a position needs no space");
+        } else if is_new && handshake::vouches(&self.sync_now(env))? {
             self.send(env, Address::Node(*node), Payload::Vouch);
         }
         Ok(())
@@ -62,17 +61,12 @@ impl Node {
         self.send(env, Address::Node(refused.node), Payload::NotYou { yours: refused });
     }
 
-    /// Writes a run of a peer down. On a full disk it waits in the queue.
-    fn remember(&mut self, env: &mut Env<'_>, change: Change) -> Result<(), Refusal> {
-        if self.has_room() {
-            let told = self.disk.write_synced(change);
-            self.after_sync(env, told);
-            return Ok(());
-        }
-        if self.disk.queue().takes(change.subject()) && self.disk.write(change) && self.disk.takes_writes() {
-            self.schedule_sync(env);
-        }
-        Err(Refusal::DiskFull)
+    /// Syncs all writes at once. On a full disk they wait in the queue.
+    fn sync_now(&mut self, env: &mut Env<'_>) -> Result<(), Refusal> {
+        self.has_room().then_some(()).ok_or(Refusal::DiskFull)?;
+        let (told, _) = self.disk.synced(self.disk.queue().last());
+        self.after_sync(env, told);
+        Ok(())
     }
 
     /// A peer says which run of this node it has accepted.
@@ -92,9 +86,8 @@ impl Node {
         let record = &self.disk.current().node;
         let is_settled = record.own.vouched && !record.is_copy;
         if !is_settled && self.refusal().is_none() && self.has_room() {
-            let record = record.clone();
-            let Ok(vouched) = self.process.ledger.vouch(|own| Ok::<_, Infallible>(own.clone()));
-            let record = NodeRecord { own: vouched.unwrap_or(record.own), is_copy: false, ..record };
+            self.access(env, |storage, disk| storage.mark_accepted(disk)).expect("there is space");
+            let record = NodeRecord { is_copy: false, ..self.disk.current().node.clone() };
             let told = self.disk.write_synced(Change::Node(record));
             self.after_sync(env, told);
         }

@@ -11,7 +11,7 @@ use quorate_protocol::{BucketId, KeyRecord};
 use quorate_ring::PartitionId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::env::RecordStore;
+use crate::replica::records::RecordStore;
 use crate::replica::write_queue::WriteSeq;
 
 /// Most decoded records, apart from pending writes. A write that has become durable counts from the next load on.

@@ -120,7 +120,7 @@ pub(crate) async fn dial(server: &Server, to: NodeId, address: &str, class: Clas
     if server.faults.is_cut(to) {
         return Err(PeerTrouble::Unreachable);
     }
-    let remembers = server.store.peer_incarnation(to);
+    let remembers = server.node.storage.peers.incarnation(to);
     let hello = Hello {
         cluster: Some(server.config.cluster.id.to_string()),
         class,
@@ -233,7 +233,7 @@ pub(crate) async fn ask(
         main.bulk.lock().await.take_if(|bulk| Arc::ptr_eq(bulk, &connection));
     }
     let (answer, header) = answered?;
-    server.store.note_peer_position(to, connection.incarnation, header.position);
+    server.node.storage.peers.note_position(to, connection.incarnation, header.position);
     let _answers_count = layout::hear(server, to, &header).await;
     Ok(answer)
 }

@@ -105,7 +105,7 @@ pub(super) async fn run(
             Some(sent) = messages.next() => match sent {
                 Sent::Answered(position) => {
                     heartbeat.heard();
-                    server.store.note_peer_position(link.member.id, connection.incarnation, position);
+                    server.node.storage.peers.note_position(link.member.id, connection.incarnation, position);
                 }
                 Sent::Failed => {}
                 Sent::Broken => return PeerTrouble::Broken,
@@ -143,7 +143,7 @@ pub(super) async fn run(
 /// A peer has answered a heartbeat.
 async fn hear_beat(server: &Arc<Server>, link: &Link, connection: &Connection, pong: &Pong, exchange: &Exchange) {
     link.rtt_micros.store(exchange.round_trip_micros(), Ordering::Relaxed);
-    server.store.note_peer_position(link.member.id, connection.incarnation, pong.header.position);
+    server.node.storage.peers.note_position(link.member.id, connection.incarnation, pong.header.position);
     let _answers_count = layout::hear(server, link.member.id, &pong.header).await;
     connection.clock.lock().hear(Tick(pong.tick), server.node.now());
     let ahead_ms =

@@ -1,23 +1,17 @@
 //! Node metadata on disk: [`quorate_node::replica::metadata`] with the directory's nonce.
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use quorate_node::replica::metadata::{Blocks, Metadata, Reserved};
-use quorate_node::replica::write_queue::WriteSeq;
+use quorate_node::replica::metadata::{Blocks, Metadata};
+use quorate_protocol::BootId;
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::incarnation::{IncarnationId, Incarnations, Position, Run};
 use quorate_protocol::membership::layout::Layout;
-use quorate_protocol::paxos::Ballot;
-use quorate_protocol::{BootId, KeyEpoch};
-use quorate_ring::RingEpoch;
 use rocksdb::WriteBatch;
 use serde::{Deserialize, Serialize};
 
 use super::incarnations;
-use crate::store::commit::queue::{Change, Commit, Durability, Queue};
 use crate::store::directory::identity::Nonce;
 use crate::store::engine::{Engine, LAYOUT_KEY, NODE_KEY};
-use crate::store::error::StoreError;
 
 /// At ten thousand new keys a second, a block of epochs lasts six seconds. At ten thousand ballots a second, one of
 /// promises lasts for minutes.
@@ -60,7 +54,7 @@ impl NodeRecord {
         }
     }
 
-    fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         postcard::to_extend(self, vec![FORMAT]).expect("a node record has no sequences").into()
     }
 
@@ -85,100 +79,32 @@ impl NodeRecord {
     }
 }
 
-/// The running node's metadata. It allocates key epochs and promise ceilings.
-pub(crate) struct NodeMetadata {
-    nonce: Nonce,
-    state: Mutex<State>,
-}
-
-struct State {
-    metadata: Metadata,
-    last_write: WriteSeq,
-    stopped: bool,
-}
-
 /// The position that a node reports to its peers if its database is at `written`. It exceeds all earlier generations.
 pub(crate) fn position(boot: BootId, written: Position) -> Position {
     Position(Generation::of_boot(boot).position_base().0 + written.0)
 }
 
-/// Queues a synced write of the node record.
-fn push(
-    nonce: Nonce,
-    own: &quorate_node::replica::metadata::NodeRecord,
-    last_write: &mut WriteSeq,
-    queue: &Queue,
-) -> Result<Commit, StoreError> {
-    let change = Change::Node { value: NodeRecord { nonce, own: own.clone() }.encode(), reserved: own.reserved() };
-    let (seq, commit) = queue.push(change, Durability::Synced)?;
-    *last_write = seq;
-    Ok(commit)
-}
-
-impl NodeMetadata {
-    /// Begins a new incarnation after `last`, the previous process's record. Adds it to `history`, and syncs both.
-    pub(crate) fn start(
-        last: &NodeRecord,
-        history: &mut Incarnations,
-        engine: &Engine,
-    ) -> Result<(Self, quorate_node::replica::metadata::NodeRecord), rocksdb::Error> {
-        let metadata = Metadata::start(&last.own, BLOCKS);
-        let record = metadata.record().clone();
-        let mut changes = WriteBatch::default();
-        let run = Run { id: IncarnationId(rand::random()), began_at: position(record.boot, engine.position()) };
-        incarnations::begin(history, record.boot, run, engine, &mut changes);
-        changes.put_cf(engine.meta(), NODE_KEY, NodeRecord { nonce: last.nonce, own: record.clone() }.encode());
-        engine.write(changes)?;
-        let state = State { metadata, last_write: WriteSeq::default(), stopped: false };
-        Ok((Self { nonce: last.nonce, state: Mutex::new(state) }, record))
-    }
-
-    /// A key epoch that this node has never used. Never blocks.
-    pub(crate) fn next_epoch(&self, queue: &Queue) -> Result<KeyEpoch, StoreError> {
-        let State { metadata, last_write, stopped } = &mut *self.state.lock();
-        if *stopped {
-            return Err(StoreError::Closed);
-        }
-        let epoch = metadata.key_epoch(|record| push(self.nonce, record, last_write, queue).map(drop))?;
-        epoch.ok_or_else(|| StoreError::Overloaded { pending: queue.pending().writes })
-    }
-
-    /// Called when a node record is durable. This process may now use the numbers that it reserves.
-    pub(crate) fn reserved(&self, reserved: Reserved) {
-        self.state.lock().metadata.reserved(reserved);
-    }
-
-    /// The highest ballot that the acceptor may promise from memory, as it is about to promise `promised`. Never
-    /// blocks.
-    pub(crate) fn promise_ceiling(&self, promised: Ballot, queue: &Queue) -> Ballot {
-        let State { metadata, last_write, .. } = &mut *self.state.lock();
-        metadata.promise_ceiling(promised, |record| push(self.nonce, record, last_write, queue).map(drop))
-    }
-
-    /// The node is about to take part at a ring epoch.
-    pub(crate) fn expect_promises(&self, epoch: RingEpoch, queue: &Queue) {
-        let State { metadata, last_write, .. } = &mut *self.state.lock();
-        metadata.expect_promises(epoch, |record| push(self.nonce, record, last_write, queue).map(drop));
-    }
-
-    /// Records that the directory has passed the identity check, unless that is recorded already.
-    pub(crate) fn mark_accepted(&self, queue: &Queue) -> Result<Commit, StoreError> {
-        let State { metadata, last_write, .. } = &mut *self.state.lock();
-        let commit = metadata.vouch(|record| push(self.nonce, record, last_write, queue))?;
-        Ok(commit.unwrap_or_else(|| queue.after(*last_write)))
-    }
-
-    /// Gives out no more epochs and returns the record of a clean stop. `all_written` says that no key has state in
-    /// memory only.
-    pub(crate) fn stop(&self, all_written: bool) -> NodeRecord {
-        let mut state = self.state.lock();
-        state.stopped = true;
-        NodeRecord { nonce: self.nonce, own: state.metadata.stopped(all_written) }
-    }
+/// Begins a new incarnation after `last`, the previous process's record. Adds it to `history`, and syncs both.
+pub(crate) fn start(
+    last: &NodeRecord,
+    history: &mut Incarnations,
+    engine: &Engine,
+) -> Result<Metadata, rocksdb::Error> {
+    let metadata = Metadata::start(&last.own, BLOCKS);
+    let own = metadata.record().clone();
+    let mut changes = WriteBatch::default();
+    let run = Run { id: IncarnationId(rand::random()), began_at: position(own.boot, engine.position()) };
+    incarnations::begin(history, own.boot, run, engine, &mut changes);
+    changes.put_cf(engine.meta(), NODE_KEY, NodeRecord { nonce: last.nonce, own }.encode());
+    engine.write(changes)?;
+    Ok(metadata)
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::KeyEpoch;
+    use quorate_protocol::paxos::Ballot;
+
     use super::*;
 
     /// That of node 2 in its fifth boot, which has promised up to 300.

@@ -4,8 +4,8 @@
 //! ([`super::rewrite`]). It wipes the others, and the node rebuilds them from other replicas.
 //!
 //! **Rules.**
-//! - *Upon wiping a part*: one range deletion hides all its records ([`Store::wipe`]). Nothing is read. Memory
-//!   forgets the part.
+//! - *Upon wiping a part*: one range deletion hides all its records. Nothing is read. Its scans may still fail until
+//!   the file is gone, if a damaged block holds its end and the beginning of the next part.
 //! - *Upon a damaged file all of whose parts were rewritten or wiped since it was found*: it is taken out of the
 //!   database unread ([`Store::remove_damaged`]), and compactions begin again if no other file is damaged.
 //! - *Upon a crash between the two*: the file is still there and is found again, and all is done once more.
@@ -14,8 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
-use quorate_node::replica::records::Records;
+use parking_lot::Mutex;
 use quorate_protocol::BucketId;
 use quorate_protocol::replica::key::{after_prefix, prefix, shown};
 use quorate_ring::PartitionId;
@@ -24,7 +23,7 @@ use rocksdb::LiveFile;
 use super::lost::LostFile;
 use crate::store::commit::queue::{Change, Commit, Durability};
 use crate::store::records::encoding::RecordError;
-use crate::store::{Shared, Store, StoreError, StoredPart, engine};
+use crate::store::{Store, StoreError, StoredPart, engine};
 
 /// Beyond this many entries, no further damaged record is noted. It is found again after the others are repaired.
 const RECORDS_NOTED_MAX: usize = 64;
@@ -168,24 +167,6 @@ impl Damages {
     }
 }
 
-impl Shared {
-    /// Called when the wipe of `parts` is durable. `since` are the damaged files that were known before.
-    pub(crate) fn after_wipe(&self, parts: &[StoredPart], since: &[String]) {
-        // A read during the wipe may have cached an old record.
-        self.forget(parts, &mut self.stripes.lock_all());
-        self.database.damages.not_needed_for(parts, since);
-    }
-
-    /// Drops the in-memory records of `parts`, and empties their Merkle trees.
-    fn forget(&self, parts: &[StoredPart], stripes: &mut [MutexGuard<'_, Records>]) {
-        for records in stripes {
-            parts.iter().for_each(|(bucket, partition)| records.forget(*bucket, *partition));
-        }
-        let mut trees = self.trees.lock();
-        parts.iter().for_each(|(bucket, partition)| trees.empty(*bucket, *partition));
-    }
-}
-
 impl Store {
     /// Names of the table files that were found damaged since the start, of records or of something else.
     #[must_use]
@@ -205,31 +186,6 @@ impl Store {
     pub fn is_damaged(&self, bucket: BucketId, partition: PartitionId) -> bool {
         let concerns = |damage: &Damage| damage.concerns((bucket, partition));
         self.has_damage() && self.shared.database.damages.files.lock().values().any(concerns)
-    }
-
-    /// Wipes all records of these parts, without reading them. They are absent once the commit has resolved.
-    ///
-    /// Until then the caller must prevent reads, writes and Merkle tree builds in these parts. It need not wait for
-    /// queued writes. Other keys are not affected. The wipe also erases the keys' promises and dot counters, so the
-    /// node must act as a new replica of them.
-    ///
-    /// Scans of such a part may still fail until [`Store::remove_damaged`], where a damaged block holds the end of it
-    /// and the beginning of the next one.
-    ///
-    /// # Errors
-    /// `Overloaded`, `DiskFull`, `Closed`: nothing was changed. If the commit says `DiskFull`, they are removed as soon
-    /// as there is space.
-    pub fn wipe(&self, parts: &[StoredPart]) -> Result<Commit, StoreError> {
-        let change = Change::Wipe { parts: parts.to_vec(), since: self.damaged_files() };
-        let queued = {
-            let mut stripes = self.shared.stripes.lock_all();
-            let queued = self.shared.queue.push(change, Durability::Synced);
-            if queued.is_ok() {
-                self.shared.forget(parts, &mut stripes);
-            }
-            queued
-        };
-        self.queued(queued.map(|(_, commit)| commit))
     }
 
     /// Takes those damaged table files of records out of the database that hold nothing more of `parts`, see

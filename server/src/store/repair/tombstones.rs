@@ -1,7 +1,6 @@
 //! Tombstone garbage collection: stores which tombstones were purged. [`quorate_anti_entropy::tombstones`] purges one
 //! once all replicas have seen it.
 
-use parking_lot::RwLock;
 use quorate_anti_entropy::tombstones::{PartId, Purged};
 use quorate_protocol::BootId;
 use quorate_protocol::replica::key::after_prefix;
@@ -28,7 +27,7 @@ fn parse_part_key(key: &[u8]) -> Option<PartId> {
 }
 
 /// Reads which tombstones were purged; `None` if an entry does not decode.
-pub(crate) fn load(engine: &Engine) -> Result<Option<RwLock<Purged>>, rocksdb::Error> {
+pub(crate) fn load(engine: &Engine) -> Result<Option<Purged>, rocksdb::Error> {
     let mut purged = Purged::default();
     let mut walk = engine.entries_between(engine.meta(), PURGED_PREFIX, after_prefix(PURGED_PREFIX));
     while let Some((key, value)) = walk.item() {
@@ -43,7 +42,7 @@ pub(crate) fn load(engine: &Engine) -> Result<Option<RwLock<Purged>>, rocksdb::E
         walk.next();
     }
     walk.status()?;
-    Ok(Some(RwLock::new(purged)))
+    Ok(Some(purged))
 }
 
 impl Store {

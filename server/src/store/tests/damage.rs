@@ -379,7 +379,10 @@ fn memory_forgets_a_part_that_begins_anew() {
     let commit = store.wipe(&SHARED[1..]).expect("open");
     let (looked_at, nothing) = (key_in(SHARED[1], 2), KeyRecord::default());
     let latest = || store.with(&looked_at, |records, host| records.latest(host, &looked_at)).map_err(Refusal::from);
-    assert_ne!(latest().expect("readable"), nothing);
+    assert_eq!(latest().expect("readable"), nothing);
+    let written = key_in(SHARED[1], 3);
+    let (n, _commit) = store.update(&written, Durability::Synced, super::count_up).expect("open");
+    assert_eq!(n, 1, "a write behind the wipe does not bring the old record back");
     store.begin().expect("a thread");
     commit.wait().expect("the disk has space");
     assert_eq!(latest().expect("readable"), nothing);

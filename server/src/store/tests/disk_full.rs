@@ -128,7 +128,7 @@ fn meet(store: &Store, run: u64) -> Result<Commit, PeerError> {
     store.remember_peer(
         peer,
         now,
-        Asked { run: store.peer_incarnation(peer), since: Since::Unknown },
+        Asked { run: store.shared.storage.peers.incarnation(peer), since: Since::Unknown },
         Options::default(),
     )
 }

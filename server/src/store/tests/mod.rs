@@ -23,13 +23,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use quorate_node::env::Disk;
-use quorate_node::replica::records::{Keeping, Records, Rest};
+use quorate_node::replica::records::{Keeping, RecordStore, Records, Rest};
+use quorate_node::replica::storage::Access;
 use quorate_protocol::membership::identity::Directory;
 use quorate_protocol::membership::incarnation::{Asked, IncarnationId, Position, Sighting, Since};
 use quorate_protocol::paxos::Accepted;
 use quorate_protocol::paxos::volatile::Volatile;
-use quorate_protocol::replica::key::StorageKey;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::replica::record::{OwnDots, WriteMode};
 use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Actor, Body, BucketId, Context, Dot, KeyEpoch, KeyRecord, Options, Siblings, Version};
@@ -55,7 +55,11 @@ impl Store {
 
     /// A key epoch that this node has never used. Never blocks: epochs are reserved in blocks, ahead of need.
     pub(crate) fn next_key_epoch(&self) -> Result<KeyEpoch, StoreError> {
-        self.shared.node.next_epoch(&self.shared.queue)
+        self.with(&key(""), |_, store| store.key_epoch())
+    }
+
+    fn wipe(&self, parts: &[StoredPart]) -> Result<Commit, StoreError> {
+        self.queued(self.shared.storage.wipe(&mut &*self.shared, parts)).map(|seq| self.after(seq))
     }
 
     /// Flushes and compacts everything, for measurements. Takes long.
@@ -87,7 +91,7 @@ impl Store {
         key: &StorageKey,
         transition: impl FnOnce(&mut KeyRecord) -> T,
     ) -> Result<(T, Commit), StoreError> {
-        let change = |records: &mut Records, host: &mut &Shared| {
+        let change = |records: &mut Records, host: &mut Access<'_, &Shared>| {
             records.change(host, key, Keeping::InMemoryIfSafe, Options::default(), |record, _| transition(record))
         };
         let (result, after) = self.with(key, change)?;

@@ -140,19 +140,24 @@ fn a_peer_that_lacks_what_it_had_is_refused_for_ever() {
     let peer = NodeId(9);
     let meet = |store: &Store, run, position, since| {
         let now = Sighting { run: IncarnationId(run), position: Position(position) };
-        store.remember_peer(peer, now, Asked { run: store.peer_incarnation(peer), since }, Options::default())
+        store.remember_peer(
+            peer,
+            now,
+            Asked { run: store.shared.storage.peers.incarnation(peer), since },
+            Options::default(),
+        )
     };
-    assert_eq!(store.peer_incarnation(peer), None);
+    assert_eq!(store.shared.storage.peers.incarnation(peer), None);
     meet(&store, 4, 10, Since::Same).expect("a new peer").wait().expect("the disk has space");
     assert!(meet(&store, 4, 12, Since::Same).expect("the same again").is_durable());
-    store.note_peer_position(peer, IncarnationId(4), Position(70));
-    store.note_peer_position(peer, IncarnationId(3), Position(900));
+    store.shared.storage.peers.note_position(peer, IncarnationId(4), Position(70));
+    store.shared.storage.peers.note_position(peer, IncarnationId(3), Position(900));
     store.write_peers().expect("the store takes writes");
     bump(&store, "takes it along");
     let killed = place.as_killed();
     let (after, _) = killed.reopen();
     for store in [&store, &after] {
-        assert_eq!(store.peer_incarnation(peer), Some(IncarnationId(4)));
+        assert_eq!(store.shared.storage.peers.incarnation(peer), Some(IncarnationId(4)));
         for since in [Since::NextBeganAt(Position(69)), Since::Unknown] {
             assert!(matches!(meet(store, 5, 100, since), Err(PeerError::Unwelcome(Unwelcome::Copied))), "{since:?}");
         }

@@ -53,7 +53,8 @@ fn take(store: &Store, delta: Siblings) {
 
 fn purge(store: &SharedStore, deleted: Context) {
     let (keys, mut gone) = ([(key(), Purge::whole(deleted))], Vec::new());
-    remove(store, &keys, 0, Options::default(), |_, _, is_gone| gone.push(is_gone)).expect("the store takes writes");
+    remove((&store.shared.storage, store), &keys, 0, Options::default(), |_, _, is_gone| gone.push(is_gone))
+        .expect("the store takes writes");
     assert_eq!(gone, [true]);
 }
 
@@ -66,7 +67,7 @@ fn an_old_value_of_a_purged_key_is_not_taken_after_a_crash_either() {
     let retire = |is_known| {
         let (key, deleted) = (key(), (deleted.context(), 0));
         let retired =
-            store.with_record(&key, |records, host| records.retire(host, &key, deleted, is_known, host.rules));
+            store.with(&key, |records, host| records.retire(host, &key, deleted, is_known, Options::default()));
         retired.expect("readable").0
     };
     assert_eq!(retire(true), Retired::No, "it holds a value");

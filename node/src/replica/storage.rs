@@ -1,0 +1,278 @@
+//! Storage: all that a replica keeps in memory of its disk, and the order in which both change.
+//!
+//! **Promise.** Under a key's lock, a transition sees the latest record, and its write is queued. So the log has the
+//! order of the transitions, and the Merkle trees follow the queue.
+//!
+//! Locks are taken in this order: a stripe, or all in their order; any one other lock; the disk's queue.
+#![expect(clippy::missing_errors_doc, reason = "each error is the disk's, and after it nothing was done")]
+
+mod incarnations;
+mod trees;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+
+use quorate_anti_entropy::tombstones::{PartId, Purged};
+use quorate_anti_entropy::{Difference, MerkleTrees};
+use quorate_protocol::membership::incarnation::{IncarnationId, Sighting};
+use quorate_protocol::paxos::Ballot;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
+use quorate_protocol::{KeyEpoch, KeyRecord, Options};
+use quorate_ring::NodeId;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub use self::incarnations::PeerIncarnations;
+pub use self::trees::Count;
+use super::metadata::{Metadata, NodeRecord, Reserved};
+use super::records::{Keeping, RecordStore, Records, Rest};
+use crate::env::{Disk, Tables, Write};
+use crate::replica::watchers::Watchers;
+use crate::replica::write_queue::WriteSeq;
+use crate::task::lock;
+use crate::{Env, Node};
+
+/// What a process reads from its disk at the start.
+#[derive(Debug)]
+pub struct Loaded {
+    /// The node metadata, with this start counted and synced.
+    pub metadata: Metadata,
+    /// This process.
+    pub incarnation: IncarnationId,
+    /// The last accepted incarnation of each peer.
+    pub peers: BTreeMap<NodeId, Sighting>,
+    /// The summary of purged tombstones.
+    pub purged: Purged,
+}
+
+/// The replica's state above the disk.
+#[derive(Debug)]
+pub struct Storage {
+    stripes: Box<[Mutex<Records>]>,
+    /// Secret, so that clients cannot choose keys that share a stripe.
+    seed: u64,
+    trees: Mutex<MerkleTrees>,
+    /// Parts whose wipe is not durable yet: the disk still shows their old records.
+    wiping: Mutex<BTreeMap<StoredPart, WriteSeq>>,
+    is_wiping: AtomicBool,
+    purged: RwLock<Purged>,
+    metadata: Mutex<Metadata>,
+    /// The accepted incarnations of peers.
+    pub peers: PeerIncarnations,
+    /// Clients that wait for keys to change.
+    pub watchers: Watchers,
+    /// The record of a key that has none. A clone of it needs no allocation.
+    absent: KeyRecord,
+    options: Options,
+}
+
+impl Storage {
+    /// Spreads keys over `stripes` locks, by a hash with this `seed`.
+    ///
+    /// # Panics
+    /// Unless `stripes` is a power of two.
+    #[must_use]
+    pub fn new(loaded: Loaded, stripes: usize, seed: u64, options: Options) -> Self {
+        assert!(stripes.is_power_of_two(), "a mask chooses the stripe");
+        Self {
+            stripes: (0..stripes).map(|_| Mutex::default()).collect(),
+            seed,
+            trees: Mutex::default(),
+            wiping: Mutex::default(),
+            is_wiping: AtomicBool::new(false),
+            purged: loaded.purged.into(),
+            metadata: loaded.metadata.into(),
+            peers: PeerIncarnations::new(loaded.peers),
+            watchers: Watchers::new(loaded.incarnation, options),
+            absent: KeyRecord::default(),
+            options,
+        }
+    }
+
+    /// Locks the table that has a key's record.
+    pub fn records(&self, key: &StorageKey) -> MutexGuard<'_, Records> {
+        lock(&self.stripes[xxh3_64_with_seed(key.as_bytes(), self.seed) as usize & (self.stripes.len() - 1)])
+    }
+
+    fn lock_all(&self) -> Vec<MutexGuard<'_, Records>> {
+        self.stripes.iter().map(lock).collect()
+    }
+
+    /// Works on the record of a key, under its lock.
+    pub fn with_record<D: Tables, T>(
+        &self,
+        disk: &mut D,
+        key: &StorageKey,
+        work: impl FnOnce(&mut Records, &mut Access<'_, D>) -> T,
+    ) -> T {
+        work(&mut self.records(key), &mut Access { storage: self, disk })
+    }
+
+    /// Notes that the write `seq` of a record is durable.
+    pub fn synced(&self, key: &StorageKey, seq: WriteSeq) {
+        let is_shown = self.records(key).synced(key, seq, self.options);
+        if is_shown {
+            self.watchers.changed(key);
+        }
+    }
+
+    /// Removes all records of these parts, with their promises and dot counters. No request may read them until the
+    /// write is durable, and the node must then act as a new replica of them.
+    pub fn wipe<D: Tables>(&self, disk: &mut D, parts: &[StoredPart]) -> Result<WriteSeq, D::Error> {
+        let mut stripes = self.lock_all();
+        let mut wiping = lock(&self.wiping);
+        let seq = disk.write(Write::Wipe(parts))?;
+        wiping.extend(parts.iter().map(|part| (*part, seq)));
+        self.is_wiping.store(true, Ordering::Release);
+        drop(wiping);
+        for &(bucket, partition) in parts {
+            stripes.iter_mut().for_each(|records| records.forget(bucket, partition));
+            lock(&self.trees).empty(bucket, partition);
+        }
+        Ok(seq)
+    }
+
+    /// Notes that the wipe `seq` is durable.
+    pub fn wiped(&self, seq: WriteSeq) {
+        let mut wiping = lock(&self.wiping);
+        wiping.retain(|_, last| *last > seq);
+        self.is_wiping.store(!wiping.is_empty(), Ordering::Release);
+    }
+
+    fn is_wiping(&self, part: StoredPart) -> bool {
+        self.is_wiping.load(Ordering::Acquire) && lock(&self.wiping).contains_key(&part)
+    }
+
+    /// The summary of purged tombstones.
+    pub fn purged(&self) -> RwLockReadGuard<'_, Purged> {
+        self.purged.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes that summary, and writes the parts that `change` returns.
+    pub fn change_purged<D: Tables>(
+        &self,
+        disk: &mut D,
+        change: impl FnOnce(&mut Purged) -> BTreeSet<PartId>,
+    ) -> Result<(), D::Error> {
+        disk.admit()?;
+        let mut purged = self.purged.write().unwrap_or_else(PoisonError::into_inner);
+        let parts = change(&mut purged);
+        disk.write(Write::Purged(&purged, &parts)).map(drop)
+    }
+
+    /// Notes that a node record is durable. This process may now use the numbers that it reserves.
+    pub fn reserved(&self, reserved: Reserved) {
+        lock(&self.metadata).reserved(reserved);
+    }
+
+    /// Records that the data directory has passed the identity check, unless that is recorded already.
+    pub fn mark_accepted<D: Tables>(&self, disk: &mut D) -> Result<(), D::Error> {
+        lock(&self.metadata).vouch(|record| disk.write(Write::Node(record))).map(drop)
+    }
+
+    /// Writes the volatile state that has rested for long enough, of at most `count_max` keys of a stripe.
+    pub fn write_back<D: Tables>(
+        &self,
+        disk: &mut D,
+        stripe: usize,
+        rest: Rest,
+        count_max: usize,
+    ) -> Result<(), D::Error> {
+        let due = lock(&self.stripes[stripe]).sweep(rest, count_max);
+        due.iter().try_for_each(|key| self.write_held(disk, key))
+    }
+
+    /// Writes the volatile state of a key.
+    pub fn write_held<D: Tables>(&self, disk: &mut D, key: &StorageKey) -> Result<(), D::Error> {
+        self.with_record(disk, key, |records, store| {
+            records.change(store, key, Keeping::OnDisk, self.options, |_, _| ())
+        })
+        .map(drop)
+    }
+
+    /// Allows no new volatile state. Returns the keys that still have some.
+    pub fn close(&self) -> Vec<StorageKey> {
+        self.stripes.iter().flat_map(|stripe| lock(stripe).close()).collect()
+    }
+
+    /// See [`Metadata::stop`].
+    pub fn stop(&self, all_written: bool) -> NodeRecord {
+        lock(&self.metadata).stop(all_written)
+    }
+}
+
+/// The storage and the disk, as [`Records`] uses them under a key's lock.
+#[derive(Debug)]
+pub struct Access<'a, D> {
+    storage: &'a Storage,
+    disk: &'a mut D,
+}
+
+impl<D: Tables> RecordStore for Access<'_, D> {
+    type Error = D::Error;
+
+    fn admit(&self) -> Result<(), D::Error> {
+        self.disk.admit()
+    }
+
+    fn admit_change(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), D::Error> {
+        self.disk.admit_change(key, before, after)
+    }
+
+    fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), D::Error> {
+        let stored = if self.storage.is_wiping(key.part()) { None } else { self.disk.read_record(key)? };
+        Ok(stored.unwrap_or_else(|| (self.storage.absent.clone(), 0)))
+    }
+
+    fn write(
+        &mut self,
+        key: &StorageKey,
+        record: &KeyRecord,
+        difference: Option<Difference>,
+    ) -> Result<(WriteSeq, usize), D::Error> {
+        let written = self.disk.write_record(key, record)?;
+        if let Some(difference) = difference {
+            lock(&self.storage.trees).change(key.part(), difference);
+        }
+        Ok(written)
+    }
+
+    fn shows(&mut self, key: &StorageKey) {
+        self.storage.watchers.changed(key);
+    }
+
+    fn purged(&self) -> impl Deref<Target = Purged> {
+        self.storage.purged()
+    }
+
+    fn promise_ceiling(&mut self, promised: Ballot) -> Ballot {
+        lock(&self.storage.metadata).promise_ceiling(promised, |record| self.disk.write(Write::Node(record)).map(drop))
+    }
+
+    fn key_epoch(&mut self) -> Result<KeyEpoch, D::Error> {
+        let epoch = lock(&self.storage.metadata).key_epoch(|record| self.disk.write(Write::Node(record)).map(drop))?;
+        epoch.ok_or_else(|| Refusal::Overloaded.into())
+    }
+}
+
+impl<E: Env<Disk = D>, D: Disk> Node<E> {
+    /// Writes a promise ceiling for the ballots of the current layout, before one is needed.
+    pub fn expect_promises(&self) {
+        let epoch = self.layout().epoch();
+        let _the_first_promise_tries_again = self.disk.access(|disk| {
+            lock(&self.storage.metadata).expect_promises(epoch, |record| disk.write(Write::Node(record)).map(drop));
+            Ok(())
+        });
+    }
+
+    /// Works on the record of a key, under its lock.
+    pub(crate) fn with_record<T>(
+        &self,
+        key: &StorageKey,
+        work: impl FnOnce(&mut Records, &mut Access<'_, D::Tables<'_>>) -> Result<T, D::Error>,
+    ) -> Result<T, Refusal> {
+        self.disk.access(|disk| self.storage.with_record(disk, key, work))
+    }
+}
