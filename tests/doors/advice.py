@@ -1,14 +1,21 @@
 """A cluster that holds keys, and the steps that the cures of `docs/errors.md` are made of."""
 
+import contextlib
+import itertools
+import os
 import re
 import shlex
+import signal
+import tarfile
 import uuid
 
 from conftest import eventually
 from nodes import Nodes
+from pages import ROOT
 
 KEYS = {f"key:{number}": f"value {number}" for number in range(60)}
 RECOVER = "node recover --accept-data-loss --confirm shop"
+FORMAT_1 = ROOT / "tests/releases/24db7df"
 
 
 def says(text, words):
@@ -19,7 +26,8 @@ def says(text, words):
 class Shop(Nodes):
     """`size` nodes that hold `KEYS` in each of `buckets`. A test that ends without all of them fails."""
 
-    def __init__(self, home, size=3, name="shop", tls=False, settings="", filled=True):
+    def __init__(self, home, size=3, name="shop", tls=False, settings="", filled=True, options=""):
+        self.options = options.split()
         self.settings, self.buckets = f"partitions = 8\nreplicas = {min(size, 3)}\n{settings}\n", []
         home.mkdir(exist_ok=True)
         super().__init__(home, name, tls, started=False)
@@ -54,11 +62,48 @@ class Shop(Nodes):
     def address(self, node):
         return f"{self.host(node)}:7400"
 
-    def start(self, node, *options):
-        """Begins a new log, so that what an earlier start has said does not count."""
+    def start(self, node, *options, shell=None):
+        """Begins a new log, so that what an earlier start has said does not count.
+
+        `shell` is a line that runs the node's command, which it has in `"$@"`.
+        """
         assert node not in self.processes
         (self.home / f"n{node}.log").unlink(missing_ok=True)
-        super().start(node, *options)
+        if script := shell and self.home / "start":
+            script.write_text(f'#!/bin/bash\nset -- "{os.environ["QUORATE"]}" "$@"\n{shell}\n')
+            script.chmod(0o755)
+        super().start(node, *self.options, *options, binary=script)
+
+    def restart(self, node, *options):
+        self.kill(node)
+        self.start(node, *options)
+        self.logs(node, "node is listening")
+
+    @contextlib.contextmanager
+    def paused(self, node):
+        process = self.processes[node]
+        process.send_signal(signal.SIGSTOP)
+        try:
+            os.waitpid(process.pid, os.WUNTRACED)
+            yield
+        finally:
+            process.send_signal(signal.SIGCONT)
+
+    def key_on(self, node, bucket, prefix):
+        """A key whose first replica is this node."""
+        for key in (f"{prefix}:{number}" for number in itertools.count()):
+            if self.json("ring", "--key", key, "--bucket", bucket)["preference_list"][0] == f"n{node}":
+                return key
+
+    def unpack_format_1(self):
+        """Gives three nodes the directories and configurations of that release."""
+        with tarfile.open(FORMAT_1 / "cluster.tar.gz") as archive:
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)
+            archive.extractall(self.home)
+        for node in 1, 2, 3:
+            self.edit(node, "127.81.1.", self.network)
+            self.edit(node, ":24600", ":7400")
+            self.edit(node, "[node]", f'[node]\nmetrics_address = "{self.host(node)}:9400"')
 
     def do(self, line, **options):
         return self.run(*shlex.split(line), **options)
@@ -68,10 +113,15 @@ class Shop(Nodes):
 
     def comes_to_say(self, line, words, **options):
         """For a command that can be repeated, and whose answer depends on what the nodes have noticed so far."""
-        eventually(lambda: says(self.do(line, code=None, **options), words))
 
-    def does_not_start(self, node, words, *options):
-        self.start(node, *options)
+        def look():
+            print(said := self.do(line, code=None, **options))
+            return says(said, words) and said
+
+        return eventually(look)
+
+    def does_not_start(self, node, words, *options, shell=None):
+        self.start(node, *options, shell=shell)
         assert self.ended(node) != 0 and says(self.log(node), words), self.log(node)
 
     def logs(self, node, words):

@@ -94,12 +94,14 @@ class Request(BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def proxy(behind, answer):
+def proxy(behind, answer, tls=None):
     """Its URL. `answer` gets each Request, and returns what `forward` does, or None to close the connection."""
     with ThreadingHTTPServer(("127.0.0.1", 0), Request) as listener:
         listener.behind, listener.answer = behind, answer
+        if tls:
+            listener.socket = tls.wrap_socket(listener.socket, server_side=True)
         threading.Thread(target=listener.serve_forever, args=[0.02]).start()
         try:
-            yield f"http://127.0.0.1:{listener.server_port}"
+            yield f"{'https' if tls else 'http'}://127.0.0.1:{listener.server_port}"
         finally:
             listener.shutdown()

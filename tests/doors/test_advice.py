@@ -1,47 +1,19 @@
-"""The cures of `docs/errors.md` for refused requests work, and each cure that can lose data is followed by a test."""
+"""The cures of `docs/errors.md` for refused requests and logins work."""
 
-import ast
+import contextlib
 import os
-import re
+import shutil
+import time
 import uuid
 
 import pytest
 
+import wire
 from advice import Shop
 from conftest import eventually
-from pages import ROOT, read
+from resp import Connection
 
-# A cure with one of these words can lose data.
-DANGEROUS = re.compile(
-    r"\breplace(?! it\]\(security|-cert)|rebuil|recover|restore|--(lost|init|auto|join|again|full|replicas)|\bmove\b"
-    r"|data_dir|cluster\.(id|replicas)|(new|another) (id|cluster|bucket)|(new|add a|add) node|`replicas`|backup"
-    r"|node (remove|set|abort)|give it up|delete|old cluster|convert| director"
-)
-# Rows that another test provokes and cures.
-ELSEWHERE = {
-    "has no disk space left": "tests/doors/test_disk.py::test_every_kind_of_delete_works_and_half_of_them_make_room",
-    "has no room for a converted copy": (
-        "server/src/store/format1/tests.rs::a_full_disk_leaves_format_1_and_gives_the_room_back"
-    ),
-}
-# Rows that are not provoked here: why not, and the test that takes the steps of their cure.
-REBUILT = "tests/doors/test_advice_directories.py::test_a_damaged_directory_is_replaced"
-NEW_ID = "tests/doors/test_advice_members.py::test_one_message_leads_to_the_next_until_a_lost_node_is_replaced"
-CURE_ONLY = {
-    "in the database of .. cannot be read": ("needs a program that writes into RocksDB", REBUILT),
-    "is not of format 1": ("needs a program that writes into RocksDB", NEW_ID),
-    "has format 1 and has never served": ("needs the binary of format 1", NEW_ID),
-    "times, which is the limit": ("needs a thousand rebuilds", NEW_ID),
-    "has more siblings of this key than one message can carry": (
-        "needs 40 MiB in one key, from three sides of a partition",
-        "tests/doors/test_advice.py::test_siblings_that_are_too_large_together_are_read_before_they_are_replaced",
-    ),
-    "keys cannot be placed": (
-        "the check of the configuration refuses first",
-        "tests/doors/test_advice_members.py::test_a_node_alone_gets_company_before_it_leaves",
-    ),
-}
-
+MEMBERS = " ".join(map(str, range(1000)))
 # What the error says, and commands. The one after `!` is refused with it; all others must succeed.
 REQUESTS = {
     "the key is empty": "!put '' v; put k v",
@@ -75,6 +47,25 @@ REQUESTS = {
     "write read:BUCKET, write:BUCKET": "!user add joe --allow cart; user add joe --allow write:default/cart:",
     "was not given the right": "user add al --allow read:*; !user set al --disallow read:lin; user list",
     "the user admin cannot be removed": "!user remove admin; user list",
+    "a limit of 0 asks for nothing": "!keys --limit 0; keys --limit 1; keys",
+    "the cluster has no such node": "!status --node n9; node list; status --node n1",
+    "a transaction checks a key once": "!txn 'check t absent' 'check t value:1'; txn 'check t absent'",
+    "one operation has at most": f"!call SADD many {MEMBERS} more; call SADD many {MEMBERS}; call SADD many more",
+    "would have the same number as bucket": "bucket create b10743; !bucket create b65394; bucket create b65395",
+    "tokens at most": "user add tom; " + "user token tom; " * 8 + "!user token tom; user revoke tom; user token tom",
+    "the score would not be a number": "call ZADD z inf a; !call -- ZINCRBY z -inf a; call -- ZADD z -inf a",
+    "the sum would be out of range": (
+        f"call HSET h n {2**63 - 1}; !call HINCRBY h n 1; call HSET h n 0; call HINCRBY h n 1"
+    ),
+    "there is no such list": "!call LSET l 0 a; call RPUSH l a; call LSET l 0 b",
+    "the list has no such index": "call RPUSH m a; !call LSET m 1 b; call RPUSH m b; call LSET m 1 c",
+}
+# `call` says these in the words of Redis.
+AS_REDIS = {
+    "the score would not be a number": "resulting score is not a number",
+    "the sum would be out of range": "would overflow",
+    "there is no such list": "no such key",
+    "the list has no such index": "index out of range",
 }
 
 
@@ -88,7 +79,7 @@ def shop(tmp_path_factory):
 @pytest.mark.parametrize("words", REQUESTS)
 def test_a_refused_command_succeeds_after_its_cure(shop, words):
     for line in REQUESTS[words].split("; "):
-        shop.refuses(line[1:], words) if line.startswith("!") else shop.do(line)
+        shop.refuses(line[1:], AS_REDIS.get(words, words)) if line.startswith("!") else shop.do(line)
     shop.has_all_keys()
 
 
@@ -195,29 +186,94 @@ def test_a_node_gets_its_own_certificate(shop):
     shop.has_all_keys()
 
 
-def rows():
-    """The quotations and the cure of each row."""
-    for table in re.findall(r"^\| the error says \|.*\n.*\n((?:\|.*\n)+)", read("errors.md"), re.M):
-        for row in table.splitlines():
-            _, quoted, *_, cure, _ = row.split("|")
-            yield set(re.findall(r"`(.*?)`", quoted)), cure
+def test_a_node_gets_a_new_certificate(shop):
+    make = f"cert n3={shop.host(3)}"
+    shop.do(f"{make} --days 0")
+    shop.kill(3)
+    has_expired(shop, "old")
+    shop.does_not_start(3, "it has expired, or is not valid yet;")
+    shop.do(f"{make} --directory foreign")
+    shutil.copy(shop.home / "foreign/n3.pem", shop.home / "tls")
+    shop.does_not_start(3, "has not issued it")
+    shop.do(make)
+    shop.start(3, "--set", f"node.listen={shop.address(8)}")
+    shop.comes_to_say("get key:1", "its certificate is not made for this host", node=8)
+    shop.do(f"{make},{shop.host(8)}")
+    shop.comes_to_say("get key:1", "value 1", node=8)
+    shop.restart(3)
+    shop.has_all_keys()
 
 
-def quoted_by_tests():
-    """A test follows a row if it has one of the row's quotations as a string, letter for letter."""
-    trees = (ast.parse(file.read_text()) for file in (ROOT / "tests/doors").glob("test_advice*.py"))
-    return {node.value for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Constant)}
+def has_expired(shop, user):
+    """Makes a user with a certificate of no days, and waits until that has expired. Returns its login."""
+    shop.do(f"user add {user} --allow read:default")
+    shop.do(f"cert {user} --days 0")
+    login = {"CERTIFICATE": f"tls/{user}.pem"}
+    shop.comes_to_say("get key:1", "certificate, which has expired", login=login, node=1)
+    return login
 
 
-def test_each_cure_that_can_lose_data_is_followed():
-    dangerous, followed = [quoted for quoted, cure in rows() if DANGEROUS.search(cure)], quoted_by_tests()
-    assert len(dangerous) > 30
-    missing = [quoted for quoted in dangerous if not quoted & followed]
-    assert not missing, f"follow these rows in tests/doors/test_advice*.py, or name their test in ELSEWHERE: {missing}"
+def test_a_user_gets_a_new_certificate(shop):
+    login = has_expired(shop, "late")
+    shop.do("cert late")
+    assert shop.do("get key:1", login=login) == "value 1"
 
 
-def test_the_rows_and_tests_that_are_named_exist():
-    assert {*ELSEWHERE, *CURE_ONLY, *REQUESTS} <= {words for quoted, _ in rows() for words in quoted}
-    for test in *ELSEWHERE.values(), *(test for _, test in CURE_ONLY.values()):
-        file, name = test.split("::")
-        assert f" {name}(" in (ROOT / file).read_text(), test
+def test_an_operation_is_repeated_by_its_own_user(shop):
+    login = shop.user("own", "write:default")
+    other = shop.user("other", "write:default")
+    repeat = f"incr once --op-id {shop.json('incr', 'once', login=login)['operation_id']}"
+    shop.refuses(repeat, "the id of the operation is one of another user", login=other)
+    shop.do(repeat, login=login)
+    assert shop.do("get once") == "1"
+
+
+def test_a_login_that_has_ended_is_made_again(shop):
+    shop.user("max", "read:default")
+    with shop.http("GET", "/v1/watch?prefix=key:", "max", stream=True, timeout=60) as watch:
+        shop.do("user set max --password", stdin="the new password")
+        assert "the caller is not logged in" in watch.text
+    assert shop.http("GET", "/v1/kv/default/key:1", auth=("max", "the new password")).text == "value 1"
+
+
+def test_a_user_waits_after_wrong_passwords(shop):
+    def mistype():
+        answer = shop.http("GET", "/v1/kv/default/key:1", auth=("sam", str(uuid.uuid4())))
+        return "too many failed logins" in answer.text and answer.headers["Retry-After"]
+
+    shop.user("sam", "read:default")
+    time.sleep(int(eventually(mistype)))  # the cure
+    assert shop.http("GET", "/v1/kv/default/key:1", "sam").text == "value 1"
+
+
+def test_a_hello_gets_the_certificate_and_the_option_that_it_needs(shop):
+    def answer(certificate, hello):
+        with contextlib.closing(Connection((shop.host(), 7400), shop.context(f"tls/{certificate}.pem"))) as connection:
+            connection.send(hello)
+            return wire.read_hello(connection.input)[8]
+
+    shop.do("user add tester")
+    shop.do("cert tester")
+    for certificate, hello, words in (
+        ("n2", wire.N3_ASKS_N1, "of the node that it claims to be"),
+        ("tester", wire.FOR_FAULTS, "making faults needs the right"),
+        ("admin", wire.FOR_FAULTS, "it serves no fault injection"),
+    ):
+        # A node logs only some of its refusals.
+        eventually(lambda sent=(certificate, hello), it=words: answer(*sent) == wire.REFUSED and it in shop.log())
+    assert answer("n3", wire.N3_ASKS_N1) == wire.PRESENCE
+    shop.restart(1, "--enable-faults")
+    shop.has_all_keys()
+    assert answer("admin", wire.FOR_FAULTS) == wire.WELCOME
+
+
+def test_the_log_says_why_a_node_cannot_read(shop):
+    shop.do("user add audited")
+    (audit := shop.home / "n1/audit.jsonl").touch()
+    shop.move("n1/audit.jsonl", "audit")
+    audit.mkdir()
+    shop.comes_to_say("audit", "could not read or write its store")
+    shop.logs(1, "the audit log cannot be read")
+    audit.rmdir()
+    shop.move("audit", "n1/audit.jsonl")
+    assert "audited" in shop.do("audit")

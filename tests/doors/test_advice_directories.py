@@ -3,13 +3,12 @@
 import json
 import shutil
 import socket
-import tarfile
 
 import pytest
 
-from advice import KEYS, Shop
+import wal
+from advice import FORMAT_1, KEYS, Shop
 from conftest import eventually
-from pages import ROOT
 
 
 def overwrite(file, at=0):
@@ -36,6 +35,7 @@ DAMAGES = {
     "the database of another data directory": take_another_database,
     "the database in .. is damaged": lambda it: overwrite(it / "db/CURRENT"),
     "is damaged at byte": lambda it: overwrite(max(it.glob("db/*.log"), key=lambda log: log.stat().st_size), 20),
+    "in the database of .. cannot be read": wal.damage_node_record,
     "holds no data of a node": lambda it: (shutil.rmtree(it), it.mkdir()),
     "was not completely initialised": interrupt_the_first_start,
 }
@@ -149,15 +149,8 @@ def test_a_rebuild_waits_for_the_node_that_has_the_last_copy(tmp_path):
 
 
 def test_format_1_is_converted_after_its_refusals(tmp_path):
-    release = ROOT / "tests/releases/24db7df"
-    expected = json.loads((release / "expected.jsonl").read_text().splitlines()[0])
-    with Shop(tmp_path, size=0, filled=False) as shop, tarfile.open(release / "cluster.tar.gz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
-        archive.extractall(tmp_path)
-        for node in 1, 2, 3:
-            shop.edit(node, "127.81.1.", shop.network)
-            shop.edit(node, ":24600", ":7400")
-            shop.edit(node, "[node]", f'[node]\nmetrics_address = "{shop.host(node)}:9400"')
+    with Shop(tmp_path, size=0, filled=False) as shop:
+        shop.unpack_format_1()
         shop.does_not_start(1, "has format 1 and was written with", "--set", "cluster.partitions=64")
         shop.start(1)
         shop.logs(1, "node is listening")
@@ -178,5 +171,35 @@ def test_format_1_is_converted_after_its_refusals(tmp_path):
         shop.bring_back(3, disk)
         shop.until_ready()
         shop.refuses("upgrade finalize", "this cluster has a secret")
+        (tmp_path / "n2/identity.new").mkdir()
+        shop.refuses("upgrade finalize --config n1.toml", "could not mark its data directory")
+        (tmp_path / "n2/identity.new").rmdir()
         shop.do("upgrade finalize --config n1.toml")
-        assert set(expected["lines"]) <= set(shop.run(*expected["run"]).splitlines())
+        has_the_keys_of_format_1(shop)
+
+
+def has_the_keys_of_format_1(shop):
+    expected = json.loads((FORMAT_1 / "expected.jsonl").read_text().splitlines()[0])
+    eventually(lambda: set(expected["lines"]) <= set(shop.run(*expected["run"], code=None).splitlines()))
+
+
+def test_a_new_node_takes_the_place_of_one_that_cannot_be_converted(tmp_path):
+    with Shop(tmp_path, size=0, filled=False) as shop:
+        shop.unpack_format_1()
+        for node in 1, 2, 3:
+            shop.edit(node, '[[bucket]]\nname = "single"\nreplicas = 1', "")
+        # The field `vouched` follows the format, a nonce and five more numbers.
+        wal.substitute(tmp_path / "n3", rb"(\x04node.\x03(?:[\x80-\xff]*[\x00-\x7f]){6})\x01", b"\\1\x00")
+        shop.does_not_start(3, "has format 1 and has never served")
+        wal.damage_node_record(tmp_path / "n3")
+        shop.does_not_start(3, "is not of format 1")
+        for node in 1, 2:
+            shop.start(node)
+        shop.until_ready()
+        shutil.copy(tmp_path / "n3.toml", tmp_path / "n4.toml")
+        shop.edit(4, "n3", "n4")
+        shop.edit(4, shop.host(3), shop.host(4))
+        shop.start(4, "--auto", "--join", shop.address(1))
+        shop.until_ready()
+        shop.do("node replace n3 --with n4 --yes --config n1.toml")
+        has_the_keys_of_format_1(shop)

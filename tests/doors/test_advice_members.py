@@ -4,6 +4,9 @@
 from advice import KEYS, RECOVER, Shop, says
 from conftest import eventually
 
+# With its BLAKE3 hash.
+LATER_MANIFEST = '{"format":999}\n"77a1129a32706c57b964a08f8ccf52dede32c22c0a51daebdb36d6befd1635b4"\n'
+
 
 def notices(shop, node, peers):
     eventually(lambda: shop.metric("quorate_peer_up", node) == peers)
@@ -32,6 +35,7 @@ def test_one_message_leads_to_the_next_until_a_lost_node_is_replaced(tmp_path):
         shop.move_away(3)
         shop.does_not_start(3, "nobody can take part under this id again", "--auto")
         assert says(shop.log(3), "was a member before") or says(shop.log(3), "was given up as lost: nobody")
+        assert says(shop.log(3), "the cluster does not let this node in")
         shop.join(5)
         kill(shop, 2)
         shop.do("node replace n2 --with n5 --yes")
@@ -178,6 +182,12 @@ def test_a_backup_is_restored_after_each_refusal(tmp_path):
         used.refuses("backup restore ../backups", "restore into an empty cluster")
         used.refuses("backup restore ../backups --again", "holds other values than the backup")
         assert used.do("get mine") == "x"
+
+        old.move("../backups/000002.json", "manifest")
+        (tmp_path / "backups/000002.json").write_text(LATER_MANIFEST)
+        second.refuses("backup restore ../backups", "has backup format")
+        old.move("manifest", "../backups/000002.json")
+        second.do("backup verify ../backups")
 
         next((tmp_path / "backups/000002").iterdir()).unlink()
         second.refuses("backup restore ../backups", "this backup cannot be restored")

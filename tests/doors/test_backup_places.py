@@ -4,6 +4,7 @@ import base64
 import contextlib
 import itertools
 import os
+import ssl
 import subprocess
 import uuid
 
@@ -75,6 +76,10 @@ def test_a_refusal_is_not_waited_out(nodes, place, store_answers):
     store_answers(lambda it: s3.refusal(403, "AccessDenied") if it.command == "PUT" else it.forward())
     said = nodes.run("backup", "create", place, code=1)
     assert "AccessDenied" in said and "trying again" not in said
+    assert "the place of the backups cannot be used" in said
+    store_answers(s3.Request.forward)
+    nodes.run("backup", "create", place)
+    nodes.run("backup", "verify", place)
 
 
 @pytest.mark.parametrize("failure", [s3.refusal(500, "InternalError"), None])
@@ -114,12 +119,17 @@ def test_a_store_with_object_lock_gets_checksums(nodes, place, store_answers):
     nodes.run("backup", "create", place)
 
 
-def test_only_tls_needs_root_certificates(nodes, place, tmp_path, monkeypatch):
+def test_only_tls_needs_root_certificates(server, nodes, place, tmp_path, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
     monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
     nodes.run("backup", "create", place)
-    monkeypatch.setenv("AWS_ENDPOINT", os.environ["AWS_ENDPOINT"].replace("http:", "https:"))
-    assert "install ca-certificates" in nodes.run("backup", "list", place, code=1)
+    nodes.run("cert", "n1=127.0.0.1")
+    (tls := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(nodes.home / "tls/n1.pem")
+    with s3.proxy(server, s3.Request.forward, tls) as endpoint:
+        monkeypatch.setenv("AWS_ENDPOINT", endpoint)
+        assert "has no root certificates: install ca-certificates" in nodes.run("backup", "list", place, code=1)
+        monkeypatch.setenv("SSL_CERT_FILE", nodes.authority)
+        nodes.run("backup", "verify", place)
 
 
 def test_a_directory_needs_no_hard_links(nodes, tmp_path, monkeypatch):

@@ -1,0 +1,110 @@
+"""Each row of `docs/errors.md` has a test that follows its advice, or a reason here why it has none.
+
+A file `test_advice*.py` follows a row if it has one of the row's names as a string, letter for letter. The names are
+the row's quotations, or such as `exit 4`, `-NOAUTH` and `HTTP 409`.
+"""
+
+import ast
+import re
+from pathlib import Path
+
+from pages import ROOT, read
+
+MEMBERS, PLACES = "tests/doors/test_advice_members.py", "tests/doors/test_backup_places.py"
+UNKNOWN, VALUES = "tests/doors/test_unknown.py", "client/tests/client/values.rs"
+# Rows that another test provokes and cures.
+ELSEWHERE = {
+    "exit 1": f"{PLACES}::test_a_refusal_is_not_waited_out",
+    "exit 7": "tests/doors/test_advice_clients.py::test_a_write_without_an_answer_is_repeated_under_its_id",
+    "-UNKNOWN": f"{UNKNOWN}::test_settle_says_what_became_of_an_unknown_write",
+    "-MOVED": "tests/doors/test_cut_off.py::test_no_command_of_a_cluster_client_fails_or_counts_twice",
+    "HTTP 504": f"{UNKNOWN}::test_a_write_is_sent_again_after_504_and_applied_once",
+    "*replace*": "tests/doors/test_advice_directories.py::test_a_damaged_directory_is_replaced",
+    "*give up*": f"{MEMBERS}::test_one_message_leads_to_the_next_until_a_lost_node_is_replaced",
+    "*recover*": f"{MEMBERS}::test_recover_keeps_what_the_last_copy_has",
+    "has no disk space left": "tests/doors/test_disk.py::test_every_kind_of_delete_works_and_half_of_them_make_room",
+    "the place of the backups cannot be used": f"{PLACES}::test_a_refusal_is_not_waited_out",
+    "has no root certificates": f"{PLACES}::test_only_tls_needs_root_certificates",
+    "somebody else has made backup": (
+        f"{PLACES}::test_the_first_of_two_backups_stays_with_or_without_conditional_writes"
+    ),
+    "has no room for a converted copy": (
+        "server/src/store/format1/tests.rs::a_full_disk_leaves_format_1_and_gives_the_room_back"
+    ),
+    "the node is overloaded": (
+        "tests/processes/overload.rs::a_request_beyond_the_limit_is_refused_at_once_and_taken_later"
+    ),
+    "reached the request too late": (
+        "tests/processes/zombie.rs::a_put_that_waited_in_a_stopped_node_does_nothing_when_the_node_goes_on"
+    ),
+    "has a damaged file": (
+        "tests/processes/bad_input/data_directory.rs"
+        "::a_damaged_table_file_is_named_and_replaced_from_the_other_replicas_once_all_are_up"
+    ),
+    "the context has more than": (
+        "protocol/src/replica/tests.rs::a_context_that_grew_too_long_is_refused_until_its_client_reads_again"
+    ),
+    "siblings; merge them and put the result": (
+        f"{VALUES}::siblings_are_told_and_resolved_with_the_context_of_their_read"
+    ),
+    "linearizable writes in flight": (
+        "protocol/src/client/op_ids.rs::every_lane_is_used_once_and_more_operations_are_refused"
+    ),
+}
+# Rows that no test both provokes and cures: why not, and the test that does what the cure leads to.
+TYPED = f"{VALUES}::siblings_without_a_resolver_and_values_of_another_type_are_typed_errors"
+CURE_ONLY = {
+    "is not of the expected type": ("only Rust programs get it; the test does, and then reads another key", TYPED),
+    "cannot be written as JSON": (
+        "only Rust programs get it",
+        f"{VALUES}::an_update_merges_siblings_and_replaces_what_it_has_read",
+    ),
+    "others were updating": (
+        "only Rust programs get it",
+        "client/tests/client/linearizable.rs"
+        "::many_updates_of_one_key_at_linearizable_come_to_their_turn_and_lose_nothing",
+    ),
+    "the store failed": (
+        "the disk must fail after the database is open, and before the node listens",
+        "tests/doors/test_advice_starts.py::test_a_full_disk_gets_space",
+    ),
+    "keys cannot be placed": (
+        "the check of the configuration refuses first",
+        f"{MEMBERS}::test_a_node_alone_gets_company_before_it_leaves",
+    ),
+}
+# Rows that advise nothing, or only to report a bug.
+NO_ADVICE = {"exit 0", "exit 3", "exit 9", "HTTP 404", "found the request malformed"}
+LISTED = {*ELSEWHERE, *CURE_ONLY, *NO_ADVICE}
+
+
+def rows():
+    """The names and the last cell of each row of each table."""
+    for heading, table in re.findall(r"^\| (.*?) \|.*\n\|---.*\n((?:\|.*\n)+)", read("errors.md"), re.M):
+        prefix = {"code": "exit ", "first word": "-", "status": "HTTP "}.get(heading, "")
+        for row in table.splitlines():
+            _, first, *_, cure, _ = map(str.strip, row.split("|"))
+            yield {prefix + name for name in re.findall(r"`(.*?)`", first) or [first]}, cure
+
+
+def strings_of_tests():
+    here = Path(__file__)
+    trees = (ast.parse(file.read_text()) for file in here.parent.glob("test_advice*.py") if file != here)
+    return {node.value for tree in trees for node in ast.walk(tree) if isinstance(node, ast.Constant)}
+
+
+def test_each_row_has_a_test():
+    followed = strings_of_tests() | LISTED
+    missing = [names for names, _ in rows() if not names & followed]
+    assert not missing, f"follow these rows in tests/doors/test_advice*.py, or name their test in ELSEWHERE: {missing}"
+
+
+def test_rows_without_a_test_advise_nothing():
+    assert all(not cure or "report it" in cure for names, cure in rows() if names & NO_ADVICE)
+
+
+def test_the_rows_and_tests_that_are_named_exist():
+    assert LISTED <= {name for names, _ in rows() for name in names}
+    for test in *ELSEWHERE.values(), *(test for _, test in CURE_ONLY.values()):
+        file, name = test.split("::")
+        assert f" {name}(" in (ROOT / file).read_text(), test
