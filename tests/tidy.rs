@@ -78,6 +78,12 @@ fn planted_bugs_live_in_code_that_ships() {
 }
 
 #[test]
+fn each_planted_bug_is_one_line() {
+    let bugs: Vec<_> = quorate_protocol::Defect::ALL.iter().map(|bug| format!("Defect::{bug:?}")).collect();
+    none(&words::not_planted_once(&Tree::read().sources, &bugs));
+}
+
+#[test]
 fn nothing_is_left_over() {
     none(&words::leftovers(&Tree::read().sources));
 }

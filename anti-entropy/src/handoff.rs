@@ -180,12 +180,7 @@ impl Handoff {
             }
             (HandoffInput::Kept, Phase::Empty) => self.load(out),
             (HandoffInput::PeerDown, _) => {
-                if let Phase::Delivering { mut delivered, given_up, waiting, .. } =
-                    std::mem::replace(&mut self.phase, Phase::Down)
-                {
-                    if self.options.options.has(Defect::OnlyCopyGivenUp) {
-                        delivered.extend(waiting.into_keys());
-                    }
+                if let Phase::Delivering { delivered, given_up, .. } = std::mem::replace(&mut self.phase, Phase::Down) {
                     self.remove(delivered, Removed::Delivered, out);
                     self.remove(given_up, Removed::GivenUp, out);
                 }
@@ -193,16 +188,17 @@ impl Handoff {
             (HandoffInput::Loaded { hints, now_ms }, Phase::Loading) => self.loaded(hints, now_ms, out, notes),
             (HandoffInput::Answered { seq, reply }, Phase::Delivering { waiting, delivered, given_up, failed }) => {
                 let Some(only_copy) = waiting.remove(&seq) else { return };
-                match reply {
-                    Some(ReplicaReply::Stored) => {
-                        notes.sometimes(Mark::HintReplayed);
-                        delivered.push(seq);
-                    }
-                    Some(ReplicaReply::Refused(refusal)) if !only_copy && is_permanent(&refusal) => {
-                        given_up.push(seq);
-                    }
-                    _ if self.options.options.has(Defect::OnlyCopyGivenUp) => delivered.push(seq),
-                    _ => *failed = true,
+                let options = self.options.options;
+                let is_stored = reply == Some(ReplicaReply::Stored) || options.has(Defect::HintDeletedBeforeAck);
+                let is_hopeless = matches!(&reply, Some(ReplicaReply::Refused(refusal)) if is_permanent(refusal));
+                let must_keep = (only_copy || !is_hopeless) && !options.has(Defect::OnlyCopyGivenUp);
+                if is_stored {
+                    notes.sometimes(Mark::HintReplayed);
+                    delivered.push(seq);
+                } else if must_keep {
+                    *failed = true;
+                } else {
+                    given_up.push(seq);
                 }
                 self.conclude(now, out, notes);
             }
@@ -249,9 +245,6 @@ impl Handoff {
         if due.is_empty() {
             self.after = last;
             return self.load(out);
-        }
-        if self.options.options.has(Defect::HintDeletedBeforeAck) {
-            self.remove(due.keys().copied().collect(), Removed::Delivered, out);
         }
         let waiting = due.iter().map(|(seq, hint)| (*seq, hint.only_copy)).collect();
         self.phase = Phase::Delivering { waiting, delivered: Vec::new(), given_up: Vec::new(), failed: false };

@@ -15,7 +15,6 @@ use quorate_protocol::api::failure::{Excess, Reason};
 use quorate_protocol::paxos::state::{Inapplicable, number};
 use quorate_protocol::paxos::{Expect, Function};
 use quorate_protocol::transaction::log::LogChange;
-use quorate_protocol::transaction::log::commits;
 use quorate_protocol::transaction::votes::{Part, Update};
 use quorate_protocol::{Body, Level};
 use tokio::time::{Instant, sleep};
@@ -145,12 +144,7 @@ impl Transaction {
             let (Part { expect, .. }, _) = self.commit.parts.entry(name).or_default();
             *expect = read.token().map(|token| Expect::Token(token.into()));
         }
-        let options = self.commit.bucket.inner.options.options;
-        for parts in commits(std::mem::take(&mut self.commit.parts), options) {
-            let mut commit = self.commit.clone();
-            commit.parts = parts;
-            commit.run(self.budget).await?;
-        }
+        self.commit.run(self.budget).await?;
         Ok(())
     }
 }

@@ -38,7 +38,7 @@ use quorate_ring::{NodeId, RingEpoch};
 use serde::{Deserialize, Serialize};
 
 use crate::api::collection::Command;
-use crate::defect::{Defect, mutations};
+use crate::defect::Defect;
 use crate::ids::{KeyEpoch, OpId};
 use crate::limits::CONTEXT_LEN_MAX;
 use crate::machine::MintRefusal;
@@ -276,22 +276,8 @@ pub fn apply(
 
 /// Merges a delta in; returns true when that changed anything.
 fn store(record: &mut KeyRecord, delta: &Siblings, options: Options) -> bool {
-    if options.has(Defect::RepairOverwrites) {
-        record.eventual = Siblings::empty();
-    }
-    let changed = if options.has(Defect::MergeDropsActor) {
-        let partial = mutations::forget_an_actor(delta, record.eventual.context());
-        record.eventual.merge(&partial)
-    } else {
-        record.eventual.merge(delta)
-    };
-    if options.has(Defect::TombstoneDroppedEarly) {
-        mutations::drop_lone_tombstone(&mut record.eventual);
-    }
-    if options.has(Defect::AheadDroppedEarly) {
-        record.eventual.forget_ahead();
-    }
-    changed
+    let keeps_tombstones = !options.has(Defect::TombstoneDroppedEarly);
+    (keeps_tombstones || delta.has_value()) && record.eventual.merge_with(delta, options)
 }
 
 fn guard(
@@ -387,7 +373,6 @@ pub struct TooManySiblings {
 #[must_use]
 pub fn needs_fresh_epoch(record: &KeyRecord, epoch_floor: KeyEpoch, options: Options) -> bool {
     match record.own {
-        _ if options.has(Defect::DotFromContext) => false,
         None => true,
         Some(own) => own.epoch < epoch_floor && !options.has(Defect::DotReusedAfterCrash),
     }
@@ -411,27 +396,22 @@ pub fn mint(
     options: Options,
     notes: &mut Notes,
 ) -> Result<Minted, MintRefusal> {
-    let own = if options.has(Defect::DotFromContext) {
-        mutations::own_from_context(record, node)
-    } else {
-        next_own(record.own, fresh)
-    };
+    let changes_epoch = !options.has(Defect::DotFromContext);
+    let own = next_own(record.own, fresh.map(|epoch| if changes_epoch { epoch } else { KeyEpoch(0) }));
     let dot = Dot { actor: Actor::Node { node, epoch: own.epoch }, n: own.n };
     let writer = Writer { options, ..Writer::new(dot, mint.hlc, mint.op) };
     if let Some(edit) = &mint.edit {
         return mint_edit(record, own, edit, Writer { is_retry: edit.is_retry, ..writer });
     }
+    let spares_siblings = !options.has(Defect::BlindPutCoversUnseen);
     let seen = match &mint.seen {
         // A replica must have a count to record how much of it a write removes.
         Seen::Context(context) if mint.may_count && !record.eventual.context().includes(context) => {
             return Err(MintRefusal::Behind);
         }
         Seen::Context(context) => context.clone(),
-        Seen::Blind if options.has(Defect::BlindPutCoversUnseen) => {
-            mutations::cover_unseen(record.eventual.context(), dot.actor)
-        }
-        Seen::Blind => record.eventual.context().clone(),
-        Seen::Nothing => Context::empty(),
+        Seen::Nothing if spares_siblings => Context::empty(),
+        Seen::Blind | Seen::Nothing => record.eventual.context().clone(),
     };
     assert!(options.defect.is_some() || !seen.covers(dot), "a new dot is in no context yet");
     // Expired versions do not count as siblings.
@@ -443,8 +423,9 @@ pub fn mint(
         let context = record.eventual.context().clone();
         return Err(MintRefusal::TooManySiblings(TooManySiblings { siblings_max: mint.siblings_max, context }));
     }
+    let covers_fields = !record.eventual.is_plain() && !options.has(Defect::DeleteDropsAhead);
     let delta = match mint.seen {
-        Seen::Blind if !record.eventual.is_plain() => record.eventual.replaced(&mint.body, writer),
+        Seen::Blind if covers_fields => record.eventual.replaced(&mint.body, writer),
         _ => record.eventual.replacing(seen, &mint.body, writer).map_err(MintRefusal::Inapplicable)?,
     };
     if delta.context().len() > CONTEXT_LEN_MAX {
@@ -464,19 +445,14 @@ pub fn mint(
     record.eventual = merged;
     let covered = if options.has(Defect::WriteContextCoversUnseen) { &record.eventual } else { &delta };
     let (context, live) = (covered.context().clone(), record.eventual.live_count());
-    let minted =
-        Minted { dot, context, live, delta, result: None, collection_bytes: record.eventual.collection_bytes() };
-    if options.has(Defect::TombstoneDroppedEarly) {
-        mutations::drop_lone_tombstone(&mut record.eventual);
-    }
-    Ok(minted)
+    Ok(Minted { dot, context, live, delta, result: None, collection_bytes: record.eventual.collection_bytes() })
 }
 
 fn mint_edit(record: &mut KeyRecord, own: OwnDots, edit: &Edit, writer: Writer) -> Result<Minted, MintRefusal> {
     let before = record.eventual.clone().merged(&edit.found);
     let edited = before.edited(std::slice::from_ref(&edit.command), writer, edit.now_ms);
     let edited = edited.map_err(MintRefusal::Inapplicable)?;
-    let (dot, delta, bytes) = (writer.dot, edited.delta(&before, writer), edited.after.bytes());
+    let (dot, delta, bytes) = (writer.dot, edited.delta(writer), edited.after.bytes());
     let bytes_max = writer.options.state_bytes_max;
     if bytes > bytes_max && bytes > before.bytes() {
         return Err(MintRefusal::TooLarge { bytes });

@@ -89,6 +89,21 @@ pub(crate) fn planted_in_simulator(sources: &[Source]) -> Vec<Violation> {
     violations
 }
 
+/// Planted bugs that are not named on exactly one line of the code that ships.
+pub(crate) fn not_planted_once(sources: &[Source], bugs: &[String]) -> Vec<Violation> {
+    let mut naming = Vec::new();
+    for source in sources.iter().filter(|source| source.folder() != "sim") {
+        let lines = source.lines().filter(|line| !line.test && line.code.contains("Defect::"));
+        naming.extend(lines.map(|line| (line.code, format!("{}:{}", source.path, line.number))));
+    }
+    let check = |bug: &String| {
+        let places: Vec<_> = naming.iter().filter(|(code, _)| contains_word(code, bug)).map(|(_, at)| at).collect();
+        let words = format!("{bug} is named at {places:?}: switch off one named condition, on one line");
+        (places.len() != 1).then(|| Violation::at("protocol/src/defect.rs", 1, words))
+    };
+    bugs.iter().filter_map(check).collect()
+}
+
 /// Unfinished code, notes to oneself, tests ignored without a reason, and names that begin with `get_`.
 pub(crate) fn leftovers(sources: &[Source]) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -251,4 +266,11 @@ fn a_path_of_one_machine_is_found() {
 fn a_bug_that_the_simulator_plants_in_itself_is_found() {
     let count = |path| planted_in_simulator(&[Source::new(path, "if options.has(Defect::Any) {}")]).len();
     assert_eq!(["sim/src/teller.rs", "sim/src/options.rs", "node/src/lib.rs"].map(count), [1, 0, 0]);
+}
+
+#[test]
+fn a_bug_that_is_planted_twice_or_never_is_found() {
+    let source = |times| Source::new("node/src/lib.rs", &"has(Defect::Any);\nhas(Defect::AnyOther);\n".repeat(times));
+    let count = |times| not_planted_once(&[source(times)], &["Defect::Any".to_owned()]).len();
+    assert_eq!([0, 1, 2].map(count), [1, 0, 1]);
 }

@@ -40,12 +40,12 @@ use quorate_protocol::machine::{Effect, Input, Moved, Outbox, Timer};
 use quorate_protocol::paxos::operation::{Answer, Decision, Done, Operation as Proposal, Ticket};
 use quorate_protocol::paxos::proposer::{PreparedBallot, Proposer, ProposerPlan};
 use quorate_protocol::paxos::read::{Found, LinearizableRead};
-use quorate_protocol::quorum::read::{Read, ReadAnswer};
+use quorate_protocol::quorum::read::{Read, ReadAnswer, is_behind_session};
 use quorate_protocol::quorum::undecided::UndecidedReplies;
 use quorate_protocol::quorum::write::{Write, WriteFailure, WriteFailureCause, Written};
 use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
-use quorate_protocol::{Context, Defect, Dot, Level, OpId, Siblings, Tick, paxos};
+use quorate_protocol::{Context, Dot, Level, OpId, Siblings, Tick, paxos};
 
 use self::effects::{Caller, Effects, Ready};
 use self::plan::{Plan, plan};
@@ -480,8 +480,7 @@ impl<E: Env> Coordinator<E> {
             Waiter::Change(caller) => effects.answer(caller, answer.map(|done| Response::Decided(Box::new(done)))),
             Waiter::Read(read) => match answer {
                 Ok(Done { state, receipt, .. }) => {
-                    let covers_session = state.siblings.context().includes(&read.seen);
-                    let is_behind = !covers_session && !effects.node.options().has(Defect::SessionNotAwaited);
+                    let is_behind = is_behind_session(state.siblings.context(), &read.seen, effects.node.options());
                     if is_behind && read.rounds + 1 < ROUNDS_MAX {
                         return Some(PendingRead { rounds: read.rounds + 1, ..*read });
                     }

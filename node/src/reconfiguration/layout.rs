@@ -351,16 +351,16 @@ pub async fn keep_dropping(node: &Node<impl Env>) {
             if let Err(refusal) = drop_parts(node, &parts).await {
                 tracing::debug!(%refusal, "records of keys that live elsewhere are not dropped yet");
             }
-            if parts.iter().any(|(bucket, _)| node.options().has(forgets_layout(*bucket == register::BUCKET))) {
+            let keeps_layout = |(bucket, _): &StoredPart| match *bucket {
+                register::BUCKET => register::remembers_move(node.options()),
+                _ => !node.options().has(Defect::LayoutDroppedWithRecords),
+            };
+            if !parts.iter().all(keeps_layout) {
                 let _ = node.disk.write_layout(&first);
             }
         }
         wait(node, node.drop_now.raised(), node.now().after(AGAIN)).await;
     }
-}
-
-fn forgets_layout(with_register: bool) -> Defect {
-    if with_register { Defect::LayoutDroppedWithRegister } else { Defect::LayoutDroppedWithRecords }
 }
 
 fn left_behind(node: &Node<impl Env>) -> Vec<StoredPart> {

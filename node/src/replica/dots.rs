@@ -73,7 +73,7 @@ impl Minter {
             let write = Mint { edit: Some(Box::new(Edit { found, ..Edit::clone(edit) })), ..write.clone() };
             return mint(record, self.me, fresh, &write, self.options, notes);
         }
-        let seen = without_purged(&store.purged(), record, &write.seen);
+        let seen = without_purged(&store.purged(), record, &write.seen, self.options);
         let shorter = seen.map(|seen| Mint { seen: Seen::Context(seen), ..write.clone() });
         mint(record, self.me, fresh, shorter.as_ref().unwrap_or(write), self.options, notes)
     }
@@ -81,9 +81,10 @@ impl Minter {
 
 /// A client's context without the purged actors that have no version in the record. None if it has no such actor.
 /// Otherwise a client that reuses the context of its last write would collect ever more of them.
-fn without_purged(purged: &Purged, record: &KeyRecord, seen: &Seen) -> Option<Context> {
+fn without_purged(purged: &Purged, record: &KeyRecord, seen: &Seen, options: Options) -> Option<Context> {
     let Seen::Context(seen) = seen else { return None };
-    let is_gone = |actor| purged.has_all_of(actor, seen) && record.eventual.live().all(|(dot, _)| dot.actor != actor);
+    let is_purged = |actor| purged.has_all_of(actor, seen) || options.has(Defect::MergeDropsActor);
+    let is_gone = |actor| is_purged(actor) && record.eventual.live().all(|(dot, _)| dot.actor != actor);
     seen.each_actor().any(is_gone).then(|| seen.without_actors(is_gone))
 }
 

@@ -18,6 +18,7 @@
 
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::identity::Directory;
+use quorate_protocol::membership::register;
 use quorate_protocol::paxos::volatile::Ceiling;
 use quorate_protocol::paxos::{Ballot, Ballots};
 use quorate_protocol::{BootId, Defect, KeyEpoch, Options};
@@ -81,7 +82,7 @@ impl NodeRecord {
     /// A process that starts from this record rejects all ballots below this one.
     #[must_use]
     pub fn promise_floor(&self, options: Options) -> Ballot {
-        let keeps_promises = !options.has(Defect::PromiseNotSynced);
+        let keeps_promises = !options.has(Defect::PromiseNotSynced) && register::remembers_move(options);
         if keeps_promises { self.promise_ceiling } else { Ballot::ZERO }
     }
 

@@ -213,7 +213,6 @@ impl Records {
             }
             PaxosRequest::Prepare { .. } | PaxosRequest::Accept { .. } | PaxosRequest::Learn { .. } => {
                 if let (PaxosRequest::Learn { ballot, state: None }, true) = (paxos, is_replica)
-                    && records::notifies_when_chosen(terms.options)
                     && let Some(has_open_votes) = self.learn(store, key, *ballot)?
                 {
                     let reply = ReplicaReply::Paxos(Box::new(PaxosReply::Learned));

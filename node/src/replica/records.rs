@@ -92,6 +92,11 @@ impl Records {
     ) -> Result<(T, Option<WriteSeq>), S::Error> {
         store.admit()?;
         let (holding, since) = (self.holding(), self.sweep);
+        let notify = |store: &mut S, pending: Option<WriteSeq>| {
+            if pending.is_none() || !notifies_after_sync(options) {
+                store.shows(key);
+            }
+        };
         self.slots.update(key, |slot| {
             let (held, pending, may_hold) = (slot.volatile(), slot.pending, holding(slot.held));
             let stored = slot.load(store)?;
@@ -106,14 +111,15 @@ impl Records {
                 let ceiling = store.promise_ceiling(record.paxos.promised);
                 if let Some(volatile) = Volatile::between(stored, &record, ceiling) {
                     slot.held = Some(Held { volatile, since });
-                    if volatile.decided > held.decided && pending.is_none() && notifies_when_chosen(options) {
-                        store.shows(key);
+                    if volatile.decided > held.decided {
+                        notify(store, pending);
                     }
                     return Ok((result, pending));
                 }
             }
             store.admit_change(key, stored, &record)?;
             let (seq, bytes) = store.write(key, &record, Difference::between(key.key(), stored, &record, options))?;
+            notify(store, Some(seq));
             slot.queued(seq, record, bytes);
             Ok((result, Some(seq)))
         })
@@ -308,12 +314,12 @@ impl Records {
     /// Notes that the write `seq` of `key` is durable. A later one may be pending. Returns whether readers may see a
     /// change. They do not see an accepted state until the replica knows that it was chosen.
     pub fn synced(&mut self, key: &StorageKey, seq: WriteSeq, options: Options) -> bool {
-        self.slots.update(key, |slot| {
+        let is_shown = self.slots.update(key, |slot| {
             let learnt = slot.volatile().decided;
-            let is_chosen = |record: &KeyRecord| record.paxos.accepted_at() <= record.paxos.decided.max(learnt);
-            let is_shown = |record: &KeyRecord| is_chosen(record) || !notifies_when_chosen(options);
+            let is_shown = |record: &KeyRecord| record.paxos.accepted_at() <= record.paxos.decided.max(learnt);
             slot.pending.take_if(|last| *last == seq).is_some() && slot.written.as_ref().is_some_and(is_shown)
-        })
+        });
+        is_shown && notifies_after_sync(options)
     }
 
     /// Forgets the keys of a part that the disk drops, with their pending writes.
@@ -348,8 +354,8 @@ pub(super) fn checks_purged(options: Options) -> bool {
     !options.has(Defect::PurgedValueTaken)
 }
 
-/// Whether watches hear of a Paxos state when it is chosen, rather than when it is accepted.
-pub(super) fn notifies_when_chosen(options: Options) -> bool {
+/// Whether watches hear of a change only once the key has no pending write.
+fn notifies_after_sync(options: Options) -> bool {
     !options.has(Defect::ChangeToldEarly)
 }
 

@@ -130,9 +130,6 @@ pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<O
     if !request.settle || !found.can_be_settled() {
         return Ok(found);
     }
-    if node.options().has(Defect::SettledByLooking) {
-        return Ok(OutcomeReply::NotApplied(quorate_protocol::api::outcome::NotAppliedWhy::Settled));
-    }
     let (operation, permit) =
         (Operation::Change { op, attempt: Attempt(1), change: Change::Settle }, permit.with_memory(node, 0)?);
     let done = coordinator::run(node, Request { key, level: Level::Linearizable, deadline, operation }, permit).await;

@@ -240,10 +240,12 @@ impl Rest {
 
     /// Tells the keys the outcome, or finds it out first.
     pub async fn finish(self, registers: &impl Registers) {
-        match self.0 {
-            Some((transaction, Some(is_committed))) => send_outcome(registers, &transaction, is_committed).await,
-            Some((transaction, None)) => settle(registers, &transaction).await,
-            None => {}
+        let Some((transaction, outcome)) = self.0 else { return };
+        let must_poll = outcome.is_none() && !registers.options().has(Defect::HeldToldAsNo);
+        if must_poll {
+            settle(registers, &transaction).await;
+        } else {
+            send_outcome(registers, &transaction, outcome == Some(true)).await;
         }
     }
 }
@@ -275,18 +277,18 @@ pub async fn commit(registers: &impl Registers, commit: &Commit) -> (Result<Reso
     }
     // A read-only transaction leaves no votes behind.
     let outcome = if only_reads && tally.is_committed() { Some(false) } else { tally.outcome() };
+    // A key that has forgotten the transaction may have committed it.
+    let needs_recorded_no = !options.has(Defect::ForgottenTakenForAborted);
+    let is_settled = (only_reads && tally.has(is_applied)) || (!needs_recorded_no && tally.outcome() == Some(false));
     let resolution = match tally.aborted() {
         Some(aborted) => Ok(Resolution::Aborted(aborted)),
         // Recovery has resolved it, and the keys do not remember what it read.
-        None if only_reads && tally.has(is_applied) => Ok(Resolution::Aborted(Aborted::Settled)),
+        None if is_settled => Ok(Resolution::Aborted(Aborted::Settled)),
         None if only_reads && tally.is_committed() && gets().any(|index| !tally.has_values(index)) => {
             Err(Failure::refused(Reason::Excess(Excess::Read)))
         }
         None if tally.is_committed() => {
             Ok(Resolution::Committed(tally.0.into_iter().map(|response| response?.ok()?.answer()).collect()))
-        }
-        None if tally.has(is_forgotten) && options.has(Defect::ForgottenTakenForAborted) => {
-            Ok(Resolution::Aborted(Aborted::Settled))
         }
         None if only_reads => Err(Failure { outcome: Outcome::NotApplied, ..tally.failure() }),
         None => Err(tally.failure().of(*attempt)),
@@ -354,13 +356,11 @@ pub(crate) async fn read(registers: &impl Registers, key: &KeyName) -> Result<Pa
 
 /// Resolves a transaction for which some key has voted yes. If too few replicas answer, it stays undecided.
 pub async fn settle(registers: &impl Registers, transaction: &Transaction) {
-    if registers.options().has(Defect::AbortedByTimeout) {
-        return send_outcome(registers, transaction, false).await;
-    }
+    let follows_votes = !registers.options().has(Defect::AbortedByTimeout);
     if let Some(is_committed) =
         Tally::of(registers, transaction.id, &transaction.keys, |_| Change::Poll).await.outcome()
     {
-        send_outcome(registers, transaction, is_committed).await;
+        send_outcome(registers, transaction, is_committed && follows_votes).await;
     }
 }
 

@@ -22,14 +22,6 @@ pub async fn compact_log(registers: &impl Registers, name: &KeyName) -> Result<b
     // A writer can replace the tail before it is cut, and so have its entries stored again and again.
     let chunks: Vec<_> = if registers.is_full(name) { Vec::new() } else { tail.full_chunks(options).collect() };
     let (trimmed, len) = tail.trimmed_chunks(options);
-    let copied = chunks.last().map_or(tail.start, Tail::end);
-    let tidied = |copied| {
-        let change = LogChange::Tidied { id: tail.id, copied, deleted: trimmed.end };
-        registers.change(name, None, Change::Modify(Function::Log(change)))
-    };
-    if options.has(Defect::LogCutBeforeCopied) {
-        tidied(copied).await?;
-    }
     let mut writes: Vec<_> = trimmed.clone().step_by(len).map(|start| (start, Body::Tombstone)).collect();
     writes.extend(chunks.iter().map(|chunk| (chunk.start, Body::Value(chunk.value()))));
     if writes.is_empty() {
@@ -39,10 +31,13 @@ pub async fn compact_log(registers: &impl Registers, name: &KeyName) -> Result<b
         let key = KeyName { key: tail.chunk_key(&name.key, start), ..name.clone() };
         async move { registers.change(&key, None, Change::Write(body)).await }
     };
-    try_join_all(writes.into_iter().map(write)).await?;
-    if options.has(Defect::LogCutByCount) {
-        let now = read(registers, name).await?.values().next().and_then(|value| Tail::of(&value)).unwrap_or_default();
-        return tidied(now.start + (copied - tail.start)).await.map(|_| false);
+    let copies_first = !options.has(Defect::LogCutBeforeCopied);
+    if copies_first {
+        try_join_all(writes.into_iter().map(write)).await?;
     }
-    tidied(copied).await.map(|response| is_applied(&response.decision) && !chunks.is_empty())
+    let cuts_at_chunk = !options.has(Defect::LogCutByCount);
+    let copied = if cuts_at_chunk { chunks.last().map_or(tail.start, Tail::end) } else { tail.end() };
+    let change = LogChange::Tidied { id: tail.id, copied, deleted: trimmed.end };
+    let response = registers.change(name, None, Change::Modify(Function::Log(change))).await?;
+    Ok(is_applied(&response.decision) && !chunks.is_empty())
 }

@@ -35,7 +35,11 @@ fn a_ballot_used_twice_carries_two_states() {
     breaks(
         Rule::OneStatePerBallot,
         9,
-        &Scenario { rounds_max: 2, ..with(Defect::BallotUsedTwice, &[&[Put(10)], &[Put(20)]]) },
+        &Scenario {
+            write_mode: WriteMode::LinOnly,
+            deadlines: true,
+            ..with(Defect::BallotUsedTwice, &[&[Put(10), Put(20), Put(30)]])
+        },
     );
 }
 
@@ -74,7 +78,7 @@ fn a_read_at_quorum_that_is_not_told_of_a_vote_misses_a_committed_transaction() 
 /// T35.
 #[test]
 fn an_undecided_version_that_is_shown_was_not_chosen() {
-    breaks(Rule::ShownIsChosen, 7, &with(Defect::UndecidedShown, &[&[Put(10)], &[EventualGet]]));
+    breaks(Rule::ShownIsChosen, 7, &with(Defect::UndecidedShown, &[&[Put(10), Put(20)], &[EventualGet]]));
 }
 
 #[test]

@@ -28,6 +28,7 @@ use crate::ids::{ClientId, OpId};
 use crate::options::Options;
 use crate::paxos::Confirmation;
 use crate::paxos::operation::ISSUED_AHEAD_MS_MAX;
+use crate::version::hlc::may_step_back;
 
 /// Most slots of one client, and so most linearizable mutations it has in flight. One number less than there are: see
 /// [`OpId::EVENTUAL`].
@@ -125,7 +126,7 @@ impl RequestSlots {
     fn occupy(&mut self, wanted: u16, now_ms: u64) -> Option<u16> {
         let latest_ms = now_ms.saturating_add(AHEAD_MS_MAX);
         let issued_ms = |lane: &u16| self.last.get(lane).map_or(0, |(_, issued_ms)| *issued_ms);
-        let is_ahead = |lane: &u16| issued_ms(lane) > latest_ms && !self.options.has(Defect::TimeNeverStepsBack);
+        let is_ahead = |lane: &u16| issued_ms(lane) > latest_ms && may_step_back(self.options);
         let mut occupy_near = |count| {
             let mut near = (wanted..wanted + count).map(|lane| lane % SPREAD);
             near.find(|lane| !self.busy.contains(lane) && !is_ahead(lane) && self.busy.insert(*lane))

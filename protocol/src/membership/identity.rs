@@ -95,7 +95,8 @@ impl IdentityCheck {
 
     fn count(&mut self) {
         let accepting = self.responses.values().filter(|accepts| **accepts).count();
-        self.is_accepted |= accepting >= self.needed();
+        let needs_quorum = !self.options.has(Defect::FirstWordTrusted);
+        self.is_accepted |= accepting >= self.needed() || (accepting > 0 && !needs_quorum);
     }
 
     /// How many of the others must accept the directory at present.
@@ -103,7 +104,6 @@ impl IdentityCheck {
     pub fn needed(&self) -> usize {
         let others = self.others.len();
         match self.directory {
-            _ if self.options.has(Defect::FirstWordTrusted) => others.min(1),
             Directory::New if !self.waits_for_all && others > 0 => others / 2 + 1,
             // A majority of all, less this node.
             Directory::Known if !self.waits_for_all => others.div_ceil(2),

@@ -38,7 +38,7 @@ use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 use crate::defect::Defect;
 use crate::membership::layout::{Buckets, Group, Layout, Membership, Placed};
 use crate::paxos::{Ballot, Past};
-use crate::quorum::tally::Needed;
+use crate::quorum::tally::{Needed, protects_weak_writes};
 use crate::replica::record::{PartitionRecord, Role, WriteMode};
 use crate::{Options, ProtocolVersion};
 
@@ -182,7 +182,8 @@ impl Rebalancer {
             begun.for_each(|(group, _)| *moving.entry(group.buckets).or_default() += 1);
             let mut has_changed = false;
             for (group, placed) in layout.iter() {
-                if !is_used(group) {
+                let moves_in_steps = group != Group::OF_LAYOUT || !options.has(Defect::RegisterMovedAtOnce);
+                if !(is_used(group) && moves_in_steps) {
                     has_changed |= aim(group).is_some_and(|to| next.place(group, to));
                     continue;
                 }
@@ -243,7 +244,7 @@ impl Rebalancer {
             let is_current = pulls.since == placed.since;
             is_current
                 || options.has(Defect::TakenCountsAgain)
-                || (options.has(Defect::LeftDuringMove) && !placed.has_newcomers())
+                || (!protects_weak_writes(options) && !placed.has_newcomers())
         };
         self.0.get(&group).filter(counts).and_then(|taken| taken.by.get(&by))
     }

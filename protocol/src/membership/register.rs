@@ -20,7 +20,7 @@
 use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::membership::layout::{Group, Layout, Membership, Site};
+use crate::membership::layout::{Layout, Membership, Site};
 use crate::paxos::state::Expect;
 use crate::paxos::{Change, PaxosState};
 use crate::replica::record::WriteMode;
@@ -29,7 +29,7 @@ use crate::{Body, BucketId, BucketProperties, Defect, Options, Tick};
 /// The bucket of the register. It takes linearizable writes only.
 pub const BUCKET: BucketId = BucketId(u32::MAX);
 
-/// How the nodes keep it, in [`Group::OF_LAYOUT`].
+/// How the nodes keep it, in [`Group::OF_LAYOUT`](crate::membership::layout::Group::OF_LAYOUT).
 #[must_use]
 pub fn bucket() -> BucketProperties {
     let name = "internal".parse().expect("a name");
@@ -62,7 +62,9 @@ pub fn step(
 ) -> Result<Step, postcard::Error> {
     let next = next.filter(|next| next.epoch() == known.next_epoch());
     let ignores_it = next.is_some() && options.has(Defect::NewerLayoutIgnored);
-    let next = match layout(held)?.filter(|found| found != known && !ignores_it) {
+    let awaits_choice = !options.has(Defect::UnchosenLayoutUsed);
+    let newest = if awaits_choice { layout(held)? } else { next.cloned().or(layout(held)?) };
+    let next = match newest.filter(|found| found != known && !ignores_it) {
         Some(found) if found.epoch() > known.epoch() => return Ok(Step::Learn(found)),
         // If the register has changed since the read, the compare-and-set fails.
         Some(found) if found.epoch() < known.epoch() => Some(known),
@@ -70,14 +72,7 @@ pub fn step(
         None => next,
     };
     let Some(next) = next else { return Ok(Step::Rest) };
-    let mut next = next.clone();
-    if options.has(Defect::UnchosenLayoutUsed) && next != *known {
-        return Ok(Step::Learn(next));
-    }
-    if options.has(Defect::RegisterMovedAtOnce) {
-        next.finish(Group::OF_LAYOUT);
-    }
-    let body = Body::Value(postcard::to_stdvec(&next).expect("a layout can be written").into());
+    let body = Body::Value(postcard::to_stdvec(next).expect("a layout can be written").into());
     let expect = Expect::Token(held.token());
     let is_conditional = !options.has(Defect::RegisterNotCompared);
     Ok(Step::Write(if is_conditional { Change::Cas { expect, body } } else { Change::Write(body) }))
@@ -122,6 +117,13 @@ pub fn backoff_micros(known: &Layout, me: NodeId, (began, failed): (Tick, Tick))
     }
     let rivals = known.members().values().filter(|site| site.membership == Membership::Leaves).count() as u64 + 1;
     xxh3_64_with_seed(&failed.0.to_le_bytes(), me.0) % (failed.since(began) * rivals + 1)
+}
+
+/// Whether a former replica of the register remembers that it has moved. Its stored layout and its promise floor both
+/// keep it from acting as a replica again.
+#[must_use]
+pub fn remembers_move(options: Options) -> bool {
+    !options.has(Defect::LayoutDroppedWithRegister)
 }
 
 #[cfg(test)]

@@ -180,9 +180,10 @@ impl Operation {
         if let Some(decision) = votes::step(&mut state, (&self.change, op), author, options) {
             return nothing(decision, state);
         }
-        let lookup = look_up(&state.once, op, confirmed, options);
+        let deduplicates = !options.has(Defect::RetryAppliedTwice);
+        let lookup = look_up(&state.once, op, confirmed);
         let is_found = matches!(lookup, Lookup::Known(_));
-        if let Some(decision) = known(&state.once, lookup) {
+        if deduplicates && let Some(decision) = known(&state.once, lookup) {
             return Step { is_found, ..nothing(decision, state) };
         }
         if is_too_new(&state.once, op, author) {
@@ -191,15 +192,15 @@ impl Operation {
         let author = Authorship { op: Some(*op), ..author };
         // Only one state has the table, or it would be copied for each operation.
         let once = std::mem::take(&mut state.once);
+        let fence_holds = !options.has(Defect::FenceDeleted) || state.fence.is_none() || state.siblings.has_value();
+        let checks_fence = fence_holds && !options.has(Defect::FenceIgnored);
+        let change = if checks_fence { &self.change } else { self.change.without_fence() };
         // A recorded operation begins the register if necessary, even if it changes nothing.
-        let change = if options.has(Defect::FenceIgnored) { self.change.without_fence() } else { &self.change };
         let (mut next, effect) = state.begun(author.ballot).apply(change, author);
-        if options.has(Defect::FenceDeleted) && next.values().next().is_none() {
-            next.fence = None;
-        }
         let (recorded, decision) = self.decide(&next, effect);
         next.once = once;
-        if let Err(_full) = next.once.record(op, recorded, author.hlc.ms()) {
+        let is_recorded = self.change != Change::Settle || !options.has(Defect::SettledByLooking);
+        if is_recorded && let Err(_full) = next.once.record(op, recorded, author.hlc.ms()) {
             return nothing(Decision::Crowded, PaxosState { once: next.once, ..state });
         }
         let is_failure = matches!(decision, Decision::Conflict { .. } | Decision::Inapplicable { .. });
@@ -241,9 +242,8 @@ impl Operation {
     }
 }
 
-fn look_up(once: &DedupTable, op: &OpId, confirmed: &Confirmed, options: Options) -> Lookup {
+fn look_up(once: &DedupTable, op: &OpId, confirmed: &Confirmed) -> Lookup {
     match once.look(op) {
-        _ if options.has(Defect::RetryAppliedTwice) => Lookup::New,
         // Its client has confirmed it, so this copy must not be applied.
         Lookup::New if confirmed.covers(op) => Lookup::Superseded,
         verdict => verdict,

@@ -58,7 +58,6 @@ use super::state::{Authorship, PaxosState};
 use super::timers::Timers;
 use crate::api::failure::{Failure, Outcome, Reason, Receipt, ReplicaStatus};
 use crate::defect::Defect;
-use crate::defect::mutations::{as_if_committed, to_absorb};
 use crate::ids::{OpId, Tick};
 use crate::machine::{Drawn, Effect, Input, Moved, Outbox, Timer};
 use crate::notes::Mark;
@@ -341,8 +340,11 @@ impl Proposer {
         self.seen = self.seen.max(drawn.next);
         self.arm_resend(now, out);
         // The promise is used up before the state leaves, whatever becomes of it.
-        let skips = self.is_lin_only() || self.plan.options.has(Defect::BallotUsedTwice);
-        let promised = self.promised_next.take().filter(|_| skips || self.only_ends_transactions());
+        let promised = self.promised_next.filter(|_| self.is_lin_only() || self.only_ends_transactions());
+        let uses_up_promise = !self.plan.options.has(Defect::BallotUsedTwice);
+        if uses_up_promise {
+            self.promised_next = None;
+        }
         if let Some((ballot, known)) = promised.zip(self.known.clone()) {
             let author = Authorship { ballot, hlc: drawn.hlc, op: None };
             let fresh = known.state.expire(drawn.now_ms, ballot, self.plan.options);
@@ -369,7 +371,7 @@ impl Proposer {
 
     /// Whether the round after the one that makes this state may do without a first phase.
     fn prepares_next(&self, state: &PaxosState) -> bool {
-        self.is_lin_only() || (state.votes.is_held() && !self.plan.options.has(Defect::OutcomeReplacesLater))
+        self.is_lin_only() || (state.votes.is_held() && self.outcome_goes_first())
     }
 
     fn prepare(&self, ballot: Ballot) -> PaxosRequest {
@@ -475,24 +477,15 @@ impl Proposer {
             out.sometimes(Mark::UndecidedAdopted);
         }
         let (author, options) = (Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None }, self.plan.options);
-        let absorb = |state: &PaxosState| {
-            let absorbed = eventual
-                .iter()
-                .flatten()
-                .fold(state.clone(), |it, seen| it.absorb(&to_absorb(seen, options), drawn.ballot));
-            absorbed.expire(drawn.now_ms, drawn.ballot, options).into_owned()
-        };
-        let absorbs_first = !options.has(Defect::AbsorbedAfterChange);
-        let fresh = if absorbs_first { absorb(&base) } else { base.clone() };
+        let views = eventual.iter().flatten().filter(|view| self.absorbs(view));
+        let merged = views.fold(base.clone(), |state, view| state.absorb(view, drawn.ballot));
+        let fresh = merged.expire(drawn.now_ms, drawn.ballot, options);
         let (absorbed, is_behind) = self.newest(&base, &fresh);
         let has_absorbed = *absorbed != base;
         if has_absorbed {
             out.sometimes(if base.siblings.has_expired(drawn.now_ms) { Mark::Expired } else { Mark::Absorbed });
         }
-        let (mut state, steps) = self.evaluate((absorbed, is_behind), (author, drawn.now_ms), confirmed, out);
-        if !absorbs_first {
-            state = absorb(&state);
-        }
+        let (state, steps) = self.evaluate((absorbed, is_behind), (author, drawn.now_ms), confirmed, out);
         if steps.len() > 1 {
             out.sometimes(Mark::RoundShared);
         }
@@ -543,14 +536,10 @@ impl Proposer {
         if highest.is_zero() {
             return Some(PaxosState::default());
         }
-        if self.plan.options.has(Defect::HighestAcceptedIgnored)
-            && let Some(state) = promises.values().find_map(|promise| promise.state.clone())
-        {
-            return Some(state);
-        }
-        let known = self.known.as_ref().filter(|known| known.ballot == highest).map(|known| &known.state);
+        let is_highest = |ballot| ballot == highest || self.plan.options.has(Defect::HighestAcceptedIgnored);
+        let known = self.known.as_ref().filter(|known| is_highest(known.ballot)).map(|known| &known.state);
         let sent = || {
-            promises.values().filter(|promise| promise.accepted == highest).find_map(|promise| promise.state.as_ref())
+            promises.values().filter(|promise| is_highest(promise.accepted)).find_map(|promise| promise.state.as_ref())
         };
         known.or_else(sent).cloned()
     }
@@ -646,10 +635,7 @@ impl Proposer {
                 _ => {}
             }
             let (receipt, sent) = (self.receipt(now, &waiting), waiting.sent || waiting.operation.tainted);
-            let Step { decision, next: mut state, context, .. } = step;
-            if self.plan.options.has(Defect::UndecidedUpdateShown) && waiting.operation.op.is_none() {
-                state = as_if_committed(&state);
-            }
+            let Step { decision, next: state, context, .. } = step;
             out.push(Effect::Finish((ticket, Ok(Done { decision, state, context, sent, receipt }))));
         }
         self.schedule_next_round(now, (answered, self.reports.elapsed(now)), out);
@@ -695,12 +681,6 @@ impl Proposer {
         if matches!(self.phase, Phase::Preparing { .. }) && skips_wait(self.defeats) {
             self.seen.counter = self.seen.counter.saturating_add(LEAD);
             return self.begin(now, out);
-        }
-        if self.plan.options.has(Defect::BallotUsedTwice)
-            && let Phase::Accepting(accepting) = &self.phase
-        {
-            self.promised_next = Some(accepting.proposal.ballot);
-            self.known.get_or_insert_with(|| Arc::new(Accepted { ballot: Ballot::ZERO, state: PaxosState::default() }));
         }
         let left = self.queue.iter().map(|waiting| waiting.operation.deadline.since(now)).max().unwrap_or(0);
         let seed = self.seen.counter ^ (self.plan.me.0 << 32) ^ now.0;

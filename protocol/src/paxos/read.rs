@@ -41,6 +41,7 @@ use crate::ids::Tick;
 use crate::machine::{Effect, Input, Outbox, Timer};
 use crate::notes::Mark;
 use crate::quorum::read::ReadPlan;
+use crate::quorum::read::is_behind_session;
 use crate::quorum::report::Reports;
 use crate::quorum::tally::{Progress, Tally, shown_count};
 use crate::replica::{ReplicaReply, ReplicaRequest};
@@ -283,7 +284,7 @@ impl LinearizableRead {
             out.sometimes(Mark::ChainReadExpired);
             return self.finish(Found::Round, out);
         }
-        if state.votes.has_writer() && !self.plan.options.has(Defect::ReadPastWriter) {
+        if state.votes.blocks_reads(self.plan.options) {
             return self.finish(Found::Round, out);
         }
         let context = state.siblings.context();
@@ -291,7 +292,7 @@ impl LinearizableRead {
             out.sometimes(Mark::ChainReadDirty);
             return self.finish(Found::Round, out);
         }
-        if !context.includes(&self.plan.seen) && !self.plan.options.has(Defect::SessionNotAwaited) {
+        if is_behind_session(context, &self.plan.seen, self.plan.options) {
             return self.ask_for_more(out);
         }
         let mut holders = self.plan.quorum.tally(self.plan.options);
@@ -303,11 +304,16 @@ impl LinearizableRead {
             return self.finish(Found::Round, out);
         }
         let chosen = Accepted { ballot: highest, state };
-        if decided || holders.progress() == Progress::Met || self.plan.options.has(Defect::ChainReadUnrepaired) {
+        if decided || holders.progress() == Progress::Met || !self.writes_back() {
             out.sometimes(Mark::ChainReadFast);
             return self.succeed(now, &chosen, out);
         }
         self.begin_repair(now, Repair { chosen, holders, beaten: false, over: false }, out);
+    }
+
+    /// Whether the read brings replicas to the state that it returns.
+    fn writes_back(&self) -> bool {
+        !self.plan.options.has(Defect::ChainReadUnrepaired)
     }
 
     /// The newest state that a replica has reported, if the reader has it.
@@ -466,16 +472,12 @@ impl LinearizableRead {
             hint_only: false,
             rounds: 0,
         };
-        let mut state = chosen.state.clone();
-        if self.plan.options.has(Defect::ExpiryNotAgreed) {
-            state.siblings.expire(self.plan.now_ms);
-        }
-        self.finish(Found::State { state, receipt }, out);
+        self.finish(Found::State { state: chosen.state.clone(), receipt }, out);
     }
 
     /// Sends `Learn` to the replicas that answered and do not know that the state is chosen.
     fn send_learn(&self, chosen: &Accepted, out: &mut Out) {
-        if chosen.ballot.is_zero() || self.plan.options.has(Defect::ChainReadUnrepaired) {
+        if chosen.ballot.is_zero() || !self.writes_back() {
             return;
         }
         for node in self.plan.quorum.homes().iter() {

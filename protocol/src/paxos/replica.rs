@@ -42,7 +42,7 @@ pub fn apply(
         PaxosRequest::Accept { proposal, next, clean } => {
             accept(record, past.promised, proposal, (*next, *clean), options, notes)
         }
-        PaxosRequest::Learn { ballot, state } => learn(record, *ballot, state.as_deref()),
+        PaxosRequest::Learn { ballot, state } => learn(record, *ballot, state.as_deref(), options),
     }
 }
 
@@ -62,12 +62,7 @@ fn accept(
         return Ok(PaxosReply::Dirty { ballot: proposal.ballot });
     }
     Ok(match record.paxos.accept(proposal, next, floor, options)? {
-        Ok(()) => {
-            if options.has(Defect::UndecidedShown) {
-                record.eventual.merge(&proposal.state.siblings);
-            }
-            PaxosReply::Accepted { ballot: proposal.ballot }
-        }
+        Ok(()) => PaxosReply::Accepted { ballot: proposal.ballot },
         Err(rejected) => {
             notes.sometimes(Mark::AcceptRejected);
             PaxosReply::Rejected(rejected)
@@ -75,13 +70,19 @@ fn accept(
     })
 }
 
-fn learn(record: &mut KeyRecord, ballot: Ballot, state: Option<&PaxosState>) -> Result<PaxosReply, BallotUsedTwice> {
+fn learn(
+    record: &mut KeyRecord,
+    ballot: Ballot,
+    state: Option<&PaxosState>,
+    options: Options,
+) -> Result<PaxosReply, BallotUsedTwice> {
+    let is_chosen = |at: Ballot| at == ballot || options.has(Defect::UndecidedShown);
     let held = || {
         record
             .paxos
             .accepted
             .as_ref()
-            .filter(|accepted| accepted.ballot == ballot)
+            .filter(|accepted| is_chosen(accepted.ballot))
             .map(|accepted| accepted.state.clone())
     };
     // Without the state, and with something else accepted meanwhile, there is nothing to learn from.
@@ -93,13 +94,11 @@ fn learn(record: &mut KeyRecord, ballot: Ballot, state: Option<&PaxosState>) -> 
 
 fn view(record: &KeyRecord, full: bool, options: Options) -> View {
     let accepted = record.paxos.accepted.as_ref();
-    let known = match options.defect {
-        Some(Defect::CleanJudgedByReplier) if accepted.is_some_and(|it| !it.state.lacks(&record.eventual)) => {
-            Known::default()
-        }
-        Some(Defect::CleanJudgedByLiveItems) => record.eventual.without_past().known().clone(),
-        _ => record.eventual.known().clone(),
-    };
+    let reports_absorbed = !options.has(Defect::CleanJudgedByReplier);
+    let reports_removals = !options.has(Defect::CleanJudgedByLiveItems);
+    let is_reported = (reports_absorbed || accepted.is_none_or(|it| it.state.lacks(&record.eventual)))
+        && (reports_removals || !record.eventual.is_written_by_paxos());
+    let known = if is_reported { record.eventual.known().clone() } else { Known::default() };
     View {
         accepted: record.paxos.accepted_at(),
         decided: record.paxos.decided,

@@ -246,10 +246,8 @@ impl Read {
     /// larger.
     fn offer(&mut self, now: Tick, from: NodeId, out: &mut Out) {
         let Some(holders) = &mut self.holders else { return };
-        if self.plan.options.has(Defect::RepairEnlargedMidway) {
-            holders.merged.merge(&self.replies[&from]);
-        }
-        if self.replies[&from].clone().merge(&holders.merged) {
+        let checks_late_reply = !self.plan.options.has(Defect::RepairEnlargedMidway);
+        if checks_late_reply && self.replies[&from].clone().merge(&holders.merged) {
             let merged = holders.merged.clone();
             out.sometimes(Mark::BlockingRepair);
             self.reports.stale(from);
@@ -271,7 +269,7 @@ impl Read {
             Progress::Met => {}
         }
         let repair = Repair::decide(&self.replies);
-        if !repair.merged.context().includes(&self.plan.seen) && !self.plan.options.has(Defect::SessionNotAwaited) {
+        if is_behind_session(repair.merged.context(), &self.plan.seen, self.plan.options) {
             return self.ask_for_more(out);
         }
         if self.is_strict() && !self.plan.options.has(Defect::NoSynchronousRepair) {
@@ -312,8 +310,7 @@ impl Read {
         // From now on counted as holding it, so that no further repair sends it again.
         self.replies.entry(node).or_default().merge(merged);
         let strict = self.plan.quorum.strict_epoch();
-        let delta =
-            if self.plan.options.has(Defect::ExpiredRevived) { merged.without_expiry() } else { merged.clone() };
+        let delta = merged.clone();
         out.push(Effect::Send { to: node, request: ReplicaRequest::Replicate { strict, delta } });
     }
 
@@ -390,7 +387,10 @@ impl Read {
 
     fn succeed(&mut self, now: Tick, mut siblings: Siblings, versions: usize, out: &mut Out) {
         self.answered = true;
-        siblings.expire(self.plan.now_ms);
+        let hides_expired = !self.plan.options.has(Defect::ExpiredRevived);
+        if hides_expired {
+            siblings.expire(self.plan.now_ms);
+        }
         if versions > 1 {
             for node in Repair::decide(&self.replies).stale {
                 self.reports.stale(node);
@@ -434,6 +434,12 @@ impl Read {
 
 fn small(count: usize) -> u8 {
     u8::try_from(count).unwrap_or(u8::MAX)
+}
+
+/// Whether a read has `found` less than its session has `seen`, and so must not answer yet.
+#[must_use]
+pub fn is_behind_session(found: &Context, seen: &Context, options: Options) -> bool {
+    !found.includes(seen) && !options.has(Defect::SessionNotAwaited)
 }
 
 #[cfg(test)]

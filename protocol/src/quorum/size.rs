@@ -18,7 +18,6 @@
 
 use quorate_ring::{NodeId, PreferenceList, RingEpoch};
 
-use crate::defect::Defect;
 use crate::options::Options;
 use crate::quorum::level::{Access, InvalidLevel, Level};
 use crate::quorum::tally::{Needed, Tally};
@@ -35,8 +34,7 @@ impl StrictQuorum {
     /// More than half of the replicas.
     #[must_use]
     pub fn majority(homes: PreferenceList, epoch: RingEpoch, options: Options) -> Self {
-        let rounds_down = options.has(Defect::MajorityRoundedDown);
-        let needed = if rounds_down { Needed::half(&homes) } else { Needed::majority(&homes) };
+        let needed = Needed::majority_with(&homes, options);
         Self { homes, needed, epoch }
     }
 
@@ -197,6 +195,7 @@ impl WriteQuorum {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::defect::Defect;
 
     #[test]
     fn two_quorums_need_not_overlap_with_the_bug_majority_rounded_down() {

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use crate::defect::Defect;
 use crate::options::Options;
-use crate::quorum::level::{Access, InvalidLevel, Level, majority};
+use crate::quorum::level::{Access, InvalidLevel, Level};
 
 /// Some replicas of a key, as a rule without an allocation.
 pub(crate) type Nodes = SmallVec<[NodeId; 4]>;
@@ -23,7 +23,13 @@ impl Needed {
     /// More than half.
     #[must_use]
     pub fn majority(homes: &PreferenceList) -> Self {
-        Self(homes.halves().map(|half| majority(half.count())))
+        Self::majority_with(homes, Options::default())
+    }
+
+    /// [`Needed::majority`] for a strict quorum.
+    pub(crate) fn majority_with(homes: &PreferenceList, options: Options) -> Self {
+        let exceeds_half = !options.has(Defect::MajorityRoundedDown);
+        Self(homes.halves().map(|half| (half.count() / 2 + u8::from(exceeds_half)).max(1)))
     }
 
     /// All.
@@ -39,11 +45,6 @@ impl Needed {
     pub fn of(level: Level, access: Access, homes: &PreferenceList) -> Result<Self, InvalidLevel> {
         let [old, new] = homes.halves().map(|half| level.needed(access, half.count()));
         Ok(Self([old?, new?]))
-    }
-
-    /// The rule that half, rounded down, is a majority: wrong, and planted as a bug.
-    pub(crate) fn half(homes: &PreferenceList) -> Self {
-        Self(homes.halves().map(|half| (half.count() / 2).max(1)))
     }
 
     /// Whichever asks for more.
@@ -120,9 +121,9 @@ impl Tally {
         if is_repeat && !self.options.has(Defect::QuorumCountedByMessages) {
             return;
         }
-        let is_listed_twice = self.options.has(Defect::NodeTwiceOnPreferenceList) && node == self.homes.first();
+        let counts_once = !self.options.has(Defect::NodeTwiceOnPreferenceList);
         for (count, half) in self.counts.iter_mut().zip(self.homes.halves()) {
-            *count = count.saturating_add(u8::from(half.contains(index) || is_repeat) + u8::from(is_listed_twice));
+            *count = count.saturating_add(u8::from(half.contains(index) || !counts_once));
         }
     }
 
@@ -162,7 +163,7 @@ impl Tally {
     pub fn progress(&self) -> Progress {
         let has_old_quorum = self.counts[0] >= self.needed.0[0] || self.options.has(Defect::NewMajorityCounts);
         let has_new_quorum = self.counts[1] >= self.needed.0[1] || self.options.has(Defect::OldMajorityCounts);
-        let one_list_suffices = self.options.has(Defect::LeftDuringMove) && self.needed.count() == 1;
+        let one_list_suffices = !protects_weak_writes(self.options) && self.needed.count() == 1;
         if (has_old_quorum && has_new_quorum) || (one_list_suffices && !self.is_empty()) {
             Progress::Met
         } else if !self.needed.is_met(&self.homes, |node| !self.has_refused(node)) {
@@ -175,6 +176,12 @@ impl Tally {
     fn has_refused(&self, node: NodeId) -> bool {
         self.homes.position(node).is_some_and(|index| self.no.contains(index))
     }
+}
+
+/// Whether a move protects writes at `one`. They need a replica of each preference list, and the new replicas pull
+/// from the old ones again after the move.
+pub(crate) fn protects_weak_writes(options: Options) -> bool {
+    !options.has(Defect::LeftDuringMove)
 }
 
 #[cfg(test)]
@@ -207,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn one_replica_is_two_votes_with_the_bugs_that_count_it_twice() {
+    fn one_replica_is_two_votes_with_the_bug_that_counts_it_twice() {
         let votes = |defect, nodes: &[u64]| {
             let mut tally = tally(homes(3), 2, Options { defect, ..Options::default() });
             nodes.iter().for_each(|node| tally.yes(NodeId(*node)));
@@ -215,8 +222,6 @@ mod tests {
         };
         assert_eq!(votes(None, &[1, 1]), Progress::Pending);
         assert_eq!(votes(Some(Defect::QuorumCountedByMessages), &[2, 2]), Progress::Met);
-        assert_eq!(votes(Some(Defect::NodeTwiceOnPreferenceList), &[1]), Progress::Met);
-        assert_eq!(votes(Some(Defect::NodeTwiceOnPreferenceList), &[2]), Progress::Pending);
     }
 
     /// While a key moves, a majority of one list alone proves nothing.

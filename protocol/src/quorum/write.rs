@@ -355,28 +355,30 @@ impl Write {
             Seen::Nothing => Context::empty().with(dot),
             Seen::Blind => repair.merged.context_of(dot),
         };
-        for node in &repair.fresh {
-            self.acks.yes(*node);
-            self.reports.answered(*node, now);
+        let resends = !self.plan.options.has(Defect::RetryAnsweredWithoutResend);
+        for node in self.plan.quorum.homes().iter().filter(|node| repair.fresh.contains(node) || !resends) {
+            self.acks.yes(node);
         }
-        if self.plan.options.has(Defect::RetryAnsweredWithoutResend) {
-            self.phase = Phase::Replicating { delta: repair.merged, context: context.clone() };
-            return self.succeed(now, context, false, out);
+        for node in &repair.fresh {
+            self.reports.answered(*node, now);
         }
         self.replicate(now, repair.merged, context, out);
     }
 
+    /// A blind write that is applied again must spare what was written since its first attempt.
+    fn retry_replaces_nothing(&self) -> bool {
+        self.plan.mint.seen == Seen::Blind && !self.plan.options.has(Defect::RetryOverwrites)
+    }
+
     /// Whether the write, applied again, would be a delete beside the values that it was to delete.
     fn would_delete_nothing(&self, repair: &Repair) -> bool {
-        let Mint { seen, body, .. } = &self.plan.mint;
-        let is_blind_delete = (seen, body) == (&Seen::Blind, &Body::Tombstone);
-        is_blind_delete && !self.plan.options.has(Defect::RetryOverwrites) && !repair.merged.visible().is_empty()
+        self.retry_replaces_nothing() && self.plan.mint.body == Body::Tombstone && !repair.merged.visible().is_empty()
     }
 
     /// The read did not find the first attempt. Writes again, without replacing anything that the client has not seen.
     fn apply_again(&mut self, out: &mut Out) {
         out.sometimes(Mark::RetryReapplied);
-        if self.plan.mint.seen == Seen::Blind && !self.plan.options.has(Defect::RetryOverwrites) {
+        if self.retry_replaces_nothing() {
             self.plan.mint.seen = Seen::Nothing;
         }
         self.mint(out);

@@ -178,15 +178,14 @@ fn counting_on_below_the_floor_is_the_bug_dot_reused_after_crash() {
 /// The story of `riak_kv#679`: a node forgets a key's record, writes again, and the others discard the write as already
 /// seen.
 #[test]
-fn a_number_derived_from_the_context_is_the_bug_dot_from_context() {
+fn counting_again_in_the_same_epoch_is_the_bug_dot_from_context() {
     let options = broken(Defect::DotFromContext);
-    let write_from_nothing = |text| {
+    let write_from_nothing = |epoch, text| {
         let mut record = KeyRecord::default();
-        assert!(!needs_fresh_epoch(&record, KeyEpoch(0), options));
-        mint(&mut record, NodeId(1), None, &put(Seen::Blind, text), options, &mut Notes::default())
+        mint(&mut record, NodeId(1), Some(KeyEpoch(epoch)), &put(Seen::Blind, text), options, &mut Notes::default())
             .expect("below the limit")
     };
-    let (first, second) = (write_from_nothing("a"), write_from_nothing("b"));
+    let (first, second) = (write_from_nothing(1, "a"), write_from_nothing(2, "b"));
     assert_eq!(first.dot, second.dot);
     assert_eq!(first.delta.clone().merged(&second.delta), first.delta, "the second write is lost");
 }
@@ -202,32 +201,23 @@ fn storing_in_place_of_merging_is_the_bug_repair_overwrites() {
     }
 }
 
-/// The write that was replaced reaches the replica after the one that replaced it.
+/// The coordinator has seen the other write, but the client has not.
 #[test]
-fn a_replaced_version_comes_back_with_the_bug_merge_drops_actor() {
-    let old = written(1, &Siblings::empty(), value("old"));
-    let new = written(2, &old, value("new"));
-    for (options, live) in [(Options::default(), 1), (broken(Defect::MergeDropsActor), 2)] {
-        let mut record = KeyRecord::default();
-        replicate(&mut record, &new, options);
-        replicate(&mut record, &old, options);
-        assert_eq!(record.eventual.live_count(), live);
-    }
-}
-
-/// The late write of the coordinator's neighbour is in the blind put's context although the coordinator has not seen
-/// it.
-#[test]
-fn a_write_nobody_saw_is_replaced_with_the_bug_blind_put_covers_unseen() {
+fn a_sibling_is_replaced_with_the_bug_blind_put_covers_unseen() {
     let mut neighbour = KeyRecord::default();
     let early = minted(&mut neighbour, Some(1), &put(Seen::Nothing, "early")).delta;
-    let late = minted(&mut neighbour, None, &put(Seen::Nothing, "late")).delta;
     for (options, kept) in [(Options::default(), true), (broken(Defect::BlindPutCoversUnseen), false)] {
         let mut record = KeyRecord { own: None, eventual: early.clone(), ..KeyRecord::default() };
-        let blind =
-            mint(&mut record, NodeId(2), Some(KeyEpoch(1)), &put(Seen::Blind, "mine"), options, &mut Notes::default());
+        let blind = mint(
+            &mut record,
+            NodeId(2),
+            Some(KeyEpoch(1)),
+            &put(Seen::Nothing, "mine"),
+            options,
+            &mut Notes::default(),
+        );
         let blind = blind.expect("below the limit").delta;
-        assert_eq!(late.clone().merged(&blind).live_count() == 2, kept);
+        assert_eq!(early.clone().merged(&blind).live_count() == 2, kept);
     }
 }
 

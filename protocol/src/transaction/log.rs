@@ -23,7 +23,6 @@
 //!
 //! Source: DDIA chapter 9, total order broadcast from linearizable storage.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -126,9 +125,7 @@ impl Tail {
     /// The chunks that are to be copied.
     pub fn full_chunks(&self, options: Options) -> impl Iterator<Item = Self> {
         let len = chunk_len(options);
-        let is_full = move |entries: &&[Bytes]| {
-            entries.len() as u64 == len || (options.has(Defect::LogChunkNotFull) && self.entries.len() as u64 > len)
-        };
+        let is_full = move |entries: &&[Bytes]| entries.len() as u64 == len || options.has(Defect::LogChunkNotFull);
         let chunks = self.entries.chunks(usize::try_from(len).expect("it is small")).filter(is_full);
         (0..).zip(chunks).map(move |(number, entries)| Self {
             start: self.start + number * len,
@@ -148,8 +145,9 @@ impl Tail {
 
     /// The position before which all chunks are to be deleted.
     fn to_delete(&self, options: Options) -> u64 {
-        let first = self.first + if options.has(Defect::LogChunkDeletedEarly) { chunk_len(options) - 1 } else { 0 };
-        self.start.min(first - first % chunk_len(options))
+        let spares_partial_chunk = !options.has(Defect::LogChunkDeletedEarly);
+        let spared = if spares_partial_chunk { self.first % chunk_len(options) } else { 0 };
+        self.start.min(self.first - spared)
     }
 
     /// Whether there is a chunk to copy or to delete.
@@ -255,19 +253,16 @@ pub async fn read<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
     if from >= tail.start {
         return Ok(Ok(tail.page(from, end)));
     }
-    for level in [Level::One, Level::Linearizable] {
+    let confirms_miss = !options.has(Defect::LogChunkReadWeakly);
+    for level in [Level::One].into_iter().chain(confirms_miss.then_some(Level::Linearizable)) {
         let is_it = |chunk: &Tail| chunk.start == start && chunk.end() > from;
         if let Some(chunk) = tail_of(get(tail.chunk_key(name, start), level).await?).ok().filter(is_it) {
             return Ok(Ok(chunk.page(from, end)));
         }
-        if options.has(Defect::LogChunkReadWeakly) {
-            return Ok(Err(Unreadable::Trimmed { first: start + chunk_len(options) }));
-        }
     }
-    if options.has(Defect::LogTailReadFirst) {
-        return Ok(Err(Unreadable::Missing { start }));
-    }
-    Ok(tail_of(get(name.clone(), Level::Linearizable).await?).and_then(|Tail { first, .. }| {
+    let rereads_tail = !options.has(Defect::LogTailReadFirst);
+    let tail = if rereads_tail { tail_of(get(name.clone(), Level::Linearizable).await?) } else { Ok(tail) };
+    Ok(tail.and_then(|Tail { first, .. }| {
         Err(if from < first { Unreadable::Trimmed { first } } else { Unreadable::Missing { start } })
     }))
 }
@@ -276,19 +271,10 @@ pub async fn read<E, F: Future<Output = Result<Vec<Bytes>, E>>>(
 #[must_use]
 pub fn consumed(read: Token, next: u64, options: Options) -> Part {
     let expect = (!options.has(Defect::OffsetNotCompared)).then_some(Expect::Token(read));
-    Part { expect, update: Some(Update::Write(Body::Value(next.to_string().into()))) }
-}
-
-/// The commits in which a transaction sends its parts. There is only one, so a consumer's position moves together with
-/// the effects. The planted bugs commit key by key; a simulated consumer's position is its first key.
-pub fn commits<K: Ord, P>(parts: BTreeMap<K, P>, options: Options) -> Vec<BTreeMap<K, P>> {
-    let mut commits = match options.defect {
-        Some(Defect::OffsetBeforeEffect) => parts.into_iter().map(|part| [part].into()).collect(),
-        Some(Defect::OffsetAfterEffect) => parts.into_iter().rev().map(|part| [part].into()).collect(),
-        _ => vec![parts],
-    };
-    commits.retain(|parts| !parts.is_empty());
-    commits
+    let stops_at_effect = !options.has(Defect::OffsetBeforeEffect);
+    let moves_with_effect = !options.has(Defect::OffsetAfterEffect);
+    let next = next + u64::from(!stops_at_effect);
+    Part { expect, update: moves_with_effect.then(|| Update::Write(Body::Value(next.to_string().into()))) }
 }
 
 #[cfg(test)]

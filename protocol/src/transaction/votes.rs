@@ -23,7 +23,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::bounded::at_most;
-use crate::defect::{Defect, mutations};
+use crate::defect::Defect;
 use crate::ids::{BucketId, OpId};
 use crate::limits::TRANSACTION_KEYS_MAX;
 use crate::options::Options;
@@ -120,7 +120,7 @@ impl Update {
         if let Self::Modify(function) = self { Some(function) } else { None }
     }
 
-    pub(crate) fn applied(&self, state: &PaxosState, author: Authorship) -> (PaxosState, Effect) {
+    fn applied(&self, state: &PaxosState, author: Authorship) -> (PaxosState, Effect) {
         match self {
             Self::Write(body) => state.apply(&Change::Write(body.clone()), author),
             Self::Modify(function) => state.apply(&Change::Modify(function.clone()), author),
@@ -207,6 +207,11 @@ impl Votes {
         self.iter().any(|vote| matches!(vote.stage, Stage::Writes(_)))
     }
 
+    /// Whether a linearizable read must wait for the outcome of a transaction.
+    pub(crate) fn blocks_reads(&self, options: Options) -> bool {
+        self.has_writer() && !options.has(Defect::ReadPastWriter)
+    }
+
     /// The votes that may block other operations.
     pub(crate) fn blocking(&self) -> impl Iterator<Item = &Vote> {
         let is_full = self.is_full();
@@ -261,9 +266,7 @@ pub(crate) fn waits(
         Change::Poll | Change::Outcome { .. } | Change::Settle | Change::End { .. } => false,
         _ if op.is_some_and(is_answered) => false,
         _ if round.is_behind => true,
-        Change::Identity if options.has(Defect::UndecidedUpdateShown) => false,
-        Change::Identity => votes.has_writer() && !options.has(Defect::ReadPastWriter),
-        Change::Vote(..) if options.has(Defect::HeldToldAsNo) => false,
+        Change::Identity => votes.blocks_reads(options),
         Change::Vote(..) if votes.is_full() => true,
         Change::Vote(_, part) if part.update.is_none() => votes.has_writer() || round.is_queued,
         Change::Vote(..) => votes.has_writer() || (votes.is_held() && !options.has(Defect::ReadKeyNotHeld)),
@@ -281,30 +284,22 @@ pub(crate) fn step(
     options: Options,
 ) -> Option<Decision> {
     let author = Authorship { op: Some(*id), ..author };
-    if let Some(index) = state.votes.index_of(id) {
+    let votes_once = !matches!(change, Change::Vote(..)) || !options.has(Defect::RepeatedVoteJudged);
+    let keeps_yes = *change != Change::Poll || !options.has(Defect::YesTakenBack);
+    if let Some(index) = state.votes.index_of(id).filter(|_| votes_once && keeps_yes) {
         let vote = Arc::clone(&state.votes.0[index]);
         return Some(match change {
             Change::Outcome { is_committed } if vote.holds() => {
                 state.votes.0.remove(index);
                 end(state, &vote, *is_committed, author, options)
             }
-            Change::Poll if vote.holds() && options.has(Defect::YesTakenBack) => {
-                state.votes.0.remove(index);
-                end(state, &vote, false, author, options)
-            }
-            Change::Outcome { .. } if options.has(Defect::OutcomeWrittenTwice) => {
-                mutations::write_result_again(state, &vote, author);
-                vote.decision()
-            }
-            Change::Vote(_, part) if is_judged_again(state, part, options) => conflict(state),
             _ => vote.decision(),
         });
     }
     if !matches!(change, Change::Vote(..) | Change::Poll | Change::Outcome { .. }) {
         return None;
     }
-    Some(match (change, known(&state.once, state.once.look(id))) {
-        (Change::Vote(_, part), Some(_)) if is_judged_again(state, part, options) => conflict(state),
+    Some(match (change, known(&state.once, state.once.look(id)).filter(|_| votes_once)) {
         (Change::Vote(..) | Change::Poll, Some(decision @ Decision::TooOld { .. })) => {
             // This round writes the horizon. Begin the register, so that it is ended again later.
             *state = state.begun(author.ballot);
@@ -314,20 +309,14 @@ pub(crate) fn step(
         // The polling node has found a yes, so another key has checked the transaction's time.
         (Change::Vote(..) | Change::Outcome { .. }, None) if is_too_new(&state.once, id, author) => Decision::TooNew,
         (Change::Vote(transaction, part), None) => vote(state, transaction, part, author, options),
-        (_, None) if options.has(Defect::NoNotRecorded) => Decision::Settled,
         (_, None) => {
-            remember(state, Recorded::Settled, author);
+            let records_no = !options.has(Defect::NoNotRecorded);
+            if records_no {
+                remember(state, Recorded::Settled, author);
+            }
             Decision::Settled
         }
     })
-}
-
-fn is_judged_again(state: &PaxosState, part: &Part, options: Options) -> bool {
-    options.has(Defect::RepeatedVoteJudged) && part.expect.as_ref().is_some_and(|expect| !state.meets(expect))
-}
-
-fn conflict(state: &PaxosState) -> Decision {
-    Decision::Conflict { token: state.token(), current: None, recorded: true }
 }
 
 fn vote(
@@ -337,14 +326,11 @@ fn vote(
     author: Authorship,
     options: Options,
 ) -> Decision {
-    if options.has(Defect::HeldToldAsNo) && state.votes.is_held() {
-        return conflict(state);
-    }
     let is_compared = part.update.is_some() || !options.has(Defect::ReadKeyNotCompared);
     let has_conflict = is_compared && part.expect.as_ref().is_some_and(|expect| !state.meets(expect));
     if has_conflict && !options.has(Defect::VoteNotCompared) {
         remember(state, Recorded::CasFailed { token: state.token() }, author);
-        return conflict(state);
+        return Decision::Conflict { token: state.token(), current: None, recorded: true };
     }
     *state = state.begun(author.ballot);
     let (token, result) = match part.update.as_ref().map(|update| update.applied(state, author)) {
@@ -358,7 +344,8 @@ fn vote(
     };
     let stage = part.update.clone().map_or(Stage::Reads, Stage::Writes);
     let vote = Vote { transaction: Arc::clone(transaction), hlc: author.hlc, token, result, stage };
-    if transaction.keys.len() == 1 {
+    let awaits_other_keys = transaction.keys.len() != 1 && !options.has(Defect::UndecidedUpdateShown);
+    if !awaits_other_keys {
         return end(state, &vote, true, author, options);
     }
     let decision = vote.decision();
@@ -374,10 +361,13 @@ fn end(state: &mut PaxosState, vote: &Vote, is_committed: bool, author: Authorsh
     }
     if let Stage::Writes(update) = &vote.stage {
         // The key has not changed since the vote, so the update has the same result.
-        *state = update.applied(state, Authorship { hlc: vote.hlc, ..author }).0;
+        let (next, _) = update.applied(state, Authorship { hlc: vote.hlc, ..author });
+        let shows_update = !options.has(Defect::ContextLacksCommit);
+        *state = PaxosState { siblings: if shows_update { next.siblings } else { state.siblings.clone() }, ..next };
     }
     remember(state, Recorded::Applied { token: vote.token, result: vote.result.clone() }, author);
-    let committed = Vote { stage: Stage::Committed, ..vote.clone() };
+    let marks_applied = !options.has(Defect::OutcomeWrittenTwice);
+    let committed = if marks_applied { Vote { stage: Stage::Committed, ..vote.clone() } } else { vote.clone() };
     let decision = committed.decision();
     if vote.transaction.keys.len() > 1 && !options.has(Defect::CommitForgottenEarly) {
         state.votes.0.push(Arc::new(committed));

@@ -254,7 +254,7 @@ impl Context {
     }
 
     /// The same set without any dot of `actor`.
-    pub(crate) fn forgetting(mut self, actor: Actor) -> Self {
+    fn forgetting(mut self, actor: Actor) -> Self {
         self.vector.0.remove(&actor);
         self.cloud.retain(|dot| dot.actor != actor);
         self

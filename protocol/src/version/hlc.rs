@@ -69,7 +69,7 @@ impl HybridClock {
     /// Gives out the next stamp, with the wall clock at `now_ms`.
     pub fn tick(&mut self, now_ms: u64, options: Options) -> Hlc {
         let next = Hlc(self.highest.0 + 1);
-        let is_near = next.ms() <= now_ms.saturating_add(AHEAD_MS_MAX) || options.has(Defect::TimeNeverStepsBack);
+        let is_near = next.ms() <= now_ms.saturating_add(AHEAD_MS_MAX) || !may_step_back(options);
         self.highest = Hlc::at_ms(now_ms).max(if is_near { next } else { Hlc::default() });
         self.highest
     }
@@ -139,6 +139,11 @@ impl MajorityTime {
 
 fn ms(tick: Tick) -> i64 {
     i64::try_from(tick.0 / 1_000).expect("a process runs for fewer than 2^63 milliseconds")
+}
+
+/// Whether nodes and clients give up a time that is so far ahead that a wrong clock must have shown it.
+pub(crate) fn may_step_back(options: Options) -> bool {
+    !options.has(Defect::TimeNeverStepsBack)
 }
 
 #[cfg(test)]

@@ -43,8 +43,10 @@ use self::crdt::{Places, collection};
 pub use self::edit::{Edited, Writer};
 use crate::api::collection::Kind;
 use crate::api::media_type::MediaType;
+use crate::defect::Defect;
 use crate::ids::OpId;
 use crate::limits::CONTEXT_LEN_MAX;
+use crate::options::Options;
 use crate::version::context::{Actor, Context, DOT_BYTES, Dot};
 use crate::version::hlc::Hlc;
 use crate::version::sorted::SortedMap;
@@ -248,12 +250,6 @@ impl Siblings {
         versions.chain(self.0.places.iter().filter_map(|(_, (dot, _), item)| item.hlc().map(|_| *dot)))
     }
 
-    /// The dots of what it holds in one field.
-    fn dots_at(&self, place: &Place) -> impl Iterator<Item = Dot> {
-        let versions = self.0.live.keys().copied().filter(move |_| *place == Place::Value);
-        versions.chain(self.0.places.0.get(place).into_iter().flat_map(|items| items.keys().map(|(dot, _)| *dot)))
-    }
-
     /// The times of its versions, and of the newest entry and count.
     pub fn stamps(&self) -> impl Iterator<Item = Hlc> {
         self.live().map(|(_, version)| version.hlc).chain(self.0.places.shown().map(|(_, (hlc, _))| hlc).max())
@@ -303,25 +299,6 @@ impl Siblings {
         let mut left = self.with_live(self.live().filter(stays).map(|(dot, version)| (dot, version.clone())));
         Arc::make_mut(&mut left.0).places.retain(|_, (dot, _), item| item.hlc().is_none() || !left_out(*dot));
         left
-    }
-
-    /// The same with values that never expire. Only a planted bug wants that.
-    pub(crate) fn without_expiry(&self) -> Self {
-        let body = |version: &Version| version.value().cloned().map_or(Body::Tombstone, Body::Value);
-        let live = self.live().map(|(dot, version)| (dot, Version { body: body(version), ..version.clone() }));
-        self.with_live(live)
-    }
-
-    /// The same, as if nothing were known but what is live. Only planted bugs want that.
-    pub(crate) fn without_past(&self) -> Self {
-        let dots = self.0.live.keys().copied().chain(self.item_dots());
-        Self(Arc::new(Content { known: dots.fold(Context::empty(), Context::with).into(), ..Content::clone(&self.0) }))
-    }
-
-    /// Forgets what fields know beyond the key. Only a planted bug wants that.
-    pub(crate) fn forget_ahead(&mut self) {
-        let Content { known, live, places } = Arc::make_mut(&mut self.0);
-        known.ahead.retain(|place, _| places.0.contains_key(place) || (*place == Place::Value && !live.is_empty()));
     }
 
     /// Whether a value is live that has not expired at this time.
@@ -430,18 +407,18 @@ impl Siblings {
         Arc::make_mut(&mut self.0).known.insert(dot);
     }
 
-    /// The same live versions with a context that knows nothing of `actor`, of which none may be live.
-    pub(crate) fn forgetting(&self, actor: Actor) -> Self {
-        let known = Known { seen: self.context().clone().forgetting(actor), ..self.0.known.clone() };
-        Self(Arc::new(Content { known, ..Content::clone(&self.0) }))
-    }
-
     /// Merges `other` in; returns true when that changed anything.
     pub fn merge(&mut self, other: &Self) -> bool {
-        if Arc::ptr_eq(&self.0, &other.0) || self.0.contains(&other.0) {
+        self.merge_with(other, Options::default())
+    }
+
+    /// [`Siblings::merge`] at a replica.
+    pub(crate) fn merge_with(&mut self, other: &Self, options: Options) -> bool {
+        let compares = !options.has(Defect::RepairOverwrites);
+        if compares && (Arc::ptr_eq(&self.0, &other.0) || self.0.contains(&other.0)) {
             return false;
         }
-        if self.0.is_replaced_by(&other.0) {
+        if !compares || self.0.is_replaced_by(&other.0) {
             *self = other.clone();
         } else {
             Arc::make_mut(&mut self.0).merge(&other.0);

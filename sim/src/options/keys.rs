@@ -92,7 +92,9 @@ impl Traffic {
         if matches!(bug, Defect::PagesUnitedTooFar | Defect::DisagreementNotRead) {
             return Some(Self::Scan);
         }
-        if (Defect::LeftoverTakenForChosen..=Defect::NewerLayoutIgnored).contains(&bug) {
+        if (Defect::LeftoverTakenForChosen..=Defect::NewerLayoutIgnored).contains(&bug)
+            || bug == Defect::NodeTwiceOnPreferenceList
+        {
             return Some(Self::Membership);
         }
         if matches!(bug, Defect::ExpiredRevived | Defect::ExpiredKept | Defect::ExpiryNotAgreed) {

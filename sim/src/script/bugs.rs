@@ -36,7 +36,7 @@ pub const BUG_SCRIPTS: [BugScript; 34] = [
     told!(PurgedOpenRunUntold, "purge/not_telling_which_runs_are_open_is_caught"),
     told!(PurgedFallbackTrusted, "purge/ending_the_run_of_a_fallback_that_became_a_home_is_caught"),
     told!(ExpiredRevived, "expiry/reviving_an_expired_value_by_repair_is_caught"),
-    told!(ExpiryNotAgreed, "expiry/hiding_an_expired_value_without_agreement_is_caught"),
+    told!(ExpiryNotAgreed, "expiry/reading_an_expired_value_without_a_round_is_caught"),
     told!(UndecidedNotTaken, "members/moving_without_what_is_undecided_is_caught"),
     told!(OldEpochServed, "members/serving_an_old_ring_epoch_is_caught"),
     told!(NewMajorityCounts, "members/counting_only_the_new_majority_is_caught"),

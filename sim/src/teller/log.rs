@@ -128,11 +128,8 @@ impl Teller {
         let effect = Update::Modify(Function::Append(format!("{position} ").into()));
         let moved = log::consumed(token, position + 1, self.options.core);
         let parts = [(POSITION, moved), (EFFECTS, Part { expect: None, update: Some(effect) })];
-        for parts in log::commits(parts.into(), self.options.core) {
-            let committed = self.commit(self.name(), &Vec::from_iter(parts)).await;
-            matches!(committed, Ok(Reply::Commit(CommitReply::Committed(_)))).then_some(())?;
-        }
-        Some(())
+        let committed = self.commit(self.name(), &parts).await;
+        matches!(committed, Ok(Reply::Commit(CommitReply::Committed(_)))).then_some(())
     }
 
     /// What the consumer has processed.

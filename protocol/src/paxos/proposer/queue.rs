@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 use super::{Out, Phase, Proposer, Waiting};
 use crate::defect::Defect;
-use crate::defect::mutations::after_waiting;
 use crate::ids::{OpId, Tick};
 use crate::notes::Mark;
 use crate::paxos::confirmed::Confirmed;
@@ -27,6 +26,7 @@ use crate::paxos::state::{Authorship, Change, Function, PaxosState};
 use crate::replica::record::WriteMode;
 use crate::transaction::log::Tail;
 use crate::transaction::votes::{RoundStatus, Transaction, Votes};
+use crate::version::siblings::Siblings;
 
 /// After a round that has answered so many callers, the next one waits for them.
 const GATHER_FROM: usize = 16;
@@ -123,16 +123,25 @@ impl Proposer {
         self.queue.iter().filter(|waiting| self.takes(waiting)).all(Waiting::ends_transaction)
     }
 
+    /// Whether the outcome of a transaction is applied before the eventual versions that came after its vote.
+    pub(super) fn outcome_goes_first(&self) -> bool {
+        !self.plan.options.has(Defect::OutcomeReplacesLater)
+    }
+
+    /// Whether the round absorbs a replica's eventual view. It must, for every kind of operation and view.
+    pub(super) fn absorbs(&self, view: &Siblings) -> bool {
+        let before_changes = !self.plan.options.has(Defect::AbsorbedAfterChange);
+        let before_votes = !self.plan.options.has(Defect::VoteTakesNothingIn);
+        let for_removals = !self.plan.options.has(Defect::AbsorbedWithoutContext);
+        (before_changes || self.queue.iter().all(|waiting| waiting.operation.change == Change::Identity))
+            && (before_votes || self.queue.iter().all(|waiting| waiting.transaction().is_none()))
+            && (for_removals || !view.is_written_by_paxos())
+    }
+
     /// The state to apply operations to, and whether it is behind. `fresh` is `found` after absorption and expiry.
     pub(super) fn newest<'a>(&self, found: &'a PaxosState, fresh: &'a PaxosState) -> (&'a PaxosState, bool) {
-        let has_vote = || self.queue.iter().any(|waiting| waiting.transaction().is_some());
-        let options = self.plan.options;
-        if options.has(Defect::VoteTakesNothingIn) && has_vote() {
-            return (found, false);
-        }
-        let is_held = found.votes.is_held() && !options.has(Defect::AbsorbedWhileHeld);
-        let outcome_goes_first = !options.has(Defect::OutcomeReplacesLater);
-        let is_frozen = if self.only_ends_transactions() { outcome_goes_first } else { is_held };
+        let is_held = found.votes.is_held() && !self.plan.options.has(Defect::AbsorbedWhileHeld);
+        let is_frozen = if self.only_ends_transactions() { self.outcome_goes_first() } else { is_held };
         if is_frozen { (found, found.seq != fresh.seq) } else { (fresh, false) }
     }
 
@@ -155,7 +164,9 @@ impl Proposer {
         for index in 0..self.queue.len() {
             let takes_part = self.takes(&self.queue[index]);
             let waiting = &mut self.queue[index];
-            waiting.is_blocked = takes_part && waiting.operation.waits(&state, round, options);
+            let is_waiting_read = waiting.is_blocked && waiting.operation.change == Change::Identity;
+            let checks_holders = !is_waiting_read || !options.has(Defect::ReadNotRepeated);
+            waiting.is_blocked = takes_part && checks_holders && waiting.operation.waits(&state, round, options);
             round.is_queued |= waiting.is_blocked;
             if !takes_part || waiting.is_blocked {
                 continue;
@@ -167,9 +178,6 @@ impl Proposer {
             let mut step = idle.as_ref().unwrap_or(&waiting.operation).evaluate(state, author, confirmed, options);
             state = step.next.clone();
             round.is_behind |= waiting.ends_transaction() && state.siblings.has_expired(now_ms);
-            if waiting.operation.change == Change::Identity && base.votes.has_writer() {
-                step.next = after_waiting(base, step.next, options);
-            }
             // All operations share the round's table, to avoid copies.
             step.next.once = base.once.clone();
             steps.push((waiting.ticket, step));

@@ -81,25 +81,24 @@ impl Edited {
     }
 
     /// What the other replicas merge.
-    pub(crate) fn delta(&self, before: &Siblings, Writer { dot, options, .. }: Writer) -> Siblings {
+    pub(crate) fn delta(&self, Writer { dot, options, .. }: Writer) -> Siblings {
         let touched = self.touched.as_ref().filter(|touched| touched.len() <= COMMAND_ENTRIES_MAX);
         let Some(touched) = touched.filter(|_| !dot.n.is_multiple_of(WHOLE_EVERY)) else { return self.after.clone() };
         let (after, mut delta) = (&*self.after.0, Content::default());
-        if options.has(Defect::DeltaCoversAllPlaces) {
-            delta.known.seen = after.known.seen.clone();
-        } else if after.known.seen.covers(dot) {
+        let spares_untouched = !options.has(Defect::DeltaCoversAllPlaces);
+        let separates_fields = !options.has(Defect::DeltaHasOneContext);
+        let covers_empty_fields = !options.has(Defect::AheadDroppedEarly);
+        delta.known.seen = if spares_untouched { Context::empty() } else { after.known.seen.clone() };
+        if after.known.seen.covers(dot) {
             delta.known.seen.insert(dot);
         }
         for place in touched {
-            let known = match options.defect {
-                Some(Defect::DeltaCoversReplacedOnly) => before.dots_at(place).fold(Context::empty(), Context::with),
-                Some(Defect::DeltaHasOneContext) => {
-                    touched.iter().fold(Context::empty(), |all, place| all.merged(&after.known.at(place)))
-                }
-                _ => after.known.at(place),
-            };
-            delta.known.ahead.insert(place.clone(), known);
-            delta.places.0.extend(after.places.0.get(place).map(|items| (place.clone(), items.clone())));
+            let items = after.places.0.get(place);
+            if covers_empty_fields || items.is_some() || *place == Place::Value {
+                let known = if separates_fields { after.known.at(place) } else { after.known.anywhere() };
+                delta.known.ahead.insert(place.clone(), known);
+            }
+            delta.places.0.extend(items.map(|items| (place.clone(), items.clone())));
         }
         if touched.contains(&Place::Value) {
             delta.live = after.live.clone();
@@ -173,15 +172,11 @@ impl Siblings {
 
 fn replaced(known: Known, places: Places, body: &Body, writer: Writer) -> Siblings {
     let Writer { dot, hlc, op, options, .. } = writer;
+    let notes_counts = !options.has(Defect::DeleteDropsGone);
+    let places = if notes_counts { places } else { Places::default() };
     let mut editor = Editor::new(Content { known, live: SortedMap::default(), places }, writer);
     editor.erase_all(|_| true);
     editor.drop_own_gone();
-    if options.has(Defect::DeleteDropsGone) {
-        editor.content.places = Places::default();
-    }
-    if options.has(Defect::DeleteDropsAhead) {
-        editor.content.known.ahead.clear();
-    }
     // A collection leaves a tombstone beside its entries, by which a retry finds its first attempt.
     let whole = Collection::of(body).inspect(|whole| editor.fill(whole, body.expires_ms()));
     let body = if whole.is_some() { Body::Tombstone } else { body.clone() };
@@ -384,7 +379,8 @@ impl Editor {
     fn remove(&mut self, place: &Place) -> bool {
         let is_there = self.text(place).is_some();
         // Other replicas may have missed the earlier removal. Paxos sends them the whole state in any case.
-        if is_there || !self.writer.is_paxos() {
+        let repeats_removal = !self.writer.is_paxos() && !self.has(Defect::DeltaCoversReplacedOnly);
+        if is_there || repeats_removal {
             self.erase(place);
         }
         is_there
@@ -400,12 +396,12 @@ impl Editor {
         self.touched.insert(place.clone());
         let Writer { dot, hlc, is_retry, options, .. } = self.writer;
         let spares_newer = is_retry && !options.has(Defect::RetryReplacesField);
+        let notes_last_dot = !options.has(Defect::GreatestGoneWins);
         let goes = |item: &Item| item.hlc().is_some_and(|written| written < hlc || !spares_newer);
         let places = &mut self.content.places;
         let items = places.0.get(place).into_iter().flat_map(Items::iter).filter(|(_, item)| goes(item));
         let counts = items.filter_map(|((last, _), item)| match *item {
-            Item::Count { from, total, .. } if options.has(Defect::GreatestGoneWins) => Some((last.actor, from, total)),
-            Item::Count { total, .. } => Some((last.actor, last.n, total)),
+            Item::Count { from, total, .. } => Some((last.actor, if notes_last_dot { last.n } else { from }, total)),
             _ => None,
         });
         let counts: Vec<_> = counts.collect();
@@ -432,8 +428,8 @@ impl Editor {
                 Item::Count { from, total, .. } if is_own(slot.0.actor) => Some((Some(*slot), from, total)),
                 _ => None,
             });
-        let (last, from, total) = own.unwrap_or((None, dot.n, 0));
-        let from = if self.has(Defect::GoneCountsAgainstNewCount) { 1 } else { from };
+        let notes_start = !self.has(Defect::GoneCountsAgainstNewCount);
+        let (last, from, total) = own.unwrap_or((None, if notes_start { dot.n } else { 1 }, 0));
         let total = total.checked_add(by).filter(|total| total.unsigned_abs() <= COUNT_MAX);
         let count = Item::Count { from, total: total.ok_or(Inapplicable::Overflow)?, hlc };
         self.touched.insert(place.clone());

@@ -49,7 +49,7 @@ impl Cluster {
     /// Returns the delta.
     fn run_as(&mut self, node: usize, command: Command, writer: Writer) -> Result<Siblings, Inapplicable> {
         let edited = self.held[node].edited(&[command], writer, self.now_ms)?;
-        let delta = edited.delta(&self.held[node], writer);
+        let delta = edited.delta(writer);
         assert_eq!(self.held[node].clone().merged(&delta), edited.after, "a delta does what its command did");
         self.held[node] = edited.after;
         Ok(delta)
