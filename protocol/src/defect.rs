@@ -4,8 +4,9 @@
 //! must fail, and the catalogue says how soon it does.
 //!
 //! Each is one line of the code that ships, which switches off a named condition: `let checks_x = !options.has(..)`. A
-//! rule that guards several places is one predicate. Only the two `LayoutDroppedWith` bugs add a step, since no correct
-//! code removes a stored layout. [`Defect::of_nodes`] refuses the bugs that only clients can have.
+//! rule that guards several places is one predicate. Three bugs add a step, because no correct code takes it:
+//! [`Defect::RegisterMovedAtOnce`], [`Defect::LayoutDroppedWithRecords`] and [`Defect::LayoutDroppedWithRegister`].
+//! [`Defect::of_nodes`] refuses the bugs that only clients can have.
 
 use std::fmt;
 use std::str::FromStr;
@@ -366,7 +367,7 @@ defects! {
     CleanJudgedByLiveItems "clean-judged-by-live-items"
         "A linearizable read looks for live items that the chain has not seen, and so misses removals."
     AbsorbedWithoutContext "absorbed-without-context"
-        "A proposer takes in what a replica has seen only if that has live eventual items."
+        "A proposer takes in what a replica has seen only if that has new live items."
     CommandWithoutLook "command-without-look"
         "A command at a strict level is applied to what its coordinator alone holds."
     RetryReplacesField "retry-replaces-field"

@@ -34,7 +34,7 @@ fn a_read_without_repair_goes_back() {
 fn a_ballot_used_twice_carries_two_states() {
     breaks(
         Rule::OneStatePerBallot,
-        9,
+        8,
         &Scenario {
             write_mode: WriteMode::LinOnly,
             deadlines: true,
@@ -78,7 +78,8 @@ fn a_read_at_quorum_that_is_not_told_of_a_vote_misses_a_committed_transaction() 
 /// T35.
 #[test]
 fn an_undecided_version_that_is_shown_was_not_chosen() {
-    breaks(Rule::ShownIsChosen, 7, &with(Defect::UndecidedShown, &[&[Put(10), Put(20)], &[EventualGet]]));
+    let scenario = with(Defect::UndecidedShown, &[&[Put(10)], &[Put(20)]]);
+    breaks(Rule::ShownIsChosen, 6, &Scenario { learns: true, prelude: AFTER_HALF_A_PUT, ..scenario });
 }
 
 #[test]
@@ -107,7 +108,7 @@ fn what_was_called_not_applied_is_applied() {
 
 #[test]
 fn a_put_that_was_acknowledged_before_a_delete_survives_it_if_absorbed_after() {
-    breaks(Rule::Linearizable, 10, &with(Defect::AbsorbedAfterChange, &[&[EventualPut(10)], &[Delete, Get]]));
+    breaks(Rule::Linearizable, 14, &with(Defect::AbsorbedAfterChange, &[&[EventualPut(10)], &[Delete, Get]]));
 }
 
 /// T14. Random schedules had missed this one.

@@ -180,7 +180,8 @@ impl Operation {
         if let Some(decision) = votes::step(&mut state, (&self.change, op), author, options) {
             return nothing(decision, state);
         }
-        let deduplicates = !options.has(Defect::RetryAppliedTwice);
+        let uses_table = self.change != Change::Settle || !options.has(Defect::SettledByLooking);
+        let deduplicates = uses_table && !options.has(Defect::RetryAppliedTwice);
         let lookup = look_up(&state.once, op, confirmed);
         let is_found = matches!(lookup, Lookup::Known(_));
         if deduplicates && let Some(decision) = known(&state.once, lookup) {
@@ -199,8 +200,7 @@ impl Operation {
         let (mut next, effect) = state.begun(author.ballot).apply(change, author);
         let (recorded, decision) = self.decide(&next, effect);
         next.once = once;
-        let is_recorded = self.change != Change::Settle || !options.has(Defect::SettledByLooking);
-        if is_recorded && let Err(_full) = next.once.record(op, recorded, author.hlc.ms()) {
+        if uses_table && let Err(_full) = next.once.record(op, recorded, author.hlc.ms()) {
             return nothing(Decision::Crowded, PaxosState { once: next.once, ..state });
         }
         let is_failure = matches!(decision, Decision::Conflict { .. } | Decision::Inapplicable { .. });

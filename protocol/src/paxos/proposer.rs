@@ -477,7 +477,7 @@ impl Proposer {
             out.sometimes(Mark::UndecidedAdopted);
         }
         let (author, options) = (Authorship { ballot: drawn.ballot, hlc: drawn.hlc, op: None }, self.plan.options);
-        let views = eventual.iter().flatten().filter(|view| self.absorbs(view));
+        let views = eventual.iter().flatten().filter(|view| self.absorbs(&base, view));
         let merged = views.fold(base.clone(), |state, view| state.absorb(view, drawn.ballot));
         let fresh = merged.expire(drawn.now_ms, drawn.ballot, options);
         let (absorbed, is_behind) = self.newest(&base, &fresh);
@@ -537,11 +537,9 @@ impl Proposer {
             return Some(PaxosState::default());
         }
         let is_highest = |ballot| ballot == highest || self.plan.options.has(Defect::HighestAcceptedIgnored);
-        let known = self.known.as_ref().filter(|known| is_highest(known.ballot)).map(|known| &known.state);
-        let sent = || {
-            promises.values().filter(|promise| is_highest(promise.accepted)).find_map(|promise| promise.state.as_ref())
-        };
-        known.or_else(sent).cloned()
+        let sent = promises.values().filter(|it| is_highest(it.accepted)).find_map(|it| it.state.as_ref());
+        let known = self.known.as_ref().filter(|known| known.ballot == highest).map(|known| &known.state);
+        sent.or(known).cloned()
     }
 
     fn accept(&mut self, now: Tick, accepting: Accepting, out: &mut Out) {

@@ -96,8 +96,9 @@ fn view(record: &KeyRecord, full: bool, options: Options) -> View {
     let accepted = record.paxos.accepted.as_ref();
     let reports_absorbed = !options.has(Defect::CleanJudgedByReplier);
     let reports_removals = !options.has(Defect::CleanJudgedByLiveItems);
+    let is_new = |dot| accepted.is_none_or(|it| !it.state.siblings.context().covers(dot));
     let is_reported = (reports_absorbed || accepted.is_none_or(|it| it.state.lacks(&record.eventual)))
-        && (reports_removals || !record.eventual.is_written_by_paxos());
+        && (reports_removals || record.eventual.value_dots().any(is_new));
     let known = if is_reported { record.eventual.known().clone() } else { Known::default() };
     View {
         accepted: record.paxos.accepted_at(),

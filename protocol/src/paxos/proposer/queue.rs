@@ -129,13 +129,13 @@ impl Proposer {
     }
 
     /// Whether the round absorbs a replica's eventual view. It must, for every kind of operation and view.
-    pub(super) fn absorbs(&self, view: &Siblings) -> bool {
+    pub(super) fn absorbs(&self, base: &PaxosState, view: &Siblings) -> bool {
         let before_changes = !self.plan.options.has(Defect::AbsorbedAfterChange);
         let before_votes = !self.plan.options.has(Defect::VoteTakesNothingIn);
         let for_removals = !self.plan.options.has(Defect::AbsorbedWithoutContext);
         (before_changes || self.queue.iter().all(|waiting| waiting.operation.change == Change::Identity))
             && (before_votes || self.queue.iter().all(|waiting| waiting.transaction().is_none()))
-            && (for_removals || !view.is_written_by_paxos())
+            && (for_removals || view.value_dots().any(|dot| !base.siblings.context().covers(dot)))
     }
 
     /// The state to apply operations to, and whether it is behind. `fresh` is `found` after absorption and expiry.
