@@ -2,12 +2,14 @@
 //!
 //! - [`hint`]: the writes that a node keeps for a replica that did not acknowledge them, and their limits;
 //! - [`handoff`]: hinted handoff, which delivers them once the replica is back;
+//! - [`index`]: finds the keys that repair needs;
 //! - [`merkle`]: Merkle trees, which summarise what a replica holds;
 //! - [`sync`]: anti-entropy sync, in which a replica compares trees with a peer and pulls what it lacks;
 //! - [`tombstones`]: tombstone garbage collection.
 
 pub mod handoff;
 pub mod hint;
+pub mod index;
 pub mod merkle;
 pub mod sync;
 pub mod tombstones;

@@ -16,15 +16,20 @@
 //! Sources: Merkle (1987); Dynamo (SOSP'07) §4.7. Sums instead of hashes of hashes come from Bellare and Micciancio's
 //! *AdHash* (1997): a client that finds colliding keys and values hides only its own writes from the sync.
 
+pub mod journal;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use quorate_protocol::replica::key::StoredPart;
 use quorate_protocol::{Actor, BucketId, Context, Defect, Dot, KeyRecord, Options, Version};
 use quorate_ring::PartitionId;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::index::Summary;
 
 /// Children of an inner node.
 const FAN_OUT: u16 = 16;
@@ -138,14 +143,21 @@ fn missed_writes_hash(seen: &Context, seen_by_paxos: &Context) -> u64 {
     xxh3_64(&postcard::to_stdvec(&seen).expect("a context has a known length"))
 }
 
-/// What a change of a key's record means to the tree that the key belongs to.
-#[derive(Clone, Copy, Debug)]
+/// What a change of a key's record means to its tree, and to the [index](crate::index).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Difference {
+    /// What the tree gains.
+    pub delta: Delta,
+    /// The key before and after.
+    pub summaries: [Summary; 2],
+}
+
+/// What one write adds to a tree. All sums wrap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Delta {
     leaf: u16,
-    /// The fingerprints before and after.
-    fingerprints: [u64; 2],
-    /// The counts before and after.
-    counts: [KeyCounts; 2],
+    sum: u64,
+    counts: KeyCounts,
 }
 
 /// Numbers of keys by kind. A task skips a partition that has no key of the kind that it needs.
@@ -210,18 +222,16 @@ impl KeyCounts {
 }
 
 impl Difference {
-    /// Between a key's record before and after a change. None if trees do not show it.
+    /// Between a key's record before and after a change. None if neither shows it.
     #[must_use]
     pub fn between(key: &[u8], before: &KeyRecord, after: &KeyRecord, options: Options) -> Option<Self> {
         let has_value = || after.eventual.live().any(|(_, version)| version.value().is_some());
         let updates_leaf = !options.has(Defect::LeafNotUpdated) || has_value();
-        let fingerprints = [before, if updates_leaf { after } else { before }].map(|record| print(key, record));
-        let counts = [before, after].map(|record| KeyCounts::of(key, record));
-        (fingerprints[0] != fingerprints[1] || counts[0] != counts[1]).then(|| Self {
-            leaf: leaf(key),
-            fingerprints,
-            counts,
-        })
+        let summaries = [before, after].map(|record| Summary::of(key, record));
+        let sum = if updates_leaf { summaries[1].print.wrapping_sub(summaries[0].print) } else { 0 };
+        let counts = KeyCounts::of(key, after).less(KeyCounts::of(key, before));
+        (summaries[0] != summaries[1] || counts != KeyCounts::default())
+            .then(|| Self { delta: Delta { leaf: leaf(key), sum, counts }, summaries })
     }
 }
 
@@ -229,8 +239,9 @@ impl Difference {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MerkleTrees(BTreeMap<BucketId, Vec<Tree>>);
 
+/// The tree of one bucket in one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Tree {
+pub struct Tree {
     leaves: LeafSums,
     /// Their sum.
     sum: u64,
@@ -240,8 +251,17 @@ struct Tree {
 }
 
 impl Tree {
-    fn change(&mut self, leaf: u16, less: u64, more: u64) {
-        let more = more.wrapping_sub(less);
+    /// Counts a record.
+    pub fn add(&mut self, key: &[u8], record: &KeyRecord) {
+        self.change(Delta { leaf: leaf(key), sum: print(key, record), counts: KeyCounts::of(key, record) });
+    }
+
+    fn change(&mut self, Delta { leaf, sum, counts }: Delta) {
+        self.counts = self.counts.and(counts);
+        self.add_to_leaf(leaf, sum);
+    }
+
+    pub(crate) fn add_to_leaf(&mut self, leaf: u16, more: u64) {
         self.sum = self.sum.wrapping_add(more);
         self.leaves.add(leaf, more);
     }
@@ -277,6 +297,14 @@ impl LeafSums {
         }
     }
 
+    /// Those that are not 0, in their order.
+    fn used(&self) -> Vec<(u16, u64)> {
+        match self {
+            Self::Few(few) => few.clone(),
+            Self::All(all) => (0..).zip(all.iter().copied()).filter(|(_, sum)| *sum != 0).collect(),
+        }
+    }
+
     fn sum(&self, leaves: RangeInclusive<u16>) -> u64 {
         match self {
             Self::Few(few) => {
@@ -305,37 +333,44 @@ impl PartialEq for LeafSums {
 impl MerkleTrees {
     /// A key's record changed.
     pub fn change(&mut self, tree_id: (BucketId, PartitionId), difference: Difference) {
-        let Difference { leaf, fingerprints: [less, more], counts: [before, after] } = difference;
-        let tree = self.tree(tree_id);
-        tree.counts = tree.counts.less(before).and(after);
-        tree.change(leaf, less, more);
+        self.tree(tree_id).change(difference.delta);
     }
 
-    /// From now on a partition's tree holds changes only, until [`MerkleTrees::counted`].
-    pub fn begin(&mut self, bucket: BucketId, partition: PartitionId) {
-        *self.tree((bucket, partition)) = Tree::default();
+    /// Leaves a part without a hash, until it is counted again.
+    pub fn forget(&mut self, part: StoredPart) {
+        self.tree(part).is_counted = false;
     }
 
-    /// There is nothing in a partition any more. A count that is under way does not matter.
+    /// There is nothing in a partition any more.
     pub fn empty(&mut self, bucket: BucketId, partition: PartitionId) {
         *self.tree((bucket, partition)) = Tree { is_counted: true, ..Tree::default() };
     }
 
-    /// Adds the fingerprints of all keys, by leaf, and their counts, as of [`MerkleTrees::begin`].
-    pub fn counted(
-        &mut self,
-        (bucket, partition): (BucketId, PartitionId),
-        fingerprints: impl Iterator<Item = (u16, u64)>,
-        counts: KeyCounts,
-    ) {
-        let tree = self.tree((bucket, partition));
-        if tree.is_counted {
-            // The partition was emptied during the count.
-            return;
+    /// A copy of a part's tree, counted or not.
+    #[must_use]
+    pub fn copy(&self, (bucket, partition): StoredPart) -> Tree {
+        self.0.get(&bucket).and_then(|trees| trees.get(usize::from(partition.0))).cloned().unwrap_or_default()
+    }
+
+    /// Corrects a tree: when it was `then`, the records added up to `found`. Later changes stay. Returns whether that
+    /// has changed what it shows.
+    pub fn counted(&mut self, part: StoredPart, then: &Tree, found: &Tree) -> bool {
+        let tree = self.tree(part);
+        if tree.is_counted && (then.counts, &then.leaves) == (found.counts, &found.leaves) {
+            return false;
         }
-        fingerprints.for_each(|(leaf, print)| tree.change(leaf, 0, print));
-        tree.counts = tree.counts.and(counts);
-        tree.is_counted = true;
+        then.leaves.used().into_iter().for_each(|(leaf, sum)| tree.add_to_leaf(leaf, sum.wrapping_neg()));
+        found.leaves.used().into_iter().for_each(|(leaf, sum)| tree.add_to_leaf(leaf, sum));
+        (tree.counts, tree.is_counted) = (tree.counts.less(then.counts).and(found.counts), true);
+        true
+    }
+
+    /// The parts that have a hash, each with its counts.
+    pub fn parts(&self) -> impl Iterator<Item = (StoredPart, KeyCounts)> {
+        self.0.iter().flat_map(|(bucket, trees)| {
+            let counted = (0..).zip(trees).filter(|(_, tree)| tree.is_counted);
+            counted.map(|(partition, tree)| ((*bucket, PartitionId(partition)), tree.counts))
+        })
     }
 
     /// The key counts of a partition; zero until it is counted.
@@ -411,11 +446,9 @@ mod tests {
     }
 
     fn trees(records: &[(&[u8], u64)]) -> MerkleTrees {
-        let mut trees = MerkleTrees::default();
-        trees.begin(PLACE.0, PLACE.1);
-        let counts = records.iter().map(|(key, n)| KeyCounts::of(key, &record(*n)));
-        let counts = counts.fold(KeyCounts::default(), |all, one| all.each(one, u64::wrapping_add));
-        trees.counted(PLACE, records.iter().map(|(key, n)| (leaf(key), print(key, &record(*n)))), counts);
+        let (mut trees, mut found) = (MerkleTrees::default(), Tree::default());
+        records.iter().for_each(|(key, n)| found.add(key, &record(*n)));
+        trees.counted(PLACE, &Tree::default(), &found);
         trees
     }
 
@@ -446,26 +479,40 @@ mod tests {
     }
 
     #[test]
-    fn what_was_counted_before_everything_went_is_not_there() {
-        let mut counting = MerkleTrees::default();
-        counting.begin(PLACE.0, PLACE.1);
-        counting.empty(PLACE.0, PLACE.1);
-        counting.change(PLACE, difference(b"c", &KeyRecord::default(), &record(7)));
-        counting.counted(
-            PLACE,
-            [(leaf(b"a"), print(b"a", &record(1)))].into_iter(),
-            KeyCounts { deleted: 1, ..KeyCounts::default() },
-        );
-        assert_eq!(counting, trees(&[(b"c", 7)]));
+    fn a_count_corrects_a_wrong_tree_and_keeps_later_changes() {
+        let mut wrong = trees(&[(b"a", 1), (b"ghost", 1)]);
+        let then = wrong.copy(PLACE);
+        wrong.change(PLACE, difference(b"c", &KeyRecord::default(), &record(7)));
+        assert!(!wrong.counted(PLACE, &then, &then));
+        assert!(wrong.counted(PLACE, &then, &trees(&[(b"a", 1)]).copy(PLACE)));
+        assert_eq!(wrong, trees(&[(b"a", 1), (b"c", 7)]));
+    }
+
+    #[test]
+    fn a_journal_gives_the_trees_back() {
+        let keys: Vec<[u8; 2]> = (0..5_000).map(u16::to_be_bytes).collect();
+        for count in [1, 100, 5_000] {
+            let mut written = trees(&keys[..count].iter().map(|key| (&key[..], 1)).collect::<Vec<_>>());
+            let (removal, mut bytes) = (difference(&keys[0], &record(1), &KeyRecord::default()), Vec::new());
+            journal::add_change(&mut bytes, PLACE, removal.delta);
+            bytes.extend(written.journal_entry(PLACE));
+            journal::add_change(&mut bytes, PLACE, removal.delta);
+            written.change(PLACE, removal);
+            let mut read = MerkleTrees::default();
+            assert_eq!((read.replay(&bytes), &read), (Some(2), &written));
+            assert_eq!(read.replay(&bytes[..bytes.len() - 1]), None);
+            written.forget(PLACE);
+            read.replay(&written.journal_entry(PLACE));
+            assert_eq!(read.parts().count(), 0);
+        }
     }
 
     #[test]
     fn changes_before_the_count_are_not_lost() {
         let mut counting = MerkleTrees::default();
-        counting.begin(PLACE.0, PLACE.1);
         counting.change(PLACE, difference(b"a", &record(1), &record(2)));
         assert_eq!(counting.sum(Part::whole(PLACE.0, PLACE.1), &[]), None, "nobody may compare with it yet");
-        counting.counted(PLACE, [(leaf(b"a"), print(b"a", &record(1)))].into_iter(), KeyCounts::of(b"a", &record(1)));
+        counting.counted(PLACE, &Tree::default(), &trees(&[(b"a", 1)]).copy(PLACE));
         assert_eq!(counting, trees(&[(b"a", 2)]));
     }
 

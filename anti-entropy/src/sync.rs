@@ -166,14 +166,12 @@ impl Listed {
     /// A key as this replica has it.
     #[must_use]
     pub fn new(key: &[u8], record: &KeyRecord) -> Self {
-        let accepted = record.paxos.accepted.as_ref();
-        let bytes = record.eventual.bytes().max(accepted.map_or(0, |accepted| accepted.state.bytes()));
-        Self {
-            key: Bytes::copy_from_slice(key),
-            print: print(key, record),
-            has_paxos_state: accepted.is_some(),
-            bytes: bytes as u64,
-        }
+        let (has_paxos_state, bytes) = (record.paxos.accepted.is_some(), Self::bytes_of(record));
+        Self { key: Bytes::copy_from_slice(key), print: print(key, record), has_paxos_state, bytes }
+    }
+
+    pub(crate) fn bytes_of(record: &KeyRecord) -> u64 {
+        record.eventual.bytes().max(record.paxos.accepted.as_ref().map_or(0, |it| it.state.bytes())) as u64
     }
 
     /// The request that fetches the key from the peer. A Paxos state contains versions, so it comes first.
@@ -233,7 +231,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::merkle::{KeyCounts, LEAVES, leaf};
+    use crate::merkle::{LEAVES, Tree, leaf};
 
     const BUCKET: BucketId = BucketId(1);
 
@@ -241,13 +239,9 @@ mod tests {
     fn trees(partitions: &[PartitionId], keys: &BTreeMap<(PartitionId, u32), u64>) -> MerkleTrees {
         let mut trees = MerkleTrees::default();
         for partition in partitions {
-            trees.begin(BUCKET, *partition);
-            let prints = keys.iter().filter(|((of, _), _)| of == partition);
-            trees.counted(
-                (BUCKET, *partition),
-                prints.map(|((_, key), print)| (leaf(&key.to_be_bytes()), *print)),
-                KeyCounts::default(),
-            );
+            let (mut found, prints) = (Tree::default(), keys.iter().filter(|((of, _), _)| of == partition));
+            prints.for_each(|((_, key), print)| found.add_to_leaf(leaf(&key.to_be_bytes()), *print));
+            trees.counted((BUCKET, *partition), &Tree::default(), &found);
         }
         trees
     }
@@ -300,7 +294,7 @@ mod tests {
         let partitions = [PartitionId(1), PartitionId(2)];
         let theirs = trees(&partitions, &BTreeMap::from([((partitions[0], 1), 1), ((partitions[1], 1), 1)]));
         let mut ours = trees(&partitions, &BTreeMap::new());
-        ours.begin(BUCKET, partitions[0]);
+        ours.forget((BUCKET, partitions[0]));
         assert_eq!(found(&ours, &theirs, &partitions).0, [(partitions[1], leaf(&1u32.to_be_bytes()))]);
         let mut pull = Pull::new(vec![(BUCKET, partitions.to_vec())]);
         pull.start();

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_anti_entropy::index::{Entry, Span};
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged};
-use quorate_anti_entropy::{Found, Hint, HintLoad, Removed};
+use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, Removed};
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::api::message::{WriteReply, WriteRequest};
 use quorate_protocol::machine::Input;
@@ -101,6 +102,15 @@ pub trait Disk {
 
     /// Reads records and queues writes. The disk may commit those before it returns, so the caller holds no key lock.
     fn access<T>(&self, work: impl FnOnce(&mut Self::Tables<'_>) -> Result<T, Self::Error>) -> Result<T, Refusal>;
+    /// Brings a key's record into the disk's cache. The read that follows reports any error.
+    fn fetch(&self, key: &StorageKey) -> impl Future<Output = ()>;
+    /// Reads the first `count_max` durable entries in some sorted spans of a part's index. None while it has no index.
+    fn read_index(
+        &self,
+        part: StoredPart,
+        spans: Vec<Span>,
+        count_max: usize,
+    ) -> impl Future<Output = Option<Vec<Entry>>>;
     /// Reads one page of durable records. `pick` returns what to keep of each, and its size in bytes.
     fn walk<T: Send + 'static>(
         &self,
@@ -118,7 +128,8 @@ pub trait Disk {
     fn sync(&self) -> impl Future<Output = Result<(), Refusal>>;
 
     /// Reads all records of a part into a [`Count`](crate::replica::storage::Count), which builds its Merkle tree.
-    fn build_tree(&self, part: StoredPart) -> impl Future<Output = ()>;
+    /// The disk rests `rest` times as long as it works.
+    fn build_tree(&self, part: StoredPart, rest: u32) -> impl Future<Output = ()>;
 
     /// Writes the layout for the next start.
     fn write_layout(&self, layout: &Arc<Layout>) -> Result<(), Refusal>;
@@ -132,7 +143,7 @@ pub trait Disk {
     /// How much is stored for one of them.
     fn hint_load(&self, target: NodeId) -> HintLoad;
     /// The oldest durable hints for a node with numbers above `after`. Empty if they cannot be read.
-    fn load_hints(&self, target: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)>;
+    fn load_hints(&self, target: NodeId, after: u64, count_max: usize) -> impl Future<Output = Vec<(u64, Found)>>;
     /// Writes a hint.
     fn write_hint(&self, target: NodeId, hint: &Hint) -> Result<WriteSeq, Refusal>;
     /// Removes a hint.
@@ -153,7 +164,7 @@ pub trait Disk {
     fn remove_damaged_files(&self, parts: &[StoredPart]) -> impl Future<Output = Result<(), Refusal>>;
 }
 
-/// The calls of a disk that do not wait, so that [`Storage`](crate::replica::storage::Storage) can make them under its
+/// The calls of a disk that wait for no sync, so that [`Storage`](crate::replica::storage::Storage) can make them under its
 /// locks. The disk reports to it each record, wipe and node record that becomes durable.
 pub trait Tables {
     /// Why nothing was read or written.
@@ -165,8 +176,15 @@ pub trait Tables {
     fn admit_change(&self, key: &StorageKey, before: &KeyRecord, after: &KeyRecord) -> Result<(), Self::Error>;
     /// Reads a key's record as of the last sync, and its size in bytes.
     fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, Self::Error>;
-    /// Queues a record, and returns its size in bytes.
-    fn write_record(&mut self, key: &StorageKey, record: &KeyRecord) -> Result<(WriteSeq, usize), Self::Error>;
+    /// The same, if that needs no wait for the disk.
+    fn read_cached(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached>;
+    /// Queues a record, atomically with its changes to the index and the Merkle journal. Returns its size in bytes.
+    fn write_record(
+        &mut self,
+        key: &StorageKey,
+        record: &KeyRecord,
+        difference: Option<Difference>,
+    ) -> Result<(WriteSeq, usize), Self::Error>;
     /// Queues any other write.
     fn write(&mut self, write: Write<'_>) -> Result<WriteSeq, Self::Error>;
 }
@@ -182,8 +200,27 @@ pub enum Write<'a> {
     Position(NodeId, Sighting),
     /// These parts of the summary of purged tombstones, and its Paxos history.
     Purged(&'a Purged, &'a BTreeSet<PartId>),
-    /// All records of these parts are removed.
+    /// All records of these parts are removed, atomically with their index and their stored trees.
     Wipe(&'a [StoredPart]),
+    /// An entry of the Merkle journal. A disk without an index keeps none.
+    Tree(&'a [u8]),
+    /// The Merkle journal begins with this write: earlier entries are removed.
+    Checkpoint(WriteSeq),
+    /// How far the scrub is.
+    Scrub(ScrubCursor),
+}
+
+/// A record is not in the disk's cache, or cannot be read.
+#[derive(Clone, Copy, Debug)]
+pub struct NotCached;
+
+/// The stored progress of the scrub. The order of the fields is part of the disk format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ScrubCursor {
+    /// When the last scrub began, in milliseconds since 1970.
+    pub began_ms: u64,
+    /// The next part, unless it has ended.
+    pub next: Option<StoredPart>,
 }
 
 /// Which records to read, in the byte order of their keys.

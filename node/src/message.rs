@@ -71,6 +71,10 @@ pub enum TaskRequest {
     Stopping(IncarnationId),
     /// Which members do you reach at their addresses?
     Reached,
+    /// Which keys does your index have in some leaves, behind this one in its order?
+    Prints(Leaves, Option<Bytes>),
+    /// My disk takes so many microseconds.
+    DiskLatency(u64),
 }
 
 impl TaskRequest {
@@ -91,7 +95,9 @@ impl TaskRequest {
             | Self::Propose(_)
             | Self::Finished(_) => ProtocolVersion::V18,
             Self::Store(layout) => layout.version(),
-            Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached => ProtocolVersion::V19,
+            Self::MarkDirectory(_) | Self::Stopping(_) | Self::Reached | Self::Prints(..) | Self::DiskLatency(_) => {
+                ProtocolVersion::V19
+            }
         }
     }
 }
@@ -136,6 +142,8 @@ pub enum TaskResponse {
     Proposed(Box<Result<KeyResponse, Failure>>),
     /// The members that are up for the node.
     Reached(#[serde(deserialize_with = "at_most::<_, _, NODES_MAX>")] Vec<NodeId>),
+    /// The keys, in the order of the index. None while the part has no index.
+    Prints(Option<Page<Listed>>),
 }
 
 impl TaskResponse {
@@ -156,6 +164,9 @@ impl TaskResponse {
             Self::Keys(page) => {
                 let versions = page.entries.iter().filter_map(|(_, versions)| versions.as_ref().map(Siblings::bytes));
                 page.entries.iter().map(|entry| size_of_val(entry) + entry.0.key.len()).chain(versions).sum()
+            }
+            Self::Prints(page) => {
+                page.iter().flat_map(|page| &page.entries).map(|it| size_of_val(it) + it.key.len()).sum()
             }
             Self::Sums(sums) => size_of_val(sums.as_slice()),
             Self::Purged(purged) => purged.parts.iter().map(|(.., epochs)| epochs.len()).sum(),

@@ -19,6 +19,7 @@ use crate::admission::auth::Logins;
 use crate::admission::in_flight::InFlight;
 use crate::admission::memory::Budget;
 use crate::admission::quota;
+use crate::coordinator::deferred::Deferred;
 use crate::coordinator::shards::Shards;
 use crate::env::{Disk, Env, Event};
 use crate::membership::clock::ClusterClock;
@@ -27,6 +28,8 @@ use crate::membership::peers::Peers;
 use crate::membership::placement::{Overrides, Placement};
 use crate::membership::readiness::Readiness;
 use crate::repair::scrub::Scrub;
+use crate::replica::disk_latency::DiskLatency;
+use crate::replica::loading::Loads;
 use crate::replica::metadata::NodeRecord;
 use crate::replica::storage::Storage;
 use crate::replica::undecided::Undecided;
@@ -52,6 +55,9 @@ pub struct Node<E: Env> {
 
     /// What the replica keeps in memory of its disk. The disk reports each commit to it.
     pub storage: Arc<Storage>,
+    pub(crate) loads: Arc<Loads>,
+    pub(crate) disk_latency: DiskLatency,
+    pub(crate) deferred: Deferred,
     /// The replica continues no key epoch below this one.
     pub(crate) epoch_floor: KeyEpoch,
     undecided: Mutex<Undecided>,
@@ -183,6 +189,9 @@ impl<E: Env> Node<E> {
             clock: ClusterClock::new(options).into(),
             readiness: Mutex::default(),
             storage: boot.storage,
+            loads: Arc::default(),
+            disk_latency: DiskLatency::default(),
+            deferred: Deferred::default(),
             logins: Logins::new(boot.secret).into(),
             epoch_floor: boot.epoch_floor,
             undecided: Mutex::default(),

@@ -20,7 +20,7 @@ use crate::message::{NoAnswer, TaskRequest, TaskResponse};
 use crate::{Env, Node};
 
 /// A task rests this many times as long as it works, so that clients hardly notice it.
-const REST: u64 = 6;
+const REST: u32 = 6;
 /// Work after which a task rests, in microseconds. A request may have to wait so long for a core.
 const BURST: u64 = 250;
 /// How long after a client's last request tasks still rest, in microseconds.
@@ -144,13 +144,18 @@ pub(crate) async fn wait(node: &Node<impl Env>, event: impl Future<Output = ()>,
 
 /// Rests after work that took so many microseconds, if there are clients who could notice it.
 pub(crate) async fn rest(node: &Node<impl Env>, worked: u64) {
+    if rest_factor(node) > 0 {
+        node.env.sleep_until(node.now().after(REST_MAX.min(worked * u64::from(REST)))).await;
+    }
+}
+
+/// How many times as long as it works a task should rest now.
+pub(crate) fn rest_factor(node: &Node<impl Env>) -> u32 {
     let (ClientLoad { has_served, busy_until }, now) = (&node.client_load, node.now());
     if has_served.swap(false, Ordering::Relaxed) {
         busy_until.store(now.after(BUSY_FOR).0, Ordering::Relaxed);
     }
-    if now.0 < busy_until.load(Ordering::Relaxed) {
-        node.env.sleep_until(now.after(REST_MAX.min(worked * REST))).await;
-    }
+    if now.0 < busy_until.load(Ordering::Relaxed) { REST } else { 0 }
 }
 
 /// Reads a page of records, and rests for that.

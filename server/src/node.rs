@@ -8,6 +8,7 @@ use quorate_node::admission::quota;
 use quorate_node::coordinator;
 use quorate_node::reconfiguration::layout;
 use quorate_node::repair::{hints, paxos, scrub, sync};
+use quorate_node::replica::{disk_latency, storage};
 use quorate_node::transaction::recovery;
 use quorate_protocol::BootId;
 use quorate_protocol::membership::identity::Directory;
@@ -29,6 +30,9 @@ use crate::net::faults::FaultTable;
 use crate::net::links::Links;
 use crate::seldom::Seldom;
 use crate::store::Store;
+
+/// Changes in the Merkle journal that are not worth a checkpoint: some hundred kilobytes.
+pub(crate) const JOURNAL_MIN: u64 = 16_384;
 
 /// What the tasks of one process share.
 pub(crate) struct Server {
@@ -94,7 +98,9 @@ impl Server {
         self.spawn(|server| async move { hints::keep_readdressing(&server.node).await });
         self.spawn(|server| async move { layout::run(&server.node).await });
         self.spawn(|server| async move { layout::keep_dropping(&server.node).await });
-        self.spawn(|server| async move { scrub::run(&server.node).await });
+        self.spawn(|server| async move { scrub::run(&server.node, server.store.scrub_cursor()).await });
+        self.spawn(|server| async move { storage::keep_checkpointing(&server.node, JOURNAL_MIN).await });
+        self.spawn(|server| async move { disk_latency::run(&server.node).await });
         self.spawn(|server| async move { scrub::repair_damage(&server.node).await });
     }
 
@@ -109,6 +115,7 @@ impl Server {
         server.node.env.attach(&server);
         Links::set(&server, &server.node.peers.all());
         server.spawn(|server| async move { coordinator::run_timers(&server.node).await });
+        server.spawn(|server| async move { coordinator::run_deferred(&server.node).await });
         server
     }
 

@@ -17,6 +17,7 @@ use quorate_anti_entropy::{HandoffOptions, HintLimits};
 use quorate_config::{Address, ByteSize, Config, Secret};
 use quorate_node::reconfiguration::{layout, upgrade};
 use quorate_node::replica::dots::FALLBACK_KEYS_MAX;
+use quorate_node::replica::storage;
 use quorate_node::{Boot, Settings, Timing};
 use quorate_protocol::membership::identity::IdentityCheck;
 use quorate_protocol::membership::layout::Layout;
@@ -48,7 +49,7 @@ use crate::metrics::{Metrics, progress};
 use crate::net::faults::FaultTable;
 use crate::net::links::Links;
 use crate::net::{accept, http};
-use crate::node::{Inspections, Server};
+use crate::node::{Inspections, JOURNAL_MIN, Server};
 use crate::running::Running;
 use crate::seldom::Seldom;
 use crate::store::{Expected, Init, MemoryDisk, OpenError, Opened, SharedStore, Store, StoreError, StoreOptions};
@@ -458,6 +459,7 @@ pub(crate) async fn stop(server: &Arc<Server>) -> Result<(), ServeError> {
         tracing::warn!("some requests were still in flight when the node stopped");
     }
     server.stopping.cancel();
+    let _the_journal_has_it_all = timeout(GRACE, storage::checkpoint(&server.node, JOURNAL_MIN)).await;
     let closing = Arc::clone(server);
     match tokio::task::spawn_blocking(move || closing.store.close()).await {
         Ok(closed) => closed?,

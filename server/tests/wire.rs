@@ -470,6 +470,11 @@ fn the_bytes_of_version_19_are_frozen() {
     line(lines, "mark directory", &asked(TaskRequest::MarkDirectory(version)));
     line(lines, "stopping", &asked(TaskRequest::Stopping(IncarnationId(300))));
     line(lines, "undecided", &ReplicaReply::Undecided { siblings: delta() });
+    let leaves = Leaves { bucket: BucketId(1), partition: PartitionId(2), leaves: vec![3, 300] };
+    line(lines, "prints", &asked(TaskRequest::Prints(leaves, Some("a".into()))));
+    let entries = vec![Listed { key: "b".into(), print: 300, has_paxos_state: true, bytes: 64 }];
+    line(lines, "prints reply", &TaskResponse::Prints(Some(Page { entries, more: true })));
+    line(lines, "disk latency", &asked(TaskRequest::DiskLatency(300)));
     line(lines, "reached", &asked(TaskRequest::Reached));
     line(lines, "reached reply", &TaskResponse::Reached(vec![NodeId(2), NodeId(300)]));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/wire-19.txt");

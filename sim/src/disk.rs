@@ -15,14 +15,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorate_anti_entropy::merkle::{KeyCounts, leaf, print};
+use quorate_anti_entropy::index::{self, Summary};
+use quorate_anti_entropy::merkle::{Tree, journal};
 use quorate_anti_entropy::tombstones::Purged;
-use quorate_anti_entropy::{Hint, HintLoad, MerkleTrees};
+use quorate_anti_entropy::{Difference, Hint, HintLoad, MerkleTrees};
 use quorate_node::replica::write_queue::{Full, Queue, Subject, WriteSeq};
 use quorate_protocol::membership::generation::Generation;
 use quorate_protocol::membership::incarnation::{Incarnations, Position, Sighting};
 use quorate_protocol::membership::layout::Layout;
-use quorate_protocol::{KeyRecord, Options, ProtocolVersion};
+use quorate_protocol::{BootId, KeyRecord, Options, ProtocolVersion};
 use quorate_ring::NodeId;
 
 use crate::by_node::ByNode;
@@ -52,12 +53,17 @@ pub(crate) struct Image {
     pub(crate) records: BTreeMap<Key, KeyRecord>,
     pub(crate) hints: BTreeMap<(NodeId, u64), Hint>,
     pub(crate) purged: Purged,
+    pub(crate) index: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The Merkle journal, by the boot and the write that each piece begins with.
+    pub(crate) journal: BTreeMap<(BootId, WriteSeq), Vec<u8>>,
 }
 
 /// One atomic change.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
-    Record(Key, Box<KeyRecord>),
+    Record(Key, Box<KeyRecord>, Option<Box<Difference>>),
+    Tree(WriteSeq, Vec<u8>),
+    Checkpoint(WriteSeq),
     Hint(NodeId, u64, Hint),
     HintGone(NodeId, u64),
     Node(NodeRecord),
@@ -77,7 +83,17 @@ impl Change {
 impl Image {
     fn apply(&mut self, change: &Change) {
         match change {
-            Change::Record(key, record) => {
+            Change::Tree(seq, entry) => _ = self.journal.insert((self.node.own.boot, *seq), entry.clone()),
+            Change::Checkpoint(seq) => self.journal.retain(|at, _| *at >= (self.node.own.boot, *seq)),
+            Change::Record(key, record, difference) => {
+                if let Some(difference) = difference {
+                    self.change_index(*key, difference.summaries);
+                    self.journal
+                        .values_mut()
+                        .rev()
+                        .take(1)
+                        .for_each(|last| journal::add_change(last, key.stored().part(), difference.delta));
+                }
                 self.records.insert(*key, KeyRecord::clone(record));
             }
             Change::Hint(target, seq, hint) => {
@@ -88,20 +104,46 @@ impl Image {
             }
             Change::Node(node) => self.node = node.clone(),
             Change::Peer(peer, sighting) => self.node.known.insert(*peer, *sighting),
-            Change::Wipe(keys) => self.records.retain(|key, _| !keys.contains(key)),
+            Change::Wipe(keys) => {
+                for key in keys {
+                    let part = key.stored().part();
+                    self.records.remove(key);
+                    self.index.retain(|entry, _| !index::of_part(part).iter().any(|span| span.contains(entry)));
+                    self.journal.values_mut().rev().take(1).for_each(|last| journal::add_wipe(last, part));
+                }
+            }
             Change::Purged(purged) => self.purged.clone_from(purged),
         }
     }
 
-    /// Counts the record of a key into a hash tree of its own.
+    fn change_index(&mut self, key: Key, summaries: [Summary; 2]) {
+        index::changes(key.stored().as_bytes(), summaries, |entry, value| match value {
+            Some(value) => _ = self.index.insert(entry.to_vec(), value.to_vec()),
+            None => _ = self.index.remove(entry),
+        });
+    }
+
+    /// Whether the index is the one that the records give.
+    pub(crate) fn has_true_index(&self) -> bool {
+        let mut built = Self::default();
+        for (key, record) in &self.records {
+            built.change_index(*key, [Summary::default(), Summary::of(key.stored().key(), record)]);
+        }
+        built.index == self.index
+    }
+
+    /// The trees that the journal gives, and the number of changes in it.
+    pub(crate) fn trees(&self) -> (MerkleTrees, u64) {
+        let mut trees = MerkleTrees::default();
+        let changes = self.journal.values().map(|entries| trees.replay(entries).expect("it is not damaged")).sum();
+        (trees, changes)
+    }
+
+    /// Counts the record of a key into a Merkle tree of its own.
     pub(crate) fn count(&self, key: Key, trees: &mut MerkleTrees) {
-        let (record, key) = (self.records.get(&key).cloned().unwrap_or_default(), key.stored());
-        trees.begin(key.bucket(), key.partition());
-        trees.counted(
-            key.part(),
-            [(leaf(key.key()), print(key.key(), &record))].into_iter(),
-            KeyCounts::of(key.key(), &record),
-        );
+        let mut found = Tree::default();
+        self.records.get(&key).inspect(|record| found.add(key.stored().key(), record));
+        trees.counted(key.stored().part(), &Tree::default(), &found);
     }
 
     /// How much is kept for a replica.
@@ -294,7 +336,7 @@ mod tests {
 
     fn write(disk: &mut Disk<u32>, keys: std::ops::Range<u8>) {
         for key in keys {
-            disk.write(Change::Record(Key(key), Box::default()));
+            disk.write(Change::Record(Key(key), Box::default(), None));
         }
     }
 

@@ -38,6 +38,7 @@ use quorate_node::repair::{hints, paxos, sync};
 use quorate_node::replica::metadata::{Blocks, Metadata};
 use quorate_node::replica::storage::{Loaded, Storage};
 use quorate_node::replica::write_queue::WriteSeq;
+use quorate_node::replica::{disk_latency, storage};
 use quorate_node::service::peer;
 use quorate_node::transaction::recovery;
 use quorate_node::{Boot, coordinator};
@@ -75,6 +76,9 @@ const SILENT_MICROS: u64 = 1_500_000;
 
 /// What one synced write reserves: little, so that it happens.
 const BLOCKS: Blocks = Blocks { epochs: 16, promises: 32 };
+
+/// Changes after which the Merkle journal gets a checkpoint: few, so that it happens.
+const JOURNAL_MIN: u64 = 8;
 
 /// Heartbeats for which only memory holds what a replica has promised or learnt of a key.
 const HELD_HEARTBEATS: u32 = 3;
@@ -298,7 +302,13 @@ impl Node {
         let binary = self.installed.max(last.version);
         let (epoch_floor, purged) = (ledger.record().epoch_floor, self.disk.durable().purged.clone());
         let peers = last.known.keys().map(|peer| (*peer, last.known[peer])).collect();
-        let loaded = Loaded { metadata: ledger, incarnation: self.identity().run, peers, purged };
+        let loaded = Loaded {
+            metadata: ledger,
+            incarnation: self.identity().run,
+            peers,
+            purged,
+            trees: self.disk.durable().trees(),
+        };
         let boot = Boot {
             layout: Arc::clone(&last.layout),
             last: &last.own,
@@ -324,6 +334,13 @@ impl Node {
         self.spawn(async |node| recovery::run(node).await);
         for peer in self.node().peers.all() {
             self.spawn(async move |node| hints::deliver(node, &peer).await);
+        }
+        if options.node.has_index {
+            self.spawn(async |node| storage::keep_checkpointing(node, JOURNAL_MIN).await);
+        }
+        if options.node.read_micros_max > 0 {
+            self.spawn(async |node| coordinator::run_deferred(node).await);
+            self.spawn(async |node| disk_latency::run(node).await);
         }
         if options.has_moves {
             self.spawn(async |node| hints::keep_readdressing(node).await);
@@ -369,6 +386,7 @@ impl Node {
         let mut counted = MerkleTrees::default();
         Key::all(options).for_each(|key| self.disk.current().count(key, &mut counted));
         self.node().storage.with_trees(|trees| counted == *trees)
+            && (!options.node.has_index || self.disk.current().has_true_index())
     }
 
     /// What peers have to say before a process serves, which has found `last`.

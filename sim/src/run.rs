@@ -520,12 +520,11 @@ mod tests {
                 decided: if *decided > 0 { ballot(*decided) } else { Ballot::ZERO },
             };
             let record = KeyRecord { paxos: chain, ..KeyRecord::default() };
-            world
-                .nodes
-                .value_mut(&home)
-                .expect("nodes stay")
-                .disk
-                .write_synced(Change::Record(Key(0), Box::new(record)));
+            world.nodes.value_mut(&home).expect("nodes stay").disk.write_synced(Change::Record(
+                Key(0),
+                Box::new(record),
+                None,
+            ));
         }
         decided(&world).iter().map(|violation| violation.kind).collect()
     }

@@ -27,6 +27,7 @@ use quorate_protocol::{BucketId, Siblings, Tick};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::env::Event;
+use crate::replica::loading::is_in_memory;
 use crate::task::{lock, wait};
 use crate::{Env, Node};
 
@@ -224,6 +225,10 @@ fn size(node: &Node<impl Env>, key: &StorageKey) -> usize {
     let noted = queue.sizes(now).and_then(|sizes| sizes.get(&hash(key.bucket(), key.key())).copied());
     if let Some((bytes, _)) = noted.filter(|(_, at)| now.since(*at) < SIZE_MICROS) {
         return bytes;
+    }
+    if !is_in_memory(node, key) {
+        // The reply notes the size, for the next request.
+        return 0;
     }
     let bytes = node.with_record(key, |records, store| records.bytes(store, key)).unwrap_or(0);
     if queue.is_large(bytes) {

@@ -17,6 +17,7 @@ use quorate_protocol::{Defect, Siblings, Tick};
 use quorate_ring::NodeId;
 use smallvec::SmallVec;
 
+use super::deferred::defer;
 use super::operation::{AfterSync, Kind, OperationId, Outgoing, Task};
 use super::shards::Forward;
 use crate::admission::in_flight::Permit;
@@ -24,6 +25,7 @@ use crate::admission::memory::Reservation;
 use crate::coordinator::request::Response;
 use crate::env::{Disk, Event, Step};
 use crate::message::ReplicaCall;
+use crate::replica::loading::Load;
 use crate::replica::write_queue::WriteSeq;
 use crate::replica::{self, Served, dots};
 use crate::task::lock;
@@ -77,7 +79,11 @@ impl<'a, E: Env> Effects<'a, E> {
         match effect {
             Effect::Send { to, request } => {
                 self.observe(task, Step::Request(proposer, to, &request));
-                if to == node.me() {
+                if to == node.me()
+                    && let Some(load) = Load::of(node, task.key.stored())
+                {
+                    ready.extend(defer(node, (load, request, task.id, self.deadline(task))));
+                } else if to == node.me() {
                     let Served { reply, after, .. } = replica::serve(node, task.key.stored(), &request, false);
                     ready.extend(self.local_reply(task, reply, after));
                 } else if node.is_up(to) {
@@ -192,16 +198,18 @@ impl<'a, E: Env> Effects<'a, E> {
         }
     }
 
-    fn send(&mut self, task: &Task<E::Trace>, to: NodeId, request: ReplicaRequest) {
-        // The proposer learns nothing from the reply to such a `Learn`.
-        let is_notice =
-            matches!(request, ReplicaRequest::Paxos { request: PaxosRequest::Learn { state: None, .. }, .. });
-        let deadline = match task.kind {
+    /// When a request of an operation is of no use any more.
+    fn deadline(&self, task: &Task<E::Trace>) -> Tick {
+        match task.kind {
             Kind::Propose => task.deadline.max(self.node.now().after(PROPOSER_MICROS_MIN)),
             Kind::Read | Kind::Write | Kind::LinearizableRead => task.deadline,
-        };
+        }
+    }
+
+    fn send(&mut self, task: &Task<E::Trace>, to: NodeId, request: ReplicaRequest) {
+        let (deadline, is_awaited) = (self.deadline(task), !is_notice(&request));
         let call = ReplicaCall { bucket: task.key.bucket().id, key: task.key.name().clone(), micros_left: 0, request };
-        self.outgoing.push(Outgoing { to, call, deadline, from: task.id, is_awaited: !is_notice });
+        self.outgoing.push(Outgoing { to, call, deadline, from: task.id, is_awaited });
     }
 
     fn set_timer(&mut self, task: &mut Task<E::Trace>, timer: Timer, at: Tick) {
@@ -213,4 +221,9 @@ impl<'a, E: Env> Effects<'a, E> {
         }
         task.timers.push((at, timer));
     }
+}
+
+/// Whether the proposer learns nothing from the reply.
+pub(super) fn is_notice(request: &ReplicaRequest) -> bool {
+    matches!(request, ReplicaRequest::Paxos { request: PaxosRequest::Learn { state: None, .. }, .. })
 }

@@ -25,6 +25,7 @@
 //! - *Upon an undecided reply to a strict read or command*: read the key at `linearizable` for it (`resolve`).
 
 pub(crate) mod commit_tracker;
+pub(crate) mod deferred;
 mod effects;
 pub mod forwarding;
 pub mod operation;
@@ -47,6 +48,7 @@ use quorate_protocol::replica::key::Key;
 use quorate_protocol::replica::{ReplicaReply, ReplicaRequest};
 use quorate_protocol::{Context, Dot, Level, OpId, Siblings, Tick, paxos};
 
+pub use self::deferred::run_deferred;
 use self::effects::{Caller, Effects, Ready};
 use self::plan::{Plan, plan};
 use self::resolve::{Reader, Resolved};
@@ -60,6 +62,7 @@ use crate::env::Step;
 use crate::membership::failure_detector::round_trip;
 use crate::membership::placement::Location;
 use crate::replica::Served;
+use crate::replica::loading::is_in_memory;
 use crate::task::lock;
 use crate::{Env, replica};
 
@@ -167,9 +170,9 @@ struct PendingRead {
 
 impl<E: Env> Coordinator<E> {
     /// Serves a request, which another node may have forwarded.
-    fn begin(&mut self, effects: &mut Effects<'_, E>, request: Request<Key>, caller: Caller, was_forwarded: bool) {
+    fn begin(&mut self, effects: &mut Effects<'_, E>, request: Request<Key>, caller: Caller, origin: Origin<'_>) {
         self.out.clear();
-        self.dispatch(effects, request, caller, was_forwarded);
+        self.dispatch(effects, request, caller, origin);
         self.resume(effects);
     }
 
@@ -179,7 +182,7 @@ impl<E: Env> Coordinator<E> {
         effects: &mut Effects<'_, E>,
         mut request: Request<Key>,
         caller: Caller,
-        was_forwarded: bool,
+        origin: Origin<'_>,
     ) {
         if let Operation::Read { seen } = &mut request.operation
             && !seen.is_empty()
@@ -195,7 +198,7 @@ impl<E: Env> Coordinator<E> {
             return self.propose(effects, &request.key, Waiter::Change(caller), own_proposal(change, request.deadline));
         }
         let location = effects.node.placement.location(&request.key);
-        let plan = match plan(effects.node, &request, &location, was_forwarded) {
+        let plan = match plan(effects.node, &request, &location, origin) {
             Ok(Plan::Forward(replica, needed)) => return effects.forward(caller, replica, needed),
             Ok(plan) => plan,
             Err(failure) => return effects.answer(caller, Err(failure.of(request.operation.attempt()))),
@@ -265,7 +268,7 @@ impl<E: Env> Coordinator<E> {
             deadline: task.deadline,
             operation: Operation::Read { seen },
         };
-        let plan = plan(effects.node, &request, &task.location, false);
+        let plan = plan(effects.node, &request, &task.location, Origin::Direct);
         let aim = (task.location.clone(), task.level, task.deadline, task.begin_by);
         let key = task.key.clone();
         effects.end(task);
@@ -433,7 +436,9 @@ impl<E: Env> Coordinator<E> {
             return Some(operation);
         }
         let (location, stored) = (effects.node.placement.location(key), key.stored());
-        let local = effects.node.with_record(stored, |records, store| records.accepted(store, stored)).ok().flatten();
+        let accepted =
+            || effects.node.with_record(stored, |records, store| records.accepted(store, stored)).ok().flatten();
+        let local = is_in_memory(effects.node, stored).then(accepted).flatten();
         let bytes = local.as_ref().map_or(0, |local| local.state.bytes());
         let held = Held::of_proposer(&effects.node.memory, bytes)?;
         // Only one proposer may use a prepared ballot.

@@ -14,10 +14,12 @@ use quorate_protocol::version::hlc::Hlc;
 use quorate_protocol::{Body, Level, Siblings};
 use quorate_ring::NodeId;
 
+use super::Origin;
 use super::forwarding::no_replica_reachable;
 use crate::coordinator::request::{Operation, Request};
 use crate::membership::failure_detector::may_lack_writes;
 use crate::membership::placement::Location;
+use crate::replica::disk_latency;
 use crate::{Env, Node};
 
 /// How a request is served.
@@ -33,7 +35,7 @@ pub(super) fn plan(
     node: &Node<impl Env>,
     request: &Request<Key>,
     location: &Location,
-    was_forwarded: bool,
+    origin: Origin<'_>,
 ) -> Result<Plan, Failure> {
     let (me, options, epoch, timing) = (node.me(), node.options(), location.partition.epoch, &node.settings.timing);
     let invalid = |invalid| Failure::refused(Reason::InvalidLevel(invalid));
@@ -42,7 +44,7 @@ pub(super) fn plan(
         Operation::Read { seen } => {
             let quorum = ReadQuorum::of(request.level, location.homes.clone(), epoch, options).map_err(invalid)?;
             let is_linearizable = request.level == Level::Linearizable;
-            let preferred = node.preferred(&location.homes);
+            let preferred = disk_latency::preferred(node, &location.homes);
             let spares_some = !request.level.is_strict() && usize::from(quorum.needed().count()) < location.homes.len();
             let plan = ReadPlan {
                 me,
@@ -72,7 +74,8 @@ pub(super) fn plan(
             let lacks_writes = is_blind && may_lack_writes(me, &location.homes, has_caught_up);
             // Without the key's record a node has seen nothing to remove.
             let needs_record = matches!(&request.operation, Operation::Edit { command, .. } if !command.only_adds());
-            match route((me, location.partition.role), lacks_writes, &quorum, &down, was_forwarded) {
+            let (is_slow, was_forwarded) = (matches!(origin, Origin::SlowDisk), matches!(origin, Origin::Forwarded));
+            match route((me, location.partition.role), lacks_writes || is_slow, &quorum, &down, was_forwarded) {
                 Route::Here(role) if role == Role::Home || !needs_record => Ok(Plan::Write(WritePlan {
                     me,
                     role,

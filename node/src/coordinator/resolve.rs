@@ -11,7 +11,7 @@ use quorate_protocol::{Context, Level, Siblings, Tick};
 
 use super::effects::{Caller, Effects};
 use super::plan::{Plan, plan};
-use super::{Coordinator, Machine, PendingRead, Waiter};
+use super::{Coordinator, Machine, Origin, PendingRead, Waiter};
 use crate::Env;
 use crate::coordinator::operation::Task;
 use crate::coordinator::request::{Request, Response};
@@ -61,7 +61,7 @@ impl<E: Env> Coordinator<E> {
         // It ends first, so that the operation can say what it was waiting for.
         let deadline = Tick(task.deadline.0.saturating_sub(1));
         let request = Request::linearizable_read(task.key.clone(), deadline);
-        let Ok(Plan::Linearizable(plan)) = plan(effects.node, &request, &task.location, false) else {
+        let Ok(Plan::Linearizable(plan)) = plan(effects.node, &request, &task.location, Origin::Direct) else {
             unreachable!("any key can be read at linearizable")
         };
         let began = effects.node.now();

@@ -46,6 +46,8 @@ pub(crate) enum Origin<'a> {
     Direct,
     /// From another node, which has not coordinated it.
     Forwarded,
+    /// At a replica whose disk is too slow to load its record.
+    SlowDisk,
     /// In a batch of writes that began with this key.
     Batch(&'a Key),
 }
@@ -104,7 +106,7 @@ pub(crate) fn begin<E: Env>(
     };
     let (sender, answer) = oneshot::channel();
     let forward = step(node, shard, |coordinator, effects| {
-        coordinator.begin(effects, request, Caller { sender, permit }, matches!(origin, Origin::Forwarded));
+        coordinator.begin(effects, request, Caller { sender, permit }, origin);
         effects.forward.take()
     });
     forward.map_or(Ok(answer.map(|answer| answer.map_err(|_dropped| stopped())?.0)), Err)

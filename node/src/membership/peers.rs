@@ -138,13 +138,6 @@ impl<E: Env> Node<E> {
         self.peers.0.load().keys().copied().filter(is_member).collect()
     }
 
-    /// Some nodes in the order in which to ask them.
-    pub(crate) fn preferred(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
-        let mut nodes = Vec::from_iter(nodes);
-        self.env.sort_by_distance(&mut nodes);
-        nodes
-    }
-
     /// The newest protocol version that this node and another both speak, if that one is up.
     pub(crate) fn version_with(&self, node: NodeId) -> Option<ProtocolVersion> {
         let own = self.settings.binary;

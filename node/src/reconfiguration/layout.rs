@@ -137,9 +137,7 @@ async fn without_damaged(node: &Node<impl Env>) -> Option<Layout> {
     if damaged.is_empty() {
         return None;
     }
-    let no_tree_builds = node.placement.lock().await;
     damaged.retain(|part| is_unreadable(node, *part));
-    drop(no_tree_builds);
     let is_damaged = |group| layout.parts_of(group).iter().any(|part| damaged.contains(part));
     let mut damage = Damage::new(&layout, node.me(), is_damaged);
     for peer in node.peer_ids() {

@@ -69,7 +69,7 @@ impl Delivery {
             for effect in effects {
                 match effect {
                     HandoffEffect::Load { after, count_max } => {
-                        let hints = node.disk.load_hints(self.peer, after, count_max);
+                        let hints = node.disk.load_hints(self.peer, after, count_max).await;
                         inputs.push_back(HandoffInput::Loaded { hints, now_ms: node.now_ms() });
                     }
                     HandoffEffect::Send { seq, hint } => batch.push_back((seq, hint)),
@@ -132,7 +132,7 @@ pub async fn keep_readdressing(node: &Node<impl Env>) {
 pub async fn readdress(node: &Node<impl Env>, target: NodeId) -> Result<(), Refusal> {
     let mut after = 0;
     loop {
-        let page = node.disk.load_hints(target, after, PAGE);
+        let page = node.disk.load_hints(target, after, PAGE).await;
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = *last;
         for (seq, found) in page {

@@ -1,7 +1,7 @@
 //! Paxos repair: finishes what dead coordinators left undecided. [`crate::replica::undecided`] has the schedule.
 
-use bytes::Bytes;
 use futures::{StreamExt, stream};
+use quorate_anti_entropy::index;
 use quorate_protocol::api::failure::Failure;
 use quorate_protocol::paxos::Change;
 use quorate_protocol::replica::Refusal;
@@ -9,7 +9,9 @@ use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::{KeyRecord, Tick};
 
 use crate::coordinator::request::Request;
-use crate::env::{Event, PageLimit, Walk};
+use crate::env::{Event, PageLimit};
+use crate::replica::index::Search;
+use crate::replica::loading::load;
 use crate::replica::undecided::{FINISH_MICROS, Left, rank};
 use crate::task::{AT_ONCE_MAX, Signal};
 use crate::transaction::recovery;
@@ -82,17 +84,17 @@ async fn finish(node: &Node<impl Env>, key: StorageKey) -> Result<(), Failure> {
 /// They cannot be read.
 pub async fn find(node: &Node<impl Env>, part: StoredPart) -> Result<(), Refusal> {
     let is_undecided = KeyRecord::is_unfinished;
-    let mut walk = Some(Walk::over(part, PAGE));
-    while let Some(from) = walk {
-        let pick = move |key: &[u8], record| is_undecided(&record).then(|| (Bytes::copy_from_slice(key), key.len()));
-        let mut page = crate::task::walk(node, from.clone(), pick).await?;
-        for key in page.entries.iter().map(|key| StorageKey::new(part.1, part.0, key)) {
+    let mut search = Search::new(part, index::unfinished(part), PAGE);
+    let pick =
+        move |key: &[u8], record| is_undecided(&record).then(|| (StorageKey::new(part.1, part.0, key), key.len()));
+    while let Some(keys) = search.next(node, pick).await? {
+        for key in keys {
+            load(node, &key).await;
             // Only the volatile state may say that the state was chosen.
             if is_undecided(&node.with_record(&key, |records, store| records.latest(store, &key))?) {
                 node.undecided().note(&key, Left::Waiting, node.now());
             }
         }
-        walk = page.more.then(|| Walk { after: page.entries.pop(), ..from });
     }
     Ok(())
 }

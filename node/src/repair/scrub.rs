@@ -1,7 +1,8 @@
 //! Scrub: reads all data again, to find a damaged file while the other replicas are intact.
 //!
-//! *Once a week, and when an operator asks*: clear the block cache and rebuild the Merkle trees, a partition at a time.
+//! *Once a week, and when an operator asks*: clear the block cache and check the Merkle trees, a partition at a time.
 //! That reads the table files. Then check that the store would open again. The disk notes each damaged file it meets.
+//! The schedule and the next part are stored, so a restart neither postpones a scrub nor repeats one.
 //!
 //! *Upon a damaged file*: rewrite each affected part that is still readable. Only the other parts must come from peers.
 //! The store itself replaces a file of node metadata.
@@ -10,13 +11,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_protocol::Tick;
 use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::StoredPart;
 
 use super::sync;
-use crate::env::Disk;
+use crate::env::{Disk, ScrubCursor, Tables, Write};
 use crate::task::{Signal, rest, wait};
 use crate::{Env, Node, replica};
 
-/// The interval between scrubs, in microseconds. A start reads all records too.
+/// The interval between scrubs, in microseconds.
 const EVERY: u64 = 7 * 24 * 60 * 60 * 1_000_000;
 
 /// How often to check whether a damaged file was found, in microseconds.
@@ -24,6 +26,9 @@ const REPAIR_EVERY: u64 = 250_000;
 
 /// Pause after a check that could not be made, in microseconds. The scrub has not ended until it is made.
 const RETRY_AFTER: u64 = 5_000_000;
+
+/// How often a scrub stores its progress, in microseconds.
+const STORE_EVERY: u64 = 5_000_000;
 
 /// The trigger and the progress of the scrub.
 #[derive(Debug, Default)]
@@ -41,23 +46,41 @@ impl Scrub {
     }
 }
 
-/// Scrubs periodically, as long as the node runs.
-pub async fn run(node: &Node<impl Env>) {
-    let scrub = &node.scrub;
+/// Scrubs periodically, as long as the node runs. `stored` is where the last process was.
+pub async fn run(node: &Node<impl Env>, stored: Option<ScrubCursor>) {
+    let mut cursor = stored.unwrap_or_else(|| store(node, node.env.wall_ms(), None));
     loop {
-        wait(node, scrub.now.raised(), node.now().after(EVERY)).await;
-        let began = node.now();
+        let is_resumed = cursor.next.is_some();
+        if !is_resumed {
+            // A time in the future was read from a wrong clock, and must not postpone the scrub.
+            let passed = node.env.wall_ms().abs_diff(cursor.began_ms).saturating_mul(1_000);
+            wait(node, node.scrub.now.raised(), node.now().after(EVERY.saturating_sub(passed))).await;
+            cursor.began_ms = node.env.wall_ms();
+        }
+        let (began, mut stored_at, mut parts) = (node.now(), None, node.layout().parts());
+        parts.retain(|part| Some(*part) >= cursor.next);
+        parts.sort_unstable();
         node.disk.clear_cache().await;
-        for part in node.layout().parts() {
-            let began = node.now();
+        for part in parts {
+            if stored_at.is_none_or(|at| node.now().since(at) >= STORE_EVERY) {
+                (cursor, stored_at) = (store(node, cursor.began_ms, Some(part)), Some(node.now()));
+            }
             sync::count(node, part).await;
-            rest(node, node.now().since(began)).await;
         }
         while !node.disk.check_files().await {
             node.env.sleep_until(node.now().after(RETRY_AFTER)).await;
         }
-        scrub.began.store(began.0 + 1, Ordering::Relaxed);
+        cursor = store(node, cursor.began_ms, None);
+        if !is_resumed {
+            node.scrub.began.store(began.0 + 1, Ordering::Relaxed);
+        }
     }
+}
+
+fn store(node: &Node<impl Env>, began_ms: u64, next: Option<StoredPart>) -> ScrubCursor {
+    let cursor = ScrubCursor { began_ms, next };
+    let _a_restart_repeats_some_parts = node.disk.access(|disk| disk.write(Write::Scrub(cursor)));
+    cursor
 }
 
 /// Rewrites the readable parts of damaged files, and removes the files once no part needs them, as long as the node

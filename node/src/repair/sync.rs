@@ -1,15 +1,16 @@
 //! Anti-entropy sync: a node compares Merkle trees with its peers, and pulls what it lacks. [`scope`] has the rules.
 //!
-//! *Upon start*: build the trees, a partition at a time. *Once per interval*: sync with one peer after the other, then
+//! *Upon start*: build the trees that are not stored. *Once per interval*: sync with one peer after the other, then
 //! purge tombstones. Under client load, both nodes pause several times as long as they work.
 
 pub mod scope;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use quorate_anti_entropy::merkle::{KeyCounts, print};
-use quorate_anti_entropy::{Ask, Leaves, Listed, Part};
+use quorate_anti_entropy::{Ask, Leaves, Listed, Part, index};
 use quorate_protocol::limits::{KEY_BYTES_MAX, STATE_BYTES_MAX};
 use quorate_protocol::membership::layout::Group;
 use quorate_protocol::membership::rebalance::role;
@@ -26,9 +27,11 @@ use super::tombstones::Purger;
 use crate::env::{Disk, Event, Page, PageLimit, Walk};
 use crate::message::{Calls, KeysRequest, ReplicaCall, Taken, TaskRequest, TaskResponse};
 use crate::repair::sync::scope::{Fetched, Scope, SyncOutcome, SyncSession, offered};
+use crate::replica::index::{Search, list};
+use crate::replica::loading::load_all;
 use crate::replica::sum;
 use crate::replica::write_queue::WriteSeq;
-use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, notify_all, rest, wait, walk};
+use crate::task::{Interrupted, Throttle, WRONG_ANSWER, ask, lock, notify_all, rest, rest_factor, wait, walk};
 use crate::{Env, Node, replica};
 
 /// When to repeat an incomplete sync, in microseconds. Paxos repair has finished undecided keys by then.
@@ -38,8 +41,6 @@ const BATCH_MAX: usize = 64;
 const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// Most messages for the versions of one key. Each carries as much as one coordinator lets a key hold.
 const VERSION_PAGES_MAX: usize = 32;
-/// How long to build trees before a pause, in microseconds. Most partitions take far less.
-const BUILD_FOR: u64 = 10_000;
 /// Keys of one page. It is read and decoded in one go, so a larger one would be felt as latency.
 const PAGE: PageLimit = PageLimit { count: 512, bytes: 256 << 10 };
 const PAGE_WITH_VERSIONS: PageLimit = PageLimit { count: 128, ..PAGE };
@@ -84,26 +85,20 @@ fn is_settled(node: &Node<impl Env>) -> bool {
 
 /// Builds all missing Merkle trees.
 pub async fn build_trees(node: &Node<impl Env>) {
-    let mut began = node.now();
     for part in node.layout().parts() {
         if sum(node, part).is_none() {
             count(node, part).await;
-            if node.now().since(began) >= BUILD_FOR {
-                rest(node, node.now().since(began)).await;
-                began = node.now();
-            }
         }
     }
     node.is_counted.store(true, Ordering::Relaxed);
 }
 
-/// Builds the Merkle tree of one part. The node drops no part meanwhile.
+/// Builds or checks the Merkle tree of one part, from all its records.
 pub async fn count(node: &Node<impl Env>, part: StoredPart) {
-    let _layout_stays = node.placement.lock().await;
-    node.disk.build_tree(part).await;
+    node.disk.build_tree(part, rest_factor(node)).await;
 }
 
-/// Whether a part is in a damaged file, and building its tree has failed. Also true while that tree is being built.
+/// Whether a part is in a damaged file, and building its tree has failed.
 pub(crate) fn is_unreadable(node: &Node<impl Env>, part: StoredPart) -> bool {
     node.disk.is_part_damaged(part) && node.is_counted.load(Ordering::Relaxed) && sum(node, part).is_none()
 }
@@ -203,6 +198,12 @@ impl<E: Env> Puller<'_, E> {
         let empty = node.storage.with_trees(|trees| {
             leaves.leaves.iter().filter(|leaf| trees.sum(Part::leaf(part.0, part.1, **leaf), &[]) == Some(0)).count()
         });
+        // A walk reads all of the part. That pays only if much of it is missing.
+        let held = node.storage.with_trees(|trees| trees.counts(part.0, part.1));
+        let is_bulk = 2 * empty > leaves.leaves.len() && 4 * empty as u64 > held.live + held.deleted;
+        if !is_bulk && self.pull_by_index(&leaves).await? {
+            return Ok(());
+        }
         let mut request = KeysRequest { with_versions: 2 * empty > leaves.leaves.len(), leaves, after: None };
         loop {
             let asked = self.before_asking(part).await?;
@@ -210,6 +211,7 @@ impl<E: Env> Puller<'_, E> {
                 return Err(WRONG_ANSWER);
             };
             request.after = page.entries.last().map(|(last, _)| last.key.clone());
+            load_all(node, page.entries.iter().map(|(it, _)| StorageKey::new(part.1, part.0, &it.key)).collect()).await;
             let (mut left, mut throttle) = (VecDeque::new(), Throttle::new(node.now()));
             for (listed, versions) in page.entries {
                 throttle.next(node).await;
@@ -227,6 +229,33 @@ impl<E: Env> Puller<'_, E> {
         }
     }
 
+    /// The same, without reading any record that is equal on both nodes. False if the peer has no index.
+    async fn pull_by_index(&mut self, leaves: &Leaves) -> Result<bool, Interrupted> {
+        let (node, part, mut after) = (self.node, (leaves.bucket, leaves.partition), None::<Bytes>);
+        loop {
+            let request = TaskRequest::Prints(leaves.clone(), after.clone());
+            if request.since() > node.layout().version() {
+                return Ok(false);
+            }
+            let TaskResponse::Prints(page) = ask(node, self.peer, request).await? else { return Err(WRONG_ANSWER) };
+            let Some(Page { mut entries, more }) = page else { return Ok(false) };
+            let ours = list(node, leaves, after.as_deref(), 2 * PAGE.count).await;
+            let ours: BTreeSet<u64> = ours.into_iter().flat_map(|page| page.entries).map(|it| it.print).collect();
+            after = entries.last().map(|last| last.key.clone());
+            entries.retain(|theirs| !ours.contains(&theirs.print));
+            for some in entries.chunks(BATCH_MAX) {
+                load_all(node, some.iter().map(|it| StorageKey::new(part.1, part.0, &it.key)).collect()).await;
+                let mut left: VecDeque<_> = some.iter().filter_map(|it| self.if_differs(part, it.clone())).collect();
+                while !left.is_empty() {
+                    self.fetch(part, &mut left).await?;
+                }
+            }
+            if !more {
+                return Ok(true);
+            }
+        }
+    }
+
     /// Pulls the versions of the keys that are undecided here.
     async fn pull_chosen(&mut self, part: StoredPart) -> Result<(), Interrupted> {
         let node = self.node;
@@ -239,18 +268,14 @@ impl<E: Env> Puller<'_, E> {
             let is_undecided = KeyCounts::of(&[], &record).undecided > 0;
             is_undecided.then(|| (Listed { has_paxos_state: false, ..Listed::new(key, &record) }, key.len()))
         };
-        let mut from = Walk::over(part, PAGE);
-        loop {
-            let page = walk(node, from.clone(), pick).await?;
-            from.after = page.entries.last().map(|last| last.key.clone());
-            let mut left = VecDeque::from(page.entries);
+        let mut search = Search::new(part, index::unfinished(part), PAGE);
+        while let Some(page) = search.next(node, pick).await? {
+            let mut left = VecDeque::from(page);
             while !left.is_empty() {
                 self.fetch(part, &mut left).await?;
             }
-            if !page.more {
-                return Ok(());
-            }
         }
+        Ok(())
     }
 
     /// Skips a part that is damaged here or at the peer, so that the other parts are still synced.
@@ -351,6 +376,7 @@ impl<E: Env> Puller<'_, E> {
         let accepted = if listed.has_paxos_state { latest(node, &key)?.paxos.accepted_at() } else { Ballot::ZERO };
         let _layout_stays = node.placement.map();
         let fetched = Fetched { reply, accepted, asked, now: node.partition(part).ok_or(Refusal::Stranger)? };
+        let bytes = fetched.reply.bytes() as u64;
         let Some(request) = self.session.take(&key, fetched) else { return Ok(()) };
         node.env.observe(Event::Mark(Mark::Pulled));
         let served = replica::serve(node, &node.locate(bucket, &listed.key), &request, true);
@@ -360,7 +386,7 @@ impl<E: Env> Puller<'_, E> {
         // Nothing is written if what the peer has is older.
         if served.after.is_some() {
             self.written = self.written.max(served.after);
-            node.env.observe(Event::Pulled(self.peer, partition, listed.bytes));
+            node.env.observe(Event::Pulled(self.peer, partition, bytes));
         }
         Ok(())
     }
@@ -405,6 +431,28 @@ pub(crate) async fn keys(
         count(node, part).await;
     }
     page
+}
+
+/// The keys that a peer asks the index for.
+pub(crate) async fn prints(
+    node: &Node<impl Env>,
+    leaves: &Leaves,
+    after: Option<Bytes>,
+) -> Result<Option<Page<Listed>>, Refusal> {
+    node.serves()?;
+    if after.as_ref().is_some_and(|after| after.len() > KEY_BYTES_MAX) || !leaves.leaves.is_sorted_by(|a, b| a < b) {
+        return Err(Refusal::Malformed);
+    }
+    let role = node.partition((leaves.bucket, leaves.partition)).ok_or(Refusal::UnknownBucket)?.role;
+    // The index has only durable records, but the hashes include pending writes.
+    node.disk.sync().await?;
+    let began = node.now();
+    let page = list(node, leaves, after.as_deref(), PAGE.count).await;
+    rest(node, node.now().since(began)).await;
+    Ok(page.map(|Page { entries, more }| Page {
+        entries: entries.into_iter().map(|it| offered(it, role)).collect(),
+        more,
+    }))
 }
 
 /// The versions that a peer asks for.

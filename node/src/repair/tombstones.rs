@@ -5,20 +5,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use quorate_anti_entropy::tombstones::{PartId, Purge, Purged, Purging, Retired, ends_registers, to_end};
-use quorate_anti_entropy::{MerkleTrees, Part};
+use quorate_anti_entropy::{MerkleTrees, Part, index};
 use quorate_protocol::api::validate::check_key;
 use quorate_protocol::membership::layout::Placed;
 use quorate_protocol::membership::rebalance::may_purge;
 use quorate_protocol::paxos::Past;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{StorageKey, StoredPart};
-use quorate_protocol::{BucketId, Context, KeyRecord, Options, Tick};
+use quorate_protocol::version::hlc::AHEAD_MS_MAX;
+use quorate_protocol::{BucketId, Context, KeyRecord, Options, ProtocolVersion, Tick};
 use quorate_ring::{NodeId, PreferenceList};
 
 use super::sync::ask_sums;
 use crate::coordinator::request::Request;
 use crate::env::{Disk, Event, PageLimit, Walk};
 use crate::message::{PurgedKeys, RETIRED_MAX, TaskRequest, TaskResponse};
+use crate::replica::index::Search;
+use crate::replica::loading::load_all;
 use crate::replica::storage::Storage;
 use crate::replica::sum;
 use crate::replica::undecided::FINISH_MICROS;
@@ -27,7 +30,7 @@ use crate::{Env, Node, coordinator};
 
 /// Keys that are asked about in one message.
 const PAGE: PageLimit = PageLimit { count: RETIRED_MAX, bytes: 1 << 20 };
-/// Intervals between two searches for expired values. A search reads every part in which any value expires.
+/// Intervals between two searches for expired values without an index. Each reads every part that has an expiry.
 const EXPIRED_SELDOM: u64 = 10;
 /// Removed records after which the node reclaims their space. The second limit applies if no tombstone is left.
 const RECLAIM_AFTER: u64 = 10_000;
@@ -56,7 +59,7 @@ impl Purger {
         let every = node.settings.timing.compare_every;
         let until = node.now().after(every);
         let (first, with_expired) = self.left.take().unwrap_or((0, began >= self.expired_due));
-        if with_expired {
+        if with_expired && node.disk.directory_version() < ProtocolVersion::V19 {
             self.expired_due = began.after(every.saturating_mul(EXPIRED_SELDOM));
         }
         for (index, part) in node.layout().parts().into_iter().enumerate().skip(first) {
@@ -87,16 +90,16 @@ impl Purger {
         if !can_succeed(node, part, &placed.homes).await? {
             return Ok(());
         }
-        let mut walk = Walk::over(part, PAGE);
+        let mut search = Search::new(part, index::due_by(part, node.earliest_ms().saturating_sub(AHEAD_MS_MAX)), PAGE);
         loop {
             let (now_ms, options) = (node.earliest_ms(), node.options());
             let gone = move |key: &[u8], record: KeyRecord| Gone::of(part, key, &record, now_ms, options);
-            let page = crate::task::walk(node, walk.clone(), gone).await?;
-            walk.after = page.entries.last().map(|gone| Bytes::copy_from_slice(gone.key.key()));
+            let Some(page) = search.next(node, gone).await? else { return Ok(()) };
             if node.now() >= self.ends_from && ends_registers(&placed.homes, &node.down(&placed.homes), node.me()) {
-                end_registers(node, &page.entries).await;
+                end_registers(node, &page).await;
             }
-            let keys = seen_by_all(node, part.0, &placed.homes, page.entries).await?;
+            let keys = seen_by_all(node, part.0, &placed.homes, page).await?;
+            load_all(node, keys.iter().map(|(key, _)| key.clone()).collect()).await;
             let began = node.now();
             {
                 let _layout_stays = node.placement.map();
@@ -109,9 +112,6 @@ impl Purger {
                 })?;
             }
             rest(node, node.now().since(began)).await;
-            if !page.more {
-                return Ok(());
-            }
         }
     }
 }
@@ -243,6 +243,7 @@ pub(crate) async fn retire(
 ) -> Result<Vec<Retired>, Refusal> {
     node.serves()?;
     let (now_ms, options) = (node.earliest_ms(), node.options());
+    load_all(node, keys.iter().map(|(key, _)| node.locate(bucket, key)).collect()).await;
     let (mut answers, mut last) = (Vec::with_capacity(keys.len()), None);
     let mut throttle = Throttle::new(node.now());
     for (key, deleted) in keys {

@@ -4,8 +4,11 @@
 //! lock. `acknowledgement` says which reply then waits for the disk.
 
 pub(crate) mod acknowledgement;
+pub mod disk_latency;
 pub mod dots;
 pub(crate) mod fallback;
+pub(crate) mod index;
+pub(crate) mod loading;
 pub mod metadata;
 pub mod records;
 pub mod reserve;

@@ -284,6 +284,15 @@ impl Records {
         self.change(store, key, Keeping::OnDisk, options, replace).map(|((), _)| ())
     }
 
+    /// Caches a key's record unless it is here already. False if `read` has failed.
+    pub(crate) fn preload<E>(
+        &mut self,
+        key: &StorageKey,
+        read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>,
+    ) -> bool {
+        self.slots.update(key, |slot| slot.preload(read))
+    }
+
     /// A key's record as of the last sync.
     ///
     /// # Errors

@@ -25,7 +25,8 @@ use quorate_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::incarnations::PeerIncarnations;
-pub use self::trees::Count;
+use self::trees::Trees;
+pub use self::trees::{Count, checkpoint, keep_checkpointing};
 use super::metadata::{Metadata, NodeRecord, Reserved};
 use super::records::{Keeping, RecordStore, Records, Rest};
 use crate::env::{Disk, Tables, Write};
@@ -45,6 +46,8 @@ pub struct Loaded {
     pub peers: BTreeMap<NodeId, Sighting>,
     /// The summary of purged tombstones.
     pub purged: Purged,
+    /// The trees that the Merkle journal gives, and the number of changes in it.
+    pub trees: (MerkleTrees, u64),
 }
 
 /// The replica's state above the disk.
@@ -53,7 +56,7 @@ pub struct Storage {
     stripes: Box<[Mutex<Records>]>,
     /// Secret, so that clients cannot choose keys that share a stripe.
     seed: u64,
-    trees: Mutex<MerkleTrees>,
+    trees: Mutex<Trees>,
     /// Parts whose wipe is not durable yet: the disk still shows their old records.
     wiping: Mutex<BTreeMap<StoredPart, WriteSeq>>,
     is_wiping: AtomicBool,
@@ -79,7 +82,7 @@ impl Storage {
         Self {
             stripes: (0..stripes).map(|_| Mutex::default()).collect(),
             seed,
-            trees: Mutex::default(),
+            trees: Trees::new(loaded.trees).into(),
             wiping: Mutex::default(),
             is_wiping: AtomicBool::new(false),
             purged: loaded.purged.into(),
@@ -110,6 +113,20 @@ impl Storage {
         work(&mut self.records(key), &mut Access { storage: self, disk })
     }
 
+    /// Whether a request for this key would not wait for the disk.
+    pub fn is_in_memory(&self, disk: &mut impl Tables, key: &StorageKey) -> bool {
+        self.records(key).preload(key, |key| self.read(key, || disk.read_cached(key)))
+    }
+
+    fn read<E>(
+        &self,
+        key: &StorageKey,
+        read: impl FnOnce() -> Result<Option<(KeyRecord, usize)>, E>,
+    ) -> Result<(KeyRecord, usize), E> {
+        let stored = if self.is_wiping(key.part()) { None } else { read()? };
+        Ok(stored.unwrap_or_else(|| (self.absent.clone(), 0)))
+    }
+
     /// Notes that the write `seq` of a record is durable.
     pub fn synced(&self, key: &StorageKey, seq: WriteSeq) {
         let is_shown = self.records(key).synced(key, seq, self.options);
@@ -129,7 +146,7 @@ impl Storage {
         drop(wiping);
         for &(bucket, partition) in parts {
             stripes.iter_mut().for_each(|records| records.forget(bucket, partition));
-            lock(&self.trees).empty(bucket, partition);
+            lock(&self.trees).empty((bucket, partition));
         }
         Ok(seq)
     }
@@ -222,8 +239,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
     }
 
     fn record(&mut self, key: &StorageKey) -> Result<(KeyRecord, usize), D::Error> {
-        let stored = if self.storage.is_wiping(key.part()) { None } else { self.disk.read_record(key)? };
-        Ok(stored.unwrap_or_else(|| (self.storage.absent.clone(), 0)))
+        self.storage.read(key, || self.disk.read_record(key))
     }
 
     fn write(
@@ -232,7 +248,7 @@ impl<D: Tables> RecordStore for Access<'_, D> {
         record: &KeyRecord,
         difference: Option<Difference>,
     ) -> Result<(WriteSeq, usize), D::Error> {
-        let written = self.disk.write_record(key, record)?;
+        let written = self.disk.write_record(key, record, difference)?;
         if let Some(difference) = difference {
             lock(&self.storage.trees).change(key.part(), difference);
         }

@@ -9,7 +9,7 @@
 //! - *Upon a key that has been noted for `AFTER`*: read it linearizably, which finishes it. Repeat at that interval
 //!   while it stays noted. Replicas later on the preference list wait longer, so that they do not all read at once.
 //! - A key that a transaction holds stays noted although its state is chosen. Paxos repair resolves the transaction.
-//! - *Upon start*, and after the table has overflowed: search all records for undecided keys.
+//! - *Upon start*, and after the table has overflowed: search the index for undecided keys.
 //!
 //! Source: Cassandra's automatic repair of uncommitted Paxos state (CEP-14).
 
@@ -29,7 +29,7 @@ const AFTER_RANK: u64 = 1_000_000;
 /// How long finishing one key may take, in microseconds.
 pub const FINISH_MICROS: u64 = 2_000_000;
 
-/// Most keys in the table: a few megabytes. Paxos repair finds further ones by searching all records.
+/// Most keys in the table: a few megabytes. Paxos repair finds further ones in the index.
 const KEYS_MAX: usize = 65_536;
 
 /// A node's index among those that finish a key. A former replica comes after all current ones.

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use quorate_protocol::limits::ANSWER_BYTES_MAX;
 use quorate_protocol::membership::layout::Layout;
+use quorate_protocol::replica::key::StorageKey;
 use quorate_protocol::replica::{Refusal, ReplicaReply};
 use quorate_ring::NodeId;
 
@@ -14,8 +17,9 @@ use crate::message::{Calls, ReplicaCall, TaskRequest, TaskResponse};
 use crate::reconfiguration::{layout, upgrade};
 use crate::repair::{sync, tombstones};
 use crate::replica::acknowledgement::until_durable;
-use crate::replica::{Served, brought};
-use crate::task::Throttle;
+use crate::replica::loading::{Load, load_all};
+use crate::replica::{Served, brought, disk_latency};
+use crate::task::{Throttle, wait};
 use crate::transaction::coordinator;
 use crate::{Env, Node, replica};
 
@@ -61,6 +65,11 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
         TaskRequest::Store(layout) => layout::store_ahead(node, &layout).await.map(|()| TaskResponse::Done),
         TaskRequest::MarkDirectory(version) => upgrade::mark(node, version).await.map(|()| TaskResponse::Done),
         TaskRequest::Reached => Ok(TaskResponse::Reached(crate::reconfiguration::reachability::reached_by(node))),
+        TaskRequest::Prints(leaves, after) => sync::prints(node, &leaves, after).await.map(TaskResponse::Prints),
+        TaskRequest::DiskLatency(micros) => {
+            disk_latency::hear(node, from, micros);
+            Ok(TaskResponse::Done)
+        }
         TaskRequest::Stopping(incarnation) => {
             node.peers.get(from).inspect(|peer| _ = peer.update(|detector| detector.stopping(incarnation)));
             node.env.observe(Event::PeerStopping(from));
@@ -73,9 +82,26 @@ pub async fn answer(node: &Node<impl Env>, from: NodeId, request: TaskRequest) -
 /// Serves the requests of one message, and waits until the replies may leave. A task's writes (`is_background`) are
 /// synced in any bucket, because the sender of a hint removes it upon the reply.
 pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background: bool) -> Vec<ReplicaReply> {
-    let (began, mut bytes) = (node.now(), 0);
-    let (mut replies, mut waiting) = (Vec::with_capacity(calls.len()), Vec::new());
-    let (mut spent, mut throttle) = (0, Throttle::new(began));
+    let (began, mut bytes, mut waiting) = (node.now(), 0, Vec::new());
+    let mut replies = vec![ReplicaReply::Refused(Refusal::Expired); calls.len()];
+    let mut serve = |index: usize, key: &StorageKey, spent: u64| {
+        let call = &calls[index];
+        let Served { reply, after, .. } = if spent >= call.micros_left {
+            Served::refused(Refusal::Expired)
+        } else if bytes > ANSWER_BYTES_MAX && brought(&call.request).is_none() {
+            Served::refused(Refusal::Overloaded)
+        } else {
+            replica::serve(node, key, &call.request, is_background)
+        };
+        bytes += reply.bytes();
+        replies[index] = reply;
+        waiting.extend(after.map(|seq| (seq, index)));
+        bytes > ANSWER_BYTES_MAX
+    };
+    if is_background {
+        load_all(node, calls.iter().map(|call| node.locate(call.bucket, &call.key)).collect()).await;
+    }
+    let (mut spent, mut throttle, mut loads, mut is_full) = (0, Throttle::new(node.now()), Vec::new(), false);
     for (index, call) in calls.iter().enumerate() {
         if is_background {
             throttle.next(node).await;
@@ -84,23 +110,38 @@ pub async fn replica(node: &Node<impl Env>, calls: &[ReplicaCall], is_background
             node.env.yield_now().await;
             spent = node.now().since(began);
         }
-        let Served { reply, after, .. } = if spent >= call.micros_left {
-            Served::refused(Refusal::Expired)
-        } else if bytes > ANSWER_BYTES_MAX && brought(&call.request).is_none() {
-            // The response is full, so do not even load the record.
-            Served::refused(Refusal::Overloaded)
-        } else {
-            replica::serve(node, &node.locate(call.bucket, &call.key), &call.request, is_background)
-        };
-        bytes += reply.bytes();
-        replies.push(reply);
-        waiting.extend(after.map(|seq| (seq, index)));
+        let key = node.locate(call.bucket, &call.key);
+        // If the response is full, do not even load the record.
+        let needs_load = !is_background && (!is_full || brought(&call.request).is_some());
+        match needs_load.then(|| Load::of(node, &key)).flatten() {
+            Some(load) => loads.push((index, load)),
+            None => is_full = serve(index, &key, spent),
+        }
+    }
+    if let Some(micros_left) = loads.iter().map(|(index, _)| calls[*index].micros_left).max() {
+        let until = began.after(micros_left.min(node.settings.timing.deadline_max));
+        let serve = |index, key: &StorageKey| _ = serve(index, key, node.now().since(began));
+        Box::pin(wait(node, serve_loaded(node, loads, serve), until)).await;
     }
     until_durable(node, &mut replies, waiting).await;
     if bytes > ANSWER_BYTES_MAX {
         keep_within(&mut replies, ANSWER_BYTES_MAX);
     }
     replies
+}
+
+/// Serves each request as soon as its record is in memory.
+async fn serve_loaded(node: &Node<impl Env>, loads: Vec<(usize, Load)>, mut serve: impl FnMut(usize, &StorageKey)) {
+    let mut loading = FuturesUnordered::new();
+    for (index, mut load) in loads {
+        loading.push(async move {
+            load.wait(node).await;
+            (index, load)
+        });
+    }
+    while let Some((index, load)) = loading.next().await {
+        serve(index, &load.key);
+    }
 }
 
 /// Refuses the states that would make the response too long. The peer may retry those refused as `Overloaded`. A state

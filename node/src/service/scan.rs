@@ -14,6 +14,7 @@ use quorate_ring::NodeId;
 use crate::coordinator::request::{Operation, Request};
 use crate::env::Disk;
 use crate::message::{NoAnswer, RangeRequest, TaskRequest, TaskResponse};
+use crate::replica::disk_latency;
 use crate::service::scan::page::{
     Found, HEDGE_FACTOR, HeldKey, HeldPage, KEYS_MAX, PAGE_BYTES, Scan, ScanEffect, ScanInput, ScanPage, ScanPlan,
     has_moved, may_list,
@@ -68,7 +69,7 @@ fn plan(node: &Node<impl Env>, request: &RangeRequest, level: Level, deadline: T
         epoch: request.epoch,
         homes,
         down: node.down(nodes.iter().copied()),
-        preferred: node.preferred(nodes),
+        preferred: disk_latency::preferred(node, nodes),
         keys_max: request.keys_max,
         hedge_after: node.settings.timing.hedge_after.saturating_mul(HEDGE_FACTOR),
         deadline,

@@ -1,5 +1,7 @@
 //! Client writes: eventual writes and linearizable changes of one key, and queries for their outcome.
 
+use std::pin::pin;
+
 use futures::FutureExt;
 use futures::future::{Either, join, join_all};
 use quorate_protocol::api::failure::{Failure, Outcome, Reason};
@@ -9,6 +11,7 @@ use quorate_protocol::api::message::{
 use quorate_protocol::paxos::operation::{Decision, Done};
 use quorate_protocol::paxos::{Change, Confirmation};
 use quorate_protocol::replica::key::Key;
+use quorate_protocol::replica::record::Role;
 use quorate_protocol::replica::{Refusal, Seen};
 use quorate_protocol::{Attempt, Body, Context, Defect, Level, OpId, SealedContext, Tick};
 
@@ -18,6 +21,9 @@ use crate::coordinator::forwarding::unanswered;
 use crate::coordinator::request::{Extras, Operation, Request, Response, WritePolicy};
 use crate::coordinator::{Forward, Origin};
 use crate::env::{Ending, Event, Op};
+use crate::replica::disk_latency;
+use crate::replica::loading::Load;
+use crate::task::wait;
 use crate::{Env, Node, coordinator};
 
 type Answer = Result<WriteReply, Failure>;
@@ -137,8 +143,59 @@ pub async fn outcome(node: &Node<impl Env>, request: OutcomeRequest) -> Result<O
     OutcomeReply::settled(&done, &op).map_err(|reason| Failure { replicas: done.receipt.replicas, ..reason.into() })
 }
 
-/// Begins a write here (left), or returns the work of forwarding it (right).
+/// Begins a write here and now (left), or returns the work that is left for that (right).
 fn begin<'a, E: Env>(
+    node: &'a Node<E>,
+    checked: Checked,
+    asked: WriteRequest,
+    origin: Origin<'_>,
+) -> Either<impl Future<Output = Answer> + use<'a, E>, impl Future<Output = Answer> + use<'a, E>> {
+    // A dot comes from the key's record.
+    let (key, needs_dot) = (checked.request.key.stored(), checked.request.level != Level::Linearizable);
+    let is_replica = |_: &Load| node.partition(key.part()).is_some_and(|it| it.role == Role::Home);
+    if needs_dot && let Some(load) = Load::of(node, key).filter(is_replica) {
+        let origin = if matches!(origin, Origin::Forwarded) { Origin::Forwarded } else { Origin::Direct };
+        return Either::Right(Either::Left(Box::pin(load_and_write(node, load, checked, asked, origin))));
+    }
+    match begin_loaded(node, checked, asked, origin) {
+        Either::Left(here) => Either::Left(here),
+        Either::Right(elsewhere) => Either::Right(Either::Right(elsewhere)),
+    }
+}
+
+/// Waits for the record of a write. Leaves the write to another replica if this node's disk is the slow one.
+async fn load_and_write<E: Env>(
+    node: &Node<E>,
+    mut load: Load,
+    checked: Checked,
+    asked: WriteRequest,
+    mut origin: Origin<'static>,
+) -> Answer {
+    let (deadline, replicas) = (checked.request.deadline, node.placement.location(&checked.request.key).homes);
+    {
+        let mut loaded = pin!(load.wait(node));
+        loop {
+            if matches!(origin, Origin::Direct) && disk_latency::slow(node, replicas.as_slice()) == Some(node.me()) {
+                origin = Origin::SlowDisk;
+                break;
+            }
+            if wait(node, &mut loaded, deadline.min(node.now().after(disk_latency::STALL / 4))).await {
+                break;
+            }
+            if node.now() >= deadline {
+                let failure = Failure::refused(Reason::Overloaded).of(asked.attempt);
+                checked.pending.ended(node, Ending::Failed(&failure));
+                return Err(failure);
+            }
+        }
+    }
+    let begun = begin_loaded(node, checked, asked, origin);
+    drop(load);
+    begun.await
+}
+
+/// Begins a write here (left), or returns the work of forwarding it (right).
+fn begin_loaded<'a, E: Env>(
     node: &'a Node<E>,
     Checked { request, permit, mut pending }: Checked,
     asked: WriteRequest,

@@ -41,12 +41,12 @@ use rocksdb::WriteBatch;
 
 use self::queue::{Batch, Change, Write};
 use super::Shared;
-use super::engine::database::{Database, NotOpened};
+use super::engine::database::NotOpened;
 use super::engine::stall::NoSpace;
 use super::engine::{self, Engine, stall};
 use super::error::StoreError;
-use super::repair::hints;
 use super::repair::hints::Hints;
+use super::repair::{hints, index};
 
 /// The thread gathers the next batch only if this one had so many waiters. With fewer, the delay costs more than it
 /// saves. A peer's message counts as one waiter.
@@ -166,7 +166,7 @@ impl Drop for AbortOnPanic {
 /// Persists one batch and notifies its waiters. If the disk is full, queues it again and returns false.
 pub(super) fn commit(shared: &Shared, batch: Batch) -> bool {
     shared.reserve.before_write(&shared.database, batch.size_bytes as u64);
-    match write(&shared.database, &batch) {
+    match write(shared, &batch) {
         Ok(()) => {
             shared.tally.note(&batch);
             shared.database.note_metadata(batch.writes.iter().filter_map(|(_, write)| write.change.own()));
@@ -222,7 +222,7 @@ impl WriteError {
 }
 
 /// Writes the batch and returns once it is synced.
-fn write(database: &Database, batch: &Batch) -> Result<(), WriteError> {
+fn write(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Result<(), WriteError> {
     if batch.writes.is_empty() {
         return Ok(());
     }
@@ -231,9 +231,9 @@ fn write(database: &Database, batch: &Batch) -> Result<(), WriteError> {
             database.remove(files)?;
         }
     }
-    let written = write_once(database, batch);
+    let written = write_once(shared, batch);
     match written {
-        Err(WriteError::Engine(error)) if database.reopen_without_compactions(&error)? => write_once(database, batch)?,
+        Err(WriteError::Engine(error)) if database.reopen_without_compactions(&error)? => write_once(shared, batch)?,
         written => written?,
     }
     // After the write, which reports an error that must end the process.
@@ -243,19 +243,22 @@ fn write(database: &Database, batch: &Batch) -> Result<(), WriteError> {
     Ok(())
 }
 
-fn write_once(database: &Database, batch: &Batch) -> Result<(), WriteError> {
+fn write_once(shared @ Shared { database, .. }: &Shared, batch: &Batch) -> Result<(), WriteError> {
     let engine = &*database.open()?;
-    while !engine.try_write(changes(database, engine, batch))? {
+    if batch.writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex)) {
+        database.create_index(engine)?;
+    }
+    while !engine.try_write(changes(shared, engine, batch))? {
         if !engine.is_stopped() {
             // RocksDB only throttles writes. Let it choose the delay.
-            return Ok(engine.write(changes(database, engine, batch))?);
+            return Ok(engine.write(changes(shared, engine, batch))?);
         }
         stall::wait_out(engine)?;
     }
     Ok(())
 }
 
-fn changes(database: &Database, engine: &Engine, batch: &Batch) -> WriteBatch {
+fn changes(shared @ Shared { database, .. }: &Shared, engine: &Engine, batch: &Batch) -> WriteBatch {
     let mut changes = WriteBatch::with_capacity_bytes(batch.size_bytes);
     // Rewrites go first: they read the state from before this batch.
     for (_, write) in &batch.writes {
@@ -265,12 +268,12 @@ fn changes(database: &Database, engine: &Engine, batch: &Batch) -> WriteBatch {
     }
     for (_, write) in &batch.writes {
         match &write.change {
-            Change::Record { key, value: Some(value) } => changes.put(key.as_bytes(), value),
-            Change::Record { key, value: None } => changes.delete(key.as_bytes()),
+            Change::Record { key, value: Some(value), .. } => changes.put(key.as_bytes(), value),
+            Change::Record { key, value: None, .. } => changes.delete(key.as_bytes()),
             Change::Hint { target, seq, value } => {
-                changes.put_cf(engine.hints(), hints::entry_key(*target, *seq), value)
+                changes.put_cf(&engine.hints(), hints::entry_key(*target, *seq), value)
             }
-            Change::HintGone { target, seq } => changes.delete_cf(engine.hints(), hints::entry_key(*target, *seq)),
+            Change::HintGone { target, seq } => changes.delete_cf(&engine.hints(), hints::entry_key(*target, *seq)),
             Change::Wipe { parts, .. } => parts.iter().for_each(|(bucket, partition)| {
                 let first = prefix(*partition, *bucket);
                 let end = after_prefix(&first).expect("partitions have lower numbers than a prefix can hold");
@@ -278,12 +281,18 @@ fn changes(database: &Database, engine: &Engine, batch: &Batch) -> WriteBatch {
             }),
             // These are done before or after.
             Change::FilesGone { .. } | Change::Reopen | Change::Rewrite(_) => {}
-            Change::Node { .. } | Change::Peer { .. } | Change::Layout { .. } | Change::Purged { .. } => {
+            Change::Tree(_) | Change::Checkpoint(_) | Change::FillIndex | Change::ClearIndex => {}
+            Change::Node { .. }
+            | Change::Peer { .. }
+            | Change::Layout { .. }
+            | Change::Purged { .. }
+            | Change::Scrub { .. } => {
                 let (key, value) = write.change.own().expect("what the node knows of itself");
-                changes.put_cf(engine.meta(), key, value);
+                changes.put_cf(&engine.meta(), key, value);
             }
         }
     }
+    index::add_batch(shared, engine, batch, &mut changes);
     changes
 }
 
@@ -312,6 +321,11 @@ fn after_sync(shared: &Shared, seq: WriteSeq, write: &Write) {
             there.into_iter().for_each(|there| shared.hints.recount(*last, &there));
         }
         Change::Hint { .. }
+        | Change::Tree(_)
+        | Change::Checkpoint(_)
+        | Change::FillIndex
+        | Change::ClearIndex
+        | Change::Scrub { .. }
         | Change::Peer { .. }
         | Change::Layout { .. }
         | Change::Purged { .. }

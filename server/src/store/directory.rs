@@ -7,6 +7,7 @@
 //! DIR/lock        held by the process that uses the directory; holds its process id
 //! DIR/db.new/     the database while `--init` makes it
 //! DIR/db.lost     which table files could not be opened, until they are repaired (see super::repair::lost)
+//! DIR/db.reindex  while a damaged file of the index is removed (see super::repair::index)
 //! DIR/db.own      a copy of the node metadata, while the database is closed (see super::repair::lost)
 //! DIR/db.copy/    for a moment, while the store checks whether it would open again
 //! DIR/db.reserve  space held for deletes, on a disk that may soon be full (see super::commit::reserve)
@@ -35,6 +36,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use quorate_protocol::ProtocolVersion;
 use quorate_protocol::membership::layout::Layout;
 use quorate_ring::NodeId;
 use rand::TryRngCore;
@@ -48,6 +50,7 @@ use super::engine::wal::DamagedLog;
 use super::engine::{self, Engine, database};
 use super::membership::metadata::NodeRecord;
 use super::options::StoreOptions;
+use super::repair::index;
 
 const DATABASE: &str = "db";
 const DATABASE_UNFINISHED: &str = "db.new";
@@ -257,8 +260,11 @@ fn create(directory: &Path, expected: &Expected, options: &StoreOptions) -> Resu
         own: quorate_node::replica::metadata::NodeRecord::of_generation(generation, options.rules),
     };
     record.store_with(first, &engine).map_err(|error| engine_failed(directory, error))?;
-    drop(engine);
     let version = first.map(Layout::version).unwrap_or_default();
+    if version >= ProtocolVersion::V19 {
+        index::create_empty(&engine, options).map_err(|error| engine_failed(directory, error))?;
+    }
+    drop(engine);
     let mut identity = Identity { version, cluster, node, nonce, place: None };
     identity
         .write_here(directory, &database)

@@ -2,10 +2,12 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use quorate_anti_entropy::{Found, Hint, HintLoad, MerkleTrees};
-use quorate_node::env::{Disk, Page, Tables, Walk, Write};
+use quorate_anti_entropy::index::{Entry, Span};
+use quorate_anti_entropy::{Difference, Found, Hint, HintLoad, MerkleTrees};
+use quorate_node::env::{Disk, NotCached, Page, Tables, Walk, Write};
 use quorate_node::message::RangeRequest;
 use quorate_node::replica::write_queue::WriteSeq;
 use quorate_node::service::scan::page::HeldPage;
@@ -18,11 +20,15 @@ use serde::Serialize;
 
 use super::commit::queue::Change;
 use super::records::encoding;
+use super::repair::index;
 use super::{Durability, Shared, Store, StoreError};
 use crate::store::membership::metadata::NodeRecord;
 
 /// Ranges of keys that are read at a time. Further ones wait.
 pub(super) const RANGE_READS_MAX: usize = 16;
+
+/// Records that are read from the disk at a time, each on a thread. Further ones wait.
+pub(super) const POINT_READS_MAX: usize = 128;
 
 /// A store that threads share.
 #[derive(Clone)]
@@ -64,6 +70,21 @@ impl Disk for SharedStore {
         Ok(self.keep_layout(layout).map(drop)?)
     }
 
+    async fn fetch(&self, key: &StorageKey) {
+        let (key, permit) = (key.clone(), Arc::clone(&self.point_reads).acquire_owned().await);
+        let read = move |store: &Store| {
+            // Held until the read ends, even if the caller has left.
+            let _permit = permit;
+            Ok(store.shared.database.open()?.record(key.as_bytes()).map(drop)?)
+        };
+        let _the_next_read_tells = if self.commits_in_place { read(self) } else { self.blocking(read).await };
+    }
+
+    async fn read_index(&self, part: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {
+        self.shared.wants_index.load(Ordering::Relaxed).then_some(())?;
+        self.blocking(move |store| Ok(index::read(&store.shared.database, part, spans, count_max))).await.ok()?
+    }
+
     async fn walk<T: Send + 'static>(
         &self,
         walk: Walk,
@@ -82,9 +103,10 @@ impl Disk for SharedStore {
         Ok(self.blocking(read).await?)
     }
 
-    async fn build_tree(&self, (bucket, partition): StoredPart) {
+    async fn build_tree(&self, (bucket, partition): StoredPart, rest: u32) {
         // A damaged file was logged when it was found.
-        if let Err(error) = self.blocking(move |store| store.build_merkle_tree(bucket, partition)).await
+        if let Err(error) = self.blocking(move |store| store.build_merkle_tree((bucket, partition), rest)).await
+            && !matches!(error, StoreError::Closed)
             && !self.is_damaged(bucket, partition)
         {
             tracing::warn!(%partition, %error, "records could not be counted: until they are, the node does not \
@@ -147,8 +169,9 @@ impl Disk for SharedStore {
         self.hint_loads().into_iter().filter(|(_, hints)| hints.count > 0).map(|(target, _)| target).collect()
     }
 
-    fn load_hints(&self, peer: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)> {
-        let page = self.hints(peer, after, count_max);
+    async fn load_hints(&self, peer: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)> {
+        let read = move |store: &Store| store.hints(peer, after, count_max);
+        let page = if self.commits_in_place { read(self) } else { self.blocking(read).await };
         let page = page.inspect_err(|error| tracing::error!(%peer, %error, "hints could not be loaded"));
         let found = |bytes: &[u8]| {
             let hint =
@@ -193,23 +216,26 @@ impl Tables for &Shared {
 
     fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, StoreError> {
         let database = self.database.open_part((key.bucket(), key.partition()))?;
-        // A Merkle tree build may add the key and finish between the first two checks. So there is a third.
-        let is_unknown = || !self.written.may_have(key.as_bytes());
-        if is_unknown()
-            && self.storage.with_trees(|trees| trees.counted_keys(key.bucket(), key.partition())).is_some()
-            && is_unknown()
-        {
-            return Ok(None);
-        }
         let stored = database.record(key.as_bytes()).map_err(|error| self.database.failed(&database, error))?;
         stored.map(|bytes| Ok((self.database.decode(key.as_bytes(), &bytes)?, bytes.len()))).transpose()
     }
 
-    fn write_record(&mut self, key: &StorageKey, record: &KeyRecord) -> Result<(WriteSeq, usize), StoreError> {
+    fn read_cached(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached> {
+        let database = self.database.open_part(key.part()).or(Err(NotCached))?;
+        let stored = database.cached_record(key.as_bytes()).or(Err(NotCached))?;
+        stored.map(|bytes| Ok((encoding::decode(&bytes).or(Err(NotCached))?, bytes.len()))).transpose()
+    }
+
+    fn write_record(
+        &mut self,
+        key: &StorageKey,
+        record: &KeyRecord,
+        difference: Option<Difference>,
+    ) -> Result<(WriteSeq, usize), StoreError> {
         let value = (!record.is_empty()).then(|| encoding::encode(record));
         let bytes = value.as_ref().map_or(0, Vec::len);
-        self.written.add(key.as_bytes());
-        let (seq, _commit) = self.queue.push(Change::Record { key: key.clone(), value }, Durability::Buffered)?;
+        let (seq, _commit) =
+            self.queue.push(Change::Record { key: key.clone(), value, difference }, Durability::Buffered)?;
         Ok((seq, bytes))
     }
 
@@ -230,6 +256,12 @@ impl Tables for &Shared {
                 }
                 Change::Purged { part: None, value: encode(&purged.past()) }
             }
+            Write::Tree(_) | Write::Checkpoint(_) if !self.wants_index.load(Ordering::Relaxed) => {
+                return Ok(self.queue.last());
+            }
+            Write::Tree(entry) => Change::Tree(entry.to_vec()),
+            Write::Checkpoint(from) => Change::Checkpoint(from),
+            Write::Scrub(cursor) => Change::Scrub { value: encode(&cursor) },
             Write::Wipe(parts) => Change::Wipe { parts: parts.to_vec(), since: self.database.damages.names() },
         })
     }

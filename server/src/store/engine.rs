@@ -4,8 +4,9 @@
 //! **Promise.** What a synced write put there is there after any crash, or opening fails; and no read shows a write
 //! whose sync has not returned.
 //!
-//! Three tables (column families): `default` holds the records, so that the hot path needs no handle; `meta` the node
+//! Four tables (column families): `default` holds the records, so that the hot path needs no handle; `meta` the node
 //! record, what is remembered of peers, and which deleted keys are purged; `hints` what is kept for other nodes.
+//! `index` is added when the directory gets format 13, see [`super::repair::index`].
 //!
 //! **Why these options.**
 //! - *Recovery mode*: the default stops at the first bad log record and opens successfully, so a flipped bit would
@@ -30,6 +31,7 @@ pub(crate) mod wal;
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::membership::incarnation::Position;
@@ -37,9 +39,9 @@ use quorate_protocol::replica::key::PREFIX_BYTES;
 use quorate_ring::NodeId;
 use rocksdb::properties::PropName;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
+    BlockBasedIndexType, BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DB, DBCompressionType,
     DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType, Env, ErrorKind, FlushOptions, LiveFile,
-    LogLevel, Options, ReadOptions, WriteBatch, WriteOptions, properties,
+    LogLevel, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions, properties,
 };
 
 use super::commit::reserve::FILES_MIN;
@@ -50,6 +52,9 @@ pub(super) const NODE_KEY: &[u8] = b"node";
 
 /// Where the newest layout is in the table `meta`.
 pub(super) const LAYOUT_KEY: &[u8] = b"layout";
+
+/// Where the progress of the scrub is in the table `meta`.
+pub(super) const SCRUB_KEY: &[u8] = b"scrub";
 
 /// The prefix of peers in the table `meta`. An earlier version kept something else under `peer`.
 pub(super) const PEER_PREFIX: &[u8] = b"seen";
@@ -62,10 +67,11 @@ pub(super) const INCARNATION_PREFIX: &[u8] = b"run";
 
 const META: &str = "meta";
 const HINTS: &str = "hints";
+const INDEX: &str = "index";
 const RECORDS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
 /// All tables, in the order in which they are made: RocksDB numbers them so.
-const TABLES: [&str; 3] = [RECORDS, META, HINTS];
+const TABLES: [&str; 4] = [RECORDS, META, HINTS, INDEX];
 
 /// The share of a memtable for its Bloom filter, some thirty bits for each small record. Without it, every write of a
 /// key that is not in the memtable searches the memtable first.
@@ -219,6 +225,11 @@ pub(super) fn is_of_hints(file: &LiveFile) -> bool {
     file.column_family_name == HINTS
 }
 
+/// Whether a table file holds a part of the index.
+pub(super) fn is_of_index(file: &LiveFile) -> bool {
+    file.column_family_name == INDEX
+}
+
 /// RocksDB's number for a table.
 pub(super) fn table_number(name: &str) -> Option<u64> {
     TABLES.iter().position(|table| *table == name).map(|number| number as u64)
@@ -239,11 +250,15 @@ pub(super) fn is_refused_by_system(error: &rocksdb::Error) -> bool {
 /// Node metadata: the content of the table `meta`. It is small, and read at a start only.
 pub(super) type Own = BTreeMap<Vec<u8>, Bytes>;
 
+/// A column family.
+pub(super) type Table<'a> = Arc<BoundColumnFamily<'a>>;
+
 pub(crate) struct Engine {
     db: DB,
     /// The block cache.
     blocks: Cache,
     reads: ReadOptions,
+    cached_reads: ReadOptions,
     synced: WriteOptions,
     synced_no_slowdown: WriteOptions,
 }
@@ -265,14 +280,15 @@ impl Engine {
 
     /// Opens the database that is there without changing anything on the disk.
     pub(super) fn open_to_read(path: &Path, options: &StoreOptions) -> Result<Self, rocksdb::Error> {
-        Self::of(options, |tables| DB::open_cf_descriptors_read_only(&settings(options), path, tables, false))
+        let settings = settings(options);
+        Self::of((path, &settings), options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
     }
 
     /// Opens the database, whatever is wrong with its table files, only to see which ones it has.
     pub(super) fn open_to_list(path: &Path, options: &StoreOptions) -> Result<Self, rocksdb::Error> {
         let mut settings = settings(options);
         settings.set_paranoid_checks(false);
-        Self::of(options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
+        Self::of((path, &settings), options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
     }
 
     /// Opens a database that has no logs, and every table file of it. If `is_strict`, one that does not open is an
@@ -282,7 +298,7 @@ impl Engine {
         settings.set_paranoid_checks(is_strict);
         settings.set_max_open_files(-1);
         settings.set_max_file_opening_threads(1);
-        Self::of(options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
+        Self::of((path, &settings), options, |tables| DB::open_cf_descriptors_read_only(&settings, path, tables, false))
     }
 
     /// Opens the database in `env`, or creates it there.
@@ -295,22 +311,37 @@ impl Engine {
     }
 
     fn start(path: &Path, settings: &Options, options: &StoreOptions) -> Result<Self, rocksdb::Error> {
-        Self::of(options, |tables| DB::open_cf_descriptors(settings, path, tables))
+        Self::of((path, settings), options, |tables| DB::open_cf_descriptors(settings, path, tables))
     }
 
     fn of(
+        (path, settings): (&Path, &Options),
         options: &StoreOptions,
-        open: impl FnOnce([ColumnFamilyDescriptor; 3]) -> Result<DB, rocksdb::Error>,
+        open: impl FnOnce(Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>,
     ) -> Result<Self, rocksdb::Error> {
         let blocks = Cache::new_lru_cache(options.block_cache_bytes);
-        let db = open(TABLES.map(|name| ColumnFamilyDescriptor::new(name, table_settings(&blocks, options))))?;
+        // If the tables cannot be listed, opening says why.
+        let has_index = DB::list_cf(settings, path).is_ok_and(|tables| tables.iter().any(|name| name == INDEX));
+        let tables = TABLES.into_iter().filter(|name| has_index || *name != INDEX);
+        let db = open(
+            tables.map(|name| ColumnFamilyDescriptor::new(name, table_settings(name, &blocks, options))).collect(),
+        )?;
+        let mut cached_reads = ReadOptions::default();
+        cached_reads.set_read_tier(ReadTier::BlockCache);
         let writes = |no_slowdown| {
             let mut writes = WriteOptions::default();
             writes.set_sync(true);
             writes.set_no_slowdown(no_slowdown);
             writes
         };
-        Ok(Self { db, blocks, reads: ReadOptions::default(), synced: writes(false), synced_no_slowdown: writes(true) })
+        Ok(Self {
+            db,
+            blocks,
+            reads: ReadOptions::default(),
+            cached_reads,
+            synced: writes(false),
+            synced_no_slowdown: writes(true),
+        })
     }
 
     /// Empties the block cache.
@@ -326,7 +357,7 @@ impl Engine {
         TABLES
             .iter()
             .filter_map(|name| self.db.cf_handle(name))
-            .try_for_each(|table| self.db.set_options_cf(table, &begin))
+            .try_for_each(|table| self.db.set_options_cf(&table, &begin))
     }
 
     /// The table files that hold current data.
@@ -335,13 +366,40 @@ impl Engine {
     }
 
     /// The table of the node record and the peers.
-    pub(super) fn meta(&self) -> &ColumnFamily {
+    pub(super) fn meta(&self) -> Table<'_> {
         self.db.cf_handle(META).expect("the table was opened")
     }
 
     /// The table of hints.
-    pub(super) fn hints(&self) -> &ColumnFamily {
+    pub(super) fn hints(&self) -> Table<'_> {
         self.db.cf_handle(HINTS).expect("the table was opened")
+    }
+
+    /// The table of the index, if the database has it.
+    pub(super) fn index(&self) -> Option<Table<'_>> {
+        self.db.cf_handle(INDEX)
+    }
+
+    /// Adds that table. An earlier release cannot open the database any more.
+    pub(super) fn create_index(&self, options: &StoreOptions, compacts: bool) -> Result<(), rocksdb::Error> {
+        let mut table = table_settings(INDEX, &self.blocks, options);
+        table.set_disable_auto_compactions(!compacts);
+        self.db.create_cf(INDEX, &table)
+    }
+
+    /// An entry of a table.
+    pub(super) fn entry(&self, table: &Table<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, rocksdb::Error> {
+        self.db.get_cf(table, key)
+    }
+
+    /// Fixes the state of all tables. It reads nothing.
+    pub(super) fn snapshot(&self) -> Snapshot<'_> {
+        self.db.snapshot()
+    }
+
+    /// A record's bytes, if the memtables and the block cache suffice to find it or to rule it out.
+    pub(super) fn cached_record(&self, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error> {
+        self.db.get_pinned_opt(key, &self.cached_reads)
     }
 
     /// A record's bytes, without copying them.
@@ -351,12 +409,12 @@ impl Engine {
 
     /// The node record's bytes.
     pub(super) fn node_record(&self) -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error> {
-        self.db.get_pinned_cf(self.meta(), NODE_KEY)
+        self.db.get_pinned_cf(&self.meta(), NODE_KEY)
     }
 
     /// The bytes of the newest layout that was learnt.
     pub(super) fn layout(&self) -> Result<Option<DBPinnableSlice<'_>>, rocksdb::Error> {
-        self.db.get_pinned_cf(self.meta(), LAYOUT_KEY)
+        self.db.get_pinned_cf(&self.meta(), LAYOUT_KEY)
     }
 
     /// Writes a batch and returns once it is synced.
@@ -411,12 +469,7 @@ impl Engine {
     }
 
     /// Iterates over a table's entries from `from` up to, not including, `until`.
-    pub(super) fn entries_between(
-        &self,
-        table: &ColumnFamily,
-        from: &[u8],
-        until: Option<Vec<u8>>,
-    ) -> DBRawIterator<'_> {
+    pub(super) fn entries_between(&self, table: &Table<'_>, from: &[u8], until: Option<Vec<u8>>) -> DBRawIterator<'_> {
         let mut walk = self.db.raw_iterator_cf_opt(table, bounded(until));
         walk.seek(from);
         walk
@@ -426,7 +479,7 @@ impl Engine {
     pub(super) fn data_bytes(&self) -> u64 {
         let tables = TABLES.iter().filter_map(|name| self.db.cf_handle(name));
         let sizes = [properties::LIVE_SST_FILES_SIZE, properties::CUR_SIZE_ALL_MEM_TABLES];
-        tables.flat_map(|table| sizes.map(|size| self.db.property_int_value_cf(table, size).ok()?)).flatten().sum()
+        tables.flat_map(|table| sizes.map(|size| self.db.property_int_value_cf(&table, size).ok()?)).flatten().sum()
     }
 
     /// Compacts all tables into the last level, a few files at a time, which drops replaced data. A compaction that
@@ -434,7 +487,7 @@ impl Engine {
     pub(super) fn drop_garbage(&self) -> Result<(), rocksdb::Error> {
         self.flush()?;
         for table in TABLES.iter().filter_map(|name| self.db.cf_handle(name)) {
-            self.db.compact_range_cf(table, None::<&[u8]>, None::<&[u8]>);
+            self.db.compact_range_cf(&table, None::<&[u8]>, None::<&[u8]>);
         }
         // It fails if the database was quiesced meanwhile, which ends a compaction without an error.
         self.flush()
@@ -443,7 +496,7 @@ impl Engine {
     /// Reads all node metadata.
     pub(super) fn own(&self) -> Result<Own, rocksdb::Error> {
         let mut own = Own::new();
-        let mut walk = self.entries_between(self.meta(), &[], None);
+        let mut walk = self.entries_between(&self.meta(), &[], None);
         while let Some((key, value)) = walk.item() {
             own.insert(key.to_vec(), Bytes::copy_from_slice(value));
             walk.next();
@@ -455,14 +508,14 @@ impl Engine {
     /// Rewrites all node metadata, so that it depends on no table file.
     pub(super) fn write_metadata(&self, own: &Own) -> Result<(), rocksdb::Error> {
         let mut changes = WriteBatch::default();
-        own.iter().for_each(|(key, value)| changes.put_cf(self.meta(), key, value));
+        own.iter().for_each(|(key, value)| changes.put_cf(&self.meta(), key, value));
         self.write(changes)
     }
 
     /// Writes all memtables to table files, so that the logs can go and the next start has little to replay.
     pub(super) fn flush(&self) -> Result<(), rocksdb::Error> {
-        let tables: Vec<&ColumnFamily> = TABLES.iter().filter_map(|name| self.db.cf_handle(name)).collect();
-        self.db.flush_cfs_opt(&tables, &FlushOptions::default())
+        let tables: Vec<_> = TABLES.iter().filter_map(|name| self.db.cf_handle(name)).collect();
+        self.db.flush_cfs_opt(&Vec::from_iter(&tables), &FlushOptions::default())
     }
 
     /// Flushes and rewrites every table into its last level.
@@ -473,7 +526,7 @@ impl Engine {
         options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
         self.db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &options);
         for table in [self.meta(), self.hints()] {
-            self.db.compact_range_cf_opt(table, None::<&[u8]>, None::<&[u8]>, &options);
+            self.db.compact_range_cf_opt(&table, None::<&[u8]>, None::<&[u8]>, &options);
         }
         Ok(())
     }
@@ -486,8 +539,8 @@ impl Engine {
     /// Statistics of the whole database: sums over the tables, except for the shared cache and the error count.
     pub(super) fn properties(&self, earlier_errors: u64) -> Vec<(&'static str, u64)> {
         let table = |name: &str, property| {
-            let table = self.db.cf_handle(name).expect("the table was opened");
-            self.db.property_int_value_cf(table, property).ok().flatten().unwrap_or(0)
+            let Some(table) = self.db.cf_handle(name) else { return 0 };
+            self.db.property_int_value_cf(&table, property).ok().flatten().unwrap_or(0)
         };
         let measure = |property: &Property| match property.of {
             Of::EveryTable(cname) => TABLES.iter().map(|name| table(name, cname)).sum(),
@@ -498,7 +551,8 @@ impl Engine {
     }
 }
 
-fn bounded(until: Option<Vec<u8>>) -> ReadOptions {
+/// Options of an iterator that ends before `until`, and leaves the block cache to point reads.
+pub(super) fn bounded(until: Option<Vec<u8>>) -> ReadOptions {
     let mut reads = ReadOptions::default();
     reads.fill_cache(false);
     if let Some(until) = until {
@@ -535,12 +589,16 @@ fn settings(options: &StoreOptions) -> Options {
     settings
 }
 
-fn table_settings(cache: &Cache, options: &StoreOptions) -> Options {
+fn table_settings(name: &str, cache: &Cache, options: &StoreOptions) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_block_size(BLOCK_BYTES);
-    blocks.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
-    blocks.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
+    // The index is read by ranges only.
+    let has_point_reads = name != INDEX;
+    if has_point_reads {
+        blocks.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
+        blocks.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
+    }
     blocks.set_data_block_hash_ratio(BLOCK_HASH_RATIO);
     // In small blocks. The filter of a large file is larger than a shard of the cache: it would be read with each key.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -554,7 +612,7 @@ fn table_settings(cache: &Cache, options: &StoreOptions) -> Options {
     table.set_block_based_table_factory(&blocks);
     table.set_compression_type(DBCompressionType::Lz4);
     table.set_write_buffer_size(options.memtable_bytes);
-    table.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM);
+    table.set_memtable_prefix_bloom_ratio(if has_point_reads { MEMTABLE_BLOOM } else { 0.0 });
     table.set_memtable_whole_key_filtering(true);
     table.set_level_compaction_dynamic_level_bytes(true);
     table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_WINDOW / 2, DELETED_SHARE);

@@ -54,7 +54,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
@@ -94,8 +94,8 @@ use self::commit::{queue, reserve, upkeep};
 use self::directory::{identity, witness};
 use self::engine::{database, memory};
 use self::membership::{incarnations, metadata, peers};
-use self::records::{bloom, range, scan};
-use self::repair::{hints, tombstones};
+use self::records::{range, scan};
+use self::repair::{hints, index, tombstones};
 use crate::metrics::times;
 use crate::wire::RangeRequest;
 
@@ -129,6 +129,8 @@ pub struct Store {
     upkeep: Mutex<upkeep::Upkeep>,
     /// Limits the threads that read ranges of keys.
     range_reads: Arc<Semaphore>,
+    /// And those that read single records.
+    point_reads: Arc<Semaphore>,
     /// Callers commit.
     commits_in_place: bool,
     shared: Arc<Shared>,
@@ -167,7 +169,8 @@ pub(crate) struct Shared {
     storage: Arc<Storage>,
     nonce: Nonce,
     hints: hints::Hints,
-    written: bloom::Written,
+    /// The format of the directory has an index.
+    wants_index: AtomicBool,
     rules: Options,
     tally: commit::Tally,
     /// This start.
@@ -230,6 +233,7 @@ impl Store {
         let path = Some(directory::database_path(directory));
         let (mut store, mut opened) = Self::load(directory, path, engine, &last, options)?;
         opened.standing = opened.last.directory(is_moved);
+        store.shared.wants_index.store(identity.version >= ProtocolVersion::V19, Ordering::Relaxed);
         store.identity = Some(Mutex::new(identity));
         store._lock = Some(lock);
         Ok((store, opened))
@@ -270,7 +274,11 @@ impl Store {
         let mut runs = incarnations::load(&engine).map_err(damaged)?.ok_or_else(|| unreadable("list of starts"))?;
         let metadata = metadata::start(last, &mut runs, &engine).map_err(damaged)?;
         let record = metadata.record().clone();
-        let loaded = Loaded { metadata, incarnation: runs.current(), peers, purged };
+        let at = engine.position();
+        let database = database::Database::new(engine, path.clone(), options)
+            .map_err(|error| directory::not_opened(directory, error))?;
+        let loaded =
+            Loaded { metadata, incarnation: runs.current(), peers, purged, trees: index::load_trees(&database) };
         let storage = Arc::new(Storage::new(loaded, Self::STRIPES, rand::random(), options.rules));
         let opened = Opened {
             storage: Arc::clone(&storage),
@@ -283,20 +291,19 @@ impl Store {
             layout,
             last: last.own.clone(),
         };
-        let position = AtomicU64::new(engine.position().0);
-        let witness = path.as_deref().map(|path| witness::Witness::begin(path, record.boot, engine.position()));
+        let position = AtomicU64::new(at.0);
+        let witness = path.as_deref().map(|path| witness::Witness::begin(path, record.boot, at));
         let witness =
             witness.transpose().map_err(|error| directory::failed(directory, "write in", directory, error))?;
         let shared = Arc::new(Shared {
-            reserve: reserve::Reserve::new(path.clone(), options),
+            reserve: reserve::Reserve::new(path, options),
             witness: Mutex::new(witness),
-            database: database::Database::new(engine, path, options)
-                .map_err(|error| directory::not_opened(directory, error))?,
+            database,
             queue: queue::Queue::new(options),
             storage,
             nonce: last.nonce,
             hints,
-            written: bloom::Written::new(),
+            wants_index: AtomicBool::new(false),
             rules: options.rules,
             tally: commit::Tally::default(),
             boot: record.boot,
@@ -308,6 +315,7 @@ impl Store {
             committer,
             upkeep: Mutex::default(),
             commits_in_place: false,
+            point_reads: Arc::new(Semaphore::new(disk::POINT_READS_MAX)),
             range_reads: Arc::new(Semaphore::new(disk::RANGE_READS_MAX)),
             shared,
             directory: directory.to_owned(),
@@ -431,6 +439,7 @@ impl Store {
         let Some(mut identity) = self.identity.as_ref().map(Mutex::lock) else { return Ok(()) };
         let marked = identity::Identity { version: version.max(identity.version), ..identity.clone() };
         marked.write(&self.directory)?;
+        self.shared.wants_index.store(marked.version >= ProtocolVersion::V19, Ordering::Relaxed);
         *identity = marked;
         Ok(())
     }

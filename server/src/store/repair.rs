@@ -1,7 +1,9 @@
-//! Repair: [`hints`], [`merkle`] trees, purged [`tombstones`], and damaged files ([`damage`], [`rewrite`], [`lost`]).
+//! Repair: [`hints`], [`merkle`] trees, the [`index`], purged [`tombstones`], and damaged files
+//! ([`damage`], [`rewrite`], [`lost`]).
 
 pub(crate) mod damage;
 pub(crate) mod hints;
+pub(crate) mod index;
 pub(crate) mod lost;
 pub(crate) mod merkle;
 pub(crate) mod rewrite;

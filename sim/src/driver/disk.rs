@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use futures::channel::oneshot;
+use quorate_anti_entropy::index::{Entry, Span};
 use quorate_anti_entropy::{Found, Hint, HintLoad};
-use quorate_node::env::{Disk, Page, Walk};
+use quorate_node::env::{Clock, Disk, Page, Walk};
 use quorate_node::message::RangeRequest;
 use quorate_node::replica::write_queue::WriteSeq;
-use quorate_node::service::scan::page::{HeldKey, HeldPage};
+use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
 use quorate_protocol::membership::layout::Layout;
 use quorate_protocol::replica::Refusal;
-use quorate_protocol::replica::key::StoredPart;
+use quorate_protocol::replica::key::{StorageKey, StoredPart};
 use quorate_protocol::{KeyRecord, ProtocolVersion};
 use quorate_ring::NodeId;
 
@@ -47,6 +48,22 @@ impl Disk for Handle {
         self.write(|node| Change::Node(NodeRecord { layout: Arc::clone(layout), ..node.disk.current().node.clone() }))
     }
 
+    /// The disk of the first node is ten times as slow as the others.
+    async fn fetch(&self, _: &StorageKey) {
+        let micros = self.with(|node, env| {
+            env.random.between(0, env.options.node.read_micros_max / if node.id == NodeId(1) { 1 } else { 10 })
+        });
+        self.sleep_until(self.now().after(micros)).await;
+    }
+
+    async fn read_index(&self, _: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {
+        (self.options.node.has_index && self.directory_version() >= ProtocolVersion::V19).then_some(())?;
+        self.with(|node, _| {
+            let entries = spans.into_iter().flat_map(|span| node.disk.durable().index.range(span)).take(count_max);
+            Some(entries.map(|(key, value)| (key.clone(), value.clone())).collect())
+        })
+    }
+
     async fn walk<T: Send + 'static>(
         &self,
         walk: Walk,
@@ -60,7 +77,7 @@ impl Disk for Handle {
     }
 
     async fn read_range(&self, request: RangeRequest, now_ms: u64) -> Result<HeldPage, Refusal> {
-        let (mut page, mut bytes, (first, _)) = (HeldPage::default(), 0, request.range.bounds());
+        let (mut page, mut fill, (first, _)) = (HeldPage::default(), Fill::default(), request.range.bounds());
         let is_wanted = |key: Key| request.partitions.contains(&key.partition()) && key.stored().key() >= &first[..];
         self.with(|node, _| {
             let records = node.disk.durable().records.range(..Key::REGISTER);
@@ -68,7 +85,7 @@ impl Disk for Handle {
             while let Some((key, record)) = records.next() {
                 let name = key.name();
                 let held = HeldKey::new(key.partition(), name, record.clone(), request.with_values, now_ms);
-                if !page.push(held, &mut bytes, request.keys_max) && records.peek().is_some() {
+                if !page.push(held, &mut fill, request.keys_max) && records.peek().is_some() {
                     return page.cut();
                 }
             }
@@ -76,13 +93,15 @@ impl Disk for Handle {
         Ok(page)
     }
 
-    async fn build_tree(&self, part: StoredPart) {
-        self.with(|node, _| {
-            let (key, storage) = (Key::in_part(part), &node.node().storage);
-            let (mut count, record) = storage.begin_count(part, || node.disk.durable().records.get(&key));
-            record.inspect(|record| count.add(key.stored().key(), record));
-            storage.end_count(count);
-        });
+    async fn build_tree(&self, part: StoredPart, _: u32) {
+        let key = Key::in_part(part);
+        let (mut count, record) = self
+            .with(|node, _| node.node().storage.begin_count(part, || node.disk.durable().records.get(&key).cloned()));
+        if self.options.node.read_micros_max > 0 {
+            self.fetch(&key.stored()).await;
+        }
+        record.inspect(|record| count.add(key.stored().key(), record));
+        self.with(|node, env| node.access(env, |storage, disk| storage.end_count(disk, count, true)));
     }
 
     async fn reclaim_space(&self) {}
@@ -106,7 +125,7 @@ impl Disk for Handle {
         self.with(|node, _| node.process.peers.keys().copied().filter(|peer| has_hints(node, *peer)).collect())
     }
 
-    fn load_hints(&self, target: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)> {
+    async fn load_hints(&self, target: NodeId, after: u64, count_max: usize) -> Vec<(u64, Found)> {
         self.with(|node, _| {
             let kept = node.disk.durable().hints.range((target, after + 1)..=(target, u64::MAX)).take(count_max);
             kept.map(|((_, seq), hint)| (*seq, Found::Hint(hint.clone()))).collect()

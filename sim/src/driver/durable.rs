@@ -49,7 +49,7 @@ impl Node {
     pub(super) fn after_sync(&mut self, env: &mut Env<'_>, told: Vec<Waiter>) {
         for (seq, change) in self.disk.take_settled() {
             match change {
-                Change::Record(key, record) => {
+                Change::Record(key, record, _) => {
                     // Its own coordinator can find the state chosen before the reply has left, if one ever does.
                     if record.paxos.accepted_at() > record.paxos.decided {
                         env.actions.push(Action::Chain(key, Sight::Voted(record.paxos.accepted_at())));
@@ -59,7 +59,11 @@ impl Node {
                 Change::Wipe(_) => self.node().storage.wiped(seq),
                 Change::Node(node) => self.node().storage.reserved(node.own.reserved()),
                 Change::Hint(target, ..) => self.process.peers[&target].peer.handoff_now.raise(),
-                Change::HintGone(..) | Change::Peer(..) | Change::Purged(_) => {}
+                Change::HintGone(..)
+                | Change::Peer(..)
+                | Change::Purged(_)
+                | Change::Tree(..)
+                | Change::Checkpoint(_) => {}
             }
         }
         self.tell(env, told, Ok(()));

@@ -1,6 +1,7 @@
 //! The [`Tables`] of a simulated disk.
 
-use quorate_node::env::{Tables, Write};
+use quorate_anti_entropy::Difference;
+use quorate_node::env::{NotCached, Tables, Write};
 use quorate_node::replica::records::Rest;
 use quorate_node::replica::reserve::refuses_change;
 use quorate_node::replica::storage::Storage;
@@ -12,15 +13,27 @@ use quorate_protocol::replica::key::StorageKey;
 use super::{Action, Env, Node, Waiter};
 use crate::disk::{Change, Disk, NodeRecord};
 use crate::message::Key;
+use crate::options::NodeOptions;
+use crate::random::Random;
+
+/// How many reads miss the cache, if reads are slow.
+const MISS_PERMILLE: u32 = 300;
 
 pub(crate) struct DiskHost<'a> {
     disk: &'a mut Disk<Waiter>,
     actions: &'a mut Vec<Action>,
+    options: &'a NodeOptions,
+    random: &'a mut Random,
     /// A sync is to be scheduled.
     must_sync: bool,
 }
 
 impl DiskHost<'_> {
+    /// With slow reads, records count as too large for the record cache, which would hold all keys of a run.
+    fn record_bytes(&self) -> usize {
+        if self.options.read_micros_max > 0 { usize::MAX } else { 0 }
+    }
+
     fn push(&mut self, change: Change) -> Result<WriteSeq, Refusal> {
         self.disk.queue().takes(change.subject()).then_some(()).ok_or(Refusal::DiskFull)?;
         // A handshake syncs at once, if it can.
@@ -42,11 +55,22 @@ impl Tables for DiskHost<'_> {
     }
 
     fn read_record(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, Refusal> {
-        Ok(self.disk.durable().records.get(&Key::of(key)).map(|record| (record.clone(), 0)))
+        Ok(self.disk.durable().records.get(&Key::of(key)).map(|record| (record.clone(), self.record_bytes())))
     }
 
-    fn write_record(&mut self, key: &StorageKey, record: &KeyRecord) -> Result<(WriteSeq, usize), Refusal> {
-        Ok((self.push(Change::Record(Key::of(key), Box::new(record.clone())))?, 0))
+    fn read_cached(&mut self, key: &StorageKey) -> Result<Option<(KeyRecord, usize)>, NotCached> {
+        let misses = self.options.read_micros_max > 0 && self.random.chance(MISS_PERMILLE);
+        self.read_record(key).ok().filter(|_| !misses).ok_or(NotCached)
+    }
+
+    fn write_record(
+        &mut self,
+        key: &StorageKey,
+        record: &KeyRecord,
+        difference: Option<Difference>,
+    ) -> Result<(WriteSeq, usize), Refusal> {
+        let difference = difference.filter(|_| self.options.has_index).map(Box::new);
+        Ok((self.push(Change::Record(Key::of(key), Box::new(record.clone()), difference))?, self.record_bytes()))
     }
 
     fn write(&mut self, write: Write<'_>) -> Result<WriteSeq, Refusal> {
@@ -58,6 +82,12 @@ impl Tables for DiskHost<'_> {
                 return Ok(self.disk.queue().last());
             }
             Write::Purged(purged, _) => Change::Purged(Box::new(purged.clone())),
+            Write::Tree(entry) if self.options.has_index => {
+                Change::Tree(WriteSeq(self.disk.queue().last().0 + 1), entry.to_vec())
+            }
+            Write::Checkpoint(seq) => Change::Checkpoint(seq),
+            // No run scrubs.
+            Write::Tree(_) | Write::Scrub(_) => return Ok(self.disk.queue().last()),
             Write::Wipe(parts) => {
                 self.admit()?;
                 let keys: Vec<Key> = parts.iter().map(|part| Key::in_part(*part)).collect();
@@ -91,7 +121,13 @@ impl Node {
     /// Lets the node's storage read and write.
     pub(super) fn access<T>(&mut self, env: &mut Env<'_>, work: impl FnOnce(&Storage, &mut DiskHost<'_>) -> T) -> T {
         let storage = &self.process.executor.as_ref().expect("a process runs").node.storage;
-        let mut host = DiskHost { disk: &mut self.disk, actions: env.actions, must_sync: false };
+        let mut host = DiskHost {
+            disk: &mut self.disk,
+            actions: env.actions,
+            options: &env.options.node,
+            random: env.random,
+            must_sync: false,
+        };
         let result = work(storage, &mut host);
         if host.must_sync {
             self.schedule_sync(env);

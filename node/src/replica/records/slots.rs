@@ -38,16 +38,27 @@ pub(super) struct Slot {
     pub(super) held: Option<Held>,
     evict_when_durable: bool,
     was_used: bool,
+    is_preloaded: bool,
 }
 
 impl Slot {
     /// The record as it was written last, durable or not.
     pub(super) fn load<S: RecordStore>(&mut self, store: &mut S) -> Result<&KeyRecord, S::Error> {
-        self.was_used = self.written.is_some();
+        self.was_used = self.written.is_some() && !std::mem::take(&mut self.is_preloaded);
+        self.read(|key| store.record(key))
+    }
+
+    /// The same ahead of a request. It does not count as a use.
+    pub(super) fn preload<E>(&mut self, read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>) -> bool {
+        self.is_preloaded |= self.written.is_none();
+        self.read(read).is_ok()
+    }
+
+    fn read<E>(&mut self, read: impl FnOnce(&StorageKey) -> Result<(KeyRecord, usize), E>) -> Result<&KeyRecord, E> {
         match &mut self.written {
             Some(written) => Ok(written),
             absent @ None => {
-                let (record, bytes) = store.record(&self.key)?;
+                let (record, bytes) = read(&self.key)?;
                 self.evict_when_durable = bytes > CACHED_BYTES_MAX;
                 Ok(absent.insert(record))
             }
@@ -161,6 +172,7 @@ impl Slots {
             held: None,
             evict_when_durable: false,
             was_used: false,
+            is_preloaded: false,
         });
         self.slots.len() - 1
     }

@@ -1,34 +1,74 @@
-//! Merkle trees of the stored records: builds the tree of a part while writes go on.
+//! Merkle trees of the stored records: counts a part while writes go on, and keeps the
+//! [journal](quorate_anti_entropy::merkle::journal) short.
+//!
+//! A whole tree is queued under all key locks. So it contains exactly the changes that were queued before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_anti_entropy::merkle::{KeyCounts, MerkleTrees, leaf, print};
+use quorate_anti_entropy::merkle::{Difference, MerkleTrees, Tree};
 use quorate_protocol::KeyRecord;
+use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::StoredPart;
 
 use super::Storage;
+use crate::env::{Disk, Tables, Write};
+use crate::replica::write_queue::WriteSeq;
 use crate::task::lock;
+use crate::{Env, Node};
 
-/// The tree of a part while it is built.
+/// Trees that a checkpoint queues before it waits for the disk: at most a quarter of a megabyte.
+const TREES_AT_ONCE: usize = 8;
+
+/// How often to check whether a checkpoint is due, in microseconds.
+const EVERY: u64 = 1_000_000;
+
+#[derive(Debug)]
+pub(super) struct Trees {
+    trees: MerkleTrees,
+    /// Changes in the journal since the last checkpoint.
+    changes: u64,
+    /// How often each tree was wiped or counted. A count that began before that is void.
+    resets: BTreeMap<StoredPart, u64>,
+}
+
+impl Trees {
+    pub(super) fn new((trees, changes): (MerkleTrees, u64)) -> Self {
+        Self { trees, changes, resets: BTreeMap::new() }
+    }
+
+    pub(super) fn change(&mut self, part: StoredPart, difference: Difference) {
+        self.changes = self.changes.saturating_add(1);
+        self.trees.change(part, difference);
+    }
+
+    pub(super) fn empty(&mut self, part: StoredPart) {
+        *self.resets(part) += 1;
+        self.trees.empty(part.0, part.1);
+    }
+
+    fn resets(&mut self, part: StoredPart) -> &mut u64 {
+        self.resets.entry(part).or_default()
+    }
+}
+
+/// A count of all records of a part. Its tree stays in use meanwhile.
 #[derive(Debug)]
 pub struct Count {
     part: StoredPart,
+    /// None if the snapshot shows records that were wiped.
+    resets: Option<u64>,
     /// The keys that had a pending write at the start. They are counted already.
     pending: BTreeSet<Bytes>,
-    /// The durable records were wiped.
-    is_wiped: bool,
-    leaves: BTreeMap<u16, u64>,
-    counts: KeyCounts,
+    then: Tree,
+    found: Tree,
 }
 
 impl Count {
     /// Counts a record of the snapshot.
     pub fn add(&mut self, key: &[u8], record: &KeyRecord) {
-        if !self.is_wiped && !self.pending.contains(key) {
-            let sum = self.leaves.entry(leaf(key)).or_default();
-            *sum = sum.wrapping_add(print(key, record));
-            self.counts = self.counts.and(KeyCounts::of(key, record));
+        if !self.pending.contains(key) {
+            self.found.add(key, record);
         }
     }
 }
@@ -36,30 +76,85 @@ impl Count {
 impl Storage {
     /// Reads the Merkle trees. Writes wait meanwhile.
     pub fn with_trees<T>(&self, read: impl FnOnce(&MerkleTrees) -> T) -> T {
-        read(&lock(&self.trees))
+        read(&lock(&self.trees).trees)
     }
 
-    /// Begins to build a tree. `snapshot` fixes the durable records, and must not wait: all keys are locked.
+    /// Begins a count. `snapshot` fixes the durable records, and must not wait: all keys are locked.
     pub fn begin_count<S>(&self, part: StoredPart, snapshot: impl FnOnce() -> S) -> (Count, S) {
         let stripes = self.lock_all();
-        self.forget_tree(part);
-        let (pending, leaves, counts) = Default::default();
-        let mut count = Count { part, pending, is_wiped: false, leaves, counts };
+        let resets = (!self.is_wiping(part)).then(|| *lock(&self.trees).resets(part));
+        let then = self.with_trees(|trees| trees.copy(part));
+        let mut count = Count { part, resets, pending: BTreeSet::new(), then, found: Tree::default() };
         for (key, record) in stripes.iter().flat_map(|records| records.pending_writes(part.0, part.1)) {
             count.add(key.key(), record);
             count.pending.insert(Bytes::copy_from_slice(key.key()));
         }
-        count.is_wiped = self.is_wiping(part);
         (count, snapshot())
     }
 
-    /// Completes a tree, after all records of its snapshot.
-    pub fn end_count(&self, count: Count) {
-        lock(&self.trees).counted(count.part, count.leaves.into_iter(), count.counts);
+    /// Ends a count. Unless the part `is_readable`, it is left without a hash.
+    pub fn end_count(&self, disk: &mut impl Tables, Count { part, resets, then, found, .. }: Count, is_readable: bool) {
+        let mut locked = lock(&self.trees);
+        if resets != Some(*locked.resets(part)) {
+            return;
+        }
+        let had_hash = locked.trees.counted_keys(part.0, part.1).is_some();
+        let has_changed = if is_readable {
+            *locked.resets(part) += 1;
+            locked.trees.counted(part, &then, &found)
+        } else {
+            locked.trees.forget(part);
+            had_hash
+        };
+        drop(locked);
+        if has_changed && had_hash && is_readable {
+            tracing::warn!(bucket = %part.0, partition = %part.1, "a Merkle tree did not match its records: corrected");
+        }
+        if has_changed && self.write_tree(disk, part).is_err() {
+            self.needs_checkpoint();
+        }
     }
 
-    /// Leaves a part without a hash.
-    pub fn forget_tree(&self, (bucket, partition): StoredPart) {
-        lock(&self.trees).begin(bucket, partition);
+    /// Notes that the journal may lack a tree.
+    pub fn needs_checkpoint(&self) {
+        lock(&self.trees).changes = u64::MAX;
     }
+
+    /// Queues the tree of a part, whole.
+    pub fn write_tree<D: Tables>(&self, disk: &mut D, part: StoredPart) -> Result<WriteSeq, D::Error> {
+        let _no_writes = self.lock_all();
+        disk.write(Write::Tree(&self.with_trees(|trees| trees.journal_entry(part))))
+    }
+}
+
+/// Makes checkpoints, as long as the node runs: when that pays, but not for fewer than `changes_min` changes.
+pub async fn keep_checkpointing(node: &Node<impl Env>, changes_min: u64) {
+    loop {
+        node.env.sleep_until(node.now().after(EVERY)).await;
+        if lock(&node.storage.trees).changes >= changes_min {
+            checkpoint(node, node.storage.with_trees(MerkleTrees::changes_per_checkpoint)).await;
+        }
+    }
+}
+
+/// Makes a checkpoint if the journal has at least `changes_min` changes.
+pub async fn checkpoint(node: &Node<impl Env>, changes_min: u64) {
+    if lock(&node.storage.trees).changes >= changes_min
+        && let Err(refusal) = write_all(node).await
+    {
+        tracing::debug!(%refusal, "the Merkle journal is not shortened yet");
+        node.storage.needs_checkpoint();
+    }
+}
+
+async fn write_all(node: &Node<impl Env>) -> Result<(), Refusal> {
+    lock(&node.storage.trees).changes = 0;
+    // An empty entry marks the start. A tree that is counted later writes itself.
+    let first = node.disk.access(|disk| disk.write(Write::Tree(&[])))?;
+    let parts: Vec<_> = node.storage.with_trees(|trees| trees.parts().map(|(part, _)| part).collect());
+    for some in parts.chunks(TREES_AT_ONCE) {
+        node.disk.access(|disk| some.iter().try_for_each(|part| node.storage.write_tree(disk, *part).map(drop)))?;
+        node.disk.sync().await?;
+    }
+    node.disk.access(|disk| disk.write(Write::Checkpoint(first))).map(drop)
 }

@@ -104,12 +104,32 @@ pub struct HeldPage {
     pub refused: Vec<(PartitionId, Refusal)>,
 }
 
+/// How full a page is. Deleted and expired keys do not count toward the client's limit: a small limit would then take a
+/// round trip for each of them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Fill {
+    keys: u32,
+    with_value: u32,
+    bytes: usize,
+}
+
+impl Fill {
+    fn add(&mut self, has_value: bool, bytes: usize) {
+        *self =
+            Self { keys: self.keys + 1, with_value: self.with_value + u32::from(has_value), bytes: self.bytes + bytes };
+    }
+
+    fn is_full(self, keys_max: u32) -> bool {
+        self.with_value >= keys_max || self.keys >= KEYS_MAX || self.bytes >= PAGE_BYTES
+    }
+}
+
 impl HeldPage {
     /// Adds the next key. False if the page ends with it.
-    pub fn push(&mut self, key: HeldKey, bytes: &mut usize, keys_max: u32) -> bool {
-        *bytes += key.bytes();
+    pub fn push(&mut self, key: HeldKey, fill: &mut Fill, keys_max: u32) -> bool {
+        fill.add(key.has_value, key.bytes());
         self.keys.push(key);
-        self.keys.len() < keys_max as usize && *bytes < PAGE_BYTES
+        !fill.is_full(keys_max)
     }
 
     /// Notes that more keys may follow the last one.
@@ -132,10 +152,10 @@ impl HeldPage {
         keys.extend(other.keys);
         keys.retain(|key| until.as_ref().is_none_or(|until| key.key <= *until));
         keys.sort_by(|a, b| a.key.cmp(&b.key));
-        let (mut joined, mut bytes) = (Self { keys: Vec::new(), until, refused: self.refused }, 0);
+        let (mut joined, mut fill) = (Self { keys: Vec::new(), until, refused: self.refused }, Fill::default());
         let mut keys = keys.into_iter().peekable();
         while let Some(key) = keys.next() {
-            if !joined.push(key, &mut bytes, keys_max) {
+            if !joined.push(key, &mut fill, keys_max) {
                 if keys.peek().is_some() {
                     joined.cut();
                 }
@@ -460,18 +480,19 @@ impl Scan {
         let shortest = ends.iter().min();
         let all_cover = |end: &&Bytes| Some(*end) == shortest || self.plan.options.has(Defect::PagesUnitedTooFar);
         self.next = ends.iter().filter(all_cover).max().cloned();
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let (mut keys, mut fill) = (Vec::new(), Fill::default());
         for (key, held) in held {
             if self.next.as_ref().is_some_and(|end| key > *end) {
                 break;
             }
-            if keys.len() >= self.plan.keys_max as usize || bytes >= PAGE_BYTES {
+            if fill.is_full(self.plan.keys_max) {
                 self.next = keys.last().map(|(last, _): &(Bytes, _)| last.clone());
                 break;
             }
+            let has_value = held.iter().any(|held| held.has_value);
             let found = self.agreed(held);
             if found.as_ref().is_none_or(|found| found.has_value) {
-                bytes += key.len() + found.as_ref().map_or(0, |found| found.siblings.bytes());
+                fill.add(has_value, key.len() + found.as_ref().map_or(0, |found| found.siblings.bytes()));
                 keys.push((key, found.map(Ok)));
             }
         }
@@ -544,7 +565,13 @@ impl Scan {
     fn answer(&mut self, now: Tick, out: &mut Out) {
         let keys = self.keys.take().unwrap_or_default().into_iter();
         let has_value = |found: &Result<Found, Failure>| found.as_ref().map_or(true, |found| found.has_value);
-        let keys = keys.filter_map(|(key, found)| found.filter(has_value).map(|found| (key, found))).collect();
+        let mut keys: Vec<_> =
+            keys.filter_map(|(key, found)| found.filter(has_value).map(|found| (key, found))).collect();
+        // A read may have found a value that no replica had listed.
+        if keys.len() > self.plan.keys_max as usize {
+            keys.truncate(self.plan.keys_max as usize);
+            self.next = keys.last().map(|(last, _)| last.clone());
+        }
         let receipt = Receipt {
             level: self.plan.level,
             coordinator: self.plan.me,

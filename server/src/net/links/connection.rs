@@ -220,8 +220,10 @@ pub(crate) async fn ask(
     let is_short =
         matches!(request, TaskRequest::Ping | TaskRequest::Taken(_) | TaskRequest::Store(_) | TaskRequest::Usage(_));
     let is_of_clients = matches!(request, TaskRequest::Range(_) | TaskRequest::Propose(_) | TaskRequest::Finished(_));
-    let is_of_members =
-        matches!(request, TaskRequest::MarkDirectory(_) | TaskRequest::Stopping(_) | TaskRequest::Reached);
+    let is_of_members = matches!(
+        request,
+        TaskRequest::MarkDirectory(_) | TaskRequest::Stopping(_) | TaskRequest::Reached | TaskRequest::DiskLatency(_)
+    );
     let is_bulk = !is_short && !is_of_clients && !is_of_members;
     let connection = if is_bulk { bulk(server, &link, &main).await? } else { Arc::clone(&main) };
     if request.since() > connection.version {

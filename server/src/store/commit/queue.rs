@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_anti_entropy::Difference;
 use quorate_anti_entropy::tombstones::PartId;
 use quorate_node::replica::metadata::Reserved;
 use quorate_node::replica::write_queue::{Full, Subject, WriteSeq};
@@ -130,7 +131,17 @@ pub struct Pending {
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     /// A key's record is replaced, or removed.
-    Record { key: StorageKey, value: Option<Vec<u8>> },
+    Record { key: StorageKey, value: Option<Vec<u8>>, difference: Option<Difference> },
+    /// An entry of the Merkle journal.
+    Tree(Vec<u8>),
+    /// The entries of that journal before this write are removed.
+    Checkpoint(WriteSeq),
+    /// The next page of records is added to the index, which is created if it is missing.
+    FillIndex,
+    /// The index and the journal are emptied, to be built again.
+    ClearIndex,
+    /// The progress of the scrub.
+    Scrub { value: Bytes },
     /// A hint is kept.
     Hint { target: NodeId, seq: u64, value: Bytes },
     /// A hint is no longer needed.
@@ -164,12 +175,17 @@ impl Change {
         match self {
             Self::Node { value, .. } => Some((engine::NODE_KEY.to_vec(), value)),
             Self::Peer { node, value } => Some((engine::peer_key(*node).to_vec(), value)),
+            Self::Scrub { value } => Some((engine::SCRUB_KEY.to_vec(), value)),
             Self::Layout { value } => Some((engine::LAYOUT_KEY.to_vec(), value)),
             Self::Purged { part, value } => Some((
                 part.map_or_else(|| engine::PURGED_PREFIX.to_vec(), |part| tombstones::part_key(part).to_vec()),
                 value,
             )),
             Self::Record { .. }
+            | Self::Tree(_)
+            | Self::Checkpoint(_)
+            | Self::FillIndex
+            | Self::ClearIndex
             | Self::Hint { .. }
             | Self::HintGone { .. }
             | Self::Wipe { .. }
@@ -181,11 +197,14 @@ impl Change {
 
     fn size_bytes(&self) -> usize {
         let payload = match self {
-            Self::Record { key, value } => key.as_bytes().len() + value.as_ref().map_or(0, Vec::len),
+            Self::Tree(entry) => entry.len(),
+            Self::Checkpoint(_) | Self::FillIndex | Self::ClearIndex => 0,
+            Self::Record { key, value, .. } => key.as_bytes().len() + value.as_ref().map_or(0, Vec::len),
             Self::Hint { value, .. }
             | Self::Node { value, .. }
             | Self::Peer { value, .. }
             | Self::Layout { value }
+            | Self::Scrub { value }
             | Self::Purged { value, .. } => value.len(),
             Self::Wipe { parts, .. } => size_of_val(parts.as_slice()),
             Self::HintGone { .. } | Self::Rewrite(_) | Self::Reopen | Self::FilesGone { .. } => 0,

@@ -5,8 +5,9 @@
 //! - *Upon deleted values on a disk that is nearly full*: compact everything. RocksDB would wait for more writes.
 //! - *Upon damage whose error names no file*: search for the file ([`crate::store::engine::tables`]).
 //! - *Upon compactions that have stopped although no file is damaged*: restart them, with exponential back-off.
+//! - *Upon an index that is incomplete*: [fill it](crate::store::repair::index).
 //!
-//! Measuring has a thread of its own, because the rest may take hours.
+//! Measuring and filling have threads of their own, because the rest may take hours.
 
 use std::io;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::queue::{Change, Durability};
+use crate::store::repair::index;
 use crate::store::{Shared, Store, StoreError};
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -32,6 +34,7 @@ impl Upkeep {
         let measure = |shared: &Shared| shared.reserve.measure(&shared.database);
         measure(shared);
         self.repeat("disk-space", shared, measure)?;
+        self.repeat("store-index", shared, index::keep_complete)?;
         let mut jobs = Jobs::default();
         self.repeat("store-upkeep", shared, move |shared| jobs.run(shared))
     }

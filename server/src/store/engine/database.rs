@@ -48,7 +48,7 @@ use crate::store::options::StoreOptions;
 use crate::store::records::encoding;
 use crate::store::repair::damage::Damages;
 use crate::store::repair::hints::Hints;
-use crate::store::repair::lost;
+use crate::store::repair::{index, lost};
 use crate::store::{StoredPart, engine};
 
 /// The free space that reopening needs beyond the size of the logs, which become table files. With less, the disk would
@@ -151,6 +151,11 @@ impl Database {
 
     pub(crate) fn compacts(&self) -> bool {
         self.compacts.load(Ordering::Relaxed)
+    }
+
+    /// Adds the table of the index, unless it is there.
+    pub(crate) fn create_index(&self, engine: &Engine) -> Result<(), rocksdb::Error> {
+        if engine.index().is_some() { Ok(()) } else { engine.create_index(&self.options, self.compacts()) }
     }
 
     /// Asks for a search for damaged table files.
@@ -304,6 +309,9 @@ impl Database {
         if is_metadata {
             lost::save_metadata(path, at, &self.own.lock())?;
         }
+        if gone.iter().any(engine::is_of_index) {
+            index::mark_incomplete(path)?;
+        }
         // The manifest must end in a complete change before another is appended.
         check_logs(path)?;
         let engine = manifest::open_without(path, &gone, || open(path, &self.options))?;
@@ -372,6 +380,7 @@ pub(crate) fn open(path: &Path, options: &StoreOptions) -> Result<Engine, NotOpe
         let error = match Engine::open(path, options).and_then(|engine| engine.own().map(|_readable| engine)) {
             Ok(engine) => {
                 lost::restore_metadata(path, &engine)?;
+                index::clear_if_marked(path, &engine)?;
                 return Ok(engine);
             }
             Err(error) => error,

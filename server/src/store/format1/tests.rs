@@ -93,7 +93,7 @@ impl Old {
         let engine = Engine::open_to_read(&self.path("db"), &small()).expect("it opens");
         Held {
             records: entries(engine.records_between(&[], None), record),
-            hints: entries(engine.entries_between(engine.hints(), &[], None), hint),
+            hints: entries(engine.entries_between(&engine.hints(), &[], None), hint),
             node: NodeRecord::load(&engine).expect("readable").expect("a node record").own,
         }
     }
@@ -343,8 +343,8 @@ fn an_entry_that_is_not_of_format_1_stops_the_conversion() {
     let damages: [(Damage, &str); 4] = [
         (|_, batch| batch.put(b"\0\xff\0\0\0\0k", bytes(RECORDS[0].1)), "the record entry 00ff000000006b"),
         (|_, batch| batch.put(b"k", bytes(RECORDS[0].0)), "the record entry 6b"),
-        (|engine, batch| batch.put_cf(engine.hints(), [1; 16], [0]), "the hint entry 0101"),
-        (|engine, batch| batch.put_cf(engine.meta(), b"layout", [0]), "the meta entry 6c61"),
+        (|engine, batch| batch.put_cf(&engine.hints(), [1; 16], [0]), "the hint entry 0101"),
+        (|engine, batch| batch.put_cf(&engine.meta(), b"layout", [0]), "the meta entry 6c61"),
     ];
     for (damage, words) in damages {
         let old = Old::new();

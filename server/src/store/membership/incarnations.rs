@@ -21,7 +21,7 @@ fn incarnation_key(boot: BootId) -> [u8; 7] {
 /// Reads all incarnations; `None` if an entry does not decode.
 pub(crate) fn load(engine: &Engine) -> Result<Option<Incarnations>, rocksdb::Error> {
     let mut history = Vec::new();
-    let mut walk = engine.entries_between(engine.meta(), INCARNATION_PREFIX, after_prefix(INCARNATION_PREFIX));
+    let mut walk = engine.entries_between(&engine.meta(), INCARNATION_PREFIX, after_prefix(INCARNATION_PREFIX));
     while let Some(value) = walk.value() {
         let Ok(incarnation) = postcard::from_bytes::<Run>(value) else { return Ok(None) };
         history.push(incarnation);
@@ -40,7 +40,7 @@ pub(crate) fn begin(
     changes: &mut WriteBatch,
 ) {
     changes.put_cf(
-        engine.meta(),
+        &engine.meta(),
         incarnation_key(boot),
         postcard::to_stdvec(&incarnation).expect("a run has no sequences"),
     );
@@ -49,6 +49,6 @@ pub(crate) fn begin(
         history.0.remove(0);
         // Boot ids have no gaps.
         let oldest = boot.0 - u32::try_from(history.0.len()).expect("few are remembered");
-        changes.delete_cf(engine.meta(), incarnation_key(BootId(oldest)));
+        changes.delete_cf(&engine.meta(), incarnation_key(BootId(oldest)));
     }
 }

@@ -71,9 +71,9 @@ impl NodeRecord {
     /// The same, in one batch with a layout.
     pub(crate) fn store_with(&self, layout: Option<&Layout>, engine: &Engine) -> Result<(), rocksdb::Error> {
         let mut changes = WriteBatch::default();
-        changes.put_cf(engine.meta(), NODE_KEY, self.encode());
+        changes.put_cf(&engine.meta(), NODE_KEY, self.encode());
         if let Some(layout) = layout {
-            changes.put_cf(engine.meta(), LAYOUT_KEY, postcard::to_stdvec(layout).expect("a layout can be written"));
+            changes.put_cf(&engine.meta(), LAYOUT_KEY, postcard::to_stdvec(layout).expect("a layout can be written"));
         }
         engine.write(changes)
     }
@@ -95,7 +95,7 @@ pub(crate) fn start(
     let mut changes = WriteBatch::default();
     let run = Run { id: IncarnationId(rand::random()), began_at: position(own.boot, engine.position()) };
     incarnations::begin(history, own.boot, run, engine, &mut changes);
-    changes.put_cf(engine.meta(), NODE_KEY, NodeRecord { nonce: last.nonce, own }.encode());
+    changes.put_cf(&engine.meta(), NODE_KEY, NodeRecord { nonce: last.nonce, own }.encode());
     engine.write(changes)?;
     Ok(metadata)
 }

@@ -24,7 +24,7 @@ pub enum PeerError {
 /// Reads what is remembered; `None` if an entry does not decode.
 pub(crate) fn load(engine: &Engine) -> Result<Option<BTreeMap<NodeId, Sighting>>, rocksdb::Error> {
     let mut peers = BTreeMap::new();
-    let mut walk = engine.entries_between(engine.meta(), PEER_PREFIX, after_prefix(PEER_PREFIX));
+    let mut walk = engine.entries_between(&engine.meta(), PEER_PREFIX, after_prefix(PEER_PREFIX));
     while let Some((key, value)) = walk.item() {
         let node = key[PEER_PREFIX.len()..].try_into().map(|bytes| NodeId(u64::from_be_bytes(bytes)));
         let (Ok(node), Ok(sighting)) = (node, postcard::from_bytes(value)) else {

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_node::service::scan::page::{HeldKey, HeldPage};
+use quorate_node::service::scan::page::{Fill, HeldKey, HeldPage};
 use quorate_protocol::BucketId;
 use quorate_protocol::replica::Refusal;
 use quorate_protocol::replica::key::{PREFIX_BYTES, prefix};
@@ -77,7 +77,7 @@ fn first_of(
         }
         walks.add(partition, begin(partition, &first));
     }
-    let (mut bytes, mut goes_on) = (0, true);
+    let (mut fill, mut goes_on) = (Fill::default(), true);
     while goes_on && let Some(((key, partition), walk)) = walks.by_key.pop_first() {
         if until.is_some_and(|until| key > *until) {
             break;
@@ -86,7 +86,7 @@ fn first_of(
         // After a new seek the record may be gone.
         if let Some((stored, value)) = walk.item().filter(|(stored, _)| stored[PREFIX_BYTES..] == key) {
             let held = HeldKey::new(partition, key, database.decode(stored, value)?, request.with_values, now_ms);
-            goes_on = page.push(held, &mut bytes, request.keys_max);
+            goes_on = page.push(held, &mut fill, request.keys_max);
             walk.next();
         }
         walks.add(partition, walk);

@@ -43,6 +43,7 @@ struct Damage {
     is_of_records: bool,
     /// It holds node metadata.
     is_metadata: bool,
+    is_of_index: bool,
     /// It could not be opened and is no longer in the database.
     is_lost: bool,
     /// The first and the last key, if they are known.
@@ -82,6 +83,7 @@ impl Damages {
         let damage = Damage {
             is_of_records,
             is_metadata: engine::is_metadata(&found),
+            is_of_index: engine::is_of_index(&found),
             is_lost: false,
             keys,
             replaced: BTreeSet::new(),
@@ -106,7 +108,14 @@ impl Damages {
             let keys = Some((key.to_vec(), key.to_vec()));
             files.insert(
                 name,
-                Damage { is_of_records: true, is_metadata: false, is_lost: false, keys, replaced: BTreeSet::new() },
+                Damage {
+                    is_of_records: true,
+                    is_metadata: false,
+                    is_of_index: false,
+                    is_lost: false,
+                    keys,
+                    replaced: BTreeSet::new(),
+                },
             );
             self.count(&files);
         }
@@ -116,8 +125,14 @@ impl Damages {
     pub(crate) fn note_lost(&self, lost: Vec<LostFile>) {
         let mut files = self.files.lock();
         for LostFile { name, keys } in lost {
-            let damage =
-                Damage { is_of_records: true, is_metadata: false, is_lost: true, keys, replaced: BTreeSet::new() };
+            let damage = Damage {
+                is_of_records: true,
+                is_metadata: false,
+                is_of_index: false,
+                is_lost: true,
+                keys,
+                replaced: BTreeSet::new(),
+            };
             // Perhaps some of it could be read until now.
             files.entry(name).or_insert(damage).is_lost = true;
         }
@@ -145,6 +160,11 @@ impl Damages {
 
     pub(crate) fn names(&self) -> Vec<String> {
         self.files.lock().keys().cloned().collect()
+    }
+
+    /// The damaged files of the index.
+    pub(crate) fn of_index(&self) -> Vec<String> {
+        self.files.lock().iter().filter(|(_, damage)| damage.is_of_index).map(|(file, _)| file.clone()).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -214,6 +234,7 @@ impl Store {
     /// `Overloaded`, `DiskFull`, `Closed`: a damaged file is still there. `Unchecked`: there may be more.
     pub fn prepare_next_start(&self) -> Result<Commit, StoreError> {
         let checked = self.shared.database.rehearse_start();
+        drop(self.remove_files(self.shared.database.damages.of_index())?);
         let replaced = self.replace_files_without_records();
         if let Err(error) = checked {
             tracing::warn!(?error, "it could not be tried whether all table files would open at the next start");
@@ -226,7 +247,7 @@ impl Store {
     fn replace_files_without_records(&self) -> Result<Commit, StoreError> {
         let (own, of_hints): (Vec<_>, Vec<_>) = {
             let files = self.shared.database.damages.files.lock();
-            let others = files.iter().filter(|(_, damage)| !damage.is_of_records);
+            let others = files.iter().filter(|(_, damage)| !damage.is_of_records && !damage.is_of_index);
             others.map(|(file, damage)| (file.clone(), damage.is_metadata)).partition(|(_, is_metadata)| *is_metadata)
         };
         let names = |files: Vec<(String, bool)>| files.into_iter().map(|(file, _)| file).collect::<Vec<_>>();

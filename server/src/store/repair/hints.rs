@@ -88,7 +88,7 @@ impl Hints {
     /// Reads which hints there are; `None` if one has a malformed key. Time grows with their number.
     pub(crate) fn load(engine: &Engine) -> Result<Option<Self>, rocksdb::Error> {
         let mut index = Index::default();
-        let mut walk = engine.entries_between(engine.hints(), &[], None);
+        let mut walk = engine.entries_between(&engine.hints(), &[], None);
         while let Some((key, value)) = walk.item() {
             let Some((target, seq)) = parse_entry_key(key) else {
                 return Ok(None);
@@ -222,7 +222,7 @@ pub(crate) fn page(
     let Some(first) = after.checked_add(1) else { return Ok(Vec::new()) };
     let until = target.0.checked_add(1).map(|next| entry_key(NodeId(next), 0).to_vec());
     let engine = database.open()?;
-    let mut walk = engine.entries_between(engine.hints(), &entry_key(target, first), until);
+    let mut walk = engine.entries_between(&engine.hints(), &entry_key(target, first), until);
     let (mut page, mut bytes) = (Vec::new(), 0);
     while page.len() < limit && bytes < PAGE_BYTES {
         let Some((key, value)) = walk.item() else { break };

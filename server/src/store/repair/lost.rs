@@ -6,6 +6,7 @@
 //! - *Upon one that holds records*: its name and its first and last key are written down beside the database. Then it
 //!   is taken out. It is kept under another name: where there are no replicas, an expert may still read some of it.
 //! - *Upon one of hints*: it is taken out. Their targets get the writes by anti-entropy sync.
+//! - *Upon one of the index*: it is taken out, and the index is built again.
 //! - *Upon one of node metadata*: it is taken out if a copy was saved beside the database ([`save_metadata`]), as it is
 //!   when a store is closed. Else the database does not open.
 //! - *Once all its parts are wiped*: delete the note and the renamed file. See [`super::damage`].
@@ -17,6 +18,7 @@ use quorate_protocol::membership::incarnation::Position;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::index;
 use crate::store::directory::identity::replace_file;
 use crate::store::engine;
 use crate::store::engine::database::NotOpened;
@@ -50,6 +52,8 @@ pub(crate) fn take_out(database: &Path, name: &str, options: &StoreOptions) -> R
         let mut lost = read(database)?;
         lost.push(LostFile { name: name.to_owned(), keys: file.start_key.clone().zip(file.end_key.clone()) });
         write(database, &lost)?;
+    } else if engine::is_of_index(&file) {
+        index::mark_incomplete(database)?;
     } else if engine::is_metadata(&file) && own(database, at)?.is_none() {
         return Ok(false);
     }

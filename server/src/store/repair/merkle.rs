@@ -1,38 +1,99 @@
 //! Merkle trees of the store's records, see [`quorate_anti_entropy::merkle`].
 //!
-//! They are in memory only, and every write updates them. After a start, the store builds each partition's tree from
-//! the disk when the node asks for it.
+//! A start loads them from the [`index`] table. This file counts a part that has no stored tree, or checks one.
 
-use quorate_protocol::BucketId;
-use quorate_protocol::replica::key::{PREFIX_BYTES, after_prefix, prefix};
-use quorate_ring::PartitionId;
+use std::num::Wrapping;
+use std::time::{Duration, Instant};
 
-use crate::store::Store;
+use quorate_anti_entropy::index::{Summary, changes, of_part};
+use quorate_node::env::ScrubCursor;
+use quorate_protocol::replica::Refusal;
+use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
+use rocksdb::DBRawIterator;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::index;
+use crate::store::commit::queue::Change;
+use crate::store::engine::{Engine, SCRUB_KEY, bounded};
 use crate::store::error::StoreError;
+use crate::store::{Durability, Shared, Store};
+
+/// Work after which a count rests, and the most that counts as work: the process may have stood still.
+const BURST: Duration = Duration::from_millis(1);
+const BURST_MAX: Duration = Duration::from_millis(20);
 
 impl Store {
-    /// Builds the Merkle tree of a bucket in a partition. Reads all of it: not for threads that run async tasks.
+    /// Builds or corrects the Merkle tree of a part, and checks its index. Reads all of it, and rests `rest` times as
+    /// long as it works: not for threads that run async tasks.
     ///
     /// # Errors
-    /// `Engine` if RocksDB cannot read, `DamagedRecord` if something there is no record.
-    pub fn build_merkle_tree(&self, bucket: BucketId, partition: PartitionId) -> Result<(), StoreError> {
-        let prefix = prefix(partition, bucket);
-        let database = self.shared.database.open_part((bucket, partition)).inspect_err(|error| {
-            if matches!(error, StoreError::LostTable { .. }) {
-                // The old tree may cover records that are lost now.
-                self.shared.storage.forget_tree((bucket, partition));
-            }
-        })?;
-        let snapshot = || database.records_between(&prefix, after_prefix(&prefix));
-        let (mut count, mut walk) = self.shared.storage.begin_count((bucket, partition), snapshot);
-        while let Some((stored, value)) = walk.item() {
-            self.shared.written.add(stored);
-            count.add(&stored[PREFIX_BYTES..], &self.shared.database.decode(stored, value)?);
-            walk.next();
+    /// The records cannot be read. If they are damaged, the part is left without a hash.
+    pub fn build_merkle_tree(&self, part: StoredPart, rest: u32) -> Result<(), StoreError> {
+        let Shared { database, storage, queue, .. } = &*self.shared;
+        let engine = database.open()?;
+        let (mut count, snapshot) = storage.begin_count(part, || engine.snapshot());
+        // The sum of the hashes of the entries that the index lacks, less those that it should not have.
+        let (mut missing, first) = (Wrapping(0), prefix(part.1, part.0));
+        let hash = |key: &[u8], value: &[u8]| xxh3_64_with_seed(value, xxh3_64(key));
+        let counted = database.open_part(part).map(drop).and_then(|()| {
+            let records = snapshot.raw_iterator_opt(bounded(after_prefix(&first)));
+            self.read_all(&engine, (records, &first), rest, |stored, value| {
+                let (key, record) = (&stored[PREFIX_BYTES..], database.decode(stored, value)?);
+                count.add(key, &record);
+                let summaries = [Summary::default(), Summary::of(key, &record)];
+                changes(stored, summaries, |key, value| missing += hash(key, value.unwrap_or_default()));
+                Ok(())
+            })
+        });
+        if counted.as_ref().err().is_none_or(|error| error.refusal() == Refusal::Damaged) {
+            storage.end_count(&mut &*self.shared, count, counted.is_ok());
         }
-        walk.status().map_err(|error| self.shared.database.failed(&database, error))?;
-        self.shared.storage.end_count(count);
+        self.queued(counted)?;
+        let Some(table) = index::complete(database, &engine, &snapshot, part) else { return Ok(()) };
+        // Damage is noted, and heals by itself.
+        let checked = of_part(part).into_iter().try_for_each(|span| {
+            let entries = snapshot.raw_iterator_cf_opt(&table, bounded(Some(span.end)));
+            self.read_all(&engine, (entries, &span.start), rest, |key, value| {
+                missing -= hash(key, value);
+                Ok(())
+            })
+        });
+        if checked.is_ok() && missing.0 != 0 {
+            tracing::warn!(bucket = %part.0, partition = %part.1, "the repair index did not match its records");
+            drop(queue.push(Change::ClearIndex, Durability::Buffered)?);
+        }
         Ok(())
+    }
+
+    /// Reads an iterator to its end. Gives up when the database or the store is about to close.
+    fn read_all(
+        &self,
+        engine: &Engine,
+        (mut walk, from): (DBRawIterator<'_>, &[u8]),
+        rest: u32,
+        mut each: impl FnMut(&[u8], &[u8]) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let mut since = Instant::now();
+        walk.seek(from);
+        while let Some((key, value)) = walk.item() {
+            each(key, value)?;
+            walk.next();
+            if since.elapsed() >= BURST {
+                std::thread::sleep(since.elapsed().min(BURST_MAX) * rest);
+                self.shared.database.open()?;
+                if let closed @ Err(StoreError::Closed) = self.shared.queue.admit() {
+                    return closed;
+                }
+                since = Instant::now();
+            }
+        }
+        walk.status().map_err(|error| self.shared.database.failed(engine, error))
+    }
+
+    /// Where the scrub of an earlier process was.
+    pub(crate) fn scrub_cursor(&self) -> Option<ScrubCursor> {
+        let engine = self.shared.database.open().ok()?;
+        postcard::from_bytes(&engine.entry(&engine.meta(), SCRUB_KEY).ok()??).ok()
     }
 
     /// Drops the caches, so that later reads come from the disk. Not for threads that run async tasks.

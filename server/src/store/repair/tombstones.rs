@@ -29,7 +29,7 @@ fn parse_part_key(key: &[u8]) -> Option<PartId> {
 /// Reads which tombstones were purged; `None` if an entry does not decode.
 pub(crate) fn load(engine: &Engine) -> Result<Option<Purged>, rocksdb::Error> {
     let mut purged = Purged::default();
-    let mut walk = engine.entries_between(engine.meta(), PURGED_PREFIX, after_prefix(PURGED_PREFIX));
+    let mut walk = engine.entries_between(&engine.meta(), PURGED_PREFIX, after_prefix(PURGED_PREFIX));
     while let Some((key, value)) = walk.item() {
         let is_known = if key == PURGED_PREFIX {
             postcard::from_bytes(value).map(|past| purged.add_past(past)).is_ok()

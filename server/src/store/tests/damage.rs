@@ -130,7 +130,7 @@ fn no_key_is_taken_for_absent_by_the_filter() {
     stop(store);
     let (store, _) = place.reopen();
     for (bucket, partition) in [parts[0], parts[2]] {
-        store.build_merkle_tree(bucket, partition).expect("readable");
+        store.build_merkle_tree((bucket, partition), 0).expect("readable");
     }
     for round in 1..=2 {
         fill(&store, &parts[..3]);
@@ -208,7 +208,7 @@ fn is_whole(store: &Store, shared: u64, others: u64) {
     for (part, count) in SHARED.map(|part| (part, shared)).into_iter().chain(OTHERS.map(|part| (part, others))) {
         assert_eq!(counts(store, part), vec![count; KEYS], "{part:?}");
         let followed = sum(store, part);
-        store.build_merkle_tree(part.0, part.1).expect("readable");
+        store.build_merkle_tree((part.0, part.1), 0).expect("readable");
         assert!(followed.is_none() || followed == sum(store, part), "{part:?}");
         assert_eq!(sum(store, part) == Some(0), count == 0);
     }
@@ -375,7 +375,7 @@ fn memory_forgets_a_part_that_begins_anew() {
 
     // Somebody looks at a key after the call, before it has had its effect.
     let (store, _) = Store::prepare(place.path(), &expected(), Init::Existing, &small()).expect("whole");
-    store.build_merkle_tree(SHARED[1].0, SHARED[1].1).expect("readable");
+    store.build_merkle_tree((SHARED[1].0, SHARED[1].1), 0).expect("readable");
     let commit = store.wipe(&SHARED[1..]).expect("open");
     let (looked_at, nothing) = (key_in(SHARED[1], 2), KeyRecord::default());
     let latest = || store.with(&looked_at, |records, host| records.latest(host, &looked_at)).map_err(Refusal::from);
@@ -444,7 +444,8 @@ fn damage_to_a_block_that_memory_holds_is_found_once_it_forgets_that() {
     assert_eq!(unreadable_shared(&store), 0);
     flip(&table, index_end(&table) / 2);
     // As a scrub reads them.
-    let are_readable = || SHARED.iter().all(|(bucket, partition)| store.build_merkle_tree(*bucket, *partition).is_ok());
+    let are_readable =
+        || SHARED.iter().all(|(bucket, partition)| store.build_merkle_tree((*bucket, *partition), 0).is_ok());
     assert!(are_readable());
     store.forget_blocks();
     assert!(!are_readable());

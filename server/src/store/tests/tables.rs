@@ -162,7 +162,7 @@ fn a_scrub_reads_from_the_disk() {
     let place = TestStore::new();
     let store = place.init();
     put_large(&store, "large", 1 << 20).and_then(|()| store.compact()).expect("the disk has space");
-    let count = || store.build_merkle_tree(BucketId(0), PartitionId(7)).expect("readable");
+    let count = || store.build_merkle_tree((BucketId(0), PartitionId(7)), 0).expect("readable");
     count();
     let is_disk = statfs(place.path()).is_ok_and(|disk| disk.filesystem_type() == EXT4_SUPER_MAGIC);
     let Some(before) = read_bytes().filter(|_| is_disk) else { return println!("skipped: reads are not counted here") };

@@ -91,11 +91,11 @@ fn answer(held: &BTreeMap<Bytes, Siblings>, partitions: &[PartitionId], range: &
     let is_wanted = |key: &&Bytes| {
         partitions.contains(&partition(key)) && key[..] >= first[..] && end.as_ref().is_none_or(|end| key[..] < end[..])
     };
-    let (mut page, mut bytes) = (HeldPage::default(), 0);
+    let (mut page, mut fill) = (HeldPage::default(), Fill::default());
     let mut keys = held.keys().filter(is_wanted).peekable();
     while let Some(key) = keys.next() {
         let record = KeyRecord { eventual: held[key].clone(), ..KeyRecord::default() };
-        let goes_on = page.push(HeldKey::new(partition(key), key.clone(), record, true, 0), &mut bytes, keys_max);
+        let goes_on = page.push(HeldKey::new(partition(key), key.clone(), record, true, 0), &mut fill, keys_max);
         if !goes_on && keys.peek().is_some() {
             page.cut();
             break;

@@ -1,0 +1,153 @@
+//! Repair index: finds the keys that a job needs, without reading other records.
+//!
+//! ```text
+//! | p | part | leaf, u16 BE | key |  ->  whether it has Paxos state, size, fingerprint     anti-entropy
+//! | d | part | time, u64 BE | key |      deleted (time 0), or expires then                 purging
+//! | u | part | key |                     undecided, or held by a transaction               Paxos repair
+//! ```
+//!
+//! The disk changes a key's entries atomically with its record. They follow from the record, so they can be rebuilt.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use quorate_protocol::KeyRecord;
+use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
+use smallvec::SmallVec;
+
+use crate::merkle::{LEAVES, leaf, print};
+use crate::sync::Listed;
+
+/// Some keys of the index.
+pub type Span = Range<Vec<u8>>;
+
+/// A key of the index, and its value.
+pub type Entry = (Vec<u8>, Vec<u8>);
+
+const PRINTS: u8 = b'p';
+const DUE: u8 = b'd';
+const UNFINISHED: u8 = b'u';
+
+/// What the index says of a key. The default is that of a key without a record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// See [`fn@print`].
+    pub print: u64,
+    has_paxos_state: bool,
+    /// Rounded, so that learning a state seldom changes it: the record has at most two to this power bytes.
+    size: u8,
+    due_ms: Option<u64>,
+    is_unfinished: bool,
+}
+
+impl Summary {
+    /// That of a record.
+    #[must_use]
+    pub fn of(key: &[u8], record: &KeyRecord) -> Self {
+        if record.is_empty() {
+            return Self::default();
+        }
+        Self {
+            print: print(key, record),
+            has_paxos_state: record.paxos.accepted.is_some(),
+            size: Listed::bytes_of(record).next_power_of_two().ilog2() as u8,
+            due_ms: record
+                .is_gone(u64::MAX)
+                .then(|| record.eventual.expires_ms().filter(|_| !record.is_deleted()).unwrap_or(0)),
+            is_unfinished: record.is_unfinished(),
+        }
+    }
+
+    fn listing(self) -> Option<[u8; 10]> {
+        let mut value = [u8::from(self.has_paxos_state), self.size, 0, 0, 0, 0, 0, 0, 0, 0];
+        value[2..].copy_from_slice(&self.print.to_le_bytes());
+        (self.print != 0).then_some(value)
+    }
+}
+
+/// Calls `change` for each entry that a write changes: with its new value, or with none if it goes. `stored` are the
+/// bytes of the record's storage key.
+pub fn changes(stored: &[u8], [before, after]: [Summary; 2], mut change: impl FnMut(&[u8], Option<&[u8]>)) {
+    let (part, key) = stored.split_at(PREFIX_BYTES);
+    let mut change = |kind: u8, order: &[u8], value: Option<&[u8]>| {
+        let mut bytes = SmallVec::<[u8; 64]>::new();
+        [&[kind], part, order, key].into_iter().for_each(|piece| bytes.extend_from_slice(piece));
+        change(&bytes, value);
+    };
+    if before.listing() != after.listing() {
+        change(PRINTS, &leaf(key).to_be_bytes(), after.listing().as_ref().map(|value| &value[..]));
+    }
+    if before.due_ms != after.due_ms {
+        before.due_ms.inspect(|ms| change(DUE, &ms.to_be_bytes(), None));
+        after.due_ms.inspect(|ms| change(DUE, &ms.to_be_bytes(), Some(&[])));
+    }
+    if before.is_unfinished != after.is_unfinished {
+        change(UNFINISHED, &[], after.is_unfinished.then_some(&[]));
+    }
+}
+
+fn at(kind: u8, (bucket, partition): StoredPart, order: &[u8]) -> Vec<u8> {
+    [&[kind], &prefix(partition, bucket)[..], order].concat()
+}
+
+fn all(kind: u8, part: StoredPart) -> Span {
+    at(kind, part, &[])..after_prefix(&at(kind, part, &[])).expect("a letter has a successor")
+}
+
+/// All entries of a part.
+#[must_use]
+pub fn of_part(part: StoredPart) -> [Span; 3] {
+    [DUE, PRINTS, UNFINISHED].map(|kind| all(kind, part))
+}
+
+/// The keys of some leaves, which are sorted.
+#[must_use]
+pub fn of_leaves(part: StoredPart, leaves: &[u16]) -> Vec<Span> {
+    let bound = |leaf: u16| at(PRINTS, part, &leaf.min(LEAVES).to_be_bytes());
+    let runs = leaves.chunk_by(|one, next| one.checked_add(1) == Some(*next));
+    runs.map(|run| bound(run[0])..bound(run[run.len() - 1].saturating_add(1))).collect()
+}
+
+/// The keys that are deleted, or whose values all expire and begin to do so by `ms`.
+#[must_use]
+pub fn due_by(part: StoredPart, ms: u64) -> Span {
+    at(DUE, part, &[])..at(DUE, part, &ms.saturating_add(1).to_be_bytes())
+}
+
+/// The keys that Paxos repair may have to finish.
+#[must_use]
+pub fn unfinished(part: StoredPart) -> Span {
+    all(UNFINISHED, part)
+}
+
+/// What is left of some spans behind an entry.
+#[must_use]
+pub fn behind(spans: Vec<Span>, last: &[u8]) -> Vec<Span> {
+    let next = [last, &[0]].concat();
+    spans.into_iter().filter(|span| span.end > next).map(|span| span.start.max(next.clone())..span.end).collect()
+}
+
+/// Where a key's fingerprint stands.
+#[must_use]
+pub fn of_key(part: StoredPart, key: &[u8]) -> Vec<u8> {
+    at(PRINTS, part, &[&leaf(key).to_be_bytes(), key].concat())
+}
+
+/// The key that an entry is about.
+#[must_use]
+pub fn key((entry, _): &Entry) -> &[u8] {
+    let order = match entry.first() {
+        Some(&PRINTS) => size_of::<u16>(),
+        Some(&DUE) => size_of::<u64>(),
+        _ => 0,
+    };
+    entry.get(1 + PREFIX_BYTES + order..).unwrap_or_default()
+}
+
+/// The key in an entry of a leaf. None for any other entry.
+#[must_use]
+pub fn listed(entry: &Entry) -> Option<Listed> {
+    let [has_paxos_state, size, print @ ..] = <[u8; 10]>::try_from(&entry.1[..]).ok()?;
+    let (print, bytes) = (u64::from_le_bytes(print), 1u64.checked_shl(size.into())?);
+    Some(Listed { key: Bytes::copy_from_slice(key(entry)), print, has_paxos_state: has_paxos_state != 0, bytes })
+}

@@ -1,0 +1,105 @@
+//! Merkle journal: the stored form of the trees, so that a start need not read any record.
+//!
+//! An entry is a whole tree, or what one write adds to a tree. The disk stores the latter atomically with its record.
+//! So a replay in order gives the trees of exactly the records that have survived. A tree that was never written whole
+//! stays without a hash. A *checkpoint* writes every tree whole, and then removes all earlier entries.
+
+use quorate_protocol::replica::key::StoredPart;
+use serde::{Deserialize, Serialize};
+
+use super::{Delta, KeyCounts, LEAVES, MerkleTrees, Tree};
+
+/// Part of the disk format, in postcard.
+#[derive(Serialize, Deserialize)]
+enum Entry {
+    Change {
+        leaf: u16,
+        sum: [u8; 8],
+        counts: [i64; 5],
+    },
+    /// `used` has a bit for each leaf, without zero bytes at its end. `sums` are those of the leaves that are used.
+    Whole {
+        counts: [i64; 5],
+        used: Vec<u8>,
+        sums: Vec<[u8; 8]>,
+    },
+    Unknown,
+}
+
+impl Entry {
+    fn add_to(&self, journal: &mut Vec<u8>, part: StoredPart) {
+        *journal = postcard::to_extend(&(part, self), std::mem::take(journal)).expect("memory takes bytes");
+    }
+
+    fn whole(tree: &Tree) -> Self {
+        let (mut used, mut sums) = (Vec::new(), Vec::new());
+        for (leaf, sum) in tree.leaves.used() {
+            used.resize(usize::from(leaf / 8) + 1, 0);
+            used[usize::from(leaf / 8)] |= 1 << (leaf % 8);
+            sums.push(sum.to_le_bytes());
+        }
+        Self::Whole { counts: stored(tree.counts), used, sums }
+    }
+}
+
+/// Signed, so that a small decrease takes one byte.
+fn stored(KeyCounts { deleted, expiring, undecided, live, live_bytes }: KeyCounts) -> [i64; 5] {
+    [deleted, expiring, undecided, live, live_bytes].map(u64::cast_signed)
+}
+
+fn loaded(counts: [i64; 5]) -> KeyCounts {
+    let [deleted, expiring, undecided, live, live_bytes] = counts.map(i64::cast_unsigned);
+    KeyCounts { deleted, expiring, undecided, live, live_bytes }
+}
+
+/// Appends the entry for one write.
+pub fn add_change(journal: &mut Vec<u8>, part: StoredPart, Delta { leaf, sum, counts }: Delta) {
+    Entry::Change { leaf, sum: sum.to_le_bytes(), counts: stored(counts) }.add_to(journal, part);
+}
+
+/// Appends the entry for a part that was wiped.
+pub fn add_wipe(journal: &mut Vec<u8>, part: StoredPart) {
+    Entry::whole(&Tree::default()).add_to(journal, part);
+}
+
+impl MerkleTrees {
+    /// The entry that stores a part's tree whole, or says that it has no hash.
+    #[must_use]
+    pub fn journal_entry(&self, part: StoredPart) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.counted_tree(part.0, part.1).map_or(Entry::Unknown, Entry::whole).add_to(&mut bytes, part);
+        bytes
+    }
+
+    /// Applies some entries, and returns how many were changes. None if they do not decode: no tree can be used then.
+    pub fn replay(&mut self, mut entries: &[u8]) -> Option<u64> {
+        let mut changes = 0;
+        while !entries.is_empty() {
+            let ((part, entry), rest) = postcard::take_from_bytes(entries).ok()?;
+            let tree = self.tree(part);
+            match entry {
+                Entry::Change { leaf: LEAVES.., .. } => return None,
+                Entry::Change { leaf, sum, counts } => {
+                    tree.change(Delta { leaf, sum: u64::from_le_bytes(sum), counts: loaded(counts) });
+                    changes += 1;
+                }
+                Entry::Whole { counts, used, sums } => {
+                    *tree = Tree { counts: loaded(counts), is_counted: true, ..Tree::default() };
+                    let bits = used.into_iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
+                    let leaves = (0..LEAVES).zip(bits).filter(|(_, is_used)| *is_used);
+                    leaves.zip(sums).for_each(|((leaf, _), sum)| tree.add_to_leaf(leaf, u64::from_le_bytes(sum)));
+                }
+                Entry::Unknown => tree.is_counted = false,
+            }
+            entries = rest;
+        }
+        Some(changes)
+    }
+
+    /// The number of changes that take about half the bytes of a checkpoint.
+    #[must_use]
+    pub fn changes_per_checkpoint(&self) -> u64 {
+        const LEAVES_PER_CHANGE: u64 = 6;
+        self.parts().map(|(_, it)| 1 + it.live.saturating_add(it.deleted).min(LEAVES.into()) / LEAVES_PER_CHANGE).sum()
+    }
+}

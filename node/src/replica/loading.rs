@@ -1,0 +1,102 @@
+//! Record loading: a request whose record is not in memory waits for the disk alone, without a lock or a thread.
+//!
+//! **Rules.**
+//! - *Upon a request for such a record*: change nothing, and take a [`Load`]. The disk brings the record into its
+//!   cache. Then serve the request as if it had just arrived: nothing that was read before the wait is used.
+//! - *Upon a request for a key that others wait for*: queue behind them. So a key's requests keep their order, and
+//!   share one read.
+//! - *Upon a record that has left the cache again*: read it under the lock, so that every request makes progress.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use futures::channel::oneshot;
+use futures::{StreamExt, stream};
+use quorate_protocol::replica::key::StorageKey;
+
+use super::disk_latency;
+use crate::env::Disk;
+use crate::task::lock;
+use crate::{Env, Node};
+
+/// Records that a background task reads at a time.
+const AT_ONCE_MAX: usize = 16;
+
+/// The requests that wait for a record.
+#[derive(Debug, Default)]
+pub(crate) struct Loads {
+    /// For each key, the end of its last request.
+    last: Mutex<BTreeMap<StorageKey, oneshot::Receiver<()>>>,
+    count: AtomicUsize,
+}
+
+impl Loads {
+    pub(crate) fn count(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
+    }
+}
+
+/// A request's place in the queue of its key. The next request goes on when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Load {
+    pub(crate) key: StorageKey,
+    before: Option<oneshot::Receiver<()>>,
+    end: Option<oneshot::Sender<()>>,
+    loads: Arc<Loads>,
+}
+
+impl Load {
+    /// None if a request for this key can be served at once.
+    pub(crate) fn of(node: &Node<impl Env>, key: &StorageKey) -> Option<Self> {
+        let loads = &node.loads;
+        if (loads.count() == 0 || !lock(&loads.last).contains_key(key)) && is_in_memory(node, key) {
+            return None;
+        }
+        let (end, ended) = oneshot::channel();
+        loads.count.fetch_add(1, Ordering::Relaxed);
+        let before = lock(&loads.last).insert(key.clone(), ended);
+        Some(Self { key: key.clone(), before, end: Some(end), loads: Arc::clone(loads) })
+    }
+
+    /// Waits until the request can be served.
+    pub(crate) async fn wait(&mut self, node: &Node<impl Env>) {
+        if let Some(before) = &mut self.before {
+            let _dropped = before.await;
+        }
+        if self.before.take().is_none() || !is_in_memory(node, &self.key) {
+            disk_latency::timed(node, node.disk.fetch(&self.key)).await;
+        }
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        let mut last = lock(&self.loads.last);
+        if self.end.take().zip(last.get(&self.key)).is_some_and(|(end, last)| end.is_connected_to(last)) {
+            // A request that gives up leaves the one before it last.
+            match self.before.take_if(|before| before.try_recv().is_ok()) {
+                Some(before) => last.insert(self.key.clone(), before),
+                None => last.remove(&self.key),
+            };
+        }
+        self.loads.count.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Whether reading a key's record would not wait for the disk.
+pub(crate) fn is_in_memory(node: &Node<impl Env>, key: &StorageKey) -> bool {
+    node.disk.access(|disk| Ok(node.storage.is_in_memory(disk, key))) == Ok(true)
+}
+
+/// Loads a record for a background task. No request waits for that task.
+pub(crate) async fn load(node: &Node<impl Env>, key: &StorageKey) {
+    if !is_in_memory(node, key) {
+        node.disk.fetch(key).await;
+    }
+}
+
+/// The same for several records at a time.
+pub(crate) async fn load_all(node: &Node<impl Env>, keys: Vec<StorageKey>) {
+    stream::iter(keys).for_each_concurrent(AT_ONCE_MAX, |key| async move { load(node, &key).await }).await;
+}

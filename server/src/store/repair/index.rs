@@ -1,0 +1,233 @@
+//! Repair index on disk: the table `index`, with the [entries](quorate_anti_entropy::index) and the Merkle [journal].
+//!
+//! ```text
+//! | c |                                 ->  the first record that is not in the index yet
+//! | j | boot, u32 BE | write, u64 BE |  ->  entries of the journal, from that write on
+//! ```
+//!
+//! **Promise.** Every batch keeps the table true to the records. A part's entries are read only once they are complete.
+//!
+//! **Rules.**
+//! - *Upon a directory of format 13 without the table*: create it, and fill it while the node serves. The committing
+//!   thread adds a page of records and moves the cursor in one batch. So no write comes between, and a kill loses
+//!   nothing. The page is read into the cache before, so that the commit does not wait for the disk.
+//! - *Upon a damaged file of the table*: leave a mark beside the database, and remove the file. Whenever the database
+//!   opens with that mark, the table is emptied, and so filled again. No other replica is needed.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+use std::{fs, io, thread};
+
+use quorate_anti_entropy::index::{self, Entry, Span, Summary};
+use quorate_anti_entropy::merkle::{MerkleTrees, journal};
+use quorate_node::replica::write_queue::WriteSeq;
+use quorate_protocol::BootId;
+use quorate_protocol::replica::key::{PREFIX_BYTES, StoredPart, after_prefix, prefix};
+use rocksdb::{Snapshot, WriteBatch};
+
+use crate::store::commit::queue::{Batch, Change};
+use crate::store::directory::identity::{replace_file, sync_directory};
+use crate::store::engine::database::{Database, NotOpened};
+use crate::store::engine::{Engine, Table, bounded};
+use crate::store::options::StoreOptions;
+use crate::store::{Durability, Shared, StoreError};
+
+const CURSOR: &[u8] = b"c";
+const JOURNAL: &[u8] = b"j";
+
+/// Above every key of the records and of this table.
+const END: &[u8] = &[u8::MAX];
+
+/// Bytes of records after which a page ends. Other writes wait while it is added.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// The file extension of the mark.
+const MARK: &str = "reindex";
+
+fn journal_key(boot: BootId, seq: WriteSeq) -> Vec<u8> {
+    [JOURNAL, &boot.0.to_be_bytes(), &seq.0.to_be_bytes()].concat()
+}
+
+/// Adds what a batch changes in the table, if there is one.
+pub(crate) fn add_batch(shared: &Shared, engine: &Engine, batch: &Batch, changes: &mut WriteBatch) {
+    let Some((table, (first, _))) = engine.index().zip(batch.writes.first()) else { return };
+    // It goes first: it reads the state from before this batch.
+    if batch.writes.iter().any(|(_, write)| matches!(write.change, Change::FillIndex)) {
+        let _the_cursor_stays = add_page(&shared.database, engine, &table, changes);
+    }
+    // A batch that found the disk full is written again under the same keys, so no entry counts twice.
+    let (mut entries, mut first) = (Vec::new(), *first);
+    let store = |changes: &mut WriteBatch, first, entries: Vec<u8>| {
+        if !entries.is_empty() {
+            changes.put_cf(&table, journal_key(shared.boot, first), entries);
+        }
+    };
+    for (seq, write) in &batch.writes {
+        match &write.change {
+            Change::Record { key, difference: Some(difference), .. } => {
+                add_key(&table, key.as_bytes(), difference.summaries, changes);
+                journal::add_change(&mut entries, key.part(), difference.delta);
+            }
+            Change::Wipe { parts, .. } => {
+                for part in parts {
+                    index::of_part(*part).into_iter().for_each(|it| changes.delete_range_cf(&table, it.start, it.end));
+                    journal::add_wipe(&mut entries, *part);
+                }
+            }
+            // A checkpoint may begin here.
+            Change::Tree(tree) => {
+                store(changes, std::mem::replace(&mut first, *seq), std::mem::replace(&mut entries, tree.clone()))
+            }
+            Change::Checkpoint(from) => changes.delete_range_cf(&table, JOURNAL, &journal_key(shared.boot, *from)),
+            Change::ClearIndex => changes.delete_range_cf(&table, &[][..], END),
+            _ => {}
+        }
+    }
+    store(changes, first, entries);
+}
+
+fn add_key(table: &Table<'_>, stored: &[u8], summaries: [Summary; 2], changes: &mut WriteBatch) {
+    index::changes(stored, summaries, |key, value| match value {
+        Some(value) => changes.put_cf(table, key, value),
+        None => changes.delete_cf(table, key),
+    });
+}
+
+fn cursor(database: &Database, engine: &Engine) -> Result<Vec<u8>, StoreError> {
+    let Some(table) = engine.index() else { return Ok(Vec::new()) };
+    Ok(engine.entry(&table, CURSOR).map_err(|error| database.failed(engine, error))?.unwrap_or_default())
+}
+
+/// Adds the records at the cursor. Those before an error stay in `changes`, which does no harm.
+fn add_page(
+    database: &Database,
+    engine: &Engine,
+    table: &Table<'_>,
+    changes: &mut WriteBatch,
+) -> Result<(), StoreError> {
+    let (mut walk, mut bytes) = (engine.records_sharing_blocks(&cursor(database, engine)?, None), 0);
+    while let Some((stored, value)) = walk.item().filter(|_| bytes < PAGE_BYTES) {
+        let summary = Summary::of(&stored[PREFIX_BYTES..], &database.decode(stored, value)?);
+        add_key(table, stored, [Summary::default(), summary], changes);
+        bytes += stored.len() + value.len();
+        walk.next();
+    }
+    walk.status().map_err(|error| database.failed(engine, error))?;
+    changes.put_cf(table, CURSOR, walk.key().unwrap_or(END));
+    Ok(())
+}
+
+/// Gives a database without records its index, which is complete.
+pub(crate) fn create_empty(engine: &Engine, options: &StoreOptions) -> Result<(), rocksdb::Error> {
+    engine.create_index(options, false)?;
+    let mut changes = WriteBatch::default();
+    changes.put_cf(&engine.index().expect("it was just created"), CURSOR, END);
+    engine.write(changes)
+}
+
+/// Removes damaged files of the table, and fills it. Rests as long as it works. Returns at the first error.
+pub(crate) fn keep_complete(shared: &Shared) {
+    let mut has_filled = false;
+    while shared.wants_index.load(Ordering::Relaxed) {
+        let began = Instant::now();
+        match fill_page(shared) {
+            Ok(true) => thread::sleep(began.elapsed()),
+            Ok(false) if has_filled => return tracing::info!("the repair index is complete"),
+            Ok(false) => return,
+            Err(error) => return tracing::debug!(%error, "the repair index is not complete yet"),
+        }
+        has_filled = true;
+    }
+}
+
+/// False if the table is complete.
+pub(crate) fn fill_page(Shared { database, queue, storage, .. }: &Shared) -> Result<bool, StoreError> {
+    let files = database.damages.of_index();
+    if !files.is_empty() {
+        queue.push(Change::FilesGone { files, last_hint: None }, Durability::Synced)?.1.wait()?;
+    }
+    let engine = database.open()?;
+    let from = cursor(database, &engine)?;
+    if from == END {
+        return Ok(false);
+    }
+    engine.index().map(|table| add_page(database, &engine, &table, &mut WriteBatch::default())).transpose()?;
+    drop(engine);
+    queue.push(Change::FillIndex, Durability::Synced)?.1.wait()?;
+    if from.is_empty() {
+        tracing::info!("building the repair index: until it is complete, repair reads whole partitions");
+        storage.needs_checkpoint();
+    }
+    Ok(true)
+}
+
+/// The table, if a snapshot has all entries of a part.
+pub(crate) fn complete<'a>(
+    database: &Database,
+    engine: &'a Engine,
+    snapshot: &Snapshot<'_>,
+    part: StoredPart,
+) -> Option<Table<'a>> {
+    let table = engine.index()?;
+    let cursor = snapshot.get_cf(&table, CURSOR).map_err(|error| database.failed(engine, error)).ok()?;
+    (cursor >= after_prefix(&prefix(part.1, part.0))).then_some(table)
+}
+
+/// The first entries in some spans. None if the part's entries are incomplete or unreadable.
+pub(crate) fn read(database: &Database, part: StoredPart, spans: Vec<Span>, count_max: usize) -> Option<Vec<Entry>> {
+    let engine = database.open_part(part).ok()?;
+    let (snapshot, mut entries) = (engine.snapshot(), Vec::new());
+    let table = complete(database, &engine, &snapshot, part)?;
+    let mut reads = bounded(spans.last().map(|span| span.end.clone()));
+    reads.fill_cache(true);
+    let mut walk = snapshot.raw_iterator_cf_opt(&table, reads);
+    for span in spans {
+        walk.seek(span.start);
+        while let Some((key, value)) = walk.item().filter(|(key, _)| **key < *span.end) {
+            entries.push((key.to_vec(), value.to_vec()));
+            if entries.len() == count_max {
+                return Some(entries);
+            }
+            walk.next();
+        }
+        walk.status().map_err(|error| database.failed(&engine, error)).ok()?;
+    }
+    Some(entries)
+}
+
+/// The stored trees, and the number of changes in the journal. If it is damaged, all trees are counted again.
+pub(crate) fn load_trees(database: &Database) -> (MerkleTrees, u64) {
+    let replay = || {
+        let (engine, mut trees, mut changes) = (database.open().ok()?, MerkleTrees::default(), 0);
+        let Some(table) = engine.index() else { return Some((trees, changes)) };
+        let mut walk = engine.entries_between(&table, JOURNAL, after_prefix(JOURNAL));
+        while let Some(entries) = walk.value() {
+            changes += trees.replay(entries)?;
+            walk.next();
+        }
+        walk.status().map_err(|error| database.failed(&engine, error)).ok()?;
+        let lost: Vec<_> = trees.parts().filter(|(part, _)| database.damages.lost(*part).is_some()).collect();
+        lost.into_iter().for_each(|(part, _)| trees.forget(part));
+        Some((trees, changes))
+    };
+    replay().unwrap_or((MerkleTrees::default(), u64::MAX))
+}
+
+/// Notes beside a closed database that a file of the table is about to go.
+pub(crate) fn mark_incomplete(database: &Path) -> io::Result<()> {
+    replace_file(&database.with_extension(MARK), &[])
+}
+
+/// Empties the table of a database that was just opened, if a file of it may be gone.
+pub(crate) fn clear_if_marked(database: &Path, engine: &Engine) -> Result<(), NotOpened> {
+    let mark = database.with_extension(MARK);
+    if mark.try_exists()? {
+        let mut changes = WriteBatch::default();
+        engine.index().inspect(|table| changes.delete_range_cf(table, &[][..], END));
+        engine.write(changes)?;
+        fs::remove_file(&mark)?;
+        sync_directory(mark.parent().expect("a file lies in a directory"))?;
+    }
+    Ok(())
+}
