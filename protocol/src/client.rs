@@ -5,8 +5,10 @@
 //!
 //! - [`retry`]: coordinators, attempts, back-off, the total deadline;
 //! - [`op_ids`]: operation ids, request slots and confirmations;
+//! - [`cluster_time`]: the time of day that operation ids carry;
 //! - [`watch`]: watches on keys.
 
+pub mod cluster_time;
 pub mod op_ids;
 pub mod retry;
 pub mod watch;
