@@ -286,6 +286,12 @@ impl PaxosState {
     pub fn absorb(&self, eventual: &Siblings, ballot: Ballot) -> Self {
         let mut next = self.clone();
         if next.siblings.merge(eventual) {
+            // A disaster recovery, which raises the ring epoch, may have gone back to an older state. A write that
+            // reused the dot of a lost state would count as replaced.
+            if ballot.epoch > self.inc.epoch {
+                let own = eventual.context().spans().filter(|(first, _)| first.actor == Actor::Chain(self.inc));
+                next.seq = own.map(|(_, last)| last).fold(self.seq, u64::max);
+            }
             next.grow(ballot);
         }
         next
@@ -701,6 +707,17 @@ mod tests {
             (applied(&ended, &end, 5), applied(&PaxosState::default(), &end, 5)),
             (ended, PaxosState::default())
         );
+    }
+
+    /// After a disaster recovery a replica showed later versions than it had accepted, and dropped the next write.
+    #[test]
+    fn a_write_after_a_recovery_does_not_reuse_the_dot_of_a_lost_state() {
+        let put = |value| Change::Write(Body::Value(bytes(value)));
+        let stale = applied(&PaxosState::default(), &put("old"), 1);
+        let mut view = (2..6).fold(stale.clone(), |it, counter| applied(&it, &put("lost"), counter)).siblings;
+        let absorbed = stale.absorb(&view, Ballot { epoch: RingEpoch(9), ..author(6).ballot });
+        view.merge(&applied(&absorbed, &put("new"), 6).siblings);
+        assert_eq!(shown(&PaxosState { siblings: view, ..stale }), [b"new"]);
     }
 
     /// An eventual write beside a register version makes siblings; the old token fails, the new one resolves them.
