@@ -180,6 +180,8 @@ struct MemberFields {
     partitions: usize,
     /// Partitions that it will hold after rebalancing.
     partitions_in_the_end: usize,
+    /// Keys still move since it joined. Its `membership` is `stays` meanwhile.
+    joining: bool,
 }
 
 /// A change was not made.
@@ -313,8 +315,22 @@ async fn recover(
     }
     let after = layout::change(client, secret.key()?.as_ref(), |_| Ok(wanted.clone())).await?;
     output::note("the nodes that are left serve all keys; `quorate server --join` adds others, which then take copies");
+    note_uninformed(client, &after).await;
     print_list(&after, globals.output)?;
     Ok(Exit::Ok)
+}
+
+/// Names the surviving members that still have an older layout. A member refuses nodes whose join it has missed. If
+/// only such nodes are left beside it, it never hears of the recovery.
+async fn note_uninformed(client: &Client, recovered: &Layout) {
+    for node in recovered.members().keys().copied().filter(|node| !recovered.is_given_up(*node)) {
+        if matches!(client.layout_of(node).await, Ok(Some(known)) if known.epoch() < recovered.epoch()) {
+            output::note(format_args!(
+                "{node} has not heard of the recovery yet, so its keys may wait. If that lasts, restart it with \
+                 `--join` and the address of another member"
+            ));
+        }
+    }
 }
 
 /// Prompts the user for a line. `None` without a terminal.
@@ -354,6 +370,7 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
                 ring.as_ref().and_then(|ring| layout.aim(*group, ring)).is_some_and(|aim| aim.contains(*node))
             })
             .count(),
+        joining: layout.is_joining(*node),
     };
     let nodes: Vec<MemberFields> = layout.members().iter().map(fields).collect();
     if output == Output::Json {
@@ -368,7 +385,8 @@ fn print_list(layout: &Layout, output: Output) -> Result<(), CliError> {
     for node in nodes {
         let zone = node.zone.unwrap_or_default();
         let (now, then) = (node.partitions.to_string(), node.partitions_in_the_end.to_string());
-        table.row([node.node, node.address, zone, node.weight.to_string(), node.membership.to_owned(), now, then]);
+        let membership = if node.joining { "joins" } else { node.membership };
+        table.row([node.node, node.address, zone, node.weight.to_string(), membership.to_owned(), now, then]);
     }
     output::print(table)?;
     layout::note_left(layout);

@@ -314,6 +314,12 @@ impl Layout {
         self.gone.contains(&node)
     }
 
+    /// Whether a node has joined to stay, and the keys of that change of members still move.
+    pub fn is_joining(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_some_and(|site| site.membership == Membership::Stays)
+            && self.members_before.as_ref().is_some_and(|before| !before.contains_key(&node))
+    }
+
     /// Whether a node is leaving, lost or gone. No write may rely on a hint that it keeps from now on.
     pub fn is_going(&self, node: NodeId) -> bool {
         let goes = |site: &Site| matches!(site.membership, Membership::Leaves | Membership::Lost);

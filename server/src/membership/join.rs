@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// No member answers at the address.
-    #[error("no member answers at {address}")]
+    #[error("no member answers at {address}{}", port_advice(.source))]
     Unreachable {
         /// Where it was tried.
         address: String,
@@ -82,6 +82,15 @@ impl JoinError {
     /// The message with its cause.
     pub(crate) fn in_full(&self) -> String {
         self.source().map_or_else(|| self.to_string(), |cause| format!("{self}: {cause}"))
+    }
+}
+
+/// Names the likely mistake, unless the failure shows that a node listens at the address.
+fn port_advice(failure: &HelloError) -> &'static str {
+    if matches!(failure, HelloError::Io(_) | HelloError::NotOurProtocol) {
+        " (no Quorate peer port answers there; use a member's `node.listen` port, not its HTTP or Redis port)"
+    } else {
+        ""
     }
 }
 
